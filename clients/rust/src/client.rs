@@ -16,11 +16,13 @@ use crate::{
     events::Events,
     kv::Kv,
     lease::{Lease, Leases},
+    members::Members,
     observe::Observer,
     pages,
     queues::Queues,
     resume::{Resumed, resume},
     session::{Session, SessionOptions},
+    snapshot::Snapshot,
     timestamps::Timestamps,
     transport::{ANSWER_BYTES_MAX, ATTEMPT_TIMEOUT, LIST_TIMEOUT, PATIENCE, Transport},
     users::Users,
@@ -148,6 +150,17 @@ impl Client {
     /// Users, roles and their permissions.
     pub fn users(&self) -> Users {
         Users::new(Arc::clone(&self.transport))
+    }
+
+    /// The members of the cluster.
+    pub fn members(&self) -> Members {
+        Members::new(Arc::clone(&self.transport))
+    }
+
+    /// Begins to download a snapshot, which has everything that was acknowledged before this call.
+    /// Needs the role `root` once auth is enabled.
+    pub async fn snapshot(&self) -> Result<Snapshot, Error> {
+        Snapshot::open(&self.transport).await
     }
 
     /// Calls for leases by their ids.

@@ -352,6 +352,19 @@ fn etcd(status: &Status) -> Option<Failure> {
             reason: "PERMISSION_DENIED".to_owned(),
             message,
         }),
+        // The codes of these two would leave the outcome open.
+        ("unhealthy cluster", _) => refused(Error::Server {
+            reason: "NO_MAJORITY".to_owned(),
+            message: "this change could cost the majority: first start or remove the members that \
+                      are down, or add one"
+                .to_owned(),
+        }),
+        ("re-configuration failed due to not enough started members", _) => {
+            refused(Error::Server {
+                reason: "NO_MAJORITY".to_owned(),
+                message: "too few members would be left to vote".to_owned(),
+            })
+        }
         (_, Code::InvalidArgument) => refused(Error::InvalidArgument {
             reason: "INVALID_ARGUMENT".to_owned(),
             message,

@@ -67,6 +67,7 @@
 //! - `numbered`: numbered requests, repeated until the cluster answers;
 //! - `calls`: many calls that share one stream to a server; `line`: one call, with detection of a
 //!   silent server;
+//! - `members`, `snapshot`: calls of operators;
 //! - `pages`: lists that come page by page; `error`: [`Error`].
 //!
 //! Invariants:
@@ -102,6 +103,7 @@ mod lease;
 mod line;
 mod lock;
 mod login;
+mod members;
 mod numbered;
 mod observe;
 mod pages;
@@ -114,6 +116,7 @@ mod routes;
 mod sequence;
 mod session;
 pub mod session_state;
+mod snapshot;
 mod timestamps;
 mod transport;
 mod users;
@@ -141,6 +144,7 @@ pub use kv::{
 };
 pub use lease::{Lease, LeaseInfo, Leases};
 pub use lock::{LockGuard, LockRequest};
+pub use members::{MemberInfo, Members};
 pub use observe::{Observed, Observer};
 pub use queue::{NewJob, PutJob, Queue, Take};
 pub use queues::{Queues, Rule};
@@ -148,6 +152,7 @@ pub use resume::{Candidacy, Resumed, Waiting};
 pub use sequence::{Numbered, Sequence};
 pub use session::{Session, SessionOptions};
 pub use session_state::{FAILOVER_TTL_MIN, LossReason, Status};
+pub use snapshot::Snapshot;
 pub use users::{Access, Permission, Resource, Users};
 pub use watch::{Watch, Watching};
 pub use work::{Next, Worker};
