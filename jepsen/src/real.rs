@@ -2,7 +2,8 @@
 //! disks and sockets. The harness controls everything between them.
 //!
 //! In reading order: [`cluster`] runs the processes, [`endpoints`] is how clients reach them, [`proxy`] carries all their connections,
-//! [`shim`] disturbs their disks and clocks, and [`nemesis`] chooses the faults. [`client`] uses
+//! [`shim`] disturbs their disks and clocks, and [`nemesis`] chooses the faults, changes of
+//! [`members`] among them. [`client`] uses
 //! locks and keys, and [`store`] is what the locks protect. [`crew`] puts jobs and hires those who
 //! do them, each a [`worker`] in a process of its own. [`bank`] counts the money that they move.
 //! [`history`] records what happens, and [`world`] feeds the checkers.
@@ -20,6 +21,7 @@ mod cluster;
 mod crew;
 mod endpoints;
 mod history;
+mod members;
 mod nemesis;
 mod proxy;
 mod shim;
@@ -79,6 +81,7 @@ Examples:
   conclave-jepsen real --minutes 1 --seed 7 --binary target/release/conclave
   conclave-jepsen real --minutes 1 --faults kill,pause-leader,split
   conclave-jepsen real --minutes 5 --secure
+  conclave-jepsen real --minutes 60 --nodes 5 --members
   conclave-jepsen real --minutes 2 --drift 900   (must find something: a control)
 
 Exit codes:
@@ -125,6 +128,9 @@ pub(crate) struct Options {
     /// The servers have TLS, and serve only users.
     #[arg(long)]
     secure: bool,
+    /// Members are removed, added and replaced, too: there are between one and --nodes.
+    #[arg(long)]
+    members: bool,
     /// Seed for faults and clients; otherwise drawn from the date.
     #[arg(long)]
     seed: Option<u64>,
@@ -233,6 +239,7 @@ async fn rehearse(
     let mut crew = crew::hire(world, options.workers, &mut rng)?;
     let progress = tokio::spawn(report_progress(Arc::clone(world)));
     let plan = Plan {
+        members: options.members,
         only: options.faults.clone(),
         length: Duration::from_secs_f64(options.minutes * 60.0),
         drift_ppm: u64::from(options.drift) * 10_000,
@@ -279,7 +286,7 @@ async fn recover(
     let drained = until(PATIENCE, async || drained(cluster, &client, world).await).await;
     world.note(drained);
     world.note(cluster.all_run()?);
-    for node in 0..cluster.size() {
+    for node in cluster.members() {
         if !cluster.stop(node).await? {
             let what = format!("{} does not stop when asked to", name(node));
             world.note(broken(STAYS_UP, what));
@@ -324,7 +331,7 @@ async fn drained(cluster: &Cluster, client: &Client, world: &World) -> Verdict {
     let contenders: Vec<String> = locks.into_iter().map(|lock| lock.name).collect();
     let observer = cluster.observer();
     let mut applied = Vec::new();
-    for node in 0..cluster.size() {
+    for node in cluster.members() {
         let status = observer.status(node).await;
         applied.push(status.map(|status| status.applied_index));
     }

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use conclave_client::StatusResponse;
+use conclave_client::{Client, Error, StatusResponse};
 use rustix::{
     io::Errno,
     process::{Pid, Signal, kill_process},
@@ -23,7 +23,10 @@ use super::{
     proxy::Network,
     shim::Shim,
 };
-use crate::checkers::{STAYS_UP, Verdict, broken};
+use crate::{
+    checkers::{STAYS_UP, Verdict, broken},
+    rng::Rng,
+};
 
 /// How often to check whether a process has ended.
 const LOOK: Duration = Duration::from_millis(20);
@@ -47,6 +50,16 @@ struct Server {
     child: Option<Child>,
     ports: Ports,
     shim: Option<Shim>,
+    seat: Seat,
+}
+
+/// How a server belongs to the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Seat {
+    Founded,
+    Joined,
+    /// It has no data, and is not started.
+    None,
 }
 
 /// A server's ports, and those of its proxies.
@@ -82,6 +95,7 @@ impl Cluster {
             let shim = library.map(|library| Shim::new(library, control));
             servers.push(Server {
                 child: None,
+                seat: Seat::Founded,
                 ports,
                 shim: shim.transpose()?,
             });
@@ -104,6 +118,34 @@ impl Cluster {
     /// How many servers there are.
     pub(crate) fn size(&self) -> usize {
         self.servers.len()
+    }
+
+    /// The servers that are members.
+    pub(crate) fn members(&self) -> Vec<usize> {
+        (0..self.size())
+            .filter(|node| self.servers[*node].seat != Seat::None)
+            .collect()
+    }
+
+    pub(crate) fn any_member(&self, rng: &mut Rng) -> usize {
+        let members = self.members();
+        members[rng.index(members.len())]
+    }
+
+    pub(crate) fn data_dir(&self, node: usize) -> PathBuf {
+        self.directory.join(format!("{}.conclave", name(node)))
+    }
+
+    /// Deletes the data of a server that does not run. It stays down until it joins.
+    pub(crate) fn wipe(&mut self, node: usize) -> io::Result<()> {
+        self.servers[node].seat = Seat::None;
+        fs::remove_dir_all(self.data_dir(node))
+    }
+
+    /// Starts a server that is no member, with `--join`.
+    pub(crate) fn join(&mut self, node: usize) -> io::Result<()> {
+        self.servers[node].seat = Seat::Joined;
+        self.start(node)
     }
 
     /// The links between servers, and from clients to them.
@@ -132,9 +174,9 @@ impl Cluster {
         self.servers[node].shim.as_mut()
     }
 
-    /// Starts a server that does not run.
+    /// Starts a member that does not run.
     pub(crate) fn start(&mut self, node: usize) -> io::Result<()> {
-        if self.servers[node].child.is_some() {
+        if self.servers[node].child.is_some() || self.servers[node].seat == Seat::None {
             return Ok(());
         }
         let log = File::options()
@@ -153,7 +195,9 @@ impl Cluster {
     }
 
     fn command(&self, node: usize) -> Command {
-        let Server { ports, shim, .. } = &self.servers[node];
+        let Server {
+            ports, shim, seat, ..
+        } = &self.servers[node];
         let mut command = Command::new(&self.binary);
         for (variable, _) in std::env::vars_os() {
             let variable = variable.to_string_lossy();
@@ -164,18 +208,20 @@ impl Cluster {
         if let Some(shim) = shim {
             shim.preload(&mut command);
         }
-        let data = self.directory.join(format!("{}.conclave", name(node)));
         let url = |port| url(port, self.certificates.is_some());
         command
             .arg("serve")
             .args(["--name", &name(node)])
             .arg("--data-dir")
-            .arg(data)
+            .arg(self.data_dir(node))
             .args(["--listen-client-urls", &url(ports.clients)])
             .args(["--advertise-client-urls", &url(ports.proxied_clients)])
             .args(["--listen-peer-urls", &url(ports.peers)])
-            .args(["--initial-advertise-peer-urls", &url(ports.proxied_peers)])
-            .args(["--initial-cluster", &self.initial_cluster]);
+            .args(["--initial-advertise-peer-urls", &url(ports.proxied_peers)]);
+        match seat {
+            Seat::Founded => command.args(["--initial-cluster", &self.initial_cluster]),
+            _ => command.args(self.observer().0.join_flags()),
+        };
         if let Some(files) = &self.certificates {
             command.args(endpoints::server_flags(files));
         }
@@ -259,8 +305,8 @@ impl Cluster {
 
     /// Removes the servers' data, but not their logs.
     pub(crate) fn remove_data(&self) -> io::Result<()> {
-        for node in 0..self.size() {
-            fs::remove_dir_all(self.directory.join(format!("{}.conclave", name(node))))?;
+        for node in self.members() {
+            fs::remove_dir_all(self.data_dir(node))?;
         }
         Ok(())
     }
@@ -280,6 +326,11 @@ impl Drop for Cluster {
 pub(crate) struct Observer(Endpoints);
 
 impl Observer {
+    /// A client that may change members.
+    pub(crate) fn operator(&self) -> Result<Client, Error> {
+        self.0.operator()
+    }
+
     /// The leader, if a server says that it leads.
     pub(crate) async fn leader(&self) -> Option<usize> {
         let mut leader: Option<(u64, usize)> = None;

@@ -39,17 +39,38 @@ impl Endpoints {
 
     /// A client that uses all servers.
     pub(crate) fn client(&self) -> Result<Client, Error> {
-        self.log_in(Client::builder(&self.addresses))
+        self.log_in(USER, Client::builder(&self.addresses))
     }
 
     /// A client that uses one server.
     pub(crate) fn client_of(&self, node: usize) -> Result<Client, Error> {
-        self.log_in(Client::builder([&self.addresses[node]]))
+        self.log_in(USER, Client::builder([&self.addresses[node]]))
     }
 
-    fn log_in(&self, builder: ClientBuilder) -> Result<Client, Error> {
+    /// A client with the role root.
+    pub(crate) fn operator(&self) -> Result<Client, Error> {
+        self.log_in("root", Client::builder(&self.addresses))
+    }
+
+    /// The flags of a server that joins these.
+    pub(crate) fn join_flags(&self) -> Vec<OsString> {
+        let mut flags = vec!["--join".into(), self.addresses.join(",").into()];
+        if let Some(files) = &self.certificates {
+            flags.push(format!("--user=root:{PASSWORD}").into());
+            for (flag, file) in [
+                ("--cacert", "ca.pem"),
+                ("--cert", "client.pem"),
+                ("--key", "client-key.pem"),
+            ] {
+                flags.extend([flag.into(), files.join(file).into()]);
+            }
+        }
+        flags
+    }
+
+    fn log_in(&self, user: &str, builder: ClientBuilder) -> Result<Client, Error> {
         match self.certificates {
-            Some(_) => self.secure(builder).user(USER, PASSWORD).connect(),
+            Some(_) => self.secure(builder).user(user, PASSWORD).connect(),
             None => builder.connect(),
         }
     }

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     cluster::{Cluster, Observer, name},
+    members,
     proxy::{Link, Network, Way},
     shim::Counter,
     world::World,
@@ -50,6 +51,9 @@ faults! {
     Pause = "pause",
     PauseLeader = "pause-leader",
     Restart = "restart",
+    AddMember = "add-member",
+    RemoveMember = "remove-member",
+    ReplaceMember = "replace-member",
     SlowSync = "slow-sync",
     FailedSync = "failed-sync",
     FullDisk = "full-disk",
@@ -82,6 +86,8 @@ impl FromStr for Fault {
 pub(crate) struct Plan {
     /// Only these kinds; empty for all.
     pub(crate) only: Vec<Fault>,
+    /// Whether members change, too.
+    pub(crate) members: bool,
     /// How long they go on.
     pub(crate) length: Duration,
     /// How far the rates of clocks may be wrong, in parts per million.
@@ -105,6 +111,7 @@ const OF_PROCESSES: &[Fault] = &[
     Fault::PauseLeader,
     Fault::Restart,
 ];
+const OF_MEMBERS: &[Fault] = &[Fault::AddMember, Fault::RemoveMember, Fault::ReplaceMember];
 /// These need the preloaded library.
 const OF_MACHINES: &[Fault] = &[
     Fault::SlowSync,
@@ -154,6 +161,10 @@ pub(crate) async fn trouble(
     let mut kinds = OF_PROCESSES.to_vec();
     if cluster.shim(0).is_some() {
         kinds.extend(OF_MACHINES);
+    }
+    if plan.members || plan.only.iter().any(|it| OF_MEMBERS.contains(it)) {
+        // Several of each in the deck, so that the size wanders.
+        kinds.extend(OF_MEMBERS.repeat(4));
     }
     let mut machines = Row::new(&kinds, plan, rng);
     let mut network = Row::new(OF_NETWORK, plan, rng);
@@ -262,7 +273,7 @@ impl Row {
                         .await?
                 }
                 Fault::Restart => {
-                    let node = self.rng.index(cluster.size());
+                    let node = cluster.any_member(&mut self.rng);
                     world.history.fault(fault.word(), &edn(&[node]));
                     let stopped = cluster.stop(node).await?;
                     cluster.start(node)?;
@@ -271,6 +282,9 @@ impl Row {
                 Fault::FailedSync | Fault::FullDisk => {
                     self.break_disk(fault, cluster, world).await?
                 }
+                Fault::AddMember | Fault::RemoveMember | Fault::ReplaceMember => {
+                    self.change_members(fault, cluster, world).await?
+                }
                 _ => self.disturb(fault, span, cluster, world).await?,
             };
             self.note(fault, took_place, world);
@@ -278,13 +292,38 @@ impl Row {
         Ok(())
     }
 
+    async fn change_members(
+        &mut self,
+        fault: Fault,
+        cluster: &mut Cluster,
+        world: &World,
+    ) -> io::Result<bool> {
+        let (seated, rng) = (cluster.members(), &mut self.rng);
+        let node = match fault {
+            Fault::AddMember => (0..cluster.size()).find(|node| !seated.contains(node)),
+            Fault::RemoveMember => (seated.len() > 1).then(|| cluster.any_member(rng)),
+            // The others must be a majority without it.
+            _ => (seated.len() > 2).then(|| cluster.any_member(rng)),
+        };
+        let Some(node) = node else {
+            return Ok(false);
+        };
+        world.history.fault(fault.word(), &edn(&[node]));
+        match fault {
+            Fault::AddMember => members::add(node, cluster, world, rng).await?,
+            Fault::RemoveMember => members::remove(node, cluster, world, rng).await?,
+            _ => members::replace(node, cluster, world, rng).await?,
+        }
+        Ok(true)
+    }
+
     async fn victims(&mut self, fault: Fault, cluster: &Cluster) -> Vec<usize> {
         match fault {
             Fault::KillLeader | Fault::PauseLeader => {
                 cluster.observer().leader().await.into_iter().collect()
             }
-            Fault::KillAll => (0..cluster.size()).collect(),
-            _ => vec![self.rng.index(cluster.size())],
+            Fault::KillAll => cluster.members(),
+            _ => vec![cluster.any_member(&mut self.rng)],
         }
     }
 
@@ -336,7 +375,7 @@ impl Row {
         cluster: &mut Cluster,
         world: &World,
     ) -> io::Result<bool> {
-        let node = self.rng.index(cluster.size());
+        let node = cluster.any_member(&mut self.rng);
         world.history.fault(fault.word(), &edn(&[node]));
         let counter = match fault {
             Fault::FullDisk => Counter::RefusedWrites,
@@ -376,7 +415,7 @@ impl Row {
         cluster: &mut Cluster,
         world: &World,
     ) -> io::Result<bool> {
-        let node = self.rng.index(cluster.size());
+        let node = cluster.any_member(&mut self.rng);
         let delay = Duration::from_millis(self.rng.between(5, 400));
         let ahead_ms = self.signed(1_000, 86_400_000);
         let rates: Vec<i64> = (0..cluster.size())

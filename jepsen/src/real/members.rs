@@ -1,0 +1,121 @@
+//! Adds, removes and replaces members as an operator would, while a server is killed in the middle
+//! of each change. Faults of the network go on meanwhile.
+
+use std::{io, time::Duration};
+
+use conclave_client::Members;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{
+    LOOK,
+    cluster::{Cluster, name},
+    world::World,
+};
+use crate::{
+    checkers::{STAYS_UP, broken},
+    rng::Rng,
+};
+
+/// How long a change may take among the faults.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// Removes a running member, which must end by itself.
+pub(crate) async fn remove(
+    node: usize,
+    cluster: &mut Cluster,
+    world: &World,
+    rng: &mut Rng,
+) -> io::Result<()> {
+    strike_off(node, cluster, world, rng).await?;
+    match cluster.ended(node, PATIENCE).await? {
+        Some(0) => cluster.wipe(node)?,
+        code => world.note(broken(
+            STAYS_UP,
+            format!("{} was removed, and its exit code is {code:?}", name(node)),
+        )),
+    }
+    Ok(())
+}
+
+/// A member loses its disk, and a new one takes its name and addresses.
+pub(crate) async fn replace(
+    node: usize,
+    cluster: &mut Cluster,
+    world: &World,
+    rng: &mut Rng,
+) -> io::Result<()> {
+    cluster.kill(node)?;
+    cluster.wipe(node)?;
+    strike_off(node, cluster, world, rng).await?;
+    add(node, cluster, world, rng).await
+}
+
+/// Starts a server with an empty directory, and waits until it votes.
+pub(crate) async fn add(
+    node: usize,
+    cluster: &mut Cluster,
+    world: &World,
+    rng: &mut Rng,
+) -> io::Result<()> {
+    cluster.join(node)?;
+    kill_one(600, cluster, rng).await?;
+    let until = Instant::now() + PATIENCE;
+    while !world.is_broken() {
+        let role = cluster.observer().status(node).await.map(|it| it.role);
+        if matches!(role.as_deref(), Some("follower" | "leader")) {
+            break;
+        }
+        if Instant::now() >= until {
+            world.note(broken("liveness", format!("{} never votes", name(node))));
+        }
+        match cluster.ended(node, LOOK).await? {
+            // It gives up if it reaches no majority for some seconds.
+            Some(1 | 69) if !cluster.data_dir(node).exists() => cluster.start(node)?,
+            Some(code) => world.note(broken(
+                STAYS_UP,
+                format!("{} ended with {code} while it joined", name(node)),
+            )),
+            None => {}
+        }
+    }
+    Ok(())
+}
+
+async fn strike_off(
+    node: usize,
+    cluster: &mut Cluster,
+    world: &World,
+    rng: &mut Rng,
+) -> io::Result<()> {
+    let operator = cluster.observer().operator().map_err(io::Error::other)?;
+    let removal = timeout(PATIENCE, until_unlisted(operator.members(), name(node)));
+    let (removed, killed) = tokio::join!(removal, kill_one(60, cluster, rng));
+    if removed.is_err() {
+        world.note(broken(
+            "liveness",
+            format!("{} cannot be removed", name(node)),
+        ));
+    }
+    killed
+}
+
+async fn until_unlisted(members: Members, name: String) {
+    loop {
+        if let Ok(all) = members.list().await {
+            let Some(member) = all.iter().find(|member| member.name == name) else {
+                return;
+            };
+            // The next list shows the outcome.
+            members.remove(member.id).await.ok();
+        }
+        sleep(LOOK).await;
+    }
+}
+
+async fn kill_one(within_ms: u64, cluster: &mut Cluster, rng: &mut Rng) -> io::Result<()> {
+    sleep(Duration::from_millis(rng.below(within_ms))).await;
+    let victim = cluster.any_member(rng);
+    cluster.kill(victim)?;
+    sleep(Duration::from_millis(rng.below(1_000))).await;
+    cluster.start(victim)
+}
