@@ -13,6 +13,7 @@ use crate::{
     },
     machine::Machine,
     requests::NotRun,
+    roster::{self, Roster},
     session::{EndReason, SessionInfo},
 };
 
@@ -112,6 +113,8 @@ pub enum AnswerBody<M: Machine> {
     Auth(Arc<Auth>),
     /// To a change of users and roles.
     AuthChanged(Result<(), auth::Refusal>),
+    /// To a change of members: the roster after it.
+    Members(Result<Arc<Roster>, roster::Refusal>),
     /// Refused, because the state is at its quota and the command would grow it.
     NoSpace,
     /// To a transaction.
@@ -134,6 +137,7 @@ impl<M: Machine> AnswerBody<M> {
                 | Self::NoSpace
                 | Self::Denied(_)
                 | Self::AuthChanged(Err(_))
+                | Self::Members(Err(_))
                 | Self::SessionExists
                 | Self::Compacted(Err(_))
                 | Self::Txn(Err(_))
@@ -177,7 +181,8 @@ pub enum Fatal {
     /// The cluster knows this member's id with another data directory.
     #[error(
         "member {node} is known to the cluster with another data directory; \
-         restore that directory (this version cannot yet replace a member)"
+         restore that directory, or replace the member: `conclave member remove {node}`, empty \
+         this directory, and start with --join"
     )]
     Replaced {
         /// This member.

@@ -15,6 +15,7 @@
 //! ([`Slot::Incoming`]), syncs and verifies them. If the log lacks the checkpoint's last
 //! entry, it begins anew after it. Only then is the slot renamed to a checkpoint.
 
+mod first;
 mod fjall;
 mod records;
 mod schedule;
@@ -23,8 +24,9 @@ mod start;
 mod store;
 mod writer;
 
-pub use self::fjall::FjallCheckpoints;
-pub use records::{Invalid, Reader, records};
+pub use self::fjall::{FjallCheckpoints, OpenCheckpoint};
+pub use first::FirstCheckpoint;
+pub use records::{Invalid, Reader, Verifier, decode, encode, records};
 pub use schedule::Schedule;
 pub use sim::SimCheckpoints;
 pub use start::{ReadError, RestoreError, choose, read, restore, verify};

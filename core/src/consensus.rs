@@ -7,17 +7,19 @@
 //! - deferred appends to followers that a quorum does not need (`deferral`);
 //! - followers apply committed entries before their own disk has them (`prepare`);
 //! - raft-rs' snapshot messages only offer checkpoints, and carry no data (`offers`);
+//! - the configuration follows the roster (`members`);
 //! - quorum-confirmed reads only (`confirmations`, with `ReadOnlyOption::Safe`). raft-rs'
 //!   lease-based reads are stale under partitions even with perfect clocks.
 
 mod checks;
 mod confirmations;
 mod deferral;
+mod members;
 mod memory;
 mod offers;
 mod outgoing;
 
-use std::{collections::BTreeMap, fmt, mem};
+use std::{collections::BTreeMap, fmt, mem, sync::Arc};
 
 use bytes::Bytes;
 use protobuf::Message as _;
@@ -36,6 +38,7 @@ use crate::{
     ids::{Index, NodeId, Term},
     limits,
     log::{HardState, LogEntry},
+    roster::Roster,
 };
 
 /// A node's role in its term.
@@ -63,7 +66,8 @@ const APPLY_BYTES_PER_TURN_MAX: u64 = 512 << 10;
 #[derive(Clone, Debug)]
 pub(crate) struct ConsensusConfig {
     pub(crate) node: NodeId,
-    pub(crate) voters: Vec<NodeId>,
+    /// The newest roster that is known to be committed.
+    pub(crate) roster: Arc<Roster>,
     /// A random number for this start of the process.
     pub(crate) boot: u64,
     pub(crate) seed: u64,
@@ -96,6 +100,10 @@ pub(crate) struct Consensus {
     ticks_to_offers: usize,
     /// The leader has sent an append that must be synced at once.
     is_urgent: bool,
+    /// The number of the output with the newest term, until that is durable.
+    unsaved_term: Option<u64>,
+    /// The newest roster that was reported while this node led.
+    reported: Arc<Roster>,
 }
 
 /// What must be made durable.
@@ -161,7 +169,8 @@ impl Consensus {
             ..RaftConfig::default()
         };
         let before = config.applied.unwrap_or(config.last_included);
-        let mut log = MemoryLog::new(&config.voters, before, hard_state, entries);
+        let members = members::conf_state(&config.roster);
+        let mut log = MemoryLog::new(members, before, hard_state, entries);
         log.offer = config.applied.unwrap_or_default();
         raft_config.applied = before.0.max(log.last_included.0);
         if config.applied.is_none() {
@@ -180,7 +189,10 @@ impl Consensus {
             deferral: Deferral::default(),
             ticks_to_offers: election_tick,
             is_urgent: false,
+            unsaved_term: None,
+            reported: Arc::default(),
         };
+        consensus.follow_log();
         consensus.draw_election_timeout();
         consensus
     }
@@ -279,12 +291,12 @@ impl Consensus {
     }
 
     /// Advances raft-rs by one tick. A sole voter campaigns at once, since it needs no other vote.
-    pub(crate) fn tick(&mut self, sole_voter: bool) {
-        if sole_voter && !self.leads() {
-            // Fails only while a membership entry is not applied.
-            self.raw.campaign().ok();
-        } else {
+    pub(crate) fn tick(&mut self) {
+        if self.leads() || !self.roster().voters().eq([self.config.node]) {
             self.raw.tick();
+        } else if self.has_state() && self.raw.raft.raft_log.persisted == self.last_index() {
+            // Fails only while a membership entry is not handed out.
+            self.raw.campaign().ok();
         }
         self.ticks_to_offers -= 1;
         if self.ticks_to_offers == 0 {
@@ -346,7 +358,7 @@ impl Consensus {
             .raft
             .prs()
             .iter()
-            .filter(|(id, _)| **id != me)
+            .filter(|(id, _)| **id != me && self.roster().is_voter(NodeId(**id)))
             .max_by_key(|(id, progress)| (progress.recent_active, progress.matched, **id))
             .map(|(id, _)| *id);
         if let Some(best) = best
@@ -404,9 +416,17 @@ impl Consensus {
         let entries = ready.take_entries();
         self.raw.mut_store().append(&entries);
         if let Some(hard_state) = ready.hs() {
+            if hard_state.term != self.raw.store().hard_state.term {
+                self.unsaved_term = Some(ready.number());
+            }
             self.raw.mut_store().hard_state = hard_state.clone();
         }
-        let (messages, bound) = part(&mut ready);
+        let (mut messages, bound) = part(&mut ready);
+        if self.leads() && self.unsaved_term.is_some() {
+            // A sole voter leads before its term is durable. After a crash it would use that term
+            // again, for other entries than its learners got.
+            messages.clear();
+        }
         #[cfg(feature = "plants")]
         let (messages, bound) = match crate::plant::is("ack-before-fsync") {
             true => ([messages, bound].concat(), Vec::new()),
@@ -433,12 +453,14 @@ impl Consensus {
             // these wait until everything before them is durable.
             self.raw.on_persist_ready(prepared.number);
         }
+        self.follow_log();
         self.raw.advance_apply();
         prepared
     }
 
     /// Reports that everything returned up to this number is durable.
     pub(crate) fn saved(&mut self, number: u64) {
+        self.unsaved_term.take_if(|unsaved| *unsaved <= number);
         self.raw.on_persist_ready(number);
     }
 

@@ -65,6 +65,16 @@ impl Dates {
         self.read(now, members)
     }
 
+    /// Whether the clocks of a majority of so many members are known.
+    pub(crate) fn has_majority(&self, now: Now, members: usize) -> bool {
+        self.ahead_us(now, members).is_some()
+    }
+
+    /// Forgets the clocks of members that no longer count.
+    pub(crate) fn retain(&mut self, counts: impl Fn(NodeId) -> bool) {
+        self.others.retain(|node, _| counts(*node));
+    }
+
     /// A new cluster has no date until most clocks are known.
     fn is_known(&self) -> bool {
         self.date_us > JUMP_US

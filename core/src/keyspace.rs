@@ -145,6 +145,8 @@ pub struct Change {
 #[derive(Clone)]
 pub struct Keyspace {
     revision: Revision,
+    /// See [`Self::begin_anew`]; 0 if the cluster was never restored.
+    restored_at: Revision,
     /// The newest version of every existing key.
     live: BTreeSet<Live>,
     live_bytes: u64,
@@ -164,6 +166,7 @@ impl Keyspace {
     pub fn new() -> Self {
         Self {
             revision: REVISION_FRESH,
+            restored_at: 0,
             live: BTreeSet::new(),
             live_bytes: 0,
             past: History::default(),
@@ -394,6 +397,14 @@ impl Keyspace {
         changes
     }
 
+    /// Jumps to a higher revision after a restore, and compacts there. Clients may have seen
+    /// changes before it that this keyspace never had.
+    pub(crate) fn begin_anew(&mut self, revision: Revision) {
+        (self.revision, self.restored_at) = (revision, revision);
+        self.past.compact(revision);
+        self.changes.compact(revision);
+    }
+
     /// Moves on to a revision that changed only records.
     pub(crate) fn pass(&mut self, revision: Revision) {
         self.revision = revision;
@@ -407,7 +418,7 @@ impl Keyspace {
     /// Begins a frozen view of all versions as they are now. `with_orders`: with the order in which
     /// each revision wrote.
     pub(crate) fn freeze(&mut self, with_orders: bool) {
-        let cursor = KeysCursor::new(self.revision, self.digest, &self.past, with_orders);
+        let cursor = KeysCursor::new(self, with_orders);
         self.cursor = InProgress(Some(cursor));
     }
 
@@ -429,6 +440,7 @@ impl Keyspace {
     pub(crate) fn restore(frozen: FrozenKeys) -> Self {
         let FrozenKeys {
             revision,
+            restored_at,
             compacted,
             digest,
             live,
@@ -441,6 +453,7 @@ impl Keyspace {
         let past = History::restore(compacted, past);
         Self {
             revision,
+            restored_at,
             bound: Bound::restore(live.iter().map(|Live(record)| record)),
             changes: Changes::restore(compacted, versions(&live, &past), &orders),
             live,
@@ -532,6 +545,7 @@ impl PartialEq for Keyspace {
     fn eq(&self, other: &Self) -> bool {
         let Self {
             revision,
+            restored_at,
             live,
             live_bytes,
             past,
@@ -542,9 +556,15 @@ impl PartialEq for Keyspace {
             cursor: _,
             hashing: _,
         } = self;
-        let counts = (*revision, *live_bytes, *digest);
+        let counts = (*revision, *restored_at, *live_bytes, *digest);
         let records = live.iter().map(|Live(record)| record);
-        counts == (other.revision, other.live_bytes, other.digest)
+        counts
+            == (
+                other.revision,
+                other.restored_at,
+                other.live_bytes,
+                other.digest,
+            )
             && records.eq(other.live.iter().map(|Live(record)| record))
             && *past == other.past
             && *bound == other.bound

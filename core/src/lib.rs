@@ -8,7 +8,7 @@
 //!   [`records`] (without history), [`session`] with its [`requests`] (which numbered requests have
 //!   run), [`system`] (the rest), and [`machine`] (the interface to the primitives); `frozen`: views
 //!   of it that stay while it changes;
-//! - [`auth`]: users, roles, and who may do what;
+//! - [`auth`]: users, roles, and who may do what; [`roster`]: the members;
 //! - [`answer`]: results of requests; [`watch`]: events for watchers; `oracle`: timestamps;
 //! - [`log`] over [`disk`], and [`checkpoint`]: what is durable;
 //! - [`node`]: all of this with a clock and an inbox, for a thread to run;
@@ -40,6 +40,7 @@ pub mod plant;
 pub mod records;
 pub mod replica;
 pub mod requests;
+pub mod roster;
 pub mod session;
 pub mod state;
 pub mod system;
@@ -55,6 +56,9 @@ pub(crate) const ORDERS_SINCE: u32 = 2;
 /// (format 3).
 pub(crate) const RECORDS_SINCE: u32 = 3;
 
+/// From this apply version on, members can change, and checkpoints hold the roster (format 4).
+pub(crate) const ROSTER_SINCE: u32 = 4;
+
 /// The highest apply version that this binary supports. The version decides what commands mean:
 /// procedures branch on the one that the cluster has agreed on in the log.
 ///
@@ -62,4 +66,5 @@ pub(crate) const RECORDS_SINCE: u32 = 3;
 /// - 2: checkpoints hold the order in which a revision wrote (format 2), and the hash over keys
 ///   covers that revision alone.
 /// - 3: records without history (checkpoints: format 3), and counters.
-pub const APPLY_VERSION: u32 = 3;
+/// - 4: changes of members, and restores (checkpoints: format 4).
+pub const APPLY_VERSION: u32 = 4;

@@ -249,6 +249,9 @@ pub const LIST_VALUES_BYTES_MAX: usize = 1 << 20;
 /// until its disk answers, so that another one becomes leader.
 pub const TURNS_DURING_SAVE_US: u64 = 100_000;
 
+/// Voters of a cluster. More would make every write slower and add little safety.
+pub const VOTERS_MAX: usize = 7;
+
 /// Operators are warned if a member's clock differs this much from the date of the cluster.
 pub const CLOCK_DIFFERENCE_MS: u64 = 1_000;
 

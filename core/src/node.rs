@@ -16,7 +16,7 @@ mod inbox;
 use std::{
     collections::BTreeMap,
     error::Error as _,
-    fmt, mem,
+    fmt, io, mem,
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicU64, Ordering},
@@ -42,6 +42,7 @@ use crate::{
         Answer, Config, Failure, Fatal, Fetch, Finished, Input, Now, Replica, Role, SessionEvent,
         Status,
     },
+    roster::Roster,
     state::State,
     watch,
 };
@@ -57,6 +58,8 @@ pub type Responder<M> = Box<dyn FnOnce(Result<Answer<M>, Failure>) + Send>;
 
 /// Called on the node's thread with its output; must not block.
 pub type Outlet<T, R = ()> = Box<dyn FnMut(Vec<T>) -> R + Send>;
+/// See [`Outlets::roster`].
+pub type RosterOutlet = Box<dyn FnMut(&Arc<Roster>) -> io::Result<()> + Send>;
 type Addressed = (NodeId, PeerMessage);
 
 /// Callbacks for the output of a node.
@@ -79,6 +82,8 @@ pub struct Outlets<M: Machine> {
     /// Fetches a checkpoint from another member, record by record, into the sink. Dropping the sink
     /// ends the attempt.
     pub fetch: Box<dyn FnMut(Fetch, Sink) + Send>,
+    /// Makes a new roster durable, for the next start; see [`Replica::roster`]. May block.
+    pub roster: RosterOutlet,
 }
 
 impl<M: Machine> fmt::Debug for Outlets<M> {
@@ -127,12 +132,16 @@ pub fn open<M: Machine + Send + 'static, D: Disk>(
         missed,
         notify,
         fetch,
+        roster,
     } = outlets;
     let newest = state.as_ref().map_or(0, State::applied);
     let shared = Arc::new(Shared {
         inbox: Mutex::new(Inbox::default()),
         wake,
-        status: Mutex::default(),
+        status: Mutex::new(Arc::new(Status {
+            roster: Arc::clone(&config.roster),
+            ..Status::default()
+        })),
         log_bytes: AtomicU64::new(log.bytes()),
         checkpoint: AtomicU64::new(newest),
         wanted: AtomicU64::new(0),
@@ -144,6 +153,8 @@ pub fn open<M: Machine + Send + 'static, D: Disk>(
     };
     let now = now();
     let node = Node {
+        keep_roster: roster,
+        kept_roster: config.roster.version,
         election_us: config.election_ms * 1_000,
         schedule: Schedule::new(checkpoint_every, log_bytes_max, newest),
         replica: Replica::new(config, recovered, state, now),
@@ -210,6 +221,9 @@ pub struct Node<M: Machine, D: Disk> {
     missed: Box<dyn FnMut() + Send>,
     notify: Outlet<(watch::StreamId, watch::Notice)>,
     fetch: Box<dyn FnMut(Fetch, Sink) + Send>,
+    keep_roster: RosterOutlet,
+    /// The version of the newest durable roster.
+    kept_roster: u64,
     /// A fetch was refused since a checkpoint of this node is being written. The replica must ask
     /// again.
     is_fetch_refused: bool,
@@ -286,6 +300,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         let begun = self.replica.begin(now, inputs)?;
         let begins_anew = begun.batch.as_ref().is_some_and(Batch::begins_anew);
         self.unsaved.extend(begun.batch);
+        self.keep_roster()?;
         self.send(begun.messages);
         if begins_anew {
             // The fetched checkpoint may be adopted only once this is durable.
@@ -341,6 +356,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             fetch,
             installed,
         } = self.replica.finish()?;
+        self.keep_roster()?;
         // Before the answers, so that a client with an answer never sees an older status.
         self.publish_status();
         self.send(messages);
@@ -405,6 +421,15 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         }
     }
 
+    fn keep_roster(&mut self) -> Result<(), Fatal> {
+        let roster = self.replica.roster();
+        if mem::replace(&mut self.kept_roster, roster.version) == roster.version {
+            return Ok(());
+        }
+        let kept = (self.keep_roster)(roster);
+        kept.map_err(|error| Fatal::Storage(format!("cannot write the list of members: {error}")))
+    }
+
     fn publish_status(&self) {
         let mut published = unpoisoned(self.shared.status.lock());
         if **published != *self.replica.status() {
@@ -431,6 +456,11 @@ pub struct Saved<D> {
 }
 
 impl<D: Disk> Save<D> {
+    /// Whether there is nothing to sync, so that the log only gets a mark.
+    pub fn is_empty(&self) -> bool {
+        self.batches.is_empty()
+    }
+
     /// Makes all batches durable with one sync. Blocks.
     pub fn run(mut self) -> Saved<D> {
         let outcome = self.write();

@@ -14,6 +14,17 @@ const COUNTER_BITS: u32 = 18;
 /// How far ahead of the date timestamps are reserved. A leader that ends leaves a gap of up to this
 /// size.
 const AHEAD: u64 = 3_000 << COUNTER_BITS;
+/// How many are reserved while timestamps are ahead of the date, as they are for a new leader. With
+/// a whole [`AHEAD`], each change of leaders would take them further from the date.
+const STEP: u64 = 16 << COUNTER_BITS;
+/// No timestamp is this far ahead of the date, even with clocks that differ by seconds. A restore
+/// relies on that.
+pub(crate) const LEAD_MS_MAX: u64 = 10_000;
+
+/// The first timestamp of a millisecond.
+pub(crate) fn first_of(date_ms: u64) -> u64 {
+    date_ms << COUNTER_BITS
+}
 
 /// The timestamps of one leader in one term.
 #[derive(Debug)]
@@ -55,12 +66,12 @@ impl Oracle {
     /// follow. `None`: enough are left.
     pub(crate) fn wants(&self, count: u64, date_ms: u64) -> Option<u64> {
         let next = self.first(date_ms).saturating_add(count);
-        let is_short = next.saturating_add(AHEAD / 2) > self.end;
-        is_short.then(|| next.saturating_add(AHEAD))
+        let end = |ahead, step| next.saturating_add(step).max(first_of(date_ms) + ahead);
+        (end(AHEAD / 2, STEP / 2) > self.end).then(|| end(AHEAD, STEP))
     }
 
     fn first(&self, date_ms: u64) -> u64 {
-        self.next.max(date_ms << COUNTER_BITS)
+        self.next.max(first_of(date_ms))
     }
 }
 
@@ -85,6 +96,15 @@ mod tests {
         );
         assert!(oracle.wants(1, 1_600).is_some(), "half of it is over");
         assert_eq!(oracle.give(1, 4_000), None);
+    }
+
+    #[test]
+    fn quick_changes_of_leaders_do_not_take_timestamps_away_from_the_date() {
+        let mut end = 0;
+        for date_ms in (0..100_000).step_by(100) {
+            end = Oracle::new(end).wants(1, date_ms).unwrap();
+            assert!(end < first_of(date_ms + LEAD_MS_MAX), "at {date_ms}");
+        }
     }
 
     #[test]

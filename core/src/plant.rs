@@ -9,8 +9,8 @@ pub(crate) use planted::{expiry_term, forget_a_lock, note_node_term};
 
 /// All planted bugs, each with a seed with which the simulator finds it in a minute.
 pub const PLANTED: &[(&str, u64)] = &[
-    ("ack-before-fsync", 1),
-    ("reuse-read-context", 73),
+    ("ack-before-fsync", 2),
+    ("reuse-read-context", 137),
     ("renew-without-confirmation", 2),
     ("clock-over-stall", 2),
     ("grant-second", 2),
@@ -25,9 +25,9 @@ pub const PLANTED: &[(&str, u64)] = &[
     ("cut-behind-unsynced-checkpoint", 1),
     ("retry-runs-twice", 1),
     ("requests-left-out-of-checkpoint", 1),
-    ("new-leader-keeps-old-deadlines", 1),
+    ("new-leader-keeps-old-deadlines", 2),
     ("expiry-against-node-term", 2),
-    ("compare-after-own-writes", 2),
+    ("compare-after-own-writes", 4),
     ("compare-against-stale-state", 1),
     ("delete-range-misses-last", 2),
     ("serializable-as-linearizable", 1),
@@ -36,15 +36,15 @@ pub const PLANTED: &[(&str, u64)] = &[
     ("progress-too-early", 1),
     ("expiry-leaves-keys", 1),
     ("time-left-as-granted", 2),
-    ("late-withdrawal-takes-the-lock", 58),
+    ("late-withdrawal-takes-the-lock", 126),
     ("offer-the-newest-checkpoint-again", 33),
     ("forget-the-order-of-writes", 1),
-    ("count-one-too-early", 5),
+    ("count-one-too-early", 12),
     ("forget-who-waits-for-a-count", 2),
     ("put-only-the-first-job", 1),
     ("accept-a-stale-claim", 1),
     ("take-the-newest-job", 2),
-    ("pass-over-a-claimed-job", 1),
+    ("pass-over-a-claimed-job", 5),
     ("halve-the-delay", 2),
     ("run-a-job-once-more", 1),
     ("forget-the-keys-of-jobs", 1),
@@ -52,8 +52,18 @@ pub const PLANTED: &[(&str, u64)] = &[
     ("forget-the-newest-number", 1),
     ("believe-the-clock-that-is-ahead", 1),
     ("give-out-a-window-again", 62),
-    ("give-timestamps-unconfirmed", 10),
-    ("keep-timestamps-over-terms", 1),
+    ("give-timestamps-unconfirmed", 2),
+    ("keep-timestamps-over-terms", 2),
+    ("count-a-removed-voter", 1),
+    ("count-a-learner", 1),
+    ("change-members-before-the-commit", 2),
+];
+
+/// The planted bugs that show only while members change.
+pub const OF_MEMBERS: [&str; 3] = [
+    "count-a-removed-voter",
+    "count-a-learner",
+    "change-members-before-the-commit",
 ];
 
 #[cfg(feature = "plants")]

@@ -28,6 +28,7 @@
 //!   leader decides on its own;
 //! - `peers`, `outbox`: messages of other members, and to them; `saving`: what must be durable first;
 //! - `admission`, `install`: a member with a new directory, or one that needs a checkpoint;
+//! - `members`: changes of members; `restore`: the first entry after a restore;
 //! - `divergence`, `hashing`: hashes of the state, to compare members.
 
 mod admission;
@@ -41,6 +42,7 @@ mod divergence;
 mod hashing;
 mod install;
 mod leadership;
+mod members;
 mod outbox;
 mod peers;
 mod piggybacked;
@@ -48,13 +50,14 @@ mod queries;
 mod quota;
 mod reads;
 mod renewals;
+mod restore;
 mod saving;
 mod status;
 mod timestamps;
 mod versions;
 mod waiting;
 
-use std::{collections::VecDeque, mem};
+use std::{collections::VecDeque, mem, sync::Arc};
 
 use conclave_proto::internal::{Command, Forward, Origin};
 
@@ -64,6 +67,7 @@ use self::{
     hashing::Hashings,
     install::Install,
     leadership::{Leadership, Taken},
+    members::Announced,
     outbox::Outbox,
     queries::Queries,
     reads::{Ask, AskBody, LeaderRequest, Reads, ReplyTo},
@@ -106,6 +110,7 @@ pub struct Replica<M: Machine> {
     config: Config,
     incarnation: u64,
     membership: Membership,
+    announced: Announced,
     consensus: Consensus,
     state: State<M>,
 
@@ -181,22 +186,27 @@ impl<M: Machine> Replica<M> {
         let entries = crate::plant::forget_a_lock(entries);
         let consensus_config = ConsensusConfig {
             node: config.node,
-            voters: membership.voters.clone(),
+            roster: Arc::clone(&config.roster),
             boot: config.boot,
             seed: config.seed,
             heartbeats_per_election: config.heartbeats_per_election(),
             applied: state.as_ref().map(|state| (state.applied(), state.term())),
             last_included,
         };
-        let consensus = Consensus::new(consensus_config, hard_state, entries);
+        let mut consensus = Consensus::new(consensus_config, hard_state, entries);
         let saving = Saving::new(consensus.last_index());
         let mut install = Install::default();
         let state = state.unwrap_or_else(|| {
             install.want(consensus.before_first(), consensus.committed());
             State::new(identity.cluster)
         });
+        consensus.learn(state.system().roster());
         let admission =
             (!membership.admitted).then(|| Admission::new(config.node, &membership.voters));
+        let status = Status {
+            roster: Arc::clone(consensus.roster()),
+            ..Status::default()
+        };
         Self {
             consensus,
             clock: Clock::new(now, config.heartbeat_ms * 1_000, state.system().log_time()),
@@ -205,6 +215,7 @@ impl<M: Machine> Replica<M> {
             state,
             min_matched: 0,
             incarnation: identity.incarnation,
+            announced: Announced::default(),
             membership,
             config,
             now,
@@ -227,7 +238,7 @@ impl<M: Machine> Replica<M> {
             outbox: Outbox::default(),
             saving,
             output: Finished::default(),
-            status: Status::default(),
+            status,
             published_seen: 0,
         }
     }
@@ -479,10 +490,12 @@ impl<M: Machine> Replica<M> {
         // call an election.
         self.next_tick_us = self.now.boot_us + self.tick_us();
         self.has_ticked = true;
+        self.follow_roster();
         if self.admission.is_some() {
             return self.seek_admission();
         }
-        self.consensus.tick(self.membership.voters.len() == 1);
+        self.consensus.tick();
+        self.promote_staging();
         self.broadcast_min_matched();
         self.ask_for_dates();
     }

@@ -7,6 +7,7 @@
 mod access;
 mod frozen;
 mod once;
+mod restored;
 mod sessions;
 
 use std::sync::Arc;
@@ -539,6 +540,14 @@ impl<M: Machine> State<M> {
                 let changed = changed.ok_or_else(|| unknown("an unknown change of users"))?;
                 AnswerBody::AuthChanged(changed)
             }
+            command::Body::ChangeMembers(change) => {
+                let changed = self.system.change_members(change);
+                AnswerBody::Members(changed.ok_or_else(|| unknown("a change of members"))?)
+            }
+            command::Body::FinishRestore(finish) => {
+                self.finish_restore(finish, applied);
+                AnswerBody::Done
+            }
             command::Body::RaiseApplyVersion(raise) => {
                 if raise.version > APPLY_VERSION {
                     return Err(unknown(&format!("apply version {}", raise.version)));
@@ -734,7 +743,7 @@ impl<M: Machine> State<M> {
             self.bytes(),
             self.sessions.len() as u64,
             self.system.log_time(),
-            u64::from(self.system.is_out_of_space()),
+            u64::from(self.system.is_out_of_space()) ^ self.system.roster.version << 1,
             // XOR, as above.
             u64::from(self.system.apply_version()) ^ (self.system.auth.revision() - 1) << 32,
             applied.fingerprint(),

@@ -5,12 +5,13 @@ use std::{
     sync::Arc,
 };
 
-use conclave_proto::internal::{CheckpointSystem, Stamp};
+use conclave_proto::internal::{ChangeMembers, CheckpointSystem, Stamp, change_members::Decision};
 
 use crate::{
     auth::Auth,
     ids::{LogTime, NodeId, Revision, SessionId},
     limits,
+    roster::{Refusal, Roster},
     session::{EndReason, Secret},
 };
 
@@ -82,12 +83,21 @@ pub struct System {
     pub(crate) forced: BTreeMap<Revision, ForcedRelease>,
     /// Shared with the threads that serve clients, and with views of the state.
     pub(crate) auth: Arc<Auth>,
+    pub(crate) roster: Arc<Roster>,
+    /// The state comes from a snapshot, and no leader has finished the restore yet.
+    pub(crate) is_restoring: bool,
 }
 
 impl System {
     /// Users and roles.
     pub fn auth(&self) -> &Arc<Auth> {
         &self.auth
+    }
+
+    /// The members after the newest change. Empty before the first: the log does not name the
+    /// founders.
+    pub fn roster(&self) -> &Arc<Roster> {
+        &self.roster
     }
 
     /// Log time of the newest entry.
@@ -182,7 +192,9 @@ impl System {
             apply_version,
             out_of_space,
             timestamps_end,
+            is_restoring,
         } = counts;
+        self.is_restoring = is_restoring;
         self.timestamps_end = timestamps_end;
         self.log_time = log_time_ms;
         self.date_ms = date_ms;
@@ -198,8 +210,25 @@ impl System {
     }
 
     pub(crate) fn publish(&mut self, node: NodeId, member: PublishedMember) {
-        self.members.insert(node, member);
+        if !self.roster.removed.contains(&node) {
+            self.members.insert(node, member);
+            self.publications += 1;
+        }
+    }
+
+    /// Takes over what the leader has decided. `None` if this version does not understand it.
+    pub(crate) fn change_members(
+        &mut self,
+        change: ChangeMembers,
+    ) -> Option<Result<Arc<Roster>, Refusal>> {
+        let roster = match change.decision? {
+            Decision::Accepted(roster) => Roster::from_schema(roster)?,
+            Decision::Refused(why) => return Refusal::try_from(why).ok().map(Err),
+        };
+        self.members.retain(|id, _| roster.seats.contains_key(id));
         self.publications += 1;
+        self.roster = Arc::new(roster);
+        Some(Ok(Arc::clone(&self.roster)))
     }
 
     pub(crate) fn raise_apply_version(&mut self, version: u32) {

@@ -16,6 +16,7 @@ pub(crate) mod leases;
 pub(crate) mod linearizable;
 pub(crate) mod liveness;
 pub(crate) mod lock_delay;
+pub(crate) mod majority;
 pub(crate) mod model;
 pub(crate) mod observed;
 pub(crate) mod once;

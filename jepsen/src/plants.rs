@@ -8,7 +8,7 @@ use std::{
     time::Instant,
 };
 
-use conclave_core::plant::PLANTED;
+use conclave_core::plant::{OF_MEMBERS, PLANTED};
 
 use crate::runner::{say, warn};
 
@@ -133,6 +133,7 @@ fn simulate(
     let mut command = Command::new(myself);
     command
         .args(arguments)
+        .args(OF_MEMBERS.contains(&name).then_some("--members"))
         .stdin(Stdio::null())
         .stderr(Stdio::inherit());
     warn(&format!("looking for {name}\n"));

@@ -45,6 +45,9 @@ pub(crate) struct Options {
     /// The cluster has users, which are added and turned off and on.
     #[arg(long)]
     pub(crate) users: bool,
+    /// Members are added, promoted and removed among all other faults.
+    #[arg(long)]
+    pub(crate) members: bool,
     /// Plants a bug; only in a build with the feature `plants`.
     #[arg(long, value_name = "NAME")]
     pub(crate) plant: Option<String>,
@@ -91,7 +94,7 @@ fn simulate(options: &Options, next: &AtomicU64, stop: &AtomicBool, report: &Mut
         }
         let seed = options.start + place;
         SEED.set(Some(seed));
-        let mut world = World::new(seed, options.sim_seconds, options.trace);
+        let mut world = World::new(seed, options.sim_seconds, options.members, options.trace);
         if options.users {
             world = world.with_users();
         }
@@ -134,10 +137,11 @@ fn replay(options: &Options, seed: u64) -> String {
         .as_ref()
         .map(|name| format!(" --plant {name}"))
         .unwrap_or_default();
+    let members = if options.members { " --members" } else { "" };
     let users = if options.users { " --users" } else { "" };
     format!(
         "replay: cargo run --release -p conclave-jepsen -- sim --seeds 1 --start {seed} \
-         --sim-seconds {}{plant}{users} --trace\n",
+         --sim-seconds {}{plant}{users}{members} --trace\n",
         options.sim_seconds
     )
 }
@@ -182,7 +186,8 @@ fn conclude(options: &Options, report: &Report, started: Instant) -> ExitCode {
     let sim_s = report.seeds * options.sim_seconds;
     warn(&format!("{}\n", speed(sim_s, options, started)));
     say(&format!("occurred{}\n", report.tally));
-    let missing = report.tally.missing();
+    let mut missing = report.tally.missing();
+    missing.retain(|word| options.members || !word.starts_with("member_"));
     let incomplete = options.seeds >= COMPLETE_FROM_SEEDS && !missing.is_empty();
     if incomplete && report.violations == 0 {
         say(&format!("never occurred: {}\n", missing.join(" ")));

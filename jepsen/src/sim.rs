@@ -1,7 +1,7 @@
 //! The simulated world, in reading order: [`world`] runs the events, [`node`] is a server.
 //! [`client`], [`counter`], [`jobs`], [`register`], [`kv`], [`lease`], [`timestamps`], [`watch`]
 //! and [`operator`] call the servers, most of them at a [`pace`], and perhaps as [`users`].
-//! [`faults`] causes trouble,
+//! [`faults`] causes trouble, [`members`] adds and removes servers,
 //! [`context`] is what all of them share, and [`checks`] tells the checkers what happened, with
 //! [`replay`] for what was committed.
 
@@ -16,6 +16,7 @@ mod jobs;
 mod kv;
 mod lease;
 mod link;
+mod members;
 mod network;
 mod node;
 mod operator;

@@ -36,6 +36,7 @@ pub use self::{
     election::{ElectionInfo, Leader},
     mutex::LockInfo,
     places::{Contender, Grant, Held, LossReason, Note, Waiting},
+    value::is_lock_delay,
 };
 use crate::{
     Invalid,

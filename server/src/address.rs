@@ -1,7 +1,11 @@
 //! Addresses in the form of etcd's flags: `http://host:port`, or `unix://path` for a Unix socket.
 //! `https` and `unixs` stand for TLS.
 
-use std::{fmt, net::IpAddr, path::PathBuf};
+use std::{
+    fmt,
+    net::IpAddr,
+    path::{Path, PathBuf},
+};
 
 use axum::http::Uri;
 
@@ -71,12 +75,15 @@ impl fmt::Display for Address {
     }
 }
 
-/// An address as `http://host:port` or `https://host:port`.
+/// An address as `http://host:port` or `https://host:port`. That of a member may also be a Unix
+/// socket, whose host is `localhost`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Url {
     is_tls: bool,
     host: String,
     port: u16,
+    /// Whether `host` is the path of a Unix socket.
+    is_socket: bool,
 }
 
 impl Url {
@@ -86,12 +93,49 @@ impl Url {
             is_tls: false,
             host: "localhost".to_owned(),
             port,
+            is_socket: false,
         }
+    }
+
+    /// Parses the address of a member.
+    pub(crate) fn parse_peer(flag: &'static str, text: &str) -> Result<Self, OptionsError> {
+        let address = Address::parse(flag, text)?;
+        let is_tls = address.is_tls();
+        Ok(match address {
+            Address::Http(url) => url,
+            Address::Unix(path) | Address::Unixs(path) => Self {
+                is_tls,
+                host: path.display().to_string(),
+                port: 0,
+                is_socket: true,
+            },
+        })
+    }
+
+    /// The path, if this is a Unix socket.
+    pub(crate) fn socket(&self) -> Option<&Path> {
+        self.is_socket.then(|| Path::new(&self.host))
+    }
+
+    /// The same place, to listen on.
+    pub(crate) fn to_address(&self) -> Address {
+        match self.socket() {
+            Some(path) => Address::Unix(path.to_owned()).with_tls(self.is_tls),
+            None => Address::Http(self.clone()),
+        }
+    }
+
+    /// The form in rosters. Whether members talk over TLS is a setting, and no part of it.
+    pub(crate) fn recorded(&self) -> String {
+        self.with_tls(false).to_string()
     }
 
     /// The host name or IP address; an IPv6 address has no brackets here.
     pub fn host(&self) -> &str {
-        self.host.trim_start_matches('[').trim_end_matches(']')
+        match self.is_socket {
+            true => "localhost",
+            false => self.host.trim_start_matches('[').trim_end_matches(']'),
+        }
     }
 
     /// The port; 0 lets the system choose.
@@ -114,7 +158,7 @@ impl Url {
 
     /// Whether both are the same host and port.
     pub(crate) fn is_same_place(&self, other: &Self) -> bool {
-        (&self.host, self.port) == (&other.host, other.port)
+        self.with_tls(other.is_tls) == *other
     }
 
     /// Whether it stands for all addresses of the machine. Other machines cannot dial such an
@@ -149,12 +193,16 @@ impl Url {
             is_tls,
             host: authority.host().to_ascii_lowercase(),
             port,
+            is_socket: false,
         })
     }
 }
 
 impl fmt::Display for Url {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_socket {
+            return self.to_address().fmt(f);
+        }
         let scheme = if self.is_tls { "https" } else { "http" };
         write!(f, "{scheme}://{}:{}", self.host, self.port)
     }

@@ -4,6 +4,7 @@
 use std::{
     io::{self, IoSlice},
     pin::Pin,
+    sync::{Arc, atomic::Ordering},
     task::{Context, Poll},
 };
 
@@ -13,6 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use crate::{
     authority::Names,
     keepalive::{Keepalive, Silence},
+    metrics::Metrics,
 };
 
 /// See the module.
@@ -22,15 +24,24 @@ pub(crate) struct ClientStream<S> {
     names: Names,
     /// `None` if the client may be silent for ever.
     silence: Option<Silence>,
+    metrics: Arc<Metrics>,
 }
 
 impl<S> ClientStream<S> {
-    pub(crate) fn new(stream: S, keepalive: Keepalive) -> Self {
+    pub(crate) fn new(stream: S, keepalive: Keepalive, metrics: Arc<Metrics>) -> Self {
         Self {
             stream,
             names: Names::default(),
             silence: keepalive.watch(),
+            metrics,
         }
+    }
+
+    fn count_sent(&self, bytes: usize) -> usize {
+        self.metrics
+            .sent_bytes
+            .fetch_add(bytes as u64, Ordering::Relaxed);
+        bytes
     }
 }
 
@@ -49,6 +60,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
                     let reason = "it speaks TLS, and this port plain text";
                     return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, reason)));
                 }
+                let received = &this.metrics.received_bytes;
+                received.fetch_add(arrived.len() as u64, Ordering::Relaxed);
                 this.names.pass(arrived);
                 if let Some(silence) = &mut this.silence {
                     silence.broken();
@@ -73,7 +86,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
+        Pin::new(&mut self.stream)
+            .poll_write(context, bytes)
+            .map_ok(|bytes| self.count_sent(bytes))
     }
 
     fn poll_write_vectored(
@@ -81,7 +96,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
+        Pin::new(&mut self.stream)
+            .poll_write_vectored(context, slices)
+            .map_ok(|bytes| self.count_sent(bytes))
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -102,7 +102,10 @@ fn status(gateway: &Gateway) -> v1::StatusResponse {
         header: gateway.header(status.revision, status.term),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         member_name: settings.name.clone(),
-        role: role_name(status.role).to_owned(),
+        role: match status.role {
+            Role::Follower if !gateway.votes() => "learner".to_owned(),
+            role => role_name(role).to_owned(),
+        },
         applied_index: status.applied,
         committed_index: status.committed,
         log_bytes: gateway.handle.log_bytes(),
@@ -110,8 +113,8 @@ fn status(gateway: &Gateway) -> v1::StatusResponse {
         keys: status.keys as u64,
         members: settings
             .topology
-            .members()
-            .iter()
+            .with(&status.roster)
+            .seated()
             .map(|member| describe(member, &status))
             .collect(),
         compacted_revision: status.compacted,
@@ -139,7 +142,7 @@ fn describe(member: &Member, status: &NodeStatus) -> v1::Member {
     let published = status.members.iter().find(|(id, _, _)| *id == member.id);
     v1::Member {
         id: member.id.0,
-        name: member.name.clone(),
+        name: published.map_or(&member.name, |(_, name, _)| name).clone(),
         peer_urls: vec![member.peer_url.to_string()],
         client_urls: published
             .map(|(_, _, urls)| urls.clone())

@@ -51,16 +51,17 @@ const _: () = assert!(STREAMS_MAX as usize >= limits::PENDING_COMMANDS_MAX);
 const _: () = assert!(STREAM_WINDOW_BYTES / 7 * 256 < CONNECTION_WINDOW_BYTES / 2);
 
 /// Serves connections until there are no more, or until `draining` resolves. Then it lets open
-/// connections finish their calls.
+/// connections finish their calls. Each may have `streams_max` calls open; 0 is no limit.
 pub(crate) async fn serve(
     routes: Routes,
     connections: ConnectionReceiver,
     keepalive: Keepalive,
+    streams_max: u32,
     draining: impl Future<Output = ()>,
 ) {
     let open = GracefulShutdown::new();
     tokio::select! {
-        () = accept(routes, connections, keepalive, &open) => {}
+        () = accept(routes, connections, keepalive, streams_max, &open) => {}
         () = draining => {}
     }
     open.shutdown().await;
@@ -70,9 +71,10 @@ async fn accept(
     routes: Routes,
     connections: ConnectionReceiver,
     keepalive: Keepalive,
+    streams_max: u32,
     open: &GracefulShutdown,
 ) {
-    let builder = Arc::new(builder(keepalive));
+    let builder = Arc::new(builder(keepalive, streams_max));
     let mut connections = pin!(net::incoming(connections));
     while let Some(connected) = connections.next().await {
         let Ok(connection) = connected else {
@@ -118,7 +120,11 @@ async fn serve_one(
         }
         routes.answer(request)
     };
-    let stream = TokioIo::new(ClientStream::new(stream, keepalive));
+    let stream = TokioIo::new(ClientStream::new(
+        stream,
+        keepalive,
+        Arc::clone(&gate.metrics),
+    ));
     let served = builder.serve_connection(stream, service_fn(answer));
     if let Err(error) = watcher.watch(served.into_owned()).await {
         match error.downcast_ref::<io::Error>() {
@@ -131,7 +137,7 @@ async fn serve_one(
     drop(place);
 }
 
-fn builder(keepalive: Keepalive) -> auto::Builder<TokioExecutor> {
+fn builder(keepalive: Keepalive, streams_max: u32) -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     // This timeout would also close idle connections, which clients keep for their next request.
     builder.http1().header_read_timeout(None);
@@ -140,7 +146,10 @@ fn builder(keepalive: Keepalive) -> auto::Builder<TokioExecutor> {
         .timer(TokioTimer::new())
         .keep_alive_interval(keepalive.ping_after())
         .keep_alive_timeout(YEAR)
-        .max_concurrent_streams(STREAMS_MAX)
+        .max_concurrent_streams(match streams_max {
+            0 => STREAMS_MAX,
+            given => given.min(STREAMS_MAX),
+        })
         .max_header_list_size(HEADERS_BYTES_MAX)
         .max_pending_accept_reset_streams(RESETS_MAX)
         .max_local_error_reset_streams(FAILED_EARLY_MAX)

@@ -50,12 +50,12 @@ use conclave_proto::etcd::{
 use tokio::time::{self, Instant};
 use tonic::{Code, Request, Response, Status, metadata::MetadataMap};
 
-pub(crate) use self::snapshot::Source as Snapshots;
 use self::{
     auth::AuthService, cluster::ClusterService, election::ElectionService, kv::KvService,
     lease::LeaseService, lock::LockService, maintenance::MaintenanceService, status::Error,
     watch::WatchService,
 };
+pub(crate) use self::{maintenance::checkpoint, snapshot::Source as Snapshots};
 use crate::{
     gateway::{Answer, Gateway},
     methods::Method,
@@ -75,7 +75,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 /// The [`Gateway`] with what only this API needs.
 #[derive(Clone, Debug)]
-pub(crate) struct Etcd(Arc<Gateway>);
+pub(crate) struct Etcd(pub(crate) Arc<Gateway>);
 
 impl Deref for Etcd {
     type Target = Gateway;

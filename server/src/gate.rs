@@ -38,7 +38,7 @@ pub(crate) struct Gate {
     /// Whether the common name in a client's certificate is that of a user.
     pub(crate) names_users: bool,
     refusals: Refusals,
-    metrics: Arc<Metrics>,
+    pub(crate) metrics: Arc<Metrics>,
 }
 
 /// What is spoken at an address.

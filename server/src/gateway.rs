@@ -124,6 +124,14 @@ impl Gateway {
         Reader::new(&self.readers, self.handle.clone(), &self.mailbox)
     }
 
+    /// Whether this member counts for majorities.
+    pub(crate) fn votes(&self) -> bool {
+        self.handle
+            .status()
+            .roster
+            .is_voter(self.settings.topology.own().id)
+    }
+
     /// A tag for a request that the client did not number.
     pub(crate) fn tag(&self) -> u64 {
         self.next_tag.fetch_add(1, Ordering::Relaxed) | (limits::REQUEST_NUMBER_MAX + 1)

@@ -97,7 +97,9 @@ async fn metrics(State(gateway): State<Arc<Gateway>>) -> Response {
         watched_sessions: gateway.hub.watched(),
         log_bytes: gateway.handle.log_bytes(),
         installs: gateway.handle.installs(),
-        links: gateway.peers.counters(),
+        id: gateway.settings.topology.own().id,
+        quota_bytes: gateway.settings.quota_bytes,
+        links: gateway.peers.reports(),
         queues: &queues,
         certificates: certificates(&gateway.settings),
     });

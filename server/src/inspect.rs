@@ -25,7 +25,7 @@ pub use conclave_core::log;
 
 use crate::{
     members,
-    storage::{CHECKPOINTS, LOG, StorageError, random},
+    storage::{CHECKPOINTS, LOG, StorageError, check_kind, random},
 };
 
 /// The contents of a data directory.
@@ -131,7 +131,10 @@ pub fn inspect(data_dir: &Path) -> Result<Inspection, StorageError> {
             let start = match chosen {
                 Ok(state) => Ok(Start::from(state.map(|state| state.applied()), &log)),
                 Err(RestoreError::NoCheckpoint { .. } | RestoreError::Gap { .. })
-                    if log.recovered.membership.voters.len() > 1 =>
+                    if log
+                        .recovered
+                        .membership
+                        .has_other_voters(log.recovered.identity.node) =>
                 {
                     Ok(Start::without_state(&log))
                 }
@@ -143,7 +146,7 @@ pub fn inspect(data_dir: &Path) -> Result<Inspection, StorageError> {
             (Some(log), start)
         }
         Ok(None) if is_begun => (None, Err(StorageError::LogGone { path: path() })),
-        Ok(None) => (None, Ok(Start::new())),
+        Ok(None) => (None, check_kind(data_dir).map(|()| Start::new())),
         Err(source) => {
             let path = path();
             (None, Err(StorageError::Log { path, source }))

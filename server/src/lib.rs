@@ -3,10 +3,12 @@
 //! In reading order:
 //!
 //! - [`options`] with `address`, `retention`, `tls` and [`duration`]: the settings of a server;
-//!   `topology` and `members`: the members of its cluster;
+//!   `topology` and `members`: the members of its cluster; `startup` and [`joining`]: how it learns
+//!   them;
 //! - [`server`]: starts and stops everything below;
 //! - [`storage`], [`inspect`], [`net`], [`shutdown`], `supervisor`: the data directory, a read-only
 //!   check of it, sockets, signals, systemd;
+//! - [`snapshot`]: backups in etcd's format; [`restore`]: a new cluster from one, or from a survivor;
 //! - `gate`: lets connections in, over TLS or in plain text; `exposure`: what anybody could do;
 //! - `connections`: client connections and HTTP on them, over `client_stream`. There `authority`
 //!   replaces `:authority` headers that the HTTP/2 library would refuse, and `keepalive` ends
@@ -55,6 +57,7 @@ mod gateway;
 mod health;
 mod http;
 pub mod inspect;
+pub mod joining;
 mod jwt;
 mod keepalive;
 mod keys;
@@ -73,6 +76,7 @@ mod peers;
 mod queue;
 mod readers;
 mod replicated;
+pub mod restore;
 mod retention;
 mod routes;
 mod saver;
@@ -82,9 +86,11 @@ pub mod server;
 mod services;
 mod session;
 pub mod shutdown;
+pub mod snapshot;
+mod startup;
 mod status;
 pub mod storage;
-mod supervisor;
+pub mod supervisor;
 mod tls;
 mod topology;
 mod turns;

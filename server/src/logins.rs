@@ -66,7 +66,9 @@ impl Logins {
     /// The user that a token was given for, or why it proves none. Either kind is accepted, so
     /// that the settings of members can be changed one by one.
     pub(crate) fn login(&self, auth: &Auth, token: &str) -> Result<Identity, String> {
-        match (login(auth, token), &self.jwt) {
+        // Anybody could sign with the empty key that a state has until its restore is finished.
+        let own = login(auth, token).filter(|_| !auth.key().is_empty());
+        match (own, &self.jwt) {
             (Some(login), _) => Ok(Caller::User(Arc::new(login)).into()),
             (None, Some(jwt)) => jwt.login(token),
             (None, None) => {

@@ -1,9 +1,9 @@
 //! `members.json` in the data directory: the members of the cluster, with their ids and addresses.
 //!
-//! It is written at a member's first start, and counts from then on instead of the `initial-*`
-//! flags, as in etcd. So a directory stays usable when addresses, names or the token in the flags
-//! change. Version 0.1.0 neither writes nor reads this file: it computes the same ids from its
-//! flags.
+//! It is written at a member's first start and at each change of members. It counts instead of the
+//! `initial-*` flags, as in etcd. So a directory stays usable when addresses, names or the token in
+//! the flags change. Version 0.1.0 neither writes nor reads this file: it computes the same ids from
+//! its flags.
 
 use std::{
     fmt::Write as _,
@@ -12,18 +12,21 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use conclave_core::ids::NodeId;
+use conclave_core::{
+    ids::NodeId,
+    roster::{Roster, Seat, Suffrage},
+};
+use prost::Message as _;
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
-    address::Url,
     options::DEFAULT_NAME,
     storage::StorageError,
     topology::{Member, Topology},
 };
 
-const FILE: &str = "members.json";
+pub(crate) const FILE: &str = "members.json";
 /// The version of the format. Newer ones are refused.
 const FORMAT: u64 = 1;
 
@@ -36,7 +39,9 @@ pub(crate) fn read(data_dir: &Path, name: &str) -> Result<Option<Topology>, Stor
     let Some(mut topology) = load(data_dir)? else {
         return Ok(None);
     };
-    if let Some(other) = topology.others().find(|member| member.name == name) {
+    if topology.own().name != name
+        && let Some(other) = topology.others().find(|member| member.name == name)
+    {
         return Err(StorageError::OtherMember {
             path: data_dir.to_owned(),
             found: topology.own().id,
@@ -82,7 +87,9 @@ fn describe(topology: &Topology) -> Value {
         json!({
             "id": member.id.to_string(),
             "name": member.name,
-            "peer_url": member.peer_url.with_tls(false).to_string(),
+            "peer_url": member.peer_url.recorded(),
+            "suffrage": member.suffrage.as_str_name(),
+            "incarnation": format!("{:x}", member.incarnation),
         })
     });
     json!({
@@ -90,6 +97,8 @@ fn describe(topology: &Topology) -> Value {
         "cluster": format!("{:x}", topology.cluster),
         "own": topology.own().id.to_string(),
         "members": members.collect::<Vec<_>>(),
+        "version": topology.version,
+        "removed": topology.removed.iter().map(NodeId::to_string).collect::<Vec<_>>(),
         "checksum": checksum(topology),
     })
 }
@@ -101,7 +110,13 @@ fn checksum(topology: &Topology) -> String {
         let url = member.peer_url.with_tls(false);
         write!(text, "\n{} {} {url}", member.id, member.name).expect("a string takes all");
     }
-    format!("{:x}", xxh3_64(text.as_bytes()))
+    let mut bytes = text.into_bytes();
+    // Founders have nothing more.
+    let is_founder = |it: &Member| it.suffrage == Suffrage::Voter && it.incarnation == 0;
+    if topology.version > 0 || !topology.members().iter().all(is_founder) {
+        bytes.extend(topology.roster().to_schema().encode_to_vec());
+    }
+    format!("{:x}", xxh3_64(&bytes))
 }
 
 fn parse(file: &Value) -> Option<Topology> {
@@ -110,15 +125,26 @@ fn parse(file: &Value) -> Option<Topology> {
     if file.get("format")?.as_u64()? != FORMAT {
         return None;
     }
-    let members = file.get("members")?.as_array()?.iter().map(|member| {
-        Some(Member {
-            id: NodeId(id(member, "id")?),
+    let seats = file.get("members")?.as_array()?.iter().map(|member| {
+        let suffrage = text(member, "suffrage").and_then(|it| Suffrage::from_str_name(&it));
+        let seat = Seat {
             name: text(member, "name")?,
-            peer_url: Url::parse(FILE, &text(member, "peer_url")?).ok()?,
-        })
+            peer_url: text(member, "peer_url")?,
+            suffrage: suffrage.unwrap_or_default(),
+            incarnation: id(member, "incarnation").unwrap_or_default(),
+        };
+        Some((NodeId(id(member, "id")?), seat))
     });
+    let removed = file["removed"].as_array().into_iter().flatten();
+    let removed = removed.map(|id| u64::from_str_radix(id.as_str()?, 16).ok().map(NodeId));
+    let roster = Roster {
+        version: file["version"].as_u64().unwrap_or_default(),
+        seats: seats.collect::<Option<_>>()?,
+        removed: removed.collect::<Option<_>>()?,
+    };
     let own = NodeId(id(file, "own")?);
-    let topology = Topology::of(id(file, "cluster")?, own, members.collect::<Option<_>>()?)?;
+    let own = Member::of(own, roster.seats.get(&own)?)?;
+    let topology = Topology::of(id(file, "cluster")?, &own, &roster);
     (text(file, "checksum")? == checksum(&topology)).then_some(topology)
 }
 

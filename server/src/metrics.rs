@@ -1,6 +1,9 @@
 //! Metrics in the text format of Prometheus.
 //!
-//! Dashboards rely on the names, so all of them are in one list.
+//! Dashboards rely on the names, so all of them are in one list, and those of etcd in another.
+
+mod etcd;
+mod histogram;
 
 use std::{
     fmt::Write as _,
@@ -10,14 +13,18 @@ use std::{
         atomic::{AtomicU64, Ordering},
     },
     task::{Context, Poll, ready},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-use conclave_core::replica::{Role, Status};
+use conclave_core::{
+    ids::NodeId,
+    replica::{Role, Status},
+};
 use conclave_primitives::queue::QueueInfo;
 use futures_util::Stream;
 use tonic::Code;
 
+use self::histogram::Histogram;
 use crate::{methods::Method, tls::Port};
 
 /// One time series, or several that differ in their labels.
@@ -147,6 +154,18 @@ const QUEUE_WORKERS: Metric = gauge(
     "conclave_queue_waiting",
     "Takes that wait for jobs, by queue.",
 );
+const MEMBERS: Metric = gauge(
+    "conclave_members",
+    "Members of the cluster, by whether they vote.",
+);
+const BACKUP_SAVED: Metric = gauge(
+    "conclave_snapshot_saved_timestamp_seconds",
+    "When the newest snapshot in --snapshot-dir was saved; 0: there is none.",
+);
+const BACKUPS_FAILED: Metric = counter(
+    "conclave_snapshot_failures_total",
+    "Snapshots that could not be saved to --snapshot-dir.",
+);
 const START_TIME: Metric = gauge(
     "process_start_time_seconds",
     "When the process started, in seconds since 1970.",
@@ -155,7 +174,7 @@ const RESIDENT: Metric = gauge("process_resident_memory_bytes", "Memory in use, 
 const CPU: Metric = counter("process_cpu_seconds_total", "Processor time used.");
 
 #[cfg(test)]
-const CATALOGUE: [Metric; 37] = [
+const CATALOGUE: [Metric; 40] = [
     REQUESTS,
     IN_FLIGHT,
     CONNECTIONS,
@@ -190,6 +209,9 @@ const CATALOGUE: [Metric; 37] = [
     QUEUE_JOBS,
     QUEUE_OLDEST,
     QUEUE_WORKERS,
+    MEMBERS,
+    BACKUP_SAVED,
+    BACKUPS_FAILED,
     START_TIME,
     RESIDENT,
     CPU,
@@ -207,12 +229,23 @@ pub(crate) struct Metrics {
     /// Open connections without TLS, by port.
     plain: [AtomicU64; Port::ALL.len()],
     started: SystemTime,
+    /// From and to clients.
+    pub(crate) received_bytes: AtomicU64,
+    pub(crate) sent_bytes: AtomicU64,
+    /// Writes of the log, each with its sync.
+    pub(crate) syncs: Histogram,
+    /// In seconds since 1970.
+    pub(crate) backup_saved: AtomicU64,
+    pub(crate) backups_failed: AtomicU64,
+    times_calls: bool,
 }
 
 #[derive(Debug, Default)]
 struct MethodCounters {
+    started: AtomicU64,
     in_flight: AtomicU64,
     answered: [AtomicU64; CODES],
+    times: Histogram,
 }
 
 impl Metrics {
@@ -223,6 +256,20 @@ impl Metrics {
             slow_readers: AtomicU64::new(0),
             plain: Default::default(),
             started: SystemTime::now(),
+            received_bytes: AtomicU64::new(0),
+            sent_bytes: AtomicU64::new(0),
+            syncs: Histogram::default(),
+            backup_saved: AtomicU64::new(0),
+            backups_failed: AtomicU64::new(0),
+            times_calls: false,
+        }
+    }
+
+    /// The same, with or without a histogram of the times of each method.
+    pub(crate) fn timing_calls(self, times_calls: bool) -> Self {
+        Self {
+            times_calls,
+            ..self
         }
     }
 
@@ -235,11 +282,13 @@ impl Metrics {
     /// Counts a request as in progress until the returned value is dropped.
     pub(crate) fn begin(self: &Arc<Self>, method: Method) -> InFlight {
         let counters = &self.methods[method as usize];
+        counters.started.fetch_add(1, Ordering::Relaxed);
         counters.in_flight.fetch_add(1, Ordering::Relaxed);
         InFlight {
             metrics: Arc::clone(self),
             method,
             code: Code::Cancelled,
+            began: self.times_calls.then(Instant::now),
         }
     }
 }
@@ -260,6 +309,7 @@ pub(crate) struct InFlight {
     metrics: Arc<Metrics>,
     method: Method,
     code: Code,
+    began: Option<Instant>,
 }
 
 impl InFlight {
@@ -279,6 +329,9 @@ impl Drop for InFlight {
         let counters = &self.metrics.methods[self.method as usize];
         counters.in_flight.fetch_sub(1, Ordering::Relaxed);
         counters.answered[self.code as usize].fetch_add(1, Ordering::Relaxed);
+        if let Some(began) = self.began {
+            counters.times.observe(began.elapsed());
+        }
     }
 }
 
@@ -313,6 +366,18 @@ pub(crate) struct LinkCounters {
     pub(crate) sent: AtomicU64,
     pub(crate) dropped: AtomicU64,
     pub(crate) received: AtomicU64,
+    pub(crate) sent_bytes: AtomicU64,
+    pub(crate) received_bytes: AtomicU64,
+    pub(crate) round_trips: Histogram,
+}
+
+/// The link to one member.
+#[derive(Debug)]
+pub(crate) struct LinkReport {
+    pub(crate) id: NodeId,
+    pub(crate) name: String,
+    pub(crate) is_connected: bool,
+    pub(crate) counters: Arc<LinkCounters>,
 }
 
 /// Values that are not counted by this process but read when metrics are requested.
@@ -323,8 +388,9 @@ pub(crate) struct Snapshot<'a> {
     pub(crate) watched_sessions: usize,
     pub(crate) log_bytes: u64,
     pub(crate) installs: u64,
-    /// For each other member: its name, whether it is connected, and its counters.
-    pub(crate) links: Vec<(&'a str, bool, &'a LinkCounters)>,
+    pub(crate) id: NodeId,
+    pub(crate) quota_bytes: u64,
+    pub(crate) links: Vec<LinkReport>,
     pub(crate) queues: &'a [QueueInfo],
     /// When the certificates end, in seconds since 1970.
     pub(crate) certificates: Vec<(Port, i64)>,
@@ -349,7 +415,10 @@ impl Metrics {
             page.series(CERTIFICATE_ENDS, &[("port", port.name())], ends_at);
         }
         page.one(SLOW_READERS, load(&self.slow_readers));
+        page.one(BACKUP_SAVED, load(&self.backup_saved));
+        page.one(BACKUPS_FAILED, load(&self.backups_failed));
         self.render_process(&mut page);
+        etcd::render(&mut page, self, snapshot);
         page.text
     }
 
@@ -388,15 +457,19 @@ impl Metrics {
     }
 }
 
-fn render_links(page: &mut Page, links: &[(&str, bool, &LinkCounters)]) {
+fn render_links(page: &mut Page, links: &[LinkReport]) {
     page.begin(PEER_CONNECTED);
-    for (name, connected, _) in links {
-        page.series(PEER_CONNECTED, &[("peer", name)], u8::from(*connected));
+    for link in links {
+        page.series(
+            PEER_CONNECTED,
+            &[("peer", &link.name)],
+            u8::from(link.is_connected),
+        );
     }
     let mut one = |metric, counter: fn(&LinkCounters) -> &AtomicU64| {
         page.begin(metric);
-        for (name, _, link) in links {
-            page.series(metric, &[("peer", name)], load(counter(link)));
+        for LinkReport { name, counters, .. } in links {
+            page.series(metric, &[("peer", name)], load(counter(counters)));
         }
     };
     one(PEER_SENT, |link| &link.sent);
@@ -428,6 +501,14 @@ fn render_status(page: &mut Page, snapshot: &Snapshot<'_>) {
     page.one(STATE_BYTES, status.state_bytes);
     page.one(NO_SPACE, u8::from(status.is_out_of_space()));
     page.one(TIMESTAMPS, status.timestamps);
+    let voters = status.roster.voters().count();
+    page.begin(MEMBERS);
+    page.series(MEMBERS, &[("role", "voter")], voters);
+    page.series(
+        MEMBERS,
+        &[("role", "learner")],
+        status.roster.seats.len() - voters,
+    );
     page.begin(CLOCKS);
     for (member, ahead_ms) in status.clocks.iter() {
         let published = status.members.iter().find(|(id, _, _)| id == member);
@@ -492,16 +573,23 @@ impl Page {
 
     fn one(&mut self, metric: Metric, value: impl std::fmt::Display) {
         self.begin(metric);
-        writeln!(self.text, "{} {value}", metric.name).expect("a string grows");
+        self.series(metric, &[], value);
     }
 
     fn series(&mut self, metric: Metric, labels: &[(&str, &str)], value: impl std::fmt::Display) {
+        self.sample(metric.name, labels, value);
+    }
+
+    fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: impl std::fmt::Display) {
         let labels: Vec<String> = labels
             .iter()
             .map(|(key, value)| format!("{key}=\"{}\"", escape(value)))
             .collect();
-        writeln!(self.text, "{}{{{}}} {value}", metric.name, labels.join(","))
-            .expect("a string grows");
+        let labels = match labels.is_empty() {
+            true => String::new(),
+            false => format!("{{{}}}", labels.join(",")),
+        };
+        writeln!(self.text, "{name}{labels} {value}").expect("a string grows");
     }
 }
 
@@ -521,14 +609,20 @@ mod tests {
     use super::*;
 
     fn rendered(metrics: &Metrics) -> String {
-        let counters = LinkCounters::default();
         metrics.render(&Snapshot {
             status: &Status::default(),
             member: "a \"b\"",
             watched_sessions: 3,
             log_bytes: 4,
             installs: 0,
-            links: vec![("c", true, &counters)],
+            links: vec![LinkReport {
+                id: NodeId(2),
+                name: "c".to_owned(),
+                is_connected: true,
+                counters: Arc::default(),
+            }],
+            id: NodeId(1),
+            quota_bytes: 5,
             queues: &[],
             certificates: vec![(Port::Peers, 7)],
         })
@@ -558,7 +652,8 @@ mod tests {
             let heading = format!("# TYPE {} {}\n", metric.name, metric.kind);
             assert_eq!(text.matches(&heading).count(), 1, "{}", metric.name);
         }
-        assert_eq!(text.matches("# TYPE").count(), CATALOGUE.len());
+        let (own, _) = text.split_once("# HELP etcd_").unwrap();
+        assert_eq!(own.matches("# TYPE").count(), CATALOGUE.len());
     }
 
     #[test]

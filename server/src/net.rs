@@ -93,7 +93,8 @@ fn resolve(url: &Url) -> Result<SocketAddr, BindError> {
     address.ok_or_else(|| unknown(io::ErrorKind::AddrNotAvailable.into()))
 }
 
-fn bind_tcp(address: SocketAddr) -> io::Result<TcpSocket> {
+/// A socket whose connections end if the other side vanishes.
+pub fn bind_tcp(address: SocketAddr) -> io::Result<TcpSocket> {
     let socket = if address.is_ipv4() {
         TcpSocket::new_v4()
     } else {
@@ -153,9 +154,9 @@ pub(crate) fn connections() -> (ConnectionSender, ConnectionReceiver) {
 }
 
 /// Limits client connections to the number of files that this process may open, minus
-/// [`FILES_RESERVED`]. First raises the soft limit to the hard one. The soft limit is usually low
+/// some for its own use. First raises the soft limit to the hard one. The soft limit is usually low
 /// for the sake of programs that use `select`, which this server does not.
-pub(crate) fn places_for_clients() -> Arc<Semaphore> {
+pub fn places_for_clients() -> Arc<Semaphore> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = Rlimit {
         current: maximum,

@@ -7,12 +7,16 @@
 
 use std::{collections::BTreeSet, path::PathBuf, thread};
 
-use conclave_core::{limits, replica::Retention};
+use conclave_core::{
+    limits::{self, VOTERS_MAX},
+    replica::Retention,
+};
 use conclave_tls::Protocol;
 
 pub use crate::{
     address::{Address, Url},
     retention::CompactionMode,
+    snapshot::Backups,
     tls::{PeerTls, TlsOptions},
     topology::{Member, Topology},
 };
@@ -21,7 +25,6 @@ use crate::{
     keepalive::Keepalive,
     retention::retention,
     tls::{Port, Tls},
-    topology::MEMBERS_MAX,
 };
 
 /// The name of a member that is given none.
@@ -80,6 +83,16 @@ pub struct Options {
     pub initial_cluster_state: ClusterState,
     /// Distinguishes clusters that have the same members.
     pub initial_cluster_token: String,
+    /// Whether this member makes a new cluster of its data, with itself as the only member.
+    pub force_new_cluster: bool,
+    /// How many members may be added as learners that do not vote.
+    pub max_learners: u32,
+    /// Whether this member saves snapshots from time to time.
+    pub backups: Option<Backups>,
+    /// How many calls one connection of a client may have open; 0 means as many as possible.
+    pub max_concurrent_streams: u32,
+    /// Whether metrics show how long calls take.
+    pub times_calls: bool,
     /// The time between two heartbeats of the leader, in milliseconds.
     pub heartbeat_interval_ms: u64,
     /// How long a member waits for a heartbeat before it campaigns, in milliseconds. 0 means 500,
@@ -144,6 +157,11 @@ impl Default for Options {
             initial_cluster: Vec::new(),
             initial_cluster_state: ClusterState::New,
             initial_cluster_token: "conclave-cluster".to_owned(),
+            force_new_cluster: false,
+            max_learners: 1,
+            backups: None,
+            max_concurrent_streams: 0,
+            times_calls: false,
             heartbeat_interval_ms: 100,
             election_timeout_ms: 0,
             listen_metrics_urls: Vec::new(),
@@ -174,7 +192,7 @@ impl Default for Options {
 pub enum ClusterState {
     /// The cluster is new, so an empty directory is expected.
     New,
-    /// The cluster already runs, so this member must have its directory.
+    /// The cluster already runs, and has a vacant seat for this member.
     Existing,
 }
 
@@ -188,11 +206,37 @@ impl Options {
     /// Whether the options list other members than the data directory does. Then the latter counts.
     pub(crate) fn lists_others(&self, recorded: &Topology) -> bool {
         let is_same = |settings: Settings| settings.topology.is_same_list(recorded);
-        !self.initial_cluster.is_empty() && !self.validate().is_ok_and(is_same)
+        recorded.version == 0
+            && !self.initial_cluster.is_empty()
+            && !self.validate().is_ok_and(is_same)
+    }
+
+    /// The members of a new cluster, by the name and the options that begin with `initial_` alone.
+    pub(crate) fn founders(&self) -> Result<Topology, OptionsError> {
+        check_name(&self.name)?;
+        self.topology(&[Url::localhost(2380)])
+    }
+
+    /// Where other members will reach this one. Checks all options but the list of the others.
+    pub fn peer_url(&self) -> Result<Url, OptionsError> {
+        let (alone, _) = self.split_cluster()?;
+        Ok(alone.topology.own().peer_url.clone())
+    }
+
+    /// The settings of this member without the others, and the addresses of those. A member that
+    /// joins needs no more of `initial_cluster`, in which members that have not started have no
+    /// name.
+    pub(crate) fn split_cluster(&self) -> Result<(Settings, Vec<Url>), OptionsError> {
+        let mut alone = self.clone();
+        let is_other = |it: &mut String| it.split_once('=').is_some_and(|it| it.0 != self.name);
+        let others = alone.initial_cluster.extract_if(.., is_other);
+        let others = others.filter_map(|entry| Some(entry.split_once('=')?.1.to_owned()));
+        let others = peer_urls("initial-cluster", &others.collect::<Vec<_>>())?;
+        Ok((alone.validate()?, others))
     }
 
     /// Where the member keeps its data.
-    pub(crate) fn data_dir(&self) -> PathBuf {
+    pub fn data_dir(&self) -> PathBuf {
         let given = self.data_dir.clone();
         given.unwrap_or_else(|| format!("{}.conclave", self.name).into())
     }
@@ -266,6 +310,9 @@ impl Options {
             },
             jwt: self.jwt()?,
             hold_upgrade: self.hold_upgrade,
+            max_learners: self.max_learners,
+            backups: self.backups.clone(),
+            max_concurrent_streams: self.max_concurrent_streams,
             io_threads: self.io_threads.unwrap_or_else(default_io_threads),
         })
     }
@@ -476,11 +523,11 @@ pub struct Settings {
     pub listen_client: Vec<Address>,
     /// At least one.
     pub advertise_client: Vec<Address>,
-    /// At least one, and no Unix sockets.
+    /// At least one.
     pub listen_peer: Vec<Address>,
     /// May be empty.
     pub listen_metrics: Vec<Address>,
-    /// The members of the cluster.
+    /// The members of the cluster at the start of this process.
     pub topology: Topology,
     /// See [`Options::heartbeat_interval_ms`].
     pub heartbeat_ms: u64,
@@ -518,6 +565,12 @@ pub struct Settings {
     pub jwt: Option<JwtOptions>,
     /// See [`Options::hold_upgrade`].
     pub hold_upgrade: bool,
+    /// See [`Options::max_learners`].
+    pub max_learners: u32,
+    /// See [`Options::backups`].
+    pub backups: Option<Backups>,
+    /// See [`Options::max_concurrent_streams`].
+    pub max_concurrent_streams: u32,
     /// See [`Options::io_threads`].
     pub io_threads: usize,
 }
@@ -537,10 +590,12 @@ fn addresses(flag: &'static str, texts: &[String]) -> Result<Vec<Address>, Optio
     addresses.collect()
 }
 
-/// Parses the addresses that a flag lists for other members. They are on other machines, so Unix
-/// sockets are refused.
+/// Parses the addresses that a flag lists for members.
 fn peer_urls(flag: &'static str, texts: &[String]) -> Result<Vec<Url>, OptionsError> {
-    texts.iter().map(|text| Url::parse(flag, text)).collect()
+    texts
+        .iter()
+        .map(|text| Url::parse_peer(flag, text))
+        .collect()
 }
 
 fn member(entry: &str) -> Result<(String, Url), OptionsError> {
@@ -550,10 +605,11 @@ fn member(entry: &str) -> Result<(String, Url), OptionsError> {
             entry: entry.to_owned(),
         })?;
     check_name(name)?;
-    Ok((name.to_owned(), Url::parse("initial-cluster", url)?))
+    Ok((name.to_owned(), Url::parse_peer("initial-cluster", url)?))
 }
 
-fn check_name(name: &str) -> Result<(), OptionsError> {
+/// Checks the name of a member.
+pub fn check_name(name: &str) -> Result<(), OptionsError> {
     let fits = (1..=MEMBER_NAME_BYTES_MAX).contains(&name.len());
     if fits && !name.contains(|c: char| c.is_control() || matches!(c, '=' | ',')) {
         return Ok(());
@@ -567,7 +623,7 @@ fn check_name(name: &str) -> Result<(), OptionsError> {
 fn places(listen: Vec<Url>, mode: PeerTls) -> Vec<Address> {
     let mut places: Vec<Address> = Vec::new();
     for url in listen {
-        let place = Address::Http(url.with_tls(mode != PeerTls::Off));
+        let place = url.with_tls(mode != PeerTls::Off).to_address();
         if url.port() == 0 || !places.contains(&place) {
             places.push(place);
         }
@@ -640,7 +696,7 @@ pub enum OptionsError {
     DuplicateName { name: String },
     #[error("--initial-cluster gives {url} to two members")]
     DuplicatePeerUrl { url: Url },
-    #[error("--initial-cluster has {members} members; at most {MEMBERS_MAX} are supported")]
+    #[error("--initial-cluster has {members} members; at most {VOTERS_MAX} are supported")]
     TooManyMembers { members: usize },
     #[error("two members have the same id by chance; change --initial-cluster-token")]
     IdCollision,

@@ -2,7 +2,8 @@
 //!
 //! Each member dials every other one and sends on its own connection. What arrives on accepted
 //! connections goes to the replica. Both sides first send a greeting; if the greetings do not
-//! match, the connection ends with a reason. `wire` has the format.
+//! match, the connection ends with a reason. Greetings come with the roster, so a member that was
+//! away learns who the members are now, even if it is refused. `wire` has the format.
 //!
 //! All of this runs on the node's thread, between its turns, so that a message costs no thread
 //! switch. The node only puts messages into a queue, so it never waits for the network.
@@ -28,16 +29,19 @@ use conclave_core::{
     ids::NodeId,
     node::Handle,
     replica::Fetch,
+    roster::Roster,
 };
 use conclave_primitives::Primitives;
-use conclave_proto::internal::{PeerGreeting, PeerMessage};
+use conclave_proto::internal::{self, PeerGreeting, PeerMessage, peer_message::Message};
+use tokio::sync::watch;
 
 use crate::{
     gate::Gate,
-    metrics::LinkCounters,
+    metrics::LinkReport,
     net,
     options::{Member, Topology},
 };
+pub(crate) use dial::ask_for_roster;
 pub(crate) use dialler::Dialler;
 use outbox::Outbox;
 
@@ -47,10 +51,17 @@ const PROTOCOL: u32 = 2;
 #[derive(Debug)]
 pub(crate) struct Peers {
     greeting: PeerGreeting,
-    links: BTreeMap<NodeId, Link>,
+    known: watch::Sender<Known>,
     dialler: Arc<Dialler>,
     /// Whether this leader refuses commands that other members forward.
     refuses_commands: AtomicBool,
+}
+
+/// The newest durable roster, and a link for each other member in it.
+#[derive(Debug, Default)]
+struct Known {
+    roster: Roster,
+    links: BTreeMap<NodeId, Link>,
 }
 
 #[derive(Clone, Debug)]
@@ -69,20 +80,62 @@ impl Peers {
             boot,
             protocol: PROTOCOL,
         };
-        let link = |member: &Member| {
-            (
-                member.id,
-                Link {
-                    member: member.clone(),
-                    outbox: Arc::default(),
-                },
-            )
-        };
-        Self {
+        let peers = Self {
             greeting,
-            links: topology.others().map(link).collect(),
+            known: watch::Sender::default(),
             dialler: Arc::new(dialler),
             refuses_commands: AtomicBool::new(false),
+        };
+        peers.follow(topology);
+        peers
+    }
+
+    /// Has links to these members from now on, and to no others.
+    pub(crate) fn follow(&self, topology: &Topology) {
+        self.known.send_modify(|known| {
+            let links = topology.others().map(|member| {
+                let mut member = member.clone();
+                if member.name.is_empty() {
+                    member.name = member.id.to_string();
+                }
+                let outbox = known.links.remove(&member.id).map(|link| link.outbox);
+                let outbox = outbox.unwrap_or_default();
+                (member.id, Link { member, outbox })
+            });
+            known.links = links.collect();
+            known.roster = topology.roster();
+        });
+    }
+
+    fn link(&self, peer: NodeId) -> Option<Link> {
+        self.known.borrow().links.get(&peer).cloned()
+    }
+
+    /// For the first frame of a connection. Every member knows the founders.
+    fn changed_roster(&self) -> Option<internal::Roster> {
+        let roster = &self.known.borrow().roster;
+        (roster.version > 0).then(|| roster.to_schema())
+    }
+
+    /// Resolves once the members are such.
+    async fn until(&self, is_so: impl FnMut(&Known) -> bool) {
+        // Fails only without the sender, which is in `self`.
+        self.known.subscribe().wait_for(is_so).await.ok();
+    }
+
+    /// Refuses a member that has lost its directory, and with it its votes.
+    fn check_directory(&self, theirs: &PeerGreeting) -> Result<(), String> {
+        let node = NodeId(theirs.node);
+        match self
+            .known
+            .borrow()
+            .roster
+            .is_taken_from(node, theirs.incarnation)
+        {
+            true => Err(format!(
+                "member {node} is known with another data directory"
+            )),
+            false => Ok(()),
         }
     }
 
@@ -96,38 +149,36 @@ impl Peers {
     /// Queues messages for other members. Never waits; returns the messages that a link cannot
     /// take.
     pub(crate) fn send(&self, messages: Vec<(NodeId, PeerMessage)>) -> Vec<(NodeId, PeerMessage)> {
+        let links = &self.known.borrow().links;
         let mut unsent = Vec::new();
         for (to, message) in messages {
-            let refused = match self.links.get(&to) {
+            let refused = match links.get(&to) {
                 Some(link) => link.outbox.push(message).err(),
                 None => Some(message),
             };
             unsent.extend(refused.map(|message| (to, message)));
         }
-        self.links.values().for_each(|link| link.outbox.wake());
+        links.values().for_each(|link| link.outbox.wake());
         unsent
     }
 
     /// Fetches a checkpoint from another member, see
     /// [`Outlets::fetch`](conclave_core::node::Outlets::fetch). Never waits.
     pub(crate) fn fetch(&self, fetch: Fetch, sink: Sink) {
-        if let Some(link) = self.links.get(&fetch.from) {
-            fetch::start(link, &self.dialler, self.greeting, fetch, sink);
+        if let Some(link) = self.link(fetch.from) {
+            fetch::start(&link, &self.dialler, self.greeting, fetch, sink);
         }
     }
 
-    /// For each other member: its name, whether the link is up, and its counters.
-    pub(crate) fn counters(&self) -> Vec<(&str, bool, &LinkCounters)> {
-        self.links
-            .values()
-            .map(|link| {
-                (
-                    link.member.name.as_str(),
-                    link.outbox.is_open(),
-                    link.outbox.counters(),
-                )
-            })
-            .collect()
+    /// The links to the other members, for metrics.
+    pub(crate) fn reports(&self) -> Vec<LinkReport> {
+        let report = |link: &Link| LinkReport {
+            id: link.member.id,
+            name: link.member.name.clone(),
+            is_connected: link.outbox.is_open(),
+            counters: Arc::clone(link.outbox.counters()),
+        };
+        self.known.borrow().links.values().map(report).collect()
     }
 
     /// Dials the other members and serves their connections, for ever. The tasks end with the
@@ -138,9 +189,7 @@ impl Peers {
         checkpoints: FjallCheckpoints,
         listeners: Vec<(StdListener, Arc<Gate>)>,
     ) {
-        for &peer in self.links.keys() {
-            tokio::spawn(dial::keep_link(Arc::clone(&self), peer, handle.clone()));
-        }
+        tokio::spawn(dial::keep_links(Arc::clone(&self), handle.clone()));
         let (sender, connections) = net::connections();
         for (listener, gate) in listeners {
             let accept = net::accept(listener, gate, vec![sender.clone()], None, || ());
@@ -148,5 +197,13 @@ impl Peers {
         }
         let sender = fetch::Sender::new(checkpoints, handle.clone());
         accept::serve(self, handle, sender, connections).await;
+    }
+}
+
+/// Passes the roster of a greeting to the replica.
+fn deliver_roster(handle: &Handle<Primitives>, from: NodeId, roster: Option<internal::Roster>) {
+    if let Some(roster) = roster {
+        let message = Some(Message::Roster(roster));
+        handle.peer(from, [PeerMessage { message }]);
     }
 }

@@ -17,6 +17,8 @@ use conclave_core::{
 };
 use tokio::sync::Notify;
 
+use crate::metrics::Metrics;
+
 const GOES_ON_FOR: Duration = Duration::from_micros(limits::TURNS_DURING_SAVE_US);
 
 const LIVES: &str = "the thread that writes the log lives as long as who gives it work";
@@ -34,13 +36,13 @@ pub(crate) struct Saver {
 
 impl Saver {
     /// Starts the thread. It notifies `done` after each save.
-    pub(crate) fn start(done: Arc<Notify>) -> io::Result<Self> {
+    pub(crate) fn start(done: Arc<Notify>, metrics: Arc<Metrics>) -> io::Result<Self> {
         let (to, saves) = mpsc::channel::<Save<FileDisk>>();
         let (saved, from) = mpsc::channel();
         let save_all = move || {
             for save in saves {
                 // An error means that the `Saver` was dropped.
-                saved.send(save.run()).ok();
+                saved.send(timed(save, &metrics)).ok();
                 done.notify_one();
             }
         };
@@ -74,6 +76,16 @@ impl Saver {
         self.since = self.since.filter(|_| saved.is_none());
         saved
     }
+}
+
+/// Runs a save on this thread, and notes how long its sync took.
+pub(crate) fn timed(save: Save<FileDisk>, metrics: &Metrics) -> Saved<FileDisk> {
+    let began = (!save.is_empty()).then(Instant::now);
+    let saved = save.run();
+    if let Some(began) = began {
+        metrics.syncs.observe(began.elapsed());
+    }
+    saved
 }
 
 impl Drop for Saver {

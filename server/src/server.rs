@@ -22,7 +22,7 @@ use std::{
 use conclave_core::{
     checkpoint::Writer,
     limits,
-    node::{self, Outlets, Stores},
+    node::{self, Outlets, RosterOutlet, Stores},
     replica::{Config, Fatal, Role, Status},
 };
 use conclave_primitives::Primitives;
@@ -45,8 +45,8 @@ use crate::{
     gateway::{Gateway, Parts},
     health::HealthService,
     http,
+    joining::JoinError,
     jwt::{Jwt, JwtError},
-    keepalive::Keepalive,
     logins::Logins,
     mailbox::Mailbox,
     members,
@@ -55,9 +55,11 @@ use crate::{
     options::{Address, Options, OptionsError, Settings},
     peers::{Dialler, Peers},
     readers::Readers,
+    restore::{self, RestoreError},
     routes::Routes,
     schedules,
     shutdown::{Requests, Shutdown},
+    snapshot, startup,
     storage::{self, Storage, StorageError},
     supervisor,
     tls::{Port, Tls},
@@ -136,7 +138,7 @@ enum Phase {
 impl Server {
     /// Binds the addresses, opens the data directory, and starts the threads.
     pub fn start(options: &Options) -> Result<Self, ServerError> {
-        let settings = settings(options)?;
+        let mut settings = startup::settings(options)?;
         let jwt = settings.jwt.as_ref().map(Jwt::open).transpose()?;
         let logins = Logins::new(settings.bcrypt_cost, jwt);
         let control = runtime()?;
@@ -146,8 +148,9 @@ impl Server {
         let clients = bind_all(&settings.listen_client)?;
         let peers = bind_all(&settings.listen_peer)?;
         let metrics = bind_all(&settings.listen_metrics)?;
+        restore::force_if(options.force_new_cluster, &mut settings)?;
         let storage = Storage::open(&settings)?;
-        let metered = Arc::new(Metrics::new());
+        let metered = Arc::new(Metrics::new().timing_calls(options.times_calls));
         let gate = client_gates(&settings, &metered)?;
         let peer_gate = peer_gate(&settings, &metered)?;
         let clients = listen_all(clients, &gate)?;
@@ -258,14 +261,19 @@ impl Server {
         let mailbox = Arc::clone(&gateway.mailbox);
         tokio::spawn(async move { mailbox.deliver().await });
         tokio::spawn(caller::as_member(schedules::keep(Arc::clone(&gateway))));
+        tokio::spawn(caller::as_member(snapshot::keep_saving(Arc::clone(
+            &gateway,
+        ))));
         let serves = std::mem::take(&mut self.serves);
         tokio::spawn(warn_of_dangers(
             Arc::clone(&gateway),
             self.addresses.clone(),
         ));
+        tokio::spawn(warn_if_unreached(Arc::clone(&gateway)));
         tokio::spawn(report_health(gateway, serves, self.phase.subscribe()));
         tokio::select! {
             () = self.watch_replica() => Ok(true),
+            () = self.removed() => Ok(self.drain(&mut shutdown).await),
             () = shutdown.next() => Ok(self.drain(&mut shutdown).await),
         }
     }
@@ -288,7 +296,7 @@ impl Server {
             tokio::spawn(serve_connections(
                 routes,
                 connections,
-                self.gateway.settings.keepalive,
+                Arc::clone(&self.gateway.settings),
                 self.phase.subscribe(),
             ));
         }
@@ -302,11 +310,23 @@ impl Server {
         while !self.replica.is_finished() {
             let status = self.gateway.handle.status();
             if (status.leader, status.term, status.role) != (seen.leader, seen.term, seen.role) {
-                log_leader(&status, seen.leader.is_some(), &self.gateway.settings);
+                log_leader(&status, seen.leader.is_some());
                 seen = Status::clone(&status);
             }
             time::sleep(WATCH_EVERY).await;
         }
+    }
+
+    /// Resolves when this member knows that it was removed.
+    async fn removed(&self) {
+        while !self.gateway.handle.status().is_removed {
+            time::sleep(WATCH_EVERY).await;
+        }
+        tracing::warn!(
+            data_dir = %self.gateway.settings.data_dir.display(),
+            "this member was removed from the cluster; to come back, delete the data directory, \
+             and start with --join"
+        );
     }
 
     /// Stops as [`Server::leave`] does. Returns false if a second request to stop came meanwhile,
@@ -346,7 +366,8 @@ impl Server {
             settings,
             ..
         } = &*self.gateway;
-        if handle.status().role == Role::Leader && settings.topology.others().next().is_some() {
+        let status = handle.status();
+        if status.role == Role::Leader && status.roster.seats.len() > 1 {
             peers.refuse_commands();
             // The next heartbeat tells the other members at the latest which commands were
             // committed.
@@ -361,30 +382,11 @@ impl Server {
     }
 }
 
-fn runtime() -> Result<Runtime, ServerError> {
+pub(crate) fn runtime() -> Result<Runtime, ServerError> {
     Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(ServerError::Thread)
-}
-
-/// Completes the options with the members that the data directory names, and reads the files that
-/// they name.
-fn settings(options: &Options) -> Result<Settings, ServerError> {
-    let recorded = members::read(&options.data_dir(), &options.name)?;
-    if let Some(recorded) = &recorded
-        && options.lists_others(recorded)
-    {
-        tracing::warn!("--initial-cluster has other members than the data directory, which counts");
-    }
-    let settings = options.validate_with(recorded)?;
-    for tls in [&settings.client_tls, &settings.peer_tls]
-        .into_iter()
-        .flatten()
-    {
-        tls.check_files()?;
-    }
-    Ok(settings)
 }
 
 /// Reserves each address. One that is given with and without TLS is one socket that speaks both.
@@ -461,6 +463,8 @@ fn open_node(
         quota_bytes: settings.quota_bytes,
         watch_queue_bytes: limits::WATCH_QUEUE_BYTES_MAX,
         hold_upgrade: settings.hold_upgrade,
+        roster: Arc::new(settings.topology.roster()),
+        login_key: storage::random_key(),
     };
     let incarnation = recovered.identity.incarnation;
     let dialler = Dialler::new(settings.peer_mode, settings.peer_tls.as_ref())?;
@@ -472,7 +476,8 @@ fn open_node(
         .map(|_| Arc::default())
         .collect();
     let arrived = Arc::new(Notify::new());
-    let outlets = outlets(&arrived, &peers, &hub, &readers, &mailboxes);
+    let roster = follow_roster(&settings, &peers);
+    let outlets = outlets(roster, &arrived, &peers, &hub, &readers, &mailboxes);
     let stores = Stores {
         log,
         recovered,
@@ -493,12 +498,33 @@ fn open_node(
         logins,
         mailboxes,
     });
-    let turns = turns::run(node, arrived, Arc::clone(log_is_closed));
+    let turns = turns::run(
+        node,
+        arrived,
+        Arc::clone(log_is_closed),
+        Arc::clone(&gateway.metrics),
+    );
     Ok((gateway, turns))
+}
+
+/// Writes each new roster to the data directory, and has the links follow it.
+fn follow_roster(settings: &Settings, peers: &Arc<Peers>) -> RosterOutlet {
+    let (at_start, data_dir) = (settings.topology.clone(), settings.data_dir.clone());
+    let peers = Arc::clone(peers);
+    Box::new(move |roster| {
+        let topology = at_start.with(roster);
+        members::write(&data_dir, &topology)?;
+        peers.follow(&topology);
+        let members = topology.seated();
+        let members = members.map(|it| format!("{} {} {:?}", it.id, it.peer_url, it.suffrage));
+        tracing::info!(members = ?members.collect::<Vec<_>>(), "the members have changed");
+        Ok(())
+    })
 }
 
 /// The callbacks through which the node sends everything.
 fn outlets(
+    roster: RosterOutlet,
     arrived: &Arc<Notify>,
     peers: &Arc<Peers>,
     hub: &Arc<SessionHub>,
@@ -510,6 +536,7 @@ fn outlets(
         move || mailboxes.iter().for_each(|mailbox| mailbox.post())
     };
     Outlets {
+        roster,
         wake: Box::new({
             let arrived = Arc::clone(arrived);
             move || arrived.notify_one()
@@ -578,7 +605,7 @@ fn serve_clients(
     let serve = async move {
         tokio::select! {
             () = gateway.mailbox.deliver() => {}
-            () = serve_connections(routes, connections, gateway.settings.keepalive, phases) => {}
+            () = serve_connections(routes, connections, Arc::clone(&gateway.settings), phases) => {}
         }
     };
     (sender, serve)
@@ -606,11 +633,12 @@ fn spawn<T: Send + 'static>(
 async fn serve_connections(
     routes: Routes,
     connections: ConnectionReceiver,
-    keepalive: Keepalive,
+    settings: Arc<Settings>,
     phases: watch::Receiver<Phase>,
 ) {
     let draining = until(phases.clone(), Phase::Draining, pending::<()>());
-    let served = connections::serve(routes, connections, keepalive, draining);
+    let (keepalive, streams) = (settings.keepalive, settings.max_concurrent_streams);
+    let served = connections::serve(routes, connections, keepalive, streams, draining);
     until(phases, Phase::Stopped, served).await;
 }
 
@@ -669,6 +697,20 @@ fn peer_gate(settings: &Settings, metrics: &Arc<Metrics>) -> Result<Arc<Gate>, S
     Ok(Arc::new(gate))
 }
 
+/// A new member with a wrong address reaches the others, so nothing else in its log looks wrong.
+async fn warn_if_unreached(gateway: Arc<Gateway>) {
+    time::sleep(Duration::from_millis(10 * gateway.settings.election_ms)).await;
+    if !gateway.votes() && gateway.handle.status().leader.is_none() {
+        let own = gateway.settings.topology.own();
+        tracing::warn!(
+            "no leader has reached this member at {}; if that address is wrong, run `conclave \
+             member update {} --peer-urls URL`",
+            own.peer_url,
+            own.id
+        );
+    }
+}
+
 /// Once this member knows whether the cluster has users.
 async fn warn_of_dangers(gateway: Arc<Gateway>, addresses: Addresses) {
     while http::is_ready(&gateway).await.is_err() {
@@ -715,7 +757,7 @@ fn log_idle_tls(settings: &Settings) {
     }
 }
 
-fn log_leader(status: &Status, had_leader: bool, settings: &Settings) {
+fn log_leader(status: &Status, had_leader: bool) {
     let (term, role) = (status.term, role_name(status.role));
     let Some(leader) = status.leader else {
         if had_leader {
@@ -725,9 +767,10 @@ fn log_leader(status: &Status, had_leader: bool, settings: &Settings) {
         }
         return;
     };
-    let name = settings
-        .topology
-        .member(leader)
+    let name = status
+        .roster
+        .seats
+        .get(&leader)
         .map_or("", |member| member.name.as_str());
     let leads = status.role == Role::Leader;
     tracing::info!(term = status.term, leader = name, id = %leader, leads, "a leader is known");
@@ -742,6 +785,15 @@ pub enum ServerError {
     /// The data directory cannot be used.
     #[error(transparent)]
     Storage(#[from] StorageError),
+    /// The server has an empty data directory, and cannot join the cluster.
+    #[error(transparent)]
+    Join(#[from] JoinError),
+    /// The server cannot make a new cluster of its data.
+    #[error(transparent)]
+    Restore(#[from] RestoreError),
+    /// The directory for snapshots cannot be written.
+    #[error("--snapshot-dir cannot be written")]
+    Backups(#[source] io::Error),
     /// The server cannot listen on an address.
     #[error(transparent)]
     Bind(#[from] BindError),

@@ -7,6 +7,7 @@
 //!     checkpoints/    the state at two moments, from which the log goes on; created
 //!                     after the log, so if this directory exists, there was a log
 //!     members.json    the members of the cluster, see `members`
+//!     restore.*/, before-force/, forced    of a restore or a forced start, see `restore`
 //!     fixtures/       certificates that the server made for itself
 //! ```
 
@@ -34,6 +35,7 @@ use rustix::{
 use crate::{
     members,
     options::{ClusterState, Settings, Topology},
+    restore,
 };
 
 pub(crate) const LOG: &str = "log";
@@ -51,6 +53,18 @@ pub(crate) struct Storage {
     pub(crate) checkpoints: FjallCheckpoints,
 }
 
+/// Whether a start would find nothing in this directory, and begin anew.
+pub fn is_new(data_dir: &Path) -> bool {
+    let signs = [
+        CHECKPOINTS,
+        members::FILE,
+        OF_ETCD,
+        restore::READY,
+        restore::UNFINISHED,
+    ];
+    !signs.iter().any(|sign| data_dir.join(sign).exists())
+}
+
 impl Storage {
     /// Locks the directory for this process, and opens its log or creates one.
     pub(crate) fn open(settings: &Settings) -> Result<Self, StorageError> {
@@ -59,9 +73,7 @@ impl Storage {
             path: path.clone(),
             source,
         };
-        if path.join(OF_ETCD).is_dir() && !path.join(LOG).is_dir() {
-            return Err(StorageError::OfEtcd { path: path.clone() });
-        }
+        check_kind(path)?;
         make_durable(path).map_err(failed)?;
         let unusable = |source| StorageError::Log {
             path: path.clone(),
@@ -91,9 +103,7 @@ impl Storage {
         if is_begun {
             return Err(StorageError::LogGone { path: path.clone() });
         }
-        if settings.cluster_state == ClusterState::Existing {
-            return Err(StorageError::EmptyButExisting { path: path.clone() });
-        }
+        check_may_begin(settings)?;
         let recovered = first_contents(&settings.topology, random());
         let Recovered {
             identity,
@@ -101,8 +111,10 @@ impl Storage {
             ..
         } = recovered.clone();
         let state = Some(State::new(identity.cluster));
-        let log = Log::create(disk(path)?, identity, membership).map_err(unusable)?;
+        let disk = disk(path)?;
+        // Before the log, since no flag says which id a member that joins has.
         members::write(path, &settings.topology).map_err(failed)?;
+        let log = Log::create(disk, identity, membership).map_err(unusable)?;
         Ok(Self {
             log,
             recovered,
@@ -113,8 +125,29 @@ impl Storage {
     }
 }
 
+/// Refuses a directory that has no log, but other data that the operator means to serve.
+pub(crate) fn check_kind(data_dir: &Path) -> Result<(), StorageError> {
+    let (has, path) = (|name| data_dir.join(name).is_dir(), data_dir.to_owned());
+    match (has(LOG), has(OF_ETCD), has(restore::UNFINISHED)) {
+        (false, true, _) => Err(StorageError::OfEtcd { path }),
+        (false, _, true) => Err(StorageError::RestoreUnfinished { path }),
+        _ => Ok(()),
+    }
+}
+
+/// Only the founder of a new cluster and a member that was just added may begin without a log.
+fn check_may_begin(settings: &Settings) -> Result<(), StorageError> {
+    let (path, topology) = (settings.data_dir.clone(), &settings.topology);
+    match settings.cluster_state {
+        _ if topology.own().seat().is_vacant() => Ok(()),
+        _ if topology.version > 0 => Err(StorageError::LogGone { path }),
+        ClusterState::Existing => Err(StorageError::EmptyButExisting { path }),
+        ClusterState::New => Ok(()),
+    }
+}
+
 /// Opens the directory of the log and locks it for this process.
-fn disk(data_dir: &Path) -> Result<FileDisk, StorageError> {
+pub(crate) fn disk(data_dir: &Path) -> Result<FileDisk, StorageError> {
     FileDisk::open(data_dir.join(LOG)).map_err(|source| {
         let path = data_dir.to_owned();
         match source.kind() {
@@ -124,9 +157,9 @@ fn disk(data_dir: &Path) -> Result<FileDisk, StorageError> {
     })
 }
 
-fn first_contents(topology: &Topology, incarnation: u64) -> Recovered {
+pub(crate) fn first_contents(topology: &Topology, incarnation: u64) -> Recovered {
     let node = topology.own().id;
-    let voters: Vec<NodeId> = topology.members().iter().map(|member| member.id).collect();
+    let voters: Vec<NodeId> = topology.roster().voters().collect();
     Recovered {
         identity: Identity {
             cluster: topology.cluster,
@@ -137,7 +170,7 @@ fn first_contents(topology: &Topology, incarnation: u64) -> Recovered {
         // A cluster's only member is admitted at once: no other member can remember an older
         // directory of it.
         membership: Membership {
-            admitted: voters.len() == 1,
+            admitted: voters == [node],
             voters,
             ..Membership::default()
         },
@@ -186,9 +219,14 @@ pub(crate) fn random() -> u64 {
     u64::from_le_bytes(bytes).max(1)
 }
 
+/// A new key to sign login tokens with.
+pub(crate) fn random_key() -> bytes::Bytes {
+    (0..4).flat_map(|_| random().to_be_bytes()).collect()
+}
+
 /// Creates a directory, with its parents, and syncs their names. Otherwise a crash could remove the
 /// directory with all acknowledged commands.
-fn make_durable(path: &Path) -> io::Result<()> {
+pub(crate) fn make_durable(path: &Path) -> io::Result<()> {
     let parent = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
@@ -219,8 +257,9 @@ pub enum StorageError {
     #[error("data directory {}", path.display())]
     Io { path: PathBuf, source: io::Error },
     #[error(
-        "{} is damaged, or of a newer version: restore it, or remove it, and the next start takes the \
-         members from --initial-cluster",
+        "{} is damaged, or of a newer version: restore it, or replace the member. If this member \
+         founded the cluster, remove the file, and the next start takes the members from \
+         --initial-cluster",
         path.display()
     )]
     Members { path: PathBuf },
@@ -259,17 +298,19 @@ pub enum StorageError {
     )]
     MembersChanged { path: PathBuf },
     #[error(
-        "--initial-cluster-state is existing, but data directory {} is empty; restore it. \
-         Adding members to a running cluster is not supported yet",
+        "--initial-cluster-state is existing, but data directory {} is empty; restore it, or \
+         name the other members with --initial-cluster or --join",
         path.display()
     )]
     EmptyButExisting { path: PathBuf },
     #[error(
-        "{} has the data of etcd, which Conclave cannot read: give it another --data-dir, and copy \
-         the keys from the running etcd with `etcdctl make-mirror`",
+        "{} has the data of etcd: give Conclave another --data-dir, and fill that with `conclave \
+         snapshot restore`, from a snapshot of etcd",
         path.display()
     )]
     OfEtcd { path: PathBuf },
+    #[error("a restore into {} did not finish: run it again", path.display())]
+    RestoreUnfinished { path: PathBuf },
 }
 
 #[cfg(test)]

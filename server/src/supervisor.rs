@@ -14,12 +14,12 @@ use std::{
 };
 
 /// Clients and members can connect.
-pub(crate) const READY: &str = "READY=1";
+pub const READY: &str = "READY=1";
 /// The server has begun to stop.
-pub(crate) const STOPPING: &str = "STOPPING=1";
+pub const STOPPING: &str = "STOPPING=1";
 
 /// Sends a state to the socket in `NOTIFY_SOCKET`. Does nothing if that is not set.
-pub(crate) fn notify(state: &str) {
+pub fn notify(state: &str) {
     let socket = env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty());
     if let Some(socket) = socket
         && let Err(error) = send(&socket, state)

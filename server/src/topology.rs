@@ -3,13 +3,14 @@
 
 use std::collections::BTreeSet;
 
-use conclave_core::ids::NodeId;
+use conclave_core::{
+    ids::NodeId,
+    limits::VOTERS_MAX,
+    roster::{Roster, Seat, Suffrage},
+};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{address::Url, options::OptionsError};
-
-/// More voters would make every write slower and add little safety.
-pub(crate) const MEMBERS_MAX: usize = 7;
 
 /// The members of the cluster, and which of them this one is.
 ///
@@ -21,7 +22,11 @@ pub struct Topology {
     /// The cluster's id; never 0.
     pub cluster: u64,
     own: NodeId,
+    /// With this member, even if it was removed.
     members: Vec<Member>,
+    /// See [`Roster::version`].
+    pub(crate) version: u64,
+    pub(crate) removed: BTreeSet<NodeId>,
 }
 
 /// One member of the cluster.
@@ -29,10 +34,36 @@ pub struct Topology {
 pub struct Member {
     /// Its id.
     pub id: NodeId,
-    /// Its name, unique in the cluster.
+    /// Its name, unique in the cluster; empty until a member that was added has started.
     pub name: String,
     /// The address at which the other members reach it.
     pub peer_url: Url,
+    /// Whether it votes.
+    pub suffrage: Suffrage,
+    /// See [`Seat::incarnation`].
+    pub incarnation: u64,
+}
+
+impl Member {
+    /// `None` if the address cannot be read, which no member lets into a roster.
+    pub(crate) fn of(id: NodeId, seat: &Seat) -> Option<Self> {
+        Some(Self {
+            id,
+            name: seat.name.clone(),
+            peer_url: Url::parse_peer("roster", &seat.peer_url).ok()?,
+            suffrage: seat.suffrage,
+            incarnation: seat.incarnation,
+        })
+    }
+
+    pub(crate) fn seat(&self) -> Seat {
+        Seat {
+            name: self.name.clone(),
+            peer_url: self.peer_url.recorded(),
+            suffrage: self.suffrage,
+            incarnation: self.incarnation,
+        }
+    }
 }
 
 impl Topology {
@@ -42,7 +73,7 @@ impl Topology {
         members: Vec<(String, Url)>,
         token: &str,
     ) -> Result<Self, OptionsError> {
-        if members.len() > MEMBERS_MAX {
+        if members.len() > VOTERS_MAX {
             return Err(OptionsError::TooManyMembers {
                 members: members.len(),
             });
@@ -53,7 +84,7 @@ impl Topology {
             if !names.insert(name) {
                 return Err(OptionsError::DuplicateName { name: name.clone() });
             }
-            if !addresses.insert((url.host(), url.port())) {
+            if !addresses.insert(url.recorded()) {
                 return Err(OptionsError::DuplicatePeerUrl { url: url.clone() });
             }
         }
@@ -61,6 +92,8 @@ impl Topology {
             id: member_id(&peer_url, token),
             name,
             peer_url,
+            suffrage: Suffrage::Voter,
+            incarnation: 0,
         });
         let mut members: Vec<Member> = members.collect();
         members.sort_by_key(|member| member.id);
@@ -78,18 +111,49 @@ impl Topology {
             cluster,
             own,
             members,
+            version: 0,
+            removed: BTreeSet::new(),
         })
     }
 
-    /// Members whose ids are known; `None` if `own` is not among them.
-    pub(crate) fn of(cluster: u64, own: NodeId, mut members: Vec<Member>) -> Option<Self> {
-        members.sort_by_key(|member| member.id);
-        let topology = Self {
+    /// The members of a roster, as one of them sees them, or one that was removed. `own` keeps its
+    /// name, and says whether members talk over TLS.
+    pub(crate) fn of(cluster: u64, own: &Member, roster: &Roster) -> Self {
+        let seats = roster.seats.iter();
+        let mut members: Vec<_> = seats.filter_map(|(id, it)| Member::of(*id, it)).collect();
+        if let Err(place) = members.binary_search_by_key(&own.id, |member| member.id) {
+            members.insert(place, own.clone());
+        }
+        let mut topology = Self {
             cluster,
-            own,
+            own: own.id,
             members,
+            version: roster.version,
+            removed: roster.removed.clone(),
         };
-        topology.member(own).is_some().then_some(topology)
+        topology.rename(&own.name);
+        topology.turn_to_tls(own.peer_url.is_tls());
+        topology
+    }
+
+    /// The same cluster with another roster.
+    pub(crate) fn with(&self, roster: &Roster) -> Self {
+        Self::of(self.cluster, self.own(), roster)
+    }
+
+    pub(crate) fn roster(&self) -> Roster {
+        Roster {
+            version: self.version,
+            seats: self.seated().map(|it| (it.id, it.seat())).collect(),
+            removed: self.removed.clone(),
+        }
+    }
+
+    /// All members, without this one if it was removed.
+    pub(crate) fn seated(&self) -> impl Iterator<Item = &Member> {
+        self.members
+            .iter()
+            .filter(|it| !self.removed.contains(&it.id))
     }
 
     /// This member.
@@ -151,7 +215,7 @@ fn stable_id<'a>(parts: impl Iterator<Item = &'a [u8]>) -> u64 {
 
 /// The same with and without TLS, so that a cluster that had no list of members can turn to it.
 fn member_id(peer_url: &Url, token: &str) -> NodeId {
-    let url = peer_url.with_tls(false).to_string();
+    let url = peer_url.recorded();
     NodeId(stable_id([url.as_bytes(), token.as_bytes()].into_iter()))
 }
 

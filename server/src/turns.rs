@@ -22,7 +22,10 @@ use tokio::{
     time::{self, Instant, Sleep},
 };
 
-use crate::saver::Saver;
+use crate::{
+    metrics::Metrics,
+    saver::{Saver, timed},
+};
 
 /// How often a turn yields after it has sent its messages, so that the links can write them to
 /// sockets. If anything arrives meanwhile, another thread writes the log.
@@ -38,8 +41,9 @@ pub(crate) async fn run(
     mut node: Node<Primitives, FileDisk>,
     arrived: Arc<Notify>,
     log_is_closed: Arc<AtomicBool>,
+    metrics: Arc<Metrics>,
 ) -> Result<(), Fatal> {
-    let mut saver = Saver::start(Arc::clone(&arrived))
+    let mut saver = Saver::start(Arc::clone(&arrived), Arc::clone(&metrics))
         .map_err(|error| Fatal::Storage(format!("cannot start the thread for the log: {error}")))?;
     let mut alarm = Alarm::new();
     loop {
@@ -63,7 +67,7 @@ pub(crate) async fn run(
             }
             match node.has_arrived() {
                 true => saver.save(save),
-                false => node.saved(save.run())?,
+                false => node.saved(timed(save, &metrics))?,
             }
         }
         if node.finish_turn()? == Progress::Stopped {

@@ -10,10 +10,13 @@ use crate::{
     certs::{self, CertsArgs},
     counter::CounterArgs,
     dashes, duration,
+    gateway::{self, GatewayArgs},
     kv::args::{KvArgs, LeaseArgs, WATCH_HELP, WatchArgs},
+    member::{self, MemberArgs},
     output::Format,
     queue::args::QueueArgs,
     serve::ServeArgs,
+    snapshot::{self, SnapshotArgs},
     tso::{self, TsoArgs},
     users::{self, AuthArgs, RoleArgs, UserArgs},
 };
@@ -146,6 +149,15 @@ pub(crate) enum Command {
     /// Ask each server how it is.
     #[command(after_help = STATUS_HELP)]
     Status,
+    /// List, add and remove members.
+    #[command(after_help = member::HELP)]
+    Member(MemberArgs),
+    /// Save, verify and restore backups, also those of etcd.
+    #[command(after_help = snapshot::HELP)]
+    Snapshot(SnapshotArgs),
+    /// Pass connections at one address on to the servers.
+    #[command(after_help = gateway::HELP)]
+    Gateway(GatewayArgs),
     /// Compact history, to free space.
     #[command(after_help = COMPACT_HELP)]
     Compact(CompactArgs),

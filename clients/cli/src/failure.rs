@@ -3,6 +3,7 @@
 use std::io;
 
 use conclave_client::Error;
+use rustix::io::Errno;
 
 use crate::cli::DEFAULT_ENDPOINT;
 
@@ -77,4 +78,19 @@ impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Failure {
         Failure::new(GENERAL, error.to_string())
     }
+}
+
+/// An error with its causes.
+pub(crate) fn chain(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut cause = error.source();
+    while let Some(error) = cause {
+        text = format!("{text}: {error}");
+        cause = error.source();
+    }
+    // A disk error may have been turned into text before it gets here.
+    if text.contains(&io::Error::from(Errno::FBIG).to_string()) {
+        text.push_str("; raise the limit on it (ulimit -f, LimitFSIZE=) and start again");
+    }
+    text
 }

@@ -4,9 +4,9 @@
 //! `group`, `stat`, `suspension` and `watchdog` (running a command under a lock or while leading);
 //! `counter`, `queue`, `kv`, `lease` and `watch` (counters, jobs, keys, leases, and reactions to
 //! changes of keys); `session` (a session for one call); `admin` (inspecting a cluster and
-//! intervening); `check_data` (verifying a data directory); `certs`
-//! (certificates); `bench` and `histogram`; `serve` and
-//! `dev` (servers); `output` and `failure` (the output and exit codes of all commands).
+//! intervening); `member` and `snapshot`; `check_data` (verifying a data directory); `certs`
+//! (certificates); `bench` and `histogram`; `serve`, `dev` and `gateway` (servers), with `discovery`
+//! (SRV records); `output` and `failure` (the output and exit codes of all commands).
 
 mod admin;
 mod bench;
@@ -17,20 +17,24 @@ mod counter;
 mod dashes;
 mod date;
 mod dev;
+mod discovery;
 mod duration;
 mod elect;
 mod failure;
+mod gateway;
 mod group;
 mod histogram;
 mod hold;
 mod kv;
 mod lease;
 mod lock;
+mod member;
 mod output;
 mod process;
 mod queue;
 mod serve;
 mod session;
+mod snapshot;
 mod stat;
 mod suspension;
 mod tso;
@@ -75,7 +79,8 @@ fn main() -> ExitCode {
 fn dispatch(cli: Cli) -> Result<u8, Failure> {
     let Cli { command, global } = cli;
     match command {
-        Command::Serve(args) => serve::run(*args),
+        Command::Serve(args) => serve::run(*args, global),
+        Command::Gateway(args) => run(gateway::run(args, global)),
         Command::Dev(args) => run(dev::run(args)),
         Command::Lock(args) => run(lock::run(args, global)),
         Command::Unlock(args) => run(admin::unlock(args, global)),
@@ -87,6 +92,11 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
         Command::Queue(args) => run(queue::run(args, global)),
         Command::Sessions => run(admin::sessions(global)),
         Command::Status => run(admin::status(global)),
+        Command::Member(args) => run(member::run(args, global)),
+        Command::Snapshot(args) => {
+            serve::fail_at_size_limit()?;
+            run(snapshot::run(args, global))
+        }
         Command::Compact(args) => run(admin::compact(args, global)),
         Command::Disarm => run(admin::disarm(global)),
         Command::Kv(args) => run(kv::run(args, global)),
@@ -110,7 +120,7 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
 
 /// Runs everything on one thread. If the servers run on the same machine, a second thread costs
 /// more than it gains.
-fn run(work: impl Future<Output = Result<u8, Failure>>) -> Result<u8, Failure> {
+fn run<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;

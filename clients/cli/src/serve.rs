@@ -2,15 +2,17 @@
 //!
 //! [`settings`] reads the flags and the environment before clap does, and [`etcd_flags`] lists the
 //! flags of etcd that this server does not have. [`config_file`] reads etcd's file with settings.
+//! [`first_start`] finds the other members.
 
 mod config_file;
 mod etcd_flags;
+mod first_start;
 pub(crate) mod settings;
 mod tls;
 
 use std::{
-    error::Error as _,
     io::{self, IsTerminal as _},
+    num::NonZeroUsize,
     path::PathBuf,
     thread,
     time::Duration,
@@ -18,12 +20,11 @@ use std::{
 
 use clap::{Args, ValueEnum};
 use conclave_server::{
-    ClusterState, Keepalive, Options, ServerError, Shutdown, options::CompactionMode,
+    ClusterState, Keepalive, Options, ServerError, Shutdown,
+    options::{Backups, CompactionMode},
+    storage,
 };
-use rustix::{
-    io::Errno,
-    process::{Signal, getpid, kill_process},
-};
+use rustix::process::{Signal, getpid, kill_process};
 use tokio::{
     runtime::Builder,
     signal::unix::{SignalKind, signal},
@@ -32,8 +33,10 @@ use tracing_subscriber::{EnvFilter, filter::LevelFilter};
 
 use self::tls::TlsArgs;
 use crate::{
+    cli::Global,
+    discovery::SrvArgs,
     duration,
-    failure::{Failure, GENERAL, USAGE},
+    failure::{Failure, GENERAL, USAGE, chain},
 };
 
 const HELP: &str = "\
@@ -45,7 +48,11 @@ are ignored with a warning; those that would change what is safe are refused.
 Example, one of three:
   conclave serve --name a --data-dir /var/lib/conclave \\
     --listen-client-urls http://10.0.0.1:2379 --listen-peer-urls http://10.0.0.1:2380 \\
-    --initial-cluster a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380";
+    --initial-cluster a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380
+
+One more, while they run:
+  conclave serve --name d --data-dir /var/lib/conclave --join 10.0.0.1:2379 \\
+    --listen-client-urls http://10.0.0.4:2379 --listen-peer-urls http://10.0.0.4:2380";
 
 /// The flags of a server.
 #[derive(Debug, Args)]
@@ -78,12 +85,38 @@ pub(crate) struct ServeArgs {
     /// All members; the same on each of them.
     #[arg(long, value_delimiter = ',', value_name = "NAME=URL,...")]
     pub(crate) initial_cluster: Vec<String>,
-    /// Whether an empty data directory may start a new cluster.
+    /// With an empty data directory: start a new cluster, or join one after `member add`.
     #[arg(long, default_value = "new", value_parser = ["new", "existing"], value_name = "STATE")]
     pub(crate) initial_cluster_state: String,
     /// Keeps apart clusters that have the same members.
     #[arg(long, default_value = "conclave-cluster", value_name = "TOKEN")]
     pub(crate) initial_cluster_token: String,
+    /// With an empty data directory: join the cluster that serves clients here. Takes --user,
+    /// --cacert, --cert and --key like a client.
+    #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,...")]
+    pub(crate) join: Vec<String>,
+    #[command(flatten)]
+    pub(crate) srv: SrvArgs,
+    /// After a majority is lost for good: make a new cluster of this member alone, with its data.
+    #[arg(long)]
+    pub(crate) force_new_cluster: bool,
+    /// How many members may be added as learners.
+    #[arg(long, default_value_t = 1, value_name = "N")]
+    pub(crate) max_learners: u32,
+    /// Save snapshots to this directory, for backups.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) snapshot_dir: Option<PathBuf>,
+    /// The time between two of them.
+    #[arg(long, default_value = "1h", value_parser = interval, value_name = "TIME", requires = "snapshot_dir")]
+    pub(crate) snapshot_interval: Duration,
+    /// How many of them stay.
+    #[arg(
+        long,
+        default_value = "24",
+        value_name = "N",
+        requires = "snapshot_dir"
+    )]
+    pub(crate) snapshot_keep: NonZeroUsize,
     /// Time between heartbeats of the leader, in milliseconds.
     #[arg(long, default_value_t = 100, value_name = "MS")]
     pub(crate) heartbeat_interval: u64,
@@ -124,6 +157,12 @@ pub(crate) struct ServeArgs {
     /// Where to serve metrics and health in addition to the client addresses.
     #[arg(long, value_delimiter = ',', value_name = "URLS")]
     pub(crate) listen_metrics_urls: Vec<String>,
+    /// With extensive, metrics show how long the calls of etcd's API take.
+    #[arg(long, default_value = "basic", value_name = "LEVEL")]
+    pub(crate) metrics: String,
+    /// How many calls one connection of a client may have open; 0: 131,072, which is the most.
+    #[arg(long, default_value_t = 0, value_name = "N")]
+    pub(crate) max_concurrent_streams: u32,
     /// Ping a gRPC client that has sent nothing for this long; 0: never.
     #[arg(long, default_value = "2h", value_parser = time, value_name = "TIME")]
     pub(crate) grpc_keepalive_interval: Duration,
@@ -163,7 +202,7 @@ pub(crate) enum LogFormat {
 }
 
 /// Runs the server until it is stopped.
-pub(crate) fn run(args: ServeArgs) -> Result<u8, Failure> {
+pub(crate) fn run(args: ServeArgs, global: Global) -> Result<u8, Failure> {
     start_logging(&args)?;
     if let Some(file) = &args.config_file {
         tracing::info!(file = %file.display(), "read settings from a file");
@@ -172,7 +211,7 @@ pub(crate) fn run(args: ServeArgs) -> Result<u8, Failure> {
     if args.stop_on_stdin_eof {
         thread::spawn(stop_on_stdin_eof);
     }
-    conclave_server::run(&args.into(), Shutdown::on_signals()).map_err(|error| {
+    conclave_server::run(&options(args, global)?, Shutdown::on_signals()).map_err(|error| {
         let code = match error {
             ServerError::Options(_) | ServerError::Tls(_) | ServerError::Jwt(_) => USAGE,
             _ => GENERAL,
@@ -180,6 +219,27 @@ pub(crate) fn run(args: ServeArgs) -> Result<u8, Failure> {
         Failure::new(code, chain(&error))
     })?;
     Ok(0)
+}
+
+/// The options, with the other members if this is a first start that has to look for them.
+fn options(args: ServeArgs, global: Global) -> Result<Options, Failure> {
+    let (endpoints, srv) = (args.join.clone(), args.srv.clone());
+    let mut options = Options::from(args);
+    if !storage::is_new(&options.data_dir()) || options.force_new_cluster {
+        return Ok(options);
+    }
+    if !endpoints.is_empty() {
+        crate::run(first_start::join(
+            &mut options,
+            &Global {
+                endpoints,
+                ..global
+            },
+        ))?;
+    } else if srv.domain().is_some() {
+        crate::run(first_start::discover(&mut options, &srv))?;
+    }
+    Ok(options)
 }
 
 impl From<ServeArgs> for Options {
@@ -198,6 +258,15 @@ impl From<ServeArgs> for Options {
                 _ => ClusterState::New,
             },
             initial_cluster_token: args.initial_cluster_token,
+            force_new_cluster: args.force_new_cluster,
+            max_learners: args.max_learners,
+            backups: args.snapshot_dir.map(|directory| Backups {
+                directory,
+                interval: args.snapshot_interval,
+                keep: args.snapshot_keep,
+            }),
+            max_concurrent_streams: args.max_concurrent_streams,
+            times_calls: args.metrics.eq_ignore_ascii_case("extensive"),
             heartbeat_interval_ms: args.heartbeat_interval,
             election_timeout_ms: args.election_timeout.unwrap_or_default(),
             listen_metrics_urls: args.listen_metrics_urls,
@@ -234,15 +303,21 @@ impl From<ServeArgs> for Options {
 
 /// Makes writes beyond the file size limit fail with an error, as on a full disk. By default, the
 /// system ends the process with SIGXFSZ instead; handling that signal prevents this.
-fn fail_at_size_limit() -> io::Result<()> {
+pub(crate) fn fail_at_size_limit() -> io::Result<()> {
     let runtime = Builder::new_current_thread().enable_io().build()?;
     let _inside = runtime.enter();
     signal(SignalKind::from_raw(Signal::XFSZ.as_raw())).map(drop)
 }
 
 /// Parses a duration in etcd's format, or a bare number of seconds.
-fn time(text: &str) -> Result<Duration, String> {
+pub(crate) fn time(text: &str) -> Result<Duration, String> {
     conclave_server::duration::parse(text).map_or_else(|| duration::parse(text), Ok)
+}
+
+/// The names of snapshots have whole seconds.
+fn interval(text: &str) -> Result<Duration, String> {
+    let interval = Some(time(text)?).filter(|interval| interval.as_secs() > 0);
+    interval.ok_or_else(|| "it must be at least 1s".to_owned())
 }
 
 /// Logs to stderr.
@@ -277,19 +352,4 @@ fn stop_on_stdin_eof() {
     if let Err(error) = kill_process(getpid(), Signal::TERM) {
         tracing::error!(%error, "cannot stop");
     }
-}
-
-/// An error with its causes.
-fn chain(error: &ServerError) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text = format!("{text}: {error}");
-        cause = error.source();
-    }
-    // A disk error may have been turned into text before it gets here.
-    if text.contains(&io::Error::from(Errno::FBIG).to_string()) {
-        text.push_str("; raise the limit on it (ulimit -f, LimitFSIZE=) and start again");
-    }
-    text
 }

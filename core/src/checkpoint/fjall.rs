@@ -75,6 +75,34 @@ impl Drop for Reading<'_> {
     }
 }
 
+/// A checkpoint whose records can be read in any order. It is not removed while this exists.
+pub struct OpenCheckpoint<'a> {
+    // Dropped before the reader that may close the database.
+    records: Keyspace,
+    reading: Reading<'a>,
+}
+
+impl fmt::Debug for OpenCheckpoint<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("OpenCheckpoint")
+            .field(&self.reading.slot)
+            .finish()
+    }
+}
+
+impl OpenCheckpoint<'_> {
+    /// All records, in order.
+    pub fn records(&self) -> impl Iterator<Item = io::Result<impl AsRef<[u8]>>> {
+        self.records.iter().map(|it| it.value().map_err(plain))
+    }
+
+    /// The record at a position, counted from 0.
+    pub fn record(&self, position: u64) -> io::Result<impl AsRef<[u8]>> {
+        let record = self.records.get(position.to_be_bytes()).map_err(plain)?;
+        record.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+    }
+}
+
 impl FjallCheckpoints {
     /// The checkpoints in a directory, which is created if it does not exist. The caller must make
     /// sure that no other process uses it.
@@ -97,7 +125,8 @@ impl FjallCheckpoints {
         }
     }
 
-    fn reading(&self, slot: Slot) -> io::Result<(Reading<'_>, Keyspace)> {
+    /// Opens a checkpoint for reading.
+    pub fn reading(&self, slot: Slot) -> io::Result<OpenCheckpoint<'_>> {
         let mut read = self.being_read();
         let shared = match read.entry(slot) {
             Entry::Occupied(shared) => shared.into_mut(),
@@ -115,7 +144,8 @@ impl FjallCheckpoints {
         };
         shared.readings += 1;
         let records = shared.records.clone();
-        Ok((Reading { store: self, slot }, records))
+        let reading = Reading { store: self, slot };
+        Ok(OpenCheckpoint { records, reading })
     }
 
     fn being_read(&self) -> MutexGuard<'_, BTreeMap<Slot, Shared>> {
@@ -141,11 +171,8 @@ impl CheckpointStore for FjallCheckpoints {
     }
 
     fn read(&self, slot: Slot, take: &mut dyn FnMut(&[u8]) -> bool) -> io::Result<()> {
-        // Rust drops `records` first, and then the reader that may close the database.
-        let (_reading, records) = self.reading(slot)?;
-        for record in records.iter() {
-            let value = record.value().map_err(plain)?;
-            if !take(&value) {
+        for record in self.reading(slot)?.records() {
+            if !take(record?.as_ref()) {
                 break;
             }
         }

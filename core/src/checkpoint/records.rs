@@ -16,17 +16,18 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{FrozenState, Part};
 use crate::{
-    APPLY_VERSION, ORDERS_SINCE, RECORDS_SINCE,
+    APPLY_VERSION, ORDERS_SINCE, RECORDS_SINCE, ROSTER_SINCE,
     ids::{NodeId, Revision, SessionId, WaiterId},
     keyspace::{FrozenKeys, Record, Versions, WriteOrder},
     records::FrozenRecords,
     requests::{Answered, KeptReply, Requests, Slot},
+    roster::Roster,
     session::{EndReason, Secret, Session, Sessions},
     system::{Ended, ForcedRelease, PublishedMember, System},
 };
 
 /// The newest version of the format. All earlier ones are read, too.
-const FORMAT: u32 = 3;
+pub(super) const FORMAT: u32 = 4;
 
 /// Why a sequence of records is not a valid checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -129,6 +130,7 @@ impl FrozenState {
         let FrozenKeys {
             revision,
             compacted,
+            restored_at,
             digest: keyspace_digest,
             live,
             past,
@@ -140,7 +142,8 @@ impl FrozenState {
         let format = match system.apply_version() {
             0..ORDERS_SINCE => 1,
             ORDERS_SINCE..RECORDS_SINCE => 2,
-            RECORDS_SINCE.. => FORMAT,
+            RECORDS_SINCE..ROSTER_SINCE => 3,
+            ROSTER_SINCE.. => FORMAT,
         };
         let FrozenRecords {
             live: records,
@@ -164,6 +167,7 @@ impl FrozenState {
             revision,
             compacted,
             keyspace_digest,
+            restored_at,
             records: 0,
             hash: 0,
             unversioned_digest: records_digest,
@@ -174,7 +178,7 @@ impl FrozenState {
 
 /// Checks that records are complete and in order.
 #[derive(Debug, Default)]
-pub(super) struct Verifier {
+pub struct Verifier {
     sum: Sum,
     manifest: Option<CheckpointManifest>,
 }
@@ -185,7 +189,7 @@ impl Verifier {
     }
 
     /// The manifest, if the records are complete and undamaged.
-    pub(super) fn finish(self) -> Result<CheckpointManifest, Invalid> {
+    pub fn finish(self) -> Result<CheckpointManifest, Invalid> {
         let manifest = self.manifest.ok_or(Invalid::Incomplete)?;
         if !(1..=FORMAT).contains(&manifest.format) {
             let found = manifest.format;
@@ -198,7 +202,7 @@ impl Verifier {
     }
 
     /// Decodes the next record; `None` for the manifest.
-    fn decode(&mut self, bytes: &[u8]) -> Result<Option<Body>, Invalid> {
+    pub fn decode(&mut self, bytes: &[u8]) -> Result<Option<Body>, Invalid> {
         let number = self.sum.records;
         let body = decode(bytes).filter(|_| self.manifest.is_none());
         match body.ok_or(Invalid::Record { number })? {
@@ -250,6 +254,7 @@ impl Reader {
             revision,
             compacted,
             keyspace_digest,
+            restored_at,
             records: _,
             hash: _,
             unversioned_digest,
@@ -263,6 +268,7 @@ impl Reader {
                 revision,
                 compacted,
                 digest: keyspace_digest,
+                restored_at,
                 ..self.keyspace
             },
             records: FrozenRecords {
@@ -317,6 +323,7 @@ impl Reader {
             Body::Auth(auth) => Arc::make_mut(&mut self.system.auth).restore(auth),
             Body::Role(role) => Arc::make_mut(&mut self.system.auth).restore_role(role),
             Body::User(user) => Arc::make_mut(&mut self.system.auth).restore_user(user),
+            Body::Roster(roster) => self.system.roster = Arc::new(Roster::from_schema(roster)?),
             Body::Manifest(_) => return None,
         }
         Some(())
@@ -325,20 +332,20 @@ impl Reader {
 
 /// The number and hash of the records before the manifest.
 #[derive(Debug, Default)]
-struct Sum {
+pub(super) struct Sum {
     records: u64,
     /// The hash of the newest record, seeded with that of the record before it.
     hash: u64,
 }
 
 impl Sum {
-    fn add(&mut self, record: &[u8]) {
+    pub(super) fn add(&mut self, record: &[u8]) {
         self.records += 1;
         self.hash = xxh3_64_with_seed(record, self.hash);
     }
 
     /// The manifest for these records. Its hash also covers the manifest itself.
-    fn seal(&self, manifest: CheckpointManifest) -> CheckpointManifest {
+    pub(super) fn seal(&self, manifest: CheckpointManifest) -> CheckpointManifest {
         let mut sealed = CheckpointManifest {
             records: self.records,
             hash: 0,
@@ -349,14 +356,15 @@ impl Sum {
     }
 }
 
-fn encode(body: Body) -> Bytes {
+/// A record as it is stored.
+pub fn encode(body: Body) -> Bytes {
     let record = CheckpointRecord { record: Some(body) };
     record.encode_to_vec().into()
 }
 
 /// Decodes a record. `None` if it has unknown fields, which decoding would drop. Copies keys and
 /// values, so that none keeps the whole record in memory.
-fn decode(bytes: &[u8]) -> Option<Body> {
+pub fn decode(bytes: &[u8]) -> Option<Body> {
     let record = CheckpointRecord::decode(bytes).ok()?;
     if record.encoded_len() == bytes.len() {
         record.record
@@ -555,6 +563,8 @@ fn system_records(system: System) -> impl Iterator<Item = Body> {
         ended_by_secret: _,
         forced,
         auth,
+        roster,
+        is_restoring,
     } = system;
     let counts = Body::System(CheckpointSystem {
         log_time_ms: log_time,
@@ -564,6 +574,7 @@ fn system_records(system: System) -> impl Iterator<Item = Body> {
         apply_version,
         out_of_space: out_of_space.into_iter().map(|node| node.0).collect(),
         timestamps_end,
+        is_restoring,
     });
     let members = members.into_iter().map(|(node, member)| {
         let PublishedMember {
@@ -600,7 +611,8 @@ fn system_records(system: System) -> impl Iterator<Item = Body> {
             let users = users.into_iter().map(Body::User);
             iter::once(Body::Auth(auth)).chain(roles).chain(users)
         });
-    let rest = ended.chain(forced).chain(users);
+    let roster = (roster.version > 0).then(|| Body::Roster(roster.to_schema()));
+    let rest = ended.chain(forced).chain(users).chain(roster);
     iter::once(counts).chain(members).chain(rest)
 }
 
@@ -751,6 +763,7 @@ mod tests {
             term: 2,
             digest: 3,
             keyspace: FrozenKeys {
+                restored_at: 2,
                 revision: 4,
                 compacted: 2,
                 digest: 5,

@@ -33,7 +33,9 @@ pub fn restore<M: Machine>(
             Some(frozen)
         }
         Err(RestoreError::NoCheckpoint { .. } | RestoreError::Gap { .. })
-            if recovered.membership.voters.len() > 1 =>
+            if recovered
+                .membership
+                .has_other_voters(recovered.identity.node) =>
         {
             tracing::warn!("no checkpoint is whole; one will be asked for from the leader");
             return Ok(None);

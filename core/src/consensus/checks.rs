@@ -18,9 +18,6 @@ impl Consensus {
         if message.from != from.0 || message.to != self.raw.raft.id {
             return Err("names another sender or receiver");
         }
-        if !self.raw.store().voters.contains(&from.0) {
-            return Err("comes from no member");
-        }
         if (message.term == 0) != (message.msg_type == MsgReadIndex) {
             return Err("has no term, or should have none");
         }
@@ -91,9 +88,6 @@ impl Consensus {
         let (index, term) = (metadata.index, metadata.term);
         if index == 0 || term == 0 || term > message.term || !snapshot.data.is_empty() {
             return Err("offers what is no checkpoint");
-        }
-        if metadata.get_conf_state().voters != self.raw.store().voters {
-            return Err("offers a checkpoint of other members");
         }
         if index == self.committed() && !self.holds((index, term)) {
             return Err("offers another history");

@@ -11,14 +11,14 @@ use raft::{
 };
 
 use crate::{
-    ids::{Index, NodeId, Term},
+    ids::{Index, Term},
     log::{EntryKind, HardState, LogEntry},
 };
 
 /// The entries after the newest compacted one.
 pub(super) struct MemoryLog {
     pub(super) hard_state: RaftHardState,
-    pub(super) voters: Vec<u64>,
+    pub(super) conf_state: ConfState,
     /// The entry before the first one held, and its term; (0, 0) if the log is complete.
     pub(super) last_included: (Index, Term),
     /// The checkpoint that is offered to followers which need compacted entries: the last entry of
@@ -26,13 +26,15 @@ pub(super) struct MemoryLog {
     pub(super) offer: (Index, Term),
     /// The entry at index i has position i - 1 - the index of `last_included`.
     entries: VecDeque<Entry>,
+    /// The entries with a roster that has not been taken, in order.
+    changes: Vec<Index>,
 }
 
 impl MemoryLog {
     /// `before` is the last entry that the state includes, or the one after which the log was
     /// restarted; (0, 0) for none.
     pub(super) fn new(
-        voters: &[NodeId],
+        conf_state: ConfState,
         before: (Index, Term),
         hard_state: HardState,
         entries: Vec<LogEntry>,
@@ -62,7 +64,8 @@ impl MemoryLog {
         };
         Self {
             hard_state,
-            voters: voters.iter().map(|node| node.0).collect(),
+            conf_state,
+            changes: changes(&entries).collect(),
             last_included,
             offer: (0, 0),
             entries,
@@ -79,7 +82,16 @@ impl MemoryLog {
             self.entries.truncate(place);
             assert_eq!(self.entries.len(), place, "a gap in the log");
             self.entries.extend(entries.iter().cloned());
+            self.changes.retain(|index| *index < first.index);
+            self.changes.extend(changes(entries));
         }
+    }
+
+    /// The newest entry with a roster up to an index, once.
+    pub(super) fn take_change(&mut self, upto: Index) -> Option<&Entry> {
+        let count = self.changes.partition_point(|index| *index <= upto);
+        let newest = self.changes.drain(..count).next_back()?;
+        self.entries.get(self.place(newest)?)
     }
 
     /// Drops entries up to an index, if the log holds it.
@@ -104,7 +116,7 @@ impl MemoryLog {
 
 impl Storage for MemoryLog {
     fn initial_state(&self) -> raft::Result<RaftState> {
-        let conf_state = ConfState::from((self.voters.clone(), Vec::new()));
+        let conf_state = self.conf_state.clone();
         Ok(RaftState::new(self.hard_state.clone(), conf_state))
     }
 
@@ -161,11 +173,16 @@ impl Storage for MemoryLog {
             term,
             ..SnapshotMetadata::default()
         };
-        metadata.set_conf_state(ConfState::from((self.voters.clone(), Vec::new())));
+        metadata.set_conf_state(self.conf_state.clone());
         let mut snapshot = Snapshot::default();
         snapshot.set_metadata(metadata);
         Ok(snapshot)
     }
+}
+
+fn changes<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> impl Iterator<Item = Index> {
+    let is_change = |entry: &&Entry| entry.entry_type != EntryType::EntryNormal;
+    entries.into_iter().filter(is_change).map(|it| it.index)
 }
 
 /// How many entries fit into so many bytes, but at least one.
@@ -251,7 +268,12 @@ pub(super) mod tests {
             ..HardState::default()
         };
         let applied = (applied, applied / 10 + 1);
-        MemoryLog::new(&[NodeId(1)], applied, hard_state, log_entries(indexes))
+        MemoryLog::new(
+            ConfState::default(),
+            applied,
+            hard_state,
+            log_entries(indexes),
+        )
     }
 
     #[test]

@@ -28,7 +28,9 @@ impl Consensus {
             self.sent_commits.clear();
             return messages;
         }
-        let matched = followers(&self.raw.raft).map(|(id, progress)| (id, progress.matched));
+        let roster = &self.config.roster;
+        let voters = followers(&self.raw.raft).filter(|(id, _)| roster.is_voter(NodeId(*id)));
+        let matched = voters.map(|(id, progress)| (id, progress.matched));
         self.deferral.choose(matched, now_us);
         let mut leaving = self.deferral.pass(messages, now_us);
         for message in &mut leaving {

@@ -83,8 +83,9 @@ impl Keyspace {
         if from >= self.complete_from() {
             return true;
         }
-        // A live key that was last written before `from` has had no event since.
-        let single = of.range.as_single();
+        // A live key that was last written before `from` has had no event since, unless a restore
+        // has undone one.
+        let single = of.range.as_single().filter(|_| from >= self.restored_at);
         single
             .and_then(|key| self.get(key))
             .is_some_and(|record| record.mod_revision < from)

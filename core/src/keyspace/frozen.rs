@@ -12,7 +12,7 @@ use std::{collections::BTreeSet, mem, ops::Bound};
 use bytes::Bytes;
 
 use super::{
-    Record,
+    Keyspace, Record,
     changes::Changes,
     history::{History, Past},
     live::Live,
@@ -25,6 +25,7 @@ use crate::ids::Revision;
 pub(crate) struct FrozenKeys {
     pub(crate) revision: Revision,
     pub(crate) compacted: Revision,
+    pub(crate) restored_at: Revision,
     pub(crate) digest: u64,
     /// In order of key, except for versions that a compaction dropped during the walk.
     pub(crate) live: Vec<Record>,
@@ -115,11 +116,12 @@ pub(super) struct KeysCursor {
 }
 
 impl KeysCursor {
-    pub(super) fn new(revision: Revision, digest: u64, past: &History, with_orders: bool) -> Self {
+    pub(super) fn new(keyspace: &Keyspace, with_orders: bool) -> Self {
         let frozen = FrozenKeys {
-            revision,
-            compacted: past.compacted(),
-            digest,
+            revision: keyspace.revision,
+            compacted: keyspace.compacted(),
+            restored_at: keyspace.restored_at,
+            digest: keyspace.digest,
             ..FrozenKeys::default()
         };
         Self {

@@ -64,6 +64,13 @@ pub struct Membership {
     pub voters: Vec<NodeId>,
 }
 
+impl Membership {
+    /// Whether another member than this one can lead.
+    pub fn has_other_voters(&self, own: NodeId) -> bool {
+        self.voters.iter().any(|voter| *voter != own)
+    }
+}
+
 /// One entry of Raft's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {

@@ -5,13 +5,20 @@
 //! A new one may not vote or answer Raft messages before enough other members have stored its
 //! incarnation durably. Each member keeps the first incarnation that it learns for an id. So any
 //! later directory with the same id meets a member that knows the first one.
+//!
+//! That is how the founders of a cluster are admitted. A member that is added later has a log to
+//! rely on: the leader writes the first incarnation that asks into the roster.
 
 use std::collections::BTreeSet;
 
 use conclave_proto::internal::{Hello, HelloReply, peer_message::Message};
 
 use super::{Fatal, Replica, outbox::addressed};
-use crate::{ids::NodeId, machine::Machine};
+use crate::{
+    ids::NodeId,
+    machine::Machine,
+    roster::{Roster, Seat},
+};
 
 /// The progress of a new directory.
 #[derive(Debug)]
@@ -19,6 +26,7 @@ pub(super) struct Admission {
     others: BTreeSet<NodeId>,
     known_by: BTreeSet<NodeId>,
     needed: usize,
+    is_founder: bool,
 }
 
 impl Admission {
@@ -33,6 +41,7 @@ impl Admission {
             others,
             known_by: BTreeSet::new(),
             needed,
+            is_founder: voters.contains(&me),
         }
     }
 
@@ -47,6 +56,12 @@ impl Admission {
         }
     }
 
+    /// Whether too few founders are left to admit this one. Members change only after all founders
+    /// have served, so this directory is not its first.
+    pub(super) fn is_hopeless(&self, roster: &Roster) -> bool {
+        self.is_founder && self.others.difference(&roster.removed).count() < self.needed
+    }
+
     pub(super) fn is_complete(&self) -> bool {
         self.known_by.len() >= self.needed
     }
@@ -59,7 +74,16 @@ impl<M: Machine> Replica<M> {
         let Some(admission) = &self.admission else {
             return;
         };
-        if admission.is_complete() {
+        let (node, roster) = (self.config.node, self.consensus.roster());
+        let is_own = |seat: &Seat| seat.incarnation == self.incarnation;
+        let (is_admitted, peers): (_, Vec<_>) = match admission.is_founder {
+            true => (admission.is_complete(), admission.unanswered().collect()),
+            false => (
+                roster.seats.get(&node).is_some_and(is_own),
+                roster.others(node).collect(),
+            ),
+        };
+        if is_admitted {
             self.admission = None;
             self.membership.admitted = true;
             self.saving.has_new_membership = true;
@@ -67,15 +91,24 @@ impl<M: Machine> Replica<M> {
         }
         let hello = Hello {
             incarnation: self.incarnation,
+            name: self.config.name.clone(),
         };
-        for peer in admission.unanswered() {
-            self.outbox.send(peer, Message::Hello(hello));
+        for peer in peers {
+            self.outbox.send(peer, Message::Hello(hello.clone()));
         }
     }
 
     pub(super) fn receive_hello(&mut self, from: NodeId, hello: &Hello) {
-        if !self.membership.voters.contains(&from) || hello.incarnation == 0 {
+        let seat = self.roster().seats.get(&from);
+        let Some(seat) = seat.filter(|_| hello.incarnation != 0) else {
             return;
+        };
+        if seat.is_vacant() {
+            return self.fill_seat(from, hello);
+        }
+        if seat.incarnation != 0 {
+            let roster = self.roster().to_schema();
+            return self.outbox.send(from, Message::Roster(roster));
         }
         let incarnation = hello.incarnation;
         let known = *self.membership.incarnations.entry(from).or_insert_with(|| {

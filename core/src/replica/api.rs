@@ -1,5 +1,8 @@
 //! The inputs and outputs of a replica.
 
+use std::sync::Arc;
+
+use bytes::Bytes;
 use conclave_proto::internal::{Compare, PeerMessage, command};
 
 use super::{Answer, SessionEvent, compaction::Retention, install::Fetch};
@@ -9,6 +12,7 @@ use crate::{
     keyspace::{Filter, KeyRange},
     log::Batch,
     machine::Machine,
+    roster::Roster,
     state::State,
     watch,
 };
@@ -40,6 +44,10 @@ pub struct Config {
     /// While set, this member supports no higher apply version than the one in force, so that an
     /// operator can still go back to the previous binary.
     pub hold_upgrade: bool,
+    /// The founders, or the newest [roster](super::Replica::roster) that was made durable.
+    pub roster: Arc<Roster>,
+    /// Random bytes. They sign login tokens if this member is the first leader after a restore.
+    pub login_key: Bytes,
 }
 
 impl Config {

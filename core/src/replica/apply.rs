@@ -7,7 +7,7 @@ use conclave_proto::internal::Origin;
 
 use super::{Fatal, Replica};
 use crate::{
-    log::{EntryKind, LogEntry},
+    log::LogEntry,
     machine::{Machine, Outcome},
     state::Applied,
 };
@@ -15,13 +15,6 @@ use crate::{
 impl<M: Machine> Replica<M> {
     /// Applies an entry. Returns its cost; see [`Applied::work`].
     pub(super) fn apply(&mut self, entry: &LogEntry) -> Result<usize, Fatal> {
-        if entry.kind == EntryKind::Membership {
-            let what = "a change of membership".to_owned();
-            return Err(Fatal::Unknown {
-                index: entry.index,
-                what,
-            });
-        }
         #[cfg(feature = "plants")]
         crate::plant::note_node_term(self.consensus.term());
         let (node, boot) = (self.config.node.0, self.config.boot);

@@ -17,6 +17,7 @@ use crate::{
     ids::{Index, NodeId, RequestNumber, SessionId},
     keyspace::reach,
     limits,
+    log::EntryKind,
     machine::Machine,
 };
 
@@ -26,8 +27,14 @@ const SHORT_BYTES: usize = 1 << 10;
 impl<M: Machine> Replica<M> {
     /// Proposes what arrived in this turn, or forwards it to the leader.
     pub(super) fn dispatch(&mut self) {
-        let arrived = mem::take(&mut self.arrived);
-        if self.leadership.is_some() {
+        let mut arrived = mem::take(&mut self.arrived);
+        let is_restoring = self.state.system().is_restoring;
+        if self.leadership.is_some() && is_restoring {
+            self.finish_restore();
+            // Not refused: this leader could still take a duplicate of them.
+            arrived.forwarded.clear();
+        }
+        if self.leadership.is_some() && !is_restoring {
             self.lead(arrived);
         } else {
             let Arrived {
@@ -72,6 +79,10 @@ impl<M: Machine> Replica<M> {
         }
         self.confirm_timestamps(arrived.timestamps);
         let mut commands = self.batched(commands);
+        let is_change = |it: &mut Command| matches!(it.body, Some(command::Body::ChangeMembers(_)));
+        for change in commands.extract_if(.., is_change) {
+            self.change_members(change);
+        }
         self.accept_clocks(&mut commands);
         let keyspace = self.state.keyspace();
         let touched = |command: &Command| {
@@ -134,6 +145,10 @@ impl<M: Machine> Replica<M> {
 
     /// Proposes one entry, and returns whether raft-rs took it. If not, its commands are refused.
     pub(super) fn propose(&mut self, commands: Vec<Command>) -> bool {
+        self.propose_as(EntryKind::Normal, commands)
+    }
+
+    pub(super) fn propose_as(&mut self, kind: EntryKind, commands: Vec<Command>) -> bool {
         self.clock.raise(self.state.system().log_time());
         let agreed_date_ms = self.date_ms();
         let stamp = Stamp {
@@ -149,7 +164,11 @@ impl<M: Machine> Replica<M> {
             stamp: Some(stamp),
             commands,
         };
-        if !self.consensus.propose(entry.encode_to_vec()) {
+        let is_taken = match kind {
+            EntryKind::Normal => self.consensus.propose(entry.encode_to_vec()),
+            EntryKind::Membership => self.consensus.propose_roster(entry.encode_to_vec()),
+        };
+        if !is_taken {
             self.refuse_commands(entry.commands);
             return false;
         }
@@ -486,7 +505,8 @@ fn may_be_forwarded<M: Machine>(from: NodeId, boot: u64, command: &Command) -> b
             | command::Body::Compact(_)
             | command::Body::NoSpace(_)
             | command::Body::AcceptClocks(_)
-            | command::Body::ChangeAuth(_),
+            | command::Body::ChangeAuth(_)
+            | command::Body::ChangeMembers(_),
         ) => command.origin.as_ref().is_some_and(from_sender),
         Some(command::Body::Machine(bytes)) => {
             command.origin.as_ref().is_some_and(from_sender) && M::decode(bytes.clone()).is_some()
@@ -494,7 +514,8 @@ fn may_be_forwarded<M: Machine>(from: NodeId, boot: u64, command: &Command) -> b
         Some(
             command::Body::ExpireSessions(_)
             | command::Body::RaiseApplyVersion(_)
-            | command::Body::ReserveTimestamps(_),
+            | command::Body::ReserveTimestamps(_)
+            | command::Body::FinishRestore(_),
         )
         | None => false,
     }

@@ -16,7 +16,7 @@ impl<M: Machine> Replica<M> {
             self.dates.follow(0, self.now);
             return 0;
         }
-        self.dates.read(self.now, self.membership.voters.len())
+        self.dates.read(self.now, self.roster().voters().count())
     }
 
     /// Whether records without history take up more than half of the quota.
@@ -49,9 +49,9 @@ impl<M: Machine> Replica<M> {
         let Some(question) = self.dates.ask(self.now) else {
             return;
         };
-        let others = self.membership.voters.iter();
-        for peer in others.filter(|peer| **peer != self.config.node) {
-            self.outbox.send(*peer, Message::Clock(question));
+        let others = self.consensus.roster().voters();
+        for peer in others.filter(|peer| *peer != self.config.node) {
+            self.outbox.send(peer, Message::Clock(question));
         }
         self.note_clocks();
     }
@@ -68,7 +68,7 @@ impl<M: Machine> Replica<M> {
     pub(super) fn accept_clocks(&mut self, commands: &mut [Command]) {
         for command in commands {
             if let Some(Body::AcceptClocks(accept)) = &mut command.body {
-                let members = self.membership.voters.len();
+                let members = self.roster().voters().count();
                 accept.date_ms = self.dates.accept(self.now, members);
                 self.note_clocks();
             }

@@ -70,7 +70,7 @@ impl<M: Machine> Replica<M> {
 
     /// Keeps and compares the digest of another member.
     pub(super) fn receive_digest(&mut self, from: NodeId, said: StateDigest) -> Result<(), Fatal> {
-        if !self.membership.voters.contains(&from) {
+        if !self.roster().is_voter(from) {
             return Ok(());
         }
         let StateDigest { index, digest } = said;
@@ -85,7 +85,7 @@ impl<M: Machine> Replica<M> {
     fn compare_digests(&self, index: Index) -> Result<(), Fatal> {
         let node = self.config.node;
         let against = self.digests.against(node, index);
-        let majority = self.membership.voters.len() / 2 + 1;
+        let majority = self.roster().voters().count() / 2 + 1;
         if against >= majority {
             return Err(Fatal::Diverged { node, index });
         }
@@ -100,10 +100,7 @@ impl<M: Machine> Replica<M> {
         let Some(digest) = self.digests.unsent.take() else {
             return;
         };
-        let me = self.config.node;
-        for peer in self.membership.voters.iter().filter(|voter| **voter != me) {
-            self.outbox.send(*peer, Message::StateDigest(digest));
-        }
+        self.broadcast(&Message::StateDigest(digest));
     }
 }
 

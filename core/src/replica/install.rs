@@ -64,10 +64,10 @@ impl Install {
 }
 
 impl<M: Machine> Replica<M> {
-    /// Whether this member waits for a checkpoint. Until then it cannot learn the outcome of
-    /// requests.
+    /// Whether this member has no state to serve from: it waits for a checkpoint, for the log up
+    /// to its own addition, or for the end of a restore.
     pub(super) fn is_behind(&self) -> bool {
-        self.install.is_wanted()
+        self.install.is_wanted() || self.is_newcomer() || self.state.system().is_restoring
     }
 
     /// Starts to fetch the checkpoint that is needed, unless a fetch is under way.
@@ -118,6 +118,7 @@ impl<M: Machine> Replica<M> {
         assert!(self.saving.is_done(), "the log is not at rest");
         tracing::info!(index = at.0, keeps_log = holds, "installs a checkpoint");
         self.consensus.restart(at);
+        self.consensus.learn(state.system().roster());
         self.unapplied.clear();
         if !holds {
             self.saving.last_included = Some(at);

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::{
-    Replica, Role, batching::Batching, compaction::Compactor, piggybacked::Piggybacked,
-    reads::RenewalAsk, timestamps::Timestamps,
+    Replica, Role, batching::Batching, compaction::Compactor, members::Followers,
+    piggybacked::Piggybacked, reads::RenewalAsk, timestamps::Timestamps,
 };
 use crate::{
     ids::{Index, NodeId, RequestNumber, SessionId, Term},
@@ -46,6 +46,8 @@ pub(super) struct Leadership {
     pub(super) alarm_entry: Index,
     /// The newest entry that raises the apply version.
     pub(super) version_entry: Index,
+    /// The entry that finishes a restore.
+    pub(super) restore_entry: Index,
     /// A commit that followers may not know of, and when to tell them if no append has by then.
     pub(super) broadcast_commit: Option<(Index, u64)>,
     /// Uncommitted entries with requests that other members forwarded, in order, and the member
@@ -55,6 +57,7 @@ pub(super) struct Leadership {
     long: VecDeque<Index>,
     /// When the first of them may be applied. Set once it is the next entry.
     pub(super) long_from_us: Option<u64>,
+    pub(super) followers: Followers,
     pub(super) compactor: Compactor,
     pub(super) batching: Batching,
     pub(super) piggybacked: Piggybacked,
@@ -81,10 +84,12 @@ impl Leadership {
             timers_entry: 0,
             alarm_entry: 0,
             version_entry: 0,
+            restore_entry: 0,
             broadcast_commit: None,
             awaited: VecDeque::new(),
             long: VecDeque::new(),
             long_from_us: None,
+            followers: Followers::default(),
             compactor: Compactor::default(),
             batching: Batching::default(),
             piggybacked: Piggybacked::default(),
@@ -161,7 +166,7 @@ impl<M: Machine> Replica<M> {
     /// Notes that the newest entry will block every member for a while when it is applied.
     pub(super) fn will_take_long(&mut self) {
         if let Some(leadership) = &mut self.leadership
-            && self.membership.voters.len() > 1
+            && self.consensus.roster().voters().count() > 1
         {
             leadership.long.push_back(self.consensus.last_index());
         }

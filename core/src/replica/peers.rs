@@ -1,6 +1,7 @@
 //! Messages from and to other members. They may be lost, duplicated, late and out of order. Each
 //! kind goes to the module that handles it.
 
+use bytes::Bytes;
 use conclave_proto::internal::{
     Forward, Held, PeerMessage, Renewals, TimestampReply, peer_message::Message,
 };
@@ -21,18 +22,17 @@ impl<M: Machine> Replica<M> {
         let Some(message) = message.message else {
             return Ok(());
         };
+        // A sender that is not known yet may be a new member, whose vote or entries are needed.
+        let is_removed = self.roster().removed.contains(&from);
+        #[cfg(feature = "plants")]
+        let is_removed = is_removed && !crate::plant::is("count-a-removed-voter");
         match message {
+            Message::Roster(roster) => return self.receive_roster(from, roster),
+            _ if is_removed => {}
             Message::Hello(hello) => self.receive_hello(from, &hello),
             Message::HelloReply(reply) => return self.receive_hello_reply(from, &reply),
             _ if self.admission.is_some() => {}
-            Message::Raft(bytes) => match self.consensus.step(from, &bytes, self.now.boot_us) {
-                Ok(None) => {}
-                Ok(Some(offered)) => self.install.want(offered, self.consensus.committed()),
-                Err(why) => {
-                    self.status.dropped_message = Some(why);
-                    tracing::warn!(peer = %from, why, "dropped a malformed message");
-                }
-            },
+            Message::Raft(bytes) => self.receive_raft(from, &bytes),
             Message::Forward(forward) => {
                 self.consensus.serves(from, self.now.boot_us);
                 self.arrived.forwarded.push((from, forward));
@@ -72,9 +72,26 @@ impl<M: Machine> Replica<M> {
         Ok(())
     }
 
+    fn receive_raft(&mut self, from: NodeId, bytes: &Bytes) {
+        if let Some(leadership) = &mut self.leadership {
+            leadership.followers.heard_us.insert(from, self.now.boot_us);
+        }
+        match self.consensus.step(from, bytes, self.now.boot_us) {
+            Ok(None) => {}
+            Ok(Some(offered)) => self.install.want(offered, self.consensus.committed()),
+            Err(why) => {
+                self.status.dropped_message = Some(why);
+                tracing::warn!(peer = %from, why, "dropped a malformed message");
+            }
+        }
+    }
+
     /// The connection to a peer broke, so requests to it and its answers may be lost.
     pub(super) fn lose_peer(&mut self, peer: NodeId) {
         self.consensus.unreachable(peer);
+        if let Some(leadership) = &mut self.leadership {
+            leadership.followers.heard_us.remove(&peer);
+        }
         self.fail_pending(|under| under.0 == peer);
     }
 
@@ -121,9 +138,13 @@ impl<M: Machine> Replica<M> {
             return;
         }
         self.min_matched = index;
-        let others = self.membership.voters.iter().copied();
-        for peer in others.filter(|peer| *peer != self.config.node) {
-            self.outbox.send(peer, Message::Held(Held { index }));
+        self.broadcast(&Message::Held(Held { index }));
+    }
+
+    /// Sends a message to all other members, learners included.
+    pub(super) fn broadcast(&mut self, message: &Message) {
+        for peer in self.consensus.roster().others(self.config.node) {
+            self.outbox.send(peer, message.clone());
         }
     }
 }

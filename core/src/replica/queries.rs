@@ -63,8 +63,7 @@ pub(super) struct Readable<M: Machine> {
 }
 
 impl<M: Machine> Replica<M> {
-    /// Whether this node may answer reads: not before it is admitted, nor while it waits for a
-    /// checkpoint.
+    /// Whether this node may answer reads: not before it is admitted, nor while it is behind.
     pub(super) fn may_read(&self) -> bool {
         !self.is_behind() && self.admission.is_none()
     }

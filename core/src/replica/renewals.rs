@@ -213,7 +213,7 @@ impl<M: Machine> Replica<M> {
             return;
         };
         let Some(liveness) = &mut leadership.liveness else {
-            if leadership.term == term {
+            if leadership.term == term && !self.state.system().is_restoring {
                 self.begin_liveness();
             }
             return;

@@ -8,6 +8,7 @@ use crate::{
     ids::{Index, NodeId, Revision, Term},
     limits,
     machine::Machine,
+    roster::Roster,
     watch,
 };
 
@@ -38,7 +39,7 @@ pub struct Status {
     pub state_bytes: u64,
     /// The load from clients that watch keys on this node.
     pub watching: watch::Load,
-    /// Whether this node waits for a checkpoint from the leader.
+    /// Whether this node waits for a state to serve from.
     pub is_behind: bool,
     /// Why this node last dropped a message that no correct member sends.
     pub dropped_message: Option<&'static str>,
@@ -51,6 +52,12 @@ pub struct Status {
     pub timestamps: u64,
     /// Users and roles.
     pub auth: Arc<Auth>,
+    /// The newest roster that is known to be committed.
+    pub roster: Arc<Roster>,
+    /// Whether this member was removed, and should stop.
+    pub is_removed: bool,
+    /// In how many terms this node has known a leader since its start, and the last of them.
+    pub leaders_seen: (u64, Term),
     /// Members that have served: id, name, client addresses.
     pub members: Arc<Vec<(NodeId, String, Vec<String>)>>,
 }
@@ -85,6 +92,13 @@ impl<M: Machine> Replica<M> {
         }
         if !Arc::ptr_eq(&self.status.auth, system.auth()) {
             self.status.auth = Arc::clone(system.auth());
+        }
+        if !Arc::ptr_eq(&self.status.roster, self.roster()) {
+            self.status.roster = Arc::clone(self.roster());
+        }
+        let (seen, last) = self.status.leaders_seen;
+        if let Some((_, term)) = self.leader_and_term().filter(|(_, term)| *term != last) {
+            self.status.leaders_seen = (seen + 1, term);
         }
         self.status.term = self.consensus.term();
         self.status.leader = self.consensus.leader();

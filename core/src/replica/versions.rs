@@ -7,7 +7,7 @@
 //! not applied it may only lag behind, so it catches up with the leader before it refuses the
 //! command.
 
-use conclave_proto::internal::{Command, RaiseApplyVersion, command::Body};
+use conclave_proto::internal::{Command, RaiseApplyVersion, change_members::Change, command::Body};
 
 use super::{
     Answer, AnswerBody, Failure, Replica,
@@ -15,9 +15,9 @@ use super::{
     reads::{Ask, AskBody},
 };
 use crate::{
-    APPLY_VERSION, APPLY_VERSION_FIRST,
+    APPLY_VERSION, APPLY_VERSION_FIRST, ROSTER_SINCE,
     auth::Caller,
-    ids::{RequestNumber, SessionId},
+    ids::{NodeId, RequestNumber, SessionId},
     machine::Machine,
     requests::NotRun,
 };
@@ -37,6 +37,7 @@ fn known_since<M: Machine>(body: &Body) -> u32 {
         | Body::ReserveTimestamps(_)
         | Body::AcceptClocks(_)
         | Body::ChangeAuth(_) => 3,
+        Body::ChangeMembers(_) | Body::FinishRestore(_) => ROSTER_SINCE,
         Body::OpenSession(_)
         | Body::CloseSession(_)
         | Body::ExpireSessions(_)
@@ -116,7 +117,27 @@ impl<M: Machine> Replica<M> {
     fn is_known_to_all(&self, body: &Body) -> bool {
         let in_force = self.state.system().apply_version();
         // If the newest version is in force, commands need not be decoded.
-        in_force >= APPLY_VERSION || known_since::<M>(body) <= in_force.max(APPLY_VERSION_FIRST)
+        in_force >= APPLY_VERSION
+            || known_since::<M>(body) <= in_force.max(APPLY_VERSION_FIRST)
+            || self.removes_the_last_old_member(body)
+    }
+
+    /// A member that is lost for good will never publish a newer version. So it can be removed once
+    /// all others know how.
+    fn removes_the_last_old_member(&self, body: &Body) -> bool {
+        let Body::ChangeMembers(asked) = body else {
+            return false;
+        };
+        matches!(asked.change, Some(Change::Remove(_)))
+            && self.supported_by(self.roster().others(NodeId(asked.node))) >= Some(ROSTER_SINCE)
+    }
+
+    /// The highest version that all these members support. `None` if one of them never served,
+    /// since it may have any.
+    fn supported_by(&self, members: impl Iterator<Item = NodeId>) -> Option<u32> {
+        let published = self.state.system().members();
+        let supported = |id| published.get(&id).map(|member| member.apply_version);
+        members.map(supported).min().flatten()
     }
 
     /// Proposes to raise the version, if that is due and not proposed yet.
@@ -125,14 +146,7 @@ impl<M: Machine> Replica<M> {
             return;
         }
         let system = self.state.system();
-        let supported = |voter| {
-            system
-                .members()
-                .get(voter)
-                .map(|member| member.apply_version)
-        };
-        // A member that never served may have any version.
-        let version = self.membership.voters.iter().map(supported).min().flatten();
+        let version = self.supported_by(self.roster().seats.keys().copied());
         let Some(version) = version.filter(|version| *version > system.apply_version()) else {
             return;
         };

@@ -28,7 +28,10 @@ impl<M: Machine> State<M> {
             | Body::ExpireSessions(_)
             | Body::PublishMember(_)
             | Body::RaiseApplyVersion(_)
+            | Body::FinishRestore(_)
             | Body::ReserveTimestamps(_) => Ok(()),
+            // Raft follows a roster unconditionally, so the leader has checked the caller.
+            Body::ChangeMembers(_) => Ok(()),
             Body::CloseSession(close) => self.permits_session(permit, SessionId(close.session_id)),
             Body::AttachSession(attach) => {
                 self.permits_session(permit, SessionId(attach.session_id))
@@ -148,8 +151,8 @@ fn permits_compares(permit: &Permit<'_>, compares: &[Compare]) -> Result<(), Den
     compares.try_for_each(|compare| permit.read(&compare.key, &compare.end))
 }
 
-/// Whether the command comes from a client. What a leader proposes on its own account has no
-/// origin.
+/// Whether the command runs in the name of a client. What a leader proposes on its own account has
+/// no origin, and a change of members is the leader's decision.
 pub(super) fn is_of_client(command: &Command) -> bool {
-    command.origin.is_some()
+    command.origin.is_some() && !matches!(command.body, Some(Body::ChangeMembers(_)))
 }

@@ -301,7 +301,12 @@ impl<M: Machine> State<M> {
         AnswerBody::Done
     }
 
-    fn end_session(&mut self, id: SessionId, reason: EndReason, applied: &mut Applied<M>) {
+    pub(super) fn end_session(
+        &mut self,
+        id: SessionId,
+        reason: EndReason,
+        applied: &mut Applied<M>,
+    ) {
         let mut overlay = self.keyspace.overlay();
         let mut records = self.records.overlay(overlay.revision());
         let now = self.system.log_time();

@@ -3,6 +3,7 @@
 
 mod install;
 mod leases;
+mod members;
 mod watch;
 
 use std::{
@@ -34,6 +35,7 @@ use conclave_core::{
         Role, SessionEventBody,
     },
     requests::NotRun,
+    roster::Roster,
     session::EndReason,
     state::State,
     watch::Notice,
@@ -284,6 +286,8 @@ fn config(log: &Recovered, boot: u64) -> Config {
         quota_bytes: QUOTA_BYTES,
         watch_queue_bytes: limits::WATCH_QUEUE_BYTES_MAX,
         hold_upgrade: false,
+        roster: Roster::of_voters(log.membership.voters.iter().copied()).into(),
+        login_key: Bytes::new(),
     }
 }
 
@@ -1266,8 +1270,14 @@ fn malformed_peer_messages_change_nothing() {
         Some(raft(b"garbage")),
         // MsgPropose without entries; it names no sender.
         Some(raft(&[0x08, 0x02])),
-        Some(peer_message::Message::Hello(Hello { incarnation: 0 })),
-        Some(peer_message::Message::Hello(Hello { incarnation: 5 })),
+        Some(peer_message::Message::Hello(Hello {
+            incarnation: 0,
+            ..Hello::default()
+        })),
+        Some(peer_message::Message::Hello(Hello {
+            incarnation: 5,
+            ..Hello::default()
+        })),
         Some(forward(follower, 1, 1_000, 1, "two letters")),
     ];
     for message in messages {
@@ -1907,6 +1917,7 @@ impl Member {
         let is_cut = Arc::new(AtomicBool::new(false));
         let cut = Arc::clone(&is_cut);
         let outlets = Outlets {
+            roster: Box::new(|_| Ok(())),
             wake: Box::new(|| ()),
             answered: Box::new(|| ()),
             send: Box::new(move |messages| {

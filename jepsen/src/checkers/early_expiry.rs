@@ -29,7 +29,7 @@ const NAME: &str = "early_expiry";
 const SLACK_US: u64 = 4_000;
 
 /// The nodes a cluster may have at most.
-pub(crate) const NODES_MAX: usize = 5;
+pub(crate) const NODES_MAX: usize = 16;
 
 /// A point in time, as the checker counts it.
 #[derive(Clone, Copy, Debug, Default)]
@@ -140,7 +140,11 @@ mod tests {
         }
     }
 
-    const LED: [bool; NODES_MAX] = [false, true, false, false, false];
+    const LED: [bool; NODES_MAX] = {
+        let mut led = [false; NODES_MAX];
+        led[1] = true;
+        led
+    };
 
     #[test]
     fn finds_a_session_that_expires_before_its_ttl() {

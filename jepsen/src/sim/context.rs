@@ -84,6 +84,8 @@ pub(crate) enum Event {
     StreamClosed { node: usize, stream: StreamId },
     /// An answer arrives at a client.
     Reply { actor: usize, id: u64, reply: Reply },
+    /// Machines and links follow the roster.
+    Members,
     /// The next fault is due.
     Trouble,
     /// A partition or a storm ends, unless a newer network fault has begun.
@@ -284,6 +286,8 @@ pub(crate) struct SimContext {
     /// The newest term in which a node was seen to lead.
     pub(crate) term: Term,
     pub(crate) leader: leases::Leader,
+    /// The nodes that are members, as far as clients know.
+    pub(crate) servers: Vec<usize>,
     /// Which actor is the operator.
     pub(crate) operator: usize,
     /// Whether clients have been told to begin nothing new.
@@ -319,6 +323,7 @@ impl SimContext {
             led_us: [None; NODES_MAX],
             term: 0,
             leader: leases::Leader::default(),
+            servers: (0..settings.nodes).collect(),
             operator: 0,
             draining: false,
             without_state: None,
@@ -328,6 +333,20 @@ impl SimContext {
             queue: Queue::default(),
             rng,
             settings,
+        }
+    }
+
+    /// A random member.
+    pub(crate) fn any_server(&mut self) -> usize {
+        self.servers[self.rng.index(self.servers.len())]
+    }
+
+    /// A random member other than this node, if there is one.
+    pub(crate) fn other_server(&mut self, node: usize) -> usize {
+        let count = self.servers.len();
+        match self.servers.binary_search(&node) {
+            Ok(at) if count > 1 => self.servers[(at + 1 + self.rng.index(count - 1)) % count],
+            _ => self.any_server(),
         }
     }
 
@@ -360,7 +379,7 @@ impl SimContext {
 
     /// Sends a message between nodes. The network may drop, double or delay it.
     pub(crate) fn send_peer(&mut self, from: usize, to: usize, message: PeerMessage) {
-        if self.network.is_cut(from, to) {
+        if to >= self.settings.nodes || self.network.is_cut(from, to) {
             return;
         }
         let weather = self.network.weather();

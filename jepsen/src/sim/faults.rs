@@ -64,14 +64,14 @@ pub(crate) fn trouble(nodes: &mut [Node], actors: usize, context: &mut SimContex
         Kind::Pause | Kind::PauseLeader | Kind::PauseAll => pause(kind, nodes, context),
         Kind::SlowDisk => {
             context.tally.fault(Fault::SlowSync);
-            let node = context.rng.index(nodes.len());
+            let node = context.any_server();
             nodes[node].slow_down(context.rng.between(5, 300));
             let until_us = context.now_us + context.rng.between(100_000, 4_000_000);
             context.schedule(until_us, Event::DiskRecovers { node });
         }
         Kind::FailSync => {
             // Counted when the sync fails.
-            let node = context.rng.index(nodes.len());
+            let node = context.any_server();
             nodes[node].fail_next_sync();
         }
         Kind::LoseConnection => {
@@ -121,7 +121,7 @@ fn leader(nodes: &[Node], context: &mut SimContext) -> usize {
     let leader = nodes
         .iter()
         .position(|node| node.is_leader() && !node.is_paused());
-    leader.unwrap_or_else(|| context.rng.index(nodes.len()))
+    leader.unwrap_or_else(|| context.any_server())
 }
 
 fn end_later(since: u64, context: &mut SimContext) {
@@ -147,7 +147,7 @@ fn partition(kind: Kind, nodes: &[Node], actors: usize, context: &mut SimContext
             context.tally.fault(Fault::OneWay);
             let node = match context.rng.chance(500_000) {
                 true => leader(nodes, context),
-                false => context.rng.index(count),
+                false => context.any_server(),
             };
             side[node] = true;
         }
@@ -211,8 +211,11 @@ fn storm(context: &mut SimContext) {
 
 fn lose_peer(nodes: &mut [Node], context: &mut SimContext) {
     context.tally.fault(Fault::PeerLost);
-    let one = context.rng.index(nodes.len());
-    let other = (one + 1 + context.rng.index(nodes.len() - 1)) % nodes.len();
+    let one = context.any_server();
+    let other = context.other_server(one);
+    if one == other {
+        return;
+    }
     nodes[one].peer_lost(other, context);
     if context.rng.chance(700_000) {
         nodes[other].peer_lost(one, context);
@@ -223,7 +226,7 @@ fn victims(kind: Kind, nodes: &[Node], context: &mut SimContext) -> Vec<usize> {
     match kind {
         Kind::CrashAll | Kind::PauseAll => (0..nodes.len()).collect(),
         Kind::CrashLeader | Kind::PauseLeader => vec![leader(nodes, context)],
-        _ => vec![context.rng.index(nodes.len())],
+        _ => vec![context.any_server()],
     }
 }
 

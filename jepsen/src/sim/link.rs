@@ -39,7 +39,7 @@ pub(crate) struct Pending {
 
 impl Link {
     pub(crate) fn new(actor: usize, context: &mut SimContext) -> Self {
-        let node = context.rng.index(context.settings.nodes);
+        let node = context.any_server();
         Self {
             actor,
             node,
@@ -60,7 +60,7 @@ impl Link {
         context: &mut SimContext,
     ) {
         context.tally.fault(Fault::CallRepeated);
-        let node = context.rng.index(context.settings.nodes);
+        let node = context.any_server();
         self.send_to(node, CallBody::Command(body), about, context);
     }
 
@@ -133,10 +133,9 @@ impl Link {
 
     /// Switches to another server: mostly to the leader, if a reply named it.
     pub(crate) fn move_on(&mut self, hint: Option<usize>, context: &mut SimContext) {
-        let nodes = context.settings.nodes;
         self.node = match hint {
             Some(leader) if context.rng.chance(700_000) => leader,
-            _ => (self.node + 1 + context.rng.index(nodes - 1)) % nodes,
+            _ => context.other_server(self.node),
         };
     }
 }

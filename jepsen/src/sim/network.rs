@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::settings::{Settings, Weather};
+use crate::checkers::early_expiry::NODES_MAX;
 
 /// See the module. Directions are cut one by one, so that a link can fail one
 /// way.
@@ -16,7 +17,6 @@ pub(crate) struct Network {
     weather: Weather,
     /// For each link between nodes: the latest arrival so far.
     latest: Vec<u64>,
-    nodes: usize,
     /// The number of the newest fault. The end of an older one must not undo it.
     since: u64,
 }
@@ -28,8 +28,7 @@ impl Network {
             client_cut: BTreeSet::new(),
             usual: settings.weather,
             weather: settings.weather,
-            latest: vec![0; settings.nodes * settings.nodes],
-            nodes: settings.nodes,
+            latest: vec![0; NODES_MAX * NODES_MAX],
             since: 0,
         }
     }
@@ -48,7 +47,7 @@ impl Network {
 
     /// Notes when a message arrives. Whether it overtakes one that was sent earlier.
     pub(crate) fn overtakes(&mut self, from: usize, to: usize, at_us: u64) -> bool {
-        let latest = &mut self.latest[from * self.nodes + to];
+        let latest = &mut self.latest[from * NODES_MAX + to];
         let overtakes = at_us < *latest;
         *latest = at_us.max(*latest);
         overtakes

@@ -14,7 +14,10 @@ mod start;
 mod streams;
 mod turn;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use conclave_core::{
     checkpoint::{Part, Schedule, SimCheckpoints},
@@ -22,6 +25,7 @@ use conclave_core::{
     ids::{Index, NodeId},
     log::{Batch, Layout, Log},
     replica::{Input, Now, Replica, Role},
+    roster::Roster,
 };
 use conclave_primitives::Primitives;
 
@@ -49,6 +53,10 @@ pub(crate) struct Node {
     index: usize,
     disk: SimDisk,
     checkpoints: SimCheckpoints,
+    /// The roster on its disk.
+    roster: Arc<Roster>,
+    /// It was removed, and never starts again.
+    is_retired: bool,
     clock: Clock,
     /// How far its date is ahead of the true one.
     wrong_ms: i64,

@@ -14,6 +14,11 @@ pub(crate) trait Paced {
 
     fn pace(&mut self) -> &mut Pace<Self::Call>;
 
+    /// Whether it goes on calling once faults have stopped.
+    fn must_be_served(&self) -> bool {
+        true
+    }
+
     /// Begins a call.
     fn begin(&mut self, context: &mut SimContext);
 

@@ -4,16 +4,17 @@
 //! Locks, elections and native sessions write keys, too, which take revisions. The models do not
 //! run those. They are told apart by name, since clients of plain keys write only under [`PLAIN`].
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use conclave_core::{
     ids::{Index, Revision, SessionId},
     keyspace::{Event, Keyspace},
     limits,
-    log::LogEntry,
+    log::{EntryKind, LogEntry},
     machine::Outcome,
     replica::{Answer, AnswerBody},
+    roster::Roster,
     state::State,
 };
 use conclave_primitives::Primitives;
@@ -28,6 +29,7 @@ use crate::checkers::{
     early_expiry::Moment,
     equal_state::same,
     leases::{self, Leases, NAME as LEASES},
+    majority::Majority,
     serializable::{Origin, Serializable},
 };
 
@@ -49,6 +51,7 @@ pub(crate) struct Replay {
     state: State<Primitives>,
     /// Entries in each node's log that no node has applied, durable or not.
     logs: BTreeMap<usize, BTreeMap<Index, LogEntry>>,
+    pub(crate) majority: Majority,
     log_time: u64,
     /// When each session was opened, in log time.
     opened_at: BTreeMap<SessionId, u64>,
@@ -65,6 +68,7 @@ impl Default for Replay {
         Self {
             state: State::new(CLUSTER),
             logs: BTreeMap::new(),
+            majority: Majority::default(),
             log_time: 0,
             opened_at: BTreeMap::new(),
             alarms: Vec::new(),
@@ -116,6 +120,10 @@ impl Replay {
         Ok(())
     }
 
+    pub(crate) fn roster(&self) -> &Arc<Roster> {
+        self.state.system().roster()
+    }
+
     pub(crate) fn leases_expired(&self) -> u64 {
         self.leases_expired
     }
@@ -138,7 +146,11 @@ impl Replay {
                 let what = format!("node {node} has applied {index}, and never had it");
                 return broken(STAYS_UP, what);
             };
+            self.majority.applied((index, entry.term))?;
             self.apply(&entry, histories)?;
+            if entry.kind == EntryKind::Membership {
+                self.majority.uses(self.state.system().roster())?;
+            }
             digest(index, self.state.digest())?;
         }
         for log in self.logs.values_mut() {

@@ -51,6 +51,7 @@ impl Weather {
 /// See the module.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
+    /// How many nodes there are or were.
     pub(crate) nodes: usize,
     pub(crate) lock_clients: usize,
     pub(crate) register_clients: usize,
@@ -78,6 +79,8 @@ pub(crate) struct Settings {
     pub(crate) hold_upgrade: bool,
     /// The cluster has users at times. Not drawn, so that the seeds without users stay the same.
     pub(crate) users: bool,
+    /// Members are added and removed. Not drawn either.
+    pub(crate) members: bool,
     /// The usual time between two faults.
     pub(crate) fault_gap_us: u64,
     /// Faults a seed leaves out, as a set of bits by kind.
@@ -132,6 +135,7 @@ impl Settings {
             watch_queue_bytes: *pick(rng, &[1 << 10, 4 << 10, limits::WATCH_QUEUE_BYTES_MAX]),
             hold_upgrade: rng.chance(150_000),
             users: false,
+            members: false,
             fault_gap_us: *pick(rng, &[500_000, 1_000_000, 2_000_000]),
             left_out: if rng.chance(500_000) {
                 0

@@ -63,6 +63,11 @@ counted! {
 counted! {
     /// What clients completed, by its outcome.
     Operation {
+        MemberAdded = "member_added",
+        MemberPromoted = "member_promoted",
+        MemberUpdated = "member_updated",
+        MemberRemoved = "member_removed",
+        MemberRefused = "member_refused",
         SessionOpened = "session_opened",
         SessionClosed = "session_closed",
         SessionAttached = "session_attached",

@@ -1,8 +1,11 @@
 //! A simulated world: nodes, clients, and the events that happen to them, in order of time.
 
-use std::fmt;
+use std::{fmt, sync::Arc};
 
-use conclave_core::watch::{Notice, StreamId};
+use conclave_core::{
+    roster::Roster,
+    watch::{Notice, StreamId},
+};
 
 use super::{
     alarm::Owner,
@@ -13,6 +16,7 @@ use super::{
     jobs::JobClient,
     kv::KvClient,
     lease::LeaseClient,
+    members::{self, Resizer},
     node::{self, Node, id},
     operator::Operator,
     pace::Paced,
@@ -67,6 +71,10 @@ impl<T: Paced + fmt::Debug> Actor for T {
     fn hear(&mut self, id: u64, reply: Reply, context: &mut SimContext) {
         Paced::hear(self, id, reply, context);
     }
+
+    fn must_be_served(&self) -> bool {
+        Paced::must_be_served(self)
+    }
 }
 
 impl Actor for LockClient {
@@ -99,7 +107,7 @@ impl Actor for WatchClient {
 fn actors(context: &mut SimContext) -> Vec<Box<dyn Actor>> {
     type New = fn(usize, &mut SimContext) -> Box<dyn Actor>;
     let settings = &context.settings;
-    let groups: [(usize, New); 10] = [
+    let groups: [(usize, New); 11] = [
         (settings.lock_clients, |at, c| {
             Box::new(LockClient::new(at, c))
         }),
@@ -126,6 +134,9 @@ fn actors(context: &mut SimContext) -> Vec<Box<dyn Actor>> {
             Box::new(TimestampClient::new(at, c))
         }),
         (1, |at, c| Box::new(Operator::new(at, c))),
+        (2 * usize::from(settings.members), |at, c| {
+            Box::new(Resizer::new(at, c))
+        }),
     ];
     let mut actors = Vec::new();
     for (count, new) in groups {
@@ -147,18 +158,25 @@ pub(crate) struct Outcome {
 }
 
 impl World {
-    pub(crate) fn new(seed: u64, sim_seconds: u64, trace: bool) -> Self {
+    pub(crate) fn new(seed: u64, sim_seconds: u64, members: bool, trace: bool) -> Self {
         let mut rng = Rng::new(seed);
-        let settings = Settings::draw(&mut rng, sim_seconds);
+        let settings = Settings {
+            members,
+            ..Settings::draw(&mut rng, sim_seconds)
+        };
         let mut context = SimContext::new(rng, settings, trace);
         let settings = context.settings.clone();
         context.trace(format_args!("seed {seed}: {settings:?}"));
+        let founders = Arc::new(Roster::of_voters((0..settings.nodes).map(id)));
         let nodes = (0..settings.nodes)
-            .map(|node| Node::new(node, &mut context))
+            .map(|node| Node::new(node, Arc::clone(&founders), &mut context))
             .collect();
         let actors = actors(&mut context);
         let (heal_us, drain_us) = (context.settings.heal_us, context.settings.drain_us);
         context.schedule(context.settings.fault_gap_us, Event::Trouble);
+        if members {
+            context.schedule(0, Event::Members);
+        }
         context.schedule(heal_us, Event::Heal);
         context.schedule(drain_us, Event::Drain);
         Self {
@@ -253,6 +271,7 @@ impl World {
             } => actors[actor].reported(stream, notice, context),
             Event::StreamClosed { node, stream } => nodes[node].stream_closed(stream, context),
             Event::Reply { actor, id, reply } => actors[actor].hear(id, reply, context),
+            Event::Members => members::tend(nodes, context),
             Event::Trouble => faults::trouble(nodes, actors.len(), context),
             Event::NetworkHeals { since } => context.network.end(since),
             Event::Heal => self.heal(),
@@ -277,7 +296,9 @@ impl World {
         let liveness = &self.context.checks.liveness;
         let verdict = liveness.recovered(living, RECOVERY_US);
         self.context.checks.note(verdict);
-        for node in &self.nodes {
+        let verdict = members::all_are_promoted(self.context.checks.roster());
+        self.context.checks.note(verdict);
+        for node in self.context.servers.iter().map(|node| &self.nodes[*node]) {
             if node
                 .replica()
                 .is_some_and(|replica| replica.status().is_behind)
@@ -296,14 +317,20 @@ impl World {
 
     /// The index that each node has applied; `None` while it is down.
     fn applied(&self) -> impl Iterator<Item = Option<u64>> {
-        let replicas = self.nodes.iter().map(Node::replica);
+        let replicas = self
+            .context
+            .servers
+            .iter()
+            .map(|node| self.nodes[*node].replica());
         replicas.map(|replica| Some(replica?.state().applied()))
     }
 
     fn finish(&mut self) {
         let replicas: Vec<_> = self
-            .nodes
+            .context
+            .servers
             .iter()
+            .map(|node| &self.nodes[*node])
             .map(|node| (id(node.index()), node.replica()))
             .collect();
         let (now_us, locks) = (self.context.now_us, self.context.settings.locks);
@@ -320,7 +347,7 @@ mod tests {
 
     #[test]
     fn the_same_seed_gives_the_same_trace() {
-        let run = || World::new(3, 26, true).run();
+        let run = || World::new(3, 26, false, true).run();
         let (one, other) = (run(), run());
         assert!(
             one.trace.len() > 100_000,
@@ -328,13 +355,13 @@ mod tests {
             one.trace.len()
         );
         assert!(one.trace == other.trace, "two runs of one seed differ");
-        assert!(World::new(4, 26, true).run().trace != one.trace);
+        assert!(World::new(4, 26, false, true).run().trace != one.trace);
     }
 
     #[test]
     fn nobody_is_refused_while_users_are_added_and_turned_off_and_on() {
         for seed in 1..=3 {
-            let outcome = World::new(seed, 40, true).with_users().run();
+            let outcome = World::new(seed, 60, false, true).with_users().run();
             assert_eq!(outcome.violation, None, "seed {seed}");
             for change in ["Enable(", "Disable("] {
                 assert!(outcome.trace.contains(change), "seed {seed}: no {change}");
@@ -346,7 +373,7 @@ mod tests {
     fn a_few_simulated_seeds_find_no_violation() {
         let mut operations = 0;
         for seed in 1..=6 {
-            let outcome = World::new(seed, 40, false).run();
+            let outcome = World::new(seed, 40, false, false).run();
             assert_eq!(outcome.violation, None, "seed {seed}");
             operations += outcome.tally.operations();
         }

@@ -70,6 +70,11 @@ pub(crate) fn delay(record: &Record) -> Option<LockContender> {
     decode(record).filter(|value| value.delay_until_ms != 0)
 }
 
+/// Whether a key with this value, and without a session, only holds a lock-delay.
+pub fn is_lock_delay(value: &Bytes) -> bool {
+    lock_value(value).is_some_and(|value| value.delay_until_ms != 0)
+}
+
 /// The value that a contender of this API wrote, even if only its lock-delay is left.
 pub(crate) fn native_or_lost(record: &Record) -> Option<LockContender> {
     native(record).or_else(|| delay(record))

@@ -19,6 +19,7 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HEADERS: u8 = 1;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
+const STREAMS: u8 = 77;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 /// `GET /` over `http`, as indexed fields.
@@ -41,7 +42,7 @@ async fn connect(keepalive: Keepalive) -> TcpStream {
         let routes = Routes::of_http(Router::new().route("/", get(async || "here")));
         // Without the sender, the server would let connections finish and end.
         let _sender = sender;
-        serve(routes, connections, keepalive, pending()).await;
+        serve(routes, connections, keepalive, STREAMS.into(), pending()).await;
     });
     client.unwrap()
 }
@@ -164,4 +165,17 @@ async fn keepalive_accepts_any_frame_and_closes_silent_connections() {
         }
     };
     assert_eq!(ended.kind(), io::ErrorKind::UnexpectedEof);
+}
+
+#[tokio::test]
+async fn clients_are_told_the_limit_of_streams() {
+    const MAX_CONCURRENT_STREAMS: u8 = 3;
+    let mut stream = Http2::connect(Keepalive::default()).await.stream;
+    let mut head = [0; 9];
+    stream.read_exact(&mut head).await.unwrap();
+    assert_eq!(head[3], SETTINGS);
+    let mut settings = vec![0; usize::from(head[2])];
+    stream.read_exact(&mut settings).await.unwrap();
+    let expected = [0, MAX_CONCURRENT_STREAMS, 0, 0, 0, STREAMS];
+    assert!(settings.chunks(6).any(|setting| setting == expected));
 }

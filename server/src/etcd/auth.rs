@@ -39,8 +39,6 @@ use super::{
 use crate::{caller, methods::Method, status::Refusal, storage};
 
 const ANOTHER_KIND: Error = Error::Refused(Refusal::Internal("Auth"));
-/// Random numbers of 8 bytes in the key that signs tokens.
-const KEY_NUMBERS: usize = 4;
 
 /// See the module.
 #[derive(Clone, Debug)]
@@ -87,8 +85,7 @@ calls! {
 }
 
 async fn auth_enable(etcd: &Etcd, _: AuthEnableRequest) -> Result<AuthEnableResponse, Error> {
-    let numbers = (0..KEY_NUMBERS).flat_map(|_| storage::random().to_be_bytes());
-    let key: Bytes = numbers.collect::<Vec<u8>>().into();
+    let key = storage::random_key();
     let header = change(etcd, Change::Enable(key)).await?;
     tracing::info!("users and their permissions count from now on");
     Ok(AuthEnableResponse { header })

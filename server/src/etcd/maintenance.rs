@@ -7,6 +7,7 @@ use conclave_core::{
     ids::{NodeId, Revision},
     keyspace::Hashed,
     replica::{AnswerBody, Query, Role},
+    roster,
 };
 use conclave_proto::{
     etcd::etcdserverpb::{
@@ -123,7 +124,7 @@ async fn alarm(etcd: &Etcd, request: AlarmRequest) -> Result<AlarmResponse, Erro
         (Ok(AlarmAction::Activate), Some(AlarmType::Corrupt)) => return Err(Error::NoSuchAlarm),
         (Ok(AlarmAction::Activate), Some(AlarmType::Nospace)) => {
             if !cluster::is_member(etcd, member_id) {
-                return Err(Error::MemberNotFound);
+                return Err(Error::Members(roster::Refusal::NotFound));
             }
             Ok(true)
         }
@@ -185,7 +186,7 @@ fn status(etcd: &Etcd) -> StatusResponse {
         raft_applied_index: status.applied,
         errors: no_leader.into_iter().chain(alarms).collect(),
         db_size_in_use: size,
-        is_learner: false,
+        is_learner: !etcd.votes(),
         storage_version: VERSION.to_owned(),
         db_size_quota: signed(etcd.settings.quota_bytes),
         downgrade_info: Some(DowngradeInfo::default()),
@@ -201,7 +202,7 @@ async fn defragment(etcd: &Etcd) -> Result<DefragmentResponse, Error> {
 }
 
 /// Waits for a checkpoint that includes everything that was acknowledged before this call.
-pub(super) async fn checkpoint(etcd: &Etcd) -> Result<u64, Error> {
+pub(crate) async fn checkpoint(etcd: &Etcd) -> Result<u64, Error> {
     etcd.read(|| Query::Barrier).await?;
     let at_least = etcd.handle.status().applied;
     etcd.handle.want_checkpoint(at_least);
@@ -262,7 +263,7 @@ async fn move_leader(etcd: &Etcd, request: MoveLeaderRequest) -> Result<MoveLead
     if etcd.handle.status().role != Role::Leader {
         return Err(Error::NotLeader);
     }
-    if !cluster::is_member(etcd, target) {
+    if !etcd.handle.status().roster.is_voter(NodeId(target)) {
         return Err(Error::BadTransferee);
     }
     let target = NodeId(target);

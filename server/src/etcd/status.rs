@@ -11,6 +11,7 @@ use conclave_core::{
     auth::{Denied, Refusal as Unchanged},
     keyspace::{RevisionError, txn::TxnError},
     replica::Failure,
+    roster,
 };
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
@@ -41,13 +42,13 @@ pub(crate) enum Error {
     /// No leader was reached in time.
     TimedOut,
     Stopped,
-    MemberNotFound,
+    /// The leader has refused a change of members.
+    Members(roster::Refusal),
     InvalidMemberUrls,
-    PeerUrlsExist,
-    /// Only learners can be promoted, and there are none.
-    NoLearner,
-    /// Changes of membership are not supported yet; a text of our own.
-    MembersFixed,
+    /// A member has one address here; a text of our own.
+    SeveralPeerUrls,
+    /// Some member may not know changes of members; a text of our own.
+    MembersTooOld,
     /// Only the leader can do this.
     NotLeader,
     /// Leadership cannot be moved to this member.
@@ -206,22 +207,19 @@ impl Error {
             Self::LeaseExists => (Code::FailedPrecondition, "etcdserver: lease already exists"),
             Self::TimedOut => (Code::Unavailable, "etcdserver: request timed out"),
             Self::Stopped => (Code::Unavailable, "etcdserver: server stopped"),
-            Self::MemberNotFound => (Code::NotFound, "etcdserver: member not found"),
+            Self::Members(why) => members(*why),
             Self::InvalidMemberUrls => (
                 Code::InvalidArgument,
                 "etcdserver: given member URLs are invalid",
             ),
-            Self::PeerUrlsExist => (
-                Code::FailedPrecondition,
-                "etcdserver: Peer URLs already exists",
+            Self::SeveralPeerUrls => (
+                Code::InvalidArgument,
+                "etcdserver: a member has exactly one peer URL",
             ),
-            Self::NoLearner => (
+            Self::MembersTooOld => (
                 Code::FailedPrecondition,
-                "etcdserver: can only promote a learner member",
-            ),
-            Self::MembersFixed => (
-                Code::Unimplemented,
-                "etcdserver: members cannot be changed in this version",
+                "etcdserver: upgrade not finished: all members must have started with this version, \
+                 without --hold-upgrade",
             ),
             Self::NotLeader => (Code::FailedPrecondition, "etcdserver: not leader"),
             Self::BadTransferee => (
@@ -336,6 +334,28 @@ pub(super) fn denied(why: Denied) -> (Code, &'static str) {
         Denied::Nobody => (Code::InvalidArgument, "etcdserver: user name is empty"),
         Denied::LoginOver => (Code::Unauthenticated, "etcdserver: invalid auth token"),
         Denied::NotPermitted => (Code::PermissionDenied, "etcdserver: permission denied"),
+    }
+}
+
+fn members(why: roster::Refusal) -> (Code, &'static str) {
+    use roster::Refusal as Why;
+    let unmet = |text| (Code::FailedPrecondition, text);
+    match why {
+        Why::Busy | Why::NoMajority => (Code::Unavailable, "etcdserver: unhealthy cluster"),
+        Why::NotPermitted => denied(Denied::NotPermitted),
+        Why::NotFound => (Code::NotFound, "etcdserver: member not found"),
+        Why::IdTaken => unmet("etcdserver: member ID already exist"),
+        Why::UrlTaken => unmet("etcdserver: Peer URLs already exists"),
+        Why::TooManyVoters => unmet("etcdserver: too many voting members in cluster"),
+        Why::TooManyLearners => unmet("etcdserver: too many learner members in cluster"),
+        Why::NoLearner => unmet("etcdserver: can only promote a learner member"),
+        Why::NotInSync => {
+            unmet("etcdserver: can only promote a learner member which is in sync with leader")
+        }
+        Why::LastVoter => (
+            Code::Unknown,
+            "etcdserver: re-configuration failed due to not enough started members",
+        ),
     }
 }
 
@@ -471,26 +491,30 @@ mod tests {
             ),
             (Error::TimedOut, Code::Unavailable, "request timed out"),
             (Error::Stopped, Code::Unavailable, "server stopped"),
-            (Error::MemberNotFound, Code::NotFound, "member not found"),
+            (
+                Error::Members(roster::Refusal::NotFound),
+                Code::NotFound,
+                "member not found",
+            ),
             (
                 Error::InvalidMemberUrls,
                 Code::InvalidArgument,
                 "given member URLs are invalid",
             ),
             (
-                Error::PeerUrlsExist,
+                Error::Members(roster::Refusal::UrlTaken),
                 Code::FailedPrecondition,
                 "Peer URLs already exists",
             ),
             (
-                Error::NoLearner,
+                Error::Members(roster::Refusal::NoLearner),
                 Code::FailedPrecondition,
                 "can only promote a learner member",
             ),
             (
-                Error::MembersFixed,
-                Code::Unimplemented,
-                "members cannot be changed in this version",
+                Error::Members(roster::Refusal::NoMajority),
+                Code::Unavailable,
+                "unhealthy cluster",
             ),
             (Error::NotLeader, Code::FailedPrecondition, "not leader"),
             (

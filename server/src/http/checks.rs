@@ -23,11 +23,13 @@ enum Check {
     HasState,
     /// Fails if a linearizable read fails, for example without a majority.
     Linearizable,
+    /// Fails until a member that was added votes.
+    Votes,
 }
 
 /// The path of each probe, and its checks with etcd's names. `/livez` ignores a missing state or
-/// leader, because restarting the member would not help. `data_corruption` and `non_learner` always
-/// pass: a member with a corrupt state stops, and there are no learners yet.
+/// leader, because restarting the member would not help. `data_corruption` always passes: a member
+/// with a corrupt state stops.
 const PROBES: [(&str, &[(&str, Check)]); 2] = [
     ("/livez", &[("serializable_read", Check::None)]),
     (
@@ -36,7 +38,7 @@ const PROBES: [(&str, &[(&str, Check)]); 2] = [
             ("data_corruption", Check::None),
             ("serializable_read", Check::HasState),
             ("linearizable_read", Check::Linearizable),
-            ("non_learner", Check::None),
+            ("non_learner", Check::Votes),
         ],
     ),
 ];
@@ -92,7 +94,8 @@ impl Check {
             Self::HasState if gateway.handle.status().is_behind => {
                 Err("this member waits for the state of another one".to_owned())
             }
-            Self::HasState => Ok(()),
+            Self::Votes if !gateway.votes() => Err("this member is a learner".to_owned()),
+            Self::HasState | Self::Votes => Ok(()),
             Self::Linearizable => is_ready(gateway).await,
         }
     }

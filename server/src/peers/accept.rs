@@ -19,12 +19,13 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     service::TowerToHyperService,
 };
-use tokio::{net::TcpStream, time};
-use tokio_stream::StreamExt as _;
+use prost::Message as _;
+use tokio::{net::TcpStream, sync::mpsc, time};
+use tokio_stream::{StreamExt as _, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status};
 
 use super::{
-    PROTOCOL, Peers,
+    PROTOCOL, Peers, deliver_roster,
     fetch::{Chunks, KEEPALIVE, Sender, WINDOW_BYTES},
     wire::{self, Wire},
 };
@@ -71,8 +72,8 @@ impl Peer for PeerService {
     async fn fetch(&self, request: Request<FetchRequest>) -> Result<Response<Chunks>, Status> {
         let FetchRequest { greeting, at_least } = request.into_inner();
         let from = self.check(greeting).map_err(Status::failed_precondition)?;
-        let link = self.peers.links.get(&from);
-        let name = link.map_or("", |link| link.member.name.as_str());
+        let link = self.peers.link(from);
+        let name = link.as_ref().map_or("", |link| link.member.name.as_str());
         Ok(Response::new(self.sender.send(at_least, name)?))
     }
 }
@@ -110,22 +111,48 @@ impl PeerService {
         let Ok(Ok(Some(first))) = time::timeout(GREETING_WITHIN, wire.next()).await else {
             return;
         };
-        let checked = self.check(first.greeting);
-        let answer = PeerFrame {
-            greeting: checked.is_ok().then_some(self.peers.greeting),
-            refusal: checked.clone().err().unwrap_or_default(),
-            ..PeerFrame::default()
-        };
+        let (answer, from) = self.greet(first);
         // If the member has gone, the next read fails.
         wire.send(&answer).await.ok();
-        let Ok(from) = checked else {
+        let Some(from) = from else {
             return;
         };
-        let deliver = |frame| self.deliver(from, frame);
-        if let Err(error) = wire.carry(tokio_stream::pending(), deliver).await {
-            tracing::debug!(peer = %from, %error, "the connection of a peer broke");
+        let (echo, echoes) = mpsc::channel(1);
+        let deliver = |frame: PeerFrame| match frame.ping_us {
+            0 => self.deliver(from, frame),
+            // A ping that gets no answer is only one measurement less.
+            _ => drop(echo.try_send(frame)),
+        };
+        tokio::select! {
+            ended = wire.carry(ReceiverStream::new(echoes), deliver) => {
+                tracing::debug!(peer = %from, ?ended, "the connection of a peer ended");
+            }
+            // The member dials again, and the refusal tells it why.
+            () = self.peers.until(|known| known.roster.removed.contains(&from)) => {}
         }
         self.handle.peer_lost(from);
+    }
+
+    /// The answer to the first frame of a connection, and the member if it is accepted.
+    fn greet(&self, first: PeerFrame) -> (PeerFrame, Option<NodeId>) {
+        let own = self.peers.greeting;
+        let mut answer = PeerFrame::default();
+        if first.asks_for_roster {
+            answer.greeting = Some(own);
+            answer.roster = Some(self.peers.known.borrow().roster.to_schema());
+            return (answer, None);
+        }
+        if let Some(theirs) = first.greeting.filter(|it| it.cluster_id == own.cluster_id) {
+            answer.roster = self.peers.changed_roster();
+            // A new member that is refused now is known when it dials again.
+            if self.peers.check_directory(&theirs).is_ok() {
+                deliver_roster(&self.handle, NodeId(theirs.node), first.roster);
+            }
+        }
+        let checked = self.check(first.greeting);
+        answer.greeting = checked.is_ok().then_some(own);
+        answer.refusal = checked.clone().err().unwrap_or_default();
+        (answer, checked.ok())
     }
 
     fn deliver(&self, from: NodeId, frame: PeerFrame) {
@@ -133,12 +160,11 @@ impl PeerService {
         if frame.messages.is_empty() {
             return;
         }
-        if let Some(link) = self.peers.links.get(&from) {
-            let count = frame.messages.len() as u64;
-            link.outbox
-                .counters()
-                .received
-                .fetch_add(count, Ordering::Relaxed);
+        if let Some(link) = self.peers.known.borrow().links.get(&from) {
+            let counters = link.outbox.counters();
+            let (count, bytes) = (frame.messages.len() as u64, frame.encoded_len() as u64);
+            counters.received.fetch_add(count, Ordering::Relaxed);
+            counters.received_bytes.fetch_add(bytes, Ordering::Relaxed);
         }
         if !self.peers.refuses_commands.load(Ordering::Relaxed) {
             return self.handle.peer(from, frame.messages);
@@ -170,15 +196,18 @@ impl PeerService {
         } else if theirs.cluster_id != own.cluster_id {
             format!(
                 "member {node} belongs to cluster {:x}, and this is a member of {:x}: \
-                 --initial-cluster or --initial-cluster-token differ",
+                 --initial-cluster or --initial-cluster-token differ, or one was restored or forced \
+                 without the other",
                 theirs.cluster_id, own.cluster_id
             )
         } else if theirs.node == own.node {
             format!("member {node} dialled itself, or another process uses its id")
-        } else if !self.peers.links.contains_key(&node) {
-            format!("member {node} is not one of this cluster")
+        } else if self.peers.known.borrow().roster.removed.contains(&node) {
+            format!("member {node} was removed from the cluster")
+        } else if self.peers.link(node).is_none() {
+            format!("member {node} is not one of this cluster, or not known here yet")
         } else {
-            return Ok(node);
+            return self.peers.check_directory(&theirs).map(|()| node);
         };
         Err(mismatch)
     }

@@ -1,47 +1,67 @@
-//! Keeps a connection to one other member.
+//! Keeps a connection to each other member.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
-use conclave_core::{ids::NodeId, node::Handle};
+use conclave_core::{ids::NodeId, node::Handle, roster::Roster};
 use conclave_primitives::Primitives;
-use conclave_proto::internal::PeerGreeting;
+use conclave_proto::internal::PeerFrame;
 use conclave_tls::explain;
-use tokio::time::{self, Instant};
-use tokio_stream::StreamExt as _;
+use tokio::time::{self, Instant, MissedTickBehavior};
+use tokio_stream::{StreamExt as _, wrappers::IntervalStream};
 
 use super::{
-    Link, Peers,
+    Link, Peers, deliver_roster,
     dialler::{CONNECT_WITHIN, Dialler},
     outbox::Frames,
     wire::Wire,
 };
-use crate::{options::Member, tls::FRAMES};
+use crate::{
+    options::{Member, Url},
+    tls::FRAMES,
+};
 
 /// The first pause between two attempts. It is short, because a restarted member is back soon.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// The longest pause between two attempts, for a member that stays away.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// Connects to one member again and again, for ever.
-pub(super) async fn keep_link(peers: Arc<Peers>, peer: NodeId, handle: Handle<Primitives>) {
-    let Some(link) = peers.links.get(&peer) else {
-        return;
-    };
-    let mut log = LinkLog {
-        link,
-        reported: Reported::Nothing,
-    };
-    let mut pause = PAUSE_MIN;
+/// How often the round trip to a member is measured.
+const PING_EVERY: Duration = Duration::from_secs(1);
+
+/// Keeps a link to each member that there is or will be.
+pub(super) async fn keep_links(peers: Arc<Peers>, handle: Handle<Primitives>) {
+    let mut dialled = BTreeSet::new();
     loop {
-        let began = Instant::now();
-        match connect(link, &peers.dialler, &peers.greeting).await {
-            Ok((wire, frames)) => {
-                log.connected();
-                let ended = wire.carry(frames, drop).await;
-                log.failed(&ended.map_or_else(LinkError::Broken, |()| LinkError::Closed));
-            }
-            Err(error) => log.failed(&error),
+        let members: BTreeSet<_> = peers.known.borrow().links.keys().copied().collect();
+        for peer in members.difference(&dialled) {
+            tokio::spawn(keep_link(Arc::clone(&peers), *peer, handle.clone()));
         }
+        dialled = members;
+        peers.until(|known| known.links.keys().ne(&dialled)).await;
+    }
+}
+
+/// Connects to one member again and again, until it is removed.
+async fn keep_link(peers: Arc<Peers>, peer: NodeId, handle: Handle<Primitives>) {
+    let mut reported = Reported::Nothing;
+    let mut pause = PAUSE_MIN;
+    while let Some(link) = peers.link(peer) {
+        let mut log = LinkLog {
+            link: &link,
+            reported,
+        };
+        let began = Instant::now();
+        let is_elsewhere = |now: &Link| now.member.peer_url != link.member.peer_url;
+        let connection = async {
+            let (wire, frames) = connect(&link, &peers, &handle).await?;
+            log.connected();
+            carry(&link, wire, frames).await.map_err(LinkError::Broken)
+        };
+        tokio::select! {
+            ended = connection => log.failed(&ended.err().unwrap_or(LinkError::Closed)),
+            () = peers.until(|known| known.links.get(&peer).is_none_or(is_elsewhere)) => {}
+        }
+        reported = log.reported;
         link.outbox.close();
         handle.peer_lost(peer);
         pause = if began.elapsed() > PAUSE_MAX {
@@ -53,43 +73,93 @@ pub(super) async fn keep_link(peers: Arc<Peers>, peer: NodeId, handle: Handle<Pr
     }
 }
 
+/// Sends frames, with pings among them, until the connection ends.
+async fn carry(link: &Link, wire: Wire, frames: Frames) -> io::Result<()> {
+    let began = Instant::now();
+    let mut every = time::interval(PING_EVERY);
+    every.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let pings = IntervalStream::new(every).map(|_| PeerFrame {
+        ping_us: began.elapsed().as_micros() as u64,
+        ..PeerFrame::default()
+    });
+    let answered = |frame: PeerFrame| {
+        if frame.ping_us != 0 {
+            let took = began
+                .elapsed()
+                .saturating_sub(Duration::from_micros(frame.ping_us));
+            link.outbox.counters().round_trips.observe(took);
+        }
+    };
+    wire.carry(frames.merge(pings), answered).await
+}
+
 /// A connection on which both sides have greeted, and the stream of frames to send on it.
 async fn connect(
     link: &Link,
-    dialler: &Dialler,
-    greeting: &PeerGreeting,
+    peers: &Peers,
+    handle: &Handle<Primitives>,
 ) -> Result<(Wire, Frames), LinkError> {
-    let stream = dialler.dial(&link.member.peer_url, FRAMES).await;
-    let stream = stream.map_err(LinkError::in_dialling)?;
-    time::timeout(CONNECT_WITHIN, greet(link, Wire::new(stream), greeting))
-        .await
-        .unwrap_or(Err(LinkError::Silent))
-}
-
-async fn greet(
-    link: &Link,
-    mut wire: Wire,
-    greeting: &PeerGreeting,
-) -> Result<(Wire, Frames), LinkError> {
-    let mut frames = link.outbox.open(*greeting);
-    let first = frames.next().await.ok_or(LinkError::Closed)?;
-    wire.send(&first).await.map_err(LinkError::Broken)?;
-    let answer = wire.next().await.map_err(LinkError::in_greeting)?;
-    let answer = answer.ok_or(LinkError::Closed)?;
+    let mut wire = dial(&peers.dialler, &link.member.peer_url).await?;
+    let mut frames = link.outbox.open(peers.greeting);
+    let mut first = frames.next().await.ok_or(LinkError::Closed)?;
+    first.roster = peers.changed_roster();
+    let answer = exchange(&mut wire, &first).await?;
     let Some(theirs) = answer.greeting else {
-        return Err(LinkError::Refused(answer.refusal));
+        let own = peers.greeting.node;
+        let is_removed = answer.roster.iter().any(|it| it.removed.contains(&own));
+        deliver_roster(handle, link.member.id, answer.roster);
+        // The server reports its removal itself, and nothing is to be put right.
+        return Err(match is_removed {
+            true => LinkError::Closed,
+            false => LinkError::Refused(answer.refusal),
+        });
     };
-    if NodeId(theirs.node) != link.member.id || theirs.cluster_id != greeting.cluster_id {
+    if NodeId(theirs.node) != link.member.id || theirs.cluster_id != peers.greeting.cluster_id {
         return Err(LinkError::Refused(format!(
             "member {:x} of cluster {:x} answers there",
             theirs.node, theirs.cluster_id
         )));
     }
+    peers.check_directory(&theirs).map_err(LinkError::Refused)?;
+    deliver_roster(handle, link.member.id, answer.roster);
     Ok((wire, frames))
 }
 
+/// Asks a member for the id of its cluster, and for its roster.
+pub(crate) async fn ask_for_roster(
+    dialler: &Dialler,
+    url: &Url,
+) -> Result<(u64, Roster), LinkError> {
+    let question = PeerFrame {
+        asks_for_roster: true,
+        ..PeerFrame::default()
+    };
+    let answer = exchange(&mut dial(dialler, url).await?, &question).await?;
+    let cluster = answer.greeting.map(|greeting| greeting.cluster_id);
+    let too_old = || LinkError::Refused("its version cannot change members".to_owned());
+    cluster
+        .zip(answer.roster.and_then(Roster::from_schema))
+        .ok_or_else(too_old)
+}
+
+async fn dial(dialler: &Dialler, url: &Url) -> Result<Wire, LinkError> {
+    let stream = dialler.dial(url, FRAMES).await;
+    stream.map(Wire::new).map_err(LinkError::in_dialling)
+}
+
+/// Sends the first frame of a connection, and waits for that of the other side.
+async fn exchange(wire: &mut Wire, first: &PeerFrame) -> Result<PeerFrame, LinkError> {
+    let answer = async {
+        wire.send(first).await.map_err(LinkError::Broken)?;
+        let answer = wire.next().await.map_err(LinkError::in_greeting)?;
+        answer.ok_or(LinkError::Closed)
+    };
+    let answer = time::timeout(CONNECT_WITHIN, answer).await;
+    answer.unwrap_or(Err(LinkError::Silent))
+}
+
 #[derive(Debug, thiserror::Error)]
-enum LinkError {
+pub(crate) enum LinkError {
     #[error("it cannot be reached: {0}")]
     Unreachable(io::Error),
     #[error("it did not answer in time")]

@@ -1,10 +1,10 @@
 //! Connects to other members, over TLS or in plain text.
 
-use std::{io, net::SocketAddr, time::Duration};
+use std::{io, net::SocketAddr, os::fd::OwnedFd, time::Duration};
 
 use conclave_tls::{Connector, Stream, explain};
 use tokio::{
-    net::{TcpStream, lookup_host},
+    net::{TcpStream, UnixStream, lookup_host},
     time,
 };
 
@@ -53,6 +53,11 @@ impl Dialler {
 
 /// Tries all addresses of a host, IPv4 first, since members prefer to listen on that.
 async fn connect(url: &Url) -> io::Result<TcpStream> {
+    if let Some(path) = url.socket() {
+        // The type for TCP takes any stream socket.
+        let stream = UnixStream::connect(path).await?.into_std()?;
+        return TcpStream::from_std(OwnedFd::from(stream).into());
+    }
     let resolved = time::timeout(CONNECT_WITHIN, lookup_host((url.host(), url.port())));
     let mut addresses: Vec<_> = resolved.await??.collect();
     addresses.sort_by_key(SocketAddr::is_ipv6);

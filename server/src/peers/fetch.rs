@@ -119,10 +119,10 @@ async fn receive(
 
 fn endpoint(member: &Member) -> Result<Endpoint, FetchError> {
     // The dialler does TLS, and tonic must not ask for its own.
-    let url = member
-        .peer_url
-        .to_string()
-        .replacen("https://", "http://", 1);
+    let url = match member.peer_url.socket() {
+        Some(_) => "http://localhost".to_owned(),
+        None => member.peer_url.recorded(),
+    };
     let endpoint = Endpoint::from_shared(url);
     Ok(endpoint
         .map_err(FetchError::Unreachable)?

@@ -26,7 +26,7 @@ const FRAME_BYTES_ENOUGH: usize = 1 << 20;
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     queue: Mutex<Queue>,
-    counters: LinkCounters,
+    counters: Arc<LinkCounters>,
 }
 
 #[derive(Debug, Default)]
@@ -106,7 +106,7 @@ impl Outbox {
         self.queue().open
     }
 
-    pub(super) fn counters(&self) -> &LinkCounters {
+    pub(super) fn counters(&self) -> &Arc<LinkCounters> {
         &self.counters
     }
 
@@ -155,14 +155,17 @@ impl Stream for Frames {
         if !queue.open || queue.stream != self.stream {
             return Poll::Ready(None);
         }
+        let before = queue.bytes;
         let messages = queue.take_frame();
+        let bytes = (before - queue.bytes) as u64;
         if messages.is_empty() {
             queue.reader = Some(context.waker().clone());
             return Poll::Pending;
         }
         drop(queue);
-        self.outbox
-            .counters
+        let counters = &self.outbox.counters;
+        counters.sent_bytes.fetch_add(bytes, Ordering::Relaxed);
+        counters
             .sent
             .fetch_add(messages.len() as u64, Ordering::Relaxed);
         Poll::Ready(Some(PeerFrame {

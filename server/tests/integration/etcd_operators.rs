@@ -3,13 +3,12 @@
 use std::{fs, time::Duration};
 
 use crate::harness::{Client, Directory, Node, alone, eventually, get, three};
-use bytes::{Buf as _, Bytes};
-use conclave_core::checkpoint::Reader;
 use conclave_proto::etcd::etcdserverpb::*;
 use conclave_proto::etcd::etcdserverpb::{
     auth_client::AuthClient, cluster_client::ClusterClient, kv_client::KvClient,
     lease_client::LeaseClient, maintenance_client::MaintenanceClient,
 };
+use conclave_server::snapshot::Snapshot;
 use sha2::{Digest as _, Sha256};
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Response, Status, transport::Channel};
@@ -98,15 +97,11 @@ async fn members_can_be_listed_but_not_changed() {
         peer_ur_ls: urls.iter().map(|url| (*url).to_owned()).collect(),
         is_learner: false,
     };
-    let fixed = "members cannot be changed in this version";
     let wrong = "given member URLs are invalid";
     let answer = members.member_add(add(&[])).await;
     refused(answer, Code::InvalidArgument, wrong);
     let answer = members.member_add(add(&[&known.peer_ur_ls[0]])).await;
     refused(answer, Code::FailedPrecondition, "Peer URLs already exists");
-    let answer = members.member_add(add(&["http://127.0.0.1:1"])).await;
-    refused(answer, Code::Unimplemented, fixed);
-    // Of an update, etcd does not look at the addresses, only at whose they are.
     let update = |id: u64, url: &str| MemberUpdateRequest {
         id,
         peer_ur_ls: vec![url.to_owned()],
@@ -114,31 +109,54 @@ async fn members_can_be_listed_but_not_changed() {
     let others = &listed.members[1].peer_ur_ls[0];
     let answer = members.member_update(update(known.id, others)).await;
     refused(answer, Code::FailedPrecondition, "Peer URLs already exists");
-    for url in [&known.peer_ur_ls[0], "no address"] {
-        let answer = members.member_update(update(known.id, url)).await;
-        refused(answer, Code::Unimplemented, fixed);
-    }
+    let answer = members.member_update(update(known.id, "no address")).await;
+    refused(answer, Code::InvalidArgument, wrong);
     let answer = members.member_update(update(5, others)).await;
     refused(answer, Code::NotFound, "member not found");
-    for (id, code, text, promoted) in [
-        (5, Code::NotFound, "member not found", Code::NotFound),
-        (
-            known.id,
-            Code::Unimplemented,
-            fixed,
-            Code::FailedPrecondition,
-        ),
-    ] {
-        let answer = members.member_remove(MemberRemoveRequest { id }).await;
-        refused(answer, code, text);
-        let request = MemberUpdateRequest {
-            id,
-            peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()],
-        };
-        refused(members.member_update(request).await, code, text);
-        let answer = members.member_promote(MemberPromoteRequest { id }).await;
-        assert_eq!(answer.unwrap_err().code(), promoted);
-    }
+    let answer = members
+        .member_promote(MemberPromoteRequest { id: known.id })
+        .await;
+    refused(
+        answer,
+        Code::FailedPrecondition,
+        "can only promote a learner member",
+    );
+}
+
+#[tokio::test]
+async fn a_learner_that_never_starts_is_listed_and_removed_but_not_promoted() {
+    let directory = Directory::new();
+    let node = Node::alone(&directory);
+    let mut members = members(&node.connect().await);
+    let add = |name: &str| MemberAddRequest {
+        peer_ur_ls: vec![format!("unix://{}", directory.0.join(name).display())],
+        is_learner: true,
+    };
+    let added = members.member_add(add("one")).await.unwrap().into_inner();
+    let learner = added.member.unwrap();
+    assert!(learner.is_learner && learner.name.is_empty() && added.members.len() == 2);
+    let (id, unmet) = (learner.id, Code::FailedPrecondition);
+    refused(
+        members.member_add(add("two")).await,
+        unmet,
+        "too many learner members in cluster",
+    );
+    let answer = members.member_promote(MemberPromoteRequest { id }).await;
+    refused(
+        answer,
+        unmet,
+        "can only promote a learner member which is in sync with leader",
+    );
+    let removed = members.member_remove(MemberRemoveRequest { id }).await;
+    let answer = members.member_remove(MemberRemoveRequest { id }).await;
+    refused(answer, Code::NotFound, "member not found");
+    let id = removed.unwrap().into_inner().members[0].id;
+    let answer = members.member_remove(MemberRemoveRequest { id }).await;
+    refused(
+        answer,
+        Code::Unknown,
+        "re-configuration failed due to not enough started members",
+    );
 }
 
 #[tokio::test]
@@ -320,7 +338,7 @@ async fn only_the_leader_can_move_the_leadership() {
 }
 
 #[tokio::test]
-async fn a_snapshot_is_a_complete_checkpoint_with_etcds_padding_and_checksum() {
+async fn a_snapshot_has_all_keys_and_etcds_padding_and_checksum() {
     let directory = Directory::new();
     let node = Node::alone(&directory);
     let client = node.connect().await;
@@ -328,7 +346,6 @@ async fn a_snapshot_is_a_complete_checkpoint_with_etcds_padding_and_checksum() {
     for number in 0..20 {
         put(&client, &format!("k{number}"), &large).await.unwrap();
     }
-    let index = status(&client).await.raft_applied_index;
     let blobs = maintenance(&client).snapshot(SnapshotRequest {}).await;
     let mut blobs = blobs.unwrap().into_inner();
     let (mut file, mut left) = (Vec::new(), vec![]);
@@ -345,20 +362,10 @@ async fn a_snapshot_is_a_complete_checkpoint_with_etcds_padding_and_checksum() {
     }
     assert_eq!(left.last().unwrap().1, 0);
 
-    let mut file = Bytes::from(file);
-    assert_eq!(file.split_to(20), "conclave snapshot 1\n");
-    let mut reader = Reader::default();
-    loop {
-        let length = file.get_u32() as usize;
-        if length == 0 {
-            break;
-        }
-        reader.take(&file.split_to(length)).unwrap();
-    }
-    assert!(file.iter().all(|byte| *byte == 0));
-    let image = reader.finish().unwrap();
-    assert!(image.applied() >= index);
-    assert_eq!(image.versions(), 20);
+    let path = directory.0.join("saved");
+    fs::write(&path, [file, sum].concat()).unwrap();
+    let contents = Snapshot::open(&path).unwrap().contents().unwrap();
+    assert_eq!((contents.keys, contents.revision), (20, 21));
 }
 
 #[tokio::test]

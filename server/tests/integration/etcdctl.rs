@@ -134,11 +134,6 @@ fn etcdctl_shows_members_and_healthy_endpoints() {
         assert!((1..3).all(|at| revision(at) != revision(0) || hash(at) == hash(0)));
         (0..3).all(|at| revision(at) == 2)
     });
-    let added = tool.fails("member add d --peer-urls=http://127.0.0.1:1");
-    assert!(
-        added.contains("members cannot be changed in this version"),
-        "{added}"
-    );
     let removed = tool.fails("member remove 5");
     assert!(
         removed.contains("etcdserver: member not found"),
@@ -231,6 +226,10 @@ fn etcdctl_runs_maintenance_commands() {
 
 fn assert_is_snapshot(path: &Path) {
     let bytes = fs::read(path).unwrap();
-    assert!(bytes.starts_with(b"conclave snapshot 1\n"));
+    assert_eq!(
+        bytes[16..20],
+        0xED0C_DAED_u32.to_le_bytes(),
+        "bbolt's magic"
+    );
     assert_eq!(bytes.len() % 512, 32);
 }

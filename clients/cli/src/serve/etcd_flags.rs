@@ -83,7 +83,8 @@ const fn switch(name: &'static str, default: bool) -> EtcdFlag {
     }
 }
 
-const DISCOVERY: &str = "there is no discovery; list the members with --initial-cluster";
+const DISCOVERY: &str =
+    "there is no discovery service; use --initial-cluster, --discovery-srv or --join";
 
 const ETCD_FLAGS: &[EtcdFlag] = &[
     // Members are verified by their authority and allowed names. Their addresses say nothing, and
@@ -92,13 +93,9 @@ const ETCD_FLAGS: &[EtcdFlag] = &[
     // Login tokens are signed by the cluster, and do not end while they are used.
     value("auth-token-ttl", &["300"]),
     // The identity of the cluster.
-    switch("force-new-cluster", false)
-        .refused("a cluster that lost its majority cannot be made anew yet"),
     value("discovery", &[]).refused(DISCOVERY),
     value("discovery-endpoints", &[]).refused(DISCOVERY),
     value("discovery-token", &[]).refused(DISCOVERY),
-    value("discovery-srv", &[]).refused(DISCOVERY),
-    value("discovery-srv-name", &[]),
     value("discovery-proxy", &[]),
     value("discovery-fallback", &["proxy", "exit"]),
     value("discovery-dial-timeout", &["2s"]),
@@ -140,7 +137,6 @@ const ETCD_FLAGS: &[EtcdFlag] = &[
     switch("compact-hash-check-enabled", false),
     value("compact-hash-check-time", &["1m", "1m0s"]),
     // Connections.
-    value("max-concurrent-streams", &["4294967295"]),
     value("grpc-keepalive-min-time", &["5s"]),
     switch("socket-reuse-port", false),
     switch("socket-reuse-address", false),
@@ -153,7 +149,6 @@ const ETCD_FLAGS: &[EtcdFlag] = &[
     switch("initial-election-tick-advance", true),
     switch("pre-vote", true),
     switch("strict-reconfig-check", true),
-    value("max-learners", &["1"]),
     value("downgrade-check-time", &["5s"]),
     switch("enable-lease-checkpoint", false),
     switch("enable-lease-checkpoint-persist", false),
@@ -166,7 +161,6 @@ const ETCD_FLAGS: &[EtcdFlag] = &[
     switch("debug", false),
     switch("enable-log-rotation", false),
     value("log-rotation-config-json", &[]),
-    value("metrics", &["basic"]),
     switch("enable-pprof", false),
     value("warning-apply-duration", &["100ms"]),
     value("warning-unary-request-duration", &["300ms"]),
@@ -192,13 +186,10 @@ mod tests {
     #[test]
     fn an_unsupported_switch_is_accepted_if_its_value_means_false() {
         for off in ["false", "False", "FALSE", "f", "F", "0", ""] {
-            assert_eq!(outcome("force-new-cluster", off), Outcome::Idle, "{off}");
+            assert_eq!(outcome("enable-v2", off), Outcome::Idle, "{off}");
         }
         for on in ["true", "True", "1", "yes"] {
-            assert!(matches!(
-                outcome("force-new-cluster", on),
-                Outcome::Refused(_)
-            ));
+            assert_eq!(outcome("enable-v2", on), Outcome::Ignored, "{on}");
         }
     }
 

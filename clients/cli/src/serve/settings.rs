@@ -319,7 +319,7 @@ fn is_list(own: &Arg) -> bool {
 }
 
 /// The entries of a list, without spaces, empty entries and duplicates.
-fn entries(list: &str) -> Vec<&str> {
+pub(crate) fn entries(list: &str) -> Vec<&str> {
     let mut entries = Vec::new();
     for entry in list.split(',').map(str::trim) {
         if !entry.is_empty() && !entries.contains(&entry) {
@@ -496,7 +496,7 @@ mod tests {
             flags("--max-wals 5 --pre-vote --name a --wal-dir=/w"),
             "--name=a"
         );
-        assert!(refusal("--force-new-cluster").contains("--force-new-cluster is `true`"));
+        assert!(refusal("--proxy on").contains("--proxy is `on`"));
         assert!(refusal("--proxy on").contains("--proxy is `on`"));
         assert!(refusal("--config-file /none").contains("--config-file /none"));
         let environment = [("ETCD_DISCOVERY", "/d")];

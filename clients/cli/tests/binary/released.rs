@@ -202,42 +202,28 @@ async fn logs_of_earlier_releases_can_be_replayed_without_checkpoints() {
     }
 }
 
-/// No command reads a saved snapshot yet. So this checks what the file says of itself: where
-/// it begins, that its records end where they should, and its hash.
 #[tokio::test]
-async fn saved_snapshots_of_earlier_releases_have_a_valid_format_and_hash() {
-    const MAGIC: &[u8] = b"conclave snapshot 1\n";
-    const HASH_BYTES: usize = 32;
+async fn snapshots_of_earlier_releases_can_be_restored() {
     for fixture in fixtures() {
         let directory = unpacked(&fixture);
-        let bytes = fs::read(directory.path().join("snapshot")).unwrap();
-        let (content, hash) = bytes.split_at(bytes.len() - HASH_BYTES);
-        assert_eq!(sha256(directory.path(), content), hex(hash));
-
-        let mut rest = content.strip_prefix(MAGIC).unwrap();
-        let mut records = 0;
-        while let Some((length, after)) = rest.split_first_chunk() {
-            rest = after;
-            let length = u32::from_be_bytes(*length) as usize;
-            if length == 0 {
-                break;
-            }
-            rest = &rest[length..];
-            records += 1;
+        fs::remove_dir_all(directory.path().join("data")).unwrap();
+        let line = "snapshot restore snapshot --name released --data-dir data -o json";
+        let revision = directory.run(line).await.json()["revision"].to_string();
+        let restored = Server::start(directory).await;
+        let original = Server::start(unpacked(&fixture)).await;
+        let all = ["kv", "get", "--prefix", "", "--rev", &revision];
+        let mut expected = original.json(&all).await["kvs"].take();
+        let mut found = restored.json(&all[..4]).await["kvs"].take();
+        // The sessions of locks and elections have ended.
+        for keys in [&mut expected, &mut found] {
+            let is_in = |it: &Value, name| it["key"].as_str().unwrap().contains(name);
+            keys.as_array_mut()
+                .unwrap()
+                .retain(|it| !is_in(it, "/lock/") && !is_in(it, "/election/"));
         }
-        assert!(records > 0);
-        assert!(rest.iter().all(|byte| *byte == 0), "only padding is left");
+        assert!(expected[3].is_object(), "{expected}");
+        assert_eq!(found, expected);
+        let lease = restored.json(&["lease", "ttl", "1a"]).await;
+        assert_eq!(lease["ttl_ms"], 1_000_000_000);
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-fn sha256(directory: &Path, bytes: &[u8]) -> String {
-    let file = directory.join("hashed");
-    fs::write(&file, bytes).unwrap();
-    let output = Command::new("sha256sum").arg(file).output().unwrap();
-    let printed = String::from_utf8(output.stdout).unwrap();
-    printed.split_whitespace().next().unwrap().to_owned()
 }

@@ -4,7 +4,8 @@ use std::{
     env,
     ffi::OsStr,
     fs::{self, File},
-    net::TcpListener,
+    io::{Read as _, Write as _},
+    net::{TcpListener, TcpStream},
     os::unix::process::ExitStatusExt as _,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
@@ -43,6 +44,21 @@ impl Directory {
 
     pub fn path(&self) -> &Path {
         &self.0
+    }
+
+    /// Starts the binary in this directory, with the words of a line.
+    pub fn begin(&self, line: &str) -> Process {
+        Process::start(
+            &self.0,
+            conclave()
+                .current_dir(&self.0)
+                .args(line.split_whitespace()),
+        )
+    }
+
+    /// The same from its start to its end.
+    pub async fn run(&self, line: &str) -> Ended {
+        self.begin(line).ended().await
     }
 }
 
@@ -86,8 +102,8 @@ pub fn conclave() -> Command {
     conclave_at(Path::new(env!("CARGO_BIN_EXE_conclave")))
 }
 
-/// The same for the binary of another version.
-fn conclave_at(program: &Path) -> Command {
+/// The same for the binary of another version, or a program that calls it.
+pub fn conclave_at(program: &Path) -> Command {
     hear_ignored_signals();
     let mut command = Command::new(program);
     for (name, _) in env::vars_os() {
@@ -371,15 +387,36 @@ impl Cluster {
     }
 
     pub fn spawn(&mut self, node: usize) {
+        self.spawn_with(node, &[]);
+    }
+
+    pub fn spawn_with(&mut self, node: usize, flags: &[&str]) {
         let log = File::options()
             .create(true)
             .append(true)
             .open(self.log_file(node))
             .unwrap();
         let mut command = self.command(node);
-        command.stdout(log.try_clone().unwrap()).stderr(log);
+        command
+            .args(flags)
+            .stdout(log.try_clone().unwrap())
+            .stderr(log);
         let before = self.servers[node].replace(command.spawn().unwrap());
         assert!(before.is_none(), "n{node} runs already");
+    }
+
+    /// Adds a server that does not run yet.
+    pub fn extend(&mut self) {
+        let ports = free_ports(2);
+        self.ports.push((ports[0], ports[1]));
+        self.servers.push(None);
+        self.programs.push(env!("CARGO_BIN_EXE_conclave").into());
+    }
+
+    /// Starts a server with `--join`, and waits until it votes.
+    pub async fn join(&mut self, node: usize) {
+        self.spawn_with(node, &["--join", &self.endpoints().join(",")]);
+        ready(self.ports[node].0).await;
     }
 
     /// Has a server run another binary from its next start on.
@@ -532,6 +569,40 @@ pub fn free_ports(count: usize) -> Vec<u16> {
 
 pub fn is_free(port: u16) -> bool {
     TcpListener::bind(("127.0.0.1", port)).is_ok()
+}
+
+/// The body of a successful answer over HTTP.
+pub fn http_get(port: u16, path: &str) -> Option<String> {
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
+    stream.set_read_timeout(Some(PATIENCE)).ok()?;
+    stream
+        .write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())
+        .ok()?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).ok()?;
+    let (head, body) = answer.split_once("\r\n\r\n")?;
+    head.starts_with("HTTP/1.0 200").then(|| body.to_owned())
+}
+
+/// Waits until the server at this port votes and serves.
+pub async fn ready(port: u16) {
+    let ask = || tokio::task::spawn_blocking(move || http_get(port, "/readyz"));
+    eventually("a server that is ready", || async { ask().await.unwrap() }).await;
+}
+
+/// Whether a program is on the path.
+pub fn has_program(name: &str) -> bool {
+    env::split_paths(&env::var_os("PATH").unwrap_or_default()).any(|it| it.join(name).is_file())
+}
+
+/// Whether a test must be skipped for lack of a program; says so then.
+#[expect(clippy::print_stderr, reason = "a test says that it is skipped")]
+pub fn lacks(name: &str) -> bool {
+    let lacks = !has_program(name);
+    if lacks {
+        eprintln!("skipped: no {name}");
+    }
+    lacks
 }
 
 /// Tries until there is something.

@@ -3,8 +3,6 @@
 //! `.ci/released` builds the released binary. Without it these tests say that they are skipped.
 
 use std::{
-    io::{Read as _, Write as _},
-    net::TcpStream,
     path::Path,
     process::Command,
     sync::{
@@ -23,7 +21,7 @@ use tonic::transport::Channel;
 
 use crate::{
     cluster::Load,
-    support::{Cluster, Directory, PATIENCE, eventually},
+    support::{Cluster, Directory, eventually, ready},
 };
 
 const RELEASED: &str = concat!(
@@ -161,23 +159,12 @@ async fn make_leader(cluster: &Cluster, node: usize) {
     .await;
 }
 
-/// The answer to `GET /readyz`.
-fn ready(port: u16) -> std::io::Result<String> {
-    let mut stream = TcpStream::connect(("127.0.0.1", port))?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.write_all(b"GET /readyz?verbose HTTP/1.0\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    Ok(answer)
-}
-
 /// Sees to it that all servers run, are ready, and hold the same.
 async fn assert_equal(cluster: &mut Cluster) {
     let found = cluster.client().kv().get("any").await.unwrap();
     let mut hashes = Vec::new();
     for (node, endpoint) in cluster.endpoints().iter().enumerate() {
-        let answer = ready(cluster.ports(node).0).unwrap();
-        assert!(answer.starts_with("HTTP/1.0 200"), "n{node}: {answer}");
+        ready(cluster.ports(node).0).await;
         let hash = eventually("a hash", || async {
             let revision = found.revision;
             let request = HashKvRequest { revision };
@@ -289,9 +276,32 @@ pub async fn replace(cluster: &mut Cluster, node: usize, program: &Path) {
     cluster.install(node, program);
     cluster.spawn(node);
     // The next one may stop only when this one is back.
-    eventually("a server that is ready", || async {
-        let answer = ready(cluster.ports(node).0).ok()?;
-        answer.starts_with("HTTP/1.0 200").then_some(())
+    ready(cluster.ports(node).0).await;
+}
+
+#[tokio::test]
+async fn a_lost_member_of_the_release_is_replaced_once_the_others_are_upgraded() {
+    let Some(released) = released() else { return };
+    let directory = Directory::new("upgrade-lost");
+    let mut cluster = Cluster::start_programs(directory, &[released; 3], Box::new(|_, _| ()));
+    let id = eventually("three members that have served", || async {
+        let all = cluster.client().members().list().await.ok()?;
+        all.iter().all(|it| !it.name.is_empty()).then_some(())?;
+        Some(all.iter().find(|it| it.name == "n2")?.id)
     })
     .await;
+    cluster.kill(2);
+    replace(&mut cluster, 0, Path::new(CURRENT)).await;
+    let members = Client::connect(&cluster.endpoints()[..1])
+        .unwrap()
+        .members();
+    let early = members.remove(id).await.unwrap_err().to_string();
+    assert!(early.contains("upgrade not finished"), "{early}");
+    replace(&mut cluster, 1, Path::new(CURRENT)).await;
+    members.remove(id).await.unwrap();
+    std::fs::remove_dir_all(cluster.data_dir(2)).unwrap();
+    cluster.install(2, Path::new(CURRENT));
+    cluster.join(2).await;
+    cluster.kill(0);
+    cluster.client().timestamp().await.unwrap();
 }

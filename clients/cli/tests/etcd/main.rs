@@ -19,6 +19,7 @@ mod names;
 mod packages;
 mod reference;
 mod rights;
+mod runbooks;
 mod secured;
 mod side;
 mod step;

@@ -342,7 +342,6 @@ fn invalid_snapshot_offers_are_ignored() {
         offer(0, 0, &[1, 2, 3], b""),
         offer(last + 5, 0, &[1, 2, 3], b""),
         offer(last + 5, term + 1, &[1, 2, 3], b""),
-        offer(last + 5, term, &[1, 2], b""),
         offer(last + 5, term, &[1, 2, 3], b"data"),
         offer(last, term + 7, &[1, 2, 3], b""),
         // The follower has these entries.

@@ -1,9 +1,12 @@
 //! Reports what was committed and answered to the checkers of keys and leases.
 
+use std::sync::Arc;
+
 use conclave_core::{
     ids::Index,
     log::{Batch, LogEntry},
     replica::{Answer, AnswerBody, Failure},
+    roster::Roster,
 };
 use conclave_primitives::Primitives;
 
@@ -15,7 +18,7 @@ use crate::{
         model::Outcome,
         serializable::Origin,
     },
-    sim::replay::Histories,
+    sim::{node::id, replay::Histories},
 };
 
 /// The replayed state's index among the nodes, for `equal_state`.
@@ -27,8 +30,24 @@ impl Checks {
         self.replay.starts(node, entries);
     }
 
-    /// A node adds this to its log.
-    pub(crate) fn logs(&mut self, node: usize, batch: &Batch) {
+    /// The roster of the committed log.
+    pub(crate) fn roster(&self) -> &Arc<Roster> {
+        self.replay.roster()
+    }
+
+    /// A node uses this roster.
+    pub(crate) fn uses(&mut self, roster: &Roster) {
+        let verdict = self.replay.majority.uses(roster);
+        self.note(verdict);
+    }
+
+    /// A node with this version of the roster adds a batch to its log.
+    pub(crate) fn logs(&mut self, node: usize, version: u64, batch: &Batch) {
+        for entry in &batch.entries {
+            self.replay
+                .majority
+                .logs(id(node), version, (entry.index, entry.term));
+        }
         if batch.last_included.is_some() {
             self.replay.starts(node, &[]);
         }

@@ -23,7 +23,9 @@ impl Node {
         let Ok(stored) = self.checkpoints.list() else {
             return;
         };
-        let may_lose = context.without_state.is_none() && !stored.is_empty();
+        // The others must stay a majority, even if a removal is under way.
+        let is_spare = !context.settings.members || context.checks.roster().voters().count() > 4;
+        let may_lose = context.without_state.is_none() && is_spare && !stored.is_empty();
         if may_lose && context.rng.chance(LOSSES) {
             context.without_state = Some(self.index);
             for at in stored {

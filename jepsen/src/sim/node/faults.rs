@@ -18,6 +18,8 @@ impl Node {
             return;
         };
         context.trace(format_args!("node {} crashes", self.index));
+        // A server writes each roster before anything else happens.
+        self.roster = running.replica.roster().clone();
         context.stall_free[self.index].stop(context.now_us);
         if running.sync.is_some_and(|sync| !sync.is_unnoticed) {
             context.tally.fault(Fault::CrashDuringSync);
@@ -46,6 +48,15 @@ impl Node {
                 let at_us = context.now_us + context.rng.below(5_000);
                 context.schedule(at_us, Event::PeerLost { node, peer });
             }
+        }
+    }
+
+    /// Turns the machine off for good, if its member has said that it was removed.
+    pub(crate) fn retire_if_removed(&mut self, context: &mut SimContext) {
+        if self.replica().is_some_and(|it| it.status().is_removed) {
+            self.crash(context);
+            self.is_retired = true;
+            context.without_state.take_if(|node| *node == self.index);
         }
     }
 

@@ -53,9 +53,12 @@ impl Node {
                 && !matches!(call.about, About::PlainUnlock),
         };
         running.callers.insert(number, caller);
-        // Some clients compact, which only operators may.
-        let compacts = matches!(call.body, CallBody::Command(command::Body::Compact(_)));
-        let from = context.caller(compacts || call.actor == context.operator);
+        // Some clients compact, or change members, which only operators may.
+        let operates = matches!(
+            call.body,
+            CallBody::Command(command::Body::Compact(_) | command::Body::ChangeMembers(_))
+        );
+        let from = context.caller(operates || call.actor == context.operator);
         let input = match call.body {
             CallBody::Command(body) => Input::Command {
                 number,

@@ -1,12 +1,16 @@
 //! Creates nodes, and starts them from what their disks hold.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use conclave_core::{
     checkpoint::{self, Schedule, SimCheckpoints},
     disk::SimDisk,
     log::{Identity, Log, Membership},
     replica::{Config, Replica},
+    roster::Roster,
 };
 use conclave_primitives::Primitives;
 
@@ -24,7 +28,8 @@ const WRONG_MS: [i64; 4] = [0, 3_600_000, -3_600_000, 100_000_000_000];
 
 fn wrong_ms(index: usize, context: &mut SimContext) -> i64 {
     let drawn = WRONG_MS[context.rng.index(WRONG_MS.len())];
-    match index < (context.settings.nodes - 1) / 2 {
+    // Any member may be the only one once members change.
+    match index < (context.settings.nodes - 1) / 2 && !context.settings.members {
         true => drawn,
         false => 0,
     }
@@ -32,7 +37,7 @@ fn wrong_ms(index: usize, context: &mut SimContext) -> i64 {
 
 impl Node {
     /// A node with a new data directory, that will start soon.
-    pub(crate) fn new(index: usize, context: &mut SimContext) -> Self {
+    pub(crate) fn new(index: usize, roster: Arc<Roster>, context: &mut SimContext) -> Self {
         let rate = clock::draw_rate(&mut context.rng);
         let clock = Clock::new(0, context.rng.below(1 << 40), rate);
         context.stall_free.push(StallFree::new(clock));
@@ -43,7 +48,7 @@ impl Node {
             incarnation: context.rng.next(),
         };
         let membership = Membership {
-            voters: (0..context.settings.nodes).map(id).collect(),
+            voters: roster.voters().collect(),
             ..Membership::default()
         };
         if let Err(error) = Log::create_with(disk.clone(), LAYOUT, identity, membership) {
@@ -55,6 +60,8 @@ impl Node {
             index,
             disk,
             checkpoints: SimCheckpoints::new(),
+            roster,
+            is_retired: false,
             clock,
             wrong_ms: wrong_ms(index, context),
             running: None,
@@ -70,7 +77,7 @@ impl Node {
 
     /// Starts from what the disk holds.
     pub(crate) fn start(&mut self, context: &mut SimContext) {
-        if self.running.is_some() {
+        if self.running.is_some() || self.is_retired {
             return;
         }
         if self.boot > 0 && context.rng.chance(300_000) {
@@ -155,6 +162,8 @@ impl Node {
             quota_bytes: context.settings.quota_bytes,
             watch_queue_bytes: context.settings.watch_queue_bytes,
             hold_upgrade: context.settings.hold_upgrade,
+            roster: Arc::clone(&self.roster),
+            login_key: bytes::Bytes::new(),
         }
     }
 

@@ -7,6 +7,7 @@ use conclave_core::{
     limits,
     log::Batch,
     replica::{AnswerBody, Failure, Finished, Input, Role, SessionEventBody},
+    roster::Roster,
     session::EndReason,
 };
 use conclave_primitives::Primitives;
@@ -63,10 +64,17 @@ impl Node {
             Ok(begun) => begun,
             Err(fatal) => return context.checks.node_failed(self.index, &fatal),
         };
-        send(self.index, begun.messages, context);
+        send(
+            self.index,
+            running.replica.roster(),
+            begun.messages,
+            context,
+        );
         let begins_anew = begun.batch.as_ref().is_some_and(Batch::begins_anew);
         if let Some(batch) = begun.batch {
-            context.checks.logs(self.index, &batch);
+            context
+                .checks
+                .logs(self.index, running.replica.status().roster.version, &batch);
             running.unsaved.push(batch);
         }
         if running.sync.is_none() {
@@ -153,6 +161,7 @@ impl Node {
             Err(fatal) => return context.checks.node_failed(index, &fatal),
         };
         let status = running.replica.status();
+        context.checks.uses(&status.roster);
         if let Some(why) = status.dropped_message {
             context.checks.malformed(index, why);
         }
@@ -242,7 +251,7 @@ impl Running {
     /// The checkers get events before answers: they must know that a holder was forced out before
     /// they see the next grant.
     fn deliver(&mut self, node: usize, finished: Finished<Primitives>, context: &mut SimContext) {
-        send(node, finished.messages, context);
+        send(node, self.replica.roster(), finished.messages, context);
         let applied = self.replica.state().applied();
         if applied != self.applied {
             self.committed(node, applied, context);
@@ -315,8 +324,16 @@ impl Running {
     }
 }
 
-fn send(from: usize, messages: Vec<(NodeId, PeerMessage)>, context: &mut SimContext) {
+/// A member cannot reach one that it has never heard of.
+fn send(
+    from: usize,
+    roster: &Roster,
+    messages: Vec<(NodeId, PeerMessage)>,
+    context: &mut SimContext,
+) {
     for (to, message) in messages {
-        context.send_peer(from, index(to), message);
+        if roster.seats.contains_key(&to) || roster.removed.contains(&to) {
+            context.send_peer(from, index(to), message);
+        }
     }
 }

@@ -54,3 +54,17 @@ groups:
         expr: conclave_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         annotations:
           summary: "the certificate of {{ $labels.instance }} for {{ $labels.port }} ends in {{ $value | humanizeDuration }}"
+      - alert: ConclaveDiskSlow
+        expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.25 and on (job, instance) conclave_info
+        for: 10m
+        annotations:
+          summary: "one sync in a hundred takes {{ $value | humanizeDuration }} at {{ $labels.instance }}"
+      - alert: ConclaveEvenVoters
+        expr: max by (job) (conclave_members{role="voter"}) % 2 == 0
+        for: 1h
+        annotations:
+          summary: "an even number of members vote, which survives no more failures than one less"
+      - alert: ConclaveSnapshotFails
+        expr: increase(conclave_snapshot_failures_total[10m]) > 0
+        annotations:
+          summary: "{{ $labels.instance }} cannot save snapshots"

@@ -1,0 +1,250 @@
+//! `conclave gateway`: one fixed address that passes TCP connections on to the servers. It looks
+//! at no byte, so TLS goes from the client to the server.
+
+use std::{
+    io,
+    net::SocketAddr,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use clap::Args;
+use conclave_server::{net, supervisor};
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpListener, TcpStream},
+    signal::unix::{SignalKind, signal},
+    time::{Instant, sleep, timeout},
+};
+
+use crate::{
+    cli::Global,
+    discovery::{SrvArgs, Target, address_of, resolve},
+    failure::{Failure, GENERAL, USAGE},
+    output::{self, plain},
+    serve,
+};
+
+pub(crate) const HELP: &str = "\
+For programs that take one address only. Each connection goes to the next of the --endpoints that
+accepts it. With --discovery-srv they are the records of _etcd-client._tcp and
+_etcd-client-ssl._tcp at the start, and their priorities and weights count.
+
+Example:
+  conclave gateway --listen-addr 127.0.0.1:23790 --endpoints 10.0.0.1:2379,10.0.0.2:2379";
+
+const CONNECT_WITHIN: Duration = Duration::from_secs(2);
+/// The pause after a failed accept.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const BACKLOG: u32 = 1_024;
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct GatewayArgs {
+    /// As in `etcd gateway start`.
+    #[arg(value_parser = ["start"], hide = true, value_name = "start")]
+    _start: Option<String>,
+    /// Where to listen.
+    #[arg(long, default_value = "127.0.0.1:23790", value_name = "HOST:PORT")]
+    listen_addr: String,
+    /// For how long a server that was not reached is tried only after all others.
+    #[arg(long, default_value = "1m", value_parser = serve::time, value_name = "TIME")]
+    retry_delay: Duration,
+    #[command(flatten)]
+    srv: SrvArgs,
+    /// For etcd's scripts: records without TLS always count.
+    #[arg(long = "insecure-discovery", hide = true)]
+    _insecure_discovery: bool,
+}
+
+/// Runs until SIGTERM or SIGINT.
+pub(crate) async fn run(args: GatewayArgs, global: Global) -> Result<u8, Failure> {
+    let targets = match args.srv.domain() {
+        Some(_) => args.srv.look_up("etcd-client").await?,
+        None => given(&global.endpoints)?,
+    };
+    let listener = listen(&args.listen_addr).await.map_err(|error| {
+        let address = plain(&args.listen_addr);
+        Failure::new(GENERAL, format!("cannot listen on {address}: {error}"))
+    })?;
+    let own = listener.local_addr()?;
+    for Target { address, .. } in &targets {
+        if resolve(address).await.iter().any(|to| leads_to(*to, own)) {
+            return Err(Failure::new(
+                USAGE,
+                format!("{address} is this gateway itself"),
+            ));
+        }
+    }
+    let (mut terminated, mut interrupted) = (
+        signal(SignalKind::terminate())?,
+        signal(SignalKind::interrupt())?,
+    );
+    let addresses = Vec::from_iter(targets.iter().map(|it| &*it.address)).join(", ");
+    output::complain(&format!("passes connections at {own} on to {addresses}"));
+    supervisor::notify(supervisor::READY);
+    tokio::select! {
+        () = accept(listener, Arc::new(Servers::new(targets, args.retry_delay))) => {}
+        _ = terminated.recv() => {}
+        _ = interrupted.recv() => {}
+    }
+    Ok(0)
+}
+
+fn given(endpoints: &[String]) -> Result<Vec<Target>, Failure> {
+    let target = |endpoint: &str| {
+        let address = plain(address_of(endpoint));
+        match address
+            .rsplit_once(':')
+            .map(|(_, port)| port.parse::<u16>())
+        {
+            Some(Ok(_)) => Ok(Target {
+                address,
+                scheme: "http",
+                priority: 0,
+                weight: 1,
+            }),
+            _ => Err(Failure::new(
+                USAGE,
+                format!("--endpoints: `{address}` is not host:port"),
+            )),
+        }
+    };
+    let mut endpoints = endpoints
+        .iter()
+        .map(|it| it.trim())
+        .filter(|it| !it.is_empty());
+    let first = endpoints.next().unwrap_or_default();
+    [first].into_iter().chain(endpoints).map(target).collect()
+}
+
+async fn listen(address: &str) -> io::Result<TcpListener> {
+    let found = resolve(address)
+        .await
+        .into_iter()
+        .min_by_key(SocketAddr::is_ipv6);
+    let found = found.ok_or_else(|| io::Error::other("it is not host:port of a known host"))?;
+    net::bind_tcp(found)?.listen(BACKLOG)
+}
+
+/// Whether a connection to an address arrives at this listener.
+fn leads_to(to: SocketAddr, own: SocketAddr) -> bool {
+    // Only an address of this machine can be bound.
+    let is_here = || std::net::UdpSocket::bind((to.ip(), 0)).is_ok();
+    to == own || (to.port() == own.port() && own.ip().is_unspecified() && is_here())
+}
+
+async fn accept(listener: TcpListener, servers: Arc<Servers>) {
+    let files = net::places_for_clients();
+    // Each connection takes two.
+    while let Ok(taken) = Arc::clone(&files).acquire_many_owned(2).await {
+        let Ok((client, _)) = listener.accept().await else {
+            sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        let servers = Arc::clone(&servers);
+        tokio::spawn(async move {
+            // Either side may go at any time, and the other one notices.
+            servers.serve(client).await.ok();
+            drop(taken);
+        });
+    }
+}
+
+#[derive(Debug)]
+struct Servers {
+    all: Mutex<Vec<Server>>,
+    retry_delay: Duration,
+}
+
+#[derive(Debug)]
+struct Server {
+    target: Target,
+    /// Grows by its weight with each connection, and falls when it gets one.
+    credit: i64,
+    failed: Option<Instant>,
+}
+
+impl Servers {
+    fn new(targets: Vec<Target>, retry_delay: Duration) -> Self {
+        let all = targets.into_iter().map(|target| Server {
+            target,
+            credit: 0,
+            failed: None,
+        });
+        Self {
+            all: Mutex::new(all.collect()),
+            retry_delay,
+        }
+    }
+
+    async fn serve(&self, mut client: TcpStream) -> io::Result<()> {
+        let mut tried = Vec::new();
+        while let Some((index, address)) = self.choose(&tried) {
+            tried.push(index);
+            let connected = timeout(CONNECT_WITHIN, TcpStream::connect(&address)).await;
+            match connected.map_err(io::Error::from).flatten() {
+                Ok(mut server) => {
+                    self.all()[index].failed = None;
+                    client.set_nodelay(true)?;
+                    server.set_nodelay(true)?;
+                    return copy_bidirectional(&mut client, &mut server).await.map(drop);
+                }
+                Err(error) => {
+                    if self.all()[index].failed.replace(Instant::now()).is_none() {
+                        output::complain(&format!("cannot reach {address}: {error}"));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Weighted round robin among the best servers that this connection has not tried.
+    fn choose(&self, tried: &[usize]) -> Option<(usize, String)> {
+        let now = Instant::now();
+        let rank = |server: &Server| {
+            let rests = server.failed.is_some_and(|at| now - at < self.retry_delay);
+            (rests, server.target.priority)
+        };
+        let mut all = self.all();
+        let mut left: Vec<_> = (0..all.len()).filter(|it| !tried.contains(it)).collect();
+        let best = left.iter().map(|index| rank(&all[*index])).min()?;
+        left.retain(|index| rank(&all[*index]) == best);
+        let mut sum = 0;
+        for index in &left {
+            let weight = i64::from(all[*index].target.weight.max(1));
+            all[*index].credit += weight;
+            sum += weight;
+        }
+        let chosen = left.into_iter().max_by_key(|index| all[*index].credit)?;
+        all[chosen].credit -= sum;
+        Some((chosen, all[chosen].target.address.clone()))
+    }
+
+    fn all(&self) -> MutexGuard<'_, Vec<Server>> {
+        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_go_by_priority_and_weight_and_last_to_servers_that_failed() {
+        let targets = [(0, 3), (0, 1), (1, 9)].map(|(priority, weight)| Target {
+            address: String::new(),
+            scheme: "http",
+            priority,
+            weight,
+        });
+        let servers = Servers::new(targets.into(), Duration::MAX);
+        let next = |tried: &[usize]| servers.choose(tried).map(|(index, _)| index);
+        let mut counts = [0; 3];
+        (0..8).for_each(|_| counts[next(&[]).unwrap()] += 1);
+        assert_eq!(counts, [6, 2, 0]);
+        servers.all()[0].failed = Some(Instant::now());
+        let order = [next(&[]), next(&[1]), next(&[1, 2]), next(&[0, 1, 2])];
+        assert_eq!(order, [Some(1), Some(2), Some(0), None]);
+    }
+}

@@ -1,0 +1,70 @@
+//! SRV records, from a real DNS server.
+
+use std::process::Command;
+
+use crate::support::{Directory, Process, eventually, free_ports, lacks, ready};
+
+#[tokio::test]
+async fn servers_and_a_gateway_find_the_members_in_the_dns() {
+    if lacks("dnsmasq") {
+        return;
+    }
+    let directory = Directory::new("srv");
+    let (clients, peers, own) = (free_ports(4), free_ports(4), free_ports(2));
+    let mut dns = Command::new("dnsmasq");
+    dns.args([
+        "--no-daemon",
+        "--conf-file=/dev/null",
+        "--no-resolv",
+        "--local=/#/",
+    ])
+    .args(["--bind-interfaces", "--listen-address=127.0.0.1"])
+    .arg(format!("--port={}", own[0]));
+    for n in 0..3 {
+        for (service, port) in [("server", peers[n]), ("client", clients[n])] {
+            dns.arg(format!(
+                "--srv-host=_etcd-{service}-x._tcp.cluster.test,localhost,{port}"
+            ));
+        }
+    }
+    let dns = Process::start(directory.path(), &mut dns);
+    eventually("the DNS", || async {
+        dns.stderr().contains("started").then_some(())
+    })
+    .await;
+    let srv = format!(
+        "--discovery-srv cluster.test --discovery-dns 127.0.0.1:{}",
+        own[0]
+    );
+    let serve = |n: usize, name: &str| {
+        directory.begin(&format!(
+            "serve --name n{n} {srv} --discovery-srv-name {name} \
+             --listen-client-urls http://127.0.0.1:{} --listen-peer-urls http://127.0.0.1:{}",
+            clients[n], peers[n]
+        ))
+    };
+    for (n, name, reason) in [(3, "x", "none of them is this"), (0, "y", "no SRV records")] {
+        let ended = serve(n, name).ended().await;
+        assert!(ended.complaint().contains(reason), "{ended:?}");
+    }
+    let mut servers: Vec<_> = (0..3).map(|n| serve(n, "x")).collect();
+    let line = format!(
+        "gateway start {srv} --discovery-srv-name x --listen-addr 127.0.0.1:{}",
+        own[1]
+    );
+    let _gateway = directory.begin(&line);
+    for port in clients[..3].iter().chain(&own[1..]) {
+        ready(*port).await;
+    }
+    let listed = directory
+        .run(&format!(
+            "member list -o json --endpoints 127.0.0.1:{}",
+            own[1]
+        ))
+        .await;
+    assert_eq!(listed.json()["members"].as_array().unwrap().len(), 3);
+    // Later starts need no DNS.
+    drop((dns, servers.pop()));
+    servers.push(serve(2, "x"));
+    ready(clients[2]).await;
+}

@@ -1,0 +1,247 @@
+//! Snapshots, restores and forced starts. Those with etcd are in `tests/etcd/runbooks.rs`.
+
+use std::{fs, time::Duration};
+
+use conclave_client::{Client, Error, Get, Put, Watch};
+
+use crate::support::{Cluster, PATIENCE, eventually, ready};
+
+const TTL: Duration = Duration::from_secs(600);
+
+async fn save(cluster: &Cluster, flags: &str) {
+    let line = format!(
+        "snapshot save saved --endpoints {} {flags}",
+        cluster.endpoints()[0]
+    );
+    let saved = cluster.own_directory().run(&line).await;
+    assert_eq!(saved.code, 0, "{saved:?}");
+}
+
+/// Replaces the only member by one that is restored.
+async fn restore(cluster: &mut Cluster) {
+    cluster.kill(0);
+    fs::remove_dir_all(cluster.data_dir(0)).unwrap();
+    let line = format!(
+        "snapshot restore saved --name n0 --initial-cluster {}",
+        cluster.initial_cluster()
+    );
+    let restored = cluster.own_directory().run(&line).await;
+    assert_eq!(restored.code, 0, "{restored:?}");
+    cluster.spawn(0);
+    ready(cluster.ports(0).0).await;
+}
+
+/// A new token and a new timestamp, which must be above those before.
+async fn go_beyond(before: (u64, u64), cluster: &Cluster) -> (u64, u64) {
+    let client = cluster.client();
+    let lock = cluster
+        .session(&client, TTL)
+        .await
+        .lock("fence")
+        .await
+        .unwrap();
+    let now = (lock.token(), client.timestamp().await.unwrap());
+    lock.release().await.unwrap();
+    assert!(
+        now.0 > before.0 && now.1 > before.1,
+        "{now:?} after {before:?}"
+    );
+    now
+}
+
+#[tokio::test]
+async fn restores_of_one_file_repeat_no_token_and_no_timestamp() {
+    let mut cluster = Cluster::start("restore-twice", 1);
+    let mut newest = go_beyond((0, 0), &cluster).await;
+    save(&cluster, "").await;
+    for _ in 0..2 {
+        // Each leader reserves more timestamps.
+        for _ in 0..5 {
+            cluster.kill(0);
+            cluster.spawn(0);
+            newest = go_beyond(newest, &cluster).await;
+        }
+        restore(&mut cluster).await;
+        newest = go_beyond(newest, &cluster).await;
+    }
+}
+
+#[tokio::test]
+async fn a_restore_keeps_keys_leases_and_counters_and_frees_locks_and_jobs() {
+    let mut cluster = Cluster::start("restore", 1);
+    let client = cluster.client();
+    let session = cluster.session(&client, TTL).await;
+    let _held = session.lock("held").await.unwrap();
+    let lease = client.lease(TTL).await.unwrap();
+    client
+        .kv()
+        .put(Put::new("k", "v").lease(lease.id()))
+        .await
+        .unwrap();
+    let keys = client.kv().get(Get::new("k")).await.unwrap().kvs;
+    assert_eq!(cluster.run(["counter", "add", "c", "7"]).await.code, 0);
+    session.queue("q").put_all(["job"]).await.unwrap();
+    let worker = cluster.begin([
+        "queue",
+        "work",
+        "q",
+        "--",
+        "sh",
+        "-c",
+        "echo taken; sleep 60",
+    ]);
+    worker.printed("taken").await;
+    save(&cluster, "").await;
+    drop(worker);
+    let undone = client.kv().put(Put::new("k", "undone")).await.unwrap();
+    restore(&mut cluster).await;
+
+    let client = cluster.client();
+    assert_eq!(client.kv().get(Get::new("k")).await.unwrap().kvs, keys);
+    let old = client
+        .kv()
+        .get(Get::new("k").at_revision(keys[0].mod_revision))
+        .await;
+    assert!(matches!(old, Err(Error::Compacted { .. })), "{old:?}");
+    assert_eq!(client.locks().await.unwrap(), []);
+    assert_eq!(client.sessions().await.unwrap().len(), 1, "only the lease");
+    // A new member gets all of it as a checkpoint.
+    cluster.extend();
+    cluster.join(1).await;
+    assert_eq!(cluster.run(["member", "remove", "n0"]).await.code, 0);
+    assert_eq!(cluster.ended(0).await, 0);
+    let watch = Watch::new("k").from_revision(undone.revision + 1);
+    let mut watching = cluster.client().watch(watch).await.unwrap();
+    let told = tokio::time::timeout(PATIENCE, watching.next())
+        .await
+        .unwrap();
+    assert!(matches!(told, Err(Error::Compacted { .. })), "{told:?}");
+    assert_eq!(cluster.run(["counter", "get", "c"]).await.stdout, "7\n");
+    cluster
+        .begin(["queue", "work", "q", "--", "cat"])
+        .printed("job")
+        .await;
+}
+
+#[tokio::test]
+async fn after_a_restore_users_log_in_again_and_only_root_adds_members() {
+    let mut cluster = Cluster::start("restore-users", 1);
+    go_beyond((0, 0), &cluster).await;
+    let users = cluster.client().users();
+    users.add("root", Some("secret")).await.unwrap();
+    users.add("ann", Some("other")).await.unwrap();
+    users.grant("root", "root").await.unwrap();
+    users.enable().await.unwrap();
+    let root = Client::builder(cluster.endpoints())
+        .user("root", "secret")
+        .connect()
+        .unwrap();
+    root.members().list().await.unwrap();
+    save(&cluster, "--user root:secret").await;
+    restore(&mut cluster).await;
+    cluster.extend();
+    let first = cluster.endpoints().remove(0);
+    cluster.spawn_with(1, &["--join", &first, "--user", "ann:other"]);
+    assert_eq!(cluster.ended(1).await, 1);
+    assert!(cluster.log(1).contains("permission denied"));
+    cluster.spawn_with(1, &["--join", &first, "--user", "root:secret"]);
+    ready(cluster.ports(1).0).await;
+    assert_eq!(root.members().list().await.unwrap().len(), 2);
+}
+
+#[tokio::test]
+async fn a_damaged_file_or_a_used_directory_is_refused_and_nothing_is_changed() {
+    let cluster = Cluster::start("restore-wrong", 1);
+    ready(cluster.ports(0).0).await;
+    save(&cluster, "").await;
+    let directory = cluster.own_directory();
+    let whole = fs::read(directory.path().join("saved")).unwrap();
+    let mut flipped = whole.clone();
+    flipped[10_000] ^= 1;
+    for (bytes, reason) in [
+        (&[][..], "no snapshot"),
+        (&[b'x'; 10_000], "no snapshot"),
+        (&flipped, "hash does not fit"),
+        (&whole[..20_000], "cut off"),
+        (&whole[..whole.len() - 32], "--skip-hash-check"),
+    ] {
+        fs::write(directory.path().join("wrong"), bytes).unwrap();
+        let ended = directory.run("snapshot restore wrong --data-dir new").await;
+        assert!(ended.complaint().contains(reason), "{ended:?}");
+        assert!(!directory.path().join("new").exists());
+    }
+    let ended = directory.run("snapshot restore saved --name n0").await;
+    assert!(ended.complaint().contains("is not empty"), "{ended:?}");
+    // As after a kill.
+    fs::create_dir_all(directory.path().join("default.conclave/restore.part")).unwrap();
+    let ports = "--listen-client-urls http://127.0.0.1:0 --listen-peer-urls http://127.0.0.1:0";
+    let ended = directory.run(&format!("serve {ports}")).await;
+    assert!(ended.complaint().contains("did not finish"), "{ended:?}");
+    assert_eq!(directory.run("check-data default.conclave").await.code, 1);
+    let ended = directory
+        .run("snapshot restore wrong --skip-hash-check")
+        .await;
+    assert_eq!(ended.code, 0, "{ended:?}");
+}
+
+#[tokio::test]
+async fn a_forced_start_keeps_the_last_write_and_happens_once() {
+    const FORCE: &[&str] = &["--force-new-cluster"];
+    let mut cluster = Cluster::start("force", 2);
+    let before = go_beyond((0, 0), &cluster).await;
+    cluster
+        .client()
+        .kv()
+        .put(Put::new("last", "v"))
+        .await
+        .unwrap();
+    (0..2).for_each(|node| cluster.kill(node));
+    cluster.spawn_with(0, FORCE);
+    go_beyond(before, &cluster).await;
+    let found = cluster.client().kv().get(Get::new("last")).await.unwrap();
+    assert_eq!(found.kvs.len(), 1);
+    fs::remove_dir_all(cluster.data_dir(1)).unwrap();
+    cluster.join(1).await;
+    cluster.kill(0);
+    cluster.spawn_with(0, FORCE);
+    ready(cluster.ports(0).0).await;
+    assert!(cluster.log(0).contains("ignores --force-new-cluster"));
+    assert_eq!(cluster.client().members().list().await.unwrap().len(), 2);
+}
+
+#[tokio::test]
+async fn a_member_saves_snapshots_and_deletes_only_its_own_old_ones() {
+    let mut cluster = Cluster::start("periodic", 0);
+    let backups = cluster.directory().join("backups");
+    fs::create_dir(&backups).unwrap();
+    let foreign = ["n0-notes.db", "n1-20200101T000000Z.db"];
+    for name in foreign.iter().chain(&["n0-20200101T000000Z.db.part"]) {
+        fs::write(backups.join(name), "").unwrap();
+    }
+    cluster.extend();
+    let directory = backups.to_str().unwrap();
+    cluster.spawn_with(
+        0,
+        &[
+            "--snapshot-dir",
+            directory,
+            "--snapshot-interval=1s",
+            "--snapshot-keep=2",
+        ],
+    );
+    let names = eventually("two of three snapshots", || async {
+        let saved = cluster.log(0).matches("saved a snapshot").count();
+        let files = fs::read_dir(&backups).unwrap();
+        let mut names: Vec<_> = files.map(|it| it.unwrap().file_name()).collect();
+        names.sort();
+        (saved >= 3 && names.len() == 4).then_some(names)
+    })
+    .await;
+    cluster.kill(0);
+    assert_eq!(names[2..], foreign);
+    let line = format!("snapshot status backups/{} -o json", names[1].display());
+    assert_eq!(
+        cluster.own_directory().run(&line).await.json()["origin"],
+        "conclave"
+    );
+}

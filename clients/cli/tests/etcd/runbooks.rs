@@ -1,0 +1,334 @@
+//! Runs the commands of `docs/members.md` and `docs/backup.md` as they stand there. A machine is a
+//! folder and two ports here, and `systemctl stop` a signal.
+
+use std::{collections::BTreeMap, fs, path::Path, time::Duration};
+
+use conclave_client::{Access, Client, Delete, Get, KeyRange, KeyValue, Put, Resource, Txn};
+use rustix::process::Signal;
+
+use crate::{
+    reference,
+    support::{
+        Directory, Process, conclave_at, eventually, free_ports, has_program, http_get, lacks,
+    },
+};
+
+const PAGES: [&str; 2] = [
+    include_str!("../../../../docs/members.md"),
+    include_str!("../../../../docs/backup.md"),
+];
+const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
+const MEMBERS: &str = "a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380";
+const LISTEN: &str =
+    "--listen-client-urls http://$ADDRESS:2379 --listen-peer-urls http://$ADDRESS:2380";
+
+struct Machines {
+    servers: BTreeMap<&'static str, Process>,
+    clients: Vec<u16>,
+    peers: Vec<u16>,
+    /// As `NAME:PASSWORD`, once the cluster asks for one.
+    user: &'static str,
+    directory: Directory,
+}
+
+impl Machines {
+    fn new() -> Option<Self> {
+        (!lacks("curl")).then(|| Self {
+            servers: BTreeMap::new(),
+            clients: free_ports(NAMES.len()),
+            peers: free_ports(NAMES.len()),
+            user: "",
+            directory: Directory::new("runbook"),
+        })
+    }
+
+    /// Three members with one key.
+    async fn three() -> Option<Self> {
+        let mut machines = Self::new()?;
+        let serve = "conclave serve --name $NAME --data-dir /var/lib/conclave";
+        machines
+            .run(&format!("all$ {serve} --initial-cluster $MEMBERS {LISTEN}"))
+            .await;
+        machines
+            .run("$ until conclave tso; do sleep 1; done; conclave kv put k v")
+            .await;
+        machines
+            .run("all$ until curl -fs http://$ADDRESS:2379/readyz; do sleep 1; done")
+            .await;
+        machines.have(&["a", "b", "c"]).await;
+        Some(machines)
+    }
+
+    /// Runs the commands below a heading.
+    async fn follow(&mut self, heading: &str) {
+        let heading = format!("\n## {heading}\n");
+        let (_, section) = PAGES.iter().find_map(|it| it.split_once(&heading)).unwrap();
+        let block = section.split("```").nth(1).unwrap();
+        for line in block
+            .strip_prefix("console\n")
+            .unwrap()
+            .replace("\\\n", "")
+            .lines()
+        {
+            self.run(line).await;
+        }
+    }
+
+    async fn run(&mut self, line: &str) {
+        let (prompt, command) = line.split_once("$ ").unwrap();
+        let first = NAMES.iter().position(|name| *name == prompt).unwrap_or(0);
+        let count = if prompt == "all" { 3 } else { 1 };
+        for (machine, name) in NAMES.into_iter().enumerate().skip(first).take(count) {
+            let serves = command.contains("--listen-");
+            if command.starts_with("systemctl stop") {
+                let server = self.servers.remove(name).unwrap();
+                server.signal(Signal::TERM);
+                server.ended().await;
+            } else if serves {
+                let server = self.start(machine, &format!("exec {command}"));
+                assert!(self.servers.insert(name, server).is_none());
+            } else {
+                let ended = self.start(machine, command).ended().await;
+                assert_eq!(ended.code, 0, "{command}: {ended:?}");
+            }
+        }
+    }
+
+    fn start(&self, machine: usize, command: &str) -> Process {
+        let name = NAMES[machine];
+        let mut command = command
+            .replace("$NAME", name)
+            .replace("$ADDRESS", &format!("10.0.0.{}", machine + 1))
+            .replace("$MEMBERS", MEMBERS)
+            .replace("/var/lib/", &format!("{name}/"));
+        for (usual, ports) in [(2379, &self.clients), (2380, &self.peers)] {
+            for (n, port) in (1..).zip(ports) {
+                command =
+                    command.replace(&format!("10.0.0.{n}:{usual}"), &format!("127.0.0.1:{port}"));
+            }
+        }
+        if !has_program("etcdutl") {
+            command = command.replace("etcdutl", "etcdctl");
+        }
+        assert!(!command.contains("10.0.0."), "{command}");
+        let mut shell = conclave_at(Path::new("sh"));
+        shell
+            .args(["-c", &command])
+            .current_dir(self.directory.path())
+            .env("no_proxy", "127.0.0.1")
+            .env("CONCLAVE_ENDPOINTS", self.endpoints().join(","))
+            .envs([("CONCLAVE_USER", self.user), ("ETCDCTL_USER", self.user)]);
+        Process::start(self.directory.path(), &mut shell)
+    }
+
+    fn endpoints(&self) -> Vec<String> {
+        self.clients
+            .iter()
+            .map(|port| format!("127.0.0.1:{port}"))
+            .collect()
+    }
+
+    fn client_as(&self, user: &str) -> Client {
+        let client = Client::builder(self.endpoints());
+        match user.split_once(':') {
+            Some((name, password)) => client.user(name, password).connect().unwrap(),
+            None => client.connect().unwrap(),
+        }
+    }
+
+    async fn keys(&self) -> Vec<KeyValue> {
+        let kv = self.client_as(self.user).kv();
+        eventually("all keys", || async {
+            kv.get(Get::new(KeyRange::all())).await.ok()
+        })
+        .await
+        .kvs
+    }
+
+    /// Waits until these are the voters, and sees that the key is there.
+    async fn have(&self, names: &[&str]) {
+        eventually(&format!("the members {names:?}"), || async {
+            let all = self.client_as("").members().list().await.ok()?;
+            let mut voters: Vec<_> = all
+                .iter()
+                .filter(|it| !it.is_learner)
+                .map(|it| &*it.name)
+                .collect();
+            voters.sort_unstable();
+            (voters == names).then_some(())
+        })
+        .await;
+        assert_eq!(self.keys().await.len(), 1);
+    }
+}
+
+#[tokio::test]
+async fn a_cluster_grows_replaces_a_machine_and_shrinks() {
+    let Some(mut machines) = Machines::new() else {
+        return;
+    };
+    machines
+        .run(&format!("a$ conclave serve --name a {LISTEN}"))
+        .await;
+    machines.run("$ conclave kv put k v").await;
+    machines.follow("Grow").await;
+    machines.have(&["a", "b", "c"]).await;
+    machines.servers.remove("c");
+    machines.follow("Replace a machine").await;
+    machines.have(&["a", "b", "d"]).await;
+    machines.follow("Shrink").await;
+    assert_eq!(machines.servers.remove("a").unwrap().ended().await.code, 0);
+    machines.have(&["b", "d"]).await;
+}
+
+#[tokio::test]
+async fn a_member_moves_and_a_learner_is_promoted() {
+    let Some(mut machines) = Machines::three().await else {
+        return;
+    };
+    machines.follow("Change an address").await;
+    machines.follow("Add a learner").await;
+    // Both are needed for a majority now.
+    machines.servers.remove("a");
+    machines.have(&["a", "b", "c", "d"]).await;
+}
+
+#[tokio::test]
+async fn a_survivor_goes_on_alone_behind_a_gateway() {
+    let Some(mut machines) = Machines::three().await else {
+        return;
+    };
+    machines.follow("One address for clients").await;
+    machines
+        .servers
+        .retain(|name, _| !["b", "c"].contains(name));
+    machines.follow("After a majority is lost").await;
+    machines.have(&["a"]).await;
+    assert!((0..6).all(|_| http_get(machines.clients[4], "/livez").is_some()));
+}
+
+#[tokio::test]
+async fn a_backup_brings_back_a_deleted_key() {
+    let Some(mut machines) = Machines::three().await else {
+        return;
+    };
+    machines.follow("Back up").await;
+    machines.run("$ conclave kv del k").await;
+    machines.follow("Restore").await;
+    machines.have(&["a", "b", "c"]).await;
+}
+
+#[tokio::test]
+async fn etcdctl_adds_a_member() {
+    if reference::installed()
+        && let Some(mut machines) = Machines::three().await
+    {
+        machines.follow("With etcdctl").await;
+        machines.have(&["a", "b", "c", "d"]).await;
+    }
+}
+
+/// 100,000 keys, some on leases, some written twice and some deleted before; and two users.
+async fn fill(client: &Client) {
+    let kv = client.kv();
+    for round in 0..105 {
+        let lease = client
+            .leases()
+            .grant(Duration::from_secs(3_600 + round), 0)
+            .await
+            .unwrap()
+            .0;
+        let put = |n| {
+            let put = Put::new(format!("app/{n}/{}", round % 100), format!("{round} {n}"));
+            put.lease(if n % 10 == 0 { lease } else { 0 })
+        };
+        let done = kv
+            .txn(Txn::when([]).then((0..1_000).map(put)))
+            .await
+            .unwrap();
+        match round {
+            2 => drop(
+                kv.delete(Delete::new(KeyRange::prefix("app/7")))
+                    .await
+                    .unwrap(),
+            ),
+            50 => kv.compact(done.revision, false).await.unwrap(),
+            _ => {}
+        }
+    }
+    kv.put(Put::new(&b"\xFF\0large"[..], vec![0xFE; 1 << 20]))
+        .await
+        .unwrap();
+    kv.put(Put::new("gone", "")).await.unwrap();
+    kv.delete(Delete::new("gone")).await.unwrap();
+    let users = client.users();
+    for name in ["root", "ann"] {
+        users.add(name, Some("secret")).await.unwrap();
+        users.add_role(name).await.unwrap();
+        users.grant(name, name).await.unwrap();
+    }
+    let keys = Resource::keys(KeyRange::prefix("app/"));
+    users.permit("ann", Access::Read, &keys).await.unwrap();
+    users.enable().await.unwrap();
+}
+
+/// Compares all keys, tries rights and a lease, and returns a new revision.
+async fn assert_moved(machines: &Machines, keys: &[KeyValue]) -> i64 {
+    let found = machines.keys().await;
+    assert_eq!(found.len(), keys.len());
+    assert_eq!(found.iter().zip(keys).find(|(a, b)| a != b), None);
+    let ann = machines.client_as("ann:secret").kv();
+    let leased = ann.get(Get::new("app/0/9")).await.unwrap().kvs.remove(0);
+    let refused = ann.put(Put::new("app/x", "")).await.unwrap_err();
+    assert!(
+        refused.to_string().contains("permission denied"),
+        "{refused}"
+    );
+    let root = machines.client_as(machines.user);
+    let lease = root
+        .leases()
+        .info(leased.lease, true)
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!((lease.ttl.as_secs(), lease.keys.len()), (3_609, 100));
+    root.kv().put(Put::new("gone", "")).await.unwrap();
+    root.kv()
+        .delete(Delete::new("gone"))
+        .await
+        .unwrap()
+        .revision
+}
+
+#[tokio::test]
+async fn etcd_hands_over_100_000_keys_with_leases_and_users_and_takes_them_back() {
+    let Some(mut machines) = Machines::new().filter(|_| reference::installed()) else {
+        return;
+    };
+    machines
+        .run(&format!(
+            "all$ etcd --name $NAME {LISTEN} --initial-cluster $MEMBERS --max-txn-ops 1000 \
+             --advertise-client-urls http://$ADDRESS:2379 --bcrypt-cost 4 \
+             --initial-advertise-peer-urls http://$ADDRESS:2380"
+        ))
+        .await;
+    assert_eq!(machines.keys().await, []);
+    fill(&machines.client_as("")).await;
+    machines.user = "root:secret";
+    let keys = machines.keys().await;
+    assert_eq!(keys.len(), 100_001);
+
+    machines.follow("Move from etcd").await;
+    machines.run("$ conclave counter add c 7").await;
+    let here = assert_moved(&machines, &keys).await;
+    machines.follow("Move back to etcd").await;
+    let saved =
+        "$ conclave snapshot save again.db && conclave snapshot status again.db -o json > status";
+    let status = machines.directory.path().join("status");
+    let has = |text| fs::read_to_string(&status).unwrap().contains(text);
+    machines.run(saved).await;
+    assert!(has(r#""records":1"#), "etcd keeps the counter");
+    assert_eq!(assert_moved(&machines, &keys).await, here + 2);
+    machines.run(saved).await;
+    assert!(has(r#""records":0"#), "it does not fit the keys any more");
+}

@@ -1,0 +1,160 @@
+//! The roster as raft-rs' configuration.
+//!
+//! A roster takes effect as soon as this member knows that it is committed, which may be long
+//! before the state has it. A leader proposes the next one only after that, so whoever has an
+//! entry with a roster knows that the one before is committed. raft-rs does not campaign while
+//! such an entry waits to be handed out. So a candidate is at most one roster behind its log.
+//!
+//! A roster may also be ahead of the log, if another member has reported it. A candidate cannot win
+//! with that: each majority of the roster has a voter that holds its entry.
+
+use std::sync::Arc;
+
+use conclave_proto::internal::{self, change_members::Decision, command::Body};
+use prost::Message as _;
+use raft::{
+    INVALID_ID, StateRole,
+    eraftpb::{ConfChange, ConfChangeType, ConfState, Entry, EntryType},
+};
+
+use super::Consensus;
+use crate::{
+    ids::{Index, NodeId},
+    roster::Roster,
+};
+
+impl Consensus {
+    /// The newest roster that this member knows to be committed.
+    pub(crate) fn roster(&self) -> &Arc<Roster> {
+        &self.config.roster
+    }
+
+    /// Whether this leader may propose the next roster: the one before is in force, and so is any
+    /// that an earlier leader has left in the log.
+    pub(crate) fn may_change_members(&self) -> bool {
+        self.leads()
+            && self.has_committed_in_term()
+            && !self.raw.raft.has_pending_conf()
+            && !self.is_handing_over()
+    }
+
+    /// Appends an entry with the next roster. Returns false if that is impossible now.
+    pub(crate) fn propose_roster(&mut self, data: Vec<u8>) -> bool {
+        let entry = Entry {
+            entry_type: EntryType::EntryConfChangeV2,
+            data: data.into(),
+            ..Entry::default()
+        };
+        // Not by `propose_conf_change`, which wants raft-rs' own format in the log.
+        if !self.may_change_members() || !self.raw.raft.append_entry(&mut [entry]) {
+            return false;
+        }
+        self.raw.raft.pending_conf_index = self.last_index();
+        self.raw.raft.bcast_append();
+        true
+    }
+
+    /// Up to where this leader knows that a member has its log.
+    pub(crate) fn matched(&self, node: NodeId) -> Index {
+        let progress = self.raw.raft.prs().get(node.0);
+        progress.map_or(0, |progress| progress.matched)
+    }
+
+    /// Takes a committed roster that does not come from the log. A leader waits until it has
+    /// stepped down, since its acknowledgements count only under the rosters of its own log.
+    pub(crate) fn learn(&mut self, roster: &Arc<Roster>) {
+        if !self.leads() {
+            self.switch_to(roster);
+        } else if roster.version > self.reported.version {
+            self.reported = Arc::clone(roster);
+        }
+    }
+
+    /// Switches to the newest committed roster of the log, or to one that had to wait.
+    pub(super) fn follow_log(&mut self) {
+        if self.reported.version > self.roster().version {
+            self.learn(&Arc::clone(&self.reported));
+        }
+        let committed = self.committed();
+        #[cfg(feature = "plants")]
+        let committed = match crate::plant::is("change-members-before-the-commit") {
+            true => self.last_index(),
+            false => committed,
+        };
+        let entry = self.raw.mut_store().take_change(committed);
+        // An entry that cannot be read stops the node when it is applied.
+        if let Some(roster) = entry.and_then(roster_in) {
+            self.switch_to(&Arc::new(roster));
+        }
+    }
+
+    fn switch_to(&mut self, roster: &Arc<Roster>) {
+        if roster.version <= self.config.roster.version {
+            return;
+        }
+        // Votes under the old roster must not count under the new one, and raft-rs panics in a
+        // leader that is no member.
+        let goes_on = match self.raw.raft.state {
+            StateRole::Follower => true,
+            StateRole::Leader => roster.is_voter(self.config.node),
+            StateRole::PreCandidate | StateRole::Candidate => false,
+        };
+        if !goes_on {
+            self.raw.raft.become_follower(self.term(), INVALID_ID);
+            self.draw_election_timeout();
+        }
+        for (change_type, node) in steps(&self.config.roster, roster) {
+            #[cfg(feature = "plants")]
+            let change_type = planted(change_type);
+            let change = ConfChange {
+                change_type,
+                node_id: node.0,
+                ..ConfChange::default()
+            };
+            let changed = self.raw.apply_conf_change(&change);
+            changed.expect("each step changes one member, and leaves a voter");
+        }
+        self.raw.mut_store().conf_state = conf_state(roster);
+        self.config.roster = Arc::clone(roster);
+    }
+}
+
+/// The changes of single members that lead from one roster to another. New voters come first.
+fn steps(from: &Roster, to: &Roster) -> Vec<(ConfChangeType, NodeId)> {
+    let voters = to.voters().filter(|id| !from.is_voter(*id));
+    let new = to.seats.keys().filter(|id| !from.seats.contains_key(id));
+    let learners = new.filter(|id| !to.is_voter(**id));
+    let gone = from.seats.keys().filter(|id| !to.seats.contains_key(id));
+    voters
+        .map(|id| (ConfChangeType::AddNode, id))
+        .chain(learners.map(|id| (ConfChangeType::AddLearnerNode, *id)))
+        .chain(gone.map(|id| (ConfChangeType::RemoveNode, *id)))
+        .collect()
+}
+
+#[cfg(feature = "plants")]
+fn planted(change: ConfChangeType) -> ConfChangeType {
+    use crate::plant::is;
+    match change {
+        ConfChangeType::AddLearnerNode if is("count-a-learner") => ConfChangeType::AddNode,
+        ConfChangeType::RemoveNode if is("count-a-removed-voter") => ConfChangeType::AddNode,
+        change => change,
+    }
+}
+
+pub(super) fn conf_state(roster: &Roster) -> ConfState {
+    let ids = roster.seats.keys().map(|id| id.0);
+    let parts: (Vec<_>, Vec<_>) = ids.partition(|id| roster.is_voter(NodeId(*id)));
+    ConfState::from(parts)
+}
+
+fn roster_in(entry: &Entry) -> Option<Roster> {
+    let mut entry = internal::Entry::decode(entry.data.clone()).ok()?;
+    let Body::ChangeMembers(change) = entry.commands.pop()?.body? else {
+        return None;
+    };
+    match change.decision? {
+        Decision::Accepted(roster) => Roster::from_schema(roster),
+        Decision::Refused(_) => None,
+    }
+}

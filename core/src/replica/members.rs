@@ -1,0 +1,215 @@
+//! Changes of members: the leader decides on them one at a time, and all members pass on the
+//! committed roster. [`crate::roster`] has the rules that need no knowledge of who is alive.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use conclave_proto::internal::{
+    self, ChangeMembers, Command, Hello, RaiseApplyVersion,
+    change_members::{Change, Decision},
+    command::Body,
+    peer_message::Message,
+};
+
+use super::{Fatal, Replica, commands::own};
+use crate::{
+    ROSTER_SINCE,
+    auth::Caller,
+    ids::{Index, NodeId},
+    log::EntryKind,
+    machine::Machine,
+    roster::{Refusal, Roster, Suffrage},
+};
+
+/// How long a removed member waits to hear that another one knows of the removal. If it led while
+/// that was committed, the others may have nobody else to learn it from.
+const REMOVED_STAYS_US: u64 = 60_000_000;
+
+/// What a leader knows of the other members' health.
+#[derive(Debug, Default)]
+pub(super) struct Followers {
+    /// When each was last heard, unless its connection broke since.
+    pub(super) heard_us: BTreeMap<NodeId, u64>,
+    /// A member is in sync if it has this entry: the committed one, at most an election timeout
+    /// ago.
+    mark: Index,
+    next_mark_us: u64,
+}
+
+/// What this member has done about the newest roster.
+#[derive(Debug, Default)]
+pub(super) struct Announced {
+    /// The version that it has sent to the others.
+    version: u64,
+    /// When it stops at the latest, if it was removed.
+    leaves_us: Option<u64>,
+}
+
+impl<M: Machine> Replica<M> {
+    /// The newest roster that this member knows to be committed. The driver must make it durable
+    /// before it sends the messages or answers of a turn, and pass it to the next start: a removed
+    /// member may be gone by then, and with it the majority of the roster before.
+    pub fn roster(&self) -> &Arc<Roster> {
+        self.consensus.roster()
+    }
+
+    /// Accepts or refuses an operator's change. A refusal goes through the log, too: that is how
+    /// the member with the client learns of it.
+    pub(super) fn change_members(&mut self, mut command: Command) {
+        let Some(Body::ChangeMembers(asked)) = &mut command.body else {
+            return;
+        };
+        match self.decide(asked, &Caller::from_schema(command.caller.clone())) {
+            Ok(next) if !next.is_voter(self.config.node) => {
+                // The client asks the next leader.
+                self.consensus.hand_over();
+                self.refuse_commands(vec![command]);
+            }
+            Ok(next) => self.propose_roster(next, command),
+            Err(refusal) => {
+                asked.decision = Some(Decision::Refused(refusal.into()));
+                match self.state.system().apply_version() >= ROSTER_SINCE {
+                    true => drop(self.propose(vec![command])),
+                    // The member that stays after all would stop at the entry.
+                    false => self.refuse_commands(vec![command]),
+                }
+            }
+        }
+    }
+
+    fn decide(&self, asked: &ChangeMembers, caller: &Caller) -> Result<Roster, Refusal> {
+        let (node, change) = (NodeId(asked.node), asked.change.as_ref());
+        let change = change.ok_or(Refusal::NotFound)?;
+        if !self.consensus.may_change_members() {
+            return Err(Refusal::Busy);
+        }
+        let permit = self.state.system().auth().permit(caller);
+        let permitted = permit.and_then(|permit| permit.administer());
+        permitted.map_err(|_| Refusal::NotPermitted)?;
+        let next = self.roster().changed(node, change)?;
+        if matches!(change, Change::Promote(_)) && !self.is_in_sync(node) {
+            return Err(Refusal::NotInSync);
+        }
+        // A new address may be wrong, and it takes a majority to put it right.
+        let moves = matches!(change, Change::UpdatePeerUrl(_))
+            && next.seats != self.roster().seats
+            && next.voters().count() > 1;
+        match next.has_majority(|voter| self.is_alive(voter) && !(moves && voter == node)) {
+            true => Ok(next),
+            false => Err(Refusal::NoMajority),
+        }
+    }
+
+    /// `command` says who waits for the outcome, if anybody does.
+    fn propose_roster(&mut self, mut next: Roster, command: Command) {
+        // Nobody else knows the directory of a member that founded the cluster alone.
+        if let Some(seat) = next.seats.get_mut(&self.config.node) {
+            seat.incarnation = self.incarnation;
+        }
+        let mut commands = Vec::new();
+        if self.state.system().apply_version() < ROSTER_SINCE {
+            // This removes the last member that held up the upgrade.
+            let version = ROSTER_SINCE;
+            let raise = Body::RaiseApplyVersion(RaiseApplyVersion { version });
+            commands.push(own(Some(raise)));
+        }
+        let body = Some(Body::ChangeMembers(ChangeMembers {
+            decision: Some(Decision::Accepted(next.to_schema())),
+            ..ChangeMembers::default()
+        }));
+        commands.push(Command { body, ..command });
+        self.propose_as(EntryKind::Membership, commands);
+    }
+
+    /// Gives a vacant seat to the first directory that asks this leader for it.
+    pub(super) fn fill_seat(&mut self, node: NodeId, hello: &Hello) {
+        if self.consensus.may_change_members() {
+            let next = self.roster().with(node, |seat| {
+                seat.incarnation = hello.incarnation;
+                seat.name.clone_from(&hello.name);
+            });
+            self.propose_roster(next, Command::default());
+        }
+    }
+
+    /// Promotes a member that was added to vote, once it has caught up.
+    pub(super) fn promote_staging(&mut self) {
+        let next_mark_us = self.now.boot_us + self.election_us();
+        let Some(leadership) = &mut self.leadership else {
+            return;
+        };
+        if leadership.followers.next_mark_us <= self.now.boot_us {
+            leadership.followers.mark = self.consensus.committed();
+            leadership.followers.next_mark_us = next_mark_us;
+        }
+        let mut seats = self.roster().seats.iter();
+        let ready =
+            seats.find(|(id, it)| it.suffrage == Suffrage::Staging && self.is_in_sync(**id));
+        if let Some(next) = ready.map(|(id, _)| self.roster().promoted(*id))
+            && next.has_majority(|voter| self.is_alive(voter))
+        {
+            self.propose_roster(next, Command::default());
+        }
+    }
+
+    fn is_alive(&self, node: NodeId) -> bool {
+        let leadership = self.leadership.as_ref();
+        let heard_us = leadership.and_then(|it| it.followers.heard_us.get(&node));
+        let is_recent = |heard_us: &u64| self.now.boot_us < heard_us + self.election_us();
+        node == self.config.node || heard_us.is_some_and(is_recent)
+    }
+
+    /// A member publishes itself only when it has applied the log up to its own addition.
+    fn is_in_sync(&self, node: NodeId) -> bool {
+        let mark = self.leadership.as_ref().map(|it| it.followers.mark);
+        self.is_alive(node)
+            && self.state.system().members().contains_key(&node)
+            && mark.is_some_and(|mark| self.consensus.matched(node) >= mark)
+    }
+
+    /// Takes the roster of another member. So a member that was away learns how to reach a leader
+    /// that joined meanwhile, or that it was removed.
+    pub(super) fn receive_roster(
+        &mut self,
+        from: NodeId,
+        roster: internal::Roster,
+    ) -> Result<(), Fatal> {
+        let Some(roster) = Roster::from_schema(roster) else {
+            return Ok(());
+        };
+        let node = self.config.node;
+        let is_removed = roster.removed.contains(&node);
+        self.status.is_removed |= is_removed && roster.seats.contains_key(&from);
+        let is_replaced = roster.is_taken_from(node, self.incarnation)
+            || (self.admission.as_ref()).is_some_and(|it| it.is_hopeless(&roster));
+        if is_replaced && !is_removed {
+            return Err(Fatal::Replaced { node });
+        }
+        self.consensus.learn(&Arc::new(roster));
+        Ok(())
+    }
+
+    /// Passes a new roster on to the other members, and to the log's membership record.
+    pub(super) fn follow_roster(&mut self) {
+        let roster = Arc::clone(self.roster());
+        if roster.removed.contains(&self.config.node) {
+            let leaves_us = &mut self.announced.leaves_us;
+            let leaves_us = *leaves_us.get_or_insert(self.now.boot_us + REMOVED_STAYS_US);
+            self.status.is_removed |= leaves_us <= self.now.boot_us;
+        }
+        // Until a founder is admitted, the record says whom it has to ask.
+        if self.announced.version == roster.version || self.admission.is_some() {
+            return;
+        }
+        self.announced.version = roster.version;
+        self.membership.voters = roster.voters().collect();
+        self.saving.has_new_membership = true;
+        self.dates.retain(|node| roster.is_voter(node));
+        self.broadcast(&Message::Roster(roster.to_schema()));
+    }
+
+    /// Whether this member was added, and its state is still older than that.
+    pub(super) fn is_newcomer(&self) -> bool {
+        let node = self.config.node;
+        !self.roster().is_voter(node) && !self.state.system().roster().seats.contains_key(&node)
+    }
+}

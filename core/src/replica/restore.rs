@@ -1,0 +1,19 @@
+//! A cluster that was restored serves nobody until its first leader has finished the restore with
+//! an entry. `state/restored.rs` says what that entry does.
+
+use conclave_proto::internal::{FinishRestore, command::Body};
+
+use super::{Replica, commands::own};
+use crate::machine::Machine;
+
+impl<M: Machine> Replica<M> {
+    /// Proposes the entry, once this leader knows what date most clocks show.
+    pub(super) fn finish_restore(&mut self) {
+        let voters = self.roster().voters().count();
+        if self.dates.has_majority(self.now, voters) {
+            let login_key = self.config.login_key.clone();
+            let command = own(Some(Body::FinishRestore(FinishRestore { login_key })));
+            self.propose_once(vec![command], |leadership| &mut leadership.restore_entry);
+        }
+    }
+}

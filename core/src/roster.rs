@@ -1,0 +1,242 @@
+//! The members of the cluster, and the rules for changing them.
+//!
+//! The leader checks a change, and writes the whole new roster into the log. Rosters are numbered,
+//! and each differs from the one before by one member. So the majorities of two consecutive rosters
+//! overlap, and a member may take a committed roster from any source: the highest number counts.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use conclave_proto::internal::{self, AddMember, change_members::Change};
+pub use conclave_proto::internal::{change_members::Refusal, seat::Suffrage};
+
+use crate::{ids::NodeId, limits};
+
+/// See the module.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Roster {
+    /// How many changes led to it; 0 for the members that founded the cluster.
+    pub version: u64,
+    /// The members.
+    pub seats: BTreeMap<NodeId, Seat>,
+    /// Former members. Their ids are never used again.
+    pub removed: BTreeSet<NodeId>,
+}
+
+/// One member.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Seat {
+    /// The name with which it first started; empty before that.
+    pub name: String,
+    /// Where the other members reach it.
+    pub peer_url: String,
+    /// Whether it votes.
+    pub suffrage: Suffrage,
+    /// The only data directory that may use this seat; 0 if none is recorded.
+    pub incarnation: u64,
+}
+
+impl Seat {
+    /// Whether it counts for majorities.
+    pub fn votes(&self) -> bool {
+        self.suffrage == Suffrage::Voter
+    }
+
+    /// Whether it was added, and no data directory has taken it yet.
+    pub fn is_vacant(&self) -> bool {
+        !self.votes() && self.incarnation == 0
+    }
+}
+
+impl Roster {
+    /// The founders of a cluster, without names and addresses.
+    pub fn of_voters(voters: impl IntoIterator<Item = NodeId>) -> Self {
+        Self {
+            seats: voters.into_iter().map(|id| (id, Seat::default())).collect(),
+            ..Self::default()
+        }
+    }
+
+    /// The members that count for majorities, in order of id.
+    pub fn voters(&self) -> impl Iterator<Item = NodeId> {
+        let voters = self.seats.iter().filter(|(_, seat)| seat.votes());
+        voters.map(|(id, _)| *id)
+    }
+
+    /// Whether this is a member that counts for majorities.
+    pub fn is_voter(&self, node: NodeId) -> bool {
+        self.seats.get(&node).is_some_and(Seat::votes)
+    }
+
+    /// All members but one, learners included.
+    pub fn others(&self, own: NodeId) -> impl Iterator<Item = NodeId> {
+        self.seats.keys().copied().filter(move |id| *id != own)
+    }
+
+    /// Whether the seat of this member belongs to another data directory.
+    pub fn is_taken_from(&self, node: NodeId, incarnation: u64) -> bool {
+        let seat = self.seats.get(&node);
+        seat.is_some_and(|seat| seat.incarnation != 0 && seat.incarnation != incarnation)
+    }
+
+    /// Whether more than half of the voters are among these.
+    pub(crate) fn has_majority(&self, among: impl Fn(NodeId) -> bool) -> bool {
+        2 * self.voters().filter(|voter| among(*voter)).count() > self.voters().count()
+    }
+
+    /// The next roster, after an operator's change.
+    pub(crate) fn changed(&self, node: NodeId, change: &Change) -> Result<Self, Refusal> {
+        let seat = || self.seats.get(&node).ok_or(Refusal::NotFound);
+        match change {
+            Change::Add(add) => self.added(node, add),
+            Change::Remove(_) => seat().and_then(|_| self.without(node)),
+            Change::Promote(_) => match seat()?.suffrage {
+                Suffrage::Learner => self.check_room().map(|()| self.promoted(node)),
+                Suffrage::Voter | Suffrage::Staging => Err(Refusal::NoLearner),
+            },
+            Change::UpdatePeerUrl(url) => {
+                seat()?;
+                self.check_url(node, url)?;
+                Ok(self.with(node, |seat| seat.peer_url.clone_from(url)))
+            }
+        }
+    }
+
+    /// The next roster, in which this member votes.
+    pub(crate) fn promoted(&self, node: NodeId) -> Self {
+        self.with(node, |seat| seat.suffrage = Suffrage::Voter)
+    }
+
+    /// The next roster, with one seat changed or added.
+    pub(crate) fn with(&self, node: NodeId, change: impl FnOnce(&mut Seat)) -> Self {
+        let mut next = self.next();
+        change(next.seats.entry(node).or_default());
+        next
+    }
+
+    fn next(&self) -> Self {
+        Self {
+            version: self.version + 1,
+            ..self.clone()
+        }
+    }
+
+    /// No member votes from the start, so a wrong address cannot cost the majority.
+    fn added(&self, node: NodeId, add: &AddMember) -> Result<Self, Refusal> {
+        if node.0 == 0 || self.seats.contains_key(&node) || self.removed.contains(&node) {
+            return Err(Refusal::IdTaken);
+        }
+        self.check_url(node, &add.peer_url)?;
+        let suffrage = match add.is_learner {
+            true if self.learners() >= add.learners_max as usize => Err(Refusal::TooManyLearners),
+            true => Ok(Suffrage::Learner),
+            false => self.check_room().map(|()| Suffrage::Staging),
+        }?;
+        Ok(self.with(node, |seat| {
+            seat.peer_url.clone_from(&add.peer_url);
+            seat.suffrage = suffrage;
+        }))
+    }
+
+    fn without(&self, node: NodeId) -> Result<Self, Refusal> {
+        if self.voters().eq([node]) {
+            return Err(Refusal::LastVoter);
+        }
+        let mut next = self.next();
+        next.seats.remove(&node);
+        next.removed.insert(node);
+        Ok(next)
+    }
+
+    fn learners(&self) -> usize {
+        let seats = self.seats.values();
+        seats.filter(|it| it.suffrage == Suffrage::Learner).count()
+    }
+
+    fn check_room(&self) -> Result<(), Refusal> {
+        match self.seats.len() - self.learners() < limits::VOTERS_MAX {
+            true => Ok(()),
+            false => Err(Refusal::TooManyVoters),
+        }
+    }
+
+    fn check_url(&self, node: NodeId, url: &str) -> Result<(), Refusal> {
+        match self.others(node).any(|id| self.seats[&id].peer_url == url) {
+            true => Err(Refusal::UrlTaken),
+            false => Ok(()),
+        }
+    }
+
+    /// The form for the log, checkpoints and messages.
+    pub fn to_schema(&self) -> internal::Roster {
+        let seats = self.seats.iter().map(|(id, seat)| internal::Seat {
+            node: id.0,
+            name: seat.name.clone(),
+            peer_url: seat.peer_url.clone(),
+            suffrage: seat.suffrage.into(),
+            incarnation: seat.incarnation,
+        });
+        internal::Roster {
+            version: self.version,
+            seats: seats.collect(),
+            removed: self.removed.iter().map(|id| id.0).collect(),
+        }
+    }
+
+    /// `None` for a roster that no leader makes, such as one without voters.
+    pub fn from_schema(roster: internal::Roster) -> Option<Self> {
+        let seats = roster.seats.into_iter().map(|given| {
+            let seat = Seat {
+                suffrage: Suffrage::try_from(given.suffrage).ok()?,
+                name: given.name,
+                peer_url: given.peer_url,
+                incarnation: given.incarnation,
+            };
+            (given.node != 0).then_some((NodeId(given.node), seat))
+        });
+        let roster = Self {
+            version: roster.version,
+            seats: seats.collect::<Option<_>>()?,
+            removed: roster.removed.into_iter().map(NodeId).collect(),
+        };
+        (roster.voters().count() > 0).then_some(roster)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn add(roster: &Roster, node: u64, url: &str, is_learner: bool) -> Result<Roster, Refusal> {
+        let add = AddMember {
+            peer_url: url.to_owned(),
+            is_learner,
+            learners_max: 1,
+        };
+        roster.changed(NodeId(node), &Change::Add(add))
+    }
+
+    #[test]
+    fn a_removed_member_frees_its_address_but_not_its_id() {
+        let two = add(&Roster::of_voters([NodeId(1)]), 2, "b", false).unwrap();
+        assert_eq!(add(&two, 3, "b", false), Err(Refusal::UrlTaken));
+        let remove = |node| two.changed(NodeId(node), &Change::Remove(true));
+        assert_eq!(remove(1), Err(Refusal::LastVoter));
+        assert_eq!(remove(3), Err(Refusal::NotFound));
+        let one = remove(2).unwrap();
+        assert_eq!(add(&one, 2, "b", false), Err(Refusal::IdTaken));
+        let again = add(&one, 3, "b", false).unwrap();
+        assert_eq!(again.version, 3);
+        assert_eq!(Roster::from_schema(again.to_schema()), Some(again));
+    }
+
+    #[test]
+    fn members_that_will_vote_count_for_the_limit_of_voters_and_not_of_learners() {
+        let full = add(&Roster::of_voters((1..=6).map(NodeId)), 7, "g", false).unwrap();
+        assert_eq!(add(&full, 8, "h", false), Err(Refusal::TooManyVoters));
+        let more = add(&full, 8, "h", true).unwrap();
+        assert_eq!(add(&more, 9, "i", true), Err(Refusal::TooManyLearners));
+        let promote = |node| more.changed(NodeId(node), &Change::Promote(true));
+        assert_eq!(promote(7), Err(Refusal::NoLearner));
+        assert_eq!(promote(8), Err(Refusal::TooManyVoters));
+    }
+}

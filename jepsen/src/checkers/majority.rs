@@ -1,0 +1,79 @@
+//! Majorities are those of the voters.
+//!
+//! An entry is applied only after most voters of one roster have put it into their logs. That is
+//! the roster of the leader that proposed it, or a later one. Learners and removed members do not
+//! count. And no two members use different rosters under one version, as they would if one took a
+//! roster that is not committed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use conclave_core::{
+    ids::{Index, NodeId, Term},
+    roster::Roster,
+};
+
+use super::{Verdict, broken};
+
+const NAME: &str = "majority";
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Majority {
+    /// By version.
+    rosters: BTreeMap<u64, Roster>,
+    /// For each entry that is not applied: the version of its leader's roster, and who has it.
+    logged: BTreeMap<(Index, Term), (u64, BTreeSet<NodeId>)>,
+}
+
+impl Majority {
+    /// A member uses this roster, or the committed log has it.
+    pub(crate) fn uses(&mut self, roster: &Roster) -> Verdict {
+        let first = self.rosters.entry(roster.version);
+        match first.or_insert_with(|| roster.clone()) {
+            first if first == roster => Ok(()),
+            first => broken(NAME, format!("two rosters: {first:?} and {roster:?}")),
+        }
+    }
+
+    /// A member with this version of the roster logs an entry. The leader does so first.
+    pub(crate) fn logs(&mut self, node: NodeId, version: u64, entry: (Index, Term)) {
+        let logged = self.logged.entry(entry);
+        let (_, holders) = logged.or_insert_with(|| (version, BTreeSet::new()));
+        holders.insert(node);
+    }
+
+    /// The first member applies an entry.
+    pub(crate) fn applied(&mut self, entry: (Index, Term)) -> Verdict {
+        let (version, holders) = self.logged.remove(&entry).unwrap_or_default();
+        self.logged = self.logged.split_off(&entry);
+        let is_majority = |(_, roster): (_, &Roster)| {
+            2 * roster.voters().filter(|id| holders.contains(id)).count() > roster.voters().count()
+        };
+        match self.rosters.range(version..).any(is_majority) {
+            true => Ok(()),
+            false => broken(
+                NAME,
+                format!("entry {entry:?} is applied, but only {holders:?} have it"),
+            ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_majority_with_a_stranger_and_a_second_roster_are_violations() {
+        let mut majority = Majority::default();
+        majority
+            .uses(&Roster::of_voters((1..=3).map(NodeId)))
+            .unwrap();
+        for (node, index) in [(1, 1), (2, 1), (1, 2), (4, 2)] {
+            majority.logs(NodeId(node), 0, (index, 1));
+        }
+        assert!(majority.applied((1, 1)).is_ok());
+        assert!(majority.applied((2, 1)).is_err());
+        assert!(majority.uses(&Roster::of_voters([NodeId(1)])).is_err());
+    }
+}

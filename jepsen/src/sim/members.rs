@@ -1,0 +1,165 @@
+//! Changes of members: an operator who asks for them, and what machines and links do about them.
+
+use std::sync::Arc;
+
+use conclave_client::requests::Outcome;
+use conclave_core::{
+    ids::NodeId,
+    replica::AnswerBody,
+    roster::{Roster, Suffrage},
+};
+use conclave_proto::internal::{
+    AddMember, ChangeMembers, PeerMessage, change_members::Change, command::Body,
+    peer_message::Message,
+};
+
+use super::{
+    context::{About, CallBody, Event, Reply, SimContext},
+    link::{Pending, outcome},
+    node::{Node, id, index},
+    pace::{Pace, Paced},
+    tally::Operation,
+};
+use crate::checkers::{Verdict, broken, early_expiry::NODES_MAX};
+
+/// An operator who grows and shrinks the cluster while faults last, without regard for them.
+#[derive(Debug)]
+pub(crate) struct Resizer {
+    pace: Pace<Operation>,
+    /// The number of members that it works towards.
+    size: usize,
+}
+
+impl Resizer {
+    pub(crate) fn new(actor: usize, context: &mut SimContext) -> Self {
+        Self {
+            pace: Pace::within(actor, 500_000, context.settings.heal_us, context),
+            size: context.servers.len(),
+        }
+    }
+
+    fn choose(&mut self, context: &mut SimContext) -> (NodeId, Change, Operation) {
+        let members = context.servers.len();
+        if self.size == members {
+            self.size = 1 + context.rng.index(6);
+        }
+        let roster = Arc::clone(context.checks.roster());
+        let mut seats = roster.seats.iter();
+        let learner = seats.find(|(_, seat)| seat.suffrage == Suffrage::Learner);
+        if let Some((learner, _)) = learner.filter(|_| context.rng.chance(400_000)) {
+            return (*learner, Change::Promote(true), Operation::MemberPromoted);
+        }
+        let peer_url = format!("http://h{}:2380", self.pace.fresh_value());
+        if self.size > members && context.settings.nodes < NODES_MAX {
+            let add = Change::Add(AddMember {
+                peer_url,
+                is_learner: context.rng.chance(300_000),
+                learners_max: 2,
+            });
+            return (id(context.settings.nodes), add, Operation::MemberAdded);
+        }
+        let any = id(context.any_server());
+        // A member without a state cannot lead, so the others must stay a majority.
+        match self.size < members && context.without_state.is_none() {
+            true => (any, Change::Remove(true), Operation::MemberRemoved),
+            false => (
+                any,
+                Change::UpdatePeerUrl(peer_url),
+                Operation::MemberUpdated,
+            ),
+        }
+    }
+}
+
+impl Paced for Resizer {
+    type Call = Operation;
+
+    fn pace(&mut self) -> &mut Pace<Operation> {
+        &mut self.pace
+    }
+
+    fn must_be_served(&self) -> bool {
+        false
+    }
+
+    fn begin(&mut self, context: &mut SimContext) {
+        self.pace.wander(context);
+        let (node, change, operation) = self.choose(context);
+        let body = CallBody::Command(Body::ChangeMembers(ChangeMembers {
+            node: node.0,
+            change: Some(change),
+            decision: None,
+        }));
+        self.pace.call(body, About::Other, operation, context);
+    }
+
+    fn ended(&mut self, operation: Operation, _: Pending, reply: Reply, context: &mut SimContext) {
+        match outcome(reply) {
+            (Outcome::Answered(answer), _) => context.did(match answer.body {
+                AnswerBody::Members(Ok(_)) => operation,
+                _ => Operation::MemberRefused,
+            }),
+            (Outcome::Refused(_), _) => context.did(Operation::NotUpgraded),
+            (Outcome::NotApplied | Outcome::Unknown, hint) => {
+                return self.pace.failed(hint, context);
+            }
+        }
+        self.pace.link.served(context);
+        // Changes in quick succession are the dangerous ones.
+        let rest_us = match context.rng.chance(400_000) {
+            true => context.rng.below(2_000),
+            false => context.rng.below(3_000_000),
+        };
+        self.pace.rest(rest_us, context);
+    }
+}
+
+/// Starts a machine for a member that was added, and turns off those of removed ones. Members
+/// exchange their rosters, as they do on each new connection.
+pub(crate) fn tend(nodes: &mut Vec<Node>, context: &mut SimContext) {
+    let next_us = context.now_us + context.rng.between(20_000, 600_000);
+    context.schedule(next_us, Event::Members);
+    let roster = Arc::clone(context.checks.roster());
+    if roster.version == 0 {
+        return;
+    }
+    if roster.seats.contains_key(&id(nodes.len())) {
+        nodes.push(Node::new(nodes.len(), Arc::clone(&roster), context));
+        context.settings.nodes = nodes.len();
+    }
+    context.servers = roster.seats.keys().copied().map(index).collect();
+    for node in &mut *nodes {
+        node.retire_if_removed(context);
+    }
+    for dialler in &*nodes {
+        let Some(known) = roster_of(dialler) else {
+            continue;
+        };
+        let from = dialler.index();
+        for to in known.others(id(from)).map(index) {
+            if let Some(theirs) = nodes.get(to).and_then(roster_of) {
+                context.send_peer(from, to, greeting(known));
+                context.send_peer(to, from, greeting(theirs));
+            }
+        }
+    }
+}
+
+fn roster_of(node: &Node) -> Option<&Roster> {
+    let replica = node.replica().filter(|_| !node.is_paused())?;
+    Some(replica.roster())
+}
+
+fn greeting(roster: &Roster) -> PeerMessage {
+    let message = Some(Message::Roster(roster.to_schema()));
+    PeerMessage { message }
+}
+
+/// Some time after the last fault, every member that was added to vote does.
+pub(crate) fn all_are_promoted(roster: &Roster) -> Verdict {
+    let mut seats = roster.seats.iter();
+    match seats.find(|(_, seat)| seat.suffrage == Suffrage::Staging) {
+        Some((id, _)) => broken("liveness", format!("member {id} is never promoted")),
+        None => Ok(()),
+    }
+}

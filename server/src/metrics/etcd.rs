@@ -1,0 +1,260 @@
+//! The metrics that dashboards and alerts for etcd use, with etcd's names, types and labels. What
+//! has no counterpart here, such as commits of a database, is left out.
+
+use std::sync::atomic::AtomicU64;
+
+use conclave_core::replica::Role;
+use rustix::process::{Resource, getrlimit};
+use tonic::Code;
+
+use super::{LinkCounters, Metrics, Page, Snapshot, counter, gauge, histogram::histogram, load};
+use crate::{etcd::VERSION, methods::Method};
+
+pub(super) fn render(page: &mut Page, metrics: &Metrics, snapshot: &Snapshot<'_>) {
+    consensus(page, snapshot);
+    store(page, snapshot);
+    work(page, metrics);
+    links(page, snapshot);
+    calls(page, metrics);
+    files(page);
+}
+
+fn consensus(page: &mut Page, snapshot: &Snapshot<'_>) {
+    let status = snapshot.status;
+    page.one(
+        gauge("etcd_server_has_leader", "Whether a leader is known."),
+        u8::from(status.leader.is_some()),
+    );
+    page.one(
+        gauge("etcd_server_is_leader", "Whether this member leads."),
+        u8::from(status.role == Role::Leader),
+    );
+    page.one(
+        gauge("etcd_server_is_learner", "Whether this member has no vote."),
+        u8::from(!status.roster.is_voter(snapshot.id)),
+    );
+    page.one(
+        counter("etcd_server_leader_changes_seen_total", "Leaders seen."),
+        status.leaders_seen.0,
+    );
+    page.one(
+        gauge(
+            "etcd_server_proposals_committed_total",
+            "Entries committed.",
+        ),
+        status.committed,
+    );
+    page.one(
+        gauge("etcd_server_proposals_applied_total", "Entries applied."),
+        status.applied,
+    );
+    page.one(
+        gauge("etcd_server_proposals_pending", "Entries not committed."),
+        status.last.saturating_sub(status.committed),
+    );
+    for (name, label) in [
+        ("etcd_server_id", ("server_id", &*snapshot.id.to_string())),
+        ("etcd_server_version", ("server_version", VERSION)),
+    ] {
+        let metric = gauge(name, "Always 1; see the label.");
+        page.begin(metric);
+        page.series(metric, &[label], 1);
+    }
+}
+
+fn store(page: &mut Page, snapshot: &Snapshot<'_>) {
+    let status = snapshot.status;
+    page.one(
+        gauge("etcd_server_quota_backend_bytes", "The quota."),
+        snapshot.quota_bytes,
+    );
+    page.one(
+        gauge("etcd_mvcc_db_total_size_in_bytes", "Size of the state."),
+        status.state_bytes,
+    );
+    page.one(
+        gauge(
+            "etcd_mvcc_db_total_size_in_use_in_bytes",
+            "Size of the state.",
+        ),
+        status.state_bytes,
+    );
+    page.one(
+        gauge("etcd_debugging_mvcc_keys_total", "Keys."),
+        status.keys,
+    );
+    page.one(
+        gauge(
+            "etcd_debugging_mvcc_current_revision",
+            "The newest revision.",
+        ),
+        status.revision,
+    );
+    page.one(
+        gauge(
+            "etcd_debugging_mvcc_compact_revision",
+            "The oldest revision.",
+        ),
+        status.compacted,
+    );
+    page.one(
+        gauge("etcd_debugging_mvcc_watcher_total", "Watchers."),
+        status.watching.watchers,
+    );
+    page.one(
+        gauge("etcd_debugging_mvcc_slow_watcher_total", "Watchers behind."),
+        status.watching.behind,
+    );
+    page.one(
+        counter("etcd_debugging_mvcc_events_total", "Events sent."),
+        status.watching.events,
+    );
+}
+
+fn work(page: &mut Page, metrics: &Metrics) {
+    let answered = |method: Method, code: Code| {
+        load(&metrics.methods[method as usize].answered[code as usize])
+    };
+    for (name, method) in [
+        ("etcd_mvcc_range_total", Method::KvRange),
+        ("etcd_mvcc_put_total", Method::KvPut),
+        ("etcd_mvcc_delete_total", Method::KvDeleteRange),
+        ("etcd_mvcc_txn_total", Method::KvTxn),
+    ] {
+        let metric = counter(name, "Such calls that this member has served.");
+        page.one(metric, answered(method, Code::Ok));
+    }
+    let writes = [
+        Method::KvPut,
+        Method::KvDeleteRange,
+        Method::KvTxn,
+        Method::LeaseGrant,
+        Method::LeaseRevoke,
+    ];
+    let failed = writes.map(|method| answered(method, Code::Unavailable));
+    page.one(
+        counter(
+            "etcd_server_proposals_failed_total",
+            "Writes without a leader.",
+        ),
+        failed.iter().sum::<u64>(),
+    );
+    page.one(
+        counter(
+            "etcd_network_client_grpc_received_bytes_total",
+            "Bytes from clients.",
+        ),
+        load(&metrics.received_bytes),
+    );
+    page.one(
+        counter(
+            "etcd_network_client_grpc_sent_bytes_total",
+            "Bytes to clients.",
+        ),
+        load(&metrics.sent_bytes),
+    );
+    let syncs = histogram(
+        "etcd_disk_wal_fsync_duration_seconds",
+        "Writes of the log, each with its sync.",
+    );
+    page.begin(syncs);
+    metrics.syncs.render(page, syncs, &[]);
+}
+
+fn links(page: &mut Page, snapshot: &Snapshot<'_>) {
+    let links = || snapshot.links.iter().map(|it| (it.id.to_string(), it));
+    let mut each = |metric, label, counted: fn(&LinkCounters) -> &AtomicU64| {
+        page.begin(metric);
+        for (id, link) in links() {
+            page.series(metric, &[(label, &id)], load(counted(&link.counters)));
+        }
+    };
+    let sent = counter("etcd_network_peer_sent_bytes_total", "Bytes to a member.");
+    each(sent, "To", |link| &link.sent_bytes);
+    let received = counter(
+        "etcd_network_peer_received_bytes_total",
+        "Bytes from a member.",
+    );
+    each(received, "From", |link| &link.received_bytes);
+    let dropped = counter("etcd_network_peer_sent_failures_total", "Messages dropped.");
+    each(dropped, "To", |link| &link.dropped);
+    let active = gauge("etcd_network_active_peers", "Whether a link stands.");
+    page.begin(active);
+    for (id, link) in links() {
+        let labels = [("Local", &*snapshot.id.to_string()), ("Remote", &id)];
+        page.series(active, &labels, u8::from(link.is_connected));
+    }
+    let trips = histogram(
+        "etcd_network_peer_round_trip_time_seconds",
+        "Round trips to a member.",
+    );
+    page.begin(trips);
+    for (id, link) in links() {
+        link.counters
+            .round_trips
+            .render(page, trips, &[("To", &id)]);
+    }
+}
+
+fn calls(page: &mut Page, metrics: &Metrics) {
+    let methods = Method::ALL.iter().zip(&metrics.methods);
+    let methods: Vec<_> = methods
+        .filter_map(|(method, counters)| Some((labels(*method)?, counters)))
+        .collect();
+    let started = counter("grpc_server_started_total", "Calls of etcd's API begun.");
+    page.begin(started);
+    for (labels, counters) in &methods {
+        page.series(started, labels, load(&counters.started));
+    }
+    let handled = counter("grpc_server_handled_total", "Calls of etcd's API ended.");
+    page.begin(handled);
+    for (labels, counters) in &methods {
+        let counts = (0..)
+            .map(Code::from_i32)
+            .zip(counters.answered.iter().map(load));
+        for (code, count) in counts.filter(|(code, count)| *count > 0 || *code == Code::Ok) {
+            let code = [("grpc_code", &*name_in_go(code))];
+            page.series(handled, &[&code[..], labels].concat(), count);
+        }
+    }
+    if metrics.times_calls {
+        let times = histogram("grpc_server_handling_seconds", "How long calls took.");
+        page.begin(times);
+        for (labels, counters) in methods.iter().filter(|(_, it)| load(&it.started) > 0) {
+            counters.times.render(page, times, labels);
+        }
+    }
+}
+
+/// `None` for a method of the native API, whose label has no package.
+fn labels(method: Method) -> Option<[(&'static str, &'static str); 3]> {
+    let (service, name) = method.label().split_once('/')?;
+    let kind = match method {
+        Method::Watch | Method::LeaseKeepAlive => "bidi_stream",
+        Method::Snapshot | Method::KvRangeStream | Method::V3Observe => "server_stream",
+        _ => "unary",
+    };
+    let labels = [
+        ("grpc_method", name),
+        ("grpc_service", service),
+        ("grpc_type", kind),
+    ];
+    service.contains('.').then_some(labels)
+}
+
+fn name_in_go(code: Code) -> String {
+    match code {
+        Code::Ok => "OK".to_owned(),
+        Code::Cancelled => "Canceled".to_owned(),
+        code => format!("{code:?}"),
+    }
+}
+
+fn files(page: &mut Page) {
+    if let Ok(open) = std::fs::read_dir("/proc/self/fd") {
+        page.one(gauge("process_open_fds", "Open files."), open.count());
+    }
+    if let Some(limit) = getrlimit(Resource::Nofile).current {
+        page.one(gauge("process_max_fds", "The limit of open files."), limit);
+    }
+}

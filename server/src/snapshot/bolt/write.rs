@@ -1,0 +1,189 @@
+//! Writes a database from its first byte to its last. The first page names the last one, so all
+//! pages are laid out before, by the sizes of the values alone.
+
+use std::{collections::BTreeMap, io, mem};
+
+use bytes::BufMut as _;
+
+use super::{BRANCH, ELEMENT_BYTES, HEADER_BYTES, LEAF, MAGIC, META, VERSION, checksum};
+
+const PAGE_BYTES: usize = 4 << 10;
+/// A leaf of several pages wastes less of its last one.
+const LEAF_BYTES: usize = 4 * PAGE_BYTES;
+/// So many revisions fit into the page of a branch.
+const CHILDREN_MAX: usize = 120;
+/// The flag of a leaf element whose value is a bucket.
+const BUCKET: u32 = 1;
+const NO_FREE_LIST: u64 = u64::MAX;
+
+/// A key, and what says where its value is.
+#[derive(Debug)]
+pub(crate) struct Item<V> {
+    pub(crate) key: Vec<u8>,
+    /// The size of the value.
+    pub(crate) bytes: usize,
+    pub(crate) value: V,
+}
+
+/// All pages of a database.
+#[derive(Debug)]
+pub(crate) struct Layout<V> {
+    /// In order, each with the id of its first page. The last one is the root.
+    nodes: Vec<(u64, Node<V>)>,
+    pages: u64,
+}
+
+#[derive(Debug)]
+enum Node<V> {
+    Leaf(Vec<Item<V>>),
+    Branch(Vec<Child>),
+    /// The buckets, by their names.
+    Root(Vec<Child>),
+}
+
+/// A key, and the page that it leads to.
+type Child = (Vec<u8>, u64);
+
+impl<V> Layout<V> {
+    /// The keys of a bucket must differ, and may come in any order.
+    pub(crate) fn new(buckets: BTreeMap<&str, Vec<Item<V>>>) -> Self {
+        let mut layout = Self {
+            nodes: Vec::new(),
+            pages: 2,
+        };
+        let buckets = buckets.into_iter();
+        let roots = buckets
+            .map(|(name, items)| (name.into(), layout.tree(items)))
+            .collect();
+        layout.place(Node::Root(roots));
+        layout
+    }
+
+    /// The size of the file.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.pages * PAGE_BYTES as u64
+    }
+
+    /// Lays out a bucket, and returns its root.
+    fn tree(&mut self, mut items: Vec<Item<V>>) -> u64 {
+        items.sort_unstable_by(|a, b| a.key.cmp(&b.key));
+        let (mut level, mut leaf, mut bytes) = (Vec::new(), Vec::new(), HEADER_BYTES);
+        for item in items {
+            let more = ELEMENT_BYTES + item.key.len() + item.bytes;
+            if !leaf.is_empty() && bytes + more > LEAF_BYTES {
+                level.push(self.place(Node::Leaf(mem::take(&mut leaf))));
+                bytes = HEADER_BYTES;
+            }
+            leaf.push(item);
+            bytes += more;
+        }
+        level.push(self.place(Node::Leaf(leaf)));
+        while level.len() > 1 {
+            // Shared out evenly, since bbolt wants two children in each branch.
+            let (count, branches) = (level.len(), level.len().div_ceil(CHILDREN_MAX));
+            let shares = (0..branches).map(|n| n * count / branches..(n + 1) * count / branches);
+            let branch = |share| Node::Branch(<[Child]>::to_vec(&level[share]));
+            level = shares.map(branch).map(|node| self.place(node)).collect();
+        }
+        level[0].1
+    }
+
+    fn place(&mut self, node: Node<V>) -> Child {
+        let (id, elements) = (self.pages, node.elements());
+        let first = elements.first().map(|(key, _)| key.to_vec());
+        self.pages += pages(&elements) as u64;
+        self.nodes.push((id, node));
+        (first.unwrap_or_default(), id)
+    }
+
+    /// Passes the file to `put`, some pages at a time. `fetch` gets each value when its turn comes.
+    pub(crate) fn write(
+        &self,
+        mut fetch: impl FnMut(&V) -> io::Result<Vec<u8>>,
+        mut put: impl FnMut(&[u8]) -> io::Result<()>,
+    ) -> io::Result<()> {
+        put(&self.meta(0))?;
+        put(&self.meta(1))?;
+        let mut nodes = self.nodes.iter();
+        nodes.try_for_each(|(id, node)| put(&node.encode(*id, &mut fetch)?))
+    }
+
+    fn meta(&self, id: u64) -> Vec<u8> {
+        let (root, _) = self.nodes.last().expect("there is a root");
+        let mut page = header(id, META, 0, 1);
+        for field in [MAGIC, VERSION, PAGE_BYTES as u32, 0] {
+            page.put_u32_le(field);
+        }
+        for field in [*root, 0, NO_FREE_LIST, self.pages, id] {
+            page.put_u64_le(field);
+        }
+        page.put_u64_le(checksum(&page[HEADER_BYTES..]));
+        page.resize(PAGE_BYTES, 0);
+        page
+    }
+}
+
+impl<V> Node<V> {
+    /// Each key, with the size of its value.
+    fn elements(&self) -> Vec<(&[u8], usize)> {
+        match self {
+            Self::Leaf(items) => items.iter().map(|it| (&it.key[..], it.bytes)).collect(),
+            Self::Branch(children) => children.iter().map(|(key, _)| (&key[..], 0)).collect(),
+            Self::Root(buckets) => buckets.iter().map(|(key, _)| (&key[..], 16)).collect(),
+        }
+    }
+
+    fn encode(
+        &self,
+        id: u64,
+        fetch: &mut impl FnMut(&V) -> io::Result<Vec<u8>>,
+    ) -> io::Result<Vec<u8>> {
+        let elements = self.elements();
+        let kind = if matches!(self, Self::Branch(_)) {
+            BRANCH
+        } else {
+            LEAF
+        };
+        let mut page = header(id, kind, elements.len(), pages(&elements));
+        let mut data = Vec::new();
+        for (n, (key, bytes)) in elements.iter().enumerate() {
+            let offset = ((elements.len() - n) * ELEMENT_BYTES + data.len()) as u32;
+            let leaf = |flags| [flags, offset, key.len() as u32, *bytes as u32];
+            let (fields, value) = match self {
+                Self::Leaf(items) => (leaf(0), fetch(&items[n].value)?),
+                Self::Root(buckets) => {
+                    (leaf(BUCKET), [buckets[n].1.to_le_bytes(), [0; 8]].concat())
+                }
+                Self::Branch(children) => {
+                    let (low, high) = (children[n].1 as u32, (children[n].1 >> 32) as u32);
+                    ([offset, key.len() as u32, low, high], Vec::new())
+                }
+            };
+            if value.len() != *bytes {
+                return Err(io::Error::other("a value has changed meanwhile"));
+            }
+            page.extend_from_slice(fields.map(u32::to_le_bytes).as_flattened());
+            data.extend_from_slice(key);
+            data.extend_from_slice(&value);
+        }
+        page.extend_from_slice(&data);
+        page.resize(page.len().next_multiple_of(PAGE_BYTES), 0);
+        Ok(page)
+    }
+}
+
+fn pages(elements: &[(&[u8], usize)]) -> usize {
+    let sizes = elements
+        .iter()
+        .map(|(key, bytes)| ELEMENT_BYTES + key.len() + bytes);
+    (HEADER_BYTES + sizes.sum::<usize>()).div_ceil(PAGE_BYTES)
+}
+
+fn header(id: u64, kind: u16, elements: usize, pages: usize) -> Vec<u8> {
+    let mut page = Vec::with_capacity(pages * PAGE_BYTES);
+    page.put_u64_le(id);
+    page.put_u16_le(kind);
+    page.put_u16_le(elements as u16);
+    page.put_u32_le(pages as u32 - 1);
+    page
+}

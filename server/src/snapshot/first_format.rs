@@ -1,0 +1,38 @@
+//! Reads the snapshots of version 0.1.0. They have, in this order: the line [`MAGIC`]; the records
+//! of a checkpoint, each after its length in four bytes, big-endian; a length of 0; zeros up to a
+//! multiple of 512 bytes; and the hash.
+
+use std::{
+    fs::File,
+    io::{self, BufReader, Read as _, Seek as _, SeekFrom},
+    os::unix::fs::FileExt as _,
+};
+
+use conclave_core::{checkpoint::Verifier, ids::Revision};
+
+use super::{BUFFER_BYTES, Sink, invalid};
+
+const MAGIC: &[u8] = b"conclave snapshot 1\n";
+
+pub(super) fn is_one(file: &File) -> bool {
+    let mut first = [0; MAGIC.len()];
+    file.read_exact_at(&mut first, 0).is_ok() && first == MAGIC
+}
+
+/// Passes all records to the sink, and returns the newest revision.
+pub(super) fn read(file: &File, sink: Sink<'_>) -> io::Result<Revision> {
+    let mut file = BufReader::with_capacity(BUFFER_BYTES, file);
+    file.seek(SeekFrom::Start(MAGIC.len() as u64))?;
+    let mut verifier = Verifier::default();
+    loop {
+        let (mut length, mut stored) = ([0; 4], Vec::new());
+        file.read_exact(&mut length)?;
+        let length = u32::from_be_bytes(length).into();
+        if file.by_ref().take(length).read_to_end(&mut stored)? == 0 {
+            return Ok(verifier.finish().map_err(invalid)?.revision);
+        }
+        if let Some(record) = verifier.decode(&stored).map_err(invalid)? {
+            sink(record)?;
+        }
+    }
+}
