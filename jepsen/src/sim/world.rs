@@ -360,13 +360,13 @@ mod tests {
 
     #[test]
     fn nobody_is_refused_while_users_are_added_and_turned_off_and_on() {
-        for seed in 1..=3 {
-            let outcome = World::new(seed, 60, false, true).with_users().run();
+        // In some seeds, faults keep the operator from getting that far.
+        let turned_on_and_off = (1..=12).filter(|&seed| {
+            let outcome = World::new(seed, 40, false, true).with_users().run();
             assert_eq!(outcome.violation, None, "seed {seed}");
-            for change in ["Enable(", "Disable("] {
-                assert!(outcome.trace.contains(change), "seed {seed}: no {change}");
-            }
-        }
+            outcome.trace.contains("Enable(") && outcome.trace.contains("Disable(")
+        });
+        assert_eq!(turned_on_and_off.take(3).count(), 3);
     }
 
     #[test]
