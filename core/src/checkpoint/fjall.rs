@@ -15,7 +15,9 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use ::fjall::{Database, Keyspace, KeyspaceCreateOptions, LsmError, PersistMode};
+use ::fjall::{
+    Database, Keyspace, KeyspaceCreateOptions, LsmError, PersistMode, config::PinningPolicy,
+};
 use bytes::Bytes;
 
 use super::{CheckpointStore, Slot};
@@ -26,7 +28,7 @@ const RECORDS: &str = "records";
 /// The directory in which a checkpoint is written. It is renamed once it is durable, so an
 /// incomplete checkpoint never has a final name.
 const UNFINISHED: &str = "unfinished";
-/// A small cache is enough, since a checkpoint is read once, from beginning to end.
+/// A small cache is enough, since a pass over a checkpoint reads each record once.
 const CACHE_BYTES: u64 = 1 << 20;
 /// The directory of [`Slot::Incoming`].
 const INCOMING: &str = "incoming";
@@ -226,7 +228,14 @@ fn open(directory: &Path) -> ::fjall::Result<(Database, Keyspace)> {
         .cache_size(CACHE_BYTES)
         .worker_threads(1)
         .open()?;
-    let records = database.keyspace(RECORDS, KeyspaceCreateOptions::default)?;
+    // The index or the filter of a table would not fit the cache, and be read anew for each lookup.
+    // So the index stays in memory, and there is no filter.
+    let options = || {
+        KeyspaceCreateOptions::default()
+            .index_block_pinning_policy(PinningPolicy::all(true))
+            .expect_point_read_hits(true)
+    };
+    let records = database.keyspace(RECORDS, options)?;
     Ok((database, records))
 }
 
@@ -502,5 +511,27 @@ mod tests {
         let cut = bytes[..bytes.len() / 2].to_vec();
         let zeroed = vec![0; bytes.len()];
         flipped.chain([Some(cut), Some(zeroed), None])
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    #[expect(clippy::print_stderr, reason = "a skipped test says so")]
+    fn a_lookup_reads_little_more_than_its_record() {
+        let bytes_read = || -> Option<u64> {
+            let counts = fs::read_to_string("/proc/thread-self/io").ok()?;
+            counts.split_whitespace().nth(1)?.parse().ok()
+        };
+        let mut scratch = Scratch::new("lookups");
+        let mut rows = std::iter::repeat_n(Bytes::from(vec![7; 1_000]), 150_000);
+        scratch.0.write(Slot::At(1), &mut rows).unwrap();
+        let checkpoint = scratch.0.reading(Slot::At(1)).unwrap();
+        let Some(before) = bytes_read() else {
+            return eprintln!("skipped: this kernel does not count what a thread reads");
+        };
+        for position in (0..150_000).step_by(1_500) {
+            assert_eq!(checkpoint.record(position).unwrap().as_ref(), [7; 1_000]);
+        }
+        let each = (bytes_read().unwrap() - before) / 100;
+        assert!(each < 16 << 10, "{each} bytes for each lookup");
     }
 }
