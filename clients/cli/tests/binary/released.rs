@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::support::{Directory, Ended, Process, conclave, eventually, free_ports};
 
 /// One fixture per release.
-fn fixtures() -> Vec<PathBuf> {
+pub fn fixtures() -> Vec<PathBuf> {
     let all = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released");
     let entries = fs::read_dir(all).unwrap();
     let paths = entries.map(|entry| entry.unwrap().path());
@@ -22,7 +22,7 @@ fn fixtures() -> Vec<PathBuf> {
 }
 
 /// What a release stored, in a directory of its own: `data` and `snapshot`.
-fn unpacked(fixture: &Path) -> Directory {
+pub fn unpacked(fixture: &Path) -> Directory {
     let directory = Directory::new("released");
     let unpacked = Command::new("tar")
         .arg("-xzf")
@@ -88,8 +88,8 @@ impl Server {
     }
 
     /// Asks again what the release was asked before it stopped, and compares the answers.
-    async fn has_contents_of(&self, fixture: &Path) {
-        let contents = fs::read_to_string(fixture.join("contents.json")).unwrap();
+    async fn has_contents_of(&self, recorded: &Path) {
+        let contents = fs::read_to_string(recorded).unwrap();
         assert!(!contents.is_empty());
         for line in contents.lines() {
             let recorded: Value = serde_json::from_str(line).unwrap();
@@ -178,7 +178,7 @@ async fn data_directories_of_earlier_releases_can_be_opened() {
         assert!(start["checkpoint"].as_u64() > Some(0), "{start}");
         assert!(start["entries"].as_u64() > Some(0), "{start}");
         let server = Server::start(directory).await;
-        server.has_contents_of(&fixture).await;
+        server.has_contents_of(&fixture.join("contents.json")).await;
         server.passes_on_its_locks().await;
     }
 }
@@ -197,7 +197,7 @@ async fn logs_of_earlier_releases_can_be_replayed_without_checkpoints() {
         let start = start_of(&directory).await;
         assert_eq!(start["checkpoint"].as_u64().unwrap_or(0), 0, "{start}");
         let server = Server::start(directory).await;
-        server.has_contents_of(&fixture).await;
+        server.has_contents_of(&fixture.join("contents.json")).await;
         server.passes_on_its_locks().await;
     }
 }
@@ -225,5 +225,20 @@ async fn snapshots_of_earlier_releases_can_be_restored() {
         assert_eq!(found, expected);
         let lease = restored.json(&["lease", "ttl", "1a"]).await;
         assert_eq!(lease["ttl_ms"], 1_000_000_000);
+    }
+}
+
+#[tokio::test]
+async fn restores_of_earlier_releases_are_replayed_with_their_own_revisions_and_numbers() {
+    let mut fixtures = fixtures();
+    fixtures.retain(|it| it.join("restored.json").exists());
+    assert!(!fixtures.is_empty());
+    for fixture in fixtures {
+        let directory = unpacked(&fixture);
+        let data = directory.path().join("data");
+        fs::remove_dir_all(&data).unwrap();
+        fs::rename(directory.path().join("restored"), data).unwrap();
+        let server = Server::start(directory).await;
+        server.has_contents_of(&fixture.join("restored.json")).await;
     }
 }

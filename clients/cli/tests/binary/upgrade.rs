@@ -24,9 +24,13 @@ use crate::{
     support::{Cluster, Directory, eventually, ready},
 };
 
-const RELEASED: &str = concat!(
+const FIRST_RELEASE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
-    "/../../target/released/conclave"
+    "/../../target/released/conclave-ab5208b"
+);
+const LAST_RELEASE: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../../target/released/conclave-512eed6"
 );
 const CURRENT: &str = env!("CARGO_BIN_EXE_conclave");
 
@@ -35,13 +39,17 @@ const FLAGS: [&str; 2] = ["--snapshot-count", "200"];
 const WRITERS: usize = 4;
 
 pub fn released() -> Option<&'static Path> {
-    let path = Path::new(RELEASED);
+    built(LAST_RELEASE)
+}
+
+fn built(binary: &'static str) -> Option<&'static Path> {
+    let path = Path::new(binary);
     if path.exists() {
         return Some(path);
     }
     #[expect(clippy::print_stderr, reason = "a test says that it is skipped")]
     {
-        eprintln!("skipped: no {RELEASED} (.ci/released makes it)");
+        eprintln!("skipped: no {binary} (.ci/released makes it)");
     }
     None
 }
@@ -192,7 +200,12 @@ fn is_complaint(line: &str) -> bool {
 
 #[tokio::test]
 async fn released_and_current_servers_in_one_cluster_have_equal_states() {
-    let Some(released) = released() else { return };
+    for released in [FIRST_RELEASE, LAST_RELEASE].into_iter().filter_map(built) {
+        run_mixed(released).await;
+    }
+}
+
+async fn run_mixed(released: &Path) {
     let current = Path::new(CURRENT);
     let flags = Box::new(|_, command: &mut Command| {
         command.args(FLAGS);
@@ -281,7 +294,9 @@ pub async fn replace(cluster: &mut Cluster, node: usize, program: &Path) {
 
 #[tokio::test]
 async fn a_lost_member_of_the_release_is_replaced_once_the_others_are_upgraded() {
-    let Some(released) = released() else { return };
+    let Some(released) = built(FIRST_RELEASE) else {
+        return;
+    };
     let directory = Directory::new("upgrade-lost");
     let mut cluster = Cluster::start_programs(directory, &[released; 3], Box::new(|_, _| ()));
     let id = eventually("three members that have served", || async {
