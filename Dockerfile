@@ -19,7 +19,8 @@ ENV ETCD_DATA_DIR=/var/lib/conclave \
 VOLUME /var/lib/conclave
 EXPOSE 2379 2380
 
-# Succeeds while this member answers, also without a leader: a restart would not bring one.
-HEALTHCHECK --interval=10s --timeout=5s --start-period=1m CMD ["conclave", "status"]
+# Healthy while this member can serve requests, which needs a majority. A restart does not bring
+# one back: where unhealthy containers are restarted, use `conclave status` instead.
+HEALTHCHECK --interval=10s --timeout=5s --start-period=1m CMD ["conclave", "status", "--check"]
 ENTRYPOINT ["conclave"]
 CMD ["serve"]

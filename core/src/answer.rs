@@ -89,8 +89,8 @@ pub enum AnswerBody<M: Machine> {
         log_time_ms: u64,
         /// In order of id.
         sessions: Vec<(SessionId, SessionInfo)>,
-        /// Whether more follow.
-        more: bool,
+        /// The session after which the next query continues, if there may be more.
+        next: Option<SessionId>,
     },
     /// To `Query::SessionIds`, in order.
     SessionIds(Vec<SessionId>),
@@ -181,8 +181,8 @@ pub enum Fatal {
     /// The cluster knows this member's id with another data directory.
     #[error(
         "member {node} is known to the cluster with another data directory; \
-         restore that directory, or replace the member: `conclave member remove {node}`, empty \
-         this directory, and start with --join"
+         restore that directory, or replace the member: `conclave member remove {node}`, move \
+         this directory away, and start with --join"
     )]
     Replaced {
         /// This member.

@@ -189,6 +189,9 @@ impl Auth {
 }
 
 impl Permit<'_> {
+    /// Permits everything.
+    pub(crate) const ALL: Self = Self { user: None };
+
     /// May the caller read this whole range, given as on the wire?
     pub fn read(&self, key: &Bytes, end: &Bytes) -> Result<(), Denied> {
         self.check(|rights| rights.reads.cover(key, end))
@@ -216,13 +219,17 @@ impl Permit<'_> {
         self.check(|rights| rights.is_root)
     }
 
-    /// May the caller use this session? One that a user opened belongs to that user. One that was
-    /// opened while nobody needed a name belongs to nobody.
-    pub fn use_session(&self, session: &Session) -> Result<(), Denied> {
-        let is_own = |owner: &String| self.user.is_none_or(|(name, _)| name == owner);
-        match session.owner.as_ref().is_none_or(is_own) {
+    /// Whether the caller is root, or the user that this session belongs to.
+    pub fn owns(&self, session: &Session) -> bool {
+        let user = self.user.map(|(name, _)| name);
+        self.administer().is_ok() || session.owner.as_deref() == user
+    }
+
+    /// Rejects a session that belongs to another user.
+    pub(crate) fn check_owner(&self, session: &Session) -> Result<(), Denied> {
+        match session.owner.is_none() || self.owns(session) {
             true => Ok(()),
-            false => self.administer(),
+            false => Err(Denied::NotPermitted),
         }
     }
 

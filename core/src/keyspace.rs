@@ -405,6 +405,11 @@ impl Keyspace {
         self.changes.compact(revision);
     }
 
+    /// The revision at which the cluster began after its last restore; 0 without one.
+    pub(crate) fn restored_at(&self) -> Revision {
+        self.restored_at
+    }
+
     /// Moves on to a revision that changed only records.
     pub(crate) fn pass(&mut self, revision: Revision) {
         self.revision = revision;

@@ -1,7 +1,7 @@
 //! A replicated keyspace with sessions. It knows no primitive, no gRPC and no async code.
 //!
 //! In reading order:
-//! - [`ids`], [`limits`]: the basic types and the limits;
+//! - [`ids`], [`limits`]: the basic types and the limits; [`page`]: lists with bounded work;
 //! - [`replica`]: one member as a step function with effects, over `consensus` (raft-rs), `clock`
 //!   (elapsed time), `dates` (calendar time) and `liveness` (deadlines of sessions);
 //! - [`state`]: the replicated state and how an entry changes it: [`keyspace`] (keys with history),
@@ -36,6 +36,7 @@ pub mod log;
 pub mod machine;
 pub mod node;
 mod oracle;
+pub mod page;
 pub mod plant;
 pub mod records;
 pub mod replica;
@@ -59,6 +60,10 @@ pub(crate) const RECORDS_SINCE: u32 = 3;
 /// From this apply version on, members can change, and checkpoints hold the roster (format 4).
 pub(crate) const ROSTER_SINCE: u32 = 4;
 
+/// From this apply version on, a restore keeps revisions short, and the numbers of jobs and
+/// sequences and the tokens of leases continue above it.
+pub(crate) const RESTORE_NUMBERING_SINCE: u32 = 5;
+
 /// The highest apply version that this binary supports. The version decides what commands mean:
 /// procedures branch on the one that the cluster has agreed on in the log.
 ///
@@ -67,4 +72,5 @@ pub(crate) const ROSTER_SINCE: u32 = 4;
 ///   covers that revision alone.
 /// - 3: records without history (checkpoints: format 3), and counters.
 /// - 4: changes of members, and restores (checkpoints: format 4).
-pub const APPLY_VERSION: u32 = 4;
+/// - 5: one permission rule for leases and sessions, short revisions after a restore, large commands.
+pub const APPLY_VERSION: u32 = 5;

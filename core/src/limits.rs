@@ -56,8 +56,13 @@ pub const FORCED_RELEASES_KEPT: usize = 1_024;
 pub const ENTRY_COMMANDS_MAX: usize = 1_024;
 /// Bytes of commands in one Raft entry. A larger command gets an entry of its own.
 pub const ENTRY_BYTES_MAX: usize = 1 << 20;
-/// Bytes of one command.
+/// Bytes of one command, unless configured otherwise.
 pub const COMMAND_BYTES_MAX: usize = 3 << 19;
+/// The most that can be configured. Heartbeats wait behind a command on its way to a member, and
+/// one of this size takes a quarter of a second at 1 Gbit/s.
+pub const LARGE_COMMAND_BYTES_MAX: usize = 32 << 20;
+/// The highest revision that a snapshot may have. It leaves room to count on in 63 bits.
+pub const RESTORED_REVISION_MAX: u64 = 1 << 62;
 /// Operations in each list of a transaction, unless configured otherwise.
 pub const TXN_OPERATIONS_DEFAULT: usize = 128;
 /// Compares and operations of a transaction, nested ones included. They take some milliseconds, not
@@ -262,8 +267,8 @@ pub const BATCHED_MAX: usize = 256;
 
 const _: () = {
     assert!(ENTRY_BYTES_MAX <= COMMAND_BYTES_MAX);
-    assert!(UNCOMMITTED_BYTES_MAX > COMMAND_BYTES_MAX as u64);
-    assert!(QUEUED_BYTES_MAX > COMMAND_BYTES_MAX);
+    assert!(UNCOMMITTED_BYTES_MAX > LARGE_COMMAND_BYTES_MAX as u64);
+    assert!(QUEUED_BYTES_MAX > LARGE_COMMAND_BYTES_MAX);
     assert!(QUEUED_PEER_BYTES_MAX as u64 >= 6 * APPENDS_INFLIGHT_MAX as u64 * APPEND_BYTES_MAX);
     assert!(QUEUED_REQUESTS_MAX + QUEUED_PRIORITY_COMMANDS_MAX <= PENDING_COMMANDS_MAX);
     // Each entry can drop the versions that single writes of the one before have replaced.

@@ -21,6 +21,7 @@ use bytes::Bytes;
 use conclave_proto::internal::{Guard, Request};
 
 use crate::{
+    RESTORE_NUMBERING_SINCE,
     auth::{Denied, Permit},
     ids::{LogTime, Revision, SessionId},
     keyspace::{Change, Keyspace, Overlay, Record, Writes},
@@ -68,6 +69,34 @@ pub trait Machine: fmt::Debug + PartialEq + Sized {
         state: View<'_>,
         command: &Self::Command,
     ) -> Result<(), Denied>;
+
+    /// The sessions that a command names. Core checks that the caller may use them.
+    fn sessions(command: &Self::Command) -> NamedSessions {
+        NamedSessions {
+            sender: Self::request(command).map(|(id, _)| id),
+            lease: None,
+        }
+    }
+
+    /// The session that a query is about. Core checks that the caller may use it.
+    fn queried_session(_query: &Self::Query) -> Option<SessionId> {
+        None
+    }
+
+    /// The guard of a command.
+    fn guard(_command: &Self::Command) -> Option<&Guard> {
+        None
+    }
+
+    /// May a client learn whether this guard holds?
+    fn permits_guard(permit: &Permit<'_>, _guard: &Guard) -> Result<(), Denied> {
+        permit.administer()
+    }
+
+    /// Does a client have the permission that it takes to bind this record to a session?
+    fn permits_record(&self, permit: &Permit<'_>, _record: &Record) -> Result<(), Denied> {
+        permit.administer()
+    }
 
     /// May a client ask this?
     fn permits_query(
@@ -168,6 +197,25 @@ pub trait Machine: fmt::Debug + PartialEq + Sized {
     fn work(answer: &Self::QueryResult) -> usize;
 }
 
+/// The sessions that a command names.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct NamedSessions {
+    /// The session on whose behalf it runs.
+    pub sender: Option<SessionId>,
+    /// Another session that it binds a key to.
+    pub lease: Option<SessionId>,
+}
+
+impl NamedSessions {
+    /// For a command that names only its sender.
+    pub fn sender(id: i64) -> Self {
+        Self {
+            sender: Some(SessionId(id)),
+            lease: None,
+        }
+    }
+}
+
 /// What running a command led to: a reply `R`, and a note `N` for `settle`.
 #[derive(Debug)]
 pub struct Executed<R, N> {
@@ -261,6 +309,8 @@ pub struct View<'a> {
     pub system: &'a System,
     /// The log time by this member's clock, which goes on while there are no entries.
     pub now: LogTime,
+    /// The permissions of the client that asks. Lists omit what it may not read.
+    pub reader: Permit<'a>,
 }
 
 /// What a command reads and writes. All writes are kept or dropped together.
@@ -327,6 +377,14 @@ impl<'a> Context<'a> {
     /// Date of the entry being applied, in milliseconds since 1970.
     pub fn date_ms(&self) -> u64 {
         self.state.system.date_ms()
+    }
+
+    /// The revision at which the cluster was restored, if that came after `written`. The old cluster
+    /// may have gone on from what was written then, but has not counted that high.
+    pub fn restored_after(&self, written: Revision) -> Option<Revision> {
+        let restored_at = self.state.keyspace.restored_at();
+        let applies = self.state.system.apply_version() >= RESTORE_NUMBERING_SINCE;
+        (applies && written < restored_at).then_some(restored_at)
     }
 
     /// Whether records without history should not grow.

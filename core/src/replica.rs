@@ -525,7 +525,7 @@ impl<M: Machine> Replica<M> {
     /// own any more, which changes nothing else.
     fn permits_renewal(&self, caller: &Caller, of: Attachment) -> Result<(), Denied> {
         let permit = self.state.system().auth().permit(caller)?;
-        self.state.permits_lease(&permit, of.session)
+        self.state.permits_session(&permit, of.session)
     }
 
     fn leader_and_term(&self) -> Option<(NodeId, Term)> {

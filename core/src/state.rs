@@ -8,6 +8,7 @@ mod access;
 mod frozen;
 mod once;
 mod restored;
+mod session_access;
 mod sessions;
 
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::{
     APPLY_VERSION, ORDERS_SINCE,
     answer::{Answer, AnswerBody, Fatal, SessionEvent, SessionEventBody},
-    auth::Caller,
+    auth::{Caller, Permit},
     frozen::InProgress,
     ids::{Index, LogTime, NodeId, Revision, SessionId, Term},
     keyspace::{
@@ -39,7 +40,10 @@ use crate::{
     system::{PublishedMember, System},
 };
 
-pub use self::frozen::{FrozenState, Part};
+pub use self::{
+    frozen::{FrozenState, Part},
+    restored::LARGE_REVISIONS_FROM,
+};
 
 /// Everything that is replicated.
 #[derive(Debug, PartialEq)]
@@ -324,6 +328,7 @@ impl<M: Machine> State<M> {
             sessions: &self.sessions,
             system: &self.system,
             now: self.system.log_time(),
+            reader: Permit::ALL,
         }
     }
 

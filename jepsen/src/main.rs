@@ -20,7 +20,7 @@
 //! [`checkers`].
 //!
 //! Not modelled: gRPC and its connections, threads, full disks, a server that loses its whole disk,
-//! changes of membership, and processor time. Other tests cover those with real processes.
+//! restores, and processor time. Other tests cover those with real processes.
 
 mod checkers;
 mod plants;

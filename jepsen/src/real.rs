@@ -6,7 +6,8 @@
 //! [`members`] among them. [`client`] uses
 //! locks and keys, and [`store`] is what the locks protect. [`crew`] puts jobs and hires those who
 //! do them, each a [`worker`] in a process of its own. [`bank`] counts the money that they move.
-//! [`history`] records what happens, and [`world`] feeds the checkers.
+//! [`history`] records what happens, and [`world`] feeds the checkers. [`disasters`] is a run of
+//! its own, with lost disks and restores, which [`ledger`] checks.
 //!
 //! A run has the phases of the simulator: faults, recovery within a time limit, and an end at which
 //! nothing may be left over. Then the history is checked, with the simulator's checkers. A lock is
@@ -19,8 +20,10 @@ mod bank;
 mod client;
 mod cluster;
 mod crew;
+mod disasters;
 mod endpoints;
 mod history;
+mod ledger;
 mod members;
 mod nemesis;
 mod proxy;
@@ -82,6 +85,7 @@ Examples:
   conclave-jepsen real --minutes 1 --faults kill,pause-leader,split
   conclave-jepsen real --minutes 5 --secure
   conclave-jepsen real --minutes 60 --nodes 5 --members
+  conclave-jepsen real --minutes 10 --nodes 5 --disasters
   conclave-jepsen real --minutes 2 --drift 900   (must find something: a control)
 
 Exit codes:
@@ -131,6 +135,10 @@ pub(crate) struct Options {
     /// Members are removed, added and replaced, too: there are between one and --nodes.
     #[arg(long)]
     members: bool,
+    /// Instead of the usual faults and clients: lost disks, restores and forced clusters, with old
+    /// members that come back. Runs each kind at least once.
+    #[arg(long, conflicts_with_all = ["secure", "members", "faults"])]
+    disasters: bool,
     /// Seed for faults and clients; otherwise drawn from the date.
     #[arg(long)]
     seed: Option<u64>,
@@ -208,6 +216,10 @@ fn prepare_and_run(options: &Options, seed: u64) -> io::Result<ExitCode> {
         let library = library.as_deref();
         let mut cluster =
             Cluster::new(binary, &directory, options.nodes, library, certificates).await?;
+        if options.disasters {
+            let length = Duration::from_secs_f64(options.minutes * 60.0);
+            return disasters::run(cluster, Rng::new(seed), length).await;
+        }
         let locks = u64::from(options.locks);
         let world = Arc::new(World::new(history, cluster.endpoints(), locks));
         let report = rehearse(options, seed, &mut cluster, &world).await?;

@@ -24,7 +24,7 @@ use conclave_core::{
     ids::{LogTime, Revision, SessionId},
     keyspace::{Keyspace, Overlay, Record},
     limits,
-    machine::{self, Cause, Changes, Context, View, WaiterId},
+    machine::{self, Cause, Changes, Context, NamedSessions, View, WaiterId},
     records::Records,
     session::EndReason,
     system::ForcedRelease,
@@ -175,6 +175,8 @@ pub enum QueryResult {
         locks: Vec<LockInfo>,
         /// The name after which the next query goes on, if there may be more.
         next: Option<String>,
+        /// How many names were examined and omitted.
+        skipped: usize,
     },
     /// For `Query::Leader`; `None` if nobody leads.
     Leader(Option<Leader>),
@@ -182,8 +184,10 @@ pub enum QueryResult {
     Elections {
         /// Those with at least one contender.
         elections: Vec<ElectionInfo>,
-        /// Whether more elections follow.
-        more: bool,
+        /// The name after which the next query continues, if there may be more.
+        next: Option<String>,
+        /// How many names were examined and omitted.
+        skipped: usize,
     },
     /// For `Query::Check`.
     Checked(bool),
@@ -240,23 +244,22 @@ impl Primitive for Contenders {
         permissions::write_keys(permit, name)
     }
 
-    fn permits_query(
-        &self,
-        permit: &Permit<'_>,
-        view: View<'_>,
-        query: &Query,
-    ) -> Result<(), Denied> {
+    fn sessions(command: &Command) -> NamedSessions {
+        sender(command).map_or_else(NamedSessions::default, |(id, _)| NamedSessions::sender(id))
+    }
+
+    fn permits_query(&self, permit: &Permit<'_>, _: View<'_>, query: &Query) -> Result<(), Denied> {
         match query {
-            Query::Locks { name, .. } | Query::Elections { name, .. } => {
-                permissions::read_keys(permit, name.as_ref())
+            Query::Locks {
+                name: Some(name), ..
             }
-            Query::Leader { name } | Query::Check { name, .. } => {
-                permissions::read_keys(permit, Some(name))
+            | Query::Elections {
+                name: Some(name), ..
             }
-            Query::GrantsOf(session) => {
-                let session = view.sessions.get(*session);
-                session.map_or(Ok(()), |session| permit.use_session(session))
-            }
+            | Query::Leader { name }
+            | Query::Check { name, .. } => permissions::read_keys(permit, name),
+            // Lists omit what the caller may not read, and core checks the session.
+            Query::Locks { .. } | Query::Elections { .. } | Query::GrantsOf(_) => Ok(()),
         }
     }
 
@@ -285,16 +288,8 @@ impl Primitive for Contenders {
     }
 
     fn request(command: &Command) -> Option<(SessionId, &Request)> {
-        let (session, request) = match command {
-            Command::LockAcquire(command) => (command.session_id, &command.request),
-            Command::LockRelease(command) => (command.session_id, &command.request),
-            Command::LockCancel(command) => (command.session_id, &command.request),
-            Command::LockForceRelease(_) => return None,
-            Command::ElectCampaign(command) => (command.session_id, &command.request),
-            Command::ElectProclaim(command) => (command.session_id, &command.request),
-            Command::ElectResign(command) => (command.session_id, &command.request),
-        };
-        Some((SessionId(session), request.as_ref()?))
+        let (session, request) = sender(command)?;
+        Some((SessionId(session), request?))
     }
 
     fn keep(answer: Result<&Reply, &Rejection>) -> kept_answer::Contention {
@@ -365,15 +360,17 @@ impl Primitive for Contenders {
             listed * limits::READ_STEPS_LISTED + total.saturating_sub(listed) / 4
         };
         match answer {
-            QueryResult::Locks { locks, .. } => {
+            QueryResult::Locks { locks, skipped, .. } => {
                 let of = |lock: &LockInfo| work(1 + lock.waiters.len(), 1 + lock.waiters_total);
-                locks.iter().map(of).sum()
+                locks.iter().map(of).sum::<usize>() + skipped
             }
-            QueryResult::Elections { elections, .. } => {
+            QueryResult::Elections {
+                elections, skipped, ..
+            } => {
                 let of = |election: &ElectionInfo| {
                     work(election.candidates.len(), election.candidates_total)
                 };
-                elections.iter().map(of).sum()
+                elections.iter().map(of).sum::<usize>() + skipped
             }
             QueryResult::Grants {
                 grants,
@@ -406,6 +403,20 @@ impl Primitive for Contenders {
     fn follow(&self, overlay: &mut Overlay<'_>) {
         places::follow(self, overlay);
     }
+}
+
+/// The session that sends a command, and its request if it has one.
+fn sender(command: &Command) -> Option<(i64, Option<&Request>)> {
+    let (session, request) = match command {
+        Command::LockAcquire(command) => (command.session_id, &command.request),
+        Command::LockRelease(command) => (command.session_id, &command.request),
+        Command::LockCancel(command) => (command.session_id, &command.request),
+        Command::LockForceRelease(_) => return None,
+        Command::ElectCampaign(command) => (command.session_id, &command.request),
+        Command::ElectProclaim(command) => (command.session_id, &command.request),
+        Command::ElectResign(command) => (command.session_id, &command.request),
+    };
+    Some((session, request.as_ref()))
 }
 
 impl Rejection {

@@ -23,7 +23,8 @@ use conclave_core::{
     ids::{LogTime, Revision, SessionId},
     keyspace::{Change, KeyRange, Keyspace, Record},
     limits,
-    machine::{Cause, Changes, Context, Executed, Outcome, Settled, View, WaiterId},
+    machine::{Cause, Changes, Context, Executed, NamedSessions, Outcome, Settled, View, WaiterId},
+    page::Page,
     records::Records,
     session::EndReason,
 };
@@ -124,8 +125,10 @@ pub enum QueryResult {
     Counters {
         /// In order of name.
         counters: Vec<CounterInfo>,
-        /// Whether more counters follow.
-        more: bool,
+        /// The name after which the next query continues, if there may be more.
+        next: Option<String>,
+        /// How many names were examined and omitted.
+        skipped: usize,
     },
 }
 
@@ -174,10 +177,24 @@ impl Primitive for Counters {
         }
     }
 
+    fn sessions(command: &CounterCommand) -> NamedSessions {
+        NamedSessions::sender(command.session_id)
+    }
+
+    fn permits_record(&self, permit: &Permit<'_>, record: &Record) -> Option<Result<(), Denied>> {
+        if record.key.starts_with(WAITS) {
+            let name = awaited(&record.key);
+            return Some(Resource::Counter.read(permit, &String::from_utf8_lossy(&name)));
+        }
+        let is_counter = record.key.starts_with(COUNTERS);
+        is_counter.then(|| Resource::Counter.write(permit, &name_of(record)))
+    }
+
     fn permits_query(&self, permit: &Permit<'_>, _: View<'_>, query: &Query) -> Result<(), Denied> {
         match query {
             Query::Get { name } => Resource::Counter.read(permit, name),
-            Query::List { .. } => Resource::Counter.read_all(permit),
+            // The list omits what the caller may not read.
+            Query::List { .. } => Ok(()),
         }
     }
 
@@ -352,7 +369,9 @@ impl Primitive for Counters {
     fn work(answer: &QueryResult) -> usize {
         match answer {
             QueryResult::Value(_) => 1,
-            QueryResult::Counters { counters, .. } => counters.len() * limits::READ_STEPS_LISTED,
+            QueryResult::Counters {
+                counters, skipped, ..
+            } => counters.len() * limits::READ_STEPS_LISTED + skipped,
         }
     }
 
@@ -434,11 +453,15 @@ impl Counters {
             from
         };
         let range = KeyRange::prefix(COUNTERS).from(from.into());
-        let mut records = view.records.range(&range);
-        let counters = records.by_ref().take(limit).map(|record| {
+        let page = Page::read(view.records.range(&range), limit, |record| {
+            Resource::Counter
+                .read(&view.reader, &name_of(record))
+                .is_ok()
+        });
+        let counters = page.shown.into_iter().map(|record| {
             let name = record.key.slice(COUNTERS.len()..);
             CounterInfo {
-                name: String::from_utf8_lossy(&name).into_owned(),
+                name: name_of(record),
                 value: value_of(Some(record)),
                 session: record.lease,
                 waiters: self.waiting.get(&name).map_or(0, BTreeSet::len),
@@ -446,7 +469,8 @@ impl Counters {
         });
         QueryResult::Counters {
             counters: counters.collect(),
-            more: records.next().is_some(),
+            next: page.next.map(name_of),
+            skipped: page.skipped,
         }
     }
 }
@@ -559,6 +583,10 @@ fn begin_wait(
     Ok(WaiterId { revision, key })
 }
 
+fn name_of(counter: &Record) -> String {
+    String::from_utf8_lossy(&counter.key[COUNTERS.len()..]).into_owned()
+}
+
 fn key_of(name: &[u8]) -> Bytes {
     [COUNTERS, name].concat().into()
 }
@@ -578,4 +606,14 @@ fn value_of(record: Option<&Record>) -> i64 {
 
 fn waiter(record: &Record) -> CounterWaiter {
     CounterWaiter::decode(record.value.clone()).expect("written by this primitive")
+}
+
+/// See [`crate::is_well_formed`].
+pub(crate) fn is_well_formed(record: &Record) -> bool {
+    let Some(rest) = record.key.strip_prefix(WAITS) else {
+        return record.key.starts_with(COUNTERS) && Counter::decode(&*record.value).is_ok();
+    };
+    let name = rest.strip_suffix(&record.create_revision.to_be_bytes());
+    name.is_some_and(|name| name.ends_with(&[END_OF_NAME]))
+        && CounterWaiter::decode(&*record.value).is_ok()
 }

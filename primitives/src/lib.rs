@@ -31,13 +31,14 @@ use conclave_core::{
     auth::{Denied, Permit},
     ids::{LogTime, SessionId},
     keyspace::{Keyspace, Overlay, Record},
-    machine::{Cause, Changes, Context, Executed, Machine, Settled, View, WaiterId},
+    machine::{Cause, Changes, Context, Executed, Machine, NamedSessions, Settled, View, WaiterId},
     records::Records,
     session::EndReason,
 };
 use conclave_proto::internal::{self, Guard, Request};
 
 pub use name::Invalid;
+pub use permissions::see_grants;
 pub use wire::command;
 
 use described::Described;
@@ -53,6 +54,14 @@ wire::schema! {
     Counter: counter::Counters,
     Queue: queue::Queues,
     Sequence: sequence::Sequences,
+}
+
+/// Whether a primitive can have written this record. Primitives trust their records and panic on
+/// others, so those from a snapshot must be checked.
+pub fn is_well_formed(record: &Record) -> bool {
+    counter::is_well_formed(record)
+        || queue::is_well_formed(record)
+        || sequence::is_well_formed(record)
 }
 
 /// A command, with the grant that it depends on.

@@ -37,11 +37,6 @@ impl Kind {
         permit.read_all(self.prefix_of(name).as_bytes())
     }
 
-    /// May the caller look at all of this kind?
-    pub(crate) fn read_all(self, permit: &Permit<'_>) -> Result<(), Denied> {
-        permit.read_all(self.prefix().as_bytes())
-    }
-
     /// May the caller use this one?
     pub(crate) fn write(self, permit: &Permit<'_>, name: &str) -> Result<(), Denied> {
         permit.write_all(self.prefix_of(name).as_bytes())
@@ -53,8 +48,13 @@ pub(crate) fn write_keys(permit: &Permit<'_>, name: &str) -> Result<(), Denied> 
     permit.write_all(format!("{name}/").as_bytes())
 }
 
-/// May the caller look at this lock or election, or at all of them?
-pub(crate) fn read_keys(permit: &Permit<'_>, name: Option<&String>) -> Result<(), Denied> {
-    let prefix = name.map(|name| format!("{name}/")).unwrap_or_default();
-    permit.read_all(prefix.as_bytes())
+/// May the caller look at this lock or election?
+pub(crate) fn read_keys(permit: &Permit<'_>, name: &str) -> Result<(), Denied> {
+    permit.read_all(format!("{name}/").as_bytes())
+}
+
+/// May the caller learn whether a grant of this lock or election is held, and how it ended? Write
+/// permission is enough, since holders need no more.
+pub fn see_grants(permit: &Permit<'_>, name: &str) -> Result<(), Denied> {
+    write_keys(permit, name).or_else(|_| read_keys(permit, name))
 }

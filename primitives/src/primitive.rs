@@ -10,7 +10,7 @@ use conclave_core::{
     auth::{Denied, Permit},
     ids::{LogTime, SessionId},
     keyspace::{Keyspace, Overlay, Record},
-    machine::{Cause, Changes, Context, Executed, Settled, View, WaiterId},
+    machine::{Cause, Changes, Context, Executed, NamedSessions, Settled, View, WaiterId},
     records::Records,
     session::EndReason,
 };
@@ -52,6 +52,15 @@ pub trait Primitive: fmt::Debug + PartialEq + Sized {
         view: View<'_>,
         command: &Self::Command,
     ) -> Result<(), Denied>;
+
+    /// Every session that the command names. Core checks that the caller may use them.
+    fn sessions(command: &Self::Command) -> NamedSessions;
+
+    /// Does a client have the permission that it takes to bind this record to a session? `None` for
+    /// a record of another primitive.
+    fn permits_record(&self, _permit: &Permit<'_>, _record: &Record) -> Option<Result<(), Denied>> {
+        None
+    }
 
     /// May a client ask this?
     fn permits_query(
@@ -289,6 +298,32 @@ macro_rules! primitives {
                 match &command.command {
                     $(Command::$Name(command) => self.$field.permits(permit, view, command),)*
                 }
+            }
+
+            fn sessions(command: &Guarded) -> NamedSessions {
+                match &command.command {
+                    $(Command::$Name(command) => <$Family as Primitive>::sessions(command),)*
+                }
+            }
+
+            fn queried_session(query: &Query) -> Option<SessionId> {
+                match query {
+                    Query::Contention(contention::Query::GrantsOf(session)) => Some(*session),
+                    _ => None,
+                }
+            }
+
+            fn guard(command: &Guarded) -> Option<&Guard> {
+                command.guard.as_ref()
+            }
+
+            fn permits_guard(permit: &Permit<'_>, guard: &Guard) -> Result<(), Denied> {
+                see_grants(permit, &guard.name)
+            }
+
+            fn permits_record(&self, permit: &Permit<'_>, record: &Record) -> Result<(), Denied> {
+                None $(.or_else(|| self.$field.permits_record(permit, record)))*
+                    .unwrap_or_else(|| permit.administer())
             }
 
             fn permits_query(

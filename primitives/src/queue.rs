@@ -32,7 +32,7 @@ use conclave_core::{
     ids::{LogTime, Revision, SessionId},
     keyspace::{Keyspace, Record},
     limits,
-    machine::{Cause, Changes, Context, Executed, Outcome, Settled, View, WaiterId},
+    machine::{Cause, Changes, Context, Executed, NamedSessions, Outcome, Settled, View, WaiterId},
     records::Records,
     session::EndReason,
 };
@@ -41,6 +41,7 @@ use conclave_proto::internal::{
     queue_answer::Kind as Kept, queue_command::Command,
 };
 
+pub(crate) use self::stored::is_well_formed;
 use self::{
     commands::Commands,
     index::{Index, Timer},
@@ -151,6 +152,14 @@ impl Primitive for Queues {
         command: &QueueCommand,
     ) -> Result<(), Denied> {
         self.permits_command(permit, command)
+    }
+
+    fn sessions(command: &QueueCommand) -> NamedSessions {
+        NamedSessions::sender(command.session_id)
+    }
+
+    fn permits_record(&self, permit: &Permit<'_>, record: &Record) -> Option<Result<(), Denied>> {
+        self.permits_claim_or_wait(permit, record)
     }
 
     fn permits_query(&self, permit: &Permit<'_>, _: View<'_>, query: &Query) -> Result<(), Denied> {
@@ -421,12 +430,16 @@ impl Primitive for Queues {
     }
 
     fn work(answer: &QueryResult) -> usize {
-        let listed = match answer {
-            QueryResult::Queues { queues, .. } => queues.len(),
-            QueryResult::Jobs { jobs, .. } => jobs.len(),
-            QueryResult::Schedules { schedules, .. } => schedules.len(),
+        let (listed, skipped) = match answer {
+            QueryResult::Queues {
+                queues, skipped, ..
+            } => (queues.len(), *skipped),
+            QueryResult::Jobs { jobs, .. } => (jobs.len(), 0),
+            QueryResult::Schedules {
+                schedules, skipped, ..
+            } => (schedules.len(), *skipped),
         };
-        listed * limits::READ_STEPS_LISTED
+        listed * limits::READ_STEPS_LISTED + skipped
     }
 
     fn may_be_awaited(place: &WaiterId) -> bool {

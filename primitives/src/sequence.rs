@@ -1,7 +1,8 @@
 //! Sequences: keys `N/00000000000000000001`, `N/00000000000000000002` and so on, each put once.
 //!
 //! **Rules.** Each number is given out once, even if its key is deleted, until the sequence is
-//! forgotten. A number whose key somebody else has put is skipped.
+//! forgotten. A number whose key somebody else has put is skipped. After a restore, the numbers
+//! continue above all that the old cluster may have given out.
 //!
 //! Any key directly under a name contends for the lock of that name (see [`crate::name`]), and so
 //! would these. So a name belongs either to a lock or election, or to a sequence.
@@ -10,9 +11,9 @@ use bytes::Bytes;
 use conclave_core::{
     auth::{Denied, Permit},
     ids::{LogTime, SessionId},
-    keyspace::{KeyRange, Keyspace},
+    keyspace::{KeyRange, Keyspace, Record},
     limits,
-    machine::{Cause, Changes, Context, Executed, Outcome, Settled, View, WaiterId},
+    machine::{Cause, Changes, Context, Executed, NamedSessions, Outcome, Settled, View, WaiterId},
     records::Records,
     session::EndReason,
 };
@@ -81,15 +82,21 @@ impl Primitive for Sequences {
     fn permits(
         &self,
         permit: &Permit<'_>,
-        view: View<'_>,
+        _: View<'_>,
         command: &SequenceCommand,
     ) -> Result<(), Denied> {
-        permissions::write_keys(permit, &command.name)?;
+        permissions::write_keys(permit, &command.name)
+    }
+
+    fn sessions(command: &SequenceCommand) -> NamedSessions {
         let lease = match &command.command {
-            Some(Command::Next(next)) => view.sessions.get(SessionId(next.lease)),
-            _ => None,
+            Some(Command::Next(next)) => Some(SessionId(next.lease)),
+            Some(Command::Forget(_)) | None => None,
         };
-        lease.map_or(Ok(()), |session| permit.use_session(session))
+        NamedSessions {
+            lease,
+            ..NamedSessions::sender(command.session_id)
+        }
     }
 
     fn permits_query(&self, _: &Permit<'_>, _: View<'_>, (): &()) -> Result<(), Denied> {
@@ -194,7 +201,10 @@ fn put_next(context: &mut Context<'_>, name: &str, next: SequenceNext) -> Result
     let lease = live(context, next.lease).map_err(|_| Rejection::NoLease)?;
     let record = record_key(name);
     let newest = match context.records.get(&record) {
-        Some(known) => Sequence::decode(known.value.clone()).map_or(0, |known| known.newest),
+        Some(known) => {
+            let newest = Sequence::decode(known.value.clone()).map_or(0, |known| known.newest);
+            newest.max(context.restored_after(known.mod_revision).unwrap_or(0))
+        }
         None if is_lock(context.view().keyspace, name) => return Err(Rejection::IsLock),
         None => 0,
     };
@@ -228,6 +238,11 @@ fn is_lock(keyspace: &Keyspace, name: &str) -> bool {
 /// Whether a sequence has this name, so that no lock or election can have it.
 pub(crate) fn is_sequence(context: &Context<'_>, name: &str) -> bool {
     !context.view().records.is_empty() && context.records.get(&record_key(name)).is_some()
+}
+
+/// See [`crate::is_well_formed`].
+pub(crate) fn is_well_formed(record: &Record) -> bool {
+    record.key.starts_with(SEQUENCES) && Sequence::decode(&*record.value).is_ok()
 }
 
 /// The key of this number.

@@ -48,3 +48,6 @@ pub mod etcd {
 
 /// All schemas as an encoded `FileDescriptorSet`, for the reflection service.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
+/// With this metadata key, `Maintenance.Snapshot` is served even without a majority.
+pub const ALLOW_STALE_HEADER: &str = "conclave-allow-stale";

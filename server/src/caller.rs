@@ -5,19 +5,20 @@
 //! [`as_member`] if it does the member's own work.
 
 use std::{
-    future::Future,
+    future::{Future, poll_fn},
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
     time::SystemTime,
 };
 
+use bytes::Bytes;
 use conclave_core::{
     auth::{Auth, Caller, Denied, Login},
     replica::{AnswerBody, Query},
 };
 use http_body::{Frame, SizeHint};
-use tokio::task::JoinHandle;
+use tokio::{task::JoinHandle, time};
 use tonic::{
     Status,
     body::Body,
@@ -32,13 +33,30 @@ pub(crate) struct Identity {
     pub(crate) caller: Caller,
     /// `None` for as long as the caller likes.
     pub(crate) until: Option<SystemTime>,
+    /// The key of the cluster that signed its token, if that did.
+    pub(crate) key: Option<Bytes>,
+    /// The auth revision at which the claim was verified.
+    pub(crate) verified_at: u64,
+}
+
+impl Identity {
+    /// Whether this identity is not accepted, or no longer.
+    fn is_invalid(&self, auth: &Auth) -> bool {
+        let is_expired = || self.until.is_some_and(|until| SystemTime::now() >= until);
+        let is_revoked = || {
+            auth.permit(&self.caller).is_err()
+                || self.key.as_ref().is_some_and(|key| key != auth.key())
+        };
+        // The status that a member publishes may be older than the read that verified the claim.
+        auth.is_enabled() && (is_expired() || auth.revision() >= self.verified_at && is_revoked())
+    }
 }
 
 impl From<Caller> for Identity {
     fn from(caller: Caller) -> Self {
         Self {
             caller,
-            until: None,
+            ..Self::default()
         }
     }
 }
@@ -62,10 +80,43 @@ fn identity() -> Identity {
     CALLER.try_with(Identity::clone).unwrap_or_default()
 }
 
-/// Whether the caller was one when its stream began, and is none any more.
-pub(crate) fn has_ended() -> bool {
-    let until = CALLER.try_with(|identity| identity.until);
-    until.is_ok_and(|until| until.is_some_and(|until| SystemTime::now() > until))
+/// Rejects a user whose login has ended since its stream began.
+pub(crate) fn check_login(gateway: &Gateway) -> Result<(), Denied> {
+    let has_ended = |identity: &Identity| {
+        identity.caller.user().is_some() && identity.is_invalid(&gateway.handle.status().auth)
+    };
+    match CALLER.try_with(has_ended) {
+        Ok(true) => Err(Denied::LoginOver),
+        Ok(false) | Err(_) => Ok(()),
+    }
+}
+
+/// Runs `work`, which may wait for long, unless the login of the caller ends first.
+///
+/// A token that expires ends the work at once. Any other end is noticed when the work is next
+/// woken, before it can deliver anything.
+pub(crate) async fn while_logged_in<F: Future>(
+    gateway: &Gateway,
+    mut work: Pin<&mut F>,
+) -> Result<F::Output, Refusal> {
+    let identity = identity();
+    let is_invalid = || identity.is_invalid(&gateway.handle.status().auth);
+    if identity.caller == Caller::Nobody && is_invalid() {
+        // There is no login to end. The replica rejects the work, and says that one is needed.
+        return Ok(work.await);
+    }
+    let left = identity
+        .until
+        .and_then(|until| until.duration_since(SystemTime::now()).ok());
+    let mut expiry = left.map(|left| Box::pin(time::sleep(left)));
+    poll_fn(|context| {
+        expiry.take_if(|expiry| expiry.as_mut().poll(context).is_ready());
+        match is_invalid() {
+            true => Poll::Ready(Err(Refusal::LoginEnded)),
+            false => work.as_mut().poll(context).map(Ok),
+        }
+    })
+    .await
 }
 
 /// From where the present call comes, for the log.
@@ -112,6 +163,10 @@ pub(crate) enum Claim {
 impl Claim {
     /// `None` if the client does not say it. A token counts more than a certificate.
     pub(crate) fn of(request: &Request<Body>) -> Option<Self> {
+        // Clients send their expired token along when they log in again.
+        if request.uri().path() == "/etcdserverpb.Auth/Authenticate" {
+            return None;
+        }
         let headers = request.headers();
         // The second one comes over HTTP and JSON.
         let token = headers
@@ -126,31 +181,26 @@ impl Claim {
         certified.cloned().map(Self::Certificate)
     }
 
-    /// The caller, if the claim is true. As in etcd, tokens are ignored while users do not count.
+    /// The caller, if the claim is true. As in etcd, a bad token is ignored while auth is disabled.
     pub(crate) async fn verify(self, gateway: &Gateway) -> Result<Identity, Refusal> {
         let mut auth = Arc::clone(&gateway.handle.status().auth);
-        let login = |auth: &Auth| match &self {
-            Self::Token(token) => gateway.logins.login(auth, token),
-            Self::Certificate(CertifiedUser(name)) => {
-                let login = Arc::new(Login {
-                    user: name.to_string(),
-                    revision: u64::MAX,
-                });
-                Ok(Caller::User(login).into())
-            }
-        };
-        let mut found = login(&auth);
-        if found.is_err() || !auth.is_enabled() {
-            // This member may not know yet that users count, or under which key.
+        let mut found = self.identity(gateway, &auth).await;
+        if found.is_err() {
+            // This member may not know yet that users count, or under which key. A true claim
+            // needs no majority, or a member without one could serve no snapshot and no status.
             let answer = gateway.read(Query::Auth).await?;
             if let AnswerBody::Auth(newest) = answer.body {
                 auth = newest;
             }
-            found = login(&auth);
+            found = self.identity(gateway, &auth).await;
         }
         let identity = match found {
-            _ if !auth.is_enabled() => return Ok(Identity::default()),
-            Ok(identity) => identity,
+            // Also while auth is disabled, so that open streams survive `auth enable`.
+            Ok(identity) => Identity {
+                verified_at: auth.revision(),
+                ..identity
+            },
+            Err(_) if !auth.is_enabled() => return Ok(Identity::default()),
             Err(why) => {
                 tracing::warn!(from = %address(), why, "refused a token");
                 return Err(Refusal::Denied(Denied::LoginOver));
@@ -162,6 +212,22 @@ impl Claim {
             _ => Ok(identity),
         }
     }
+
+    async fn identity(&self, gateway: &Gateway, auth: &Auth) -> Result<Identity, String> {
+        match self {
+            Self::Token(token) => {
+                let version = gateway.handle.status().apply_version;
+                gateway.logins.login(auth, token, version).await
+            }
+            Self::Certificate(CertifiedUser(name)) => {
+                let login = Arc::new(Login {
+                    user: name.to_string(),
+                    revision: u64::MAX,
+                });
+                Ok(Caller::User(login).into())
+            }
+        }
+    }
 }
 
 /// The answer to a call. What is still to be done for it is done in the caller's name, too.
@@ -171,7 +237,7 @@ pub(crate) struct Answer {
 }
 
 impl HttpBody for Answer {
-    type Data = bytes::Bytes;
+    type Data = Bytes;
     type Error = Status;
 
     fn poll_frame(

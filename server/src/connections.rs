@@ -108,6 +108,7 @@ async fn serve_one(
         return;
     };
     let _counted = gate.count(&stream);
+    let routes = routes.for_connection(stream.is_tls());
     let user = gate.user_of(&stream);
     let address = ClientAddress(from.as_str().into());
     let answer = move |request: Request<Incoming>| {

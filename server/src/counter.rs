@@ -15,7 +15,7 @@ use conclave_proto::{
 use crate::{
     gateway::Gateway,
     methods::service,
-    replicated::{ANOTHER_REQUEST, Header, query, run},
+    replicated::{ANOTHER_REQUEST, Header, filled_page, query, run},
     status::Refusal,
     validate::{self, Invalid},
 };
@@ -132,10 +132,11 @@ pub(crate) async fn list(
     validate::listed(String::new(), &after)?;
     // The primitive limits it, and takes 0 for its maximum.
     let limit = limit as usize;
-    let (header, found) = ask(gateway, Query::List { after, limit }).await?;
-    let QueryResult::Counters { counters, more } = found else {
-        return Err(ANOTHER_KIND);
+    let read = async |after| match ask(gateway, Query::List { after, limit }).await? {
+        (header, QueryResult::Counters { counters, next, .. }) => Ok((header, counters, next)),
+        _ => Err(ANOTHER_KIND),
     };
+    let (header, counters, more) = filled_page(after, read).await?;
     Ok(v1::ListCountersResponse {
         header,
         counters: counters.into_iter().map(info).collect(),

@@ -23,7 +23,7 @@ use crate::{
     methods::{Method, service},
     metrics::Counted,
     observe,
-    replicated::{ANOTHER_REQUEST, run_unnumbered},
+    replicated::{ANOTHER_REQUEST, filled_page, run_unnumbered},
     status::Refusal,
     validate,
 };
@@ -190,11 +190,19 @@ async fn list(
     let name = validate::listed(name, &after)?;
     // The primitive limits it, and takes 0 for its maximum.
     let limit = limit as usize;
-    let question = Query::Elections { name, after, limit };
-    let (header, found) = query(gateway, question).await?;
-    let QueryResult::Elections { elections, more } = found else {
-        return Err(ANOTHER_KIND);
+    let read = async |after| {
+        let name = name.clone();
+        match query(gateway, Query::Elections { name, after, limit }).await? {
+            (
+                header,
+                QueryResult::Elections {
+                    elections, next, ..
+                },
+            ) => Ok((header, elections, next)),
+            _ => Err(ANOTHER_KIND),
+        }
     };
+    let (header, elections, more) = filled_page(after, read).await?;
     let elections = elections.into_iter().map(convert::election).collect();
     Ok(v1::ListElectionsResponse {
         header,

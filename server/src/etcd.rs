@@ -29,9 +29,10 @@ mod snapshot;
 pub(crate) mod status;
 mod watch;
 
-use std::{future::Future, ops::Deref, sync::Arc, time::Duration};
+use std::{future::Future, ops::Deref, pin::pin, sync::Arc, time::Duration};
 
 use conclave_core::{
+    auth::Denied,
     ids::{Attachment, Revision, SessionId, Term},
     keyspace::RevisionError,
     node::ClientCommand,
@@ -57,6 +58,7 @@ use self::{
 };
 pub(crate) use self::{maintenance::checkpoint, snapshot::Source as Snapshots};
 use crate::{
+    caller,
     gateway::{Answer, Gateway},
     methods::Method,
     metrics::Counted,
@@ -194,6 +196,11 @@ impl Etcd {
         let call = self.metrics.begin(method);
         let (metadata, _, request) = request.into_parts();
         let outcome = match self.admit_all(method, &metadata).await {
+            Ok(_) if method.may_wait() => {
+                // The dropped call is withdrawn, so it has had no effect.
+                let waited = caller::while_logged_in(self, pin!(work(request))).await;
+                waited.unwrap_or(Err(Error::Refused(Refusal::Denied(Denied::LoginOver))))
+            }
             Ok(_) => work(request).await,
             Err(error) => Err(error),
         };

@@ -8,6 +8,7 @@
 
 use std::{
     collections::BTreeMap,
+    pin::pin,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, atomic::Ordering},
 };
 
@@ -263,6 +264,7 @@ impl Attachments {
                     AnswerBody::Session(found) => {
                         Ok(self.superseded(session, revision, found.attachment))
                     }
+                    AnswerBody::Denied(why) => Err(why.into()),
                     _ => Ok(None),
                 }
             }
@@ -407,7 +409,10 @@ impl Follower {
         notes: mpsc::Receiver<Note>,
         out: Out,
     ) {
-        let reason = self.forward(requests, notes, &out).await;
+        let gateway = Arc::clone(&self.gateway);
+        let reason = caller::while_logged_in(&gateway, pin!(self.forward(requests, notes, &out)))
+            .await
+            .unwrap_or_else(Some);
         self.gateway
             .hub
             .unregister(self.attachments.sessions.keys().copied(), &self.inbox);
@@ -465,6 +470,7 @@ impl Follower {
     /// Turns a note into an event. Also stops following a session that has ended: if it ended
     /// before the client asked for it, no later event would do that.
     fn take(&mut self, note: Note) -> Result<Option<v1::SessionEvent>, Refusal> {
+        self.check_permission(&note)?;
         let session = note.session;
         let event = self.attachments.take(note)?;
         if !self.attachments.sessions.contains_key(&session) {
@@ -473,6 +479,22 @@ impl Follower {
                 .unregister(std::iter::once(session), &self.inbox);
         }
         Ok(event)
+    }
+
+    /// A lease may have been empty when the stream began to follow it, and hold another user's lock
+    /// now. If a session's owner is rejected here, the snapshot of its next stream has the loss.
+    fn check_permission(&self, note: &Note) -> Result<(), Refusal> {
+        let NoteBody::Happened(_, SessionEventBody::Machine(event)) = &note.body else {
+            return Ok(());
+        };
+        let lock = match event {
+            primitives::Event::Contention(contention::Event::GrantLost { grant, .. }) => {
+                &grant.lock
+            }
+            _ => return Ok(()),
+        };
+        let (status, caller) = (self.gateway.handle.status(), caller::current());
+        Ok(primitives::see_grants(&status.auth.permit(&caller)?, lock)?)
     }
 
     /// Registers before it queries, so that no event is missed in between.

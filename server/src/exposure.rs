@@ -2,10 +2,14 @@
 
 use std::net::SocketAddr;
 
+use conclave_tls::issue::SERVER_NAME;
+
 use crate::{
     address::Address,
+    gate::peer_check::Kind,
     options::{PeerTls, Settings},
     server::Addresses,
+    tls::Port,
 };
 
 /// Each danger of these settings, in words. `has_users`: whether clients are asked who they are.
@@ -33,6 +37,42 @@ pub(crate) fn dangers(
             .push("whoever reaches the peer port can pose as a member: add TLS with authorities");
     }
     dangers
+}
+
+/// Where certificates are required, but keep out less than the settings suggest.
+pub(crate) fn certificate_gaps(settings: &Settings) -> Vec<String> {
+    let clients = settings.client_tls.as_ref().filter(|tls| tls.demands);
+    let peers = settings.peer_tls.as_ref().filter(|tls| tls.demands);
+    let mut gaps = Vec::new();
+    for (port, tls, addresses) in [
+        (Port::Clients, clients, &settings.listen_client),
+        (Port::Peers, peers, &settings.listen_peer),
+    ] {
+        let Some(tls) = tls else { continue };
+        let (who, prefix) = (port.name(), port.prefix());
+        for address in addresses.iter().filter(|it| !it.is_tls()) {
+            gaps.push(format!(
+                "{who} need no certificate at {address}, which accepts plain text"
+            ));
+        }
+        if tls.trust.authorities.is_none() {
+            gaps.push(format!("certificates of {who} are accepted from every CA of this system: set --{prefix}trusted-ca-file"));
+        }
+    }
+    let Some(peers) = peers.filter(|tls| !tls.has_allowed_names()) else {
+        return gaps;
+    };
+    let is_shared = clients.is_some_and(|tls| tls.trust.shares_ca_with(&peers.trust));
+    let name = match Kind::own(peers) {
+        Kind::Server => SERVER_NAME,
+        Kind::Other if !is_shared => return gaps,
+        Kind::Client | Kind::Other => "NAMES",
+    };
+    gaps.push(format!(
+        "the peer CA also signs client certificates: admit only members with \
+         `--peer-cert-allowed-cn {name}`, or move to a separate peer CA (docs/tls.md)"
+    ));
+    gaps
 }
 
 #[cfg(test)]

@@ -1,6 +1,8 @@
 //! What is spoken at an address: plain text, TLS, or both. Opens accepted connections accordingly,
 //! and logs those that are refused.
 
+pub(crate) mod peer_check;
+
 use std::{
     collections::BTreeMap,
     io,
@@ -11,10 +13,11 @@ use std::{
 use conclave_tls::{Acceptor, Stream, begins_handshake, explain};
 use tokio::{io::AsyncWriteExt as _, net::TcpStream, time};
 
+use self::peer_check::PeerCheck;
 use crate::{
     caller::CertifiedUser,
     metrics::{Metrics, OpenPlain},
-    options::PeerTls,
+    options::{PeerTls, Settings},
     tls::Port,
 };
 
@@ -37,6 +40,8 @@ pub(crate) struct Gate {
     port: Port,
     /// Whether the common name in a client's certificate is that of a user.
     pub(crate) names_users: bool,
+    /// `None` for clients.
+    peer_check: Option<PeerCheck>,
     refusals: Refusals,
     pub(crate) metrics: Arc<Metrics>,
 }
@@ -73,11 +78,31 @@ impl Gate {
                 Some(_) => speech,
                 None => Speech::Plain,
             },
-            acceptor,
+            acceptor: acceptor.filter(|_| speech != Speech::Plain),
+            peer_check: None,
             port,
             names_users: false,
             refusals: Refusals::default(),
             metrics,
+        }
+    }
+
+    /// The gate of a peer address. An `https` address never accepts plain text.
+    pub(crate) fn for_peers(
+        settings: &Settings,
+        speech: Speech,
+        acceptor: Option<Arc<Acceptor>>,
+        metrics: Arc<Metrics>,
+    ) -> Self {
+        let speech = match speech {
+            Speech::Tls => Speech::Tls,
+            Speech::Plain | Speech::Both => settings.peer_mode.into(),
+        };
+        let checks_address = !settings.extra.peer_skip_client_san_verification;
+        let tls = settings.peer_tls.as_ref();
+        Self {
+            peer_check: tls.map(|tls| PeerCheck::new(tls, checks_address)),
+            ..Self::new(Port::Peers, speech, acceptor, metrics)
         }
     }
 
@@ -122,7 +147,19 @@ impl Gate {
 
     async fn greet(&self, acceptor: &Acceptor, mut stream: TcpStream) -> io::Result<Stream> {
         if begins_handshake(&stream).await? {
-            return acceptor.accept(stream).await;
+            let from = stream.peer_addr().map(|address| address.ip());
+            let stream = acceptor.accept(stream).await?;
+            if let Some(peers) = &self.peer_check
+                && let Some(names) = stream.names()
+            {
+                let from = match from {
+                    // A Unix socket.
+                    Err(error) if error.kind() == io::ErrorKind::InvalidInput => None,
+                    from => Some(from?),
+                };
+                peers.check(names, from).await.map_err(io::Error::other)?;
+            }
+            return Ok(stream);
         }
         if self.speech == Speech::Both {
             return Ok(Stream::Plain(stream));

@@ -2,6 +2,7 @@
 
 use std::{
     future::Future,
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -10,7 +11,6 @@ use std::{
 };
 
 use conclave_core::{
-    auth::Denied,
     ids::{Attachment, Revision, SessionId, Term},
     limits,
     node::{ClientCommand, Handle, Request},
@@ -42,6 +42,9 @@ pub(crate) type Answer = replica::Answer<Primitives>;
 
 /// A stream that needs a leader ends after this many election timeouts without one.
 const TIMEOUTS_WITHOUT_LEADER: u32 = 3;
+/// A request waits two seconds for a new cluster, which is less than clients wait for it.
+const AGREED_WITHIN_TRIES: u32 = 40;
+const AGREED_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
 pub(crate) struct Gateway {
@@ -141,7 +144,7 @@ impl Gateway {
         &self,
         command: impl Into<ClientCommand>,
     ) -> Result<Answer, Refusal> {
-        self.ask(Request::Command(command.into())).await
+        self.ask_once_agreed(command.into(), Request::Command).await
     }
 
     /// Replicates a command that frees something, ahead of other commands.
@@ -149,7 +152,8 @@ impl Gateway {
         &self,
         command: impl Into<ClientCommand>,
     ) -> Result<Answer, Refusal> {
-        self.ask(Request::PriorityCommand(command.into())).await
+        self.ask_once_agreed(command.into(), Request::PriorityCommand)
+            .await
     }
 
     /// Runs a linearizable query.
@@ -163,6 +167,7 @@ impl Gateway {
     }
 
     pub(crate) async fn renew(&self, of: Attachment) -> Result<Answer, Refusal> {
+        caller::check_login(self)?;
         self.ask(Request::Renew(of)).await
     }
 
@@ -174,13 +179,33 @@ impl Gateway {
 
     /// Gets `count` consecutive timestamps.
     pub(crate) async fn timestamps(&self, count: u64) -> Result<Answer, Refusal> {
+        caller::check_login(self)?;
         self.admit_user()?;
-        self.ask(Request::Timestamps(count)).await
+        self.ask_once_agreed(count, Request::Timestamps).await
     }
 
     /// Gets a hash of all keys of this member, at a revision or now.
     pub(crate) async fn hash(&self, at: Option<Revision>) -> Result<Answer, Refusal> {
         self.ask(Request::Hash(at)).await
+    }
+
+    /// A new cluster rejects newer kinds of requests until its members have agreed on an apply
+    /// version. That takes a moment if they all run, so the request waits.
+    async fn ask_once_agreed<T: Clone>(
+        &self,
+        what: T,
+        request: fn(T) -> Request<Primitives>,
+    ) -> Result<Answer, Refusal> {
+        let mut tries = AGREED_WITHIN_TRIES;
+        while tries > 0 && self.handle.status().apply_version == 0 {
+            match self.ask(request(what.clone())).await {
+                Err(Refusal::Failed(Failure::NotAgreed)) => tries -= 1,
+                outcome => return outcome,
+            }
+            // Boxed, so that it does not enlarge the future of every call.
+            Box::pin(time::sleep(AGREED_POLL_INTERVAL)).await;
+        }
+        self.ask(request(what)).await
     }
 
     /// Waits for the answer to a request. If the loop thread ends without an answer, the request
@@ -263,14 +288,12 @@ impl Gateway {
     /// Whether the present caller may make this call at all. What it needs for keys, locks and the
     /// like is checked where the replica reads or changes them.
     pub(crate) async fn admit_caller(&self, method: Method) -> Result<(), Refusal> {
-        if caller::has_ended() {
-            return Err(Refusal::Denied(Denied::LoginOver));
-        }
+        caller::check_login(self)?;
         match method.needs() {
             Needs::Nobody | Needs::Permissions => Ok(()),
             Needs::User => self.admit_user(),
             Needs::Root => {
-                let admitted = self.admit_root().await;
+                let admitted = self.admit_root(method).await;
                 let (caller, from) = (caller::current(), caller::address());
                 let (call, user) = (method.label(), caller.user().unwrap_or_default());
                 match &admitted {
@@ -282,12 +305,18 @@ impl Gateway {
         }
     }
 
-    async fn admit_root(&self) -> Result<(), Refusal> {
+    async fn admit_root(&self, method: Method) -> Result<(), Refusal> {
         if !self.handle.status().auth.is_enabled() {
             return Ok(());
         }
         // This member may lag behind, and not know yet that the user has lost the role.
-        let answer = self.read(Query::Auth).await?;
+        let answer = match self.read(Query::Auth).await {
+            // A stale snapshot is checked against the users that are in it.
+            Err(Refusal::Failed(_)) if method == Method::Snapshot => {
+                self.read_local(Query::Auth).await?
+            }
+            answer => answer?,
+        };
         let AnswerBody::Auth(auth) = answer.body else {
             return Err(Refusal::Internal("auth"));
         };
@@ -314,6 +343,9 @@ impl Gateway {
     ) -> Result<Response<T>, tonic::Status> {
         let call = self.metrics.begin(method);
         let outcome = match self.admit_caller(method).await {
+            Ok(()) if method.may_wait() => {
+                caller::while_logged_in(self, pin!(work)).await.flatten()
+            }
             Ok(()) => work.await,
             Err(refusal) => Err(refusal),
         };

@@ -1,22 +1,28 @@
 //! `grpc.health.v1.Health`: whether this member serves.
 
-use std::pin::Pin;
+use std::{pin::Pin, sync::Arc};
 
 use async_trait::async_trait;
 use futures_util::{Stream, StreamExt as _, stream};
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, metadata::MetadataValue};
 use tonic_health::pb::{
     HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus,
     health_server::Health,
 };
 
-use crate::schemas::SERVICES;
+use crate::{gateway::Gateway, http::checks, schemas::SERVICES};
+
+/// The service name for which `Check` runs the checks of `/readyz`.
+const READYZ: &str = "readyz";
 
 /// Follows whether this member serves. Streams end when the sender is dropped.
 #[derive(Clone, Debug)]
-pub(crate) struct HealthService(pub(crate) watch::Receiver<bool>);
+pub(crate) struct HealthService {
+    pub(crate) serves: watch::Receiver<bool>,
+    pub(crate) gateway: Arc<Gateway>,
+}
 
 #[async_trait]
 impl Health for HealthService {
@@ -24,10 +30,13 @@ impl Health for HealthService {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
+        if request.get_ref().service == READYZ {
+            return Ok(readiness(&self.gateway).await);
+        }
         if !is_known(&request) {
             return Err(Status::not_found("unknown service"));
         }
-        Ok(Response::new(response(status(*self.0.borrow()))))
+        Ok(Response::new(response(status(*self.serves.borrow()))))
     }
 
     type WatchStream = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
@@ -38,7 +47,7 @@ impl Health for HealthService {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let changes = WatchStream::new(self.0.clone()).map(status);
+        let changes = WatchStream::new(self.serves.clone()).map(status);
         let statuses = match is_known(&request) {
             true => changes.left_stream(),
             false => stream::iter([ServingStatus::ServiceUnknown])
@@ -48,6 +57,21 @@ impl Health for HealthService {
         let statuses = statuses.map(|status| Ok(response(status)));
         Ok(Response::new(Box::pin(statuses)))
     }
+}
+
+/// The standard message has no field for a reason, so that goes into the metadata.
+async fn readiness(gateway: &Gateway) -> Response<HealthCheckResponse> {
+    let ready = checks::ready(gateway).await;
+    let mut response = Response::new(response(status(ready.is_ok())));
+    let metadata = response.metadata_mut();
+    let value = |text: String| MetadataValue::from_bytes(text.as_bytes());
+    if let Err(problem) = ready {
+        metadata.insert_bin("conclave-problem-bin", value(problem));
+    }
+    for name in checks::missing_members(gateway) {
+        metadata.append_bin("conclave-missing-bin", value(name));
+    }
+    response
 }
 
 /// The empty name is the whole server. All services have the same status.

@@ -1,7 +1,8 @@
 //! Plain HTTP for people and their tools: health, metrics and version, on the same addresses as
 //! gRPC.
 
-mod checks;
+pub(crate) mod browsers;
+pub(crate) mod checks;
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,6 +14,7 @@ use axum::{
     routing::get,
 };
 use conclave_core::replica::Query;
+use conclave_primitives::queue::QueueInfo;
 use serde_json::json;
 use tokio::time;
 
@@ -21,7 +23,7 @@ use crate::{
     etcd::VERSION,
     gateway::Gateway,
     metrics::Snapshot,
-    options::Settings,
+    options::{QueueNames, Settings},
     queue,
     tls::{Port, Tls},
 };
@@ -90,7 +92,10 @@ async fn metrics(State(gateway): State<Arc<Gateway>>) -> Response {
     let status = gateway.handle.status();
     // If a local read hangs, the other metrics are still shown.
     let queues = time::timeout(READY_WITHIN, caller::as_member(queue::largest(&gateway))).await;
-    let queues = queues.unwrap_or_default();
+    let mut queues = queues.unwrap_or_default();
+    if !shows_queue_names(&gateway) {
+        queues = Vec::from_iter(total(queues));
+    }
     let text = gateway.metrics.render(&Snapshot {
         status: &status,
         member: &gateway.settings.name,
@@ -104,6 +109,32 @@ async fn metrics(State(gateway): State<Arc<Gateway>>) -> Response {
         certificates: certificates(&gateway.settings),
     });
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text).into_response()
+}
+
+fn shows_queue_names(gateway: &Gateway) -> bool {
+    match gateway.settings.extra.metrics_queue_names {
+        QueueNames::Auto => !gateway.handle.status().auth.is_enabled(),
+        QueueNames::Always => true,
+        QueueNames::Never => false,
+    }
+}
+
+/// The metrics of these queues as those of one without a name, so that alerts still fire.
+fn total(mut queues: Vec<QueueInfo>) -> Option<QueueInfo> {
+    let mut total = queues.pop()?;
+    total.name.clear();
+    for queue in queues {
+        total.counts.ready += queue.counts.ready;
+        total.counts.blocked += queue.counts.blocked;
+        total.counts.delayed += queue.counts.delayed;
+        total.counts.retrying += queue.counts.retrying;
+        total.counts.claimed += queue.counts.claimed;
+        total.counts.dead += queue.counts.dead;
+        total.counts.done += queue.counts.done;
+        total.waits += queue.waits;
+        total.oldest_ready_ms = total.oldest_ready_ms.max(queue.oldest_ready_ms);
+    }
+    Some(total)
 }
 
 /// When the certificate of each port ends.

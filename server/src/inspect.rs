@@ -7,7 +7,7 @@
 use std::{
     env,
     fs::{self, DirBuilder},
-    io,
+    io::{self, Write as _},
     os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
     path::{Path, PathBuf},
 };
@@ -16,16 +16,17 @@ use conclave_core::{
     checkpoint::{
         self, CheckpointStore as _, FjallCheckpoints, FrozenState, ReadError, RestoreError,
     },
-    disk::FileDisk,
     ids::Index,
     log::Log,
+    state::State,
 };
 
 pub use conclave_core::log;
 
 use crate::{
-    members,
-    storage::{CHECKPOINTS, LOG, StorageError, check_kind, random},
+    members, restore,
+    snapshot::{Export, PartFile},
+    storage::{self, CHECKPOINTS, StorageError, random},
 };
 
 /// The contents of a data directory.
@@ -91,15 +92,9 @@ impl Inspection {
 ///
 /// Fails if the directory cannot be read, or is in use ([`StorageError::InUse`]).
 pub fn inspect(data_dir: &Path) -> Result<Inspection, StorageError> {
-    let failed = |source| StorageError::Io {
-        path: data_dir.to_owned(),
-        source,
-    };
+    let failed = &storage::failed(data_dir);
     // Keeps the directory locked until the end of this function.
-    let disk = match data_dir.join(LOG) {
-        log if log.is_dir() => Some(reading(data_dir, &log)?),
-        _ => None,
-    };
+    let disk = storage::disk_to_read(data_dir)?;
     let directory = data_dir.join(CHECKPOINTS);
     let is_begun = directory.is_dir();
     let at = if is_begun {
@@ -146,13 +141,16 @@ pub fn inspect(data_dir: &Path) -> Result<Inspection, StorageError> {
             (Some(log), start)
         }
         Ok(None) if is_begun => (None, Err(StorageError::LogGone { path: path() })),
-        Ok(None) => (None, check_kind(data_dir).map(|()| Start::new())),
+        Ok(None) => (None, Ok(Start::new())),
         Err(source) => {
             let path = path();
             (None, Err(StorageError::Log { path, source }))
         }
     };
-    let start = members::load(data_dir).and(start);
+    let start = storage::check_kind(data_dir)
+        .and_then(|()| storage::check_not_replaced(data_dir))
+        .and_then(|()| members::load(data_dir))
+        .and(start);
     // Also verifies the checkpoints that a start would not have tried.
     newest_first.for_each(drop);
     checkpoints.reverse();
@@ -161,6 +159,34 @@ pub fn inspect(data_dir: &Path) -> Result<Inspection, StorageError> {
         checkpoints,
         start,
     })
+}
+
+/// Writes a snapshot of a stopped member, marked as possibly stale. It has the member's whole log,
+/// committed or not. Like [`inspect`], this changes nothing in the directory and needs room for a
+/// checkpoint in `TMPDIR`.
+pub fn save_snapshot(data_dir: &Path, to: &mut PartFile) -> Result<(), restore::RestoreError> {
+    let (path, directory) = (data_dir.to_owned(), data_dir.join(CHECKPOINTS));
+    let _lock = storage::lock_if_exists(data_dir)?;
+    let Some(log) = storage::read_log(data_dir)?.filter(|_| directory.is_dir()) else {
+        return Err(restore::RestoreError::NoState { path });
+    };
+    let list = storage::open_checkpoints(data_dir)?.list();
+    let list = list.map_err(storage::failed(data_dir))?.into_iter().rev();
+    let chosen = checkpoint::choose(&mut list.map(|at| (at, verify(&directory, at))), &log);
+    let chosen = chosen.map_err(|source| StorageError::Checkpoint { path, source })?;
+    let state = chosen.map_or_else(|| State::new(log.identity.cluster), State::restore);
+    let mut state = restore::replay(data_dir, state, &log.entries)?;
+    let mut export = || {
+        let (scratch, at) = (Scratch::new()?, state.applied());
+        let mut store = FjallCheckpoints::open(scratch.0.clone())?;
+        store.write(at.into(), &mut restore::records(&mut state))?;
+        let hash = Export::prepare(&store, at, true)?.write(|pages| to.file.write_all(pages))?;
+        to.file.write_all(&hash)
+    };
+    let not_written = |error| io::Error::other(format!("cannot write its snapshot: {error}"));
+    Ok(export()
+        .map_err(not_written)
+        .map_err(storage::failed(data_dir))?)
 }
 
 impl Start {
@@ -203,16 +229,6 @@ impl Content {
             sessions: state.sessions(),
         }
     }
-}
-
-fn reading(data_dir: &Path, log: &Path) -> Result<FileDisk, StorageError> {
-    FileDisk::open_to_read(log).map_err(|source| {
-        let path = data_dir.to_owned();
-        match source.kind() {
-            io::ErrorKind::ResourceBusy => StorageError::InUse { path },
-            _ => StorageError::Io { path, source },
-        }
-    })
 }
 
 fn verify(directory: &Path, at: Index) -> Result<FrozenState, ReadError> {

@@ -177,6 +177,7 @@ fn identity(claims: &Value) -> Option<Identity> {
     Some(Identity {
         caller: Caller::User(Arc::new(login)),
         until: UNIX_EPOCH.checked_add(until),
+        ..Identity::default()
     })
 }
 

@@ -17,7 +17,7 @@
 //!   `election`, `queue`, `counter`, `keys`, `oracle` and `cluster` (the native API), `channel`
 //!   (many of these calls on one stream), `etcd` (the etcd v3 API), `health`, and `http` (health,
 //!   metrics). `deadline` ends calls that exceed the timeout of their client;
-//! - `caller`: in whose name a call is made; `logins` and `jwt`: passwords and tokens;
+//! - `caller`: in whose name a call is made; `logins`, `token_ttl`, `jwt`: passwords and tokens;
 //! - `methods`: the table of all calls, for metrics and for `channel`; `replicated`: runs the
 //!   commands of primitives;
 //! - `gateway`: passes requests from all of these to the replica; `mailbox`: brings the answers
@@ -92,11 +92,12 @@ mod status;
 pub mod storage;
 pub mod supervisor;
 mod tls;
+mod token_ttl;
 mod topology;
 mod turns;
 mod validate;
 
 pub use keepalive::Keepalive;
-pub use options::{ClusterState, Options};
+pub use options::{ClusterState, ExtraOptions, Options};
 pub use server::{Server, ServerError, run};
 pub use shutdown::{Shutdown, Stopper};

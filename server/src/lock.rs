@@ -19,7 +19,7 @@ use crate::{
     convert,
     gateway::Gateway,
     methods::service,
-    replicated::{self, ANOTHER_REQUEST, Header, run_unnumbered},
+    replicated::{self, ANOTHER_REQUEST, Header, filled_page, run_unnumbered},
     status::Refusal,
     validate::{self, Invalid},
 };
@@ -175,26 +175,19 @@ async fn list(
     let name = validate::listed(name, &after)?;
     // The primitive limits it, and takes 0 for its maximum.
     let limit = limit as usize;
-    let mut after = after;
-    loop {
+    let read = async |after| {
         let name = name.clone();
-        let asked = Query::Locks { name, after, limit };
-        let (header, found) = query(gateway, asked).await?;
-        let QueryResult::Locks { locks, next } = found else {
-            return Err(ANOTHER_KIND);
-        };
-        match next {
-            // This page had only keys that are no locks; read on.
-            Some(next) if locks.is_empty() => after = next,
-            next => {
-                return Ok(v1::ListLocksResponse {
-                    header,
-                    locks: locks.into_iter().map(convert::lock).collect(),
-                    more: next.is_some(),
-                });
-            }
+        match query(gateway, Query::Locks { name, after, limit }).await? {
+            (header, QueryResult::Locks { locks, next, .. }) => Ok((header, locks, next)),
+            _ => Err(ANOTHER_KIND),
         }
-    }
+    };
+    let (header, locks, more) = filled_page(after, read).await?;
+    Ok(v1::ListLocksResponse {
+        header,
+        locks: locks.into_iter().map(convert::lock).collect(),
+        more,
+    })
 }
 
 async fn check(gateway: &Gateway, request: v1::CheckRequest) -> Result<v1::CheckResponse, Refusal> {

@@ -5,12 +5,7 @@
 //! the flags change. Version 0.1.0 neither writes nor reads this file: it computes the same ids from
 //! its flags.
 
-use std::{
-    fmt::Write as _,
-    fs::{self, File},
-    io::{self, Write as _},
-    path::{Path, PathBuf},
-};
+use std::{fmt::Write as _, fs, io, path::Path};
 
 use conclave_core::{
     ids::NodeId,
@@ -22,7 +17,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
     options::DEFAULT_NAME,
-    storage::StorageError,
+    storage::{self, StorageError},
     topology::{Member, Topology},
 };
 
@@ -74,12 +69,7 @@ pub(crate) fn write(data_dir: &Path, topology: &Topology) -> io::Result<()> {
     if fs::read(&path).is_ok_and(|before| before == text.as_bytes()) {
         return Ok(());
     }
-    let new: PathBuf = data_dir.join(format!("{FILE}.new"));
-    let mut file = File::create(&new)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&new, &path)?;
-    File::open(data_dir)?.sync_all()
+    storage::replace_file(&path, text.as_bytes())
 }
 
 fn describe(topology: &Topology) -> Value {
@@ -150,6 +140,8 @@ fn parse(file: &Value) -> Option<Topology> {
 
 #[cfg(test)]
 mod tests {
+    use std::path::PathBuf;
+
     use super::*;
     use crate::options::Options;
 
@@ -164,8 +156,7 @@ mod tests {
     }
 
     fn directory() -> PathBuf {
-        let path =
-            std::env::temp_dir().join(format!("conclave-members-{:x}", crate::storage::random()));
+        let path = std::env::temp_dir().join(format!("conclave-members-{:x}", storage::random()));
         fs::create_dir(&path).unwrap();
         path
     }

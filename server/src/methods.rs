@@ -82,6 +82,21 @@ macro_rules! methods {
     };
 }
 
+impl Method {
+    /// Whether this is a call with one response that can wait for long.
+    pub(crate) fn may_wait(self) -> bool {
+        matches!(
+            self,
+            Self::LockAcquire
+                | Self::ElectionCampaign
+                | Self::CounterWait
+                | Self::QueueTake
+                | Self::V3Lock
+                | Self::V3Campaign
+        )
+    }
+}
+
 /// Whether a call to this path may be logged with the address of its client: those of operators,
 /// logins, and all over HTTP and JSON, which are not looked at here.
 pub(crate) fn is_logged(path: &str) -> bool {

@@ -3,7 +3,11 @@
 //! An observer reads the election's keys at a revision, and then watches the changes after it.
 //! [`Observer`] derives the leader from them.
 
-use std::{collections::VecDeque, pin::Pin, sync::Arc};
+use std::{
+    collections::VecDeque,
+    pin::{Pin, pin},
+    sync::Arc,
+};
 
 use conclave_core::{
     ids::Revision,
@@ -19,6 +23,7 @@ use crate::{caller, gateway::Gateway, readers::Reader, status::Refusal};
 const ANOTHER_KIND: Refusal = Refusal::Internal("observer");
 
 struct Observing {
+    gateway: Arc<Gateway>,
     observer: Observer,
     reader: Reader,
     /// The revision up to which the client has been told everything.
@@ -62,6 +67,7 @@ pub(crate) async fn observe(
         caller: caller::current(),
     })?;
     let observing = Observing {
+        gateway: Arc::clone(gateway),
         observer,
         reader,
         reported,
@@ -70,7 +76,9 @@ pub(crate) async fn observe(
     };
     Ok(stream::unfold(Some(observing), |observing| async {
         let mut observing = observing?;
-        match observing.next().await {
+        let gateway = Arc::clone(&observing.gateway);
+        let next = caller::while_logged_in(&gateway, pin!(observing.next())).await;
+        match next.flatten() {
             Ok(observation) => Some((Ok(observation), Some(observing))),
             Err(refusal) => Some((Err(refusal), None)),
         }

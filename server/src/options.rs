@@ -5,6 +5,8 @@
 //! differences: each member has exactly one peer address, and an address that is not given is
 //! derived where that is unambiguous.
 
+mod extra;
+
 use std::{collections::BTreeSet, path::PathBuf, thread};
 
 use conclave_core::{
@@ -13,6 +15,7 @@ use conclave_core::{
 };
 use conclave_tls::Protocol;
 
+pub use self::extra::{ExtraOptions, QueueNames};
 pub use crate::{
     address::{Address, Url},
     retention::CompactionMode,
@@ -267,7 +270,7 @@ impl Options {
             None => self.topology(&listen_peer)?,
         };
         topology.turn_to_tls(peer_mode != PeerTls::Off);
-        let listen_peer = places(listen_peer, peer_mode);
+        let listen_peer = places(listen_peer, self.peer_tls_mode);
         let listen_metrics = addresses("listen-metrics-urls", &self.listen_metrics_urls)?;
         check_distinct(&[&listen_client, &listen_peer, &listen_metrics])?;
         let client_tls = self.client_tls(&listen_client, &listen_metrics, &advertise_client)?;
@@ -314,6 +317,7 @@ impl Options {
             backups: self.backups.clone(),
             max_concurrent_streams: self.max_concurrent_streams,
             io_threads: self.io_threads.unwrap_or_else(default_io_threads),
+            extra: ExtraOptions::default(),
         })
     }
 
@@ -359,7 +363,7 @@ impl Options {
 
     fn check_sizes(&self) -> Result<(), OptionsError> {
         let bytes = self.max_request_bytes;
-        if !(REQUEST_BYTES_MIN..=limits::COMMAND_BYTES_MAX).contains(&bytes) {
+        if !(REQUEST_BYTES_MIN..=limits::LARGE_COMMAND_BYTES_MAX).contains(&bytes) {
             return Err(OptionsError::RequestBytes { bytes });
         }
         let operations = self.max_txn_ops;
@@ -406,6 +410,7 @@ impl Options {
     ) -> Result<Option<Tls>, OptionsError> {
         self.client_tls.pairs(Port::Clients)?;
         if !listen.iter().chain(metrics).any(Address::is_tls) {
+            self.client_tls.check_unused(Port::Clients)?;
             return Ok(None);
         }
         let urls = listen.iter().chain(advertised).filter_map(Address::url);
@@ -421,6 +426,9 @@ impl Options {
     ) -> Result<Option<Tls>, OptionsError> {
         self.peer_tls.pairs(Port::Peers)?;
         if mode == PeerTls::Off {
+            if self.peer_tls_mode.is_none() {
+                self.peer_tls.check_unused(Port::Peers)?;
+            }
             return Ok(None);
         }
         let urls = listen.iter().filter_map(Address::url);
@@ -573,6 +581,8 @@ pub struct Settings {
     pub max_concurrent_streams: u32,
     /// See [`Options::io_threads`].
     pub io_threads: usize,
+    /// What was passed to [`Server::start_with`](crate::Server::start_with).
+    pub extra: ExtraOptions,
 }
 
 impl Settings {
@@ -619,11 +629,12 @@ pub fn check_name(name: &str) -> Result<(), OptionsError> {
     })
 }
 
-/// Where to listen for other members: each place once, however it was written.
-fn places(listen: Vec<Url>, mode: PeerTls) -> Vec<Address> {
+/// Where to listen for other members: each address once. A `mode` overrides the schemes.
+fn places(listen: Vec<Url>, mode: Option<PeerTls>) -> Vec<Address> {
     let mut places: Vec<Address> = Vec::new();
     for url in listen {
-        let place = url.with_tls(mode != PeerTls::Off).to_address();
+        let is_tls = mode.map_or_else(|| url.is_tls(), |mode| mode == PeerTls::Only);
+        let place = url.with_tls(is_tls).to_address();
         if url.port() == 0 || !places.contains(&place) {
             places.push(place);
         }
@@ -730,7 +741,7 @@ pub enum OptionsError {
     ElectionTooLong { election_ms: u64 },
     #[error(
         "--max-request-bytes is {bytes}; it must be {REQUEST_BYTES_MIN} to {}",
-        limits::COMMAND_BYTES_MAX
+        limits::LARGE_COMMAND_BYTES_MAX
     )]
     RequestBytes { bytes: usize },
     #[error(

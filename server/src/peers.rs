@@ -3,7 +3,8 @@
 //! Each member dials every other one and sends on its own connection. What arrives on accepted
 //! connections goes to the replica. Both sides first send a greeting; if the greetings do not
 //! match, the connection ends with a reason. Greetings come with the roster, so a member that was
-//! away learns who the members are now, even if it is refused. `wire` has the format.
+//! away learns who the members are now, even if it is refused. `handshake` and `lineage` keep out
+//! members of another history. `wire` has the format.
 //!
 //! All of this runs on the node's thread, between its turns, so that a message costs no thread
 //! switch. The node only puts messages into a queue, so it never waits for the network.
@@ -12,16 +13,20 @@ mod accept;
 mod dial;
 mod dialler;
 mod fetch;
+mod handshake;
+mod lineage;
 mod outbox;
 mod wire;
 
 use std::{
     collections::BTreeMap,
     net::TcpListener as StdListener,
+    path::PathBuf,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
+    time::Instant,
 };
 
 use conclave_core::{
@@ -30,19 +35,22 @@ use conclave_core::{
     node::Handle,
     replica::Fetch,
     roster::Roster,
+    state::State,
 };
 use conclave_primitives::Primitives;
-use conclave_proto::internal::{self, PeerGreeting, PeerMessage, peer_message::Message};
-use tokio::sync::watch;
+use conclave_proto::internal::{PeerGreeting, PeerMessage};
+use tokio::sync::{SetOnce, watch};
 
 use crate::{
     gate::Gate,
     metrics::LinkReport,
     net,
-    options::{Member, Topology},
+    options::{Member, Settings, Topology},
+    storage::Storage,
 };
 pub(crate) use dial::ask_for_roster;
 pub(crate) use dialler::Dialler;
+use lineage::LineageFile;
 use outbox::Outbox;
 
 /// The version of the protocol between members.
@@ -51,7 +59,15 @@ const PROTOCOL: u32 = 2;
 #[derive(Debug)]
 pub(crate) struct Peers {
     greeting: PeerGreeting,
+    name: String,
+    data_dir: PathBuf,
+    /// Whether this member's state began with a restore or a forced start.
+    is_restored: bool,
+    /// When this process began with an empty log, if it did.
+    began_empty: Option<Instant>,
     known: watch::Sender<Known>,
+    lineage: Mutex<LineageFile>,
+    replaced: SetOnce<NodeId>,
     dialler: Arc<Dialler>,
     /// Whether this leader refuses commands that other members forward.
     refuses_commands: AtomicBool,
@@ -72,17 +88,24 @@ struct Link {
 
 impl Peers {
     /// Links that do not run yet.
-    pub(crate) fn new(topology: &Topology, incarnation: u64, boot: u64, dialler: Dialler) -> Self {
+    pub(crate) fn new(settings: &Settings, storage: &Storage, boot: u64, dialler: Dialler) -> Self {
+        let (topology, log) = (&settings.topology, &storage.recovered);
         let greeting = PeerGreeting {
             cluster_id: topology.cluster,
             node: topology.own().id.0,
-            incarnation,
+            incarnation: log.identity.incarnation,
             boot,
             protocol: PROTOCOL,
         };
         let peers = Self {
             greeting,
+            name: settings.name.clone(),
+            data_dir: settings.data_dir.clone(),
+            is_restored: storage.state.as_ref().is_some_and(State::is_restored),
+            began_empty: (log.hard_state.term == 0).then(Instant::now),
             known: watch::Sender::default(),
+            lineage: LineageFile::open(&settings.data_dir, log, &topology.roster()).into(),
+            replaced: SetOnce::new(),
             dialler: Arc::new(dialler),
             refuses_commands: AtomicBool::new(false),
         };
@@ -109,12 +132,6 @@ impl Peers {
 
     fn link(&self, peer: NodeId) -> Option<Link> {
         self.known.borrow().links.get(&peer).cloned()
-    }
-
-    /// For the first frame of a connection. Every member knows the founders.
-    fn changed_roster(&self) -> Option<internal::Roster> {
-        let roster = &self.known.borrow().roster;
-        (roster.version > 0).then(|| roster.to_schema())
     }
 
     /// Resolves once the members are such.
@@ -197,13 +214,5 @@ impl Peers {
         }
         let sender = fetch::Sender::new(checkpoints, handle.clone());
         accept::serve(self, handle, sender, connections).await;
-    }
-}
-
-/// Passes the roster of a greeting to the replica.
-fn deliver_roster(handle: &Handle<Primitives>, from: NodeId, roster: Option<internal::Roster>) {
-    if let Some(roster) = roster {
-        let message = Some(Message::Roster(roster));
-        handle.peer(from, [PeerMessage { message }]);
     }
 }

@@ -124,3 +124,21 @@ pub(crate) async fn query(
     };
     Ok((gateway.header(answer.revision, answer.term), found))
 }
+
+/// Reads pages of a list until one has entries or the list ends, since clients continue after the
+/// last entry that they got. `read` returns a page and where the list continues. The result says
+/// whether more entries may follow.
+pub(crate) async fn filled_page<C, T, F>(
+    mut after: C,
+    read: impl Fn(C) -> F,
+) -> Result<(Header, Vec<T>, bool), Refusal>
+where
+    F: Future<Output = Result<(Header, Vec<T>, Option<C>), Refusal>>,
+{
+    loop {
+        match read(after).await? {
+            (_, entries, Some(next)) if entries.is_empty() => after = next,
+            (header, entries, next) => return Ok((header, entries, next.is_some())),
+        }
+    }
+}

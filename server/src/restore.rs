@@ -4,7 +4,7 @@
 //! The new files are written to `restore.part/` inside the data directory, which may be a mount
 //! point and so cannot be renamed itself. Renaming that to `restore.ready/` decides: from then on,
 //! each start finishes moving them into place. The cluster gets a new id, so that no old member can
-//! talk to it.
+//! talk to it. Two restores of one file have the same id, and `peers::lineage` keeps them apart.
 
 use std::{
     fs::{self, File},
@@ -14,21 +14,23 @@ use std::{
     thread,
 };
 
+use bytes::Bytes;
 use conclave_core::{
-    checkpoint::{self, CheckpointStore as _, FirstCheckpoint, FjallCheckpoints},
+    APPLY_VERSION,
+    checkpoint::{self, CheckpointStore as _, FirstCheckpoint},
     ids::Revision,
     limits,
-    log::{Batch, HardState, Log},
+    log::{Batch, HardState, Log, LogEntry},
     replica::Fatal,
-    state::State,
+    state::{LARGE_REVISIONS_FROM, State},
 };
 use conclave_primitives::Primitives;
 
 use crate::{
     members,
-    options::{Options, OptionsError, Settings, Topology},
+    options::{Options, OptionsError, Settings, Topology, Url},
     snapshot::{Contents, Sink, Snapshot},
-    storage::{self, CHECKPOINTS, LOG, Storage, StorageError},
+    storage::{self, CHECKPOINTS, LINEAGE, LOG, REPLACED, Storage, StorageError, failed, rename},
 };
 
 pub(crate) const UNFINISHED: &str = "restore.part";
@@ -36,9 +38,22 @@ pub(crate) const READY: &str = "restore.ready";
 /// Keeps the files that a forced start replaced.
 const BEFORE: &str = "before-force";
 /// Exists from a forced start until the first start without the flag.
-const FORCED: &str = "forced";
+pub(crate) const FORCED: &str = "forced";
+/// Exists from a restore until the first start.
+pub(crate) const UNSTARTED: &str = "restore.unstarted";
 /// Records that may wait for the disk.
 const QUEUED_MAX: usize = 128;
+
+/// Where the revisions of a restored cluster continue. Must be the same on all its members.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Revisions {
+    /// With 14 digits, unless the snapshot's have more.
+    #[default]
+    Short,
+    /// With 15 digits, above those of any cluster that was restored under apply version 4.
+    Large,
+}
 
 /// Checks that [`from_snapshot`] can use these options, and that their data directory is empty.
 pub fn check(options: &Options) -> Result<(), RestoreError> {
@@ -63,72 +78,110 @@ pub fn from_snapshot(
     snapshot: &Snapshot,
     options: &Options,
 ) -> Result<(Topology, Contents), RestoreError> {
+    from_snapshot_with(snapshot, options, Revisions::default())
+}
+
+/// Like [`from_snapshot`], with a choice of revisions.
+pub fn from_snapshot_with(
+    snapshot: &Snapshot,
+    options: &Options,
+    revisions: Revisions,
+) -> Result<(Topology, Contents), RestoreError> {
     let mut options = options.clone();
-    options.initial_cluster_token += &snapshot.hash;
+    let floor = match revisions {
+        Revisions::Short => 0,
+        Revisions::Large => LARGE_REVISIONS_FROM,
+    };
+    // All that the first checkpoint depends on: members that differ in it must not form a cluster.
+    options.initial_cluster_token += &format!("{} {APPLY_VERSION} {floor}", snapshot.hash);
     let (topology, path) = (options.founders()?, options.data_dir());
+    if !snapshot.is_verified() {
+        snapshot.contents().map_err(RestoreError::Snapshot)?;
+    }
     storage::make_durable(&path).map_err(failed(&path))?;
-    let _lock = lock(&path)?;
+    let _lock = storage::lock_if_exists(&path)?;
     check(&options)?;
-    let read = |sink: Sink<'_>| snapshot.read(sink).map(|it| (it.revision, it));
-    let contents = stage(&path, &topology, read)?;
-    commit(&path).map_err(failed(&path))?;
+    let contents = stage(&path, &topology, |sink| {
+        let contents = snapshot.read(sink)?;
+        Ok((contents.revision.max(floor), contents))
+    })?;
+    commit(&path, UNSTARTED).map_err(failed(&path))?;
     Ok((topology, contents))
 }
 
-/// Makes this member the only one of a new cluster, if the flag is given and was not at the last
-/// start: left in a unit file, it would split the cluster at each restart.
-pub(crate) fn force_if(is_asked: bool, settings: &mut Settings) -> Result<(), RestoreError> {
-    let marker = settings.data_dir.join(FORCED);
-    match (is_asked, marker.exists()) {
-        (true, false) => settings.topology = force(settings)?,
-        (true, true) => tracing::warn!(
-            "ignores --force-new-cluster, which has been carried out: remove the flag. To force \
-             once more, delete {}",
-            marker.display()
-        ),
-        (false, true) => fs::remove_file(marker).map_err(failed(&settings.data_dir))?,
-        (false, false) => {}
-    }
-    Ok(())
+/// Whether a start with these options makes a new cluster.
+pub(crate) fn will_force(options: &Options) -> bool {
+    options.force_new_cluster && !options.data_dir().join(FORCED).exists()
 }
 
-fn force(settings: &Settings) -> Result<Topology, RestoreError> {
-    let path = &settings.data_dir;
+/// Records that a start has succeeded.
+pub(crate) fn clear_markers(options: &Options) -> Result<(), StorageError> {
+    let data_dir = options.data_dir();
+    let markers = iter::once(UNSTARTED).chain((!options.force_new_cluster).then_some(FORCED));
+    let mut present = markers.map(|it| data_dir.join(it)).filter(|it| it.exists());
+    present
+        .try_for_each(fs::remove_file)
+        .map_err(failed(&data_dir))
+}
+
+/// Makes this member, at this address, the only one of a new cluster. The caller holds the lock of
+/// the data directory.
+pub(crate) fn force(settings: &Settings, peer_url: Url) -> Result<Topology, RestoreError> {
+    let (path, name) = (&settings.data_dir, &settings.name);
     let no_state = || RestoreError::NoState { path: path.clone() };
-    if storage::is_new(path) {
-        return Err(no_state());
-    }
-    let _lock = lock(path)?;
-    let old = Storage::open(settings)?;
-    let mut state = old.state.ok_or_else(no_state)?;
-    // The whole log counts: the commit index on disk lags behind what clients were told.
-    for entry in old.recovered.entries {
-        if entry.index > state.applied() {
-            state.apply(entry.index, entry.term, &entry.data, |_| false)?;
-        }
-    }
-    let own = settings.topology.own();
-    let alone = vec![(own.name.clone(), own.peer_url.clone())];
-    let topology = Topology::new(&own.name, alone, &storage::random().to_string())?;
+    let old = Storage::load(settings)?.ok_or_else(no_state)?;
+    let mut state = replay(
+        path,
+        old.state.ok_or_else(no_state)?,
+        &old.recovered.entries,
+    )?;
+    let alone = vec![(name.clone(), peer_url)];
+    let topology = Topology::new(name, alone, &storage::random().to_string())?;
     stage(path, &topology, |sink| {
         Ok((read_state(&mut state, sink)?, ()))
     })?;
-    File::create(path.join(UNFINISHED).join(FORCED))
-        .and_then(|_| remove(&path.join(BEFORE)))
-        .and_then(|()| commit(path))
+    remove(&path.join(BEFORE))
+        .and_then(|()| commit(path, FORCED))
         .map_err(failed(path))?;
     tracing::warn!(
         revision = state.keyspace().revision(),
+        peer_url = %topology.own().peer_url,
         old_files = %path.join(BEFORE).display(),
         "made a new cluster of this member alone; the others need empty directories and --join"
     );
     Ok(topology)
 }
 
-fn read_state(state: &mut State<Primitives>, sink: Sink<'_>) -> io::Result<Revision> {
+/// Applies the whole log: the commit index on disk lags behind what clients were told.
+pub(crate) fn replay(
+    data_dir: &Path,
+    mut state: State<Primitives>,
+    log: &[LogEntry],
+) -> Result<State<Primitives>, RestoreError> {
+    for entry in log {
+        if entry.index > state.applied() {
+            state.apply(entry.index, entry.term, &entry.data, |_| false)?;
+        }
+    }
+    match state.applied() {
+        // A member that has never received an entry.
+        0 => Err(RestoreError::NoState {
+            path: data_dir.to_owned(),
+        }),
+        _ => Ok(state),
+    }
+}
+
+/// The state as the records of a checkpoint.
+pub(crate) fn records(state: &mut State<Primitives>) -> impl Iterator<Item = Bytes> {
     state.freeze();
-    let parts = iter::from_fn(|| state.read_frozen_part(limits::DRAWN_PER_TURN_MAX));
-    for record in checkpoint::records(parts) {
+    checkpoint::records(iter::from_fn(|| {
+        state.read_frozen_part(limits::DRAWN_PER_TURN_MAX)
+    }))
+}
+
+fn read_state(state: &mut State<Primitives>, sink: Sink<'_>) -> io::Result<Revision> {
+    for record in records(state) {
         sink(checkpoint::decode(&record).expect("it was just encoded"))?;
     }
     Ok(state.keyspace().revision())
@@ -158,7 +211,7 @@ fn write_checkpoint<T>(
     read: impl FnOnce(Sink<'_>) -> io::Result<(Revision, T)>,
 ) -> Result<T, RestoreError> {
     let (at, _) = FirstCheckpoint::AT;
-    let mut store = FjallCheckpoints::open(path.join(CHECKPOINTS)).map_err(failed(path))?;
+    let mut store = storage::open_checkpoints(path)?;
     let (sender, records) = mpsc::sync_channel(QUEUED_MAX);
     let convert = move || {
         let mut first = FirstCheckpoint::default();
@@ -198,13 +251,11 @@ fn write_log(path: &Path, topology: &Topology) -> Result<(), StorageError> {
     };
     let log = Log::create(storage::disk(path)?, first.identity, first.membership);
     let written = log.and_then(|mut log| log.append(&batch).and_then(|()| log.sync()));
-    written.map_err(|source| StorageError::Log {
-        path: path.to_owned(),
-        source,
-    })
+    written.map_err(storage::unusable(path))
 }
 
-fn commit(data_dir: &Path) -> io::Result<()> {
+fn commit(data_dir: &Path, marker: &str) -> io::Result<()> {
+    File::create(data_dir.join(UNFINISHED).join(marker))?;
     File::open(data_dir.join(UNFINISHED))?.sync_all()?;
     rename(&data_dir.join(UNFINISHED), &data_dir.join(READY))?;
     move_files(data_dir)
@@ -215,14 +266,21 @@ pub(crate) fn move_in(data_dir: &Path) -> Result<(), StorageError> {
     if !data_dir.join(READY).is_dir() {
         return Ok(());
     }
-    let _lock = lock(data_dir)?;
     move_files(data_dir).map_err(failed(data_dir))
 }
 
 /// Can be repeated after a crash at any point.
 fn move_files(data_dir: &Path) -> io::Result<()> {
     let (ready, before) = (data_dir.join(READY), data_dir.join(BEFORE));
-    let names = [FORCED, members::FILE, CHECKPOINTS, LOG].into_iter();
+    // These describe the old cluster.
+    for name in [LINEAGE, REPLACED]
+        .into_iter()
+        .filter(|name| data_dir.join(name).exists())
+    {
+        storage::make_durable(&before)?;
+        rename(&data_dir.join(name), &before.join(name))?;
+    }
+    let names = [FORCED, UNSTARTED, members::FILE, CHECKPOINTS, LOG].into_iter();
     for name in names.filter(|name| ready.join(name).exists()) {
         if data_dir.join(name).exists() {
             storage::make_durable(&before)?;
@@ -233,34 +291,10 @@ fn move_files(data_dir: &Path) -> io::Result<()> {
     fs::remove_dir(ready)
 }
 
-fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    fs::rename(from, to)?;
-    File::open(to.with_file_name("."))?.sync_all()
-}
-
 fn remove(directory: &Path) -> io::Result<()> {
     match directory.exists() {
         true => fs::remove_dir_all(directory),
         false => Ok(()),
-    }
-}
-
-/// Keeps other restores out. The lock of the log cannot, since it moves with the log.
-fn lock(data_dir: &Path) -> Result<File, StorageError> {
-    let directory = File::open(data_dir).map_err(failed(data_dir))?;
-    match directory.try_lock() {
-        Ok(()) => Ok(directory),
-        Err(fs::TryLockError::WouldBlock) => Err(StorageError::InUse {
-            path: data_dir.to_owned(),
-        }),
-        Err(fs::TryLockError::Error(error)) => Err(failed(data_dir)(error)),
-    }
-}
-
-fn failed(path: &Path) -> impl Fn(io::Error) -> StorageError {
-    |source| StorageError::Io {
-        path: path.to_owned(),
-        source,
     }
 }
 
@@ -282,7 +316,7 @@ pub enum RestoreError {
     #[error("data directory {} is not empty: move it away, or give another --data-dir", path.display())]
     NotEmpty { path: PathBuf },
     #[error(
-        "--force-new-cluster: {} has no data to make a cluster of; check --data-dir, take another \
+        "{} has no data to make a cluster of; check --data-dir, take another \
          member, or restore a snapshot",
         path.display()
     )]

@@ -1,6 +1,6 @@
 //! Routes all requests on the client addresses.
 
-use std::{convert::Infallible, future::Future, sync::Arc};
+use std::{convert::Infallible, future::Future, sync::Arc, time::Duration};
 
 use axum::Router;
 use conclave_proto::v1::{
@@ -9,17 +9,19 @@ use conclave_proto::v1::{
     oracle_server::OracleServer, queue_server::QueueServer, session_server::SessionServer,
 };
 use futures_util::{TryFutureExt as _, future::Either};
+use tokio::{sync::watch, time};
 use tonic::{
     body::Body,
     codegen::{
         Service as _,
-        http::{Request, Response},
+        http::{Request, Response, header},
     },
 };
 use tonic_health::pb::health_server::HealthServer;
 use tonic_reflection::server::Builder;
 
 use crate::{
+    caller::CertifiedUser,
     channel::ChannelService,
     cluster::ClusterService,
     counter::CounterService,
@@ -28,7 +30,10 @@ use crate::{
     etcd,
     gateway::Gateway,
     health::HealthService,
-    http,
+    http::{
+        self,
+        browsers::{self, Policy},
+    },
     keys::KeysService,
     lock::LockService,
     oracle::OracleService,
@@ -40,24 +45,40 @@ use crate::{
 
 /// How much larger than its largest field a request may be.
 pub(crate) const REQUEST_OVERHEAD_BYTES: usize = 512 << 10;
+/// How much of a rejected request is read, and for how long.
+const DRAIN_BYTES_MAX: usize = 64 << 10;
+const DRAIN_WITHIN: Duration = Duration::from_secs(1);
+/// The paths of gRPC's health service.
+const HEALTH: &str = "/grpc.health.v1.Health/";
 
 /// The handlers of one address: gRPC services and HTTP paths.
 #[derive(Clone, Debug)]
 pub(crate) struct Routes {
     services: Services,
     http: Router,
+    policy: Arc<Policy>,
+    is_tls: bool,
 }
 
 impl Routes {
     /// All handlers, for one I/O thread.
-    pub(crate) fn new(gateway: &Arc<Gateway>, health: HealthService) -> Self {
+    pub(crate) fn new(gateway: &Arc<Gateway>, serves: watch::Receiver<bool>) -> Self {
+        let health = HealthService {
+            serves,
+            gateway: Arc::clone(gateway),
+        };
         let bytes_max = gateway.settings.max_request_bytes + REQUEST_OVERHEAD_BYTES;
         let services = native_services(gateway, health, bytes_max);
         let services = etcd::add_services(services, gateway, bytes_max);
-        let json = etcd::json::routes(&services, bytes_max);
+        let json = match gateway.settings.extra.disable_grpc_gateway {
+            true => Router::new(),
+            false => etcd::json::routes(&services, bytes_max),
+        };
         Self {
             services,
             http: prepared(http::routes(Arc::clone(gateway)).merge(json)),
+            policy: Arc::new(Policy::for_clients(&gateway.settings)),
+            is_tls: false,
         }
     }
 
@@ -66,6 +87,8 @@ impl Routes {
         Self {
             services: Services::default(),
             http: prepared(http::routes(Arc::clone(gateway))),
+            policy: Arc::new(Policy::for_metrics(&gateway.settings)),
+            is_tls: false,
         }
     }
 
@@ -74,7 +97,14 @@ impl Routes {
         Self {
             services: Services::default(),
             http: http.with_state(()),
+            policy: Arc::default(),
+            is_tls: false,
         }
+    }
+
+    /// The same handlers for one connection.
+    pub(crate) fn for_connection(self, is_tls: bool) -> Self {
+        Self { is_tls, ..self }
     }
 
     /// Answers a request, within the timeout that its client has sent.
@@ -82,14 +112,36 @@ impl Routes {
         &self,
         request: Request<Body>,
     ) -> impl Future<Output = Result<Response<Body>, Infallible>> + Send + use<> {
-        deadline::within(request, |request| {
+        if let Some(response) = self.policy.intercept(&request, self.is_tls) {
+            return Either::Left(Box::pin(after_body(
+                request.into_body(),
+                response.map(Body::new),
+            )));
+        }
+        Either::Right(deadline::within(request, |mut request| {
             if http::is_grpc(request.headers()) {
+                if request.uri().path().starts_with(HEALTH) {
+                    // Health needs no user, and verifying one can need a leader.
+                    request.extensions_mut().remove::<CertifiedUser>();
+                }
                 return Either::Left(self.services.answer(request));
             }
+            let origin = request.headers().get(header::ORIGIN).cloned();
             let answer = self.http.clone().call(request);
-            Either::Right(answer.map_ok(|answer| answer.map(Body::new)))
-        })
+            Either::Right(answer.map_ok(|answer| match origin {
+                Some(origin) => browsers::share(answer, origin).map(Body::new),
+                None => answer.map(Body::new),
+            }))
+        }))
     }
+}
+
+/// Responding before the body has arrived resets an HTTP/2 stream, and `curl` then drops the
+/// response.
+async fn after_body(body: Body, response: Response<Body>) -> Result<Response<Body>, Infallible> {
+    let read = axum::body::to_bytes(axum::body::Body::new(body), DRAIN_BYTES_MAX);
+    time::timeout(DRAIN_WITHIN, read).await.ok();
+    Ok(response)
 }
 
 fn native_services(gateway: &Arc<Gateway>, health: HealthService, bytes_max: usize) -> Services {

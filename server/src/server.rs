@@ -43,7 +43,6 @@ use crate::{
     exposure,
     gate::{Gate, Speech},
     gateway::{Gateway, Parts},
-    health::HealthService,
     http,
     joining::JoinError,
     jwt::{Jwt, JwtError},
@@ -52,7 +51,7 @@ use crate::{
     members,
     metrics::Metrics,
     net::{self, BindError, Bound, ConnectionReceiver, ConnectionSender},
-    options::{Address, Options, OptionsError, Settings},
+    options::{Address, ExtraOptions, Options, OptionsError, Settings},
     peers::{Dialler, Peers},
     readers::Readers,
     restore::{self, RestoreError},
@@ -138,9 +137,16 @@ enum Phase {
 impl Server {
     /// Binds the addresses, opens the data directory, and starts the threads.
     pub fn start(options: &Options) -> Result<Self, ServerError> {
+        Self::start_with(options, &ExtraOptions::default())
+    }
+
+    /// Like [`Server::start`], with further options.
+    pub fn start_with(options: &Options, extra: &ExtraOptions) -> Result<Self, ServerError> {
+        let _lock = storage::lock_if_exists(&options.data_dir())?;
         let mut settings = startup::settings(options)?;
+        settings.extra = extra.clone();
         let jwt = settings.jwt.as_ref().map(Jwt::open).transpose()?;
-        let logins = Logins::new(settings.bcrypt_cost, jwt);
+        let logins = Logins::new(settings.bcrypt_cost, jwt).with_ttl(extra.auth_token_ttl);
         let control = runtime()?;
         let inside = control.enter();
         // Binding comes first: if an address is taken, the start fails before it creates a data
@@ -148,33 +154,26 @@ impl Server {
         let clients = bind_all(&settings.listen_client)?;
         let peers = bind_all(&settings.listen_peer)?;
         let metrics = bind_all(&settings.listen_metrics)?;
-        restore::force_if(options.force_new_cluster, &mut settings)?;
+        startup::force_if_asked(options, &mut settings)?;
         let storage = Storage::open(&settings)?;
         let metered = Arc::new(Metrics::new().timing_calls(options.times_calls));
         let gate = client_gates(&settings, &metered)?;
-        let peer_gate = peer_gate(&settings, &metered)?;
+        let peer_gate = peer_gates(&settings, &metered)?;
         let clients = listen_all(clients, &gate)?;
-        let peer_listeners = listen_all(peers, |_| Arc::clone(&peer_gate))?;
+        let peer_listeners = listen_all(peers, peer_gate)?;
         let metrics = listen_all(metrics, &gate)?;
         let addresses = Addresses {
             clients: local_addresses(&clients),
             peers: local_addresses(&peer_listeners),
             metrics: local_addresses(&metrics),
         };
+        restore::clear_markers(options)?;
         log_start(&settings, &addresses);
         let (phase, phases) = watch::channel(Phase::Serving);
         let (serves, health) = watch::channel(false);
         let checkpoints = storage.checkpoints.clone();
-        let snapshots = Snapshots::new(storage.checkpoints.clone());
         let log_is_closed = Arc::default();
-        let (gateway, turns) = open_node(
-            settings,
-            storage,
-            snapshots,
-            &log_is_closed,
-            metered,
-            logins,
-        )?;
+        let (gateway, turns) = open_node(settings, storage, &log_is_closed, metered, logins)?;
         let gateway = Arc::new(gateway);
         let peers = Arc::clone(&gateway.peers);
         let links = peers.run(gateway.handle.clone(), checkpoints, peer_listeners);
@@ -184,10 +183,7 @@ impl Server {
             .map(|mailbox| serve_clients(&gateway, mailbox, &health, phases.clone()))
             .map(|(sender, service)| (sender, clients_served.track_future(service)))
             .unzip();
-        let here = match gateway.settings.io_threads {
-            0 => services.pop(),
-            _ => None,
-        };
+        let here = services.pop_if(|_| gateway.settings.io_threads == 0);
         let replica = spawn("conclave-loop".to_owned(), run_node(turns, links, here))?;
         let io = services
             .into_iter()
@@ -212,6 +208,16 @@ impl Server {
         })
     }
 
+    /// Checks what can be checked of a first start without the other members: options, the files
+    /// that they name, and that the addresses are free. Creates no data directory.
+    pub fn check(options: &Options) -> Result<(), ServerError> {
+        let (settings, _) = options.split_cluster()?;
+        startup::check_files(&settings)?;
+        bind_all(&settings.listen_client)?;
+        bind_all(&settings.listen_peer)?;
+        bind_all(&settings.listen_metrics).map(drop)
+    }
+
     /// Where the server listens.
     pub fn addresses(&self) -> &Addresses {
         &self.addresses
@@ -220,13 +226,23 @@ impl Server {
     /// Serves until asked to stop, or until the replica cannot go on.
     pub fn wait(mut self, shutdown: Shutdown) -> Result<(), ServerError> {
         let control = std::mem::replace(&mut self.control, runtime()?);
-        let patient = control.block_on(self.serve(shutdown))?;
+        let peers = Arc::clone(&self.gateway.peers);
+        let served = control.block_on(async {
+            tokio::select! {
+                served = self.serve(shutdown) => served,
+                node = peers.replaced() => Err(Fatal::Replaced { node }.into()),
+            }
+        });
+        if served.is_err() {
+            self.gateway.handle.stop();
+        }
         self.gateway.hub.close();
         self.phase.send_replace(Phase::Stopped);
-        if patient {
+        if !matches!(served, Ok(false)) {
             // A timeout is no error here: the code below checks which threads have ended.
             control.block_on(async { time::timeout(END_WITHIN, self.drained()).await.ok() });
         }
+        served?;
         if !self.replica.is_finished() {
             self.log_unfinished();
             return Ok(());
@@ -255,6 +271,8 @@ impl Server {
     /// Returns whether the threads should get time to end.
     async fn serve(&mut self, shutdown: Shutdown) -> Result<bool, ServerError> {
         let mut shutdown = shutdown.listen().map_err(ServerError::Signals)?;
+        let own = &self.gateway.settings.topology.own().peer_url;
+        self.gateway.peers.wait_for_former_peers(own).await;
         self.accept();
         supervisor::notify(supervisor::READY);
         let gateway = Arc::clone(&self.gateway);
@@ -430,7 +448,6 @@ fn local_addresses(listeners: &[Listener]) -> Vec<SocketAddr> {
 fn open_node(
     settings: Settings,
     storage: Storage,
-    snapshots: Snapshots,
     log_is_closed: &Arc<AtomicBool>,
     metrics: Arc<Metrics>,
     logins: Logins,
@@ -441,12 +458,6 @@ fn open_node(
     ),
     ServerError,
 > {
-    let Storage {
-        log,
-        recovered,
-        state,
-        checkpoints,
-    } = storage;
     let config = Config {
         node: settings.topology.own().id,
         boot: storage::random(),
@@ -466,9 +477,8 @@ fn open_node(
         roster: Arc::new(settings.topology.roster()),
         login_key: storage::random_key(),
     };
-    let incarnation = recovered.identity.incarnation;
     let dialler = Dialler::new(settings.peer_mode, settings.peer_tls.as_ref())?;
-    let peers = Peers::new(&settings.topology, incarnation, config.boot, dialler);
+    let peers = Peers::new(&settings, &storage, config.boot, dialler);
     let peers = Arc::new(peers);
     let hub = Arc::new(SessionHub::default());
     let readers = Arc::new(Readers::default());
@@ -478,11 +488,12 @@ fn open_node(
     let arrived = Arc::new(Notify::new());
     let roster = follow_roster(&settings, &peers);
     let outlets = outlets(roster, &arrived, &peers, &hub, &readers, &mailboxes);
+    let snapshots = Snapshots::new(storage.checkpoints.clone());
     let stores = Stores {
-        log,
-        recovered,
-        state,
-        checkpoints: Writer::start(checkpoints).map_err(ServerError::Thread)?,
+        log: storage.log,
+        recovered: storage.recovered,
+        state: storage.state,
+        checkpoints: Writer::start(storage.checkpoints).map_err(ServerError::Thread)?,
         checkpoint_every: settings.snapshot_count,
         log_bytes_max: settings.log_retention_bytes,
     };
@@ -601,7 +612,7 @@ fn serve_clients(
 ) -> (ConnectionSender, impl Future<Output = ()> + Send + 'static) {
     let gateway = Arc::new(gateway.with_mailbox(Arc::clone(mailbox)));
     let (sender, connections) = net::connections();
-    let routes = Routes::new(&gateway, HealthService(health.clone()));
+    let routes = Routes::new(&gateway, health.clone());
     let serve = async move {
         tokio::select! {
             () = gateway.mailbox.deliver() => {}
@@ -690,11 +701,12 @@ fn client_gates(
 }
 
 /// What lets in the other members.
-fn peer_gate(settings: &Settings, metrics: &Arc<Metrics>) -> Result<Arc<Gate>, ServerError> {
+fn peer_gates(
+    settings: &Settings,
+    metrics: &Arc<Metrics>,
+) -> Result<impl Fn(Speech) -> Arc<Gate>, ServerError> {
     let tls = acceptor(&settings.peer_tls, &settings.data_dir)?;
-    let speech = settings.peer_mode.into();
-    let gate = Gate::new(Port::Peers, speech, tls, Arc::clone(metrics));
-    Ok(Arc::new(gate))
+    Ok(move |speech| Gate::for_peers(settings, speech, tls.clone(), Arc::clone(metrics)).into())
 }
 
 /// A new member with a wrong address reaches the others, so nothing else in its log looks wrong.
@@ -737,6 +749,9 @@ fn log_start(settings: &Settings, addresses: &Addresses) {
         "starting"
     );
     log_idle_tls(settings);
+    for gap in exposure::certificate_gaps(settings) {
+        tracing::warn!("{gap}");
+    }
     for url in settings.advertised_wildcards() {
         tracing::warn!(%url, "advertises an address that other machines cannot dial");
     }

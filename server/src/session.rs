@@ -20,6 +20,7 @@ use crate::{
     gateway::Gateway,
     methods::{Method, service},
     metrics::Counted,
+    replicated::filled_page,
     status::Refusal,
     validate::{self, Invalid},
 };
@@ -188,20 +189,24 @@ async fn list(
         limit => limit.min(limits::LIST_SESSIONS_MAX),
     };
     let after = (request.after != 0).then_some(SessionId(request.after));
-    let answer = gateway.read(Query::Sessions { after, limit }).await?;
-    let AnswerBody::Sessions {
-        log_time_ms,
-        sessions,
-        more,
-    } = answer.body
-    else {
-        return Err(ANOTHER_KIND);
+    let read = async |after| {
+        let answer = gateway.read(Query::Sessions { after, limit }).await?;
+        let AnswerBody::Sessions {
+            log_time_ms,
+            sessions,
+            next,
+        } = answer.body
+        else {
+            return Err(ANOTHER_KIND);
+        };
+        let sessions = sessions
+            .into_iter()
+            .map(|(id, session)| convert::session_info(id, session, log_time_ms))
+            .collect();
+        let header = gateway.header(answer.revision, answer.term);
+        Ok((header, sessions, next.map(Some)))
     };
-    let sessions = sessions
-        .into_iter()
-        .map(|(id, session)| convert::session_info(id, session, log_time_ms))
-        .collect();
-    let header = gateway.header(answer.revision, answer.term);
+    let (header, sessions, more) = filled_page(after, read).await?;
     Ok(v1::ListSessionsResponse {
         header,
         sessions,

@@ -3,8 +3,10 @@
 //!
 //! `bolt` is the format of the database, and `schema` what is in it. `export` makes a file of a
 //! checkpoint, and `import` the records of a checkpoint of a file; `first_format` does that for the
-//! files of version 0.1.0. `periodic` saves files to a directory.
+//! files of version 0.1.0. `audit` checks files without a valid hash. `periodic` saves files to a
+//! directory.
 
+mod audit;
 mod bolt;
 mod export;
 mod first_format;
@@ -45,6 +47,8 @@ pub struct Snapshot {
     /// Whether the file ends with that hash; `None` if it ends with none, like a copy of etcd's
     /// `member/snap/db`.
     pub is_intact: Option<bool>,
+    /// Whether it was saved without a majority, and so may lack acknowledged writes.
+    pub is_possibly_stale: bool,
 }
 
 /// Who wrote a snapshot.
@@ -84,10 +88,9 @@ impl Snapshot {
         }
         let file = File::open(path)?;
         let bytes = file.metadata()?.len();
-        if !first_format::is_one(&file) {
-            // Refuses another kind of file before all of it is read.
-            bolt::Reader::open(&file)?;
-        }
+        // Also rejects another kind of file before all of it is read.
+        let is_possibly_stale =
+            !first_format::is_one(&file) && is_marked_stale(&bolt::Reader::open(&file)?)?;
         let has_hash = bytes % BLOCK_BYTES == HASH_BYTES;
         let covered = bytes - if has_hash { HASH_BYTES } else { 0 };
         let mut sum = Sha256::new();
@@ -102,12 +105,26 @@ impl Snapshot {
             bytes,
             hash: format!("{sum:x}"),
             is_intact: has_hash.then(|| sum[..] == given),
+            is_possibly_stale,
         })
     }
 
-    /// Reads everything that a restore would, and counts it.
+    /// Whether the file ends with its hash.
+    pub fn is_verified(&self) -> bool {
+        self.is_intact == Some(true)
+    }
+
+    /// Reads everything that a restore would, and counts it. A file that is not
+    /// [verified](Self::is_verified) is loaded in full, which takes as much memory as a server.
     pub fn contents(&self) -> io::Result<Contents> {
-        self.read(&mut |_| Ok(()))
+        if self.is_verified() {
+            return self.read(&mut |_| Ok(()));
+        }
+        let contents = audit::rehearse(self)?;
+        if !first_format::is_one(&self.file) {
+            audit::check_complete(&bolt::Reader::open(&self.file)?)?;
+        }
+        Ok(contents)
     }
 
     /// Passes all records to the sink. Keeps the names of keys in memory, but no values.
@@ -141,6 +158,17 @@ impl Snapshot {
             records,
         })
     }
+}
+
+/// Whether a file begins like a snapshot.
+pub(crate) fn is_one(path: &Path) -> bool {
+    let begins_so = |file: File| first_format::is_one(&file) || bolt::Reader::open(&file).is_ok();
+    path.is_file() && File::open(path).is_ok_and(begins_so)
+}
+
+/// etcd copies the mark into its own snapshots, where it means nothing.
+fn is_marked_stale(file: &bolt::Reader<'_>) -> io::Result<bool> {
+    Ok(file.get(schema::OWN_META, schema::STALE)?.is_some() && !import::has_been_in_etcd(file)?)
 }
 
 /// A snapshot file that is being written, as `NAME.part`. Only its owner can read it. It is removed
@@ -182,7 +210,7 @@ impl PartFile {
         let part = self.part.as_ref().expect("it is finished once");
         self.file.sync_all()?;
         let snapshot = Snapshot::open(part)?;
-        if snapshot.is_intact != Some(true) {
+        if !snapshot.is_verified() {
             return Err(invalid("it does not end with its hash"));
         }
         fs::rename(part, &self.path)?;

@@ -45,6 +45,10 @@ pub(crate) enum Refusal {
     /// The caller may not do this.
     #[error(transparent)]
     Denied(#[from] Denied),
+    /// The login ended while a call waited or a stream was open. Unlike [`Denied::LoginOver`], the
+    /// request may have taken effect, and clients retry it.
+    #[error("the login ended while the call was open: log in again and retry")]
+    LoginEnded,
     /// The state machine refused the request.
     #[error("{}", .0.describe().text)]
     Rejected(Rejection),
@@ -113,6 +117,7 @@ impl Refusal {
                 Failure::OutcomeUnknown => (Code::Unavailable, "OUTCOME_UNKNOWN"),
                 Failure::ShuttingDown => (Code::Unavailable, "SHUTTING_DOWN"),
             },
+            Self::LoginEnded => (Code::Unavailable, "OUTCOME_UNKNOWN"),
             Self::SlowReader => (Code::ResourceExhausted, "OVERLOADED"),
             Self::Internal(_) => (Code::Internal, "INTERNAL"),
         }
@@ -135,7 +140,7 @@ impl Refusal {
                 vec![("may_have_applied", failure.may_have_applied().to_string())]
             }
             Self::SlowReader => vec![("may_have_applied", false.to_string())],
-            Self::Internal(_) => vec![("may_have_applied", true.to_string())],
+            Self::LoginEnded | Self::Internal(_) => vec![("may_have_applied", true.to_string())],
         };
         pairs
             .into_iter()

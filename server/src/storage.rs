@@ -7,13 +7,17 @@
 //!     checkpoints/    the state at two moments, from which the log goes on; created
 //!                     after the log, so if this directory exists, there was a log
 //!     members.json    the members of the cluster, see `members`
-//!     restore.*/, before-force/, forced    of a restore or a forced start, see `restore`
+//!     lineage         the data directories of all members, see `peers::lineage`
+//!     replaced        this directory stands in for a lost one, and must not start
+//!     restore.*, before-force/, forced    of a restore or a forced start, see `restore`
 //!     fixtures/       certificates that the server made for itself
 //! ```
 
+mod guards;
+
 use std::{
-    fs::{DirBuilder, File},
-    io,
+    fs::{self, DirBuilder, File},
+    io::{self, Write as _},
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
 };
@@ -32,6 +36,7 @@ use rustix::{
     rand::{GetRandomFlags, getrandom},
 };
 
+pub(crate) use self::guards::{check_kind, check_neighbours, check_not_replaced, mark_replaced};
 use crate::{
     members,
     options::{ClusterState, Settings, Topology},
@@ -40,6 +45,8 @@ use crate::{
 
 pub(crate) const LOG: &str = "log";
 pub(crate) const CHECKPOINTS: &str = "checkpoints";
+pub(crate) const LINEAGE: &str = "lineage";
+pub(crate) const REPLACED: &str = "replaced";
 /// The folder in which etcd keeps its data.
 const OF_ETCD: &str = "member";
 
@@ -69,40 +76,44 @@ impl Storage {
     /// Locks the directory for this process, and opens its log or creates one.
     pub(crate) fn open(settings: &Settings) -> Result<Self, StorageError> {
         let path = &settings.data_dir;
-        let failed = |source| StorageError::Io {
-            path: path.clone(),
-            source,
-        };
         check_kind(path)?;
-        make_durable(path).map_err(failed)?;
-        let unusable = |source| StorageError::Log {
+        let Some(storage) = Self::load(settings)? else {
+            return Self::create(settings);
+        };
+        members::write(path, &settings.topology).map_err(failed(path))?;
+        Ok(storage)
+    }
+
+    /// Opens what the directory has; `None` if it never had a log.
+    pub(crate) fn load(settings: &Settings) -> Result<Option<Self>, StorageError> {
+        let path = &settings.data_dir;
+        let opened = match path.join(LOG).exists() {
+            true => Log::open(disk(path)?).map_err(unusable(path))?,
+            false => None,
+        };
+        let Some((log, recovered)) = opened else {
+            return match path.join(CHECKPOINTS).is_dir() {
+                true => Err(StorageError::LogGone { path: path.clone() }),
+                false => Ok(None),
+            };
+        };
+        let mut checkpoints = open_checkpoints(path)?;
+        check_identity(&recovered, &settings.topology, path)?;
+        let restored = checkpoint::restore(&mut checkpoints, &recovered);
+        let state = restored.map_err(|source| StorageError::Checkpoint {
             path: path.clone(),
             source,
-        };
-        // The log's lock protects the whole directory.
-        let opened = Log::open(disk(path)?).map_err(unusable)?;
-        let checkpoints = path.join(CHECKPOINTS);
-        let is_begun = checkpoints.is_dir();
-        let open_checkpoints = || FjallCheckpoints::open(checkpoints).map_err(failed);
-        if let Some((log, recovered)) = opened {
-            let mut checkpoints = open_checkpoints()?;
-            check_identity(&recovered, &settings.topology, path)?;
-            let restored = checkpoint::restore(&mut checkpoints, &recovered);
-            let state = restored.map_err(|source| StorageError::Checkpoint {
-                path: path.clone(),
-                source,
-            })?;
-            members::write(path, &settings.topology).map_err(failed)?;
-            return Ok(Self {
-                log,
-                recovered,
-                state,
-                checkpoints,
-            });
-        }
-        if is_begun {
-            return Err(StorageError::LogGone { path: path.clone() });
-        }
+        })?;
+        Ok(Some(Self {
+            log,
+            recovered,
+            state,
+            checkpoints,
+        }))
+    }
+
+    fn create(settings: &Settings) -> Result<Self, StorageError> {
+        let path = &settings.data_dir;
         check_may_begin(settings)?;
         let recovered = first_contents(&settings.topology, random());
         let Recovered {
@@ -111,28 +122,45 @@ impl Storage {
             ..
         } = recovered.clone();
         let state = Some(State::new(identity.cluster));
+        make_durable(path).map_err(failed(path))?;
         let disk = disk(path)?;
         // Before the log, since no flag says which id a member that joins has.
-        members::write(path, &settings.topology).map_err(failed)?;
-        let log = Log::create(disk, identity, membership).map_err(unusable)?;
+        members::write(path, &settings.topology).map_err(failed(path))?;
+        let log = Log::create(disk, identity, membership).map_err(unusable(path))?;
         Ok(Self {
             log,
             recovered,
             state,
             // Created after the log: a directory with checkpoints but no log has lost its log.
-            checkpoints: open_checkpoints()?,
+            checkpoints: open_checkpoints(path)?,
         })
     }
 }
 
-/// Refuses a directory that has no log, but other data that the operator means to serve.
-pub(crate) fn check_kind(data_dir: &Path) -> Result<(), StorageError> {
-    let (has, path) = (|name| data_dir.join(name).is_dir(), data_dir.to_owned());
-    match (has(LOG), has(OF_ETCD), has(restore::UNFINISHED)) {
-        (false, true, _) => Err(StorageError::OfEtcd { path }),
-        (false, _, true) => Err(StorageError::RestoreUnfinished { path }),
-        _ => Ok(()),
+pub(crate) fn open_checkpoints(data_dir: &Path) -> Result<FjallCheckpoints, StorageError> {
+    FjallCheckpoints::open(data_dir.join(CHECKPOINTS)).map_err(failed(data_dir))
+}
+
+/// Keeps out other starts and restores, and fails if a server runs. A running server holds only
+/// the lock of the log, which is not enough here: a restore moves the log.
+pub(crate) fn lock_if_exists(data_dir: &Path) -> Result<Option<File>, StorageError> {
+    if !data_dir.is_dir() {
+        return Ok(None);
     }
+    let directory = File::open(data_dir).map_err(failed(data_dir))?;
+    directory
+        .try_lock()
+        .map_err(|error| not_locked(data_dir, error.into()))?;
+    disk_to_read(data_dir)?;
+    Ok(Some(directory))
+}
+
+/// Reads the log without changing it; `None` if there is none.
+pub(crate) fn read_log(data_dir: &Path) -> Result<Option<Recovered>, StorageError> {
+    let inspected = disk_to_read(data_dir)?.map_or(Ok(None), |disk| Log::inspect(&disk));
+    Ok(inspected
+        .map_err(unusable(data_dir))?
+        .map(|log| log.recovered))
 }
 
 /// Only the founder of a new cluster and a member that was just added may begin without a log.
@@ -148,13 +176,37 @@ fn check_may_begin(settings: &Settings) -> Result<(), StorageError> {
 
 /// Opens the directory of the log and locks it for this process.
 pub(crate) fn disk(data_dir: &Path) -> Result<FileDisk, StorageError> {
-    FileDisk::open(data_dir.join(LOG)).map_err(|source| {
-        let path = data_dir.to_owned();
-        match source.kind() {
-            io::ErrorKind::ResourceBusy => StorageError::InUse { path },
-            _ => StorageError::Io { path, source },
-        }
-    })
+    FileDisk::open(data_dir.join(LOG)).map_err(|error| not_locked(data_dir, error))
+}
+
+/// The same for reading; `None` if it does not exist.
+pub(crate) fn disk_to_read(data_dir: &Path) -> Result<Option<FileDisk>, StorageError> {
+    let log = data_dir.join(LOG);
+    let disk = log.is_dir().then(|| FileDisk::open_to_read(&log));
+    disk.transpose()
+        .map_err(|error| not_locked(data_dir, error))
+}
+
+fn not_locked(data_dir: &Path, source: io::Error) -> StorageError {
+    let path = data_dir.to_owned();
+    match source.kind() {
+        io::ErrorKind::ResourceBusy | io::ErrorKind::WouldBlock => StorageError::InUse { path },
+        _ => StorageError::Io { path, source },
+    }
+}
+
+pub(crate) fn failed(path: &Path) -> impl Fn(io::Error) -> StorageError {
+    |source| StorageError::Io {
+        path: path.to_owned(),
+        source,
+    }
+}
+
+pub(crate) fn unusable(data_dir: &Path) -> impl Fn(LogError) -> StorageError {
+    |source| StorageError::Log {
+        path: data_dir.to_owned(),
+        source,
+    }
 }
 
 pub(crate) fn first_contents(topology: &Topology, incarnation: u64) -> Recovered {
@@ -224,6 +276,21 @@ pub(crate) fn random_key() -> bytes::Bytes {
     (0..4).flat_map(|_| random().to_be_bytes()).collect()
 }
 
+/// Writes a file durably. A crash leaves the old file or the new one.
+pub(crate) fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let new = path.with_added_extension("new");
+    let mut file = File::create(&new)?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    rename(&new, path)
+}
+
+/// Renames durably.
+pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    fs::rename(from, to)?;
+    File::open(to.with_file_name("."))?.sync_all()
+}
+
 /// Creates a directory, with its parents, and syncs their names. Otherwise a crash could remove the
 /// directory with all acknowledged commands.
 pub(crate) fn make_durable(path: &Path) -> io::Result<()> {
@@ -257,9 +324,10 @@ pub enum StorageError {
     #[error("data directory {}", path.display())]
     Io { path: PathBuf, source: io::Error },
     #[error(
-        "{} is damaged, or of a newer version: restore it, or replace the member. If this member \
-         founded the cluster, remove the file, and the next start takes the members from \
-         --initial-cluster",
+        "{} is damaged, or of a newer version. If this is the only member, or it bootstrapped the \
+         cluster with its --initial-cluster and no restore came since, remove the file: the next \
+         start rebuilds it. Otherwise replace the member, or use --force-new-cluster if the \
+         majority is lost",
         path.display()
     )]
     Members { path: PathBuf },
@@ -309,14 +377,12 @@ pub enum StorageError {
         path.display()
     )]
     OfEtcd { path: PathBuf },
-    #[error("a restore into {} did not finish: run it again", path.display())]
+    #[error("a restore into {} did not finish: run it again, or delete the directory to give it up", path.display())]
     RestoreUnfinished { path: PathBuf },
 }
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use super::*;
     use crate::options::Options;
 
@@ -433,7 +499,7 @@ mod tests {
         };
         let opened = Storage::open(&options.validate().unwrap());
         assert!(matches!(opened, Err(StorageError::EmptyButExisting { .. })));
-        fs::remove_dir_all(&path).unwrap();
+        assert!(!path.exists());
     }
 
     #[test]

@@ -93,9 +93,9 @@ impl fmt::Display for PeerTls {
 pub struct Tls {
     own: Own,
     /// What this side presents when it dials.
-    dials_with: Option<Pair>,
+    pub(crate) dials_with: Option<Pair>,
     /// What the certificates of the other side must fulfil.
-    trust: Trust,
+    pub(crate) trust: Trust,
     /// Whether the other side must present a certificate when it dials.
     pub(crate) demands: bool,
     /// Whether the common name in the certificate of a client is that of a user.
@@ -134,7 +134,7 @@ impl Port {
         }
     }
 
-    fn prefix(self) -> &'static str {
+    pub(crate) fn prefix(self) -> &'static str {
         match self {
             Self::Clients => "",
             Self::Peers => "peer-",
@@ -148,7 +148,8 @@ impl Port {
         }
     }
 
-    fn folder(self) -> &'static str {
+    /// Its name in flags and paths.
+    fn side(self) -> &'static str {
         match self {
             Self::Clients => "client",
             Self::Peers => "peer",
@@ -176,7 +177,7 @@ impl TlsOptions {
         let own = match given {
             Some(pair) => Own::Files(pair),
             None if self.auto_tls => Own::Made {
-                folder: port.folder(),
+                folder: port.side(),
                 hosts,
                 days: validity_years.saturating_mul(DAYS_PER_YEAR),
             },
@@ -187,6 +188,7 @@ impl TlsOptions {
                 ));
             }
         };
+        self.check_enforceable(port)?;
         protocol
             .check()
             .map_err(|error| OptionsError::TlsSettings {
@@ -205,10 +207,72 @@ impl TlsOptions {
                 common_names: self.allowed_common_names.clone(),
             },
             names_users: self.client_cert_auth,
-            demands: self.client_cert_auth || self.trusted_ca_file.is_some(),
+            demands: self.demands(),
             protocol: protocol.clone(),
             speaks: port.speaks(),
         })
+    }
+
+    fn demands(&self) -> bool {
+        self.client_cert_auth || self.trusted_ca_file.is_some()
+    }
+
+    /// The first flag that restricts who may connect, if one is set.
+    fn restriction(&self, port: Port) -> Option<String> {
+        let (prefix, side) = (port.prefix(), port.side());
+        let flags = [
+            (self.client_cert_auth, prefix, "client-cert-auth"),
+            (self.trusted_ca_file.is_some(), prefix, "trusted-ca-file"),
+            (self.crl_file.is_some(), side, "-crl-file"),
+            (
+                !self.allowed_hostnames.is_empty(),
+                side,
+                "-cert-allowed-hostname",
+            ),
+            (
+                !self.allowed_common_names.is_empty(),
+                side,
+                "-cert-allowed-cn",
+            ),
+        ];
+        let (_, start, end) = flags.into_iter().find(|(is_set, ..)| *is_set)?;
+        Some(format!("--{start}{end}"))
+    }
+
+    /// Fails if a restriction would keep out nobody, or all members.
+    fn check_enforceable(&self, port: Port) -> Result<(), OptionsError> {
+        let Some(flag) = self.restriction(port) else {
+            return Ok(());
+        };
+        let can_prove_itself = self.cert_file.is_some() || self.client_cert_file.is_some();
+        let what = if port == Port::Peers && !can_prove_itself {
+            format!(
+                "{flag} cannot be enforced with --peer-auto-tls, whose certificates no CA has \
+                 signed: remove {flag} to encrypt without authentication, or give \
+                 --peer-cert-file and --peer-key-file; `conclave certs` makes some"
+            )
+        } else if !self.demands() {
+            let prefix = port.prefix();
+            format!(
+                "{flag} needs --{prefix}trusted-ca-file: without it, no certificate is required"
+            )
+        } else {
+            return Ok(());
+        };
+        Err(OptionsError::TlsSettings { what })
+    }
+
+    /// Checks the settings of a port without TLS: unused certificates are harmless, but an ignored
+    /// restriction is not.
+    pub(crate) fn check_unused(&self, port: Port) -> Result<(), OptionsError> {
+        let Some(flag) = self.restriction(port) else {
+            return Ok(());
+        };
+        let what = format!(
+            "{flag} cannot be enforced without TLS: use https in --listen-{}-urls, or remove {flag}",
+            port.side()
+        );
+        Err(OptionsError::TlsSettings { what })
     }
 
     /// What is presented when accepting, and when dialling.
@@ -241,6 +305,11 @@ fn pair(
 }
 
 impl Tls {
+    /// Whether only some of a CA's certificates are accepted.
+    pub(crate) fn has_allowed_names(&self) -> bool {
+        !self.trust.hosts.is_empty() || !self.trust.common_names.is_empty()
+    }
+
     /// Reads the files that were given, so that a start fails before it changes anything.
     pub(crate) fn check_files(&self) -> Result<(), Error> {
         match &self.own {
@@ -292,13 +361,14 @@ impl Tls {
     }
 }
 
-/// Makes a certificate for this server itself, unless there is one that lasts.
+/// Makes a certificate for this server itself, unless there is a usable one that lasts.
 fn make(pair: &Pair, hosts: &[String], days: u32) -> Result<(), Error> {
     let soon = SystemTime::now() + RENEWED_BEFORE;
     let soon = soon.duration_since(UNIX_EPOCH).unwrap_or_default();
     if pair
         .ends_at()
         .is_some_and(|ends_at| ends_at > soon.as_secs().cast_signed())
+        && pair.check().is_ok()
     {
         return Ok(());
     }

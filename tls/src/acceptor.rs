@@ -2,18 +2,27 @@
 
 use std::{io, sync::Arc};
 
-use rustls::{ConfigBuilder, ServerConfig, crypto::CryptoProvider, server::WantsServerCert};
+use rustls::{
+    ConfigBuilder, ServerConfig, WantsVerifier,
+    server::NoServerSessionStorage,
+    sign::{CertifiedKey, SingleCertAndKey},
+};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
-use crate::{Error, Pair, Protocol, Stream, Trust, fresh::Fresh, pem, trust::Verifier};
+use crate::{Error, Pair, Protocol, Stream, Trust, fresh::Fresh, pem, trust::LoadedTrust};
 
 /// The first byte of every TLS connection. No HTTP request begins with it.
 const HANDSHAKE: u8 = 0x16;
 
 /// Does the server's side of handshakes.
 #[derive(Debug)]
-pub struct Acceptor(Fresh<ServerConfig>);
+pub struct Acceptor {
+    builder: ConfigBuilder<ServerConfig, WantsVerifier>,
+    own: Fresh<CertifiedKey>,
+    clients: Option<LoadedTrust>,
+    protocols: Vec<Vec<u8>>,
+}
 
 impl Acceptor {
     /// Presents the certificate of `pair`. If there is a `clients`, every client must present one
@@ -28,21 +37,31 @@ impl Acceptor {
         protocol: Protocol,
         protocols: &[&str],
     ) -> Result<Self, Error> {
-        let mut files = vec![pair.cert.clone(), pair.key.clone()];
-        files.extend(clients.iter().flat_map(Trust::files));
-        let protocols: Vec<Vec<u8>> = protocols
-            .iter()
-            .map(|name| name.as_bytes().to_vec())
-            .collect();
-        // A new configuration also knows no earlier connections, which revoked clients could
-        // resume.
-        let make = move || {
-            let provider = protocol.provider()?;
-            let mut config = config(&pair, clients.as_ref(), &protocol, provider)?;
-            config.alpn_protocols.clone_from(&protocols);
-            Ok(config)
+        let builder = ServerConfig::builder_with_provider(protocol.provider()?)
+            .with_protocol_versions(&protocol.versions())
+            .map_err(|error| Error::Settings(error.to_string()))?;
+        Ok(Self {
+            builder,
+            clients: clients.map(LoadedTrust::new).transpose()?,
+            own: pem::watch(pair)?,
+            protocols: protocols.iter().map(|it| it.as_bytes().to_vec()).collect(),
+        })
+    }
+
+    fn config(&self) -> Arc<ServerConfig> {
+        let builder = self.builder.clone();
+        let algorithms = builder.crypto_provider().signature_verification_algorithms;
+        let builder = match &self.clients {
+            Some(trust) => builder.with_client_cert_verifier(trust.verifier(algorithms)),
+            None => builder.with_no_client_auth(),
         };
-        Fresh::new(files, make).map(Self)
+        let own = SingleCertAndKey::from(self.own.get());
+        let mut config = builder.with_cert_resolver(Arc::new(own));
+        config.alpn_protocols.clone_from(&self.protocols);
+        // A resumed session skips verification, and would outlive the certificates of its chain.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        Arc::new(config)
     }
 
     /// Does a handshake.
@@ -50,7 +69,7 @@ impl Acceptor {
     /// # Errors
     /// Says which rule has refused the client's certificate, or what the client has refused.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<Stream> {
-        let stream = TlsAcceptor::from(self.0.get()).accept(stream).await?;
+        let stream = TlsAcceptor::from(self.config()).accept(stream).await?;
         Ok(Stream::Tls(Box::new(stream.into())))
     }
 }
@@ -70,25 +89,4 @@ pub async fn begins_handshake(stream: &TcpStream) -> io::Result<bool> {
 /// Whether these first bytes of a connection begin a handshake.
 pub fn is_handshake(first: &[u8]) -> bool {
     first.first() == Some(&HANDSHAKE)
-}
-
-fn config(
-    pair: &Pair,
-    clients: Option<&Trust>,
-    protocol: &Protocol,
-    provider: Arc<CryptoProvider>,
-) -> Result<ServerConfig, Error> {
-    let builder = ServerConfig::builder_with_provider(Arc::clone(&provider));
-    let builder = builder
-        .with_protocol_versions(&protocol.versions())
-        .map_err(|error| Error::Settings(error.to_string()))?;
-    let builder: ConfigBuilder<ServerConfig, WantsServerCert> = match clients {
-        Some(trust) => {
-            builder.with_client_cert_verifier(Arc::new(Verifier::new(trust, &provider)?))
-        }
-        None => builder.with_no_client_auth(),
-    };
-    let (certificates, key) = pem::pair(pair)?;
-    let config = builder.with_single_cert(certificates, key);
-    config.map_err(|error| pem::unfit(pair, &error))
 }

@@ -2,7 +2,12 @@
 
 use std::{io, sync::Arc};
 
-use rustls::{ClientConfig, client::danger::ServerCertVerifier, pki_types::ServerName};
+use rustls::{
+    ClientConfig, ConfigBuilder, WantsVerifier,
+    client::{Resumption, danger::ServerCertVerifier},
+    pki_types::ServerName,
+    sign::{CertifiedKey, SingleCertAndKey},
+};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
@@ -10,12 +15,17 @@ use crate::{
     Error, Pair, Protocol, Stream, Trust,
     fresh::Fresh,
     pem,
-    trust::{Anyone, Verifier},
+    trust::{Anyone, LoadedTrust},
 };
 
 /// Does the client's side of handshakes.
 #[derive(Debug)]
-pub struct Connector(Fresh<ClientConfig>);
+pub struct Connector {
+    builder: ConfigBuilder<ClientConfig, WantsVerifier>,
+    own: Option<Fresh<CertifiedKey>>,
+    /// `None` if any server is accepted.
+    servers: Option<LoadedTrust>,
+}
 
 /// Which servers a client accepts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,15 +42,40 @@ impl Connector {
     /// # Errors
     /// If a file cannot be read or used, or for invalid settings.
     pub fn new(pair: Option<Pair>, servers: Servers, protocol: Protocol) -> Result<Self, Error> {
-        let mut files = Vec::new();
-        if let Some(pair) = &pair {
-            files.extend([pair.cert.clone(), pair.key.clone()]);
-        }
-        if let Servers::Trusted(trust) = &servers {
-            files.extend(trust.files());
-        }
-        let make = move || config(pair.as_ref(), &servers, &protocol);
-        Fresh::new(files, make).map(Self)
+        let builder = ClientConfig::builder_with_provider(protocol.provider()?)
+            .with_protocol_versions(&protocol.versions())
+            .map_err(|error| Error::Settings(error.to_string()))?;
+        let servers = match servers {
+            Servers::Trusted(trust) => Some(LoadedTrust::new(trust)?),
+            Servers::Any => None,
+        };
+        let own = pair.map(pem::watch).transpose()?;
+        Ok(Self {
+            builder,
+            own,
+            servers,
+        })
+    }
+
+    fn config(&self) -> ClientConfig {
+        let builder = self.builder.clone();
+        let algorithms = builder.crypto_provider().signature_verification_algorithms;
+        let verifier: Arc<dyn ServerCertVerifier> = match &self.servers {
+            Some(trust) => trust.verifier(algorithms),
+            None => Arc::new(Anyone(algorithms)),
+        };
+        let builder = builder
+            .dangerous()
+            .with_custom_certificate_verifier(verifier);
+        let mut config = match &self.own {
+            Some(own) => {
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own.get())))
+            }
+            None => builder.with_no_client_auth(),
+        };
+        // A resumed session skips verification, and would outlive the server's certificate.
+        config.resumption = Resumption::disabled();
+        config
     }
 
     /// Does a handshake with the server that was dialled as `host`, a name or an IP address.
@@ -50,32 +85,9 @@ impl Connector {
     /// Says which rule has refused the server's certificate, or what the server has refused.
     pub async fn connect(&self, host: &str, stream: TcpStream, speaks: &str) -> io::Result<Stream> {
         let host = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        let mut config = ClientConfig::clone(&self.0.get());
+        let mut config = self.config();
         config.alpn_protocols = vec![speaks.as_bytes().to_vec()];
         let connecting = TlsConnector::from(Arc::new(config)).connect(host, stream);
         Ok(Stream::Tls(Box::new(connecting.await?.into())))
     }
-}
-
-fn config(
-    pair: Option<&Pair>,
-    servers: &Servers,
-    protocol: &Protocol,
-) -> Result<ClientConfig, Error> {
-    let provider = protocol.provider()?;
-    let verifier: Arc<dyn ServerCertVerifier> = match servers {
-        Servers::Trusted(trust) => Arc::new(Verifier::new(trust, &provider)?),
-        Servers::Any => Arc::new(Anyone(Arc::clone(&provider))),
-    };
-    let builder = ClientConfig::builder_with_provider(provider)
-        .with_protocol_versions(&protocol.versions())
-        .map_err(|error| Error::Settings(error.to_string()))?
-        .dangerous()
-        .with_custom_certificate_verifier(verifier);
-    let Some(pair) = pair else {
-        return Ok(builder.with_no_client_auth());
-    };
-    let (certificates, key) = pem::pair(pair)?;
-    let config = builder.with_client_auth_cert(certificates, key);
-    config.map_err(|error| pem::unfit(pair, &error))
 }

@@ -2,8 +2,28 @@
 
 use std::{error::Error, io};
 
-use rustls::{AlertDescription, CertificateError, Error as RustlsError, pki_types::UnixTime};
-use x509_parser::time::ASN1Time;
+use rustls::{
+    AlertDescription, CertificateError, Error as RustlsError, OtherError, pki_types::UnixTime,
+};
+use x509_parser::{prelude::X509Certificate, time::ASN1Time};
+
+use crate::Names;
+
+/// Rejects the other side's certificate for a reason that [`explain`] returns.
+pub(crate) fn rejected(reason: &str) -> RustlsError {
+    let reason: Box<dyn Error + Send + Sync> = reason.into();
+    CertificateError::Other(OtherError(reason.into())).into()
+}
+
+/// Rejects a certificate, and says how to issue one that is accepted.
+pub(crate) fn reissue(certificate: &X509Certificate<'_>, fault: &str, fix: &str) -> RustlsError {
+    // The name may come from anybody, and ends up in logs and terminals.
+    let name = Names::of(certificate).common_name.unwrap_or_default();
+    let name = name.escape_debug().to_string();
+    rejected(&format!(
+        "the certificate `CN={name:.64}` {fault:.300}; reissue it {fix}"
+    ))
+}
 
 /// Why TLS has ended a connection; `None` if this error has another cause.
 ///

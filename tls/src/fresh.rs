@@ -19,10 +19,12 @@ pub(crate) struct Fresh<T> {
 struct Newest<T> {
     value: Arc<T>,
     stamps: Vec<Option<Stamp>>,
+    /// The last read failed, maybe only for lack of a file descriptor.
+    needs_retry: bool,
 }
 
-/// What changes with the content of a file: its time, size and place on the disk. `None` if there
-/// is no file.
+/// What changes with the content or the permissions of a file. The time is that of the last status
+/// change, since tools such as `cp -p` preserve the modification time.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Stamp {
     seconds: i64,
@@ -42,7 +44,11 @@ impl<T> Fresh<T> {
         Ok(Self {
             files,
             make: Box::new(make),
-            newest: Mutex::new(Newest { value, stamps }),
+            newest: Mutex::new(Newest {
+                value,
+                stamps,
+                needs_retry: false,
+            }),
         })
     }
 
@@ -52,12 +58,16 @@ impl<T> Fresh<T> {
         // Taken before the files are read: if one changes meanwhile, the next call reads it again.
         let stamps = stamps(&self.files);
         let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
-        if newest.stamps != stamps {
-            match (self.make)() {
+        let has_changed = newest.stamps != stamps;
+        if has_changed || newest.needs_retry {
+            let made = (self.make)();
+            newest.needs_retry = matches!(made, Err(Error::Read { .. }));
+            match made {
                 Ok(value) => {
                     newest.value = Arc::new(value);
                     tracing::info!(files = ?self.files, "TLS goes on with changed files");
                 }
+                Err(_) if !has_changed => {}
                 Err(error) => {
                     tracing::warn!(%error, "TLS goes on with what the files had before");
                 }
@@ -72,8 +82,8 @@ fn stamps(files: &[PathBuf]) -> Vec<Option<Stamp>> {
     let stamp = |file: &PathBuf| {
         let file = fs::metadata(file).ok()?;
         Some(Stamp {
-            seconds: file.mtime(),
-            nanoseconds: file.mtime_nsec(),
+            seconds: file.ctime(),
+            nanoseconds: file.ctime_nsec(),
             size: file.size(),
             inode: file.ino(),
         })

@@ -15,8 +15,15 @@ use rcgen::{
 use rustls::pki_types::ServerName;
 use time::{Duration, OffsetDateTime};
 
-use crate::{Error, Pair, pem::unusable};
+use crate::{
+    Error, Pair,
+    pem::{self, unusable},
+};
 
+/// The organization in the subject of every certificate that is made here.
+pub const ORGANIZATION: &str = "conclave";
+/// The common name in `server.pem` of `conclave certs`.
+pub const SERVER_NAME: &str = "server";
 /// A certificate is valid from this long ago, since clocks differ.
 const BACKDATED: Duration = Duration::hours(1);
 
@@ -63,9 +70,15 @@ impl Authority {
             let certificate = params.self_signed(&key).map_err(cannot_sign)?;
             write_pair(pair, &certificate.pem(), &key)?;
         }
-        let key = KeyPair::from_pem(&text(&pair.key)?);
+        let chain = pem::pair(pair)?.cert;
+        let now = OffsetDateTime::now_utc().unix_timestamp();
+        if pair.ends_at().is_some_and(|ends_at| ends_at < now) {
+            let what = "the CA has expired; create a new one in an empty directory";
+            return Err(unusable(&pair.cert, what.to_owned()));
+        }
+        let key = KeyPair::try_from(&pem::key(&pair.key)?);
         let key = key.map_err(|error| unusable(&pair.key, error.to_string()))?;
-        let issuer = Issuer::from_ca_cert_pem(&text(&pair.cert)?, key);
+        let issuer = Issuer::from_ca_cert_der(&chain[0], key);
         let issuer = issuer.map_err(|error| unusable(&pair.cert, error.to_string()))?;
         Ok(Self(issuer))
     }
@@ -114,7 +127,7 @@ fn params(subject: &Subject<'_>) -> Result<CertificateParams, Error> {
     params.distinguished_name = DistinguishedName::new();
     params
         .distinguished_name
-        .push(DnType::OrganizationName, "conclave");
+        .push(DnType::OrganizationName, ORGANIZATION);
     params
         .distinguished_name
         .push(DnType::CommonName, subject.name);
@@ -152,13 +165,6 @@ fn remove(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed,
     }
-}
-
-fn text(path: &Path) -> Result<String, Error> {
-    fs::read_to_string(path).map_err(|cause| Error::Read {
-        path: path.to_owned(),
-        cause,
-    })
 }
 
 fn cannot_sign(error: rcgen::Error) -> Error {

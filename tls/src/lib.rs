@@ -4,24 +4,34 @@
 //! - [`Acceptor`] and [`Connector`] do the handshakes of the two sides. Both re-read their files
 //!   when these have changed, so that no certificate needs a restart;
 //! - [`Stream`] is a connection with or without TLS;
+//! - `trust` verifies the other side: `chain` searches a path to the `roots`, with the checks of
+//!   `certificate`, `signature`, `constraints` and `revocation`; [`Names`] says who it is;
 //! - `issue` makes certificates.
 
 mod acceptor;
+mod certificate;
+mod chain;
 mod connector;
+mod constraints;
 mod explain;
 mod fresh;
 #[cfg(feature = "issue")]
 pub mod issue;
+mod names;
 mod pem;
 mod protocol;
+mod revocation;
+mod roots;
+mod signature;
 mod stream;
 mod trust;
 
-use std::{io, net::IpAddr, path::PathBuf};
+use std::{io, path::PathBuf};
 
 pub use acceptor::{Acceptor, begins_handshake, is_handshake};
 pub use connector::{Connector, Servers};
 pub use explain::explain;
+pub use names::Names;
 pub use protocol::{Protocol, Version};
 pub use stream::Stream;
 pub use trust::Trust;
@@ -46,11 +56,25 @@ impl Pair {
     /// The host names and IP addresses that the certificate is for; none if there is none.
     pub fn hosts(&self) -> Vec<String> {
         let hosts = |certificate: &X509Certificate<'_>| {
-            let names = certificate.subject_alternative_name().ok()??;
-            let names = names.value.general_names.iter();
-            Some(names.filter_map(host).collect())
+            names::alternative_names(certificate)
+                .iter()
+                .filter_map(host)
+                .collect()
         };
-        self.read(hosts).flatten().unwrap_or_default()
+        self.read(hosts).unwrap_or_default()
+    }
+
+    /// The names in the certificate; `None` if it cannot be read.
+    pub fn names(&self) -> Option<Names> {
+        self.read(Names::of)
+    }
+
+    /// Checks that both files can be used, and that the key belongs to the certificate.
+    ///
+    /// # Errors
+    /// Names the file and what is wrong with it.
+    pub fn check(&self) -> Result<(), Error> {
+        pem::pair(self).map(drop)
     }
 
     fn read<T>(&self, read: impl FnOnce(&X509Certificate<'_>) -> T) -> Option<T> {
@@ -63,11 +87,7 @@ impl Pair {
 fn host(name: &GeneralName<'_>) -> Option<String> {
     match name {
         GeneralName::DNSName(name) => Some((*name).to_owned()),
-        GeneralName::IPAddress(bytes) => {
-            let v4 = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
-            let address = v4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from));
-            Some(address.ok()?.to_string())
-        }
+        GeneralName::IPAddress(bytes) => Some(names::ip(bytes)?.to_string()),
         _ => None,
     }
 }

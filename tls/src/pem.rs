@@ -6,12 +6,17 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use rustls::pki_types::{
-    CertificateDer, CertificateRevocationListDer, PrivateKeyDer,
-    pem::{self, PemObject},
+use rustls::{
+    crypto::aws_lc_rs::sign::any_supported_type,
+    pki_types::{
+        CertificateDer, CertificateRevocationListDer, PrivateKeyDer,
+        pem::{self, PemObject},
+    },
+    sign::CertifiedKey,
 };
+use x509_parser::prelude::X509Certificate;
 
-use crate::{Error, Pair};
+use crate::{Error, Pair, certificate::parse, fresh::Fresh, signature::SUPPORTED_KEYS};
 
 /// More than the bundles of all public authorities have.
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -19,50 +24,65 @@ const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// The first byte of a certificate or list that is not in PEM.
 const DER: u8 = 0x30;
 
-pub(crate) fn pair(
-    pair: &Pair,
-) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), Error> {
-    let bytes = read(&pair.key)?;
-    let key = PrivateKeyDer::from_pem_slice(&bytes).map_err(|error| {
-        let is_encrypted = bytes.windows(9).any(|word| word == b"ENCRYPTED");
-        unusable(
-            &pair.key,
-            match error {
-                pem::Error::NoItemsFound if is_encrypted => {
-                    "the key is encrypted; decrypt it with `openssl pkey`".to_owned()
-                }
-                pem::Error::NoItemsFound => "there is no private key in PEM format".to_owned(),
-                error => error.to_string(),
-            },
-        )
+/// Loads a pair now, and again when one of its files changes.
+pub(crate) fn watch(files: Pair) -> Result<Fresh<CertifiedKey>, Error> {
+    Fresh::new(vec![files.cert.clone(), files.key.clone()], move || {
+        pair(&files)
+    })
+}
+
+pub(crate) fn pair(pair: &Pair) -> Result<CertifiedKey, Error> {
+    let key = any_supported_type(&key(&pair.key)?).map_err(|_| {
+        let what = format!(
+            "the key is damaged or unsupported; reissue the certificate for a key that is {SUPPORTED_KEYS}"
+        );
+        unusable(&pair.key, what)
     })?;
-    let certificates = certificates(&pair.cert)?;
-    warn_of_end(pair);
-    Ok((certificates, key))
+    let chain = certificates(&pair.cert)?;
+    let damaged = |_| unusable(&pair.cert, "the certificate is damaged".to_owned());
+    let leaf = parse(&chain[0]).map_err(damaged)?;
+    if key.public_key().as_deref() != Some(leaf.public_key().raw) {
+        let what = format!("{} is not its key", pair.key.display());
+        return Err(unusable(&pair.cert, what));
+    }
+    warn_of_expiry(&pair.cert, &leaf);
+    Ok(CertifiedKey::new(chain, key))
 }
 
-/// Why TLS cannot use a certificate with its key.
-pub(crate) fn unfit(pair: &Pair, error: &rustls::Error) -> Error {
-    let what = match error {
-        rustls::Error::InconsistentKeys(_) => {
-            format!("{} is not its key", pair.key.display())
+pub(crate) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
+    let bytes = read(path)?;
+    PrivateKeyDer::from_pem_slice(&bytes).map_err(|error| {
+        let is_encrypted = bytes.windows(9).any(|word| word == b"ENCRYPTED");
+        let what = match error {
+            _ if is_encrypted => "the key is encrypted; decrypt it with `openssl pkey`",
+            pem::Error::NoItemsFound => "there is no private key in PEM format",
+            error => describe(&error),
+        };
+        unusable(path, what.to_owned())
+    })
+}
+
+/// The parser's own messages quote the file, and any file may contain a private key.
+fn describe(error: &pem::Error) -> &'static str {
+    match error {
+        pem::Error::MissingSectionEnd { .. } | pem::Error::IllegalSectionStart { .. } => {
+            "invalid PEM: BEGIN and END must each be on a line of their own; check for lost line \
+             breaks or a truncated file"
         }
-        error => error.to_string(),
-    };
-    unusable(&pair.cert, what)
+        _ => "invalid PEM: the text between BEGIN and END is damaged",
+    }
 }
 
-/// Nobody accepts a certificate that has ended, and only the others say why.
-fn warn_of_end(pair: &Pair) {
+/// Without this, only the other side's log would show that a certificate has expired.
+pub(crate) fn warn_of_expiry(path: &Path, certificate: &X509Certificate<'_>) {
     const SOON: i64 = 7 * 24 * 60 * 60;
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let now = now.map_or(0, |now| now.as_secs().cast_signed());
-    let left = pair.ends_at().map(|ends_at| ends_at - now);
-    let cert = pair.cert.display();
-    match left {
-        Some(..=0) => tracing::warn!(%cert, "the certificate has ended: nobody accepts it"),
-        Some(left @ 1..=SOON) => {
-            tracing::warn!(%cert, hours = left / 3600, "the certificate ends soon");
+    let (cert, subject) = (path.display(), certificate.subject());
+    match certificate.validity().not_after.timestamp() - now {
+        ..=0 => tracing::warn!(%cert, %subject, "the certificate has expired: renew it"),
+        left @ 1..=SOON => {
+            tracing::warn!(%cert, %subject, hours = left / 3600, "the certificate expires soon");
         }
         _ => {}
     }
@@ -73,7 +93,7 @@ pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
     all(path, "there is no certificate in PEM format")
 }
 
-/// A file has either lists in PEM, or one without it.
+/// A file has its lists either in PEM or in DER.
 pub(crate) fn revocation_lists(
     path: &Path,
 ) -> Result<Vec<CertificateRevocationListDer<'static>>, Error> {
@@ -89,12 +109,16 @@ fn all<T: PemObject>(path: &Path, none: &str) -> Result<Vec<T>, Error> {
     let items: Result<Vec<T>, _> = T::pem_slice_iter(&bytes).collect();
     match items {
         Ok(items) if items.is_empty() => Err(unusable(path, none.to_owned())),
-        items => items.map_err(|error| unusable(path, error.to_string())),
+        items => items.map_err(|error| unusable(path, describe(&error).to_owned())),
     }
 }
 
 /// Reads a file, and removes what editors and other systems add around the lines.
 fn read(path: &Path) -> Result<Vec<u8>, Error> {
+    if path.to_string_lossy().contains("-----BEGIN") {
+        let what = "a TLS setting contains PEM text; it must be the path of a file";
+        return Err(Error::Settings(what.to_owned()));
+    }
     let failed = |cause| Error::Read {
         path: path.to_owned(),
         cause,

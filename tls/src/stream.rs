@@ -6,13 +6,13 @@ use std::{
     task::{Context, Poll},
 };
 
-use rustls::pki_types::CertificateDer;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
 };
 use tokio_rustls::TlsStream;
-use x509_parser::prelude::{FromDer as _, X509Certificate};
+
+use crate::Names;
 
 /// A connection with or without TLS.
 #[derive(Debug)]
@@ -38,17 +38,16 @@ impl Stream {
 
     /// The common name in the certificate of the other side, which was verified.
     pub fn common_name(&self) -> Option<String> {
+        self.names()?.common_name
+    }
+
+    /// The names in the certificate of the other side, if it presented one.
+    pub fn names(&self) -> Option<Names> {
         let Self::Tls(stream) = self else {
             return None;
         };
-        common_name(stream.get_ref().1.peer_certificates()?.first()?)
+        Names::from_der(stream.get_ref().1.peer_certificates()?.first()?)
     }
-}
-
-pub(crate) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
-    let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
-    let name = certificate.subject().iter_common_name().next()?.as_str();
-    name.ok().map(str::to_owned)
 }
 
 macro_rules! each {

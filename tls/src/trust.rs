@@ -1,32 +1,26 @@
 //! Whose certificates are accepted.
 
-use std::{error::Error as StdError, fmt, path::PathBuf, sync::Arc};
+use std::{path::PathBuf, sync::Arc};
 
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error as RustlsError, OtherError,
-    RootCertStore, SignatureScheme,
-    client::{
-        WebPkiServerVerifier,
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        verify_server_name,
-    },
-    crypto::CryptoProvider,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error as RustlsError,
+    SignatureScheme,
+    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    crypto::WebPkiSupportedAlgorithms,
     pki_types::{CertificateDer, ServerName, UnixTime},
-    server::{
-        ParsedCertificate, WebPkiClientVerifier,
-        danger::{ClientCertVerified, ClientCertVerifier},
-    },
-};
-use x509_parser::{
-    prelude::{FromDer as _, X509Certificate},
-    revocation_list::CertificateRevocationList,
-    time::ASN1Time,
+    server::danger::{ClientCertVerified, ClientCertVerifier},
 };
 
 use crate::{
-    Error,
-    pem::{self, unusable},
-    stream::common_name,
+    Error, Names,
+    certificate::{Usage, parse},
+    chain::Search,
+    explain::{reissue, rejected},
+    fresh::Fresh,
+    pem,
+    revocation::Revoked,
+    roots::Roots,
+    signature,
 };
 
 /// Whose certificates a side accepts. The default trusts the authorities of the system.
@@ -35,7 +29,7 @@ pub struct Trust {
     /// Certificates of authorities, as PEM; `None` for those of the system. A certificate that is
     /// itself in the file is accepted, too, although no authority has signed it.
     pub authorities: Option<PathBuf>,
-    /// Revocation lists of these authorities, as PEM or one as DER. Their dates and signatures are
+    /// Revocation lists of these authorities, as PEM or DER. Their dates and signatures are
     /// not checked, since whoever can write the file can also empty it.
     pub revoked: Option<PathBuf>,
     /// If there are any, a certificate must be valid for one of these host names.
@@ -45,175 +39,111 @@ pub struct Trust {
 }
 
 impl Trust {
-    pub(crate) fn files(&self) -> impl Iterator<Item = PathBuf> {
-        [&self.authorities, &self.revoked]
-            .into_iter()
-            .flatten()
-            .cloned()
+    /// Whether both have a CA file, and some certificate is in both files.
+    pub fn shares_ca_with(&self, other: &Self) -> bool {
+        let [own, other] = [self, other].map(|trust| {
+            let read = trust.authorities.as_deref().map(pem::certificates);
+            read.and_then(Result::ok).unwrap_or_default()
+        });
+        own.iter().any(|it| other.contains(it))
+    }
+}
+
+/// A [`Trust`] with the contents of its files. Each file is reloaded by itself, so that a broken one
+/// does not hold back a change to another.
+#[derive(Debug)]
+pub(crate) struct LoadedTrust {
+    trust: Arc<Trust>,
+    roots: Fresh<Roots>,
+    revoked: Option<Fresh<Revoked>>,
+}
+
+impl LoadedTrust {
+    pub(crate) fn new(trust: Trust) -> Result<Self, Error> {
+        for host in &trust.hosts {
+            ServerName::try_from(host.strip_prefix("*.").unwrap_or(host))
+                .map_err(|_| Error::Settings(format!("`{host}` is no host name")))?;
+        }
+        let ca_file = trust.authorities.clone();
+        let files = Vec::from_iter(ca_file.clone());
+        let watch_crl =
+            |path: PathBuf| Fresh::new(vec![path.clone()], move || Revoked::load(&path));
+        Ok(Self {
+            roots: Fresh::new(files, move || Roots::load(ca_file.as_deref()))?,
+            revoked: trust.revoked.clone().map(watch_crl).transpose()?,
+            trust: Arc::new(trust),
+        })
+    }
+
+    /// A verifier for one handshake, with the files as they are now.
+    pub(crate) fn verifier(&self, algorithms: WebPkiSupportedAlgorithms) -> Arc<Verifier> {
+        Arc::new(Verifier {
+            trust: Arc::clone(&self.trust),
+            roots: self.roots.get(),
+            revoked: self.revoked.as_ref().map(Fresh::get).unwrap_or_default(),
+            algorithms,
+        })
     }
 }
 
 /// Verifies the certificates of the other side.
 #[derive(Debug)]
 pub(crate) struct Verifier {
-    servers: Arc<WebPkiServerVerifier>,
-    clients: Arc<dyn ClientCertVerifier>,
-    rules: Rules,
-}
-
-/// What is checked beyond the chain from an authority to the certificate.
-#[derive(Debug)]
-struct Rules {
-    /// The certificates that are trusted by themselves.
-    known: Vec<CertificateDer<'static>>,
-    revoked: Vec<Revoked>,
-    hosts: Vec<ServerName<'static>>,
-    common_names: Vec<String>,
-}
-
-/// A certificate that its authority has revoked. Two authorities may use the same serial number.
-#[derive(Debug, PartialEq, Eq)]
-struct Revoked {
-    issuer: String,
-    serial: Vec<u8>,
+    trust: Arc<Trust>,
+    roots: Arc<Roots>,
+    revoked: Arc<Revoked>,
+    algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl Verifier {
-    pub(crate) fn new(trust: &Trust, provider: &Arc<CryptoProvider>) -> Result<Self, Error> {
-        let known = match &trust.authorities {
-            Some(path) => pem::certificates(path)?,
-            None => rustls_native_certs::load_native_certs().certs,
-        };
-        let mut roots = RootCertStore::empty();
-        let (added, ignored) = roots.add_parsable_certificates(known.iter().cloned());
-        if added == 0 {
-            return Err(match &trust.authorities {
-                Some(path) => unusable(path, format!("none of {ignored} certificates is valid")),
-                None => Error::Settings(
-                    "this system has no list of authorities: name a file with them".to_owned(),
-                ),
-            });
-        }
-        let roots = Arc::new(roots);
-        let invalid =
-            |error: rustls::server::VerifierBuilderError| Error::Settings(error.to_string());
-        let servers =
-            WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(provider));
-        let clients = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(provider));
-        let hosts = trust.hosts.iter().map(|host| {
-            ServerName::try_from(host.clone())
-                .map_err(|_| Error::Settings(format!("`{host}` is no host name")))
-        });
-        Ok(Self {
-            servers: servers.build().map_err(invalid)?,
-            clients: clients.build().map_err(invalid)?,
-            rules: Rules {
-                known: match trust.authorities {
-                    Some(_) => known,
-                    None => Vec::new(),
-                },
-                revoked: revoked(trust)?,
-                hosts: hosts.collect::<Result<_, _>>()?,
-                common_names: trust.common_names.clone(),
-            },
-        })
-    }
-}
-
-fn revoked(trust: &Trust) -> Result<Vec<Revoked>, Error> {
-    let Some(path) = &trust.revoked else {
-        return Ok(Vec::new());
-    };
-    let mut revoked = Vec::new();
-    for list in pem::revocation_lists(path)? {
-        // Version 1 has to be accepted as well, which the verifier of rustls refuses.
-        let (_, list) = CertificateRevocationList::from_der(&list)
-            .map_err(|error| unusable(path, format!("no valid revocation list: {error}")))?;
-        let issuer = list.issuer().to_string();
-        revoked.extend(list.iter_revoked_certificates().map(|entry| Revoked {
-            issuer: issuer.clone(),
-            serial: entry.raw_serial().to_vec(),
-        }));
-    }
-    Ok(revoked)
-}
-
-impl Rules {
-    /// Whether the certificate is trusted by itself. Fails if it is not valid now.
-    fn is_known(&self, leaf: &CertificateDer<'_>, now: UnixTime) -> Result<bool, RustlsError> {
-        if !self.known.contains(leaf) {
-            return Ok(false);
-        }
-        let validity = parse(leaf)?.validity().clone();
-        let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        match ASN1Time::from_timestamp(now) {
-            Ok(now) if now > validity.not_after => Err(CertificateError::Expired.into()),
-            Ok(now) if now < validity.not_before => Err(CertificateError::NotValidYet.into()),
-            _ => Ok(true),
-        }
-    }
-
-    /// Applies the rules to a certificate whose chain is valid.
-    fn check(
+    /// Returns the names of the leaf if it is accepted.
+    fn verify(
         &self,
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-    ) -> Result<(), RustlsError> {
-        if !self.revoked.is_empty() {
-            for certificate in [leaf].into_iter().chain(intermediates) {
-                let certificate = parse(certificate)?;
-                let entry = Revoked {
-                    issuer: certificate.issuer().to_string(),
-                    serial: certificate.raw_serial().to_vec(),
-                };
-                if self.revoked.contains(&entry) {
-                    return Err(CertificateError::Revoked.into());
-                }
-            }
+        usage: Usage,
+        now: UnixTime,
+    ) -> Result<Names, RustlsError> {
+        let leaf = parse(leaf)?;
+        let intermediates: Result<Vec<_>, _> = intermediates.iter().map(|it| parse(it)).collect();
+        let search = Search {
+            roots: &self.roots,
+            revoked: &self.revoked,
+            intermediates: &intermediates?,
+            algorithms: &self.algorithms,
+            usage,
+            now,
+        };
+        search.verify(&leaf)?;
+        let names = Names::of(&leaf);
+        self.check_allowed(&names)?;
+        Ok(names)
+    }
+
+    fn check_allowed(&self, names: &Names) -> Result<(), RustlsError> {
+        let Trust {
+            hosts,
+            common_names,
+            ..
+        } = &*self.trust;
+        if !hosts.is_empty() && !hosts.iter().any(|host| names.covers(host)) {
+            return Err(rejected(
+                "the certificate is valid for none of the allowed hosts",
+            ));
         }
-        if !self.hosts.is_empty() {
-            let parsed = ParsedCertificate::try_from(leaf)?;
-            let fits = |host| verify_server_name(&parsed, host).is_ok();
-            if !self.hosts.iter().any(fits) {
-                return Err(refused(
-                    "the certificate is valid for none of the allowed hosts",
-                ));
-            }
-        }
-        if !self.common_names.is_empty() {
-            let name = common_name(leaf).unwrap_or_default();
-            if !self.common_names.contains(&name) {
-                return Err(refused(format!("the common name `{name}` is not allowed")));
-            }
+        let name = names.common_name.clone().unwrap_or_default();
+        if !common_names.is_empty() && !common_names.contains(&name) {
+            return Err(rejected(&format!(
+                "the common name `{name}` is not allowed"
+            )));
         }
         Ok(())
     }
 }
 
-fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, RustlsError> {
-    let parsed = X509Certificate::from_der(certificate);
-    let (_, certificate) = parsed.map_err(|_| CertificateError::BadEncoding)?;
-    Ok(certificate)
-}
-
-fn refused(reason: impl Into<String>) -> RustlsError {
-    CertificateError::Other(OtherError(Arc::new(NotAllowed(reason.into())))).into()
-}
-
-#[derive(Debug)]
-struct NotAllowed(String);
-
-impl fmt::Display for NotAllowed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl StdError for NotAllowed {}
-
 impl ClientCertVerifier for Verifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.clients.root_hint_subjects()
+        self.roots.subjects()
     }
 
     fn verify_client_cert(
@@ -222,10 +152,7 @@ impl ClientCertVerifier for Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, RustlsError> {
-        if !self.rules.is_known(leaf, now)? {
-            self.clients.verify_client_cert(leaf, intermediates, now)?;
-        }
-        self.rules.check(leaf, intermediates)?;
+        self.verify(leaf, intermediates, Usage::Client, now)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -235,8 +162,7 @@ impl ClientCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, RustlsError> {
-        self.clients
-            .verify_tls12_signature(message, certificate, signed)
+        signature::check_tls12(message, certificate, signed, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -245,12 +171,11 @@ impl ClientCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, RustlsError> {
-        self.clients
-            .verify_tls13_signature(message, certificate, signed)
+        signature::check_tls13(message, certificate, signed, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.clients.supported_verify_schemes()
+        self.algorithms.supported_schemes()
     }
 }
 
@@ -260,17 +185,23 @@ impl ServerCertVerifier for Verifier {
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         host: &ServerName<'_>,
-        ocsp: &[u8],
+        _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, RustlsError> {
-        if self.rules.is_known(leaf, now)? {
-            verify_server_name(&ParsedCertificate::try_from(leaf)?, host)?;
-        } else {
-            self.servers
-                .verify_server_cert(leaf, intermediates, host, ocsp, now)?;
+        let names = self.verify(leaf, intermediates, Usage::Server, now)?;
+        if names.covers(&host.to_str()) {
+            return Ok(ServerCertVerified::assertion());
         }
-        self.rules.check(leaf, intermediates)?;
-        Ok(ServerCertVerified::assertion())
+        let (expected, presented) = (host.to_owned(), names.hosts());
+        if presented.is_empty() {
+            let fix = format!("with {} in subjectAltName", host.to_str());
+            return Err(reissue(&parse(leaf)?, "names no host", &fix));
+        }
+        Err(CertificateError::NotValidForNameContext {
+            expected,
+            presented,
+        }
+        .into())
     }
 
     fn verify_tls12_signature(
@@ -279,8 +210,7 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, RustlsError> {
-        self.servers
-            .verify_tls12_signature(message, certificate, signed)
+        signature::check_tls12(message, certificate, signed, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -289,18 +219,17 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, RustlsError> {
-        self.servers
-            .verify_tls13_signature(message, certificate, signed)
+        signature::check_tls13(message, certificate, signed, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.servers.supported_verify_schemes()
+        self.algorithms.supported_schemes()
     }
 }
 
 /// Accepts every certificate, and only checks that the other side has its key.
 #[derive(Debug)]
-pub(crate) struct Anyone(pub(crate) Arc<CryptoProvider>);
+pub(crate) struct Anyone(pub(crate) WebPkiSupportedAlgorithms);
 
 impl ServerCertVerifier for Anyone {
     fn verify_server_cert(
@@ -320,8 +249,7 @@ impl ServerCertVerifier for Anyone {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, RustlsError> {
-        let algorithms = &self.0.signature_verification_algorithms;
-        rustls::crypto::verify_tls12_signature(message, certificate, signed, algorithms)
+        signature::check_tls12(message, certificate, signed, &self.0)
     }
 
     fn verify_tls13_signature(
@@ -330,11 +258,10 @@ impl ServerCertVerifier for Anyone {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, RustlsError> {
-        let algorithms = &self.0.signature_verification_algorithms;
-        rustls::crypto::verify_tls13_signature(message, certificate, signed, algorithms)
+        signature::check_tls13(message, certificate, signed, &self.0)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
+        self.0.supported_schemes()
     }
 }

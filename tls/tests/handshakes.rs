@@ -9,18 +9,28 @@
 use std::{
     fs,
     path::{Path, PathBuf},
-    sync::atomic::{AtomicU32, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
 };
 
 use conclave_tls::{Acceptor, Connector, Pair, Protocol, Servers, Stream, Trust, Version, explain};
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair,
-    SerialNumber, date_time_ymd,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, SerialNumber, date_time_ymd,
+};
+use rustls::{
+    ClientConfig, HandshakeKind, RootCertStore, ServerConfig, SupportedProtocolVersion,
+    crypto::aws_lc_rs::{default_provider, sign::any_supported_type},
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
+    sign::{CertifiedKey, SingleCertAndKey},
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
 };
+use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 /// A revocation list of version 1, as `openssl ca -gencrl` makes it by default. It revokes number 42
 /// of the authority `revokes`.
@@ -117,25 +127,30 @@ fn connector(pair: Option<&Pair>, authorities: &Path) -> Connector {
     Connector::new(pair.cloned(), servers, Protocol::default()).unwrap()
 }
 
+async fn sockets() -> (TcpStream, TcpStream) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let dialled = TcpStream::connect(listener.local_addr().unwrap());
+    let (dialled, accepted) = tokio::join!(dialled, listener.accept());
+    (dialled.unwrap(), accepted.unwrap().0)
+}
+
 /// What each side says of a connection: the common name that the server sees, or why there is none.
 async fn meet(
     acceptor: &Acceptor,
     connector: &Connector,
     host: &str,
 ) -> (Result<String, String>, Result<(), String>) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let dialled = TcpStream::connect(listener.local_addr().unwrap());
-    let (dialled, accepted) = tokio::join!(dialled, listener.accept());
+    let (dialled, accepted) = sockets().await;
     let words = |error: std::io::Error| explain(&error).unwrap_or_else(|| error.to_string());
     let server = async {
-        let mut stream = acceptor.accept(accepted.unwrap().0).await.map_err(words)?;
+        let mut stream = acceptor.accept(accepted).await.map_err(words)?;
         assert_eq!(stream.protocol(), Some(&b"x"[..]));
         stream.write_all(b"hi").await.map_err(words)?;
         stream.flush().await.map_err(words)?;
         Ok(stream.common_name().unwrap_or_default())
     };
     let client = async {
-        let mut stream = connector.connect(host, dialled.unwrap(), "x").await;
+        let mut stream = connector.connect(host, dialled, "x").await;
         let stream: &mut Stream = stream
             .as_mut()
             .map_err(|error| explain(error).unwrap_or_else(|| error.to_string()))?;
@@ -332,4 +347,229 @@ fn unusable_files_are_named_with_the_reason() {
         key,
     };
     Acceptor::new(pair, None, Protocol::default(), &[]).unwrap();
+}
+
+#[test]
+fn errors_never_quote_a_private_key() {
+    let files = Files::new();
+    let good = files.signed(&Authority::new("own"), "good", |_| ());
+    let text = fs::read_to_string(&good.key).unwrap();
+    let headers = "-\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\n";
+    for (key, reason) in [
+        (files.write("a", &text.replace('\n', "\\n")), "line breaks"),
+        (files.write("b", &text.replace('\n', " ")), "line breaks"),
+        (files.write("c", &text[..100]), "truncated"),
+        (
+            files.write("d", &text.replacen("-\n", headers, 1)),
+            "is encrypted",
+        ),
+        (PathBuf::from(&text), "path of a file"),
+    ] {
+        let as_key = Pair {
+            key: key.clone(),
+            ..good.clone()
+        };
+        let as_cert = Pair {
+            cert: key,
+            ..good.clone()
+        };
+        let errors = [as_key, as_cert].map(|pair| pair.check().unwrap_err().to_string());
+        assert!(errors[0].contains(reason), "{errors:?}");
+        let (secret, errors) = (&text[30..40], errors.concat());
+        let decimal = format!("{:?}", secret.as_bytes()).replace(['[', ']'], "");
+        assert!(
+            !errors.contains(secret) && !errors.contains(&decimal),
+            "{errors}"
+        );
+    }
+}
+
+/// Presents a certificate without checking that it is valid or matches the key.
+fn presenting(certificate: Vec<u8>, key: &Path) -> Arc<SingleCertAndKey> {
+    let key = any_supported_type(&PrivateKeyDer::from_pem_file(key).unwrap()).unwrap();
+    Arc::new(CertifiedKey::new(vec![certificate.into()], key).into())
+}
+
+fn der(path: &Path) -> Vec<u8> {
+    CertificateDer::from_pem_file(path).unwrap().to_vec()
+}
+
+/// A client with the defaults of rustls, which resumes sessions.
+fn stock_client(
+    version: &'static SupportedProtocolVersion,
+    ca: &Path,
+    own: Arc<SingleCertAndKey>,
+) -> TlsConnector {
+    let mut roots = RootCertStore::empty();
+    roots.add(der(ca).into()).unwrap();
+    let builder = ClientConfig::builder_with_provider(default_provider().into())
+        .with_protocol_versions(&[version])
+        .unwrap();
+    Arc::new(
+        builder
+            .with_root_certificates(roots)
+            .with_client_cert_resolver(own),
+    )
+    .into()
+}
+
+/// The kind of handshake, if the client is accepted.
+async fn visit(acceptor: &Acceptor, client: &TlsConnector) -> Option<HandshakeKind> {
+    let (dialled, accepted) = sockets().await;
+    let server = async { acceptor.accept(accepted).await?.write_all(b"x").await };
+    let client = async {
+        let mut stream = client
+            .connect("localhost".try_into().unwrap(), dialled)
+            .await
+            .ok()?;
+        stream.read_u8().await.ok()?;
+        stream.get_ref().1.handshake_kind()
+    };
+    tokio::join!(server, client).1
+}
+
+#[tokio::test]
+async fn no_side_resumes_a_session() {
+    let (files, authority) = (Files::new(), Authority::new("own"));
+    let ca = files.write("ca.pem", &authority.pem);
+    let pair = files.signed(&authority, "both", |_| ());
+    let (accepting, connecting) = (acceptor(&pair, Some(trusting(&ca))), connector(None, &ca));
+    let own = || presenting(der(&pair.cert), &pair.key);
+    for version in rustls::ALL_VERSIONS {
+        let client = stock_client(version, &ca, own());
+        let server = ServerConfig::builder_with_provider(default_provider().into())
+            .with_protocol_versions(&[version])
+            .unwrap()
+            .with_no_client_auth();
+        let server = TlsAcceptor::from(Arc::new(server.with_cert_resolver(own())));
+        for _ in 0..2 {
+            assert_eq!(visit(&accepting, &client).await, Some(HandshakeKind::Full));
+            let (dialled, accepted) = sockets().await;
+            let (ours, theirs) = tokio::join!(
+                connecting.connect("localhost", dialled, "x"),
+                server.accept(accepted)
+            );
+            let mut theirs = theirs.unwrap();
+            assert_eq!(
+                theirs.get_ref().1.handshake_kind(),
+                Some(HandshakeKind::Full)
+            );
+            // Tickets arrive with the first read.
+            theirs.write_all(b"x").await.unwrap();
+            ours.unwrap().read_u8().await.unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_broken_file_does_not_hold_back_a_revocation_or_a_new_ca_file() {
+    let (files, authority) = (Files::new(), Authority::new("revokes"));
+    let ca = files.write("ca.pem", &authority.pem);
+    let server = files.signed(&authority, "server", |_| ());
+    let alice = files.signed(&authority, "alice", |_| ());
+    let bob = files.signed(&authority, "bob", |params| {
+        params.serial_number = Some(42.into())
+    });
+    // The same list with number 43.
+    let crl = files.write("crl.pem", &REVOKED.replace("AgEq", "AgEr"));
+    let accepting = acceptor(
+        &server,
+        Some(Trust {
+            revoked: Some(crl),
+            ..trusting(&ca)
+        }),
+    );
+    let [alice, bob] = [alice, bob].map(|it| {
+        stock_client(
+            &rustls::version::TLS13,
+            &ca,
+            presenting(der(&it.cert), &it.key),
+        )
+    });
+    assert!(visit(&accepting, &bob).await.is_some());
+    files.write("server-key.pem", "");
+    fs::rename(files.write("new", REVOKED), files.0.join("crl.pem")).unwrap();
+    assert!(visit(&accepting, &bob).await.is_none());
+    assert!(visit(&accepting, &alice).await.is_some());
+    files.write("crl.pem", "");
+    assert!(visit(&accepting, &bob).await.is_none());
+    files.write("ca.pem", &Authority::new("other").pem);
+    assert!(visit(&accepting, &alice).await.is_none());
+}
+
+#[tokio::test]
+async fn a_certificate_is_rejected_without_its_key_or_with_a_changed_byte() {
+    let (files, authority) = (Files::new(), Authority::new("own"));
+    let ca = files.write("ca.pem", &authority.pem);
+    let [server, alice] = ["server", "alice"].map(|name| files.signed(&authority, name, |_| ()));
+    let accepting = acceptor(&server, Some(trusting(&ca)));
+    let is_accepted = async |version, certificate, key| {
+        let client = stock_client(version, &ca, presenting(certificate, key));
+        visit(&accepting, &client).await.is_some()
+    };
+    let good = der(&alice.cert);
+    for version in rustls::ALL_VERSIONS {
+        assert!(is_accepted(*version, good.clone(), &alice.key).await);
+        assert!(!is_accepted(*version, good.clone(), &server.key).await);
+    }
+    let mut accepted = Vec::new();
+    for index in 0..good.len() {
+        for bit in [0x01, 0x20, 0x80] {
+            let mut changed = good.clone();
+            changed[index] ^= bit;
+            if is_accepted(&rustls::version::TLS13, changed, &alice.key).await {
+                accepted.push((index, bit));
+            }
+        }
+    }
+    assert_eq!(accepted, []);
+}
+
+#[tokio::test]
+async fn clients_apply_the_same_rules_to_servers() {
+    let (files, authority) = (Files::new(), Authority::new("own"));
+    let ca = files.write("ca.pem", &authority.pem);
+    let dial = async |pair: &Pair, ca: &Path, host| {
+        meet(&acceptor(pair, None), &connector(None, ca), host)
+            .await
+            .1
+    };
+    let wildcard = files.signed(&authority, "wildcard", |params| {
+        params.subject_alt_names = vec![rcgen::SanType::DnsName("*.etcd".try_into().unwrap())];
+    });
+    dial(&wildcard, &ca, "m0.etcd").await.unwrap();
+    dial(&wildcard, &ca, "a.m0.etcd").await.unwrap_err();
+    let nameless = files.signed(&authority, "localhost", |params| {
+        params.subject_alt_names.clear()
+    });
+    let client = files.signed(&authority, "client", |params| {
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    });
+    let key = KeyPair::generate().unwrap();
+    let leaf = Authority {
+        pem: params("leaf").self_signed(&key).unwrap().pem(),
+        issuer: Issuer::new(params("leaf"), key),
+    };
+    let (pinned, by_leaf) = (
+        files.write("leaf.pem", &leaf.pem),
+        files.signed(&leaf, "by", |_| ()),
+    );
+    let malformed = files.signed(&authority, "malformed", |params| {
+        let usage = rcgen::CustomExtension::from_oid_content(&[2, 5, 29, 37], vec![5, 0]);
+        params.custom_extensions.push(usage);
+    });
+    for (pair, ca, reason) in [
+        (&malformed, &ca, "is malformed"),
+        (
+            &nameless,
+            &ca,
+            "reissue it with localhost in subjectAltName",
+        ),
+        (&client, &ca, "reissue it with serverAuth"),
+        (&client, &client.cert, "reissue it with serverAuth"),
+        (&by_leaf, &pinned, "is not a CA"),
+    ] {
+        let error = dial(pair, ca, "localhost").await.unwrap_err();
+        assert!(error.contains(reason), "{error}");
+    }
 }

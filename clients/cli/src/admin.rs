@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, ffi::OsString};
 
 use conclave_client::{
-    Client, Clock, Contender, ElectionInfo, Error, Leader, LockInfo, ServerStatus, Session,
-    SessionInfo, SessionOptions, StatusResponse,
+    Client, ClientBuilder, Clock, Contender, ElectionInfo, Error, Leader, LockInfo, Readiness,
+    ServerStatus, Session, SessionInfo, SessionOptions, StatusResponse,
 };
 use serde_json::{Value, json};
 
@@ -14,24 +14,37 @@ use crate::{
     failure::{Failure, GENERAL, UNREACHED, USAGE},
     kv::show,
     output::{self, Format, hex, session_hex, session_value},
-    users,
+    readiness, users,
 };
 
 /// From this difference on, servers raise the alarm CLOCK.
 const CLOCK_DIFFERENCE_MS: u64 = 1_000;
 
-/// A client of the servers that the command line names.
-pub(crate) fn connect(global: &Global) -> Result<Client, Failure> {
+/// The endpoints that the command line names.
+fn endpoints(global: &Global) -> Result<Vec<String>, Failure> {
     // An empty environment variable counts as not set.
-    let given: Vec<&String> = global
-        .endpoints
-        .iter()
-        .filter(|text| !text.is_empty())
-        .collect();
-    let mut client = match given.is_empty() {
-        true => Client::builder([DEFAULT_ENDPOINT]),
-        false => Client::builder(given),
+    let mut endpoints = global.endpoints.clone();
+    endpoints.retain(|text| !text.is_empty());
+    if endpoints.is_empty() {
+        endpoints.push(DEFAULT_ENDPOINT.to_owned());
+    }
+    if global.access.insecure_transport != Some(false) {
+        return Ok(endpoints);
+    }
+    let with_tls = |endpoint: &String| match endpoint.trim().split_once("://") {
+        None => Ok(format!("https://{}", endpoint.trim())),
+        Some(("https", _)) => Ok(endpoint.clone()),
+        Some(_) => {
+            let message = format!("--insecure-transport=false needs https, not `{endpoint}`");
+            Err(Failure::new(USAGE, message))
+        }
     };
+    endpoints.iter().map(with_tls).collect()
+}
+
+/// The servers and certificates that the command line names, without its user.
+pub(crate) fn builder(global: &Global) -> Result<ClientBuilder, Failure> {
+    let mut client = Client::builder(endpoints(global)?);
     let file = |given: &Option<OsString>| given.clone().filter(|file| !file.is_empty());
     let access = &global.access;
     if let Some(authorities) = file(&access.cacert) {
@@ -45,6 +58,12 @@ pub(crate) fn connect(global: &Global) -> Result<Client, Failure> {
     if access.insecure_skip_tls_verify {
         client = client.trust_any_server();
     }
+    Ok(client)
+}
+
+/// A client of the servers that the command line names.
+pub(crate) fn connect(global: &Global) -> Result<Client, Failure> {
+    let (mut client, access) = (builder(global)?, &global.access);
     let token = access.auth_jwt_token.as_deref().map(str::trim);
     if let Some(token) = token.filter(|it| !it.is_empty()) {
         client = client.token(token)?;
@@ -153,8 +172,13 @@ fn newest_revision(servers: &[ServerStatus]) -> Result<u64, Failure> {
         .iter()
         .filter_map(|server| server.status.as_ref().ok());
     let revisions = answered.filter_map(|status| status.header.map(|header| header.revision));
-    let no_answer = || Failure::new(UNREACHED, "no server answered");
-    revisions.max().ok_or_else(no_answer)
+    revisions.max().ok_or_else(|| {
+        let errors = servers.iter().filter_map(|it| it.status.as_ref().err());
+        match errors.min_by_key(|error| error.is_retryable()) {
+            Some(error) => error.clone().into(),
+            None => Failure::new(GENERAL, "no server has sent its revision; give one"),
+        }
+    })
 }
 
 /// `conclave disarm`.
@@ -238,10 +262,14 @@ pub(crate) async fn sessions(global: Global) -> Result<u8, Failure> {
 
 /// `conclave status`. Fails only if no server answers.
 pub(crate) async fn status(global: Global) -> Result<u8, Failure> {
-    let servers = connect(&global)?.status().await;
+    let client = connect(&global)?;
+    let (servers, probes) = tokio::join!(client.status(), client.readiness());
+    let pairs = servers.iter().zip(&probes);
     match global.output {
         Format::Json => {
-            let servers: Vec<Value> = servers.iter().map(server).collect();
+            let servers: Vec<Value> = pairs
+                .map(|(status, probe)| readiness::add_to(server(status), probe))
+                .collect();
             output::json(&json!({ "servers": servers }))?;
         }
         Format::Table => {
@@ -249,7 +277,7 @@ pub(crate) async fn status(global: Global) -> Result<u8, Failure> {
                 "ENDPOINT", "MEMBER", "ROLE", "TERM", "APPLIED", "REVISION", "SESSIONS", "KEYS",
                 "ALARMS",
             ];
-            output::table(&header, &servers.iter().map(server_row).collect::<Vec<_>>())?;
+            output::table(&header, &pairs.map(server_row).collect::<Vec<_>>())?;
             let answered = servers
                 .iter()
                 .filter_map(|server| server.status.as_ref().ok());
@@ -259,29 +287,42 @@ pub(crate) async fn status(global: Global) -> Result<u8, Failure> {
             }
         }
     }
-    let is_one_up = servers.iter().any(|server| server.status.is_ok());
-    let mut silence = None;
-    for ServerStatus { endpoint, status } in servers {
-        match status {
-            Ok(_) => {}
-            Err(Error::Unreachable { message } | Error::OutcomeUnknown { message }) => {
-                let why = format!("{endpoint}: {message}");
-                match is_one_up {
-                    true => output::complain(&why),
-                    false => silence = silence.or(Some(why)),
-                }
-            }
-            Err(refusal) if !is_one_up => return Err(refusal.into()),
-            Err(refusal) => output::complain(&format!("{endpoint}: {refusal}")),
+    if servers.iter().all(|server| server.status.is_err()) {
+        return Err(no_status(&servers, &probes));
+    }
+    for trouble in servers.iter().zip(&probes).filter_map(trouble) {
+        output::complain(&trouble);
+    }
+    Ok(0)
+}
+
+/// What is wrong with a server, if anything.
+fn trouble((server, probe): (&ServerStatus, &Readiness)) -> Option<String> {
+    let endpoint = &server.endpoint;
+    let problem = readiness::problem(probe).filter(|_| readiness::has_responded(probe));
+    problem.or_else(|| match &server.status {
+        Ok(_) if probe.missing_members.is_empty() => None,
+        Ok(_) => {
+            let missing = output::plain(&probe.missing_members.join(", "));
+            Some(format!("{endpoint} has no connection to {missing}"))
         }
+        Err(Error::Unreachable { message } | Error::OutcomeUnknown { message }) => {
+            Some(format!("{endpoint}: {message}"))
+        }
+        Err(rejection) => Some(format!("{endpoint}: {rejection}")),
+    })
+}
+
+/// Why no server has sent its status. One that runs may still need a leader to verify the user.
+fn no_status(servers: &[ServerStatus], probes: &[Readiness]) -> Failure {
+    let mut errors = servers.iter().filter_map(|it| it.status.as_ref().err());
+    let is_outage =
+        |it: &Error| matches!(it, Error::Unreachable { .. } | Error::OutcomeUnknown { .. });
+    if let Some(rejection) = errors.find(|error| !is_outage(error)) {
+        return rejection.clone().into();
     }
-    match silence {
-        Some(why) => Err(Failure::new(
-            UNREACHED,
-            format!("no server answered; {why}"),
-        )),
-        None => Ok(0),
-    }
+    let troubles = Vec::from_iter(servers.iter().zip(probes).filter_map(trouble)).join("; ");
+    Failure::new(UNREACHED, format!("no server sent its status; {troubles}"))
 }
 
 fn is_wrong(clock: &Clock) -> bool {
@@ -454,7 +495,7 @@ fn server(server: &ServerStatus) -> Value {
     })
 }
 
-fn server_row(server: &ServerStatus) -> Vec<String> {
+fn server_row((server, probe): (&ServerStatus, &Readiness)) -> Vec<String> {
     match &server.status {
         Ok(status) => {
             let header = status.header.unwrap_or_default();
@@ -472,7 +513,12 @@ fn server_row(server: &ServerStatus) -> Vec<String> {
         }
         Err(error) => {
             let role = match error {
-                Error::Unreachable { .. } | Error::OutcomeUnknown { .. } => "unreachable",
+                Error::Unreachable { .. } | Error::OutcomeUnknown { .. } => {
+                    match readiness::has_responded(probe) {
+                        true => "unavailable",
+                        false => "unreachable",
+                    }
+                }
                 _ => "refuses",
             };
             vec![server.endpoint.clone(), "-".to_owned(), role.to_owned()]

@@ -8,7 +8,7 @@ use std::{
 use clap::Args;
 use conclave_tls::{
     Pair,
-    issue::{Authority, Subject},
+    issue::{Authority, SERVER_NAME, Subject},
 };
 
 use crate::{
@@ -17,10 +17,14 @@ use crate::{
 };
 
 pub(crate) const HELP: &str = "\
-An authority signs one certificate for all servers and one for a client. If DIR has an
-authority already, it signs the new ones, too: so hosts and clients can be added, and
-certificates be renewed. Hosts that the certificate had stay in it, unless server.pem is
-removed before. Running servers and clients notice new files by themselves.
+One CA signs a certificate for all servers and one for a client. A second CA, in DIR/peer,
+signs the certificate that members show each other, so that no client can pose as a member.
+Existing CAs are reused: run the command again to add hosts or clients, or to renew
+certificates. Earlier hosts are kept unless you remove server.pem first. Running servers
+and clients pick up new files by themselves.
+
+Members must connect to each other from one of the hosts. Behind NAT or a proxy, start
+them with --peer-skip-client-san-verification.
 
 Examples:
   conclave certs certs --hosts 10.0.0.1,10.0.0.2,10.0.0.3
@@ -49,13 +53,37 @@ pub(crate) struct CertsArgs {
 #[derive(Debug)]
 pub(crate) struct Certificates {
     pub(crate) authority: PathBuf,
-    pub(crate) server: Pair,
+    server: Pair,
     pub(crate) client: Pair,
+    peer_authority: PathBuf,
+    member: Pair,
+}
+
+impl Certificates {
+    /// The flags of a server, each with its file.
+    pub(crate) fn flags(&self) -> [(&'static str, &Path); 6] {
+        [
+            ("--cert-file", &self.server.cert),
+            ("--key-file", &self.server.key),
+            ("--trusted-ca-file", &self.authority),
+            ("--peer-cert-file", &self.member.cert),
+            ("--peer-key-file", &self.member.key),
+            ("--peer-trusted-ca-file", &self.peer_authority),
+        ]
+    }
 }
 
 pub(crate) fn run(args: &CertsArgs) -> Result<u8, Failure> {
+    let exists = |name| pair(&args.dir, name).cert.exists();
+    let had_one_ca = exists("server") && !exists("peer/ca");
     let files = make(&args.dir, &args.hosts, &args.client, args.days)?;
     output::text(&advice(&files, &args.hosts))?;
+    if had_one_ca && exists("peer/ca") {
+        output::text(
+            "\nThe peer CA is new. A running cluster can keep its flags. To move it to the peer CA,\n\
+             all members must first trust both CAs: see docs/tls.md.\n",
+        )?;
+    }
     Ok(0)
 }
 
@@ -66,46 +94,68 @@ pub(crate) fn make(
     client: &str,
     days: u32,
 ) -> Result<Certificates, Failure> {
-    let is_file_name = !client.is_empty() && !client.contains('/') && !client.starts_with('.');
-    if !is_file_name || client == "ca" || client == "server" {
-        let message = format!("--client `{client}` cannot be the name of a file");
-        return Err(Failure::new(USAGE, message));
-    }
+    check_client(dir, client)?;
     fs::create_dir_all(dir)?;
     let dir = fs::canonicalize(dir)?;
-    let pair = |name: &str| Pair {
+    let (ca, peer_ca) = (pair(&dir, "ca"), pair(&dir, "peer/ca"));
+    let files = Certificates {
+        authority: ca.cert.clone(),
+        server: pair(&dir, "server"),
+        client: pair(&dir, client),
+        peer_authority: peer_ca.cert.clone(),
+        member: pair(&dir, "peer/member"),
+    };
+    let open = |ca, name| Authority::open_or_create(ca, name, AUTHORITY_DAYS.max(days));
+    let issue = |ca: &Authority, name: &str, hosts: &[String], pair: &Pair| {
+        ca.issue(&Subject { name, hosts, days }, pair)
+            .map_err(refused)
+    };
+    let ca = open(&ca, "conclave").map_err(refused)?;
+    if !hosts.is_empty() {
+        fs::create_dir_all(dir.join("peer"))?;
+        let peer_ca = open(&peer_ca, "conclave peers").map_err(refused)?;
+        let hosts = all_hosts(hosts, &files.server);
+        issue(&ca, SERVER_NAME, &hosts, &files.server)?;
+        issue(&peer_ca, "member", &hosts, &files.member)?;
+    }
+    issue(&ca, client, &[], &files.client)?;
+    Ok(files)
+}
+
+fn pair(dir: &Path, name: &str) -> Pair {
+    Pair {
         cert: dir.join(format!("{name}.pem")),
         key: dir.join(format!("{name}-key.pem")),
-    };
-    let files = Certificates {
-        authority: pair("ca").cert,
-        server: pair("server"),
-        client: pair(client),
-    };
-    let authority = Authority::open_or_create(&pair("ca"), "conclave", AUTHORITY_DAYS);
-    let authority = authority.map_err(refused)?;
-    if !hosts.is_empty() {
-        let mut all = hosts.to_vec();
-        let local = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
-        for host in files.server.hosts().into_iter().chain(local) {
-            if !all.contains(&host) {
-                all.push(host);
-            }
-        }
-        let server = Subject {
-            name: "server",
-            hosts: &all,
-            days,
-        };
-        authority.issue(&server, &files.server).map_err(refused)?;
     }
-    let subject = Subject {
-        name: client,
-        hosts: &[],
-        days,
+}
+
+/// Fails unless the client's files are its own: `a-key.pem` is both the key of `a` and the
+/// certificate of `a-key`.
+fn check_client(dir: &Path, client: &str) -> Result<(), Failure> {
+    let Pair { cert, key } = pair(dir, client);
+    let contains = |path, label| fs::read_to_string(path).is_ok_and(|text| text.contains(label));
+    // Some file systems ignore case.
+    let is_reserved = ["ca", "ca-key", "server", "server-key"].contains(&&*client.to_lowercase());
+    let fault = if client.is_empty() || client.contains('/') || client.starts_with('.') {
+        "cannot be the name of a file"
+    } else if is_reserved || contains(cert, "PRIVATE KEY-") || contains(key, "CERTIFICATE-") {
+        "would overwrite a file of another certificate; choose another name"
+    } else {
+        return Ok(());
     };
-    authority.issue(&subject, &files.client).map_err(refused)?;
-    Ok(files)
+    Err(Failure::new(USAGE, format!("--client `{client}` {fault}")))
+}
+
+/// The given hosts, those of the existing certificate, and the loopback addresses.
+fn all_hosts(given: &[String], existing: &Pair) -> Vec<String> {
+    let mut all = given.to_vec();
+    let local = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
+    for host in existing.hosts().into_iter().chain(local) {
+        if !all.contains(&host) {
+            all.push(host);
+        }
+    }
+    all
 }
 
 fn refused(error: conclave_tls::Error) -> Failure {
@@ -113,28 +163,23 @@ fn refused(error: conclave_tls::Error) -> Failure {
 }
 
 fn advice(files: &Certificates, hosts: &[String]) -> String {
-    let Certificates {
-        authority,
-        server,
-        client,
-    } = files;
-    let (ca, cert, key) = (
-        authority.display(),
-        server.cert.display(),
-        server.key.display(),
-    );
-    let all = server.hosts().join(", ");
+    let (ca, client) = (files.authority.display(), &files.client);
+    let all = files.server.hosts().join(", ");
+    let flags = files
+        .flags()
+        .map(|(flag, file)| format!("{flag} {}", file.display()));
+    let (for_clients, for_peers) = (flags[..3].join(" "), flags[3..].join(" "));
     let servers = format!(
         "The certificate of the servers is for {all}.\n\n\
          Give each server these flags, and https:// in all its URLs:\n  \
-         --cert-file {cert} --key-file {key} --trusted-ca-file {ca} \\\n  \
-         --peer-cert-file {cert} --peer-key-file {key} --peer-trusted-ca-file {ca}\n\n"
+         {for_clients} \\\n  \
+         {for_peers}\n\n"
     );
     let endpoint = hosts.first().map_or("HOST", String::as_str);
     let clients = format!(
         "Clients:\n  export CONCLAVE_CACERT={ca}\n  export CONCLAVE_CERT={}\n  \
          export CONCLAVE_KEY={}\n  conclave status --endpoints https://{endpoint}:2379\n\n\
-         Keep ca-key.pem to yourself: who has it can make certificates.\n",
+         Keep each ca-key.pem secret: whoever has it can issue certificates.\n",
         client.cert.display(),
         client.key.display()
     );

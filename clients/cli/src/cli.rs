@@ -9,9 +9,9 @@ use clap_complete::Shell;
 use crate::{
     certs::{self, CertsArgs},
     counter::CounterArgs,
-    dashes, duration,
+    dashes, duration, etcd_forms,
     gateway::{self, GatewayArgs},
-    kv::args::{KvArgs, LeaseArgs, WATCH_HELP, WatchArgs},
+    kv::args::{KvArgs, KvCommand, LeaseArgs, LeaseCommand, WATCH_HELP, WatchArgs},
     member::{self, MemberArgs},
     output::Format,
     queue::args::QueueArgs,
@@ -29,6 +29,7 @@ pub(crate) const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 #[command(
     name = "conclave",
     version,
+    args_override_self = true,
     after_help = "Try it:\n  conclave dev                          a cluster of three servers on this machine\n  conclave lock deploy -- ./deploy.sh   run a command under a lock\n  conclave locks                        who holds what, and who waits\n  conclave elect primary $HOST -- ./serve   run a command while leading"
 )]
 pub(crate) struct Cli {
@@ -64,6 +65,10 @@ pub(crate) struct Global {
         value_name = "FORMAT"
     )]
     pub(crate) output: Format,
+    /// Give up after this time. Not for commands that can wait: lock, elect, counter, queue,
+    /// watches and keep-alive.
+    #[arg(long, global = true, value_parser = duration::parse, value_name = "TIME", hide_short_help = true)]
+    pub(crate) command_timeout: Option<Duration>,
 }
 
 /// What servers may ask for: certificates, and a user. An empty variable counts as not set.
@@ -81,6 +86,9 @@ pub(crate) struct Access {
     /// For https: accept every server, which is not safe.
     #[arg(long, global = true, hide_short_help = true)]
     pub(crate) insecure_skip_tls_verify: bool,
+    /// With false: use TLS for all endpoints, as in etcdctl.
+    #[arg(long, global = true, require_equals = true, num_args = 0..=1, default_missing_value = "true", value_parser = etcd_forms::switch, hide = true)]
+    pub(crate) insecure_transport: Option<bool>,
     /// The user, if the cluster asks for one: NAME or NAME:PASSWORD.
     #[arg(
         long = "user",
@@ -148,7 +156,11 @@ pub(crate) enum Command {
     Sessions,
     /// Ask each server how it is.
     #[command(after_help = STATUS_HELP)]
-    Status,
+    Status {
+        /// For health checks: exit with 0 if every endpoint is ready, else with 1. Needs no user.
+        #[arg(long)]
+        check: bool,
+    },
     /// List, add and remove members.
     #[command(after_help = member::HELP)]
     Member(MemberArgs),
@@ -200,6 +212,31 @@ pub(crate) enum Command {
     /// Kills its process group when its stdin ends; used by `lock`.
     #[command(hide = true)]
     Watchdog,
+}
+
+impl Command {
+    /// Whether `--command-timeout` applies: the command holds nothing that it must give back, and
+    /// waits only for the cluster.
+    pub(crate) fn is_short(&self) -> bool {
+        match self {
+            Self::Kv(args) => !matches!(args.what, KvCommand::Watch(_)),
+            Self::Lease(args) => !matches!(args.what, LeaseCommand::KeepAlive(_)),
+            Self::Unlock(_)
+            | Self::Locks(_)
+            | Self::Elections(_)
+            | Self::Tso(_)
+            | Self::Sessions
+            | Self::Status { .. }
+            | Self::Member(_)
+            | Self::Snapshot(_)
+            | Self::Compact(_)
+            | Self::Disarm
+            | Self::Auth(_)
+            | Self::User(_)
+            | Self::Role(_) => true,
+            _ => false,
+        }
+    }
 }
 
 const QUEUE_HELP: &str = "\
@@ -310,10 +347,11 @@ Examples:
   conclave sessions -o json | jq '.sessions[].session_id'";
 
 const STATUS_HELP: &str = "\
-Exit code 0 if any server answers, 69 if none does. Whether the cluster serves
-shows on /readyz of each server.
+Exit code 0 if any server answers, 69 if none does. A server that is not ready says
+why, and which members it misses. --check runs the checks of /readyz.
 
 Examples:
+  conclave status --check
   conclave status --endpoints 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379
   conclave status -o json | jq '.servers[] | select(.role == \"leader\") | .endpoint'";
 

@@ -109,20 +109,10 @@ impl Tls {
     }
 
     fn flags(&self) -> Vec<OsString> {
-        let Certificates {
-            authority, server, ..
-        } = &self.files;
-        let mut flags = Vec::new();
-        for port in ["", "peer-"] {
-            for (name, file) in [
-                ("cert-file", &server.cert),
-                ("key-file", &server.key),
-                ("trusted-ca-file", authority),
-            ] {
-                flags.extend([format!("--{port}{name}").into(), file.into()]);
-            }
-        }
+        let flags = self.files.flags().into_iter();
         flags
+            .flat_map(|(flag, file)| [flag.into(), file.into()])
+            .collect()
     }
 }
 

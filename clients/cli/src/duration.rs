@@ -14,7 +14,11 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
         "m" => 60.0,
         "h" => 3600.0,
         "d" => 86_400.0,
-        _ => return Err(format!("unknown unit `{unit}`; use ms, s, m, h or d")),
+        _ => {
+            // Go's forms, such as `1m30s`.
+            return conclave_server::duration::parse(text)
+                .ok_or_else(|| format!("unknown unit `{unit}`; use ms, s, m, h or d"));
+        }
     };
     let number: f64 = number
         .parse()

@@ -13,7 +13,7 @@ pub(crate) const GENERAL: u8 = 1;
 pub(crate) const DAMAGED: u8 = 2;
 /// The command line or an argument is wrong.
 pub(crate) const USAGE: u8 = 64;
-/// No server could be reached.
+/// No server could serve the request.
 pub(crate) const UNREACHED: u8 = 69;
 /// The lock is held by another, and `--try` was given.
 pub(crate) const HELD: u8 = 73;
@@ -25,6 +25,9 @@ pub(crate) const TIMED_OUT: u8 = 124;
 pub(crate) const NOT_EXECUTABLE: u8 = 126;
 /// As in a shell: the command was not found.
 pub(crate) const NOT_FOUND: u8 = 127;
+
+/// For users who have named no servers.
+pub(crate) const ENDPOINTS_HINT: &str = "; --endpoints, or CONCLAVE_ENDPOINTS, says where they are";
 
 /// Why the program fails.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -59,9 +62,7 @@ impl From<Error> for Failure {
         };
         let hint = match &error {
             // Who has named the servers needs no word of it.
-            Error::Unreachable { message } if message.contains(DEFAULT_ENDPOINT) => {
-                "; --endpoints, or CONCLAVE_ENDPOINTS, says where they are"
-            }
+            Error::Unreachable { message } if message.contains(DEFAULT_ENDPOINT) => ENDPOINTS_HINT,
             Error::Server { reason, .. } if reason == "LOGIN_NEEDED" => {
                 "; name one with --user, or CONCLAVE_USER"
             }

@@ -2,6 +2,7 @@
 //! at no byte, so TLS goes from the client to the server.
 
 use std::{
+    ffi::OsString,
     io,
     net::SocketAddr,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -10,6 +11,7 @@ use std::{
 
 use clap::Args;
 use conclave_server::{net, supervisor};
+use conclave_tls::{Connector, Protocol, Trust};
 use tokio::{
     io::copy_bidirectional,
     net::{TcpListener, TcpStream},
@@ -20,7 +22,8 @@ use tokio::{
 use crate::{
     cli::Global,
     discovery::{SrvArgs, Target, address_of, resolve},
-    failure::{Failure, GENERAL, USAGE},
+    etcd_forms,
+    failure::{Failure, GENERAL, UNREACHED, USAGE},
     output::{self, plain},
     serve,
 };
@@ -51,16 +54,24 @@ pub(crate) struct GatewayArgs {
     retry_delay: Duration,
     #[command(flatten)]
     srv: SrvArgs,
-    /// For etcd's scripts: records without TLS always count.
-    #[arg(long = "insecure-discovery", hide = true)]
-    _insecure_discovery: bool,
+    /// With --discovery-srv: use only servers with a certificate of these CAs.
+    #[arg(long, value_name = "FILE")]
+    trusted_ca_file: Option<OsString>,
+    /// Use discovered servers without verifying them; the default without --trusted-ca-file.
+    #[arg(long, require_equals = true, num_args = 0..=1, default_missing_value = "true", value_parser = etcd_forms::switch, value_name = "BOOL")]
+    insecure_discovery: Option<bool>,
 }
 
 /// Runs until SIGTERM or SIGINT.
 pub(crate) async fn run(args: GatewayArgs, global: Global) -> Result<u8, Failure> {
     let targets = match args.srv.domain() {
-        Some(_) => args.srv.look_up("etcd-client").await?,
-        None => given(&global.endpoints)?,
+        Some(domain) => discover(&args, domain).await?,
+        None => {
+            if args.trusted_ca_file.is_some() {
+                output::complain("--trusted-ca-file applies only to --discovery-srv, as in etcd");
+            }
+            given(&global.endpoints)?
+        }
     };
     let listener = listen(&args.listen_addr).await.map_err(|error| {
         let address = plain(&args.listen_addr);
@@ -88,6 +99,48 @@ pub(crate) async fn run(args: GatewayArgs, global: Global) -> Result<u8, Failure
         _ = interrupted.recv() => {}
     }
     Ok(0)
+}
+
+/// The servers in the DNS, without those that fail a requested verification.
+async fn discover(args: &GatewayArgs, domain: &str) -> Result<Vec<Target>, Failure> {
+    let targets = args.srv.look_up("etcd-client").await?;
+    let ca = args.trusted_ca_file.as_ref().filter(|it| !it.is_empty());
+    if args.insecure_discovery.unwrap_or_else(|| ca.is_none()) {
+        return Ok(targets);
+    }
+    let trusted = conclave_tls::Servers::Trusted(Trust {
+        authorities: ca.map(Into::into),
+        ..Trust::default()
+    });
+    let connector = Connector::new(None, trusted, Protocol::default())
+        .map_err(|error| Failure::new(USAGE, format!("--trusted-ca-file: {error}")))?;
+    let mut verified = Vec::new();
+    for target in targets {
+        // Whoever forges a record can get a public certificate for the host that it names.
+        let host = target.address.rsplit_once(':').filter(|_| ca.is_some());
+        match verify(&connector, &target, host.map_or(domain, |it| it.0)).await {
+            Ok(()) => verified.push(target),
+            Err(error) => {
+                let reason = conclave_tls::explain(&error).unwrap_or_else(|| error.to_string());
+                output::complain(&format!("skips {}: {reason}", target.address));
+            }
+        }
+    }
+    match verified.is_empty() {
+        true => Err(Failure::new(UNREACHED, "no discovered server was verified")),
+        false => Ok(verified),
+    }
+}
+
+async fn verify(connector: &Connector, target: &Target, name: &str) -> io::Result<()> {
+    if target.scheme != "https" {
+        return Err(io::Error::other("its record is not for TLS"));
+    }
+    let handshake = async {
+        let stream = TcpStream::connect(&target.address).await?;
+        connector.connect(name, stream, "h2").await.map(drop)
+    };
+    timeout(CONNECT_WITHIN, handshake).await?
 }
 
 fn given(endpoints: &[String]) -> Result<Vec<Target>, Failure> {
@@ -118,7 +171,13 @@ fn given(endpoints: &[String]) -> Result<Vec<Target>, Failure> {
 }
 
 async fn listen(address: &str) -> io::Result<TcpListener> {
-    let found = resolve(address)
+    // In Go, an empty host means all interfaces.
+    let host = if address.starts_with(':') {
+        "0.0.0.0"
+    } else {
+        ""
+    };
+    let found = resolve(&format!("{host}{address}"))
         .await
         .into_iter()
         .min_by_key(SocketAddr::is_ipv6);

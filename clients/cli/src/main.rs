@@ -1,10 +1,12 @@
 //! The `conclave` binary: servers, and the commands that use them from a shell.
 //!
-//! In reading order: `cli` and `dashes` (the command line); `lock`, `elect`, `hold`, `process`,
+//! In reading order: `cli`, `dashes` and `etcd_forms` (the command line);
+//! `lock`, `elect`, `hold`, `process`,
 //! `group`, `stat`, `suspension` and `watchdog` (running a command under a lock or while leading);
 //! `counter`, `queue`, `kv`, `lease` and `watch` (counters, jobs, keys, leases, and reactions to
-//! changes of keys); `session` (a session for one call); `admin` (inspecting a cluster and
-//! intervening); `member` and `snapshot`; `check_data` (verifying a data directory); `certs`
+//! changes of keys); `session` (a session for one call); `admin` and `readiness` (inspecting a
+//! cluster and intervening);
+//! `member` and `snapshot`; `check_data` (verifying a data directory); `certs`
 //! (certificates); `bench` and `histogram`; `serve`, `dev` and `gateway` (servers), with `discovery`
 //! (SRV records); `output` and `failure` (the output and exit codes of all commands).
 
@@ -20,6 +22,7 @@ mod dev;
 mod discovery;
 mod duration;
 mod elect;
+mod etcd_forms;
 mod failure;
 mod gateway;
 mod group;
@@ -32,6 +35,7 @@ mod member;
 mod output;
 mod process;
 mod queue;
+mod readiness;
 mod serve;
 mod session;
 mod snapshot;
@@ -42,13 +46,13 @@ mod users;
 mod watch;
 mod watchdog;
 
-use std::{env, ffi::OsString, process::ExitCode};
+use std::{env, ffi::OsString, process::ExitCode, time::Duration};
 
 use clap::{CommandFactory as _, error::ErrorKind};
 
 use crate::{
-    cli::{Cli, Command},
-    failure::{Failure, USAGE},
+    cli::{Cli, Command, Global},
+    failure::{Failure, UNREACHED, USAGE},
     serve::settings,
 };
 
@@ -57,12 +61,13 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let args: Vec<OsString> = env::args_os().collect();
-    let is_server = args.get(1).is_some_and(|command| command == "serve");
-    let args = match is_server {
-        true => settings::prepare(args, env::vars_os()),
-        false => Ok(args),
+    let serve = etcd_forms::as_serve(&args);
+    let is_server = serve.is_some();
+    let args = match serve {
+        Some(args) => settings::prepare(args, env::vars_os()),
+        None => Ok(args),
     };
-    let result = args.and_then(|args| match dashes::parse(&args) {
+    let result = args.and_then(|args| match etcd_forms::parse(&args) {
         Ok(cli) => dispatch(cli),
         Err(error) if is_server && error.use_stderr() => Err(settings::in_one_line(&error)),
         Err(error) => explain(&error),
@@ -78,36 +83,41 @@ fn main() -> ExitCode {
 
 fn dispatch(cli: Cli) -> Result<u8, Failure> {
     let Cli { command, global } = cli;
+    let call = Call {
+        limit: global.command_timeout.filter(|_| command.is_short()),
+        global: global.clone(),
+    };
     match command {
         Command::Serve(args) => serve::run(*args, global),
         Command::Gateway(args) => run(gateway::run(args, global)),
         Command::Dev(args) => run(dev::run(args)),
-        Command::Lock(args) => run(lock::run(args, global)),
-        Command::Unlock(args) => run(admin::unlock(args, global)),
-        Command::Locks(args) => run(admin::locks(args, global)),
-        Command::Elect(args) => run(elect::run(args, global)),
-        Command::Elections(args) => run(admin::elections(args, global)),
-        Command::Counter(args) => run(counter::run(args, global)),
-        Command::Tso(args) => run(tso::run(args, global)),
-        Command::Queue(args) => run(queue::run(args, global)),
-        Command::Sessions => run(admin::sessions(global)),
-        Command::Status => run(admin::status(global)),
-        Command::Member(args) => run(member::run(args, global)),
+        Command::Lock(args) => call.run(lock::run(args, global)),
+        Command::Unlock(args) => call.run(admin::unlock(args, global)),
+        Command::Locks(args) => call.run(admin::locks(args, global)),
+        Command::Elect(args) => call.run(elect::run(args, global)),
+        Command::Elections(args) => call.run(admin::elections(args, global)),
+        Command::Counter(args) => call.run(counter::run(args, global)),
+        Command::Tso(args) => call.run(tso::run(args, global)),
+        Command::Queue(args) => call.run(queue::run(args, global)),
+        Command::Sessions => call.run(admin::sessions(global)),
+        Command::Status { check: false } => run(within(call.limit, admin::status(global))),
+        Command::Status { check: true } => run(within(call.limit, readiness::check(global))),
+        Command::Member(args) => call.run(member::run(args, global)),
         Command::Snapshot(args) => {
             serve::fail_at_size_limit()?;
-            run(snapshot::run(args, global))
+            call.run(snapshot::run(args, global))
         }
-        Command::Compact(args) => run(admin::compact(args, global)),
-        Command::Disarm => run(admin::disarm(global)),
-        Command::Kv(args) => run(kv::run(args, global)),
-        Command::Lease(args) => run(lease::run(args, global)),
-        Command::Watch(args) => run(watch::run(args, global)),
-        Command::Auth(args) => run(users::auth(args, global)),
-        Command::User(args) => run(users::user(args, global)),
-        Command::Role(args) => run(users::role(args, global)),
+        Command::Compact(args) => call.run(admin::compact(args, global)),
+        Command::Disarm => call.run(admin::disarm(global)),
+        Command::Kv(args) => call.run(kv::run(args, global)),
+        Command::Lease(args) => call.run(lease::run(args, global)),
+        Command::Watch(args) => call.run(watch::run(args, global)),
+        Command::Auth(args) => call.run(users::auth(args, global)),
+        Command::User(args) => call.run(users::user(args, global)),
+        Command::Role(args) => call.run(users::role(args, global)),
         Command::Certs(args) => certs::run(&args),
         Command::CheckData(args) => check_data::run(&args, &global),
-        Command::Bench(args) => run(bench::run(args, global)),
+        Command::Bench(args) => call.run(bench::run(args, global)),
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "conclave", &mut script);
@@ -116,6 +126,36 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
         }
         Command::Watchdog => watchdog::run(),
     }
+}
+
+/// How a command that calls the cluster is run.
+struct Call {
+    limit: Option<Duration>,
+    global: Global,
+}
+
+impl Call {
+    /// Runs the command, and asks the servers for the reason if the cluster is unavailable.
+    fn run(&self, work: impl Future<Output = Result<u8, Failure>>) -> Result<u8, Failure> {
+        let work = Box::pin(work);
+        run(within(self.limit, async {
+            match work.await {
+                Err(failure) if failure.code == UNREACHED => {
+                    Err(readiness::explain(failure, &self.global).await)
+                }
+                result => result,
+            }
+        }))
+    }
+}
+
+async fn within(
+    limit: Option<Duration>,
+    work: impl Future<Output = Result<u8, Failure>>,
+) -> Result<u8, Failure> {
+    let result = tokio::time::timeout(limit.unwrap_or(Duration::MAX), work).await;
+    let late = "--command-timeout has passed; a change may still take effect";
+    result.unwrap_or_else(|_| Err(Failure::new(UNREACHED, late)))
 }
 
 /// Runs everything on one thread. If the servers run on the same machine, a second thread costs

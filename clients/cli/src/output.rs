@@ -18,6 +18,7 @@ const LOOK: Duration = Duration::from_millis(500);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Format {
     /// A table for people.
+    #[value(alias = "simple")]
     Table,
     /// JSON: snake_case, ids as hex strings, times in milliseconds.
     Json,

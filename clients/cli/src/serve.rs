@@ -4,11 +4,13 @@
 //! flags of etcd that this server does not have. [`config_file`] reads etcd's file with settings.
 //! [`first_start`] finds the other members.
 
+mod access;
 mod config_file;
 mod etcd_flags;
 mod first_start;
 pub(crate) mod settings;
 mod tls;
+mod yaml;
 
 use std::{
     io::{self, IsTerminal as _},
@@ -20,7 +22,7 @@ use std::{
 
 use clap::{Args, ValueEnum};
 use conclave_server::{
-    ClusterState, Keepalive, Options, ServerError, Shutdown,
+    ClusterState, ExtraOptions, Keepalive, Options, Server, ServerError, Shutdown,
     options::{Backups, CompactionMode},
     storage,
 };
@@ -31,7 +33,8 @@ use tokio::{
 };
 use tracing_subscriber::{EnvFilter, filter::LevelFilter};
 
-use self::tls::TlsArgs;
+pub(crate) use self::etcd_flags::boolean;
+use self::{access::AccessArgs, tls::TlsArgs};
 use crate::{
     cli::Global,
     discovery::SrvArgs,
@@ -124,7 +127,7 @@ pub(crate) struct ServeArgs {
     /// 500, or five heartbeats if that is more.
     #[arg(long, value_name = "MS")]
     pub(crate) election_timeout: Option<u64>,
-    /// The largest request of a client.
+    /// The largest request of a client; at most 33554432 (32 MiB).
     #[arg(long, default_value_t = 1_572_864, value_name = "BYTES")]
     pub(crate) max_request_bytes: usize,
     /// Operations that a transaction may have in each of its lists.
@@ -169,8 +172,6 @@ pub(crate) struct ServeArgs {
     /// Close its connection if nothing comes for this long after the ping; 0: send no ping.
     #[arg(long, default_value = "20s", value_parser = time, value_name = "TIME")]
     pub(crate) grpc_keepalive_timeout: Duration,
-    #[command(flatten)]
-    pub(crate) tls: TlsArgs,
     /// How slowly passwords are hashed; one more takes twice as long.
     #[arg(long, default_value_t = 10, value_name = "COST")]
     pub(crate) bcrypt_cost: u32,
@@ -190,6 +191,10 @@ pub(crate) struct ServeArgs {
     /// Stop when stdin ends; for programs that start servers.
     #[arg(long, hide = true)]
     pub(crate) stop_on_stdin_eof: bool,
+    #[command(flatten)]
+    pub(crate) tls: TlsArgs,
+    #[command(flatten)]
+    pub(crate) access: AccessArgs,
 }
 
 /// The format of the log.
@@ -211,40 +216,47 @@ pub(crate) fn run(args: ServeArgs, global: Global) -> Result<u8, Failure> {
     if args.stop_on_stdin_eof {
         thread::spawn(stop_on_stdin_eof);
     }
-    conclave_server::run(&options(args, global)?, Shutdown::on_signals()).map_err(|error| {
-        let code = match error {
-            ServerError::Options(_) | ServerError::Tls(_) | ServerError::Jwt(_) => USAGE,
-            _ => GENERAL,
-        };
-        Failure::new(code, chain(&error))
-    })?;
+    start(args, global)?
+        .wait(Shutdown::on_signals())
+        .map_err(failure)?;
     Ok(0)
 }
 
-/// The options, with the other members if this is a first start that has to look for them.
-fn options(args: ServeArgs, global: Global) -> Result<Options, Failure> {
-    let (endpoints, srv) = (args.join.clone(), args.srv.clone());
+/// Starts the server, after looking for the other members if a first start has to.
+fn start(args: ServeArgs, global: Global) -> Result<Server, Failure> {
+    let (extra, srv) = (extra_options(&args), args.srv.clone());
+    let cluster = Global {
+        endpoints: args.join.clone(),
+        ..global
+    };
     let mut options = Options::from(args);
-    if !storage::is_new(&options.data_dir()) || options.force_new_cluster {
-        return Ok(options);
-    }
-    if !endpoints.is_empty() {
-        crate::run(first_start::join(
-            &mut options,
-            &Global {
-                endpoints,
-                ..global
-            },
-        ))?;
-    } else if srv.domain().is_some() {
+    let is_first = storage::is_new(&options.data_dir()) && !options.force_new_cluster;
+    let mut added = None;
+    if is_first && !cluster.endpoints.is_empty() {
+        Server::check(&options).map_err(failure)?;
+        added = crate::run(first_start::join(&mut options, &cluster))?;
+    } else if is_first && srv.domain().is_some() {
         crate::run(first_start::discover(&mut options, &srv))?;
     }
-    Ok(options)
+    let started = Server::start_with(&options, &extra);
+    // Once the directory has the id, the next start continues with it.
+    if let Some(id) = added.filter(|_| started.is_err() && storage::is_new(&options.data_dir())) {
+        crate::run(first_start::leave(id, &cluster))?;
+    }
+    started.map_err(failure)
+}
+
+fn failure(error: ServerError) -> Failure {
+    let code = match error {
+        ServerError::Options(_) | ServerError::Tls(_) | ServerError::Jwt(_) => USAGE,
+        _ => GENERAL,
+    };
+    Failure::new(code, chain(&error))
 }
 
 impl From<ServeArgs> for Options {
     fn from(args: ServeArgs) -> Options {
-        Options {
+        args.access.restrict(Options {
             name: args.name,
             data_dir: args.data_dir,
             listen_client_urls: args.listen_client_urls,
@@ -297,8 +309,14 @@ impl From<ServeArgs> for Options {
             auth_token: args.auth_token,
             hold_upgrade: args.hold_upgrade,
             io_threads: None,
-        }
+        })
     }
+}
+
+fn extra_options(args: &ServeArgs) -> ExtraOptions {
+    let mut extra = args.access.extra_options();
+    extra.peer_skip_client_san_verification = args.tls.peer_skip_client_san_verification;
+    extra
 }
 
 /// Makes writes beyond the file size limit fail with an error, as on a full disk. By default, the

@@ -1,6 +1,7 @@
 //! `conclave snapshot`.
 
 use std::{
+    env,
     error::Error,
     io::Write as _,
     path::{Path, PathBuf},
@@ -9,8 +10,8 @@ use std::{
 
 use clap::{Args, Subcommand};
 use conclave_server::{
-    Options,
-    restore::{self, RestoreError},
+    Options, inspect,
+    restore::{self, RestoreError, Revisions},
     snapshot::{Contents, Origin, PartFile, Snapshot},
 };
 use serde_json::{Value, json};
@@ -18,7 +19,7 @@ use serde_json::{Value, json};
 use crate::{
     admin::connect,
     cli::Global,
-    failure::{Failure, GENERAL, USAGE, chain},
+    failure::{Failure, GENERAL, UNREACHED, USAGE, chain},
     output::{self, Format, hex, plain},
     serve::settings::entries,
 };
@@ -30,7 +31,13 @@ restore it, and all three commands work on etcd and its files, too.
 Examples:
   conclave snapshot save backup.db
   conclave snapshot status backup.db
-  conclave snapshot restore backup.db --data-dir /var/lib/conclave";
+  conclave snapshot restore backup.db --data-dir /var/lib/conclave/default";
+
+const SAVE_HELP: &str = "\
+Examples:
+  conclave snapshot save backup.db
+  conclave snapshot save backup.db --allow-stale --endpoints 10.0.0.1:2379
+  conclave snapshot save backup.db --data-dir /var/lib/conclave/default";
 
 const RESTORE_HELP: &str = "\
 Stop all old servers first. Run this once for each member, with the same file, --initial-cluster
@@ -38,7 +45,7 @@ and token, and then start them all. Keys keep their revisions; new revisions, to
 are higher than any that the old cluster gave out. Leases go on, and other sessions end.
 
 Example, one of three:
-  conclave snapshot restore backup.db --name a --data-dir /var/lib/conclave \\
+  conclave snapshot restore backup.db --name a --data-dir /var/lib/conclave/default \\
     --initial-cluster a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380";
 
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
@@ -53,18 +60,27 @@ pub(crate) struct SnapshotArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 enum SnapshotCommand {
-    /// Save the state of a running cluster.
-    #[command(after_help = "Example:\n  conclave snapshot save backup.db")]
-    Save {
-        /// Where to; an older file is replaced once the new one is whole.
-        file: PathBuf,
-    },
+    /// Save the state of a cluster.
+    #[command(after_help = SAVE_HELP)]
+    Save(SaveArgs),
     /// Verify a snapshot, and say what it holds.
     #[command(after_help = "Example:\n  conclave snapshot status backup.db")]
     Status(Source),
     /// Make the data directory of one member of a new cluster.
     #[command(after_help = RESTORE_HELP)]
     Restore(RestoreArgs),
+}
+
+#[derive(Clone, Debug, Args)]
+struct SaveArgs {
+    /// Where to; an older file is replaced once the new one is complete.
+    file: PathBuf,
+    /// Without a majority, save what one member has. The file is then marked as possibly stale.
+    #[arg(long)]
+    allow_stale: bool,
+    /// Read the data directory of a stopped member instead. The file is marked as possibly stale.
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -83,7 +99,8 @@ struct RestoreArgs {
     /// The member's name, as in --initial-cluster.
     #[arg(long, default_value = "default")]
     name: String,
-    /// An empty or new directory; by default NAME.conclave.
+    /// An empty or new directory; by default as for `serve`: CONCLAVE_DATA_DIR, ETCD_DATA_DIR or
+    /// NAME.conclave.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// All members of the new cluster; by default this one alone.
@@ -95,9 +112,19 @@ struct RestoreArgs {
     /// Keeps apart clusters that are restored from one file with the same members.
     #[arg(long, default_value = "conclave-cluster", value_name = "TOKEN")]
     initial_cluster_token: String,
+    /// Continue with revisions of 15 digits. Needed if an earlier release has restored this file or
+    /// a later one of its cluster, and clients have seen such tokens.
+    #[arg(long)]
+    large_revisions: bool,
     /// For etcd's scripts: every restore raises the revision.
     #[arg(long = "bump-revision", hide = true)]
     _bump_revision: Option<u64>,
+    /// For etcd's scripts: the log is always in the data directory.
+    #[arg(long, hide = true)]
+    wal_dir: Option<String>,
+    /// For etcd's scripts: nothing is memory-mapped.
+    #[arg(long = "initial-memory-map-size", hide = true)]
+    _initial_memory_map_size: Option<u64>,
     /// For etcd's scripts: every restore compacts.
     #[arg(long = "mark-compacted", hide = true)]
     _mark_compacted: bool,
@@ -105,22 +132,53 @@ struct RestoreArgs {
 
 pub(crate) async fn run(args: SnapshotArgs, global: Global) -> Result<u8, Failure> {
     match args.command {
-        SnapshotCommand::Save { file } => save(&file, &global).await?,
+        SnapshotCommand::Save(args) => save(&args, &global).await?,
         SnapshotCommand::Status(source) => status(&source, global.output)?,
         SnapshotCommand::Restore(args) => restore(args, global.output)?,
     }
     Ok(0)
 }
 
-async fn save(path: &Path, global: &Global) -> Result<(), Failure> {
-    let client = connect(global)?;
+async fn save(args: &SaveArgs, global: &Global) -> Result<(), Failure> {
+    let path = &args.file;
     let mut part = PartFile::create(path).map_err(about(path))?;
+    match &args.data_dir {
+        Some(data_dir) => inspect::save_snapshot(data_dir, &mut part).map_err(failed)?,
+        None => download(args, global, &mut part).await?,
+    }
+    let snapshot = part.finish().map_err(about(path))?;
+    warn_if_stale(&snapshot);
+    let bytes = snapshot.bytes;
+    Ok(match global.output {
+        Format::Json => output::json(&json!({
+            "bytes": bytes,
+            "sha256": snapshot.hash,
+            "possibly_stale": snapshot.is_possibly_stale,
+        })),
+        Format::Table => output::text(&format!("saved {bytes} bytes to {}\n", named(path))),
+    }?)
+}
+
+async fn download(args: &SaveArgs, global: &Global, part: &mut PartFile) -> Result<(), Failure> {
+    let client = connect(global)?;
     // A member that is cut off from the others would take the call, and then fail.
     client.find_leader().await;
-    let mut download = client.snapshot().await?;
+    let download = match args.allow_stale {
+        true => client.snapshot_allowing_stale().await,
+        false => client.snapshot().await,
+    };
+    let with_hint = |error| {
+        let mut failure = Failure::from(error);
+        if failure.code == UNREACHED {
+            failure.message +=
+                "; without a majority, use --allow-stale, or --data-dir on a stopped member";
+        }
+        failure
+    };
+    let mut download = download.map_err(with_hint)?;
     let (mut bytes, mut shown) = (0, Instant::now());
-    while let Some(piece) = download.next().await? {
-        part.file.write_all(&piece).map_err(about(path))?;
+    while let Some(piece) = download.next().await.map_err(with_hint)? {
+        part.file.write_all(&piece).map_err(about(&args.file))?;
         bytes += piece.len() as u64;
         if shown.elapsed() >= PROGRESS_EVERY {
             shown = Instant::now();
@@ -128,17 +186,13 @@ async fn save(path: &Path, global: &Global) -> Result<(), Failure> {
             output::complain(&format!("received {} of {} MiB", bytes >> 20, all >> 20));
         }
     }
-    let hash = part.finish().map_err(about(path))?.hash;
-    Ok(match global.output {
-        Format::Json => output::json(&json!({ "bytes": bytes, "sha256": hash })),
-        Format::Table => output::text(&format!("saved {bytes} bytes to {}\n", named(path))),
-    }?)
+    Ok(())
 }
 
 fn status(source: &Source, format: Format) -> Result<(), Failure> {
     let snapshot = source.open()?;
     let contents = snapshot.contents().map_err(about(&source.file))?;
-    warn_of_losses(&contents);
+    warn_of_losses(&snapshot, &contents);
     let described = described(&snapshot, &contents);
     let header = [
         "ORIGIN", "REVISION", "KEYS", "LEASES", "USERS", "RECORDS", "BYTES",
@@ -160,20 +214,24 @@ fn restore(args: RestoreArgs, format: Format) -> Result<(), Failure> {
     };
     let options = Options {
         name: args.name,
-        data_dir: args.data_dir,
+        data_dir: args.data_dir.or_else(data_dir_of_server),
         initial_cluster: list(args.initial_cluster),
         initial_advertise_peer_urls: list(args.initial_advertise_peer_urls),
         initial_cluster_token: args.initial_cluster_token,
         ..Options::default()
     };
-    let failed = |error: RestoreError| match error {
-        RestoreError::Options(_) => Failure::new(USAGE, chain(&error)),
-        _ => Failure::new(GENERAL, chain(&error)),
+    if args.wal_dir.is_some_and(|it| !it.is_empty()) {
+        output::complain("ignoring --wal-dir: the log is always in the data directory");
+    }
+    let revisions = match args.large_revisions {
+        true => Revisions::Large,
+        false => Revisions::Short,
     };
     restore::check(&options).map_err(failed)?;
     let snapshot = args.source.open()?;
-    let (topology, contents) = restore::from_snapshot(&snapshot, &options).map_err(failed)?;
-    warn_of_losses(&contents);
+    let (topology, contents) =
+        restore::from_snapshot_with(&snapshot, &options, revisions).map_err(failed)?;
+    warn_of_losses(&snapshot, &contents);
     let mut described = described(&snapshot, &contents);
     described["cluster_id"] = hex(topology.cluster).into();
     described["member_id"] = hex(topology.own().id.0).into();
@@ -188,6 +246,22 @@ fn restore(args: RestoreArgs, format: Format) -> Result<(), Failure> {
             topology.cluster
         )),
     }?)
+}
+
+/// The directory that a server with this environment would use, as in the container image.
+fn data_dir_of_server() -> Option<PathBuf> {
+    let set = ["CONCLAVE_DATA_DIR", "ETCD_DATA_DIR"].map(env::var_os);
+    set.into_iter()
+        .flatten()
+        .find(|it| !it.is_empty())
+        .map(PathBuf::from)
+}
+
+fn failed(error: RestoreError) -> Failure {
+    match error {
+        RestoreError::Options(_) => Failure::new(USAGE, chain(&error)),
+        _ => Failure::new(GENERAL, chain(&error)),
+    }
 }
 
 impl Source {
@@ -218,7 +292,21 @@ impl Source {
     }
 }
 
-fn warn_of_losses(contents: &Contents) {
+fn warn_if_stale(snapshot: &Snapshot) {
+    if snapshot.is_possibly_stale {
+        output::complain(
+            "possibly stale: saved without a majority, so acknowledged writes may be missing",
+        );
+    }
+}
+
+fn warn_of_losses(snapshot: &Snapshot, contents: &Contents) {
+    warn_if_stale(snapshot);
+    if snapshot.is_intact == Some(false) {
+        output::complain(
+            "the hash does not match: the structure is intact, but a name or value may be corrupt",
+        );
+    }
     if contents.origin == Origin::EtcdAfterConclave {
         output::complain(
             "etcd has changed keys since this data left Conclave: the queues, counters and \
@@ -237,6 +325,7 @@ fn described(snapshot: &Snapshot, contents: &Contents) -> Value {
         "records": contents.records,
         "bytes": snapshot.bytes,
         "sha256": snapshot.hash,
+        "possibly_stale": snapshot.is_possibly_stale,
     })
 }
 

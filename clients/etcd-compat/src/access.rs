@@ -73,9 +73,9 @@ impl Access {
             flag("key-file", "server-key.pem"),
             flag("trusted-ca-file", "ca.pem"),
             "--client-cert-auth".to_owned(),
-            flag("peer-cert-file", "server.pem"),
-            flag("peer-key-file", "server-key.pem"),
-            flag("peer-trusted-ca-file", "ca.pem"),
+            flag("peer-cert-file", "peer/member.pem"),
+            flag("peer-key-file", "peer/member-key.pem"),
+            flag("peer-trusted-ca-file", "peer/ca.pem"),
             "--peer-client-cert-auth".to_owned(),
         ]
     }

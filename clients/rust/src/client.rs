@@ -160,7 +160,13 @@ impl Client {
     /// Begins to download a snapshot, which has everything that was acknowledged before this call.
     /// Needs the role `root` once auth is enabled.
     pub async fn snapshot(&self) -> Result<Snapshot, Error> {
-        Snapshot::open(&self.transport).await
+        Snapshot::open(&self.transport, false).await
+    }
+
+    /// Like [`Client::snapshot`], but a member that reaches no majority sends what it has. That file
+    /// may lack acknowledged writes, and is marked as possibly stale.
+    pub async fn snapshot_allowing_stale(&self) -> Result<Snapshot, Error> {
+        Snapshot::open(&self.transport, true).await
     }
 
     /// Calls for leases by their ids.

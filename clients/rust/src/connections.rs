@@ -10,7 +10,7 @@ use std::{io, sync::Arc, time::Duration};
 
 use conclave_tls::{Connector, Stream};
 use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioIo};
-use tokio::runtime::Handle;
+use tokio::{runtime::Handle, time::timeout};
 use tonic::transport::{self, Endpoint, Uri};
 use tower::{Service as _, service_fn};
 
@@ -113,14 +113,13 @@ fn connect(
     };
     let mut endpoint = Endpoint::from_shared(url)
         .expect("a normalized address is a valid authority")
-        .connect_timeout(CONNECT_TIMEOUT)
         .tcp_nodelay(true)
         .http2_keep_alive_interval(pings)
         .keep_alive_timeout(PING_TIMEOUT)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     if is_path {
-        return endpoint.connect_lazy();
+        return endpoint.connect_timeout(CONNECT_TIMEOUT).connect_lazy();
     }
     if has_tls {
         let origin = address.parse();
@@ -132,7 +131,7 @@ fn connect(
     dial.set_nodelay(true);
     let connect = move |url: Uri| {
         let (mut dial, tls, contact) = (dial.clone(), tls.clone(), contact.clone());
-        async move {
+        let connecting = async move {
             let host = url.host().unwrap_or_default().to_owned();
             let host = host.trim_start_matches('[').trim_end_matches(']');
             let stream = dial.call(url).await.map_err(io::Error::other)?.into_inner();
@@ -149,7 +148,9 @@ fn connect(
                 None => Stream::Plain(stream),
             };
             Ok::<_, io::Error>(TokioIo::new(Watched::new(stream, contact)))
-        }
+        };
+        // tonic's own timeout is no `ConnectError`, so the call would count as possibly applied.
+        async { timeout(CONNECT_TIMEOUT, connecting).await? }
     };
     endpoint.connect_with_connector_lazy(service_fn(connect))
 }

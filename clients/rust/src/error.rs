@@ -113,7 +113,7 @@ pub enum Error {
         message: String,
     },
     /// No server could carry out the call; it had no effect.
-    #[error("no server could be reached: {message}")]
+    #[error("the cluster is unavailable: {message}")]
     Unreachable {
         /// How the last attempt failed.
         message: String,

@@ -273,6 +273,12 @@ impl Channel {
         }
     }
 
+    /// The same connection, for calls that need no user.
+    pub(crate) fn without_login(mut self) -> Channel {
+        self.login = None;
+        self
+    }
+
     /// Takes the error of a call on a stream that is open. If it says that the login is over, marks
     /// it, and the next stream logs in again. Returns whether it does.
     pub(crate) fn note_refusal(&self, status: &mut Status) -> bool {

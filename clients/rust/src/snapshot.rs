@@ -6,7 +6,7 @@ use bytes::Bytes;
 use conclave_proto::etcd::etcdserverpb::{
     SnapshotRequest, SnapshotResponse, maintenance_client::MaintenanceClient,
 };
-use tonic::Streaming;
+use tonic::{Request, Streaming};
 
 use crate::{
     connections::Api,
@@ -30,11 +30,18 @@ impl Answer for Streaming<SnapshotResponse> {
 }
 
 impl Snapshot {
-    pub(crate) async fn open(transport: &Arc<Transport>) -> Result<Self, Error> {
-        let call = |line| async {
-            MaintenanceClient::new(line)
-                .snapshot(SnapshotRequest {})
-                .await
+    pub(crate) async fn open(
+        transport: &Arc<Transport>,
+        allows_stale: bool,
+    ) -> Result<Self, Error> {
+        let call = |line| async move {
+            let mut request = Request::new(SnapshotRequest {});
+            if allows_stale {
+                request
+                    .metadata_mut()
+                    .insert(conclave_proto::ALLOW_STALE_HEADER, 1.into());
+            }
+            MaintenanceClient::new(line).snapshot(request).await
         };
         let pieces = transport.read(PATIENCE, LIST_TIMEOUT, call).await?;
         Ok(Self {

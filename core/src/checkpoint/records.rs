@@ -393,7 +393,8 @@ fn version(ended_revision: Revision, record: Record) -> CheckpointVersion {
     }
 }
 
-fn keyspace_record(version: CheckpointVersion) -> (Revision, Record) {
+/// The revision that ended a stored version, or 0, and the version itself.
+pub fn keyspace_record(version: CheckpointVersion) -> (Revision, Record) {
     let CheckpointVersion {
         key,
         value,

@@ -10,8 +10,9 @@
 
 use std::{collections::VecDeque, mem};
 
-use super::Replica;
+use super::{AnswerBody, Failure, Replica, versions::Submission};
 use crate::{
+    auth::Denied,
     ids::{Index, SessionId},
     machine::Machine,
 };
@@ -33,6 +34,26 @@ struct Renewal {
 }
 
 impl<M: Machine> Replica<M> {
+    /// Checks the permissions of a command that renews a session. The check at apply comes too
+    /// late for that: the leader has counted the renewal by then.
+    pub(super) fn permits_piggybacked(&self, command: &Submission) -> Result<(), Denied> {
+        let Some(session) = command.renews else {
+            return Ok(());
+        };
+        let permit = self.state.system().auth().permit(&command.caller)?;
+        self.state.permits_renewing(&permit, &command.body, session)
+    }
+
+    /// Rejects a command that failed that check, now that this member has caught up. If the member
+    /// only lagged behind, the command must be retried: its cancellation may have overtaken it.
+    pub(super) fn reject_piggybacked(&mut self, command: &Submission) {
+        let leader = self.consensus.leader();
+        match self.permits_piggybacked(command) {
+            Err(denied) => self.answer(command.number, AnswerBody::Denied(denied)),
+            Ok(()) => self.fail(command.number, Failure::NotLeader { leader }),
+        }
+    }
+
     /// Takes the renewals that came with commands. Only a leader does.
     pub(super) fn take_piggybacked(&mut self, sessions: impl IntoIterator<Item = SessionId>) {
         let arrived_us = self.clock.micros();

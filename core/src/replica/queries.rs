@@ -5,11 +5,12 @@ use std::{collections::VecDeque, sync::Arc};
 
 use super::{AnswerBody, Failure, Query, Replica, reads::AskBody};
 use crate::{
-    auth::{Caller, Denied},
+    auth::{Auth, Caller, Denied, Permit},
     ids::{RequestNumber, Revision, SessionId},
     keyspace::{Filter, KeyRange, Piece, RevisionError, reach, txn},
     limits,
     machine::{Machine, View},
+    page::Page,
     session::Session,
 };
 
@@ -96,6 +97,7 @@ impl<M: Machine> Replica<M> {
         }
         self.share_out_timestamps();
         self.queries.steps_left = limits::READ_STEPS_PER_TURN_MAX;
+        let auth = Arc::clone(self.state.system().auth());
         while self.queries.steps_left > 0
             && let Some(readable) = self.queries.readable.pop_front()
         {
@@ -105,35 +107,44 @@ impl<M: Machine> Replica<M> {
                 caller,
                 ..
             } = readable;
-            if let Err(denied) = self.permits(&caller, &query) {
-                self.answer(number, AnswerBody::Denied(denied));
-            } else if let Query::Swept(revision) = query {
-                let deadline_us = self.request_deadline_us();
-                let sweep = Sweep {
-                    number,
-                    revision,
-                    deadline_us,
-                };
-                self.queries.sweeps.push(sweep);
-            } else {
-                let body = self.query(query);
-                self.answer(number, body);
+            match (self.permit(&auth, &caller, &query), query) {
+                (Err(denied), _) => self.answer(number, AnswerBody::Denied(denied)),
+                (Ok(_), Query::Swept(revision)) => {
+                    let deadline_us = self.request_deadline_us();
+                    let sweep = Sweep {
+                        number,
+                        revision,
+                        deadline_us,
+                    };
+                    self.queries.sweeps.push(sweep);
+                }
+                (Ok(permit), query) => {
+                    let body = self.query(permit, query);
+                    self.answer(number, body);
+                }
             }
             self.took_steps(limits::READ_STEPS_EACH);
         }
         self.answer_sweeps();
     }
 
-    fn permits(&self, caller: &Caller, query: &Query<M>) -> Result<(), Denied> {
-        let auth = self.state.system().auth();
+    /// The permissions of a caller that may ask this query.
+    fn permit<'a>(
+        &self,
+        auth: &'a Auth,
+        caller: &'a Caller,
+        query: &Query<M>,
+    ) -> Result<Permit<'a>, Denied> {
         // The first two show nothing to clients by themselves: services use them, for logins too.
         if matches!(query, Query::Barrier | Query::Auth) || !auth.is_enabled() {
-            return Ok(());
+            return Ok(Permit::ALL);
         }
-        self.state.permits_query(&auth.permit(caller)?, query)
+        let permit = auth.permit(caller)?;
+        self.state.permits_query(&permit, query)?;
+        Ok(permit)
     }
 
-    fn query(&mut self, query: Query<M>) -> AnswerBody<M> {
+    fn query(&mut self, reader: Permit<'_>, query: Query<M>) -> AnswerBody<M> {
         if let Query::Range {
             range,
             revision,
@@ -159,23 +170,9 @@ impl<M: Machine> Replica<M> {
                 }
                 None => (self.session_ended(id), 0),
             },
-            Query::Sessions { after, limit } => {
-                let mut behind = sessions.behind(after);
-                let listed = behind.by_ref().take(limit);
-                let info = |(id, session): (SessionId, &Session)| {
-                    (id, session.info(self.state.bound_to(id)))
-                };
-                let listed: Vec<_> = listed.map(info).collect();
-                let steps = listed.len() * limits::READ_STEPS_LISTED;
-                let body = AnswerBody::Sessions {
-                    log_time_ms: self.state.system().log_time().max(self.clock.log_time()),
-                    sessions: listed,
-                    more: behind.next().is_some(),
-                };
-                (body, steps)
-            }
+            Query::Sessions { after, limit } => self.list_sessions(reader, after, limit),
             Query::SessionIds => {
-                let ids = sessions.iter().map(|(id, _)| id).collect();
+                let ids = self.state.visible_leases(&reader);
                 (AnswerBody::SessionIds(ids), sessions.len())
             }
             Query::KeysOf(id) if sessions.get(id).is_some() => {
@@ -193,6 +190,7 @@ impl<M: Machine> Replica<M> {
                 let seen = self.state.view();
                 let view = View {
                     now: seen.now.max(self.clock.log_time()),
+                    reader,
                     ..seen
                 };
                 let answer = self.state.machine().query(view, query);
@@ -202,6 +200,26 @@ impl<M: Machine> Replica<M> {
         };
         self.took_steps(steps);
         body
+    }
+
+    /// A page of the caller's sessions, and its cost in steps.
+    fn list_sessions(
+        &self,
+        reader: Permit<'_>,
+        after: Option<SessionId>,
+        limit: usize,
+    ) -> (AnswerBody<M>, usize) {
+        let behind = self.state.sessions().behind(after);
+        let page = Page::read(behind, limit, |(_, session)| reader.owns(session));
+        let steps = page.shown.len() * limits::READ_STEPS_LISTED + page.skipped;
+        let info =
+            |(id, session): (SessionId, &Session)| (id, session.info(self.state.bound_to(id)));
+        let body = AnswerBody::Sessions {
+            log_time_ms: self.state.system().log_time().max(self.clock.log_time()),
+            sessions: page.shown.into_iter().map(info).collect(),
+            next: page.next.map(|(id, _)| id),
+        };
+        (body, steps)
     }
 
     fn range(

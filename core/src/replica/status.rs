@@ -52,6 +52,8 @@ pub struct Status {
     pub timestamps: u64,
     /// Users and roles.
     pub auth: Arc<Auth>,
+    /// The apply version in force.
+    pub apply_version: u32,
     /// The newest roster that is known to be committed.
     pub roster: Arc<Roster>,
     /// Whether this member was removed, and should stop.
@@ -100,6 +102,7 @@ impl<M: Machine> Replica<M> {
         if let Some((_, term)) = self.leader_and_term().filter(|(_, term)| *term != last) {
             self.status.leaders_seen = (seen + 1, term);
         }
+        self.status.apply_version = system.apply_version();
         self.status.term = self.consensus.term();
         self.status.leader = self.consensus.leader();
         self.status.role = match self.admission {

@@ -18,6 +18,7 @@ use crate::{
     APPLY_VERSION, APPLY_VERSION_FIRST, ROSTER_SINCE,
     auth::Caller,
     ids::{NodeId, RequestNumber, SessionId},
+    limits,
     machine::Machine,
     requests::NotRun,
 };
@@ -25,9 +26,15 @@ use crate::{
 /// The apply version since which commands say who asks.
 const CALLERS_SINCE: u32 = 3;
 
+/// The apply version since which the links of all members carry large commands.
+const LARGE_COMMANDS_SINCE: u32 = 5;
+/// More than any request of an earlier version, with its overhead.
+const LARGE_FROM_BYTES: usize = 2 * limits::COMMAND_BYTES_MAX;
+
 /// The apply version that introduced a command.
 fn known_since<M: Machine>(body: &Body) -> u32 {
     match body {
+        _ if body.encoded_len() > LARGE_FROM_BYTES => LARGE_COMMANDS_SINCE,
         Body::Machine(bytes) => {
             let command = M::decode(bytes.clone());
             command.map_or(u32::MAX, |command| M::known_since(&command))
@@ -67,7 +74,7 @@ impl<M: Machine> Replica<M> {
     /// Takes a command that every member knows. Otherwise this node must first be up to date,
     /// before it can refuse the command.
     pub(super) fn take_command(&mut self, command: Submission) {
-        if self.is_known_to_all(&command.body) {
+        if self.is_known_to_all(&command.body) && self.permits_piggybacked(&command).is_ok() {
             // Members of earlier versions would not know the caller.
             let caller = match self.state.system().apply_version() >= CALLERS_SINCE {
                 true => command.caller.to_schema(),
@@ -95,6 +102,7 @@ impl<M: Machine> Replica<M> {
     /// Takes or refuses a command for which this node has caught up with the leader.
     pub(super) fn take_or_refuse(&mut self, command: Submission) {
         match self.is_known_to_all(&command.body) {
+            true if command.renews.is_some() => self.reject_piggybacked(&command),
             true => self.take_command(command),
             false => self.refuse_unknown(command.number),
         }

@@ -3,27 +3,27 @@
 
 use bytes::Bytes;
 use conclave_proto::internal::{
-    Command, Compare, DeleteRange, GuardedWrite, Put, Txn, command::Body, guarded_write::Write,
-    operation::Operation,
+    Command, Compare, DeleteRange, Guard, GuardedWrite, Put, Txn, command::Body,
+    guarded_write::Write, operation::Operation,
 };
 
-use super::State;
+use super::{State, session_access::Legacy};
 use crate::{
     auth::{Denied, Permit},
     ids::SessionId,
-    keyspace::RESERVED_PREFIX,
     machine::Machine,
     replica::Query,
+    session::Secret,
 };
 
 impl<M: Machine> State<M> {
     /// Whether a client may give this command. Those of the machine are checked when they run,
     /// after the look-up whether they have run before.
     pub(super) fn permits(&self, permit: &Permit<'_>, body: &Body) -> Result<(), Denied> {
+        let session = |id, legacy| self.permits_field(permit, Some(SessionId(id)), legacy);
         match body {
             // Any user may, and members may propose the last ones.
-            Body::OpenSession(_)
-            | Body::GrantLease(_)
+            Body::GrantLease(_)
             | Body::Machine(_)
             | Body::ExpireSessions(_)
             | Body::PublishMember(_)
@@ -32,27 +32,77 @@ impl<M: Machine> State<M> {
             | Body::ReserveTimestamps(_) => Ok(()),
             // Raft follows a roster unconditionally, so the leader has checked the caller.
             Body::ChangeMembers(_) => Ok(()),
-            Body::CloseSession(close) => self.permits_session(permit, SessionId(close.session_id)),
+            Body::OpenSession(open) => {
+                let opened = Secret::new(&open.secret).and_then(|it| self.sessions.opened_with(it));
+                self.permits_field(permit, opened, Legacy::Unchecked)
+            }
+            Body::CloseSession(close) => session(close.session_id, Legacy::Owner),
+            // The secret is the proof, whatever others have bound to a session without an owner.
             Body::AttachSession(attach) => {
-                self.permits_session(permit, SessionId(attach.session_id))
+                let secret = Secret::new(&attach.secret);
+                match self.sessions.get(SessionId(attach.session_id)) {
+                    Some(it) if secret.is_some() && it.secret == secret => permit.check_owner(it),
+                    _ => session(attach.session_id, Legacy::Owner),
+                }
             }
-            Body::WithdrawRequest(withdraw) => {
-                self.permits_session(permit, SessionId(withdraw.session_id))
-            }
-            Body::RevokeLease(revoke) => self.permits_lease(permit, SessionId(revoke.session_id)),
+            Body::WithdrawRequest(withdraw) => session(withdraw.session_id, Legacy::Owner),
+            Body::RevokeLease(revoke) => session(revoke.session_id, Legacy::OwnerAndKeys),
             Body::Txn(txn) => self.permits_txn(permit, txn),
             Body::Put(put) => self.permits_put(permit, put),
             Body::DeleteRange(delete) => permits_delete(permit, delete),
-            Body::GuardedWrite(GuardedWrite { guard: _, write }) => match write {
-                Some(Write::Txn(txn)) => self.permits_txn(permit, txn),
-                Some(Write::Put(put)) => self.permits_put(permit, put),
-                Some(Write::DeleteRange(delete)) => permits_delete(permit, delete),
-                None => Ok(()),
-            },
+            Body::GuardedWrite(GuardedWrite { guard, write }) => {
+                self.permits_guard(permit, guard.as_ref())?;
+                match write {
+                    Some(Write::Txn(txn)) => self.permits_txn(permit, txn),
+                    Some(Write::Put(put)) => self.permits_put(permit, put),
+                    Some(Write::DeleteRange(delete)) => permits_delete(permit, delete),
+                    None => Ok(()),
+                }
+            }
             Body::Compact(_) | Body::NoSpace(_) | Body::AcceptClocks(_) | Body::ChangeAuth(_) => {
                 permit.administer()
             }
         }
+    }
+
+    /// Whether a client may act for the session that sends a command of the machine.
+    pub(super) fn permits_sender(
+        &self,
+        permit: &Permit<'_>,
+        command: &M::Command,
+    ) -> Result<(), Denied> {
+        let legacy = M::request(command).map_or(Legacy::Unchecked, |_| Legacy::Owner);
+        self.permits_field(permit, M::sessions(command).sender, legacy)
+    }
+
+    /// Whether a client may give a command of the machine, apart from its sender.
+    pub(super) fn permits_effects(
+        &self,
+        permit: &Permit<'_>,
+        command: &M::Command,
+    ) -> Result<(), Denied> {
+        self.machine.permits(permit, self.view(), command)?;
+        self.permits_guard(permit, M::guard(command))?;
+        self.permits_field(permit, M::sessions(command).lease, Legacy::Owner)
+    }
+
+    /// Whether a client may give a command, and renew this session with it.
+    pub(crate) fn permits_renewing(
+        &self,
+        permit: &Permit<'_>,
+        body: &Body,
+        renewed: SessionId,
+    ) -> Result<(), Denied> {
+        if permit.administer().is_ok() {
+            return Ok(());
+        }
+        self.permits_session(permit, renewed)?;
+        if let Body::Machine(bytes) = body
+            && let Some(command) = M::decode(bytes.clone())
+        {
+            return self.permits_effects(permit, &command);
+        }
+        self.permits(permit, body)
     }
 
     /// Whether a client may ask this.
@@ -62,53 +112,28 @@ impl<M: Machine> State<M> {
         query: &Query<M>,
     ) -> Result<(), Denied> {
         match query {
-            Query::Barrier | Query::Auth | Query::Swept(_) | Query::Alarms | Query::Session(_) => {
-                Ok(())
-            }
-            // The ids would let others guess which sessions there are.
-            Query::Sessions { .. } => permit.administer(),
-            Query::SessionIds => {
-                let keys = |(id, _)| self.clients_keys_of(id);
-                self.sessions
-                    .iter()
-                    .flat_map(keys)
-                    .try_for_each(|key| permit.read(key, &Bytes::new()))
-            }
-            Query::KeysOf(id) => {
-                let mut keys = self.clients_keys_of(*id);
-                keys.try_for_each(|key| permit.read(key, &Bytes::new()))
-            }
+            Query::Barrier | Query::Auth | Query::Swept(_) | Query::Alarms => Ok(()),
+            // Lists omit what the caller may not see.
+            Query::Sessions { .. } | Query::SessionIds => Ok(()),
+            Query::Session(id) => self.permits_session(permit, *id),
+            Query::KeysOf(id) => self.permits_keys_of(permit, *id),
             Query::Range { range, .. } => {
                 let (key, end) = range.clone().into_wire();
                 permit.read(&key, &end)
             }
             Query::Compare(compares) => permits_compares(permit, compares),
-            Query::Machine(query) => self.machine.permits_query(permit, self.view(), query),
+            Query::Machine(query) => {
+                if let Some(id) = M::queried_session(query) {
+                    self.permits_session(permit, id)?;
+                }
+                self.machine.permits_query(permit, self.view(), query)
+            }
         }
     }
 
-    /// A session belongs to its user. Of one that is only a lease, a client must be able to write
-    /// all keys.
-    pub(crate) fn permits_lease(&self, permit: &Permit<'_>, id: SessionId) -> Result<(), Denied> {
-        self.permits_session(permit, id)?;
-        let is_lease = |session: &crate::session::Session| session.secret.is_none();
-        if !self.sessions.get(id).is_some_and(is_lease) {
-            return Ok(());
-        }
-        let mut keys = self.clients_keys_of(id);
-        keys.try_for_each(|key| permit.write(key, &Bytes::new()))
-    }
-
-    /// The keys on a lease, without those that the service adds to them.
-    fn clients_keys_of(&self, id: SessionId) -> impl Iterator<Item = &Bytes> {
-        let keys = self.keyspace.keys_of(id);
-        keys.filter(|key| !key.starts_with(RESERVED_PREFIX))
-    }
-
-    /// What does not exist is refused later, with a better reason.
-    pub(super) fn permits_session(&self, permit: &Permit<'_>, id: SessionId) -> Result<(), Denied> {
-        let session = self.sessions.get(id);
-        session.map_or(Ok(()), |session| permit.use_session(session))
+    fn permits_guard(&self, permit: &Permit<'_>, guard: Option<&Guard>) -> Result<(), Denied> {
+        let guard = guard.filter(|_| self.has_one_rule());
+        guard.map_or(Ok(()), |guard| M::permits_guard(permit, guard))
     }
 
     fn permits_put(&self, permit: &Permit<'_>, put: &Put) -> Result<(), Denied> {
@@ -116,10 +141,8 @@ impl<M: Machine> State<M> {
         if put.previous {
             permit.read(&put.key, &Bytes::new())?;
         }
-        match put.lease {
-            0 => Ok(()),
-            lease => self.permits_lease(permit, SessionId(lease)),
-        }
+        let lease = (put.lease != 0).then_some(SessionId(put.lease));
+        self.permits_field(permit, lease, Legacy::OwnerAndKeys)
     }
 
     /// As in etcd, both branches are checked, whichever is taken.

@@ -30,13 +30,15 @@ impl<M: Machine> State<M> {
             Ok(permit) => permit,
             Err(why) => return denied(why),
         };
-        let session = M::request(&command).map(|(id, _)| id);
-        if let Some(id) = session
-            && let Err(why) = self.permits_session(&permit, id)
-        {
+        if let Err(why) = self.permits_sender(&permit, &command) {
             return denied(why);
         }
-        let permitted = self.machine.permits(&permit, self.view(), &command);
+        let permitted = self.permits_effects(&permit, &command);
+        let new_owner = M::request(&command).and_then(|(id, _)| self.new_owner(&permit, id));
+        // The session may be another user's, so a denied request must not touch its numbers.
+        if let (Some(_), Err(why)) = (&new_owner, permitted) {
+            return denied(why);
+        }
         let numbered = match M::request(&command) {
             Some((id, request)) if self.sessions.get(id).is_some() => {
                 match self.admit(term, id, request) {
@@ -49,6 +51,9 @@ impl<M: Machine> State<M> {
         // Not before: a request that was permitted and has run gets its answer again.
         if let Err(why) = permitted {
             return Outcome::Done(self.answer(term, AnswerBody::Denied(why)));
+        }
+        if let Some(((id, _), user)) = numbered.zip(new_owner) {
+            self.sessions.give_to(id, user);
         }
         let outcome = self.execute(command, numbered, applied);
         let body = match outcome {

@@ -10,6 +10,7 @@ use conclave_proto::internal::FinishRestore;
 
 use super::{Applied, State};
 use crate::{
+    RESTORE_NUMBERING_SINCE,
     ids::Revision,
     machine::Machine,
     oracle,
@@ -17,27 +18,34 @@ use crate::{
     session::{EndReason, Session},
 };
 
-/// The first of January 2020. Counted from here, revisions stay below 2^53 for 270 years, so that
-/// programs which read JSON numbers as floating-point ones do not round them.
+/// Revisions from here on have 15 digits, which Lua's cjson rounds.
+pub const LARGE_REVISIONS_FROM: Revision = 100_000_000_000_000;
+
+/// The first of January 2020.
 const EPOCH_MS: u64 = 1_577_836_800_000;
-/// More than any cluster uses.
-const REVISIONS_PER_S: u64 = 1 << 20;
+/// More than a cluster uses on average. Stays below [`LARGE_REVISIONS_FROM`] until 2068.
+const REVISIONS_PER_S: u64 = 1 << 16;
+/// The rate of apply version 4, and so of every snapshot that descends from one of its restores.
+/// Stays below 2^53 for 270 years.
+const LARGE_REVISIONS_PER_S: u64 = 1 << 20;
 /// If the snapshot is ahead of the date, clocks were or are wrong. Then its age is taken to be
 /// this.
 const ASSUMED_AGE_MS: u64 = 24 * 3_600_000;
 
 impl<M: Machine> State<M> {
+    /// Whether this state began with a restore or a forced start.
+    pub fn is_restored(&self) -> bool {
+        self.system.is_restoring || self.keyspace.restored_at() != 0
+    }
+
     /// Does nothing if an earlier leader has finished the restore.
     pub(super) fn finish_restore(&mut self, finish: FinishRestore, applied: &mut Applied<M>) {
         if !std::mem::take(&mut self.system.is_restoring) {
             return;
         }
         let date_ms = self.system.date_ms();
-        let revision = beyond(
-            self.keyspace.revision(),
-            revisions_in(date_ms.saturating_sub(EPOCH_MS)),
-            revisions_in(ASSUMED_AGE_MS),
-        );
+        let version = self.system.apply_version();
+        let revision = first_revision(self.keyspace.revision(), date_ms, version);
         self.keyspace.begin_anew(revision);
         self.system.timestamps_end = beyond(
             self.system.timestamps_end,
@@ -56,8 +64,25 @@ impl<M: Machine> State<M> {
     }
 }
 
-fn revisions_in(ms: u64) -> Revision {
-    ms.saturating_mul(REVISIONS_PER_S) / 1_000
+fn first_revision(saved: Revision, date_ms: u64, apply_version: u32) -> Revision {
+    let is_old = apply_version < RESTORE_NUMBERING_SINCE;
+    let per_s = match is_old || saved >= LARGE_REVISIONS_FROM {
+        true => LARGE_REVISIONS_PER_S,
+        false => REVISIONS_PER_S,
+    };
+    let in_ms = |ms: u64| ms.saturating_mul(per_s) / 1_000;
+    let (by_date, leap) = (
+        in_ms(date_ms.saturating_sub(EPOCH_MS)),
+        in_ms(ASSUMED_AGE_MS),
+    );
+    // Each case grows with the date, so that a second restore of the snapshot begins higher, unless
+    // the date has come close to the snapshot, or passed it, in between.
+    match saved.checked_sub(by_date) {
+        _ if is_old => beyond(saved, by_date, leap),
+        None => by_date,
+        Some(ahead) if ahead <= leap => by_date + 2 * leap,
+        Some(_) => saved + by_date + leap,
+    }
 }
 
 fn beyond(saved: u64, by_date: u64, leap: u64) -> u64 {
@@ -71,4 +96,33 @@ fn beyond(saved: u64, by_date: u64, leap: u64) -> u64 {
 /// state knows nothing of.
 fn is_lease(session: &Session) -> bool {
     session.secret.is_none() && session.name.is_empty() && session.requests == Requests::default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const YEAR_MS: u64 = 365 * 24 * 3_600_000;
+    const NOW_MS: u64 = EPOCH_MS + 7 * YEAR_MS;
+
+    #[test]
+    fn revisions_stay_short_unless_the_snapshot_or_the_log_has_large_ones() {
+        assert!(first_revision(9, EPOCH_MS + 48 * YEAR_MS, 5) < LARGE_REVISIONS_FROM);
+        let released = 231_475_249_152_000;
+        assert_eq!(first_revision(9, NOW_MS, 4), released);
+        assert_eq!(first_revision(LARGE_REVISIONS_FROM, NOW_MS, 5), released);
+    }
+
+    #[test]
+    fn a_later_restore_of_the_same_snapshot_begins_higher() {
+        let a_little_ahead = first_revision(1, NOW_MS + 60_000, 5);
+        for saved in [1, a_little_ahead, 1 << 45, LARGE_REVISIONS_FROM, 1 << 60] {
+            let first = first_revision(saved, NOW_MS, 5);
+            let second = first_revision(saved, NOW_MS + 1_000, 5);
+            assert!(
+                first > saved && second >= first + REVISIONS_PER_S,
+                "{saved}"
+            );
+        }
+    }
 }

@@ -16,7 +16,7 @@ use rustix::{
     io::Errno,
     process::{Pid, Signal, kill_process},
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     endpoints::{self, Endpoints},
@@ -40,7 +40,6 @@ pub(crate) struct Cluster {
     directory: PathBuf,
     servers: Vec<Server>,
     network: Arc<Network>,
-    initial_cluster: String,
     /// If the servers have TLS.
     certificates: Option<PathBuf>,
 }
@@ -100,17 +99,11 @@ impl Cluster {
                 shim: shim.transpose()?,
             });
         }
-        let members = servers.iter().enumerate();
-        let members: Vec<String> = members
-            .map(|(node, server)| (name(node), server.ports.proxied_peers))
-            .map(|(name, port)| format!("{name}={}", url(port, certificates.is_some())))
-            .collect();
         Ok(Self {
             binary,
             directory: directory.to_owned(),
             servers,
             network,
-            initial_cluster: members.join(","),
             certificates,
         })
     }
@@ -130,6 +123,43 @@ impl Cluster {
     pub(crate) fn any_member(&self, rng: &mut Rng) -> usize {
         let members = self.members();
         members[rng.index(members.len())]
+    }
+
+    /// Where the other servers dial this one.
+    pub(crate) fn peer_url(&self, node: usize) -> String {
+        url(
+            self.servers[node].ports.proxied_peers,
+            self.certificates.is_some(),
+        )
+    }
+
+    /// Where this server listens for clients.
+    pub(crate) fn client_url(&self, node: usize) -> String {
+        url(
+            self.servers[node].ports.clients,
+            self.certificates.is_some(),
+        )
+    }
+
+    /// These servers as the value of `--initial-cluster`.
+    pub(crate) fn listed(&self, nodes: impl IntoIterator<Item = usize>) -> String {
+        let entry = |node| format!("{}={}", name(node), self.peer_url(node));
+        Vec::from_iter(nodes.into_iter().map(entry)).join(",")
+    }
+
+    /// Runs the binary in the directory of the run, with the words of a line.
+    pub(crate) async fn run(&self, line: &str) -> io::Result<()> {
+        let mut command = tokio::process::Command::new(&self.binary);
+        command
+            .args(line.split(' '))
+            .current_dir(&self.directory)
+            .env_clear()
+            .kill_on_drop(true);
+        let output = timeout(PATIENCE, command.output()).await??;
+        match output.status.success() {
+            true => Ok(()),
+            false => Err(io::Error::other(format!("{line}: {output:?}"))),
+        }
     }
 
     pub(crate) fn data_dir(&self, node: usize) -> PathBuf {
@@ -176,6 +206,11 @@ impl Cluster {
 
     /// Starts a member that does not run.
     pub(crate) fn start(&mut self, node: usize) -> io::Result<()> {
+        self.start_with(node, &[])
+    }
+
+    /// The same with these flags in place of those that name the other members.
+    pub(crate) fn start_with(&mut self, node: usize, flags: &[&str]) -> io::Result<()> {
         if self.servers[node].child.is_some() || self.servers[node].seat == Seat::None {
             return Ok(());
         }
@@ -183,7 +218,7 @@ impl Cluster {
             .create(true)
             .append(true)
             .open(self.directory.join(format!("{}.log", name(node))))?;
-        let mut command = self.command(node);
+        let mut command = self.command(node, flags);
         command
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
@@ -194,7 +229,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn command(&self, node: usize) -> Command {
+    fn command(&self, node: usize, flags: &[&str]) -> Command {
         let Server {
             ports, shim, seat, ..
         } = &self.servers[node];
@@ -219,7 +254,8 @@ impl Cluster {
             .args(["--listen-peer-urls", &url(ports.peers)])
             .args(["--initial-advertise-peer-urls", &url(ports.proxied_peers)]);
         match seat {
-            Seat::Founded => command.args(["--initial-cluster", &self.initial_cluster]),
+            _ if !flags.is_empty() => command.args(flags),
+            Seat::Founded => command.args(["--initial-cluster", &self.listed(0..self.size())]),
             _ => command.args(self.observer().0.join_flags()),
         };
         if let Some(files) = &self.certificates {

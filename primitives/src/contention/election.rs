@@ -25,6 +25,7 @@ use conclave_core::{
     keyspace::Record,
     limits,
     machine::{Context, View},
+    page::Page,
 };
 use conclave_proto::internal::{Campaign, ElectCampaign, ElectProclaim, ElectResign};
 
@@ -32,14 +33,15 @@ use super::{
     Executed, QueryResult, Rejection, Reply,
     contenders::Contenders,
     places::{
-        Contender, Note, Room, asked_again, done, found, hold_of, is_holder, live, not_holder,
-        put_companion, remove, waits_with,
+        Contender, Note, Room, asked_again, done, found, has_others, hold_of, is_holder, live,
+        not_holder, put_companion, remove, remove_if_restored, waits_with,
     },
     value,
 };
 use crate::{
     Invalid,
     name::{campaign_key, contender_key, owner_of},
+    permissions::read_keys,
 };
 
 /// The leader of an election.
@@ -109,6 +111,7 @@ pub(crate) fn campaign(
         ..
     } = command;
     let lock = Bytes::from(name);
+    remove_if_restored(contenders, context, &key);
     if let Some(record) = context.overlay.get(&key).cloned() {
         if plain && leads(&record) {
             return Ok(campaign_on(
@@ -118,7 +121,7 @@ pub(crate) fn campaign(
         let token = record.create_revision;
         return Err(Rejection::AlreadyContending { token });
     }
-    let waits = contenders.first(&lock).is_some();
+    let waits = has_others(contenders, &lock, &key);
     if wait_ms == Some(0) && waits {
         return Err(Rejection::Held);
     }
@@ -256,19 +259,27 @@ pub(crate) fn elections(
         let elections = is_contended.then(|| info(lock)).into_iter().collect();
         return QueryResult::Elections {
             elections,
-            more: false,
+            next: None,
+            skipped: 0,
         };
     }
     let limit = match limit {
         0 => limits::LIST_LOCKS_MAX,
         limit => limit.min(limits::LIST_LOCKS_MAX),
     };
-    let mut names = contenders.elections_after(Bytes::from(after)).peekable();
-    let (mut elections, mut bytes) = (Vec::new(), 0);
-    while elections.len() < limit
-        && bytes < limits::LIST_VALUES_BYTES_MAX
-        && let Some(name) = names.next()
-    {
+    let names = contenders.elections_after(Bytes::from(after));
+    let page = Page::read(names, limit, |name| {
+        read_keys(&view.reader, &String::from_utf8_lossy(name)).is_ok()
+    });
+    let mut next = page
+        .next
+        .map(|name| String::from_utf8_lossy(name).into_owned());
+    let (mut elections, mut bytes) = (Vec::<ElectionInfo>::new(), 0);
+    for name in page.shown {
+        if bytes >= limits::LIST_VALUES_BYTES_MAX {
+            next = elections.last().map(|last| last.name.clone());
+            break;
+        }
         let election = info(name.clone());
         bytes += election
             .leader
@@ -278,7 +289,8 @@ pub(crate) fn elections(
     }
     QueryResult::Elections {
         elections,
-        more: names.peek().is_some(),
+        next,
+        skipped: page.skipped,
     }
 }
 

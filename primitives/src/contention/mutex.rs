@@ -33,6 +33,7 @@ use conclave_core::{
     keyspace::Record,
     limits,
     machine::{Context, View},
+    page::Page,
     session::EndReason,
     system::ForcedRelease,
 };
@@ -45,13 +46,16 @@ use super::{
     Executed, QueryResult, Rejection, Reply,
     contenders::{Contenders, Ticket, is_of_name},
     places::{
-        Contender, Note, Room, asked_again, asked_by, contender, done, found, hold_of,
+        Contender, Note, Room, asked_again, asked_by, contender, done, found, has_others, hold_of,
         is_candidate, is_first, is_holder, leave, listed, live, not_holder, put_companion, remove,
-        rewrite, waits_with,
+        remove_if_restored, rewrite, waits_with,
     },
     value::{self, native},
 };
-use crate::name::{contender_key, lock_of, plain_wait_key, validate_name, validate_reason};
+use crate::{
+    name::{contender_key, lock_of, plain_wait_key, validate_name, validate_reason},
+    permissions::read_keys,
+};
 
 /// A lock with its contenders.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,6 +90,7 @@ pub(crate) fn acquire(
         ..
     } = command;
     let lock = Bytes::from(name);
+    remove_if_restored(contenders, context, &key);
     if plain {
         return acquire_plain(contenders, context, &lock, key, (id, hold));
     }
@@ -93,7 +98,7 @@ pub(crate) fn acquire(
         let reply = join(contenders, context, &lock, &record, hold, reentrant)?;
         return Ok(done(reply, Note::Kept));
     }
-    if wait_ms == Some(0) && contenders.first(&lock).is_some() {
+    if wait_ms == Some(0) && has_others(contenders, &lock, &key) {
         return Err(Rejection::Held);
     }
     if contenders.contends_for(id) >= limits::SESSION_LOCKS_MAX {
@@ -144,7 +149,7 @@ fn acquire_plain(
         .is_none_or(|record| native(record).is_none());
     let waits = match &before {
         Some(record) => !is_holder(contenders, lock, record),
-        None => contenders.first(lock).is_some(),
+        None => has_others(contenders, lock, &key),
     };
     if waits && is_plain {
         let asked_ms = context.now();
@@ -314,30 +319,29 @@ pub(crate) fn locks(
     limit: usize,
 ) -> QueryResult {
     let mut room = Room::new();
-    let mut info = |first| lock_info(contenders, view, first, &mut room);
+    let info = |first| lock_info(contenders, view, first, &mut room);
     if let Some(name) = name {
         let first = contenders.first(&Bytes::from(name));
         let locks = first.map(info).into_iter().collect();
-        return QueryResult::Locks { locks, next: None };
+        return QueryResult::Locks {
+            locks,
+            next: None,
+            skipped: 0,
+        };
     }
     let limit = match limit {
         0 => limits::LIST_LOCKS_MAX,
         limit => limit.min(limits::LIST_LOCKS_MAX),
     };
-    let (mut locks, mut looked_at, mut next) = (Vec::new(), after, None);
-    let firsts = contenders.firsts_after(Bytes::from(looked_at.clone()));
-    for (names, first) in firsts.enumerate() {
-        let is_lock = is_lock(contenders, view, &first.lock());
-        if names == limits::LIST_NAMES_MAX || is_lock && locks.len() == limit {
-            next = Some(looked_at);
-            break;
-        }
-        if is_lock {
-            locks.push(info(first));
-        }
-        looked_at = first.lock_name();
+    let page = Page::read(contenders.firsts_after(after.into()), limit, |first| {
+        is_lock(contenders, view, &first.lock())
+            && read_keys(&view.reader, &first.lock_name()).is_ok()
+    });
+    QueryResult::Locks {
+        locks: page.shown.into_iter().map(info).collect(),
+        next: page.next.map(Ticket::lock_name),
+        skipped: page.skipped,
     }
-    QueryResult::Locks { locks, next }
 }
 
 /// Whether this name is really a lock or election. Any plain key with a `/` looks like a contender,

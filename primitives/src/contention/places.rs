@@ -26,7 +26,10 @@ use super::{
     contenders::{Contenders, Shift, Ticket},
     value::{self, native},
 };
-use crate::name::{self, campaign_key, contender_key, lock_of, owner_of};
+use crate::{
+    name::{self, campaign_key, contender_key, lock_of, owner_of},
+    permissions::see_grants,
+};
 
 /// Why a command deleted a contender's key, if it did.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -347,7 +350,14 @@ pub(crate) fn grants_of(
             waiting.push(Waiting { contends, request });
         }
     }
-    let forced = view.system.forced_releases_of(session).cloned().collect();
+    // These records outlive their session, and anybody can grant a lease with its id then.
+    let is_own = view
+        .sessions
+        .get(session)
+        .is_some_and(|it| view.reader.owns(it));
+    let forced = view.system.forced_releases_of(session);
+    let forced = forced.filter(|it| is_own || see_grants(&view.reader, &it.lock).is_ok());
+    let forced = forced.cloned().collect();
     QueryResult::Grants {
         grants,
         waiting,
@@ -513,6 +523,24 @@ pub(crate) fn leave(
 pub(crate) fn rewrite(context: &mut Context<'_>, record: &Record, value: &LockContender) {
     let (key, value) = (record.key.clone(), value.encode_to_vec());
     context.overlay.put(key, value.into(), record.lease);
+}
+
+/// Removes a contender on a lease that came from a snapshot, so that its next request queues anew.
+/// The old cluster may have granted higher tokens than its own since.
+pub(crate) fn remove_if_restored(contenders: &Contenders, context: &mut Context<'_>, key: &Bytes) {
+    // The first check spares most clusters the lookup.
+    if context.restored_after(0).is_some()
+        && let Some(record) = context.view().keyspace.get(key)
+        && record.lease.is_some()
+        && context.restored_after(record.create_revision).is_some()
+    {
+        remove(contenders, context, record);
+    }
+}
+
+/// Whether a new contender with this key would have to wait.
+pub(crate) fn has_others(contenders: &Contenders, lock: &Bytes, key: &Bytes) -> bool {
+    contenders.queue(lock).any(|other| other.waiter.key != key)
 }
 
 /// Deletes a contender's key and its companions.

@@ -1,10 +1,13 @@
 //! Who may use a queue. To take a job is to write, since it changes; whoever may do that may also
 //! read what it took.
 
-use conclave_core::auth::{Denied, Permit};
+use conclave_core::{
+    auth::{Denied, Permit},
+    keyspace::Record,
+};
 use conclave_proto::internal::{JobClaim, NewJob, QueueCommand, queue_command::Command};
 
-use super::{JobNumber, Queues, queries::Query};
+use super::{JobNumber, Queues, queries::Query, stored};
 use crate::permissions::Kind;
 
 impl Queues {
@@ -49,7 +52,8 @@ impl Queues {
     ) -> Result<(), Denied> {
         match query {
             Query::Queue(queue) | Query::Jobs { queue, .. } => Kind::Queue.read(permit, queue),
-            Query::Queues { .. } => Kind::Queue.read_all(permit),
+            // Lists omit what the caller may not read.
+            Query::Queues { .. } | Query::Schedules { .. } => Ok(()),
             Query::Numbers(numbers) => {
                 let mut queues = numbers.iter().filter_map(|number| self.queue_of(*number));
                 queues.try_for_each(|queue| {
@@ -57,9 +61,21 @@ impl Queues {
                     may_take.or_else(|_| Kind::Queue.read(permit, queue))
                 })
             }
-            Query::Schedules { .. } => Kind::Schedule.read_all(permit),
             Query::ShortSchedules => permit.administer(),
         }
+    }
+
+    /// `None` if the record is neither a claim nor a wait for jobs.
+    pub(super) fn permits_claim_or_wait(
+        &self,
+        permit: &Permit<'_>,
+        record: &Record,
+    ) -> Option<Result<(), Denied>> {
+        if record.key.starts_with(stored::WAITS) {
+            return Some(Kind::Queue.write(permit, &stored::wait(record).queue));
+        }
+        let is_claim = record.key.starts_with(stored::STATES);
+        is_claim.then(|| self.may_use_jobs(permit, &[stored::number(&record.key)]))
     }
 
     fn may_use_jobs(&self, permit: &Permit<'_>, numbers: &[JobNumber]) -> Result<(), Denied> {

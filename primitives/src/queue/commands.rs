@@ -93,6 +93,8 @@ impl Commands<'_, '_> {
     ) -> Result<Numbers, Rejection> {
         let before = self.context.records.get(stored::NEWEST);
         let before = before.map_or(0, stored::newest);
+        // Even a snapshot without jobs may be older than some.
+        let before = before.max(self.context.restored_after(0).unwrap_or(0));
         let mut newest = before;
         let mut numbers = Numbers::default();
         for job in jobs {

@@ -6,6 +6,7 @@ use conclave_core::{
     keyspace::{KeyRange, Record},
     limits,
     machine::View,
+    page::Page,
 };
 use conclave_proto::internal::{Job, JobSchedule, Queue, job_state::State};
 use prost::Message as _;
@@ -18,6 +19,7 @@ use super::{
     status::{Counts, Status},
     stored,
 };
+use crate::permissions::Kind;
 
 /// A question.
 #[derive(Debug)]
@@ -66,13 +68,15 @@ pub enum Which {
     Dead(JobNumber),
 }
 
-/// The answer to a [`Query`]. `more` says that others follow.
+/// The answer to a [`Query`]. `more` says that others follow; `next` and `skipped` are those of a
+/// [`Page`].
 #[derive(Clone, Debug, PartialEq)]
 #[expect(missing_docs, reason = "they are what was asked for")]
 pub enum QueryResult {
     Queues {
         queues: Vec<QueueInfo>,
-        more: bool,
+        next: Option<String>,
+        skipped: usize,
     },
     Jobs {
         jobs: Vec<JobInfo>,
@@ -81,7 +85,8 @@ pub enum QueryResult {
     Schedules {
         /// With their names.
         schedules: Vec<(String, JobSchedule)>,
-        more: bool,
+        next: Option<String>,
+        skipped: usize,
         /// The date of the newest entry.
         date_ms: u64,
     },
@@ -140,16 +145,20 @@ pub(super) fn answer(index: &Index, view: View<'_>, query: Query) -> QueryResult
                     .map(|queue| queue_info(view, &name, queue))
                     .into_iter()
                     .collect(),
-                more: false,
+                next: None,
+                skipped: 0,
             }
         }
         Query::Queues { after, limit } => {
             let limit = at_most(limit, limits::LIST_QUEUES_MAX);
-            let mut queues = index.queues_after(&after);
+            let page = Page::read(index.queues_after(&after), limit, |(name, _)| {
+                Kind::Queue.read(&view.reader, name).is_ok()
+            });
             let info = |(name, queue)| queue_info(view, name, queue);
             QueryResult::Queues {
-                queues: queues.by_ref().take(limit).map(info).collect(),
-                more: queues.next().is_some(),
+                queues: page.shown.into_iter().map(info).collect(),
+                next: page.next.map(|(name, _)| name.to_owned()),
+                skipped: page.skipped,
             }
         }
         Query::Numbers(numbers) => QueryResult::Jobs {
@@ -258,16 +267,18 @@ fn left_ms(status: Status, now: LogTime) -> Option<u64> {
 
 fn schedules<'a>(
     view: View<'_>,
-    mut records: impl Iterator<Item = &'a Record>,
+    records: impl Iterator<Item = &'a Record>,
     limit: usize,
 ) -> QueryResult {
-    let named = |record: &Record| {
-        let name = stored::name_behind(stored::SCHEDULES, &record.key)?;
-        Some((name, stored::schedule(record)))
-    };
+    let name = |record: &Record| stored::name_behind(stored::SCHEDULES, &record.key);
+    let page = Page::read(records, limit, |record| {
+        name(record).is_some_and(|name| Kind::Schedule.read(&view.reader, &name).is_ok())
+    });
+    let named = |record| Some((name(record)?, stored::schedule(record)));
     QueryResult::Schedules {
-        schedules: records.by_ref().take(limit).filter_map(named).collect(),
-        more: records.next().is_some(),
+        schedules: page.shown.into_iter().filter_map(named).collect(),
+        next: page.next.and_then(name),
+        skipped: page.skipped,
         date_ms: view.system.date_ms(),
     }
 }

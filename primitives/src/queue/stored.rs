@@ -17,8 +17,12 @@ use conclave_core::{
     ids::{LogTime, Revision},
     keyspace::Record,
 };
-use conclave_proto::internal::{Job, JobNumber, JobSchedule, JobState, JobWaiter, Queue};
+use conclave_proto::internal::{
+    Job, JobNumber, JobSchedule, JobState, JobWaiter, Queue, job_state::State,
+};
 use prost::Message;
+
+use crate::name::validate_name;
 
 pub(super) const QUEUES: &[u8] = b"queue/";
 pub(super) const JOBS: &[u8] = b"job/";
@@ -91,6 +95,33 @@ pub(super) fn schedule(record: &Record) -> JobSchedule {
 
 pub(super) fn newest(record: &Record) -> u64 {
     decoded::<JobNumber>(record).newest
+}
+
+/// See [`crate::is_well_formed`].
+pub(crate) fn is_well_formed(record: &Record) -> bool {
+    let (key, value) = (&*record.key, &*record.value);
+    let is_name = |name: &str| validate_name(name).is_ok();
+    let numbered = |prefix| key.strip_prefix(prefix).is_some_and(|it| it.len() == 8);
+    let named = |prefix| {
+        key.strip_prefix(prefix)
+            .is_some_and(|it| str::from_utf8(it).is_ok())
+    };
+    if numbered(JOBS) {
+        Job::decode(value).is_ok_and(|job| is_name(&job.queue))
+    } else if numbered(STATES) {
+        JobState::decode(value)
+            .is_ok_and(|it| record.lease.is_none() || matches!(it.state, Some(State::Claimed(_))))
+    } else if numbered(WAITS) {
+        number(key) == record.create_revision && JobWaiter::decode(value).is_ok()
+    } else if named(SCHEDULES) {
+        JobSchedule::decode(value).is_ok_and(|it| it.job.is_some_and(|job| is_name(&job.queue)))
+    } else if named(QUEUES) {
+        Queue::decode(value).is_ok()
+    } else if named(RESTS) {
+        value.len() == 8
+    } else {
+        key == NEWEST && JobNumber::decode(value).is_ok()
+    }
 }
 
 /// Shares the memory of the record.

@@ -5,6 +5,7 @@
     reason = "a test stops where something is missing"
 )]
 
+mod access;
 mod batching;
 mod bounds;
 mod counters;

@@ -1003,7 +1003,7 @@ impl World {
     fn locks(&self, name: Option<&str>, after: &str, limit: usize) -> (Vec<LockInfo>, bool) {
         let (name, after) = (name.map(str::to_owned), after.to_owned());
         match self.ask(Query::Locks { name, after, limit }) {
-            Found::Locks { locks, next } => (locks, next.is_some()),
+            Found::Locks { locks, next, .. } => (locks, next.is_some()),
             other => panic!("{other:?}"),
         }
     }

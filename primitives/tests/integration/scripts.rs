@@ -542,7 +542,7 @@ impl Script {
     fn found(&self, found: Found) -> String {
         let mut out = String::new();
         match found {
-            Found::Locks { locks, next } => {
+            Found::Locks { locks, next, .. } => {
                 for lock in locks {
                     writeln!(out, "{}, {} waiting", lock.name, lock.waiters_total).unwrap();
                     for contender in [lock.holder].iter().chain(&lock.waiters) {
@@ -555,7 +555,9 @@ impl Script {
             }
             Found::Checked(held) => writeln!(out, "{held}").unwrap(),
             Found::Leader(leader) => writeln!(out, "{}", self.leader(leader.as_ref())).unwrap(),
-            Found::Elections { elections, more } => {
+            Found::Elections {
+                elections, next, ..
+            } => {
                 for election in elections {
                     let leader = self.leader(election.leader.as_ref());
                     let total = election.candidates_total;
@@ -564,7 +566,7 @@ impl Script {
                         writeln!(out, "  {}", self.contender(candidate)).unwrap();
                     }
                 }
-                if more {
+                if next.is_some() {
                     out.push_str("and more\n");
                 }
             }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use conclave_core::{
     auth::{Auth, Caller, Kind, ROOT, Refusal as Unchanged},
@@ -36,7 +37,7 @@ use super::{
     Etcd,
     status::{AuthError, Error},
 };
-use crate::{caller, methods::Method, status::Refusal, storage};
+use crate::{caller, logins::LOCKED, methods::Method, status::Refusal, storage};
 
 const ANOTHER_KIND: Error = Error::Refused(Refusal::Internal("Auth"));
 
@@ -126,13 +127,13 @@ async fn authenticate(
         let logins = &etcd.logins;
         let fits = logins.check(&name, password.clone(), &user.password_hash);
         if !fits.await {
-            return Err(failed(&name, "the password is wrong"));
+            return Err(failed(&name, "the password is wrong or empty"));
         }
         // Checking takes long enough for the password to have changed.
         let (_, now) = read(etcd).await?;
         let since = now.users().get(&name).map(|user| user.password_revision);
         if now.key() == auth.key() && since == Some(user.password_revision) {
-            let token = logins.token(&auth, &name);
+            let token = logins.token(&auth, &name, etcd.handle.status().apply_version);
             return Ok(AuthenticateResponse { header, token });
         }
     }
@@ -147,7 +148,7 @@ fn failed(user: &str, why: &str) -> Error {
 async fn user_add(etcd: &Etcd, request: AuthUserAddRequest) -> Result<AuthUserAddResponse, Error> {
     let has_password = !request.options.is_some_and(|options| options.no_password);
     let password_hash = match has_password {
-        true => hashed(etcd, request.password).await?,
+        true => hashed(etcd, request.password, &request.hashed_password).await?,
         false => String::new(),
     };
     let user = AddUser {
@@ -174,6 +175,7 @@ async fn user_get(etcd: &Etcd, request: AuthUserGetRequest) -> Result<AuthUserGe
 
 async fn user_list(etcd: &Etcd, _: AuthUserListRequest) -> Result<AuthUserListResponse, Error> {
     let (header, auth) = read(etcd).await?;
+    administers(&auth)?;
     let users = auth.users().keys().cloned().collect();
     Ok(AuthUserListResponse { header, users })
 }
@@ -192,7 +194,7 @@ async fn user_change_password(
 ) -> Result<AuthUserChangePasswordResponse, Error> {
     let user = AddUser {
         name: request.name,
-        password_hash: hashed(etcd, request.password).await?,
+        password_hash: hashed(etcd, request.password, &request.hashed_password).await?,
     };
     let header = change(etcd, Change::ChangePassword(user)).await?;
     Ok(AuthUserChangePasswordResponse { header })
@@ -252,6 +254,7 @@ async fn role_get(etcd: &Etcd, request: AuthRoleGetRequest) -> Result<AuthRoleGe
 
 async fn role_list(etcd: &Etcd, _: AuthRoleListRequest) -> Result<AuthRoleListResponse, Error> {
     let (header, auth) = read(etcd).await?;
+    administers(&auth)?;
     let roles = auth.roles().keys().cloned().collect();
     Ok(AuthRoleListResponse { header, roles })
 }
@@ -318,7 +321,17 @@ fn granted(kind: Kind, key: Bytes, range_end: Bytes) -> authpb::Permission {
     }
 }
 
-async fn hashed(etcd: &Etcd, password: String) -> Result<String, Error> {
+/// The hash to store. As in etcd, a password takes precedence over `given`, a bcrypt hash in base64,
+/// and with a malformed hash no password logs in.
+async fn hashed(etcd: &Etcd, password: String, given: &str) -> Result<String, Error> {
+    if password.is_empty() {
+        // The `base64` tool wraps a hash over two lines.
+        let hash = STANDARD.decode(given.replace(['\r', '\n'], ""));
+        let hash = String::from_utf8(hash.map_err(|_| AuthError::NoPassword)?).unwrap_or_default();
+        let hash = hash.trim_end();
+        let is_hash = hash.is_ascii() && hash.parse::<bcrypt::HashParts>().is_ok();
+        return Ok(if is_hash { hash } else { LOCKED }.to_owned());
+    }
     let hash = etcd.logins.hash(password).await;
     hash.ok_or_else(|| AuthError::PasswordTooLong.into())
 }
@@ -332,6 +345,7 @@ async fn read(etcd: &Etcd) -> Result<(Option<ResponseHeader>, Arc<Auth>), Error>
     Ok((etcd.header(answer.revision, answer.term), auth))
 }
 
+/// A member that lags behind admits calls before it knows that authentication is enabled.
 fn administers(auth: &Auth) -> Result<(), Error> {
     let current = caller::current();
     let permit = auth.permit(&current).map_err(Refusal::Denied)?;

@@ -269,7 +269,7 @@ impl Stream for Renewals {
     }
 }
 
-/// Renews a lease, whoever owns it. The header is made when the request arrives, so that its
+/// Renews a lease. The header is made when the request arrives, so that its
 /// revision is not above the one at which the lease was renewed.
 async fn renew(
     etcd: Etcd,

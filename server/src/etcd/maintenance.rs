@@ -88,7 +88,8 @@ impl Maintenance for MaintenanceService {
         request: Request<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let etcd = &self.0;
-        let open = async |_, _| Ok(snapshot::begin(etcd));
+        let allows_stale = snapshot::allows_stale(request.metadata());
+        let open = async |_, _| Ok(snapshot::begin(etcd, allows_stale));
         etcd.stream(Method::Snapshot, request, open).await
     }
 
@@ -204,6 +205,11 @@ async fn defragment(etcd: &Etcd) -> Result<DefragmentResponse, Error> {
 /// Waits for a checkpoint that includes everything that was acknowledged before this call.
 pub(crate) async fn checkpoint(etcd: &Etcd) -> Result<u64, Error> {
     etcd.read(|| Query::Barrier).await?;
+    local_checkpoint(etcd).await
+}
+
+/// Waits for a checkpoint that includes everything that this member has applied.
+pub(super) async fn local_checkpoint(etcd: &Etcd) -> Result<u64, Error> {
     let at_least = etcd.handle.status().applied;
     etcd.handle.want_checkpoint(at_least);
     let written = async {

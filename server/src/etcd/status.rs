@@ -11,6 +11,7 @@ use conclave_core::{
     auth::{Denied, Refusal as Unchanged},
     keyspace::{RevisionError, txn::TxnError},
     replica::Failure,
+    requests::NotRun,
     roster,
 };
 use tonic::{Code, Status};
@@ -133,6 +134,7 @@ impl From<Refusal> for Error {
             | Refusal::SessionEnded(_)
             | Refusal::NotRun(_)
             | Refusal::Denied(_)
+            | Refusal::LoginEnded
             | Refusal::Rejected(_)
             | Refusal::WaitEnded(_)
             | Refusal::NoSpace
@@ -149,7 +151,7 @@ impl Error {
     pub(super) fn in_recipe(self) -> Self {
         if matches!(
             self,
-            Self::Refused(Refusal::Failed(_) | Refusal::Internal(_))
+            Self::Refused(Refusal::Failed(_) | Refusal::LoginEnded | Refusal::Internal(_))
         ) {
             return self;
         }
@@ -216,11 +218,7 @@ impl Error {
                 Code::InvalidArgument,
                 "etcdserver: a member has exactly one peer URL",
             ),
-            Self::MembersTooOld => (
-                Code::FailedPrecondition,
-                "etcdserver: upgrade not finished: all members must have started with this version, \
-                 without --hold-upgrade",
-            ),
+            Self::MembersTooOld => UPGRADE_UNFINISHED,
             Self::NotLeader => (Code::FailedPrecondition, "etcdserver: not leader"),
             Self::BadTransferee => (
                 Code::FailedPrecondition,
@@ -359,15 +357,25 @@ fn members(why: roster::Refusal) -> (Code, &'static str) {
     }
 }
 
+/// A text of our own.
+const UPGRADE_UNFINISHED: (Code, &str) = (
+    Code::FailedPrecondition,
+    "etcdserver: upgrade not finished: all members must have started with this version, without \
+     --hold-upgrade",
+);
+
 fn refused(refusal: &Refusal) -> (Code, &'static str) {
     match refusal {
         Refusal::SessionEnded(_) => LEASE_NOT_FOUND,
         Refusal::Denied(why) => denied(*why),
+        // With this code, etcd's Go client logs in again and resumes its watches.
+        Refusal::LoginEnded => (Code::Unavailable, denied(Denied::LoginOver).1),
         Refusal::NoSpace => (
             Code::ResourceExhausted,
             "etcdserver: mvcc: database space exceeded",
         ),
         Refusal::Failed(failure) => failed(*failure),
+        Refusal::NotRun(NotRun::UpgradeUnfinished) => UPGRADE_UNFINISHED,
         Refusal::Internal(what) => {
             tracing::error!(what, "a defect: the replica gave an answer of another kind");
             (Code::Internal, "etcdserver: internal error")

@@ -6,7 +6,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    pin::Pin,
+    pin::{Pin, pin},
     sync::Arc,
     time::Duration,
 };
@@ -135,7 +135,9 @@ impl Serving {
     fn into_stream(self) -> impl stream::Stream<Item = Result<WatchResponse, Status>> {
         stream::unfold(Some(self), |serving| async move {
             let mut serving = serving?;
-            match serving.next().await {
+            let etcd = serving.etcd.clone();
+            let next = caller::while_logged_in(&etcd, pin!(serving.next())).await;
+            match next.unwrap_or_else(|ended| Err(Error::from(ended).into_status())) {
                 Ok(response) => Some((Ok(response), Some(serving))),
                 Err(status) => (status.code() != Code::Cancelled).then_some((Err(status), None)),
             }

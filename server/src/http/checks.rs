@@ -10,6 +10,7 @@ use axum::{
     response::{IntoResponse as _, Response},
     routing::get,
 };
+use conclave_core::replica::Role;
 
 use super::is_ready;
 use crate::gateway::Gateway;
@@ -32,16 +33,40 @@ enum Check {
 /// with a corrupt state stops.
 const PROBES: [(&str, &[(&str, Check)]); 2] = [
     ("/livez", &[("serializable_read", Check::None)]),
-    (
-        "/readyz",
-        &[
-            ("data_corruption", Check::None),
-            ("serializable_read", Check::HasState),
-            ("linearizable_read", Check::Linearizable),
-            ("non_learner", Check::Votes),
-        ],
-    ),
+    ("/readyz", READY),
 ];
+const READY: &[(&str, Check)] = &[
+    ("data_corruption", Check::None),
+    ("serializable_read", Check::HasState),
+    ("linearizable_read", Check::Linearizable),
+    ("non_learner", Check::Votes),
+];
+
+/// Runs the checks of `/readyz` until one fails.
+pub(crate) async fn ready(gateway: &Gateway) -> Result<(), String> {
+    for (_, check) in READY {
+        check.run(gateway).await?;
+    }
+    Ok(())
+}
+
+/// The names of the members to which this one has no connection.
+pub(crate) fn missing_members(gateway: &Gateway) -> Vec<String> {
+    let links = gateway.peers.reports().into_iter();
+    let mut names = Vec::from_iter(links.filter(|it| !it.is_connected).map(|it| it.name));
+    names.sort_unstable();
+    names
+}
+
+/// Adds the likely cause to the reason why a read has failed.
+fn with_cause(gateway: &Gateway, reason: String) -> String {
+    let missing = missing_members(gateway).join(", ");
+    match gateway.handle.status().role {
+        _ if missing.is_empty() => reason,
+        Role::Joining => format!("its first start waits for {missing}"),
+        _ => format!("{reason}; no connection to {missing}"),
+    }
+}
 
 pub(super) fn routes() -> Router<Arc<Gateway>> {
     let mut router = Router::new();
@@ -96,7 +121,9 @@ impl Check {
             }
             Self::Votes if !gateway.votes() => Err("this member is a learner".to_owned()),
             Self::HasState | Self::Votes => Ok(()),
-            Self::Linearizable => is_ready(gateway).await,
+            Self::Linearizable => is_ready(gateway)
+                .await
+                .map_err(|reason| with_cause(gateway, reason)),
         }
     }
 }

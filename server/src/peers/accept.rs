@@ -25,7 +25,7 @@ use tokio_stream::{StreamExt as _, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status};
 
 use super::{
-    PROTOCOL, Peers, deliver_roster,
+    PROTOCOL, Peers,
     fetch::{Chunks, KEEPALIVE, Sender, WINDOW_BYTES},
     wire::{self, Wire},
 };
@@ -111,7 +111,7 @@ impl PeerService {
         let Ok(Ok(Some(first))) = time::timeout(GREETING_WITHIN, wire.next()).await else {
             return;
         };
-        let (answer, from) = self.greet(first);
+        let (answer, from) = self.greet(&first);
         // If the member has gone, the next read fails.
         wire.send(&answer).await.ok();
         let Some(from) = from else {
@@ -134,7 +134,7 @@ impl PeerService {
     }
 
     /// The answer to the first frame of a connection, and the member if it is accepted.
-    fn greet(&self, first: PeerFrame) -> (PeerFrame, Option<NodeId>) {
+    fn greet(&self, first: &PeerFrame) -> (PeerFrame, Option<NodeId>) {
         let own = self.peers.greeting;
         let mut answer = PeerFrame::default();
         if first.asks_for_roster {
@@ -142,14 +142,19 @@ impl PeerService {
             answer.roster = Some(self.peers.known.borrow().roster.to_schema());
             return (answer, None);
         }
-        if let Some(theirs) = first.greeting.filter(|it| it.cluster_id == own.cluster_id) {
-            answer.roster = self.peers.changed_roster();
-            // A new member that is refused now is known when it dials again.
-            if self.peers.check_directory(&theirs).is_ok() {
-                deliver_roster(&self.handle, NodeId(theirs.node), first.roster);
+        let met = match first.greeting.filter(|it| it.cluster_id == own.cluster_id) {
+            Some(theirs) => {
+                self.peers.introduce(&mut answer);
+                // Before the check: a new member that is rejected now is known when it dials again.
+                self.peers.meet(&self.handle, NodeId(theirs.node), first)
             }
-        }
-        let checked = self.check(first.greeting);
+            None => {
+                self.peers.meet_foreigner(first);
+                Ok(())
+            }
+        };
+        let met = met.inspect_err(|refusal| self.log_refusal(refusal));
+        let checked = met.and_then(|()| self.check(first.greeting));
         answer.greeting = checked.is_ok().then_some(own);
         answer.refusal = checked.clone().err().unwrap_or_default();
         (answer, checked.ok())

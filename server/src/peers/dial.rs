@@ -10,7 +10,7 @@ use tokio::time::{self, Instant, MissedTickBehavior};
 use tokio_stream::{StreamExt as _, wrappers::IntervalStream};
 
 use super::{
-    Link, Peers, deliver_roster,
+    Link, Peers,
     dialler::{CONNECT_WITHIN, Dialler},
     outbox::Frames,
     wire::Wire,
@@ -23,7 +23,7 @@ use crate::{
 /// The first pause between two attempts. It is short, because a restarted member is back soon.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// The longest pause between two attempts, for a member that stays away.
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+pub(super) const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// How often the round trip to a member is measured.
 const PING_EVERY: Duration = Duration::from_secs(1);
@@ -102,27 +102,27 @@ async fn connect(
     let mut wire = dial(&peers.dialler, &link.member.peer_url).await?;
     let mut frames = link.outbox.open(peers.greeting);
     let mut first = frames.next().await.ok_or(LinkError::Closed)?;
-    first.roster = peers.changed_roster();
+    first.dialled = link.member.id.0;
+    first.has_leader = handle.status().leader.is_some();
+    peers.introduce(&mut first);
     let answer = exchange(&mut wire, &first).await?;
-    let Some(theirs) = answer.greeting else {
-        let own = peers.greeting.node;
-        let is_removed = answer.roster.iter().any(|it| it.removed.contains(&own));
-        deliver_roster(handle, link.member.id, answer.roster);
-        // The server reports its removal itself, and nothing is to be put right.
-        return Err(match is_removed {
-            true => LinkError::Closed,
-            false => LinkError::Refused(answer.refusal),
-        });
-    };
-    if NodeId(theirs.node) != link.member.id || theirs.cluster_id != peers.greeting.cluster_id {
+    if let Some(theirs) = answer.greeting
+        && (theirs.node != first.dialled || theirs.cluster_id != peers.greeting.cluster_id)
+    {
         return Err(LinkError::Refused(format!(
             "member {:x} of cluster {:x} answers there",
             theirs.node, theirs.cluster_id
         )));
     }
-    peers.check_directory(&theirs).map_err(LinkError::Refused)?;
-    deliver_roster(handle, link.member.id, answer.roster);
-    Ok((wire, frames))
+    let met = peers.meet(handle, link.member.id, &answer);
+    met.map_err(LinkError::Refused)?;
+    let own = peers.greeting.node;
+    match answer.greeting {
+        Some(_) => Ok((wire, frames)),
+        // The server reports its removal itself, and nothing is to be put right.
+        None if answer.roster.iter().any(|it| it.removed.contains(&own)) => Err(LinkError::Closed),
+        None => Err(LinkError::Refused(answer.refusal)),
+    }
 }
 
 /// Asks a member for the id of its cluster, and for its roster.

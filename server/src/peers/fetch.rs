@@ -43,8 +43,9 @@ use crate::{
 pub(super) const KEEPALIVE: Duration = Duration::from_secs(2);
 /// The HTTP/2 window: some chunks can be sent without waiting for a round trip.
 pub(super) const WINDOW_BYTES: u32 = 4 << 20;
-/// The largest message: a chunk, or one record that is larger than a chunk.
-const MESSAGE_BYTES_MAX: usize = 16 << 20;
+/// The largest message: a chunk, or one record that is larger than a chunk. A value that was
+/// restored from etcd may have any size that protobuf allows.
+const MESSAGE_BYTES_MAX: usize = 2 << 30;
 /// How long the receiver waits for the next chunk.
 const CHUNK_WITHIN: Duration = Duration::from_secs(10);
 /// How often the receiver checks for room while its disk is slower than the network.

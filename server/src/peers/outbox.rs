@@ -11,12 +11,14 @@ use conclave_proto::internal::{PeerFrame, PeerGreeting, PeerMessage};
 use prost::Message as _;
 use tokio_stream::Stream;
 
+use super::wire::FRAME_BYTES_MAX;
 use crate::metrics::LinkCounters;
 
 /// Messages that may wait for a slow member.
 const QUEUED_MAX: usize = 8_192;
 /// Bytes that these messages may have together.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
+const _: () = assert!(QUEUED_BYTES_MAX > FRAME_BYTES_MAX);
 /// Messages in one frame.
 const FRAME_MESSAGES_MAX: usize = 256;
 /// A frame with this many bytes gets no more messages.

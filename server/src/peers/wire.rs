@@ -10,6 +10,7 @@
 use std::{io, mem, time::Duration};
 
 use bytes::{BufMut as _, BytesMut};
+use conclave_core::limits;
 use conclave_proto::internal::PeerFrame;
 use conclave_tls::Stream;
 use prost::Message as _;
@@ -27,7 +28,7 @@ const BEAT: Duration = Duration::from_secs(1);
 /// The connection ends after this many intervals without anything from the other side.
 const SILENT_BEATS_MAX: u32 = 4;
 /// The largest frame: a batch of messages, or one message that is larger than a batch.
-pub(super) const FRAME_BYTES_MAX: usize = 16 << 20;
+pub(super) const FRAME_BYTES_MAX: usize = limits::LARGE_COMMAND_BYTES_MAX + (8 << 20);
 const READ_BYTES: usize = 64 << 10;
 /// The most memory that the encoding buffer keeps between frames.
 const BUFFER_BYTES_KEPT: usize = 2 << 20;

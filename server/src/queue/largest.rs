@@ -24,20 +24,21 @@ pub(crate) async fn largest(gateway: &Gateway) -> Vec<QueueInfo> {
         let Ok(answer) = gateway.read_local(Asked::Machine(query)).await else {
             break;
         };
-        let AnswerBody::Query(primitives::QueryResult::Queue(QueryResult::Queues { queues, more })) =
-            answer.body
+        let AnswerBody::Query(primitives::QueryResult::Queue(QueryResult::Queues {
+            queues,
+            next,
+            ..
+        })) = answer.body
         else {
             break;
         };
-        after = queues
-            .last()
-            .map_or_else(String::new, |last| last.name.clone());
         largest.extend(queues);
         largest.sort_by_key(|queue| Reverse(queue.counts.sum()));
         largest.truncate(QUEUES_MAX);
-        if !more {
+        let Some(next) = next else {
             break;
-        }
+        };
+        after = next;
     }
     largest
 }

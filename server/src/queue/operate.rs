@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     gateway::Gateway,
-    replicated::Header,
+    replicated::{Header, filled_page},
     schedules::Rule,
     status::Refusal,
     validate::{self, Invalid},
@@ -193,19 +193,21 @@ pub(crate) async fn list_schedules(
     let v1::ListSchedulesRequest { after, limit } = request;
     validate::listed(String::new(), &after)?;
     let limit = limit as usize;
-    match ask(gateway, Query::Schedules { after, limit }).await? {
+    let read = async |after| match ask(gateway, Query::Schedules { after, limit }).await? {
         (
             header,
             QueryResult::Schedules {
-                schedules, more, ..
+                schedules, next, ..
             },
-        ) => Ok(v1::ListSchedulesResponse {
-            header,
-            schedules: schedules.into_iter().map(schedule_info).collect(),
-            more,
-        }),
+        ) => Ok((header, schedules, next)),
         _ => Err(ANOTHER_KIND),
-    }
+    };
+    let (header, schedules, more) = filled_page(after, read).await?;
+    Ok(v1::ListSchedulesResponse {
+        header,
+        schedules: schedules.into_iter().map(schedule_info).collect(),
+        more,
+    })
 }
 
 pub(crate) async fn list(
@@ -217,22 +219,27 @@ pub(crate) async fn list(
         limit,
         queue,
     } = request;
-    let query = if queue.is_empty() {
-        validate::listed(String::new(), &after)?;
-        let limit = limit as usize;
-        Query::Queues { after, limit }
-    } else {
-        validate::lock_name(&queue)?;
-        Query::Queue(queue)
-    };
-    match ask(gateway, query).await? {
-        (header, QueryResult::Queues { queues, more }) => Ok(v1::ListQueuesResponse {
-            header,
-            queues: queues.into_iter().map(queue_info).collect(),
-            more,
-        }),
-        _ => Err(ANOTHER_KIND),
+    match queue.is_empty() {
+        true => drop(validate::listed(String::new(), &after)?),
+        false => validate::lock_name(&queue)?,
     }
+    let limit = limit as usize;
+    let read = async |after| {
+        let query = match queue.is_empty() {
+            true => Query::Queues { after, limit },
+            false => Query::Queue(queue.clone()),
+        };
+        match ask(gateway, query).await? {
+            (header, QueryResult::Queues { queues, next, .. }) => Ok((header, queues, next)),
+            _ => Err(ANOTHER_KIND),
+        }
+    };
+    let (header, queues, more) = filled_page(after, read).await?;
+    Ok(v1::ListQueuesResponse {
+        header,
+        queues: queues.into_iter().map(queue_info).collect(),
+        more,
+    })
 }
 
 pub(crate) async fn show(

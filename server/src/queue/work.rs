@@ -4,7 +4,7 @@
 //! whenever the worker sends something. If the worker or this server dies or hangs, the claims time
 //! out and other workers get the jobs.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 
 use conclave_core::{limits, replica::Failure};
 use conclave_proto::{
@@ -111,8 +111,9 @@ pub(super) async fn open(
 impl Worker {
     async fn run(mut self, requests: Streaming<v1::WorkRequest>) {
         let (gateway, responses) = (Arc::clone(&self.gateway), self.responses.clone());
+        let work = async { caller::while_logged_in(&gateway, pin!(self.work(requests))).await };
         let ended = tokio::select! {
-            ended = self.work(requests) => ended,
+            ended = work => ended.unwrap_or_else(|why| Err(gateway.status_of(why))),
             () = gateway.hub.closed() => Err(gateway.status_of(Failure::ShuttingDown.into())),
             () = responses.closed() => Ok(()),
         };

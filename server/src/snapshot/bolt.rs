@@ -109,4 +109,23 @@ mod tests {
         }
         assert!(refused > 100, "{refused}");
     }
+
+    #[test]
+    fn no_flipped_bit_in_a_branch_loses_or_repeats_a_key() {
+        let pairs = pairs(40, 3_000);
+        let file = file(&pairs);
+        // The branch comes just before the root.
+        let branch = file.metadata().unwrap().len() - 2 * 4_096;
+        let mut bytes = [0; 256];
+        file.read_exact_at(&mut bytes, branch).unwrap();
+        assert_eq!(u16::from(bytes[8]), BRANCH);
+        for (at, byte) in (branch..).zip(bytes) {
+            for bit in 0..8 {
+                file.write_all_at(&[byte ^ 1 << bit], at).unwrap();
+                let found = read(&file, Order::Ascending).ok();
+                assert!(found.is_none_or(|it| it == pairs), "bit {bit} at {at}");
+            }
+            file.write_all_at(&[byte], at).unwrap();
+        }
+    }
 }

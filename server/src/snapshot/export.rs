@@ -39,8 +39,13 @@ enum Value {
 }
 
 impl<'a> Export<'a> {
-    /// Reads and verifies the checkpoint of an entry.
-    pub(crate) fn prepare(store: &'a FjallCheckpoints, at: Index) -> io::Result<Self> {
+    /// Reads and verifies the checkpoint of an entry. `is_stale` marks the file as one that may
+    /// lack acknowledged writes.
+    pub(crate) fn prepare(
+        store: &'a FjallCheckpoints,
+        at: Index,
+        is_stale: bool,
+    ) -> io::Result<Self> {
         let checkpoint = store.reading(at.into())?;
         let (mut verifier, mut buckets) = (Verifier::default(), Buckets::default());
         for (position, stored) in (0..).zip(checkpoint.records()) {
@@ -48,6 +53,9 @@ impl<'a> Export<'a> {
             if let Some(record) = verifier.decode(stored.as_ref()).map_err(invalid)? {
                 buckets.take(record, position, stored.as_ref().len());
             }
+        }
+        if is_stale {
+            buckets.put(schema::OWN_META, schema::STALE, [1]);
         }
         let layout = buckets.finish(verifier.finish().map_err(invalid)?.revision);
         Ok(Self { checkpoint, layout })
@@ -188,7 +196,7 @@ impl Buckets {
 }
 
 /// etcd would show the service's own keys to clients, and never end a lock-delay.
-fn is_for_etcd(version: &CheckpointVersion) -> bool {
+pub(super) fn is_for_etcd(version: &CheckpointVersion) -> bool {
     let is_delay = version.lease.is_none() && is_lock_delay(&version.value);
     !is_delay && !version.key.starts_with(RESERVED_PREFIX)
 }

@@ -9,14 +9,15 @@ use std::{
 use conclave_core::{checkpoint, ids::Revision, keyspace::REVISION_FRESH, limits};
 use conclave_proto::{
     etcd::mvccpb::KeyValue,
-    internal::{CheckpointAuth, CheckpointSession, checkpoint_record::Record},
+    internal::{CheckpointAuth, CheckpointSession, CheckpointVersion, checkpoint_record::Record},
 };
 
 use super::{
     Origin, Sink,
     bolt::{Order, Reader},
+    export::is_for_etcd,
     invalid,
-    schema::{self, Lease, Seal, decode, number},
+    schema::{self, Lease, Seal, decode, ensure, number},
 };
 
 type Sessions = BTreeMap<i64, CheckpointSession>;
@@ -33,19 +34,33 @@ pub(super) fn read(file: &Reader<'_>, sink: Sink<'_>) -> io::Result<(Origin, Rev
     }
     let mut sessions = leases(file)?;
     let found = keys(file, &sessions, sink)?;
+    let was_in_etcd = has_been_in_etcd(file)?;
     let origin = match sealed {
         None => Origin::Etcd,
         Some(seal) if seal == found => Origin::Conclave,
-        Some(_) => Origin::EtcdAfterConclave,
+        // etcd takes a revision for each change.
+        Some(seal) if seal.revision < found.revision && was_in_etcd => Origin::EtcdAfterConclave,
+        Some(_) => {
+            return Err(invalid(
+                "it is damaged: its keys do not match their checksum",
+            ));
+        }
     };
+    ensure(sealed.is_some() == file.has(schema::OWN))?;
     file.each(schema::OWN, Order::Ascending, |_, stored| {
         let unknown = || invalid("a record of it is damaged, or of a newer version");
         match checkpoint::decode(stored).ok_or_else(unknown)? {
             // It says which timestamps were given out, whatever etcd did since.
             system @ Record::System(_) => sink(system)?,
             _ if origin != Origin::Conclave => {}
-            Record::Session(session) => drop(sessions.insert(session.id, session)),
-            record => sink(record)?,
+            Record::Session(session) => {
+                // Each has a lease, unless that has expired in etcd.
+                ensure(sessions.insert(session.id, session).is_some() || was_in_etcd)?;
+            }
+            record => {
+                ensure(is_own(&record, found.revision))?;
+                sink(record)?;
+            }
         }
         Ok(())
     })?;
@@ -57,11 +72,47 @@ pub(super) fn read(file: &Reader<'_>, sink: Sink<'_>) -> io::Result<(Origin, Rev
     Ok((origin, found.revision))
 }
 
+pub(super) fn has_been_in_etcd(file: &Reader<'_>) -> io::Result<bool> {
+    Ok(file.get(schema::META, schema::CONSISTENT_INDEX)?.is_some())
+}
+
+/// Whether `export` can have put this record into Conclave's bucket.
+fn is_own(record: &Record, revision: Revision) -> bool {
+    match record {
+        Record::Version(version) => is_live(version, revision) && !is_for_etcd(version),
+        Record::Unversioned(version) => {
+            let (_, record) = checkpoint::keyspace_record(version.clone());
+            is_live(version, revision) && conclave_primitives::is_well_formed(&record)
+        }
+        Record::Ended(_) | Record::Forced(_) => true,
+        _ => false,
+    }
+}
+
+/// Whether a key can have this version at a revision.
+fn is_live(key: &CheckpointVersion, revision: Revision) -> bool {
+    [1, key.create_revision, key.mod_revision, revision].is_sorted()
+        && key.version > 0
+        && key.ended_revision == 0
+        && !key.key.is_empty()
+}
+
+/// The revision up to which history may be missing.
+pub(super) fn compacted(file: &Reader<'_>) -> io::Result<Revision> {
+    schema::COMPACTIONS
+        .iter()
+        .try_fold(REVISION_FRESH, |newest, name| {
+            let at = file.get(schema::META, name)?;
+            Ok(newest.max(at.as_deref().map_or(Ok(0), number)?))
+        })
+}
+
 /// As in etcd, each lease begins anew with its whole TTL.
 fn leases(file: &Reader<'_>) -> io::Result<Sessions> {
     let mut sessions = Sessions::new();
-    file.each(schema::LEASES, Order::Ascending, |_, stored| {
+    file.each(schema::LEASES, Order::Ascending, |key, stored| {
         let Lease { id, ttl_s } = decode(stored)?;
+        ensure(key == id.to_be_bytes())?;
         let ttl_ms = u64::try_from(ttl_s).unwrap_or(0).saturating_mul(1_000);
         let session = CheckpointSession {
             id,
@@ -79,15 +130,10 @@ fn leases(file: &Reader<'_>) -> io::Result<Sessions> {
 fn keys(file: &Reader<'_>, sessions: &Sessions, sink: Sink<'_>) -> io::Result<Seal> {
     let mut seal = Seal {
         format: schema::FORMAT,
-        revision: REVISION_FRESH,
+        // A compaction may have dropped the newest record, if that was a deletion.
+        revision: compacted(file)?,
         keys_hash: 0,
     };
-    // A compaction may have dropped the newest record, if that was a deletion.
-    for compaction in schema::COMPACTIONS {
-        if let Some(at) = file.get(schema::META, compaction)? {
-            seal.revision = seal.revision.max(number(&at)?);
-        }
-    }
     let mut seen = HashSet::<Box<[u8]>>::new();
     file.each(schema::KEYS, Order::Descending, |at, stored| {
         seal.revision = seal.revision.max(number(at)?);
@@ -99,9 +145,7 @@ fn keys(file: &Reader<'_>, sessions: &Sessions, sink: Sink<'_>) -> io::Result<Se
         }
         seal.add(stored);
         let mut version = schema::key_of(found)?;
-        if version.mod_revision > seal.revision {
-            return Err(schema::damaged());
-        }
+        ensure(version.mod_revision == number(at)? && is_live(&version, seal.revision))?;
         // As in etcd, a key whose lease is missing stays.
         version.lease.take_if(|lease| !sessions.contains_key(lease));
         sink(Record::Version(version))
@@ -118,10 +162,14 @@ fn users(file: &Reader<'_>, sink: Sink<'_>) -> io::Result<()> {
         ..CheckpointAuth::default()
     }))?;
     // Roles come first, since the rights of users follow from them.
-    file.each(schema::ROLES, Order::Ascending, |_, stored| {
-        sink(Record::Role(schema::role_of(decode(stored)?)?))
+    file.each(schema::ROLES, Order::Ascending, |name, stored| {
+        let role = schema::role_of(decode(stored)?)?;
+        ensure(name == role.name.as_bytes())?;
+        sink(Record::Role(role))
     })?;
-    file.each(schema::USERS, Order::Ascending, |_, stored| {
-        sink(Record::User(schema::user_of(decode(stored)?, revision)?))
+    file.each(schema::USERS, Order::Ascending, |name, stored| {
+        let user = schema::user_of(decode(stored)?, revision)?;
+        ensure(name == user.name.as_bytes())?;
+        sink(Record::User(user))
     })
 }

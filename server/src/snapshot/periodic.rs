@@ -72,7 +72,7 @@ impl Backups {
             .directory
             .join(format!("{prefix}{}{WHOLE}", now.strftime(DATE)));
         let mut part = PartFile::create(&path)?;
-        let hash = Export::prepare(&gateway.snapshots.store, at)?.write(|pages| {
+        let hash = Export::prepare(&gateway.snapshots.store, at, false)?.write(|pages| {
             match gateway.on_loan.is_closed() {
                 true => Err(io::Error::other("the server stops")),
                 false => part.file.write_all(pages),

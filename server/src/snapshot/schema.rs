@@ -7,7 +7,7 @@
 use std::io;
 
 use bytes::{Buf as _, Bytes};
-use conclave_core::ids::Revision;
+use conclave_core::{ids::Revision, limits};
 use conclave_proto::{
     etcd::{authpb, mvccpb::KeyValue},
     internal::{CheckpointRole, CheckpointUser, CheckpointVersion, Permission},
@@ -29,9 +29,13 @@ pub(super) const AUTH_REVISION: &str = "authRevision";
 pub(super) const META: &str = "meta";
 /// In [`META`]: the compaction that has ended, and one that may have been under way.
 pub(super) const COMPACTIONS: [&str; 2] = ["finishedCompactRev", "scheduledCompactRev"];
+/// In [`META`]: written by etcd and its tools, and never by Conclave.
+pub(super) const CONSISTENT_INDEX: &str = "consistent_index";
 pub(super) const OWN: &str = "conclave";
 pub(super) const OWN_META: &str = "conclave_meta";
 pub(super) const SEAL: &str = "seal";
+/// In [`OWN_META`], if no majority has confirmed that the snapshot is up to date.
+pub(super) const STALE: &str = "stale";
 /// etcd's tools expect these, even if they are empty.
 pub(super) const OF_ETCD: [&str; 10] = [
     KEYS,
@@ -86,7 +90,10 @@ pub(super) fn revision_key(revision: Revision, sub: u64) -> Vec<u8> {
 
 /// The number at the start of a key or value, such as the revision of a [`revision_key`].
 pub(super) fn number(mut bytes: &[u8]) -> io::Result<u64> {
-    unsigned(bytes.try_get_i64().map_err(|_| damaged())?)
+    let number = bytes.try_get_u64().ok();
+    number
+        .filter(|it| *it <= limits::RESTORED_REVISION_MAX)
+        .ok_or_else(damaged)
 }
 
 pub(super) fn decode<T: Message + Default>(stored: &[u8]) -> io::Result<T> {
@@ -133,11 +140,11 @@ pub(super) fn user_of(stored: authpb::User, auth_revision: u64) -> io::Result<Ch
     let has_password = stored.options.is_none_or(|options| !options.no_password);
     Ok(CheckpointUser {
         name: text(stored.name)?,
-        password_hash: text(if has_password {
-            stored.password
-        } else {
-            Bytes::new()
-        })?,
+        password_hash: match has_password {
+            true if stored.password.is_empty() => crate::logins::LOCKED.to_owned(),
+            true => text(stored.password)?,
+            false => String::new(),
+        },
         roles: stored.roles,
         password_revision: auth_revision,
     })
@@ -174,6 +181,10 @@ fn text(bytes: Bytes) -> io::Result<String> {
 
 fn unsigned(number: i64) -> io::Result<u64> {
     u64::try_from(number).map_err(|_| damaged())
+}
+
+pub(super) fn ensure(is_intact: bool) -> io::Result<()> {
+    is_intact.then_some(()).ok_or_else(damaged)
 }
 
 pub(super) fn damaged() -> io::Error {

@@ -1,5 +1,10 @@
 //! Who may make which call. Every call of every API has a row here.
 
+mod cluster;
+mod fields;
+mod lists;
+mod logins;
+
 use std::collections::BTreeSet;
 
 use conclave_proto::{
@@ -69,7 +74,7 @@ const CALLS: &[(&str, &str, Outcomes)] = &[
         r#"{"ID":"LEASE","keys":true}"#,
         OWNER,
     ),
-    ("etcdserverpb.Lease/LeaseLeases", "{}", OWNER),
+    ("etcdserverpb.Lease/LeaseLeases", "{}", ANY_USER),
     ("etcdserverpb.Lease/LeaseRevoke", r#"{"ID":"LEASE"}"#, OWNER),
     ("conclave.v1.Session/Open", r#"{"ttl_ms":"9000"}"#, ANY_USER),
     (
@@ -87,7 +92,7 @@ const CALLS: &[(&str, &str, Outcomes)] = &[
         r#"{"session_id":"THEIRS","number":{"request":"7"}}"#,
         OWNER,
     ),
-    ("conclave.v1.Session/List", "{}", ROOT),
+    ("conclave.v1.Session/List", "{}", ANY_USER),
     (
         "conclave.v1.Session/Watch",
         r#"{"session_id":"THEIRS"}"#,
@@ -166,7 +171,7 @@ const CALLS: &[(&str, &str, Outcomes)] = &[
         BY_NAME,
     ),
     ("conclave.v1.Counter/Get", r#"{"name":"NAME"}"#, BY_NAME),
-    ("conclave.v1.Counter/List", "{}", ROOT),
+    ("conclave.v1.Counter/List", "{}", ANY_USER),
     ("conclave.v1.Counter/Delete", r#"{"name":"NAME"}"#, BY_NAME),
     (
         "conclave.v1.Queue/Put",
@@ -204,7 +209,7 @@ const CALLS: &[(&str, &str, Outcomes)] = &[
         r#"{"name":"NAME","every_ms":"9000000","job":{"queue":"NAME"}}"#,
         BY_NAME,
     ),
-    ("conclave.v1.Queue/ListSchedules", "{}", ROOT),
+    ("conclave.v1.Queue/ListSchedules", "{}", ANY_USER),
     (
         "conclave.v1.Queue/Unschedule",
         r#"{"name":"NAME"}"#,
@@ -371,7 +376,7 @@ impl Caller {
             session: 0,
         };
         let open = OpenSessionRequest {
-            ttl_ms: 60_000,
+            ttl_ms: 600_000,
             ..Default::default()
         };
         let opened = client.sessions().open(caller.sign(open)).await;

@@ -44,6 +44,9 @@ impl EtcdFlag {
         match self.reason {
             _ if value.is_empty() || self.idle.contains(&value) => Outcome::Idle,
             Some(reason) => Outcome::Refused(reason),
+            None if self.name == FEATURE_GATES && !value.split(',').all(is_harmless_gate) => {
+                Outcome::Refused("only gates of etcd 3.6 and 3.7 are known, as NAME=true|false")
+            }
             None => Outcome::Ignored,
         }
     }
@@ -57,7 +60,7 @@ impl EtcdFlag {
 }
 
 /// Parses a boolean like Go's package `flag`.
-pub(super) fn boolean(text: &str) -> Option<bool> {
+pub(crate) fn boolean(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
@@ -83,15 +86,34 @@ const fn switch(name: &'static str, default: bool) -> EtcdFlag {
     }
 }
 
+/// An unknown gate might restrict access. etcd rejects it, too.
+fn is_harmless_gate(entry: &str) -> bool {
+    match entry.split_once('=') {
+        Some((name, value)) => GATES.contains(&name.trim()) && boolean(value.trim()).is_some(),
+        None => entry.trim().is_empty(),
+    }
+}
+
+const FEATURE_GATES: &str = "feature-gates";
+/// None of these restricts access.
+const GATES: &[&str] = &[
+    "AllAlpha",
+    "AllBeta",
+    "CompactHashCheck",
+    "FastLeaseKeepAlive",
+    "InitialCorruptCheck",
+    "LeaseCheckpoint",
+    "LeaseCheckpointPersist",
+    "PriorityRequest",
+    "SetMemberLocalAddr",
+    "StopGRPCServiceOnDefrag",
+    "TxnModeWriteWithSharedBuffer",
+];
+
 const DISCOVERY: &str =
     "there is no discovery service; use --initial-cluster, --discovery-srv or --join";
 
 const ETCD_FLAGS: &[EtcdFlag] = &[
-    // Members are verified by their authority and allowed names. Their addresses say nothing, and
-    // looking up names in the DNS only adds faults.
-    switch("peer-skip-client-san-verification", true),
-    // Login tokens are signed by the cluster, and do not end while they are used.
-    value("auth-token-ttl", &["300"]),
     // The identity of the cluster.
     value("discovery", &[]).refused(DISCOVERY),
     value("discovery-endpoints", &[]).refused(DISCOVERY),
@@ -142,9 +164,6 @@ const ETCD_FLAGS: &[EtcdFlag] = &[
     switch("socket-reuse-address", false),
     value("raft-read-timeout", &["5s"]),
     value("raft-write-timeout", &["5s"]),
-    switch("enable-grpc-gateway", true),
-    value("cors", &["*"]),
-    value("host-whitelist", &["*"]),
     // Members and elections.
     switch("initial-election-tick-advance", true),
     switch("pre-vote", true),
@@ -152,7 +171,7 @@ const ETCD_FLAGS: &[EtcdFlag] = &[
     value("downgrade-check-time", &["5s"]),
     switch("enable-lease-checkpoint", false),
     switch("enable-lease-checkpoint-persist", false),
-    value("feature-gates", &[]),
+    value(FEATURE_GATES, &[]),
     // etcd's own logs and metrics.
     value("logger", &["zap", "capnslog"]),
     value("log-outputs", &["default", "stderr"]),

@@ -12,8 +12,8 @@ use crate::{
 };
 
 /// Has the cluster at `global`'s endpoints add this member. Safe to repeat: a member that is listed
-/// at its address is not added again.
-pub(super) async fn join(options: &mut Options, global: &Global) -> Result<(), Failure> {
+/// at its address is not added again. Returns its id if this call has added it.
+pub(super) async fn join(options: &mut Options, global: &Global) -> Result<Option<u64>, Failure> {
     let own = own_url(options)?.to_string();
     let members = connect(global)?.members();
     let all = member::all(&members).await?;
@@ -41,13 +41,26 @@ pub(super) async fn join(options: &mut Options, global: &Global) -> Result<(), F
         );
         return Err(Failure::new(USAGE, message));
     }
+    let mut added = None;
     if listed.is_empty() {
-        let added = member::add(&members, &all, &options.name, &own, false).await?;
-        tracing::info!(member = format_args!("{:x}", added.id), "was added");
+        let id = member::add(&members, &all, &options.name, &own, false)
+            .await?
+            .id;
+        tracing::info!(member = format_args!("{id:x}"), "was added");
+        added = Some(id);
     }
     options.initial_cluster = others.iter().map(|url| format!("={url}")).collect();
     options.initial_advertise_peer_urls = vec![own];
     options.initial_cluster_state = ClusterState::Existing;
+    Ok(added)
+}
+
+/// Undoes [`join`] for a member that could not start.
+pub(super) async fn leave(id: u64, global: &Global) -> Result<(), Failure> {
+    match connect(global)?.members().remove(id).await {
+        Ok(_) => tracing::info!("removed this member again, since it cannot start"),
+        Err(error) => tracing::warn!(%error, "start again, or run `conclave member remove {id:x}`"),
+    }
     Ok(())
 }
 

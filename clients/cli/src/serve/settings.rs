@@ -15,6 +15,7 @@ use super::{
     etcd_flags::{EtcdFlag, Outcome, boolean},
 };
 use crate::{
+    etcd_forms,
     failure::{Failure, USAGE},
     output,
 };
@@ -106,7 +107,7 @@ impl Settings {
             };
             let name = settled_name(flag);
             let takes_next = match (self.own(name), EtcdFlag::find(name)) {
-                (Some(own), _) => own.get_action().takes_values(),
+                (Some(own), _) => etcd_forms::takes_next(own),
                 (None, Some(theirs)) => !theirs.is_switch,
                 // An experimental flag of an etcd version that is not in our list.
                 (None, None) if flag != name => args.peek().is_some_and(|next| !is_flag(next)),
@@ -175,7 +176,7 @@ impl Settings {
             return Ok(());
         };
         let path = PathBuf::from(value);
-        for (key, value) in config_file::read(&path)? {
+        for (key, value) in config_file::read(&path, &self.serve)? {
             let origin = format!("`{key}` in {}", path.display());
             if let Some(other) = self.take_unless_given(&key, origin.clone(), value.into()) {
                 output::complain(&format!("{other} overrides {origin}"));
@@ -225,7 +226,7 @@ impl Given {
     fn as_flag(&self, own: &Arg) -> Result<Option<OsString>, Failure> {
         let mut flag = OsString::from("--");
         flag.push(own.get_long().unwrap_or_default());
-        if !own.get_action().takes_values() {
+        if !etcd_forms::takes_next(own) {
             let is_on = self.value.to_str().and_then(boolean).ok_or_else(|| {
                 let message = format!(
                     "{} is {:?}; it must be true or false",
@@ -233,6 +234,10 @@ impl Given {
                 );
                 Failure::new(USAGE, message)
             })?;
+            if own.is_require_equals_set() {
+                flag.push(format!("={is_on}"));
+                return Ok(Some(flag));
+            }
             return Ok(is_on.then_some(flag));
         }
         flag.push("=");
@@ -310,7 +315,7 @@ fn without_carriage_return(value: &OsStr) -> OsString {
 
 /// Removes the prefix `experimental-`. Newer flags of etcd have it for some versions, and then lose
 /// it.
-fn settled_name(flag: &str) -> &str {
+pub(super) fn settled_name(flag: &str) -> &str {
     flag.strip_prefix("experimental-").unwrap_or(flag)
 }
 

@@ -62,6 +62,9 @@ pub(crate) struct TlsArgs {
     /// Accept only members whose certificate is valid for one of these hosts.
     #[arg(long, value_delimiter = ',', value_name = "HOSTS")]
     peer_cert_allowed_hostname: Vec<String>,
+    /// Accept a member whose certificate does not name the address that it connects from.
+    #[arg(long)]
+    pub(super) peer_skip_client_san_verification: bool,
     /// What this member presents when it dials; by default --peer-cert-file.
     #[arg(long, value_name = "FILE")]
     peer_client_cert_file: Option<PathBuf>,

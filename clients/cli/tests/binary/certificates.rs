@@ -19,34 +19,41 @@ pub async fn certs(directory: &Path, arguments: &[&str]) -> PathBuf {
 
 /// The flags of a port, with the prefix that they have for it. They are etcd's, too.
 pub fn with_certificates(files: &Path, prefix: &str) -> Vec<String> {
-    [
-        ("cert-file", "server.pem"),
-        ("key-file", "server-key.pem"),
-        ("trusted-ca-file", "ca.pem"),
-    ]
-    .into_iter()
-    .flat_map(|(flag, file)| {
-        let file = files.join(file).display().to_string();
-        [format!("--{prefix}{flag}"), file]
-    })
-    .collect()
+    let names = match prefix {
+        "peer-" => ["peer/member.pem", "peer/member-key.pem", "peer/ca.pem"],
+        _ => ["server.pem", "server-key.pem", "ca.pem"],
+    };
+    ["cert-file", "key-file", "trusted-ca-file"]
+        .into_iter()
+        .zip(names)
+        .flat_map(|(flag, file)| {
+            let file = files.join(file).display().to_string();
+            [format!("--{prefix}{flag}"), file]
+        })
+        .collect()
 }
 
 /// Changes the line of a server as an operator does who goes over to TLS.
 pub fn with_tls(command: &Command, files: &Path) -> Command {
-    let mut secure = Command::new(command.get_program());
-    for (name, value) in command.get_envs() {
-        match value {
-            Some(value) => secure.env(name, value),
-            None => secure.env_remove(name),
-        };
-    }
-    let line = command.get_args().map(|arg| arg.to_str().unwrap());
+    let mut secure = with_arguments(command, |arg| arg.replace("http://", "https://"));
     secure
-        .args(line.map(|arg| arg.replace("http://", "https://")))
         .args(with_certificates(files, ""))
         .args(with_certificates(files, "peer-"));
     secure
+}
+
+/// The same command with a change to each argument.
+pub fn with_arguments(command: &Command, change: impl FnMut(&str) -> String) -> Command {
+    let mut changed = Command::new(command.get_program());
+    for (name, value) in command.get_envs() {
+        match value {
+            Some(value) => changed.env(name, value),
+            None => changed.env_remove(name),
+        };
+    }
+    let line = command.get_args().map(|arg| arg.to_str().unwrap());
+    changed.args(line.map(change));
+    changed
 }
 
 /// Servers that demand certificates of clients and of each other.

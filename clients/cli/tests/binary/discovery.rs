@@ -4,13 +4,12 @@ use std::process::Command;
 
 use crate::support::{Directory, Process, eventually, free_ports, lacks, ready};
 
-#[tokio::test]
-async fn servers_and_a_gateway_find_the_members_in_the_dns() {
-    if lacks("dnsmasq") {
-        return;
-    }
-    let directory = Directory::new("srv");
-    let (clients, peers, own) = (free_ports(4), free_ports(4), free_ports(2));
+/// A DNS server with a record for each service and port.
+async fn dns(
+    directory: &Directory,
+    port: u16,
+    records: impl IntoIterator<Item = (&str, u16)>,
+) -> Process {
     let mut dns = Command::new("dnsmasq");
     dns.args([
         "--no-daemon",
@@ -19,19 +18,64 @@ async fn servers_and_a_gateway_find_the_members_in_the_dns() {
         "--local=/#/",
     ])
     .args(["--bind-interfaces", "--listen-address=127.0.0.1"])
-    .arg(format!("--port={}", own[0]));
-    for n in 0..3 {
-        for (service, port) in [("server", peers[n]), ("client", clients[n])] {
-            dns.arg(format!(
-                "--srv-host=_etcd-{service}-x._tcp.cluster.test,localhost,{port}"
-            ));
-        }
+    .arg(format!("--port={port}"));
+    for (service, port) in records {
+        dns.arg(format!(
+            "--srv-host=_etcd-{service}._tcp.cluster.test,localhost,{port}"
+        ));
     }
     let dns = Process::start(directory.path(), &mut dns);
     eventually("the DNS", || async {
         dns.stderr().contains("started").then_some(())
     })
     .await;
+    dns
+}
+
+#[tokio::test]
+async fn a_gateway_with_a_ca_uses_only_verified_servers() {
+    if lacks("dnsmasq") {
+        return;
+    }
+    let directory = Directory::new("srv-ca");
+    let [port, tls, plain, peer] = free_ports(4).try_into().unwrap();
+    let _dns = dns(&directory, port, [("client-ssl", tls), ("client", plain)]).await;
+    for ca in ["own", "other"] {
+        directory
+            .run(&format!("certs {ca} --hosts localhost"))
+            .await;
+    }
+    let _server = directory.begin(&format!(
+        "serve --listen-client-urls https://127.0.0.1:{tls},http://127.0.0.1:{tls} \
+         --listen-peer-urls http://127.0.0.1:{peer} \
+         --cert-file own/server.pem --key-file own/server-key.pem"
+    ));
+    ready(tls).await;
+    for (flags, expected) in [
+        ("own/ca.pem", &*format!("on to localhost:{tls}\n")),
+        ("other/ca.pem", "no discovered server was verified"),
+        ("other/ca.pem --insecure-discovery=true", ", localhost:"),
+    ] {
+        let gateway = directory.begin(&format!(
+            "gateway start --listen-addr 127.0.0.1:0 --discovery-srv cluster.test \
+             --discovery-dns 127.0.0.1:{port} --trusted-ca-file {flags}"
+        ));
+        eventually(expected, || async {
+            gateway.stderr().contains(expected).then_some(())
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn servers_and_a_gateway_find_the_members_in_the_dns() {
+    if lacks("dnsmasq") {
+        return;
+    }
+    let directory = Directory::new("srv");
+    let (clients, peers, own) = (free_ports(4), free_ports(4), free_ports(2));
+    let records = (0..3).flat_map(|n| [("server-x", peers[n]), ("client-x", clients[n])]);
+    let dns = dns(&directory, own[0], records).await;
     let srv = format!(
         "--discovery-srv cluster.test --discovery-dns 127.0.0.1:{}",
         own[0]

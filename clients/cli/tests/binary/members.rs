@@ -3,6 +3,8 @@
 use std::fs;
 
 use conclave_client::Client;
+use conclave_proto::etcd::etcdserverpb::{AuthRoleAddRequest, auth_client::AuthClient};
+use tonic::transport::Channel;
 
 use crate::{
     cluster::Load,
@@ -15,7 +17,7 @@ async fn remove(cluster: &Cluster, node: usize) {
 }
 
 /// Waits until a server ends with this code and says this.
-async fn ends(cluster: &mut Cluster, node: usize, code: i32, text: &str) {
+pub async fn ends(cluster: &mut Cluster, node: usize, code: i32, text: &str) {
     assert_eq!(cluster.ended(node).await, code, "{}", cluster.log(node));
     assert!(cluster.log(node).contains(text), "{}", cluster.log(node));
     fs::remove_file(cluster.log_file(node)).unwrap();
@@ -117,4 +119,38 @@ async fn members_talk_over_unix_sockets() {
             .iter()
             .any(|it| it.peer_urls == ["unix://n1:1"])
     );
+}
+
+#[tokio::test]
+async fn a_join_that_cannot_start_leaves_no_member_behind() {
+    let mut cluster = Cluster::start("join-fails", 1);
+    ready(cluster.ports(0).0).await;
+    cluster.extend();
+    let first = cluster.endpoints().remove(0);
+    // One is found before the member is added, and one after.
+    for (flag, reason) in [
+        (format!("--listen-client-urls=http://{first}"), "in use"),
+        (
+            "--data-dir=/proc/conclave".to_owned(),
+            "removed this member again",
+        ),
+    ] {
+        cluster.spawn_with(1, &["--join", &first, &flag]);
+        ends(&mut cluster, 1, 1, reason).await;
+        assert_eq!(cluster.client().members().list().await.unwrap().len(), 1);
+    }
+    cluster.join(1).await;
+}
+
+#[tokio::test]
+async fn the_first_call_to_a_new_cluster_waits_for_it() {
+    let cluster = Cluster::start("first-call", 3);
+    let endpoint = format!("http://{}", cluster.endpoints()[0]);
+    let channel = Channel::from_shared(endpoint).unwrap();
+    let channel = eventually("a connection", || async { channel.connect().await.ok() }).await;
+    // Without the retries of Conclave's own client.
+    let request = AuthRoleAddRequest {
+        name: "r".to_owned(),
+    };
+    AuthClient::new(channel).role_add(request).await.unwrap();
 }

@@ -3,12 +3,20 @@
 use std::{fs, time::Duration};
 
 use conclave_client::{Client, Error, Get, Put, Watch};
+use conclave_proto::etcd::{
+    v3electionpb::{CampaignRequest, election_client::ElectionClient},
+    v3lockpb::{LockRequest, lock_client::LockClient},
+};
+use tonic::transport::Channel;
 
-use crate::support::{Cluster, PATIENCE, eventually, ready};
+use crate::{
+    certificates::secure_with,
+    support::{Cluster, PATIENCE, eventually, ready},
+};
 
 const TTL: Duration = Duration::from_secs(600);
 
-async fn save(cluster: &Cluster, flags: &str) {
+pub async fn save(cluster: &Cluster, flags: &str) {
     let line = format!(
         "snapshot save saved --endpoints {} {flags}",
         cluster.endpoints()[0]
@@ -17,16 +25,27 @@ async fn save(cluster: &Cluster, flags: &str) {
     assert_eq!(saved.code, 0, "{saved:?}");
 }
 
-/// Replaces the only member by one that is restored.
-async fn restore(cluster: &mut Cluster) {
-    cluster.kill(0);
-    fs::remove_dir_all(cluster.data_dir(0)).unwrap();
-    let line = format!(
-        "snapshot restore saved --name n0 --initial-cluster {}",
-        cluster.initial_cluster()
-    );
+/// Replaces the data of a server that does not run.
+pub async fn fill(cluster: &Cluster, node: usize, flags: &str) {
+    fs::remove_dir_all(cluster.data_dir(node)).unwrap();
+    let line = format!("snapshot restore saved --name n{node} {flags}");
     let restored = cluster.own_directory().run(&line).await;
     assert_eq!(restored.code, 0, "{restored:?}");
+}
+
+/// Replaces the only member by one that is restored.
+pub async fn restore(cluster: &mut Cluster) {
+    restore_with(cluster, "").await;
+}
+
+async fn restore_with(cluster: &mut Cluster, flags: &str) {
+    cluster.kill(0);
+    fill(
+        cluster,
+        0,
+        &format!("--initial-cluster {} {flags}", cluster.initial_cluster()),
+    )
+    .await;
     cluster.spawn(0);
     ready(cluster.ports(0).0).await;
 }
@@ -244,4 +263,148 @@ async fn a_member_saves_snapshots_and_deletes_only_its_own_old_ones() {
         cluster.own_directory().run(&line).await.json()["origin"],
         "conclave"
     );
+}
+
+#[tokio::test]
+async fn revisions_have_14_digits_until_large_ones_are_asked_for() {
+    let mut cluster = Cluster::start("digits", 1);
+    let mut newest = go_beyond((0, 0), &cluster).await;
+    for (flags, digits) in [
+        ("", 14),
+        (
+            "--bump-revision 1000000000 --mark-compacted=true --wal-dir wal",
+            14,
+        ),
+        ("--large-revisions", 15),
+        ("", 15),
+    ] {
+        save(&cluster, "").await;
+        restore_with(&mut cluster, flags).await;
+        newest = go_beyond(newest, &cluster).await;
+        assert_eq!(newest.0.to_string().len(), digits, "{flags}");
+    }
+}
+
+/// The next job and sequence numbers, and the tokens that lease 7 gets from etcd's services.
+async fn numbers(cluster: &Cluster) -> [u64; 4] {
+    let client = cluster.client();
+    let session = cluster.session(&client, TTL).await;
+    let channel = Channel::from_shared(format!("http://{}", cluster.endpoints()[0]))
+        .unwrap()
+        .connect_lazy();
+    let lock = LockRequest {
+        name: "lock".into(),
+        lease: 7,
+    };
+    let key = LockClient::new(channel.clone())
+        .lock(lock)
+        .await
+        .unwrap()
+        .into_inner()
+        .key;
+    let campaign = CampaignRequest {
+        name: "election".into(),
+        lease: 7,
+        value: "v".into(),
+    };
+    let won = ElectionClient::new(channel)
+        .campaign(campaign)
+        .await
+        .unwrap()
+        .into_inner();
+    [
+        session.queue("q").put("").await.unwrap().number,
+        session.sequence("s").next("").await.unwrap().number,
+        client.kv().get(Get::new(key)).await.unwrap().kvs[0]
+            .create_revision
+            .unsigned_abs(),
+        won.leader.unwrap().rev.unsigned_abs(),
+    ]
+}
+
+#[tokio::test]
+async fn a_restore_repeats_no_job_number_sequence_number_or_token_of_a_lease() {
+    let mut cluster = Cluster::start("numbers", 1);
+    ready(cluster.ports(0).0).await;
+    cluster.client().leases().grant(TTL, 7).await.unwrap();
+    numbers(&cluster).await;
+    save(&cluster, "").await;
+    let mut before = numbers(&cluster).await;
+    for _ in 0..2 {
+        restore(&mut cluster).await;
+        let first = numbers(&cluster).await;
+        assert!(
+            first.iter().zip(before).all(|(a, b)| *a > b),
+            "{first:?} after {before:?}"
+        );
+        before = numbers(&cluster).await;
+        assert_eq!(before, [first[0] + 1, first[1] + 1, first[2], first[3]]);
+    }
+}
+
+#[tokio::test]
+async fn without_a_majority_a_snapshot_is_saved_on_request_and_marked() {
+    let mut cluster = Cluster::start("stale", 2);
+    go_beyond((0, 0), &cluster).await;
+    cluster.client().kv().put(Put::new("k", "v")).await.unwrap();
+    let is_stale = async |cluster: &Cluster, flags| {
+        save(cluster, flags).await;
+        let status = cluster
+            .own_directory()
+            .run("snapshot status saved -o json")
+            .await
+            .json();
+        assert_eq!(status["keys"], 1);
+        status["possibly_stale"].as_bool().unwrap()
+    };
+    assert!(!is_stale(&cluster, "--allow-stale").await);
+    cluster.kill(1);
+    let line = format!("snapshot save none --endpoints {}", cluster.endpoints()[0]);
+    let strict = cluster.own_directory().run(&line).await;
+    assert!(strict.complaint().contains("--allow-stale"), "{strict:?}");
+    assert!(is_stale(&cluster, "--allow-stale").await);
+    assert!(is_stale(&cluster, "--data-dir n1.conclave").await);
+    let busy = cluster
+        .own_directory()
+        .run("snapshot save none --data-dir n0.conclave")
+        .await;
+    assert!(busy.complaint().contains("in use"), "{busy:?}");
+}
+
+#[tokio::test]
+async fn only_root_gets_a_stale_snapshot() {
+    let mut cluster = Cluster::start("stale-users", 2);
+    go_beyond((0, 0), &cluster).await;
+    let users = cluster.client().users();
+    for name in ["root", "ann"] {
+        users.add(name, Some("secret")).await.unwrap();
+    }
+    users.grant("root", "root").await.unwrap();
+    users.enable().await.unwrap();
+    let [root, ann] = ["root", "ann"].map(|name| {
+        Client::builder(&cluster.endpoints()[..1])
+            .user(name, "secret")
+            .connect()
+            .unwrap()
+    });
+    for client in [&root, &ann] {
+        client.timestamp().await.unwrap();
+    }
+    cluster.kill(1);
+    let download = async |client: &Client| client.snapshot_allowing_stale().await?.next().await;
+    assert!(download(&root).await.unwrap().is_some());
+    let denied = download(&ann).await.unwrap_err().to_string();
+    assert!(denied.contains("permission denied"), "{denied}");
+}
+
+#[tokio::test]
+async fn a_client_certificate_needs_no_majority() {
+    let (mut cluster, _) = secure_with("stale-tls", 2, &["--client-cert-auth"]).await;
+    go_beyond((0, 0), &cluster).await;
+    cluster.kill(1);
+    let file = cluster.directory().join("saved");
+    let saved = cluster
+        .run(["snapshot", "save", "--allow-stale", file.to_str().unwrap()])
+        .await;
+    assert_eq!(saved.code, 0, "{saved:?}");
 }

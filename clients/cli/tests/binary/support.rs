@@ -354,6 +354,10 @@ impl Cluster {
 
     /// The command that starts a server.
     pub fn command(&self, node: usize) -> Command {
+        self.command_with(node, &[])
+    }
+
+    fn command_with(&self, node: usize, flags: &[&str]) -> Command {
         let (client, peer) = self.ports[node];
         let (client, peer) = (
             format!("http://127.0.0.1:{client}"),
@@ -366,10 +370,18 @@ impl Cluster {
             .args(["--data-dir", &self.data_dir(node).to_string_lossy()])
             .args(["--listen-client-urls", &client])
             .args(["--advertise-client-urls", &client])
-            .args(["--listen-peer-urls", &peer])
-            .args(["--initial-advertise-peer-urls", &peer])
-            .args(["--initial-cluster", &self.initial_cluster()]);
+            .args(["--listen-peer-urls", &peer]);
+        // A repeated list would be joined.
+        for (flag, value) in [
+            ("--initial-advertise-peer-urls", peer),
+            ("--initial-cluster", self.initial_cluster()),
+        ] {
+            if !flags.contains(&flag) {
+                command.args([flag, &value]);
+            }
+        }
         (self.environment)(node, &mut command);
+        command.args(flags);
         command
     }
 
@@ -396,11 +408,8 @@ impl Cluster {
             .append(true)
             .open(self.log_file(node))
             .unwrap();
-        let mut command = self.command(node);
-        command
-            .args(flags)
-            .stdout(log.try_clone().unwrap())
-            .stderr(log);
+        let mut command = self.command_with(node, flags);
+        command.stdout(log.try_clone().unwrap()).stderr(log);
         let before = self.servers[node].replace(command.spawn().unwrap());
         assert!(before.is_none(), "n{node} runs already");
     }
@@ -595,11 +604,12 @@ pub fn has_program(name: &str) -> bool {
     env::split_paths(&env::var_os("PATH").unwrap_or_default()).any(|it| it.join(name).is_file())
 }
 
-/// Whether a test must be skipped for lack of a program; says so then.
+/// Whether a test must be skipped for lack of a program; says so then. Fails in CI.
 #[expect(clippy::print_stderr, reason = "a test says that it is skipped")]
 pub fn lacks(name: &str) -> bool {
     let lacks = !has_program(name);
     if lacks {
+        assert!(env::var_os("CI").is_none(), "CI needs {name}");
         eprintln!("skipped: no {name}");
     }
     lacks

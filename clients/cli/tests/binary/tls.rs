@@ -11,7 +11,9 @@ use std::{
 use crate::{
     certificates::{certs, secure, with_certificates},
     cluster::Load,
-    support::{Cluster, Directory, Ended, Process, conclave, eventually},
+    support::{
+        Cluster, Directory, Ended, Process, conclave, eventually, free_ports, http_get, ready,
+    },
     upgrade::{released, replace},
 };
 
@@ -61,7 +63,12 @@ async fn each_side_names_the_cause_if_only_one_speaks_tls() {
 
     let ended = run(&["--endpoints", tls, "--cacert", &authority]).await;
     assert_eq!(ended.code, 69, "{ended:?}");
-    assert!(secure.log(0).contains("presents no certificate"));
+    // The server alerts the client before it logs.
+    let reason = "presents no certificate";
+    eventually(reason, || async {
+        secure.log(0).contains(reason).then_some(())
+    })
+    .await;
 
     let ended = run(&["--endpoints", tls, "--cacert", "/none"]).await;
     assert_eq!(ended.code, 64, "{ended:?}");
@@ -112,6 +119,15 @@ async fn a_server_makes_a_certificate_for_itself() {
     cluster.spawn(0);
     cluster.leader().await;
     assert_eq!(fs::read(&made).unwrap(), before);
+    assert_eq!(trusted(&cluster).await.code, 0);
+
+    // A crash can leave an empty key, or the key of another certificate.
+    cluster.stop(0).await;
+    let key = |side| cluster.data_dir(0).join(format!("fixtures/{side}/key.pem"));
+    fs::copy(key("client"), key("peer")).unwrap();
+    fs::write(key("client"), "").unwrap();
+    cluster.spawn(0);
+    cluster.leader().await;
     assert_eq!(trusted(&cluster).await.code, 0);
 }
 
@@ -174,9 +190,14 @@ async fn certificates_for_more_hosts_and_clients_are_added() {
     assert!(files.join("alice.pem").exists());
     assert_eq!(fs::read(files.join("ca.pem")).unwrap(), authority);
     assert_eq!(fs::read(files.join("server.pem")).unwrap(), server);
+    certs(directory.path(), &["--client", "api-key"]).await;
     for (arguments, named) in [
         (["--client", "a/b"], "a/b"),
         (["--client", "ca"], "ca"),
+        (["--client", "ca-key"], "overwrite"),
+        (["--client", "Server-Key"], "overwrite"),
+        (["--client", "alice-key"], "overwrite"),
+        (["--client", "api"], "overwrite"),
         (["--hosts", "a b"], "a b"),
         (["--days", "0"], "--days"),
     ] {
@@ -185,5 +206,83 @@ async fn certificates_for_more_hosts_and_clients_are_added() {
         let ended = Process::start(directory.path(), &mut command).ended().await;
         assert_eq!(ended.code, 64, "{ended:?}");
         assert!(ended.stderr.contains(named), "{ended:?}");
+    }
+}
+
+#[tokio::test]
+async fn each_address_keeps_its_own_scheme() {
+    let directory = Directory::new("tls-schemes");
+    let files = certs(directory.path(), &["--hosts", "127.0.0.1"]).await;
+    let [tls, plain, metrics, peer_tls, peer_plain] = free_ports(5)[..] else {
+        unreachable!()
+    };
+    let flags = ["", "peer-"]
+        .map(|prefix| with_certificates(&files, prefix).join(" "))
+        .join(" ");
+    let server = directory.begin(&format!(
+        "serve --listen-client-urls https://127.0.0.1:{tls},http://127.0.0.1:{plain} \
+         --listen-peer-urls https://127.0.0.1:{peer_tls},http://127.0.0.1:{peer_plain} \
+         --listen-metrics-urls http://127.0.0.1:{metrics} --client-cert-auth {flags}"
+    ));
+    ready(metrics).await;
+    let put = |port| {
+        directory
+            .begin(&format!("kv put a b --endpoints 127.0.0.1:{port}"))
+            .ended()
+    };
+    assert_eq!(put(plain).await.code, 0);
+    assert_ne!(put(metrics).await.code, 0);
+    let warning = format!("clients need no certificate at http://127.0.0.1:{plain}");
+    assert!(server.stderr().contains(&warning));
+    for (port, who) in [(tls, "client"), (peer_tls, "peer")] {
+        assert_eq!(http_get(port, "/readyz"), None);
+        let line = format!("refused the connection of a {who}");
+        eventually(&line, || async {
+            server.stderr().contains(&line).then_some(())
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn a_restriction_that_cannot_be_enforced_stops_the_start() {
+    let directory = Directory::new("tls-unenforced");
+    let ports = free_ports(2);
+    let pairs = "--cert-file c --key-file k --peer-cert-file c --peer-key-file k";
+    let auto = "--auto-tls --peer-auto-tls";
+    let client = ["--client-crl-file x", "--client-cert-allowed-hostname x"];
+    let peer = [
+        "--peer-crl-file x",
+        "--peer-cert-allowed-hostname x",
+        "--peer-cert-allowed-cn x",
+    ];
+    let client_ca = ["--client-cert-auth", "--trusted-ca-file x"];
+    let peer_ca = ["--peer-client-cert-auth", "--peer-trusted-ca-file x"];
+    let all = [&client[..], &peer, &client_ca, &peer_ca].concat();
+    for (scheme, own, flags, reason) in [
+        ("http", pairs, &all[..], "cannot be enforced without TLS"),
+        ("https", pairs, &client, "needs --trusted-ca-file"),
+        ("https", pairs, &peer, "needs --peer-trusted-ca-file"),
+        ("https", auto, &peer, "cannot be enforced with --peer-auto"),
+        (
+            "https",
+            auto,
+            &peer_ca,
+            "cannot be enforced with --peer-auto",
+        ),
+    ] {
+        for flag in flags {
+            let line = format!(
+                "serve --listen-client-urls {scheme}://127.0.0.1:{} \
+                 --listen-peer-urls {scheme}://127.0.0.1:{} {own} {flag}",
+                ports[0], ports[1]
+            );
+            let ended = directory.run(&line).await;
+            let expected = format!("{} {reason}", flag.trim_end_matches(" x"));
+            assert!(
+                ended.code == 64 && ended.stderr.contains(&expected),
+                "{ended:?}"
+            );
+        }
     }
 }

@@ -7,6 +7,7 @@
 )]
 #![expect(unreachable_pub, reason = "shared between tests, not an interface")]
 
+mod certificate_shapes;
 mod contend;
 mod contending;
 mod differences;
@@ -23,6 +24,7 @@ mod runbooks;
 mod secured;
 mod side;
 mod step;
+mod tls;
 mod watching;
 
 #[allow(dead_code, reason = "shared with the other tests of the binary")]

@@ -254,6 +254,22 @@ pub const KNOWN: &[Known] = &[
         }),
     },
     Known {
+        name: "a list of leases, some with keys that the user may not read",
+        reason: "it shows the others; etcd denies it",
+        seen: Seen::InAnswers(After::TheSame, |step, theirs, ours| {
+            matches!(step, Some(Step::Leases)) && theirs.contains(DENIED) && !ours.contains(DENIED)
+        }),
+    },
+    Known {
+        name: "resigning with a lease that the user may not renew",
+        reason: "it is denied, since it renews the lease; etcd ignores the failed renewal",
+        seen: Seen::InAnswers(After::Apart, |step, theirs, ours| {
+            matches!(step, Some(Step::Resign { .. }))
+                && !theirs.contains(DENIED)
+                && ours.contains(DENIED)
+        }),
+    },
+    Known {
         name: "a lock by somebody who may only write",
         reason: "that is enough; in etcd he must be able to read, too",
         seen: Seen::Beforehand(|_, before, step| {

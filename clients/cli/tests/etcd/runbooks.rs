@@ -1,5 +1,6 @@
 //! Runs the commands of `docs/members.md` and `docs/backup.md` as they stand there. A machine is a
-//! folder and two ports here, and `systemctl stop` a signal.
+//! folder and two ports here, `systemctl stop` a signal, and `systemctl start` a server on the data
+//! directory of the shipped unit.
 
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
@@ -17,6 +18,7 @@ const PAGES: [&str; 2] = [
     include_str!("../../../../docs/members.md"),
     include_str!("../../../../docs/backup.md"),
 ];
+const UNIT: &str = include_str!("../../../../contrib/systemd/conclave.service");
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 const MEMBERS: &str = "a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380";
 const LISTEN: &str =
@@ -45,10 +47,9 @@ impl Machines {
     /// Three members with one key.
     async fn three() -> Option<Self> {
         let mut machines = Self::new()?;
-        let serve = "conclave serve --name $NAME --data-dir /var/lib/conclave";
-        machines
-            .run(&format!("all$ {serve} --initial-cluster $MEMBERS {LISTEN}"))
-            .await;
+        // As systemd does for a unit with DynamicUser=.
+        machines.run("all$ mkdir -p /var/lib/private/conclave && ln -s private/conclave /var/lib/conclave").await;
+        machines.run("all$ systemctl start conclave").await;
         machines
             .run("$ until conclave tso; do sleep 1; done; conclave kv put k v")
             .await;
@@ -76,6 +77,14 @@ impl Machines {
 
     async fn run(&mut self, line: &str) {
         let (prompt, command) = line.split_once("$ ").unwrap();
+        let data_dir = UNIT
+            .lines()
+            .find_map(|it| it.strip_prefix("Environment="))
+            .unwrap();
+        let unit = format!(
+            "env {data_dir} conclave serve --name $NAME --initial-cluster $MEMBERS {LISTEN}"
+        );
+        let command = &command.replace("systemctl start conclave", &unit);
         let first = NAMES.iter().position(|name| *name == prompt).unwrap_or(0);
         let count = if prompt == "all" { 3 } else { 1 };
         for (machine, name) in NAMES.into_iter().enumerate().skip(first).take(count) {
@@ -319,6 +328,9 @@ async fn etcd_hands_over_100_000_keys_with_leases_and_users_and_takes_them_back(
     assert_eq!(keys.len(), 100_001);
 
     machines.follow("Move from etcd").await;
+    machines
+        .run("$ conclave snapshot status a.etcd/member/snap/db --skip-hash-check | grep -w 100001")
+        .await;
     machines.run("$ conclave counter add c 7").await;
     let here = assert_moved(&machines, &keys).await;
     machines.follow("Move back to etcd").await;
@@ -331,4 +343,27 @@ async fn etcd_hands_over_100_000_keys_with_leases_and_users_and_takes_them_back(
     assert_eq!(assert_moved(&machines, &keys).await, here + 2);
     machines.run(saved).await;
     assert!(has(r#""records":0"#), "it does not fit the keys any more");
+}
+
+#[tokio::test]
+async fn etcdctl_and_conclave_back_up_without_a_majority() {
+    if reference::installed()
+        && let Some(mut machines) = Machines::three().await
+    {
+        machines
+            .run("$ conclave kv get k --endpoints 10.0.0.1:2379")
+            .await;
+        machines.servers.retain(|name, _| *name == "a");
+        machines
+            .run("$ etcdctl --endpoints 10.0.0.1:2379 snapshot save of-etcdctl.db")
+            .await;
+        machines.follow("Back up without a majority").await;
+        for file in ["of-etcdctl", "backup"] {
+            machines
+                .run(&format!(
+                    "$ conclave snapshot status {file}.db -o json | grep 'keys.:1,.*stale.:true'"
+                ))
+                .await;
+        }
+    }
 }

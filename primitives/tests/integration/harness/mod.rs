@@ -13,7 +13,7 @@ use conclave_primitives::{
     contention::{Event, Query, QueryResult as Found, Rejection, Reply},
 };
 use conclave_proto::internal::{
-    Command, Entry, ExpireSessions, OpenSession, Origin, Stamp, command,
+    Caller, Command, Entry, ExpireSessions, OpenSession, Origin, Stamp, command,
 };
 use prost::Message as _;
 
@@ -44,6 +44,10 @@ impl Driver {
     }
 
     pub(crate) fn run(&mut self, body: command::Body) -> Step {
+        self.run_as(None, body)
+    }
+
+    pub(crate) fn run_as(&mut self, caller: Option<Caller>, body: command::Body) -> Step {
         let origin = Origin {
             node: 1,
             boot: 1,
@@ -52,7 +56,7 @@ impl Driver {
         let command = Command {
             origin: Some(origin),
             body: Some(body),
-            caller: None,
+            caller,
         };
         let mut applied = self.apply(vec![command]);
         let (_, outcome) = applied.outcomes.pop().expect("each command has an outcome");

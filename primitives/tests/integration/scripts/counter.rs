@@ -77,7 +77,7 @@ impl Script {
         });
         let state = &self.driver.state;
         let found = state.machine().query(state.view(), query);
-        let primitives::QueryResult::Counter(QueryResult::Counters { counters, more }) = found
+        let primitives::QueryResult::Counter(QueryResult::Counters { counters, next, .. }) = found
         else {
             panic!("no list of counters: {found:?}");
         };
@@ -89,7 +89,7 @@ impl Script {
                 .map_or_else(String::new, |id| format!(" of {}", self.name(id)));
             writeln!(out, "{name}{of}: {value}, {waiters} waiting").unwrap();
         }
-        if more {
+        if next.is_some() {
             out.push_str("and more\n");
         }
         out

@@ -1,0 +1,72 @@
+//! The flags of `conclave serve` that restrict what clients can reach.
+
+use std::time::Duration;
+
+use clap::{ArgAction, Args};
+use conclave_server::{ExtraOptions, Options, options::QueueNames};
+
+/// What 0 means for `--auth-token-ttl` in etcd.
+const TOKEN_TTL_OF_ETCD: Duration = Duration::from_secs(300);
+
+#[derive(Clone, Debug, Args)]
+#[command(next_help_heading = "Access")]
+pub(crate) struct AccessArgs {
+    /// Origins of web pages that may send requests, such as `https://ui.example`; by default none.
+    #[arg(long, value_delimiter = ',', value_name = "ORIGINS")]
+    cors: Vec<String>,
+    /// Hosts that HTTP requests without TLS may name in their Host header; by default all. This
+    /// does not filter the addresses of clients.
+    #[arg(long, value_delimiter = ',', value_name = "HOSTS")]
+    host_whitelist: Vec<String>,
+    /// Serve the etcd API over HTTP and JSON.
+    #[arg(long, action = ArgAction::Set, require_equals = true, default_value_t = true, value_name = "BOOL")]
+    enable_grpc_gateway: bool,
+    /// Accept only clients whose certificate has one of these common names.
+    #[arg(long, value_delimiter = ',', value_name = "NAMES")]
+    client_cert_allowed_cn: Vec<String>,
+    /// Reject a simple login token that was not used for this long; by default never.
+    #[arg(long, value_name = "SECONDS")]
+    auth_token_ttl: Option<u64>,
+    /// Show the names of queues in /metrics, which needs no login; auto: while authentication is
+    /// disabled.
+    #[arg(long, default_value = "auto", value_name = "auto|always|never")]
+    metrics_queue_names: QueueNames,
+}
+
+impl AccessArgs {
+    pub(super) fn extra_options(&self) -> ExtraOptions {
+        self.cors.iter().for_each(|origin| warn_of_origin(origin));
+        let mut extra = ExtraOptions::default();
+        extra.cors = self.cors.clone();
+        extra.host_whitelist = self.host_whitelist.clone();
+        extra.disable_grpc_gateway = !self.enable_grpc_gateway;
+        extra.auth_token_ttl = self.auth_token_ttl.map(|seconds| match seconds {
+            0 => TOKEN_TTL_OF_ETCD,
+            _ => Duration::from_secs(seconds),
+        });
+        extra.metrics_queue_names = self.metrics_queue_names;
+        extra
+    }
+
+    pub(super) fn restrict(self, mut options: Options) -> Options {
+        options.client_tls.allowed_common_names = self.client_cert_allowed_cn;
+        if !self.enable_grpc_gateway {
+            // etcd serves no gRPC on these, so without the gateway they give no access to data.
+            let urls = &mut options.listen_client_http_urls;
+            options.listen_metrics_urls.append(urls);
+        }
+        options
+    }
+}
+
+fn warn_of_origin(origin: &str) {
+    let host = origin.trim_end_matches('/').split_once("://");
+    if origin == "*" {
+        tracing::warn!("--cors is `*`: any web page can send requests; list origins instead");
+    } else if host.is_none_or(|(_, host)| host.contains(['/', '*'])) {
+        tracing::warn!(
+            origin,
+            "--cors: this matches no page; write scheme://host[:port]"
+        );
+    }
+}

@@ -1,0 +1,39 @@
+//! Corrupts the snapshots of releases, as `--skip-hash-check` lets them in.
+
+use std::{env, fs, os::unix::fs::FileExt as _};
+
+use conclave_server::snapshot::Snapshot;
+
+use crate::released::{fixtures, unpacked};
+
+/// Reading an unverified file includes the first start on it, so a panic there fails this test.
+#[test]
+fn a_corrupt_snapshot_is_rejected_or_starts_and_lacks_nothing() {
+    // With 1, every mask is tried on every byte that is in use.
+    let step = env::var("CONCLAVE_FUZZ_STEP").map_or(37, |it| it.parse().unwrap());
+    for fixture in fixtures() {
+        let directory = unpacked(&fixture);
+        let path = directory.path().join("snapshot");
+        let read = || Snapshot::open(&path)?.contents();
+        let (intact, bytes) = (read().unwrap(), fs::read(&path).unwrap());
+        let file = fs::File::options().write(true).open(&path).unwrap();
+        let in_use = (0..bytes.len())
+            .filter(|at| bytes[at.saturating_sub(8)..=*at].iter().any(|it| *it != 0));
+        let masks = [1, 2, 4, 8, 16, 32, 64, 128, 0x55, 0xFF];
+        let mut rejected = 0;
+        for (at, mask) in in_use
+            .flat_map(|at| masks.map(|mask| (at, mask)))
+            .step_by(step)
+        {
+            file.write_all_at(&[bytes[at] ^ mask], at as u64).unwrap();
+            match read() {
+                Ok(contents) => assert_eq!(contents, intact, "mask {mask} at {at}"),
+                Err(_) => rejected += 1,
+            }
+            file.write_all_at(&bytes[at..=at], at as u64).unwrap();
+        }
+        assert!(rejected > 0);
+        file.set_len(bytes.len() as u64 - 32).unwrap();
+        assert_eq!(read().unwrap(), intact, "without its hash");
+    }
+}

@@ -1,0 +1,144 @@
+//! Which certificates open the peer port, and upgrades of clusters with one CA for both ports.
+
+use std::{cell::RefCell, fs, io, path::Path, process::Command, rc::Rc};
+
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpListener, TcpSocket, TcpStream},
+};
+
+use crate::{
+    certificates::{certs, with_arguments},
+    cluster::Load,
+    support::{Cluster, Directory, conclave_at, eventually},
+    upgrade::{released, replace},
+};
+
+const CURRENT: &str = env!("CARGO_BIN_EXE_conclave");
+const SERVER: &str = "--peer-cert-file server.pem --peer-key-file server-key.pem";
+const MEMBER: &str = "--peer-cert-file peer/member.pem --peer-key-file peer/member-key.pem";
+const CLIENT: &str = "--peer-client-cert-file client.pem --peer-client-key-file client-key.pem";
+const SKIP: &str = "--peer-skip-client-san-verification";
+
+/// Three members that see each other's connections come from 127.0.0.2, which no certificate names.
+struct BehindNat {
+    cluster: Cluster,
+    flags: Rc<RefCell<String>>,
+}
+
+impl BehindNat {
+    /// `program` also makes the certificates.
+    fn start(program: &Path, flags: String) -> Self {
+        let directory = Directory::new("tls-nat");
+        let files = directory.path().join("certs");
+        let mut make = conclave_at(program);
+        make.arg("certs").arg(&files).args(["--hosts", "127.0.0.1"]);
+        assert!(make.output().unwrap().status.success());
+        let flags = Rc::new(RefCell::new(flags));
+        let shared = Rc::clone(&flags);
+        let environment = move |_, command: &mut Command| {
+            let mut is_peer_url = false;
+            *command = with_arguments(command, |arg| {
+                match std::mem::replace(&mut is_peer_url, arg == "--listen-peer-urls") {
+                    true => arg.replace("http://127.0.0.1", "https://127.0.0.3"),
+                    false => arg.to_owned(),
+                }
+            });
+            command
+                .current_dir(&files)
+                .args(shared.borrow().split_whitespace());
+        };
+        let cluster = Cluster::start_programs(directory, &[program; 3], Box::new(environment));
+        for node in 0..3 {
+            tokio::spawn(translate(cluster.ports(node).1));
+        }
+        Self { cluster, flags }
+    }
+
+    /// Restarts one member after the other, with the current binary.
+    async fn roll(&mut self, flags: String, load: &Load) {
+        self.flags.replace(flags);
+        for node in 0..3 {
+            replace(&mut self.cluster, node, Path::new(CURRENT)).await;
+            load.goes_on(10).await;
+        }
+    }
+
+    async fn logs(&self, text: &str) {
+        eventually(text, || async {
+            self.cluster.log(0).contains(text).then_some(())
+        })
+        .await;
+    }
+}
+
+async fn translate(port: u16) {
+    let forward = async move |mut inbound: TcpStream| -> io::Result<_> {
+        let socket = TcpSocket::new_v4()?;
+        socket.bind(([127, 0, 0, 2], 0).into())?;
+        let mut outbound = socket.connect(([127, 0, 0, 3], port).into()).await?;
+        inbound.set_nodelay(true)?;
+        outbound.set_nodelay(true)?;
+        copy_bidirectional(&mut inbound, &mut outbound).await
+    };
+    let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
+    while let Ok((inbound, _)) = listener.accept().await {
+        tokio::spawn(async move { forward(inbound).await });
+    }
+}
+
+fn flags(others: &[&str], ca_file: &str) -> String {
+    format!("{} --peer-trusted-ca-file {ca_file}", others.join(" "))
+}
+
+/// Follows docs/tls.md.
+#[tokio::test]
+async fn a_cluster_with_one_ca_is_upgraded_behind_nat_and_moves_to_a_peer_ca() {
+    let Some(first) = released() else { return };
+    let mut nat = BehindNat::start(first, flags(&[SERVER], "ca.pem"));
+    nat.cluster.leader().await;
+    let load = Load::start(&nat.cluster);
+    nat.roll(flags(&[SERVER], "ca.pem"), &load).await;
+    nat.logs("--peer-cert-allowed-cn server").await;
+    nat.logs(SKIP).await;
+
+    let files = certs(nat.cluster.directory(), &["--hosts", "127.0.0.1"]).await;
+    let both = ["ca.pem", "peer/ca.pem"].map(|name| fs::read(files.join(name)).unwrap());
+    fs::write(files.join("both.pem"), both.concat()).unwrap();
+    nat.roll(flags(&[SERVER, SKIP], "both.pem"), &load).await;
+    nat.roll(flags(&[MEMBER, SKIP], "both.pem"), &load).await;
+    let before = nat.cluster.log(0).len();
+    nat.roll(flags(&[MEMBER, SKIP], "peer/ca.pem"), &load).await;
+    assert!(!nat.cluster.log(0)[before..].contains("--peer-"));
+    load.stop_and_check(&nat.cluster).await;
+}
+
+#[tokio::test]
+async fn a_client_certificate_does_not_open_the_peer_port() {
+    for (own, ca_file, reason) in [
+        (MEMBER, "peer/ca.pem", "no trusted authority"),
+        (SERVER, "ca.pem", "issued to the client `client`"),
+    ] {
+        let mut nat = BehindNat::start(Path::new(CURRENT), flags(&[own, SKIP], ca_file));
+        nat.cluster.leader().await;
+        nat.cluster.stop(2).await;
+        nat.flags.replace(flags(&[own, SKIP, CLIENT], ca_file));
+        nat.cluster.spawn(2);
+        nat.logs(reason).await;
+    }
+}
+
+#[tokio::test]
+async fn members_that_all_dial_with_a_client_certificate_are_warned() {
+    let nat = BehindNat::start(Path::new(CURRENT), flags(&[SERVER, CLIENT], "ca.pem"));
+    nat.cluster.leader().await;
+    nat.logs("the peer CA also signs client certificates").await;
+}
+
+#[tokio::test]
+async fn a_member_certificate_is_rejected_from_another_address() {
+    let nat = BehindNat::start(Path::new(CURRENT), flags(&[MEMBER], "peer/ca.pem"));
+    nat.logs("refused the connection of a peer").await;
+    nat.logs("it connects from 127.0.0.2").await;
+    assert!(!nat.cluster.log(0).contains("connected to a peer"));
+}

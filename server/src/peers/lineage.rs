@@ -1,0 +1,174 @@
+//! Tells apart clusters that have the same id: two restores of one snapshot, or two bootstraps with
+//! the same flags.
+//!
+//! A member's *lineage* is the incarnation of every data directory that it has heard of. Members
+//! compare lineages in the handshake, and store their union before they exchange any message.
+//! `docs/decisions/lineage.md` says why that keeps two histories apart.
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use conclave_core::{ids::NodeId, log::Recovered, roster::Roster};
+use conclave_proto::internal::{Directory, PeerFrame, StoredLineage};
+use prost::Message as _;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::storage::{self, LINEAGE};
+
+/// The first incarnation that was learned for each member.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Lineage(BTreeMap<NodeId, u64>);
+
+impl Lineage {
+    /// What the sender of a first frame knows. Older versions send only a roster.
+    pub(super) fn of_sender(frame: &PeerFrame) -> Self {
+        let seats = frame.roster.iter().flat_map(|roster| &roster.seats);
+        Self::from_schema(&frame.lineage).with(seats.map(|it| (NodeId(it.node), it.incarnation)))
+    }
+
+    fn from_schema(directories: &[Directory]) -> Self {
+        Self::default().with(
+            directories
+                .iter()
+                .map(|it| (NodeId(it.node), it.incarnation)),
+        )
+    }
+
+    pub(super) fn to_schema(&self) -> Vec<Directory> {
+        let directory = |(node, incarnation): (&NodeId, &u64)| Directory {
+            node: node.0,
+            incarnation: *incarnation,
+        };
+        self.0.iter().map(directory).collect()
+    }
+
+    fn with(mut self, more: impl IntoIterator<Item = (NodeId, u64)>) -> Self {
+        for (node, incarnation) in more.into_iter().filter(|(_, it)| *it != 0) {
+            self.0.entry(node).or_insert(incarnation);
+        }
+        self
+    }
+
+    /// Whether this knows the member with another data directory.
+    pub(super) fn contradicts(&self, node: NodeId, incarnation: u64) -> bool {
+        self.0.get(&node).is_some_and(|known| *known != incarnation)
+    }
+
+    /// Whether both can belong to one cluster. Agreement on most members outweighs a contradiction:
+    /// a member may have met a founder only after that one had lost its directory.
+    pub(super) fn is_compatible(&self, other: &Self) -> bool {
+        let shared = || self.0.iter().filter(|(id, _)| other.0.contains_key(id));
+        let equal = shared().filter(|(id, it)| other.0[id] == **it).count();
+        let all = self.0.len() + other.0.len() - shared().count();
+        equal == shared().count() || 2 * equal > all
+    }
+}
+
+/// This member's lineage, and the file that holds it.
+#[derive(Debug)]
+pub(super) struct LineageFile {
+    path: PathBuf,
+    /// Seeds the checksum, so that the file is valid only next to the log that it was written for.
+    incarnation: u64,
+    lineage: Lineage,
+}
+
+impl LineageFile {
+    /// Without a valid file, starts from what the log and the roster know. Peers supply the rest.
+    pub(super) fn open(data_dir: &Path, log: &Recovered, roster: &Roster) -> Self {
+        let (node, incarnation) = (log.identity.node, log.identity.incarnation);
+        let path = data_dir.join(LINEAGE);
+        let stored = fs::read(&path).ok().and_then(|it| decode(&it, incarnation));
+        if stored.is_none() && path.exists() {
+            tracing::warn!(file = %path.display(), "ignoring a corrupt file; it will be rebuilt");
+        }
+        // Several directories may apply for a vacant seat, and the leader chooses one.
+        let own = roster.is_voter(node).then_some((node, incarnation));
+        // One of these may be an emptied directory, so they count only if the rest outweighs it.
+        let met = &log.membership.incarnations;
+        let met = (2 * met.len() > log.membership.voters.len()).then(|| met.clone());
+        let lineage = Lineage::default()
+            .with(own)
+            .with(roster.seats.iter().map(|(id, it)| (*id, it.incarnation)))
+            .with(stored.unwrap_or_default().0)
+            .with(met.unwrap_or_default());
+        Self {
+            path,
+            incarnation,
+            lineage,
+        }
+    }
+
+    pub(super) fn get(&self) -> &Lineage {
+        &self.lineage
+    }
+
+    /// Durably adds what another member knows. Writes only if that is news.
+    pub(super) fn merge(&mut self, theirs: Lineage) -> io::Result<()> {
+        let merged = self.lineage.clone().with(theirs.0);
+        if merged != self.lineage {
+            storage::replace_file(&self.path, &encode(&merged, self.incarnation))?;
+            self.lineage = merged;
+        }
+        Ok(())
+    }
+}
+
+fn encode(lineage: &Lineage, seed: u64) -> Vec<u8> {
+    let directories = lineage.to_schema();
+    let mut bytes = StoredLineage { directories }.encode_to_vec();
+    bytes.extend(xxh3_64_with_seed(&bytes, seed).to_le_bytes());
+    bytes
+}
+
+fn decode(bytes: &[u8], seed: u64) -> Option<Lineage> {
+    let (body, checksum) = bytes.split_last_chunk()?;
+    let stored = StoredLineage::decode(body).ok()?;
+    (u64::from_le_bytes(*checksum) == xxh3_64_with_seed(body, seed))
+        .then(|| Lineage::from_schema(&stored.directories))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One letter per member for its directory; `.` is unknown.
+    fn lineage(letters: &str) -> Lineage {
+        let incarnations = letters.bytes().map(|letter| u64::from(letter - b'.'));
+        Lineage::default().with((1..).map(NodeId).zip(incarnations))
+    }
+
+    #[test]
+    fn only_directories_of_one_bootstrap_are_compatible() {
+        for (one, other, expected, case) in [
+            ("a..", ".a.", true, "the first handshake"),
+            ("aaaa.", "....a", true, "a late founder"),
+            ("aaa", "", true, "a new member, or an old version"),
+            ("aaa", "aab", true, "one has met an emptied founder"),
+            ("aaa", "..b", false, "the emptied founder itself"),
+            ("aaaaa", "bbbb.", false, "a leftover of another restore"),
+            ("aaa..", "b..bb", false, "restored alone and grown, twice"),
+            ("aaaaabb", "b....bb", false, "two have greeted both at once"),
+        ] {
+            let (one, other) = (lineage(one), lineage(other));
+            assert_eq!(one.is_compatible(&other), expected, "{case}");
+            assert_eq!(other.is_compatible(&one), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn a_file_that_is_corrupt_or_from_another_directory_is_ignored() {
+        let bytes = encode(&lineage("a.b"), 7);
+        assert_eq!(decode(&bytes, 7), Some(lineage("a.b")));
+        assert_eq!(decode(&bytes, 8), None);
+        for at in 0..bytes.len() {
+            let mut flipped = bytes.clone();
+            flipped[at] ^= 1;
+            assert_eq!(decode(&flipped, 7), None);
+            assert_eq!(decode(&bytes[..at], 7), None);
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Name constraints, with which a CA limits the alternative names of all certificates below it.
+
+use std::{mem, net::IpAddr};
+
+use rustls::Error;
+use x509_parser::prelude::{
+    GeneralName::{self, DNSName, DirectoryName, IPAddress, RFC822Name, URI},
+    GeneralSubtree, X509Certificate,
+};
+
+use crate::{certificate::is_understood, explain::reissue, names::alternative_names};
+
+/// Checks a complete chain, which begins with the leaf.
+pub(crate) fn check(chain: &[&X509Certificate<'_>]) -> Result<(), Error> {
+    for (index, ca) in chain.iter().enumerate().skip(1) {
+        let Ok(Some(constraints)) = ca.name_constraints() else {
+            continue;
+        };
+        let permitted = constraints
+            .value
+            .permitted_subtrees
+            .as_deref()
+            .unwrap_or_default();
+        let excluded = constraints
+            .value
+            .excluded_subtrees
+            .as_deref()
+            .unwrap_or_default();
+        let is_unsupported = |subtree: &GeneralSubtree<'_>| match &subtree.base {
+            DirectoryName(_) | GeneralName::Invalid(..) => true,
+            IPAddress(network) => ![8, 32].contains(&network.len()),
+            base => constraints.critical && !is_understood(base),
+        };
+        let is_empty = permitted.is_empty() && excluded.is_empty();
+        if is_empty || permitted.iter().chain(excluded).any(is_unsupported) {
+            let fix = "with constraints on DNS, IP, email and URI names only";
+            return Err(reissue(ca, "has unsupported name constraints", fix));
+        }
+        for certificate in &chain[..index] {
+            let mut names = alternative_names(certificate).iter();
+            if let Some(name) = names.find(|name| !is_allowed(name, permitted, excluded)) {
+                let fault = format!("names {name}, which its CA's name constraints forbid");
+                return Err(reissue(certificate, &fault, "without that name"));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn is_allowed(
+    name: &GeneralName<'_>,
+    permitted: &[GeneralSubtree<'_>],
+    excluded: &[GeneralSubtree<'_>],
+) -> bool {
+    if !is_understood(name) {
+        return true;
+    }
+    let applies = |it: &GeneralSubtree<'_>| mem::discriminant(&it.base) == mem::discriminant(name);
+    let contains = |it: &GeneralSubtree<'_>| is_within(name, &it.base);
+    let is_comparable = matches!(name, IPAddress(_)) || domain(name).is_some();
+    let is_permitted = !permitted.iter().any(applies) || permitted.iter().any(contains);
+    let is_excluded = excluded
+        .iter()
+        .any(|it| contains(it) || wildcard_covers(name, &it.base));
+    is_comparable && is_permitted && !is_excluded
+}
+
+fn is_within(name: &GeneralName<'_>, base: &GeneralName<'_>) -> bool {
+    match (name, base) {
+        (IPAddress(address), IPAddress(network)) if network.len() == 2 * address.len() => {
+            let (prefix, mask) = network.split_at(address.len());
+            (0..address.len()).all(|i| (address[i] ^ prefix[i]) & mask[i] == 0)
+        }
+        (RFC822Name(mailbox), RFC822Name(base)) if base.contains('@') => {
+            mailbox.eq_ignore_ascii_case(base)
+                && mailbox.split('@').next() == base.split('@').next()
+        }
+        (DNSName(_), DNSName(base)) | (RFC822Name(_), RFC822Name(base)) | (URI(_), URI(base)) => {
+            domain(name).is_some_and(|domain| is_in_domain(domain, base))
+        }
+        _ => false,
+    }
+}
+
+/// A base with a leading dot contains only its subdomains.
+fn is_in_domain(domain: &str, base: &str) -> bool {
+    let domain = domain.to_ascii_lowercase();
+    domain
+        .strip_suffix(&base.to_ascii_lowercase())
+        .is_some_and(|rest| {
+            base.is_empty() || base.starts_with('.') || rest.is_empty() || rest.ends_with('.')
+        })
+}
+
+/// `*.example` is not within `a.example`, but is valid for it.
+fn wildcard_covers(name: &GeneralName<'_>, base: &GeneralName<'_>) -> bool {
+    let (DNSName(name), DNSName(base)) = (name, base) else {
+        return false;
+    };
+    let parents = name.strip_prefix("*.").zip(base.split_once('.'));
+    parents.is_some_and(|(domain, (_, parent))| domain.eq_ignore_ascii_case(parent))
+}
+
+/// The domain in a name; `None` if there is none that can be compared.
+fn domain<'a>(name: &GeneralName<'a>) -> Option<&'a str> {
+    let domain = match *name {
+        DNSName(name) => name,
+        RFC822Name(mailbox) => mailbox.rsplit_once('@')?.1,
+        URI(uri) => {
+            let authority = uri.split_once("://")?.1.split(['/', '?', '#']).next()?;
+            let host = authority.rsplit('@').next()?.split(':').next()?;
+            let is_name = !host.contains(['[', '%']) && host.parse::<IpAddr>().is_err();
+            is_name.then_some(host)?
+        }
+        _ => return None,
+    };
+    let is_label = |label: &str| !label.is_empty() && label.bytes().all(|it| it.is_ascii_graphic());
+    domain.split('.').all(is_label).then_some(domain)
+}

@@ -1,0 +1,112 @@
+//! The names in a certificate, read and matched as Go, and therefore etcd, does it.
+
+use std::net::IpAddr;
+
+use x509_parser::{
+    asn1_rs::Tag,
+    prelude::{AttributeTypeAndValue, FromDer as _, GeneralName, X509Certificate},
+};
+
+/// Who a certificate was issued to.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Names {
+    /// The subject's common name; the last one if there are several.
+    pub common_name: Option<String>,
+    /// The subject's organization; the last one if there are several.
+    pub organization: Option<String>,
+    /// The DNS names among the subject alternative names, including wildcards.
+    pub dns: Vec<String>,
+    /// The IP addresses among the subject alternative names.
+    pub ips: Vec<IpAddr>,
+}
+
+impl Names {
+    pub(crate) fn from_der(der: &[u8]) -> Option<Self> {
+        Some(Self::of(&X509Certificate::from_der(der).ok()?.1))
+    }
+
+    pub(crate) fn of(certificate: &X509Certificate<'_>) -> Self {
+        let subject = certificate.subject();
+        let mut names = Self {
+            common_name: subject.iter_common_name().last().and_then(text),
+            organization: subject.iter_organization().last().and_then(text),
+            ..Self::default()
+        };
+        for name in alternative_names(certificate) {
+            match name {
+                GeneralName::DNSName(name) => names.dns.push((*name).to_owned()),
+                GeneralName::IPAddress(bytes) => names.ips.extend(ip(bytes)),
+                _ => {}
+            }
+        }
+        names
+    }
+
+    /// The DNS names, followed by the IP addresses.
+    pub fn hosts(&self) -> Vec<String> {
+        let ips = self.ips.iter().map(IpAddr::to_string);
+        self.dns.iter().cloned().chain(ips).collect()
+    }
+
+    /// Whether the certificate is valid for a host name or IP address. The common name does not
+    /// count.
+    pub fn covers(&self, host: &str) -> bool {
+        match host.parse::<IpAddr>() {
+            Ok(ip) => self
+                .ips
+                .iter()
+                .any(|it| it.to_canonical() == ip.to_canonical()),
+            Err(_) => self.dns.iter().any(|pattern| matches(pattern, host)),
+        }
+    }
+}
+
+/// A wildcard stands for exactly one label, the first.
+fn matches(pattern: &str, host: &str) -> bool {
+    let relative = host.strip_suffix('.').unwrap_or(host);
+    match (pattern.strip_prefix("*."), relative.split_once('.')) {
+        (Some(domain), Some((_, parent))) => domain.eq_ignore_ascii_case(parent),
+        _ => pattern.eq_ignore_ascii_case(host) || pattern.eq_ignore_ascii_case(relative),
+    }
+}
+
+pub(crate) fn alternative_names<'a>(certificate: &'a X509Certificate<'_>) -> &'a [GeneralName<'a>] {
+    match certificate.subject_alternative_name() {
+        Ok(Some(names)) => &names.value.general_names,
+        _ => &[],
+    }
+}
+
+pub(crate) fn ip(bytes: &[u8]) -> Option<IpAddr> {
+    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+    v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
+        .ok()
+}
+
+/// Decodes a part of a distinguished name; `None` if it is not a valid string of its type.
+pub(crate) fn text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
+    let bytes = attribute.as_slice();
+    let latin_1 = |is_valid: fn(&u8) -> bool| {
+        let chars = bytes
+            .iter()
+            .map(|byte| is_valid(byte).then_some(char::from(*byte)));
+        chars.collect()
+    };
+    match attribute.attr_value().tag() {
+        Tag::Utf8String => String::from_utf8(bytes.to_vec()).ok(),
+        Tag::T61String => latin_1(|_| true),
+        Tag::Ia5String => latin_1(u8::is_ascii),
+        Tag::NumericString => latin_1(|byte| byte.is_ascii_digit() || *byte == b' '),
+        Tag::PrintableString => {
+            latin_1(|byte| byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte))
+        }
+        Tag::BmpString => {
+            let units = bytes.strip_suffix(&[0, 0]).unwrap_or(bytes).chunks(2);
+            units
+                .map(|unit| char::from_u32(u16::from_be_bytes(unit.try_into().ok()?).into()))
+                .collect()
+        }
+        _ => None,
+    }
+}
