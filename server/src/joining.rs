@@ -1,7 +1,7 @@
 //! The first start of a member that was added to a running cluster. It asks the other members for
 //! the roster, and finds its id there by its address.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use conclave_core::{ids::NodeId, roster::Roster};
 use futures_util::future::join_all;
@@ -24,7 +24,7 @@ pub(crate) async fn find_seat(
 ) -> Result<Topology, JoinError> {
     let until = Instant::now() + PATIENCE;
     loop {
-        let asked = newest_roster(others, dialler).await;
+        let asked = newest_roster(own, others, dialler).await;
         match asked.and_then(|(cluster, roster)| seat_in(cluster, &roster, own)) {
             Err(_) if Instant::now() < until => time::sleep(ASK_EVERY).await,
             found => return found,
@@ -32,7 +32,11 @@ pub(crate) async fn find_seat(
     }
 }
 
-async fn newest_roster(others: &[Url], dialler: &Dialler) -> Result<(u64, Roster), JoinError> {
+async fn newest_roster(
+    own: &Member,
+    others: &[Url],
+    dialler: &Dialler,
+) -> Result<(u64, Roster), JoinError> {
     let answers = join_all(others.iter().map(|url| peers::ask_for_roster(dialler, url))).await;
     let (mut rosters, mut reasons) = (Vec::new(), Vec::new());
     for (url, answer) in others.iter().zip(answers) {
@@ -41,8 +45,19 @@ async fn newest_roster(others: &[Url], dialler: &Dialler) -> Result<(u64, Roster
             Err(why) => reasons.push(format!("{url}: {why}")),
         }
     }
-    let newest = rosters.into_iter().max_by_key(|(_, roster)| roster.version);
-    newest.ok_or(JoinError::Unreached { reasons })
+    choose(own, rosters).ok_or(JoinError::Unreached { reasons })
+}
+
+/// Versions compare only within a cluster. A machine that is left from before a restore may have
+/// a higher one, so a cluster that expects this member goes first.
+fn choose(own: &Member, rosters: Vec<(u64, Roster)>) -> Option<(u64, Roster)> {
+    let expecting: BTreeSet<u64> = rosters
+        .iter()
+        .filter(|(cluster, roster)| seat_in(*cluster, roster, own).is_ok())
+        .map(|(cluster, _)| *cluster)
+        .collect();
+    let rosters = rosters.into_iter();
+    rosters.max_by_key(|(cluster, roster)| (expecting.contains(cluster), roster.version))
 }
 
 fn seat_in(cluster: u64, roster: &Roster, own: &Member) -> Result<Topology, JoinError> {
@@ -84,4 +99,39 @@ pub enum JoinError {
          remove {id}` if this one replaces it"
     )]
     NameTaken { id: NodeId, name: String },
+}
+
+#[cfg(test)]
+mod tests {
+    use conclave_core::roster::{Seat, Suffrage};
+
+    use super::*;
+
+    #[test]
+    fn a_leftover_with_a_higher_version_does_not_hide_the_cluster_that_added_this_member() {
+        let own = Member {
+            id: NodeId(0),
+            name: "d".to_owned(),
+            peer_url: Url::localhost(4),
+            suffrage: Suffrage::Learner,
+            incarnation: 0,
+        };
+        let roster = |version| Roster {
+            version,
+            ..Roster::of_voters([NodeId(1)])
+        };
+        let mut added = roster(1);
+        let seat = Seat {
+            peer_url: own.peer_url.recorded(),
+            suffrage: Suffrage::Learner,
+            ..Seat::default()
+        };
+        added.seats.insert(NodeId(2), seat);
+        let chosen = |rosters| choose(&own, rosters).map(|(id, it)| (id, it.version));
+        assert_eq!(
+            chosen(vec![(7, added.clone()), (8, roster(5))]),
+            Some((7, 1))
+        );
+        assert_eq!(chosen(vec![(7, added), (7, roster(2))]), Some((7, 2)));
+    }
 }

@@ -37,6 +37,12 @@ pub struct JwtOptions {
 impl JwtOptions {
     /// Parses `sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m`. The error says what is wrong.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        // Later errors quote paths, and must not print a key.
+        if text.contains("-----BEGIN") {
+            return Err(
+                "priv-key and pub-key take the path of a file, not its contents".to_owned(),
+            );
+        }
         let (mut method, mut private_key, mut public_key) = (None, None, None);
         let mut ttl = TTL_DEFAULT;
         for pair in text.split(',').map(str::trim).filter(|it| !it.is_empty()) {
@@ -266,6 +272,10 @@ mod tests {
     fn wrong_settings_are_named() {
         for (text, named) in [
             ("", "priv-key"),
+            (
+                "sign-method=RS256,priv-key=-----BEGIN PRIVATE",
+                "not its contents",
+            ),
             ("priv-key=a", "sign-method"),
             ("sign-method=RS256", "priv-key"),
             ("sign-method=HS256,pub-key=a", "priv-key"),

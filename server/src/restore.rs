@@ -140,7 +140,7 @@ pub(crate) fn force(settings: &Settings, peer_url: Url) -> Result<Topology, Rest
     stage(path, &topology, |sink| {
         Ok((read_state(&mut state, sink)?, ()))
     })?;
-    remove(&path.join(BEFORE))
+    keep_earlier_files(path)
         .and_then(|()| commit(path, FORCED))
         .map_err(failed(path))?;
     tracing::warn!(
@@ -150,6 +150,16 @@ pub(crate) fn force(settings: &Settings, peer_url: Url) -> Result<Topology, Rest
         "made a new cluster of this member alone; the others need empty directories and --join"
     );
     Ok(topology)
+}
+
+/// Renames what an earlier forced start has kept: it may be the only copy of the original data.
+fn keep_earlier_files(data_dir: &Path) -> io::Result<()> {
+    let before = data_dir.join(BEFORE);
+    let mut names = (1..).map(|number: u32| before.with_extension(number.to_string()));
+    match names.find(|name| !name.exists()) {
+        Some(free) if before.exists() => rename(&before, &free),
+        _ => Ok(()),
+    }
 }
 
 /// Applies the whole log: the commit index on disk lags behind what clients were told.

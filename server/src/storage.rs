@@ -13,7 +13,7 @@
 //!     fixtures/       certificates that the server made for itself
 //! ```
 
-mod guards;
+mod start_checks;
 
 use std::{
     fs::{self, DirBuilder, File},
@@ -36,7 +36,9 @@ use rustix::{
     rand::{GetRandomFlags, getrandom},
 };
 
-pub(crate) use self::guards::{check_kind, check_neighbours, check_not_replaced, mark_replaced};
+pub(crate) use self::start_checks::{
+    check_kind, check_neighbours, check_not_replaced, mark_replaced,
+};
 use crate::{
     members,
     options::{ClusterState, Settings, Topology},

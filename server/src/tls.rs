@@ -170,8 +170,9 @@ impl TlsOptions {
         let refused = |what: String| Err(OptionsError::TlsSettings { what });
         let (given, dials_with) = self.pairs(port)?;
         if !self.allowed_hostnames.is_empty() && !self.allowed_common_names.is_empty() {
+            let side = port.side();
             return refused(format!(
-                "--{prefix}cert-allowed-cn and --{prefix}cert-allowed-hostname are mutually exclusive"
+                "--{side}-cert-allowed-cn and --{side}-cert-allowed-hostname are mutually exclusive"
             ));
         }
         let own = match given {

@@ -138,6 +138,8 @@ fn check_client(dir: &Path, client: &str) -> Result<(), Failure> {
     let is_reserved = ["ca", "ca-key", "server", "server-key"].contains(&&*client.to_lowercase());
     let fault = if client.is_empty() || client.contains('/') || client.starts_with('.') {
         "cannot be the name of a file"
+    } else if client == "member" {
+        "is the name in the certificate of members; choose another name"
     } else if is_reserved || contains(cert, "PRIVATE KEY-") || contains(key, "CERTIFICATE-") {
         "would overwrite a file of another certificate; choose another name"
     } else {

@@ -10,7 +10,7 @@ use crate::{
     output::{self, Format},
 };
 
-/// `conclave status --check`. Container runtimes expect the exit code 1 for every kind of failure.
+/// `conclave status --check`. Container runtimes expect the exit code 1 from a failed check.
 pub(crate) async fn check(global: Global) -> Result<u8, Failure> {
     let servers = probe(&global).await?;
     match global.output {

@@ -79,7 +79,8 @@ impl<M: Machine> Replica<M> {
     fn decide(&self, asked: &ChangeMembers, caller: &Caller) -> Result<Roster, Refusal> {
         let (node, change) = (NodeId(asked.node), asked.change.as_ref());
         let change = change.ok_or(Refusal::NotFound)?;
-        if !self.consensus.may_change_members() {
+        // A leader that still replays earlier terms would check the caller against old users.
+        if !self.consensus.may_change_members() || self.state.term() != self.consensus.term() {
             return Err(Refusal::Busy);
         }
         let permit = self.state.system().auth().permit(caller);

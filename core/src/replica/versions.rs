@@ -154,7 +154,10 @@ impl<M: Machine> Replica<M> {
             return;
         }
         let system = self.state.system();
-        let version = self.supported_by(self.roster().seats.keys().copied());
+        // A member that was added and never started must not hold the upgrade back.
+        let seats = self.roster().seats.iter();
+        let started = seats.filter(|(id, it)| !it.is_vacant() || system.members().contains_key(id));
+        let version = self.supported_by(started.map(|(id, _)| *id));
         let Some(version) = version.filter(|version| *version > system.apply_version()) else {
             return;
         };

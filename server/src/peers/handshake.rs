@@ -13,6 +13,7 @@ use conclave_proto::internal::{PeerFrame, PeerMessage, peer_message::Message};
 use super::{
     Peers,
     dial::PAUSE_MAX,
+    dialler::CONNECT_WITHIN,
     lineage::{Lineage, LineageFile},
 };
 use crate::{options::Url, storage};
@@ -84,7 +85,8 @@ impl Peers {
     pub(crate) async fn wait_for_former_peers(&self, own: &Url) {
         let is_reachable = own.host() != "localhost" && own.port() != 0;
         if self.began_empty.is_some() && is_reachable && self.is_sole_founder() {
-            tokio::time::sleep(PAUSE_MAX + PAUSE_MAX / 2).await;
+            // A dial that began before this address existed must time out first.
+            tokio::time::sleep(CONNECT_WITHIN + PAUSE_MAX / 2).await;
         }
     }
 

@@ -158,6 +158,12 @@ async fn a_force_takes_a_new_address_and_survives_a_corrupt_list_of_members() {
     assert_value(&cluster, "v").await;
     let members = cluster.client().members().list().await.unwrap();
     assert_eq!(members[0].peer_urls, [moved]);
+    for kept in ["before-force", "before-force.1"] {
+        assert!(
+            cluster.data_dir(0).join(kept).join("log").is_dir(),
+            "{kept}"
+        );
+    }
 }
 
 #[tokio::test]
@@ -178,6 +184,7 @@ async fn no_server_starts_next_to_data_that_was_meant_for_it() {
         ("a", "a/default"),
         ("b/default", "b"),
         ("n0.conclave/new", "n0.conclave"),
+        ("e/default.conclave", "e/other"),
     ] {
         let line = format!("snapshot restore saved --data-dir {restored}");
         assert_eq!(directory.run(&line).await.code, 0);

@@ -195,6 +195,7 @@ async fn certificates_for_more_hosts_and_clients_are_added() {
         (["--client", "a/b"], "a/b"),
         (["--client", "ca"], "ca"),
         (["--client", "ca-key"], "overwrite"),
+        (["--client", "member"], "of members"),
         (["--client", "Server-Key"], "overwrite"),
         (["--client", "alice-key"], "overwrite"),
         (["--client", "api"], "overwrite"),

@@ -33,7 +33,12 @@ pub(crate) fn check_kind(data_dir: &Path) -> Result<(), StorageError> {
 pub(crate) fn check_neighbours(options: &Options) -> Result<(), StorageError> {
     let data_dir = options.data_dir();
     let bootstraps = is_new(&data_dir) && options.initial_cluster_state == ClusterState::New;
-    let mut neighbours = neighbours(options);
+    // The default directory of `snapshot restore`, and one named after the member.
+    let siblings = ["default.conclave", &options.name].map(|it| data_dir.with_file_name(it));
+    let siblings = siblings
+        .into_iter()
+        .filter(|it| bootstraps && it.join(restore::UNSTARTED).exists());
+    let mut neighbours = neighbours(options).chain(siblings);
     let problem = neighbours.find_map(|other| {
         let shown = other.display();
         if other.join(restore::UNSTARTED).exists() {
