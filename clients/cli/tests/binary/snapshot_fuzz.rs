@@ -1,4 +1,4 @@
-//! Corrupts the snapshots of releases, as `--skip-hash-check` lets them in.
+//! Corrupts the snapshots of releases and of etcd, as `--skip-hash-check` lets them in.
 
 use std::{env, fs, os::unix::fs::FileExt as _};
 
@@ -11,7 +11,8 @@ use crate::released::{fixtures, unpacked};
 fn a_corrupt_snapshot_is_rejected_or_starts_and_lacks_nothing() {
     // With 1, every mask is tried on every byte that is in use.
     let step = env::var("CONCLAVE_FUZZ_STEP").map_or(37, |it| it.parse().unwrap());
-    for fixture in fixtures() {
+    let of_etcd = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/etcd/fixture");
+    for fixture in fixtures().into_iter().chain([of_etcd.into()]) {
         let directory = unpacked(&fixture);
         let path = directory.path().join("snapshot");
         let read = || Snapshot::open(&path)?.contents();
