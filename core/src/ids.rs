@@ -33,6 +33,11 @@ impl fmt::Display for NodeId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId(pub i64);
 
+impl SessionId {
+    /// No session has this id.
+    pub const NONE: Self = Self(0);
+}
+
 impl fmt::Display for SessionId {
     /// In lowercase hex, as etcd's clients write it into keys, with a sign if negative.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -64,6 +64,9 @@ pub(crate) const ROSTER_SINCE: u32 = 4;
 /// sequences and the tokens of leases continue above it.
 pub(crate) const RESTORE_NUMBERING_SINCE: u32 = 5;
 
+/// From this apply version on, entries carry the leader's quota.
+pub(crate) const STAMPED_QUOTA_SINCE: u32 = 5;
+
 /// The highest apply version that this binary supports. The version decides what commands mean:
 /// procedures branch on the one that the cluster has agreed on in the log.
 ///
@@ -72,5 +75,6 @@ pub(crate) const RESTORE_NUMBERING_SINCE: u32 = 5;
 ///   covers that revision alone.
 /// - 3: records without history (checkpoints: format 3), and counters.
 /// - 4: changes of members, and restores (checkpoints: format 4).
-/// - 5: one permission rule for leases and sessions, short revisions after a restore, large commands.
+/// - 5: one permission rule for leases and sessions, short revisions after a restore, large commands,
+///   policies and results of queues, and sessions at the quota.
 pub const APPLY_VERSION: u32 = 5;

@@ -222,6 +222,24 @@ pub const JOBS_PUT_BYTES_MAX: usize = 5 << 18;
 pub const JOB_HEADERS_BYTES_MAX: usize = 16 << 10;
 /// Bytes of a job's group, of its key, and of the error that its worker reports.
 pub const JOB_LABEL_BYTES_MAX: usize = 1_024;
+/// The result of a job. A longer one is dropped.
+pub const JOB_RESULT_BYTES_MAX: usize = 64 << 10;
+/// Kept jobs and their results may take one of this many parts of the quota: a quarter of what all
+/// records may take.
+pub const QUOTA_PARTS_RESULTS: u64 = 8;
+/// At the quota, sessions can be opened while all of them take less than one of this many parts.
+pub const QUOTA_PARTS_SESSIONS: u64 = 16;
+/// How long a job that was cancelled while it was claimed is kept at least.
+pub const CANCELLED_CLAIM_KEPT_MS: u64 = 10 * 60 * 1_000;
+/// Results that one command evicts to make room for others.
+pub const RESULTS_EVICTED_MAX: usize = 1_024;
+/// Queues without jobs, settings and workers whose totals are kept. The longest unused go first.
+pub const IDLE_QUEUES_MAX: usize = 1_000;
+/// While a timer runs, the leader logs an entry at least this often. A restart delays the timer by
+/// no more, apart from the time without a leader.
+pub const LOG_TIME_SAVED_EVERY_MS: u64 = 3_000;
+/// Bytes of the entries in one page of a list. gRPC clients accept 4 MiB by default.
+pub const LIST_BYTES_MAX: usize = 3 << 20;
 /// Requests that wait for jobs of one queue.
 pub const QUEUE_WAITS_MAX: usize = 10_000;
 /// Jobs that one request claims or lists.

@@ -162,7 +162,7 @@ pub trait Machine: fmt::Debug + PartialEq + Sized {
     fn outlives(&self, record: &Record, reason: EndReason, now: LogTime) -> Option<Bytes>;
 
     /// The same for a record without history.
-    fn record_outlives(&self, _record: &Record, _now: LogTime) -> Option<Bytes> {
+    fn record_outlives(&self, _record: &Record, _system: &System) -> Option<Bytes> {
         None
     }
 
@@ -283,7 +283,8 @@ pub enum Cause<'a, N> {
 pub struct Settled<R, X, E> {
     /// Waits that have ended, each with its result.
     pub resolved: Vec<(WaiterId, Result<R, X>)>,
-    /// Events for sessions.
+    /// Events for sessions. Those for [`SessionId::NONE`] are for the server, and are not part of
+    /// the digest.
     pub events: Vec<(SessionId, E)>,
 }
 
@@ -390,6 +391,11 @@ impl<'a> Context<'a> {
     /// Whether records without history should not grow.
     pub fn lacks_room(&self) -> bool {
         self.state.system.lacks_room
+    }
+
+    /// The quota of the leader that proposed this entry; 0 before apply version 5.
+    pub fn quota_bytes(&self) -> u64 {
+        self.state.system.quota_bytes
     }
 
     /// Whether the entry being applied has done much work already. Work that can wait should then

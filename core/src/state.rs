@@ -366,6 +366,7 @@ impl<M: Machine> State<M> {
             }
             self.system.lacks_room = false;
             self.system.is_busy = false;
+            self.system.quota_bytes = 0;
         }
         self.applied = index;
         self.term = term;
@@ -775,6 +776,8 @@ impl<M: Machine> Applied<M> {
         let events = self
             .events
             .iter()
+            // Earlier versions have no such events.
+            .filter(|event| event.session != SessionId::NONE)
             .map(|event| event.session.0.cast_unsigned());
         let lives = self.lives.iter().map(|life| match life {
             Life::Opened { session, .. } | Life::Ended(session) => session.0.cast_unsigned(),

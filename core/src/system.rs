@@ -63,6 +63,8 @@ pub struct System {
     /// `is_busy`: the entry has done much work already.
     pub(crate) lacks_room: bool,
     pub(crate) is_busy: bool,
+    /// The leader's quota. Valid only while an entry is applied, and 0 before apply version 5.
+    pub(crate) quota_bytes: u64,
     /// The number of sessions opened so far, from which ids are made.
     pub(crate) sessions_opened: u64,
     pub(crate) members: BTreeMap<NodeId, PublishedMember>,
@@ -173,6 +175,7 @@ impl System {
             date_ms,
             lacks_room,
             agreed_date_ms,
+            quota_bytes,
         } = stamp;
         self.log_time = self.log_time.max(log_time_ms);
         self.date_ms = match self.apply_version >= DATES_SINCE {
@@ -181,6 +184,7 @@ impl System {
             false => date_ms,
         };
         self.lacks_room = lacks_room;
+        self.quota_bytes = quota_bytes;
     }
 
     pub(crate) fn restore_counts(&mut self, counts: CheckpointSystem) {

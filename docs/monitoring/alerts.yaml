@@ -46,6 +46,20 @@ groups:
         expr: max by (job, queue) (conclave_queue_oldest_ready_seconds) > 600
         annotations:
           summary: "queue {{ $labels.queue }}: a job has waited for {{ $value | humanizeDuration }}, and nobody takes it"
+      - alert: ConclaveQueueStuck
+        expr: >-
+          max by (job, queue) (conclave_queue_jobs{status=~"ready|claimed"}) > 0
+          and max by (job, queue) (increase(conclave_queue_events_total{event="done"}[15m])) == 0
+        for: 15m
+        annotations:
+          summary: "queue {{ $labels.queue }} has jobs, but has completed none for 15 minutes"
+      - alert: ConclaveJobsFail
+        expr: >-
+          max by (job, queue) (rate(conclave_queue_events_total{event="failed"}[10m]))
+          > max by (job, queue) (rate(conclave_queue_events_total{event="done"}[10m]))
+        for: 15m
+        annotations:
+          summary: "queue {{ $labels.queue }}: most attempts fail"
       - alert: ConclaveJobsDead
         expr: max by (job, queue) (conclave_queue_jobs{status="dead"}) > 0
         annotations:

@@ -21,6 +21,8 @@ pub(crate) mod model;
 pub(crate) mod observed;
 pub(crate) mod once;
 pub(crate) mod one_holder;
+pub(crate) mod policies;
+pub(crate) mod scheduled;
 pub(crate) mod serializable;
 pub(crate) mod shared;
 pub(crate) mod timestamps;

@@ -1,6 +1,7 @@
 //! The simulated world, in reading order: [`world`] runs the events, [`node`] is a server.
-//! [`client`], [`counter`], [`jobs`], [`register`], [`kv`], [`lease`], [`timestamps`], [`watch`]
-//! and [`operator`] call the servers, most of them at a [`pace`], and perhaps as [`users`].
+//! [`client`], [`counter`], [`jobs`], [`limited`], [`scheduler`], [`register`], [`kv`], [`lease`],
+//! [`timestamps`], [`watch`] and [`operator`] call the servers, most of them at a [`pace`], and
+//! perhaps as [`users`].
 //! [`faults`] causes trouble, [`members`] adds and removes servers,
 //! [`context`] is what all of them share, and [`checks`] tells the checkers what happened, with
 //! [`replay`] for what was committed.
@@ -15,6 +16,7 @@ mod faults;
 mod jobs;
 mod kv;
 mod lease;
+mod limited;
 mod link;
 mod members;
 mod network;
@@ -25,6 +27,7 @@ mod plain;
 mod queue;
 mod register;
 mod replay;
+mod scheduler;
 mod settings;
 mod stream;
 mod tally;

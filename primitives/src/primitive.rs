@@ -13,6 +13,7 @@ use conclave_core::{
     machine::{Cause, Changes, Context, Executed, NamedSessions, Settled, View, WaiterId},
     records::Records,
     session::EndReason,
+    system::System,
 };
 use conclave_proto::internal::Request;
 
@@ -137,7 +138,7 @@ pub trait Primitive: fmt::Debug + PartialEq + Sized {
     }
 
     /// The same for a record without history.
-    fn record_outlives(&self, _record: &Record, _now: LogTime) -> Option<Bytes> {
+    fn record_outlives(&self, _record: &Record, _system: &System) -> Option<Bytes> {
         None
     }
 
@@ -158,6 +159,7 @@ macro_rules! primitives {
         /// A command of a primitive.
         #[derive(Debug, PartialEq)]
         #[expect(missing_docs, reason = "they are the primitives")]
+        #[expect(clippy::large_enum_variant, reason = "a command is decoded, run and dropped")]
         pub enum Command {
             $($Name(<$Family as Primitive>::Command),)*
         }
@@ -407,8 +409,8 @@ macro_rules! primitives {
                 None $(.or_else(|| self.$field.outlives(record, reason, now)))*
             }
 
-            fn record_outlives(&self, record: &Record, now: LogTime) -> Option<Bytes> {
-                None $(.or_else(|| self.$field.record_outlives(record, now)))*
+            fn record_outlives(&self, record: &Record, system: &conclave_core::system::System) -> Option<Bytes> {
+                None $(.or_else(|| self.$field.record_outlives(record, system)))*
             }
 
             fn withdraw(

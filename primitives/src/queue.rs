@@ -11,20 +11,29 @@
 //!   counts as an attempt, unless the worker released the job. After too many attempts the job is
 //!   dead, and stays for an operator to look at.
 //! - Waiting workers get jobs from the very command that makes these ready, in the order in which
-//!   they began to wait.
+//!   they began to wait, as far as the queue's limits on concurrency and rate allow.
+//! - An attempt can have a timeout, which no extension moves. A cancellation deletes a job even if
+//!   it is claimed. A job that is done or cancelled can be kept for a while, with its result.
 //!
 //! **Invariants.** A job has at most one claim, and is never claimed before its time. Nobody waits
-//! while there is a job for them. A job that was put stays until it is done or deleted.
+//! while there is a job that the limits allow. A job that was put stays until it is done or deleted.
 
 mod access;
+mod calendar;
 mod claims;
 mod commands;
 mod index;
 mod one;
 mod queries;
+mod rate;
+mod reports;
+mod results;
+mod retries;
 mod schedules;
+mod settings;
 mod status;
 mod stored;
+mod totals;
 
 use bytes::Bytes;
 use conclave_core::{
@@ -35,22 +44,28 @@ use conclave_core::{
     machine::{Cause, Changes, Context, Executed, NamedSessions, Outcome, Settled, View, WaiterId},
     records::Records,
     session::EndReason,
+    system::System,
 };
 use conclave_proto::internal::{
-    Job, JobClaim, QueueAnswer, QueueCommand, Request, job_state::State,
+    Horizon, Job, JobClaim, NewJob, QueueAnswer, QueueCommand, Request, job_state::State,
     queue_answer::Kind as Kept, queue_command::Command,
 };
 
 pub(crate) use self::stored::is_well_formed;
-use self::{
-    commands::Commands,
-    index::{Index, Timer},
-};
 pub use self::{
+    calendar::{Calendar, Interval, more_dates, upcoming},
     commands::Numbers,
     index::JobNumber,
     queries::{JobInfo, Query, QueryResult, QueueInfo, Which},
+    retries::TIMED_OUT,
+    schedules::{cron_as_written, has_same_rule},
     status::{Counts, Status},
+    totals::Totals,
+};
+use self::{
+    commands::Commands,
+    index::{Effect, Index, Timer},
+    retries::Retries,
 };
 use crate::{
     Invalid,
@@ -58,6 +73,10 @@ use crate::{
     name::INVALID,
     primitive::Primitive,
 };
+
+/// From this apply version on, queues have policies, results and totals, and schedules keep their
+/// dates when they are declared again, and respect the limits of their queues.
+const POLICIES_SINCE: u32 = 5;
 
 /// The index of all queues. See the module.
 #[derive(Debug, PartialEq)]
@@ -114,12 +133,16 @@ pub enum Rejection {
     TooManyJobs,
     /// The request was withdrawn during the wait.
     Withdrawn,
+    /// The settings would have a backoff above their maximum backoff.
+    BackoffAboveMax,
 }
 
 /// Why records of queues changed.
 #[derive(Debug)]
 pub enum Note {
-    /// A client's command.
+    /// A worker's report.
+    Reported,
+    /// Any other command of a client.
     Asked,
     /// The request that waited longest got these jobs.
     HandedOver(Vec<Taken>),
@@ -127,9 +150,23 @@ pub enum Note {
     TimedOut,
 }
 
-/// Queues send no events to sessions.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Event {}
+/// A claim of a job has ended, or the job has finished. The event belongs to no session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Event {
+    /// Which job.
+    pub number: JobNumber,
+    /// How the job finished, if it was deleted, so that a query may no longer tell.
+    pub end: Option<End>,
+}
+
+/// How a job finished.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "they are outcomes")]
+pub enum End {
+    Done,
+    Dead,
+    Cancelled,
+}
 
 impl Primitive for Queues {
     type Command = QueueCommand;
@@ -162,27 +199,39 @@ impl Primitive for Queues {
         self.permits_claim_or_wait(permit, record)
     }
 
-    fn permits_query(&self, permit: &Permit<'_>, _: View<'_>, query: &Query) -> Result<(), Denied> {
-        self.permits_question(permit, query)
+    fn permits_query(
+        &self,
+        permit: &Permit<'_>,
+        view: View<'_>,
+        query: &Query,
+    ) -> Result<(), Denied> {
+        self.permits_question(permit, view, query)
     }
 
     fn known_since(command: &QueueCommand) -> u32 {
-        match command.command {
+        let has_options = |job: &NewJob| job.attempt_timeout_ms != 0 || job.result_kept_ms != 0;
+        let is_newer = match &command.command {
+            Some(Command::Put(put)) => put.jobs.iter().any(has_options),
+            Some(Command::Finish(finish)) => {
+                finish.results.len() + finish.snoozes.len() > 0
+                    || finish.jobs.iter().any(has_options)
+            }
+            Some(Command::Configure(it)) => it.settings.is_some_and(|it| it.policy.is_some()),
+            Some(Command::Delete(delete)) => delete.claimed,
+            Some(Command::Schedule(it)) => {
+                it.schedule.iter().flat_map(|it| &it.job).any(has_options)
+            }
+            Some(Command::Dates(dates)) => dates.horizon() != Horizon::Unknown,
             Some(
-                Command::Put(_)
-                | Command::Take(_)
-                | Command::Finish(_)
-                | Command::Configure(_)
+                Command::Take(_)
                 | Command::Reschedule(_)
-                | Command::Delete(_)
                 | Command::Purge(_)
-                | Command::Schedule(_)
-                | Command::Dates(_)
                 | Command::Redrive(_)
                 | Command::Gone(_),
             )
-            | None => 3,
-        }
+            | None => false,
+        };
+        if is_newer { POLICIES_SINCE } else { 3 }
     }
 
     fn frees(command: &QueueCommand) -> bool {
@@ -206,9 +255,8 @@ impl Primitive for Queues {
         match &command.command {
             Some(Command::Put(put)) => put.jobs.len(),
             Some(Command::Finish(finish)) => {
-                let said = finish.acks.len() + finish.nacks.len() + finish.extensions.len();
                 // Most reports change two records: the job and its state.
-                2 * (said + finish.releases.len()) + finish.jobs.len()
+                2 * reports::reported(finish).count() + finish.jobs.len()
             }
             Some(Command::Reschedule(reschedule)) => reschedule.numbers.len(),
             Some(Command::Delete(delete)) => 2 * delete.numbers.len(),
@@ -262,6 +310,7 @@ impl Primitive for Queues {
             Err(Rejection::TooManyWaits) => kept(Kept::TooManyWaits),
             Err(Rejection::TooManyJobs) => kept(Kept::TooManyJobs),
             Err(Rejection::Withdrawn) => kept(Kept::Withdrawn),
+            Err(Rejection::BackoffAboveMax) => kept(Kept::BackoffAboveMax),
             Err(Rejection::SessionEnded(end)) => QueueAnswer {
                 code: code(&END_REASONS, end),
                 ..kept(Kept::SessionEnded)
@@ -297,6 +346,7 @@ impl Primitive for Queues {
             Kept::TooManyWaits => Err(Rejection::TooManyWaits),
             Kept::TooManyJobs => Err(Rejection::TooManyJobs),
             Kept::Withdrawn => Err(Rejection::Withdrawn),
+            Kept::BackoffAboveMax => Err(Rejection::BackoffAboveMax),
             Kept::SessionEnded => Err(Rejection::SessionEnded(decoded(&END_REASONS, kept.code)?)),
             Kept::Invalid => Err(Rejection::Invalid(decoded(&INVALID, kept.code)?)),
         })
@@ -312,39 +362,14 @@ impl Primitive for Queues {
             context.session(session).map_err(Rejection::SessionEnded)?;
         }
         let request = command.request.map_or(0, |request| request.number);
-        let mut commands = Commands {
-            index: &self.0,
-            context,
+        let note = match command.command {
+            Some(Command::Finish(_)) => Note::Reported,
+            _ => Note::Asked,
         };
-        let changed = |all| {
-            Reply::Numbers(Numbers {
-                all,
-                known: Vec::new(),
-            })
-        };
-        let reply = match command.command {
-            Some(Command::Put(put)) => Reply::Numbers(commands.put(put)?),
-            Some(Command::Take(take)) => {
-                let outcome = commands.take(session, request, take)?;
-                return Ok(asked(outcome));
-            }
-            Some(Command::Finish(finish)) => commands.finish(finish)?,
-            Some(Command::Reschedule(reschedule)) => changed(commands.reschedule(reschedule)),
-            Some(Command::Delete(delete)) => changed(commands.delete(delete)),
-            Some(Command::Purge(purge)) => commands.purge(&purge)?,
-            Some(Command::Redrive(redrive)) => commands.redrive(&redrive)?,
-            other => {
-                match other {
-                    Some(Command::Configure(configure)) => commands.configure(configure)?,
-                    Some(Command::Schedule(schedule)) => commands.schedule(schedule)?,
-                    Some(Command::Dates(dates)) => commands.dates(dates),
-                    Some(Command::Gone(gone)) => commands.gone(gone.tag),
-                    _ => {}
-                }
-                changed(Vec::new())
-            }
-        };
-        Ok(asked(Outcome::Done(reply)))
+        let outcome = Commands::run(&self.0, context, |commands| {
+            dispatch(commands, (session, request), command.command)
+        })?;
+        Ok(Executed { outcome, note })
     }
 
     fn settle(
@@ -352,12 +377,21 @@ impl Primitive for Queues {
         changes: &Changes,
         cause: Cause<'_, Note>,
     ) -> Settled<Reply, Rejection, Event> {
-        let ended = changes.records.iter();
-        let ended = ended.filter_map(|change| self.0.update(change));
-        Settled {
-            resolved: ended.map(|place| (place, wait_ended(&cause))).collect(),
-            events: Vec::new(),
+        let mut settled = Settled::default();
+        for effect in changes.records.iter().filter_map(|it| self.0.update(it)) {
+            let (number, end) = match effect {
+                Effect::WaitEnded(place) => {
+                    settled.resolved.push((place, wait_ended(&cause)));
+                    continue;
+                }
+                Effect::Changed(number) => (number, None),
+                Effect::Removed(number, status) => (number, Some(job_ended(status, &cause))),
+            };
+            settled
+                .events
+                .push((SessionId::NONE, Event { number, end }));
         }
+        settled
     }
 
     fn next_due(&self) -> Option<LogTime> {
@@ -375,11 +409,16 @@ impl Primitive for Queues {
         let index = &self.0;
         let now = context.now();
         if let Some((queue, wait)) = index.first_match() {
-            let taken = Commands { index, context }.hand_over(queue, wait);
+            let taken = Commands::run(index, context, |it| it.hand_over(queue, wait));
             return taken.map_or(Note::TimedOut, Note::HandedOver);
         }
         match index.first_timer().filter(|(due, _)| *due <= now) {
-            Some((_, Timer::Job(number))) => Commands { index, context }.end_of_time(*number),
+            Some((_, Timer::Job(number))) => {
+                Commands::run(index, context, |it| it.end_of_time(*number));
+            }
+            Some((_, Timer::Result(number))) => {
+                context.records.delete(&stored::result_key(*number));
+            }
             Some((_, Timer::Wait(wait))) => {
                 context.records.delete(&stored::wait_key(*wait));
             }
@@ -388,20 +427,20 @@ impl Primitive for Queues {
             }
             None => {
                 let (_, dated) = index.first_date().expect("fired only when one is due");
-                Commands { index, context }.dated(dated);
+                Commands::run(index, context, |it| it.dated(dated));
             }
         }
         Note::TimedOut
     }
 
     fn withdraw(&self, context: &mut Context<'_>, session: SessionId, ends: &dyn Fn(u64) -> bool) {
-        let now = context.now();
+        let system = context.view().system;
         for record in context.view().records.of_session(session) {
             if record.key.starts_with(stored::WAITS) {
                 if ends(stored::wait(record).request) {
                     context.records.delete(&record.key);
                 }
-            } else if let Some(state) = self.record_outlives(record, now) {
+            } else if let Some(state) = self.record_outlives(record, system) {
                 // Only the previous process knew the tokens of these claims.
                 context.records.put(record.key.clone(), state, None);
             }
@@ -414,14 +453,14 @@ impl Primitive for Queues {
         }
     }
 
-    fn record_outlives(&self, record: &Record, now: LogTime) -> Option<Bytes> {
+    fn record_outlives(&self, record: &Record, system: &System) -> Option<Bytes> {
         if !record.key.starts_with(stored::STATES) {
             return None;
         }
         let state = stored::state(record);
         debug_assert!(matches!(state.state, Some(State::Claimed(_))));
         let number = stored::number(&record.key);
-        let state = self.0.after_loss(number, state, "its worker was lost", now);
+        let state = Retries::of(&self.0, number, system).lost(state, "its worker was lost");
         Some(prost::Message::encode_to_vec(&state).into())
     }
 
@@ -488,13 +527,54 @@ impl Rejection {
             Self::Withdrawn => {
                 Described::new(Kind::Cancelled, "CANCELLED", "the request was withdrawn")
             }
+            Self::BackoffAboveMax => Described::new(
+                Kind::InvalidArgument,
+                "INVALID_ARGUMENT",
+                "the backoff of the queue would be above its maximum backoff; change both",
+            ),
         }
     }
 }
 
-fn asked(outcome: Outcome<Reply>) -> Executed<Reply, Note> {
-    let note = Note::Asked;
-    Executed { outcome, note }
+fn dispatch(
+    commands: &mut Commands<'_, '_>,
+    (session, request): (SessionId, u64),
+    command: Option<Command>,
+) -> Result<Outcome<Reply>, Rejection> {
+    let changed = |all| {
+        Reply::Numbers(Numbers {
+            all,
+            known: Vec::new(),
+        })
+    };
+    Ok(Outcome::Done(match command {
+        Some(Command::Put(put)) => Reply::Numbers(commands.put(put)?),
+        Some(Command::Take(take)) => return commands.take(session, request, take),
+        Some(Command::Finish(finish)) => commands.finish(finish)?,
+        Some(Command::Reschedule(reschedule)) => changed(commands.reschedule(reschedule)),
+        Some(Command::Delete(delete)) => changed(commands.delete(delete)),
+        Some(Command::Purge(purge)) => commands.purge(&purge)?,
+        Some(Command::Redrive(redrive)) => commands.redrive(&redrive)?,
+        other => {
+            match other {
+                Some(Command::Configure(configure)) => commands.configure(configure)?,
+                Some(Command::Schedule(schedule)) => commands.schedule(schedule)?,
+                Some(Command::Dates(dates)) => commands.dates(dates),
+                Some(Command::Gone(gone)) => commands.gone(gone.tag),
+                _ => {}
+            }
+            changed(Vec::new())
+        }
+    }))
+}
+
+/// How a job with this status finished, if it was deleted for this cause.
+fn job_ended(status: Status, cause: &Cause<'_, Note>) -> End {
+    match (status, cause) {
+        (Status::Dead(_), _) => End::Dead,
+        (Status::Done(_), _) | (_, Cause::Machine(Note::Reported)) => End::Done,
+        _ => End::Cancelled,
+    }
 }
 
 /// The result of a wait that ended for this cause.
@@ -503,6 +583,8 @@ fn wait_ended(cause: &Cause<'_, Note>) -> Result<Reply, Rejection> {
         Cause::Machine(Note::HandedOver(taken)) => Ok(Reply::Taken(taken.clone())),
         Cause::Machine(Note::TimedOut) => Ok(Reply::Taken(Vec::new())),
         Cause::SessionEnded(reason) => Err(Rejection::SessionEnded(*reason)),
-        Cause::Unwanted | Cause::Txn | Cause::Machine(Note::Asked) => Err(Rejection::Withdrawn),
+        Cause::Unwanted | Cause::Txn | Cause::Machine(Note::Asked | Note::Reported) => {
+            Err(Rejection::Withdrawn)
+        }
     }
 }

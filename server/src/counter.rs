@@ -133,13 +133,15 @@ pub(crate) async fn list(
     // The primitive limits it, and takes 0 for its maximum.
     let limit = limit as usize;
     let read = async |after| match ask(gateway, Query::List { after, limit }).await? {
-        (header, QueryResult::Counters { counters, next, .. }) => Ok((header, counters, next)),
+        (header, QueryResult::Counters { counters, next, .. }) => {
+            Ok((header, counters.into_iter().map(info).collect(), next))
+        }
         _ => Err(ANOTHER_KIND),
     };
     let (header, counters, more) = filled_page(after, read).await?;
     Ok(v1::ListCountersResponse {
         header,
-        counters: counters.into_iter().map(info).collect(),
+        counters,
         more,
     })
 }

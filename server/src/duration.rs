@@ -1,9 +1,10 @@
-//! Durations in the form of Go and etcd's flags: `90m`, `1h30m`, `10m0s`, `1.5s`.
+//! Durations in the form of Go and etcd's flags, with days and spaces: `1.5s`, `1h30m`, `2d 12h`.
 
 use std::time::Duration;
 
 /// Parses a duration. Every number needs a unit, except for `0`.
 pub fn parse(text: &str) -> Option<Duration> {
+    let text = text.trim();
     if text == "0" {
         return Some(Duration::ZERO);
     }
@@ -13,13 +14,14 @@ pub fn parse(text: &str) -> Option<Duration> {
         let is_number = |c: char| c.is_ascii_digit() || c == '.';
         let (number, behind) = rest.split_at(rest.find(|c| !is_number(c))?);
         let (unit, behind) = behind.split_at(behind.find(is_number).unwrap_or(behind.len()));
-        let seconds = match unit {
+        let seconds = match unit.trim() {
             "ns" => 1e-9,
             "us" | "µs" | "μs" => 1e-6,
             "ms" => 1e-3,
             "s" => 1.0,
             "m" => 60.0,
             "h" => 3_600.0,
+            "d" => 86_400.0,
             _ => return None,
         };
         let amount = number.parse::<f64>().ok()? * seconds;
@@ -45,13 +47,15 @@ mod tests {
             ("1.5h", 90 * 60_000),
             (".5s", 500),
             ("2000µs", 2),
+            ("1d01h", 25 * 3_600_000),
+            (" 1 h 30 m ", 90 * 60_000),
         ];
         for (text, ms) in good {
             assert_eq!(parse(text), Some(Duration::from_millis(ms)), "{text}");
         }
         let long = "99999999999999999999h";
         for bad in [
-            "", "h", "-1h", "1d", "1h30", "1 h", "1..5h", ".s", "5", long,
+            "", "h", "-1h", "1w", "1h30", "1 2h", "1..5h", ".s", "5", long,
         ] {
             assert_eq!(parse(bad), None, "{bad}");
         }

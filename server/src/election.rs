@@ -198,12 +198,15 @@ async fn list(
                 QueryResult::Elections {
                     elections, next, ..
                 },
-            ) => Ok((header, elections, next)),
+            ) => Ok((
+                header,
+                elections.into_iter().map(convert::election).collect(),
+                next,
+            )),
             _ => Err(ANOTHER_KIND),
         }
     };
     let (header, elections, more) = filled_page(after, read).await?;
-    let elections = elections.into_iter().map(convert::election).collect();
     Ok(v1::ListElectionsResponse {
         header,
         elections,

@@ -33,6 +33,7 @@ use tonic::{Status, Streaming};
 use crate::{
     caller, convert,
     gateway::{Answer, Gateway},
+    job_hub::JobHub,
     status::Refusal,
     validate,
 };
@@ -49,6 +50,8 @@ const _: () = assert!(2 * ATTACHING_MAX < QUEUED_MAX);
 
 #[derive(Debug, Default)]
 pub(crate) struct SessionHub {
+    /// Gets the events that belong to no session.
+    pub(crate) jobs: JobHub,
     registry: Mutex<Registry>,
     /// Changes only while the registry is locked.
     closed: watch::Sender<bool>,
@@ -65,6 +68,11 @@ impl SessionHub {
         if events.is_empty() {
             return;
         }
+        self.jobs
+            .publish(events.iter().filter_map(|event| match event.body {
+                SessionEventBody::Machine(primitives::Event::Queue(event)) => Some(event),
+                _ => None,
+            }));
         let mut registry = self.registry();
         for SessionEvent {
             session,
@@ -113,6 +121,7 @@ impl SessionHub {
     /// Ends every stream, because this member has missed events. Clients must attach again and get
     /// a fresh snapshot.
     pub(crate) fn missed(&self) {
+        self.jobs.missed();
         for inbox in std::mem::take(&mut self.registry().followers)
             .into_values()
             .flatten()
@@ -355,6 +364,7 @@ impl Attachments {
                 session_event::Event::GrantLost(convert::grant_lost(grant, reason))
             }
             primitives::Event::Counter(never) => match never {},
+            primitives::Event::Queue(_) => return None,
         };
         (revision > since).then(|| event(session, revision, lost))
     }

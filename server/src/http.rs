@@ -131,6 +131,11 @@ fn total(mut queues: Vec<QueueInfo>) -> Option<QueueInfo> {
         total.counts.claimed += queue.counts.claimed;
         total.counts.dead += queue.counts.dead;
         total.counts.done += queue.counts.done;
+        total.totals.put += queue.totals.put;
+        total.totals.done += queue.totals.done;
+        total.totals.failed += queue.totals.failed;
+        total.totals.dead += queue.totals.dead;
+        total.totals.cancelled += queue.totals.cancelled;
         total.waits += queue.waits;
         total.oldest_ready_ms = total.oldest_ready_ms.max(queue.oldest_ready_ms);
     }

@@ -57,6 +57,7 @@ mod gateway;
 mod health;
 mod http;
 pub mod inspect;
+mod job_hub;
 pub mod joining;
 mod jwt;
 mod keepalive;

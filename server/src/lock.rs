@@ -178,14 +178,16 @@ async fn list(
     let read = async |after| {
         let name = name.clone();
         match query(gateway, Query::Locks { name, after, limit }).await? {
-            (header, QueryResult::Locks { locks, next, .. }) => Ok((header, locks, next)),
+            (header, QueryResult::Locks { locks, next, .. }) => {
+                Ok((header, locks.into_iter().map(convert::lock).collect(), next))
+            }
             _ => Err(ANOTHER_KIND),
         }
     };
     let (header, locks, more) = filled_page(after, read).await?;
     Ok(v1::ListLocksResponse {
         header,
-        locks: locks.into_iter().map(convert::lock).collect(),
+        locks,
         more,
     })
 }

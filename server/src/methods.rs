@@ -91,6 +91,8 @@ impl Method {
                 | Self::ElectionCampaign
                 | Self::CounterWait
                 | Self::QueueTake
+                | Self::QueueWait
+                | Self::QueueWaitClaim
                 | Self::V3Lock
                 | Self::V3Campaign
         )
@@ -141,6 +143,8 @@ methods! {
         ElectionCancel "Election/Cancel" => lock::cancel,
         CounterDelete "Counter/Delete" => counter::delete,
         QueueFinish "Queue/Finish" => queue::finish,
+        QueueComplete "Queue/Complete" => queue::complete,
+        QueueCancel "Queue/Cancel" => queue::cancel,
         QueueDelete "Queue/Delete" => queue::delete,
         QueuePurge "Queue/Purge" => queue::purge,
         QueueUnschedule "Queue/Unschedule" => queue::unschedule,
@@ -161,6 +165,11 @@ methods! {
         QueueReschedule "Queue/Reschedule" => queue::reschedule,
         QueueRedrive "Queue/Redrive" => queue::redrive,
         QueueSchedule "Queue/Schedule" => queue::schedule,
+        QueueSubmit "Queue/Submit" => queue::submit,
+        QueueDeclare "Queue/Declare" => queue::declare,
+        QueueSetPolicy "Queue/SetPolicy" => queue::set_policy,
+        QueueWait "Queue/Wait" => queue::wait,
+        QueueWaitClaim "Queue/WaitClaim" => queue::wait_claim,
         KeysWrite "Keys/Write" => keys::write,
         KeysNext "Keys/Next" => keys::next,
         OracleGet "Oracle/Get" => oracle::get,

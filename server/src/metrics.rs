@@ -154,6 +154,10 @@ const QUEUE_WORKERS: Metric = gauge(
     "conclave_queue_waiting",
     "Takes that wait for jobs, by queue.",
 );
+const QUEUE_EVENTS: Metric = counter(
+    "conclave_queue_events_total",
+    "Jobs that were put, done, dead or cancelled, and failed attempts, by queue and event.",
+);
 const MEMBERS: Metric = gauge(
     "conclave_members",
     "Members of the cluster, by whether they vote.",
@@ -174,7 +178,7 @@ const RESIDENT: Metric = gauge("process_resident_memory_bytes", "Memory in use, 
 const CPU: Metric = counter("process_cpu_seconds_total", "Processor time used.");
 
 #[cfg(test)]
-const CATALOGUE: [Metric; 40] = [
+const CATALOGUE: [Metric; 41] = [
     REQUESTS,
     IN_FLIGHT,
     CONNECTIONS,
@@ -209,6 +213,7 @@ const CATALOGUE: [Metric; 40] = [
     QUEUE_JOBS,
     QUEUE_OLDEST,
     QUEUE_WORKERS,
+    QUEUE_EVENTS,
     MEMBERS,
     BACKUP_SAVED,
     BACKUPS_FAILED,
@@ -527,6 +532,13 @@ fn render_queues(page: &mut Page, queues: &[QueueInfo]) {
         for (status, count) in queue.counts.each() {
             let labels = [("queue", &queue.name[..]), ("status", status)];
             page.series(QUEUE_JOBS, &labels, count);
+        }
+    }
+    page.begin(QUEUE_EVENTS);
+    for queue in queues {
+        for (event, count) in queue.totals.each() {
+            let labels = [("queue", &queue.name[..]), ("event", event)];
+            page.series(QUEUE_EVENTS, &labels, count);
         }
     }
     page.begin(QUEUE_OLDEST);

@@ -1,32 +1,34 @@
-//! `conclave.v1.Queue`: this file has the calls of workers, `operate` the rest.
+//! `conclave.v1.Queue`: this file has the calls of workers, `operate` those of operators.
 
 mod abandoned;
 mod convert;
 mod largest;
 mod operate;
+mod schedule;
+mod waits;
 mod work;
 
 use std::sync::Arc;
 
-use conclave_core::limits;
 use conclave_primitives::{
     self as primitives, Guarded, Reply,
     queue::{JobInfo, Numbers, Query, QueryResult, Reply as Said, Taken},
 };
 use conclave_proto::{
-    internal::{
-        JobExtension, JobNack, QueueCommand, QueueFinish, QueuePut, QueueTake, Request,
-        queue_command::Command,
-    },
+    internal::{QueueCommand, QueuePut, QueueTake, Request, queue_command::Command},
     v1::{self, queue_server::Queue},
 };
 
 use tonic::{Response, Status, Streaming};
 
-use self::convert::{as_job, claim, new_jobs, stale};
-pub(crate) use self::largest::largest;
-pub(crate) use self::operate::{
-    configure, delete, list, list_schedules, purge, redrive, reschedule, schedule, show, unschedule,
+use self::convert::{as_job, new_jobs, reports, stale};
+pub(crate) use self::{
+    finish as complete,
+    largest::largest,
+    operate::{cancel, configure, delete, list, purge, redrive, reschedule, set_policy, show},
+    put as submit,
+    schedule::{list_schedules, schedule, schedule as declare, unschedule},
+    waits::{wait, wait_claim},
 };
 use crate::{
     gateway::Gateway,
@@ -59,6 +61,13 @@ service! {
         list_schedules(ListSchedulesRequest) -> ListSchedulesResponse: QueueListSchedules,
         list(ListQueuesRequest) -> ListQueuesResponse: QueueList,
         show(ShowJobsRequest) -> ShowJobsResponse: QueueShow,
+        set_policy(SetQueuePolicyRequest) -> ConfigureQueueResponse: QueueSetPolicy,
+        cancel(DeleteJobsRequest) -> DeleteJobsResponse: QueueCancel,
+        wait(WaitJobRequest) -> WaitJobResponse: QueueWait,
+        wait_claim(WaitClaimRequest) -> WaitClaimResponse: QueueWaitClaim,
+        submit(PutJobsRequest) -> PutJobsResponse: QueueSubmit,
+        complete(FinishJobsRequest) -> FinishJobsResponse: QueueComplete,
+        declare(ScheduleJobRequest) -> ScheduleJobResponse: QueueDeclare,
     }
 
     type WorkStream = Counted<work::Responses>;
@@ -176,44 +185,14 @@ fn taken_job(taken: Taken) -> Option<v1::TakenJob> {
 
 pub(crate) async fn finish(
     gateway: &Gateway,
-    request: v1::FinishJobsRequest,
+    mut request: v1::FinishJobsRequest,
 ) -> Result<v1::FinishJobsResponse, Refusal> {
-    let said = request.acks.len()
-        + request.nacks.len()
-        + request.extensions.len()
-        + request.releases.len();
-    if said > limits::JOBS_TAKEN_MAX {
-        return Err(TOO_MANY.into());
-    }
     let caller = Caller {
         session_id: request.session_id,
-        number: request.number,
-        guard: request.guard,
+        number: request.number.take(),
+        guard: request.guard.take(),
     };
-    let nack = |nack: v1::JobNack| match nack.error.len() {
-        0..=limits::JOB_LABEL_BYTES_MAX => Ok(JobNack {
-            claim: nack.claim.map(claim),
-            error: nack.error,
-            delay_ms: nack.delay_ms,
-            dead: nack.dead,
-        }),
-        _ => Err(Invalid::Argument("error: it is longer than 1,024 bytes")),
-    };
-    let extension = |extension: v1::JobExtension| match extension.timeout_ms {
-        0 => Err(Invalid::Argument("timeout_ms: an extension needs one")),
-        timeout_ms => Ok(JobExtension {
-            claim: extension.claim.map(claim),
-            timeout_ms,
-        }),
-    };
-    let (nacks, extensions) = (request.nacks.into_iter(), request.extensions.into_iter());
-    let finish = Command::Finish(QueueFinish {
-        acks: request.acks.into_iter().map(claim).collect(),
-        nacks: nacks.map(nack).collect::<Result<_, _>>()?,
-        extensions: extensions.map(extension).collect::<Result<_, _>>()?,
-        releases: request.releases.into_iter().map(claim).collect(),
-        jobs: new_jobs(request.jobs)?,
-    });
+    let finish = Command::Finish(reports(request)?);
     let (header, reply) = execute(gateway, caller, finish).await?;
     let finished = v1::FinishJobsResponse {
         header,

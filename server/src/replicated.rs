@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use conclave_core::{
     ids::SessionId,
+    limits,
     node::ClientCommand,
     replica::{AnswerBody, Failure, Query},
 };
@@ -126,9 +127,9 @@ pub(crate) async fn query(
 }
 
 /// Reads pages of a list until one has entries or the list ends, since clients continue after the
-/// last entry that they got. `read` returns a page and where the list continues. The result says
-/// whether more entries may follow.
-pub(crate) async fn filled_page<C, T, F>(
+/// last entry that they got. `read` returns a page and where the list continues. The page is cut
+/// to what gRPC clients accept. The result says whether more entries may follow.
+pub(crate) async fn filled_page<C, T: prost::Message, F>(
     mut after: C,
     read: impl Fn(C) -> F,
 ) -> Result<(Header, Vec<T>, bool), Refusal>
@@ -138,7 +139,15 @@ where
     loop {
         match read(after).await? {
             (_, entries, Some(next)) if entries.is_empty() => after = next,
-            (header, entries, next) => return Ok((header, entries, next.is_some())),
+            (header, mut entries, next) => {
+                let mut bytes = entries.first().map_or(0, T::encoded_len);
+                let too_many = entries.iter().skip(1).position(|entry| {
+                    bytes += entry.encoded_len();
+                    bytes > limits::LIST_BYTES_MAX
+                });
+                entries.truncate(too_many.map_or(usize::MAX, |at| at + 1));
+                return Ok((header, entries, next.is_some() || too_many.is_some()));
+            }
         }
     }
 }

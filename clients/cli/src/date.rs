@@ -1,51 +1,170 @@
-//! Parses and prints dates.
+//! Parses and prints dates. All that is printed can be parsed, in any time zone.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{
+    env,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
-use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
+use jiff::{Timestamp, ZonedDateTime, civil::DateTime, tz::TimeZone};
 
-/// Parses a date with a UTC offset, or without one in the time zone of this machine.
+const EXPECTED: &str = "expected a date such as `2026-12-24 18:00`, `2026-12-24T18:00Z` or \
+     `2026-12-24 18:00 Asia/Tokyo`";
+
+/// Parses a date with a UTC offset or a time zone, or without either in the zone of this machine.
 pub(crate) fn parse(text: &str) -> Result<SystemTime, String> {
-    let text = text.trim();
-    let here = |date: DateTime| date.to_zoned_datetime(TimeZone::system());
-    let date = text.parse::<Timestamp>().or_else(|_| {
-        let here = text.parse().and_then(here);
-        here.map(|date| date.timestamp())
-    });
-    let date = date.and_then(SystemTime::try_from);
-    date.map_err(|_| "expected a date such as 2026-12-24T18:00".to_owned())
+    let date = parse_in(text.trim(), local_zone)?;
+    SystemTime::try_from(date).map_err(|error| error.to_string())
+}
+
+fn parse_in(text: &str, local: impl Fn() -> Result<TimeZone, String>) -> Result<Timestamp, String> {
+    let (date, zone) = split(text);
+    // An offset may follow after a space, as `date` prints it.
+    let date = date.replace(" +", "+").replace(" -", "-");
+    if let Ok(exact) = date.parse::<Timestamp>() {
+        if let Some(name) = zone {
+            let zoned = format!("{date}[{name}]").parse::<ZonedDateTime>();
+            zoned.map_err(|error| error.to_string())?;
+        }
+        return Ok(exact);
+    }
+    let date: DateTime = date.parse().map_err(|_| EXPECTED.to_owned())?;
+    let Some(name) = zone else {
+        return unambiguous(date, &local()?);
+    };
+    if let Some(here) = local().ok().and_then(|zone| abbreviated(date, &zone, name)) {
+        return Ok(here);
+    }
+    let zone = TimeZone::get(name).map_err(|_| {
+        format!("unknown time zone `{name}`; use a name such as Asia/Tokyo, or an offset")
+    })?;
+    unambiguous(date, &zone)
+}
+
+/// Splits off a time zone that follows in brackets, or as a word.
+fn split(text: &str) -> (&str, Option<&str>) {
+    let bracketed = text.strip_suffix(']').and_then(|it| it.rsplit_once('['));
+    let word = text
+        .rsplit_once(' ')
+        .filter(|(_, it)| it.starts_with(char::is_alphabetic));
+    match bracketed.or(word) {
+        Some((date, zone)) => (date.trim_end(), Some(zone)),
+        None => (text, None),
+    }
+}
+
+/// The date, if the zone has this abbreviation then, such as `CEST`.
+fn abbreviated(date: DateTime, zone: &TimeZone, name: &str) -> Option<Timestamp> {
+    let both = zone.to_ambiguous_timestamp(date);
+    let mut both = [both.earlier(), both.later()].into_iter().flatten();
+    both.find(|it| zone.to_datetime(*it) == date && zone.to_offset_info(*it).abbreviation() == name)
+}
+
+fn unambiguous(date: DateTime, zone: &TimeZone) -> Result<Timestamp, String> {
+    let candidates = zone.to_ambiguous_timestamp(date);
+    match candidates.is_ambiguous() {
+        true => Err(
+            "clocks change then, so this time comes twice or never; add an offset such as +01:00"
+                .to_owned(),
+        ),
+        false => candidates.unambiguous().map_err(|error| error.to_string()),
+    }
+}
+
+/// A machine without a time zone is in UTC, but a wrong `TZ` must not pass for that.
+fn local_zone() -> Result<TimeZone, String> {
+    match (TimeZone::try_system(), env::var_os("TZ")) {
+        (Ok(zone), _) => Ok(zone),
+        (Err(_), None) => Ok(TimeZone::UTC),
+        (Err(_), Some(name)) => Err(format!("TZ={} is no time zone", name.display())),
+    }
 }
 
 /// Formats a date in the time zone of this machine.
 pub(crate) fn show(ms: u64) -> String {
-    let date = Timestamp::try_from(UNIX_EPOCH + Duration::from_millis(ms));
-    let zone = TimeZone::system();
-    date.map_or_else(
-        |_| "-".to_owned(),
-        |date| {
-            let date = date.to_zoned_datetime(zone);
-            date.strftime("%Y-%m-%d %H:%M:%S %Z").to_string()
-        },
-    )
+    show_in(ms, local_zone().unwrap_or(TimeZone::UTC))
+}
+
+fn show_in(ms: u64, zone: TimeZone) -> String {
+    let Ok(date) = Timestamp::try_from(UNIX_EPOCH + Duration::from_millis(ms)) else {
+        return "-".to_owned();
+    };
+    let date = date.to_zoned_datetime(zone);
+    // Abbreviations mean different zones on different machines.
+    let format = match date.offset().seconds() {
+        0 => "%Y-%m-%d %H:%M:%S UTC",
+        _ => "%Y-%m-%d %H:%M:%S %:z",
+    };
+    date.strftime(format).to_string()
+}
+
+/// Formats a date for programs, in UTC.
+pub(crate) fn rfc3339(date: SystemTime) -> String {
+    Timestamp::try_from(date)
+        .map(|it| it.to_string())
+        .unwrap_or_default()
+}
+
+/// Milliseconds since 1970.
+pub(crate) fn ms(date: SystemTime) -> u64 {
+    let since_1970 = date.duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn in_berlin(text: &str) -> Result<String, String> {
+        let date = parse_in(text, || Ok(TimeZone::get("Europe/Berlin").unwrap()));
+        date.map(|date| date.to_string())
+    }
+
     #[test]
-    fn dates_without_an_offset_are_in_local_time() {
-        let seconds = |text| {
-            let date = parse(text).unwrap().duration_since(UNIX_EPOCH);
-            date.unwrap().as_secs()
-        };
-        assert_eq!(seconds("1970-01-02T00:00:00Z"), 86_400);
-        assert_eq!(seconds(" 1970-01-02T01:00:00+01:00 "), 86_400);
-        let here = seconds("2026-12-24 18:00");
-        assert_eq!(here, seconds("2026-12-24T18:00:00"));
-        assert!(show(here * 1_000).starts_with("2026-12-24 18:00:00"));
-        for bad in ["", "soon", "2026-13-01 00:00", "18:00"] {
-            assert!(parse(bad).is_err(), "{bad}");
+    fn a_date_is_local_unless_it_names_an_offset_or_a_zone() {
+        for text in [
+            "2026-01-01 10:00",
+            "2026-01-01T10:00:00",
+            "2026-01-01T09:00Z",
+            "2026-01-01 09:00:00 UTC",
+            "2026-01-01 10:00:00 CET",
+            "2026-01-01 04:00:00 -0500",
+            "2026-01-01 18:00:00 +09:00",
+            "2026-01-01 18:00 Asia/Tokyo",
+            "2026-01-01T18:00[Asia/Tokyo]",
+            "2026-01-01T18:00+09:00[Asia/Tokyo]",
+        ] {
+            assert_eq!(in_berlin(text).unwrap(), "2026-01-01T09:00:00Z", "{text}");
+        }
+        assert_eq!(
+            in_berlin("2026-10-25 02:30 CEST").unwrap(),
+            "2026-10-25T00:30:00Z"
+        );
+    }
+
+    #[test]
+    fn a_date_that_could_mean_two_things_is_rejected() {
+        for (text, reason) in [
+            ("", "expected"),
+            ("soon", "expected"),
+            ("18:00", "expected"),
+            ("2026-13-01 00:00", "expected"),
+            ("2026-03-29 02:30", "clocks change"),
+            ("2026-10-25 02:30", "clocks change"),
+            ("2026-01-01 06:00+01:00 PM", "PM"),
+            ("2026-01-01 18:00 IST", "unknown time zone"),
+            ("2026-01-01T18:00[Mars/Olympus]", "unknown time zone"),
+            ("2026-01-01T18:00+01:00[Asia/Tokyo]", "offset"),
+        ] {
+            let error = in_berlin(text).unwrap_err();
+            assert!(error.contains(reason), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn printed_dates_can_be_read_back_in_another_zone() {
+        for zone in ["UTC", "America/New_York", "Asia/Kolkata"] {
+            let printed = show_in(1_767_258_000_000, TimeZone::get(zone).unwrap());
+            assert_eq!(in_berlin(&printed).unwrap(), "2026-01-01T09:00:00Z");
         }
     }
 }

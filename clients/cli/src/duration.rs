@@ -1,29 +1,35 @@
-//! Durations in text: `500ms`, `10s`, `2m`, `1h`, `7d`, `1.5s`; a bare number is in seconds.
+//! Durations in text: `500ms`, `1.5s`, `1h30m`, `7d`; a bare number is in seconds.
 
 use std::time::Duration;
 
-/// Parses a duration.
+/// Parses a duration. It reads all that this module prints.
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
-    let unit_at = text
-        .find(|c: char| !c.is_ascii_digit() && c != '.')
-        .unwrap_or(text.len());
-    let (number, unit) = text.split_at(unit_at);
-    let seconds_a_unit = match unit {
-        "ms" => 0.001,
-        "" | "s" => 1.0,
-        "m" => 60.0,
-        "h" => 3600.0,
-        "d" => 86_400.0,
-        _ => {
-            // Go's forms, such as `1m30s`.
-            return conclave_server::duration::parse(text)
-                .ok_or_else(|| format!("unknown unit `{unit}`; use ms, s, m, h or d"));
+    let is_bare = text.trim().chars().all(|c| c.is_ascii_digit() || c == '.');
+    let unit = if is_bare { "s" } else { "" };
+    conclave_server::duration::parse(&format!("{text}{unit}"))
+        .ok_or_else(|| "expected a duration such as 500ms, 10s, 1h30m or 7d".to_owned())
+}
+
+/// Formats a setting without rounding it.
+pub(crate) fn exact(mut ms: u64) -> String {
+    let mut text = String::new();
+    for (unit, size) in [
+        ("d", 86_400_000),
+        ("h", 3_600_000),
+        ("m", 60_000),
+        ("s", 1_000),
+        ("ms", 1),
+    ] {
+        if ms >= size {
+            text += &format!("{}{unit}", ms / size);
         }
-    };
-    let number: f64 = number
-        .parse()
-        .map_err(|_| "expected a number such as 10s".to_owned())?;
-    Duration::try_from_secs_f64(number * seconds_a_unit).map_err(|error| error.to_string())
+        ms %= size;
+    }
+    if text.is_empty() {
+        "0".to_owned()
+    } else {
+        text
+    }
 }
 
 /// Formats a duration, as short as is readable.
@@ -54,6 +60,8 @@ mod tests {
             ("1.5s", 1_500),
             ("0", 0),
             (".5", 500),
+            ("1h30m", 5_400_000),
+            (" 10 s ", 10_000),
         ];
         for (text, ms) in good {
             assert_eq!(parse(text), Ok(Duration::from_millis(ms)), "{text}");
@@ -62,7 +70,6 @@ mod tests {
             "",
             "s",
             "-1s",
-            "10 s",
             "1w",
             "1.2.3s",
             "1e3",
@@ -71,6 +78,16 @@ mod tests {
             "9".repeat(400).as_str(),
         ] {
             assert!(parse(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn printed_durations_can_be_read_back() {
+        for ms in [0, 1_200, 61_000, 7_260_000, 90_000_000] {
+            assert_eq!(parse(&show(ms)), Ok(Duration::from_millis(ms)));
+        }
+        for ms in [0, 1, 250, 999, 3_600_000, 90_061_001] {
+            assert_eq!(parse(&exact(ms)), Ok(Duration::from_millis(ms)));
         }
     }
 

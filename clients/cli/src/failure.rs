@@ -5,7 +5,7 @@ use std::io;
 use conclave_client::Error;
 use rustix::io::Errno;
 
-use crate::cli::DEFAULT_ENDPOINT;
+use crate::{cli::DEFAULT_ENDPOINT, output};
 
 /// An error without a code of its own.
 pub(crate) const GENERAL: u8 = 1;
@@ -71,7 +71,7 @@ impl From<Error> for Failure {
             }
             _ => "",
         };
-        Failure::new(code, format!("{error}{hint}"))
+        Failure::new(code, format!("{}{hint}", output::plain(&error.to_string())))
     }
 }
 

@@ -22,10 +22,9 @@ use tokio::{
 use crate::{
     cli::Global,
     discovery::{SrvArgs, Target, address_of, resolve},
-    etcd_forms,
+    duration, etcd_forms,
     failure::{Failure, GENERAL, UNREACHED, USAGE},
     output::{self, plain},
-    serve,
 };
 
 pub(crate) const HELP: &str = "\
@@ -50,7 +49,7 @@ pub(crate) struct GatewayArgs {
     #[arg(long, default_value = "127.0.0.1:23790", value_name = "HOST:PORT")]
     listen_addr: String,
     /// For how long a server that was not reached is tried only after all others.
-    #[arg(long, default_value = "1m", value_parser = serve::time, value_name = "TIME")]
+    #[arg(long, default_value = "1m", value_parser = duration::parse, value_name = "TIME")]
     retry_delay: Duration,
     #[command(flatten)]
     srv: SrvArgs,

@@ -16,7 +16,7 @@ use tokio::{
 
 use crate::{
     output,
-    process::{asks_to_end, exit_code},
+    process::{asks_to_end, exit_code, pid},
     stat::Stat,
 };
 
@@ -60,6 +60,10 @@ impl Group {
         }
     }
 
+    pub(crate) fn leader(self) -> Pid {
+        self.leader
+    }
+
     /// Makes the command join the group when it starts.
     pub(crate) fn enrol(self, command: &mut Command) {
         command
@@ -69,17 +73,16 @@ impl Group {
 
     /// Sends a signal to all processes, including the leader.
     pub(crate) fn signal(self, signal: Signal) {
-        self.send(signal);
+        let moved = self.moved();
         // A stopped process, for example one that tried to read from a terminal, would not receive
         // the signal.
-        if asks_to_end(signal) {
-            self.send(Signal::CONT);
+        for signal in [signal]
+            .into_iter()
+            .chain(asks_to_end(signal).then_some(Signal::CONT))
+        {
+            signal_each(&moved, signal);
+            self.send_near(signal);
         }
-    }
-
-    fn send(self, signal: Signal) {
-        signal_each(&self.moved(), signal);
-        self.send_near(signal);
     }
 
     /// Sends a signal to the process group only, not to processes that have left it.
@@ -92,7 +95,7 @@ impl Group {
     /// Stops all processes but the leader. Sends SIGTSTP first, so that another `conclave` among
     /// them can stop its own command.
     pub(crate) fn stop(self) {
-        self.send(Signal::TSTP);
+        self.signal(Signal::TSTP);
         for look in 0..2 * STOP_LOOKS {
             let running = self.running(|stat| !stat.is_stopped());
             if running.is_empty() {
@@ -131,6 +134,12 @@ impl Group {
     /// `waiting` for them means.
     pub(crate) async fn finished(self, command: &mut Child, waiting: &str) -> io::Result<u8> {
         let code = exit_code(ended(command).await?);
+        self.outlasted(waiting).await;
+        Ok(code)
+    }
+
+    /// Resolves when the processes that an ended command has left behind have ended, too.
+    pub(crate) async fn outlasted(self, waiting: &str) {
         let mut emptied = pin!(self.emptied());
         if timeout(MOMENT, &mut emptied).await.is_err() {
             if let Some(left) = self.described() {
@@ -141,7 +150,6 @@ impl Group {
             }
             emptied.await;
         }
-        Ok(code)
     }
 
     /// Resolves when only the leader still runs.
@@ -239,9 +247,8 @@ fn newest_process() -> Option<String> {
 }
 
 /// Waits for the command itself. Prints a message if it is stopped, since it would seem to hang.
-async fn ended(command: &mut Child) -> io::Result<ExitStatus> {
-    let id = command.id().and_then(|id| id.try_into().ok());
-    let id = id.and_then(Pid::from_raw);
+pub(crate) async fn ended(command: &mut Child) -> io::Result<ExitStatus> {
+    let id = pid(command);
     let is_stopped = || id.and_then(Stat::of).is_some_and(|stat| stat.is_stopped());
     while !is_stopped() {
         if let Ok(status) = timeout(MOMENT, command.wait()).await {

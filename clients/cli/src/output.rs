@@ -62,9 +62,10 @@ pub(crate) fn table(header: &[&str], rows: &[Vec<String>]) -> io::Result<()> {
     text(&render(header, rows))
 }
 
-/// Writes a message to stderr.
+/// Writes a message to stderr. It may quote a name, so control characters are replaced.
 pub(crate) fn complain(message: &str) {
-    complain_verbatim(&format!("conclave: {message}\n"));
+    let lines = Vec::from_iter(message.split('\n').map(plain));
+    complain_verbatim(&format!("conclave: {}\n", lines.join("\n")));
 }
 
 /// Copies the stderr output of another program to stderr.

@@ -2,9 +2,9 @@
 
 use std::{ffi::OsString, fs, future::poll_fn, io, process::ExitStatus, task::Poll};
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal};
 use tokio::{
-    process::Command,
+    process::{Child, Command},
     signal::unix::{self, SignalKind},
 };
 
@@ -94,6 +94,11 @@ pub(crate) fn exit_code(status: ExitStatus) -> u8 {
         (None, Some(signal)) => signal_code(signal),
         (None, None) => GENERAL,
     }
+}
+
+/// The id of a child that has not been waited for yet.
+pub(crate) fn pid(child: &Child) -> Option<Pid> {
+    Pid::from_raw(child.id()?.try_into().ok()?)
 }
 
 /// A command from its words, of which there is at least one.

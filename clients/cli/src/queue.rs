@@ -1,13 +1,19 @@
 //! `conclave queue`: job queues, whose jobs each go to one worker at a time.
 
 pub(crate) mod args;
+mod help;
+mod lines;
 mod look;
 mod operate;
 mod put;
 mod show;
+mod wait;
 mod work;
 
-use std::time::{Duration, Instant};
+use std::{
+    os::unix::ffi::OsStringExt as _,
+    time::{Duration, Instant},
+};
 
 use conclave_client::Queues;
 
@@ -35,10 +41,26 @@ pub(crate) async fn run(args: QueueArgs, global: Global) -> Result<u8, Failure> 
     let format = global.output;
     match command {
         QueueCommand::Take(args) => return take(&queues, args, format).await,
-        QueueCommand::Ack(ClaimArgs { number, token }) => queues.ack(number, token).await?,
+        QueueCommand::Wait(args) => {
+            return wait::run(&queues, &args.jobs.numbers, args.timeout, format).await;
+        }
+        QueueCommand::Ack(args) => {
+            let ClaimArgs { number, token } = args.claim;
+            match args.result {
+                Some(result) => queues.ack_with(number, token, result.into_vec()).await?,
+                None => queues.ack(number, token).await?,
+            }
+        }
+        QueueCommand::Snooze(args) => {
+            let ClaimArgs { number, token } = args.claim;
+            queues.snooze(number, token, args.delay).await?;
+        }
         QueueCommand::Nack(args) => {
             let ClaimArgs { number, token } = args.claim;
-            queues.nack(number, token, &args.error, args.delay).await?;
+            match args.dead {
+                true => queues.bury(number, token, &args.error).await?,
+                false => queues.nack(number, token, &args.error, args.delay).await?,
+            }
         }
         QueueCommand::Extend(args) => {
             let ClaimArgs { number, token } = args.claim;

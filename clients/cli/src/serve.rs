@@ -155,7 +155,7 @@ pub(crate) struct ServeArgs {
     #[arg(long, default_value_t = 1 << 30, value_name = "BYTES")]
     pub(crate) log_retention_bytes: u64,
     /// How often an idle watcher of the etcd API gets a progress notice, if it asked for them.
-    #[arg(long, default_value = "10m", value_parser = time, value_name = "TIME")]
+    #[arg(long, default_value = "10m", value_parser = duration::parse, value_name = "TIME")]
     pub(crate) watch_progress_notify_interval: Duration,
     /// Where to serve metrics and health in addition to the client addresses.
     #[arg(long, value_delimiter = ',', value_name = "URLS")]
@@ -167,10 +167,10 @@ pub(crate) struct ServeArgs {
     #[arg(long, default_value_t = 0, value_name = "N")]
     pub(crate) max_concurrent_streams: u32,
     /// Ping a gRPC client that has sent nothing for this long; 0: never.
-    #[arg(long, default_value = "2h", value_parser = time, value_name = "TIME")]
+    #[arg(long, default_value = "2h", value_parser = duration::parse, value_name = "TIME")]
     pub(crate) grpc_keepalive_interval: Duration,
     /// Close its connection if nothing comes for this long after the ping; 0: send no ping.
-    #[arg(long, default_value = "20s", value_parser = time, value_name = "TIME")]
+    #[arg(long, default_value = "20s", value_parser = duration::parse, value_name = "TIME")]
     pub(crate) grpc_keepalive_timeout: Duration,
     /// How slowly passwords are hashed; one more takes twice as long.
     #[arg(long, default_value_t = 10, value_name = "COST")]
@@ -327,14 +327,9 @@ pub(crate) fn fail_at_size_limit() -> io::Result<()> {
     signal(SignalKind::from_raw(Signal::XFSZ.as_raw())).map(drop)
 }
 
-/// Parses a duration in etcd's format, or a bare number of seconds.
-pub(crate) fn time(text: &str) -> Result<Duration, String> {
-    conclave_server::duration::parse(text).map_or_else(|| duration::parse(text), Ok)
-}
-
 /// The names of snapshots have whole seconds.
 fn interval(text: &str) -> Result<Duration, String> {
-    let interval = Some(time(text)?).filter(|interval| interval.as_secs() > 0);
+    let interval = Some(duration::parse(text)?).filter(|interval| interval.as_secs() > 0);
     interval.ok_or_else(|| "it must be at least 1s".to_owned())
 }
 

@@ -8,10 +8,11 @@
 use std::{
     env, fs,
     io::{self, Read as _, Write as _},
+    path::Path,
     process::Stdio,
 };
 
-use rustix::process::{Pid, getpid};
+use rustix::process::getpid;
 use tokio::{
     io::AsyncReadExt as _,
     process::{Child, Command},
@@ -21,6 +22,7 @@ use tokio::{
 use crate::{
     failure::{Failure, GENERAL},
     group::{self, Group},
+    process::pid,
 };
 
 /// The watchdog's process name. It differs from the parent's, or `killall -9 conclave` would end
@@ -41,7 +43,21 @@ pub(crate) struct Watchdog {
 impl Watchdog {
     /// Starts a watchdog in a new process group, and waits until it is ready.
     pub(crate) async fn start() -> Result<Watchdog, Failure> {
-        let mut child = Command::new(env::current_exe()?)
+        let mut watchdog = Watchdog::spawn()?;
+        watchdog.ready().await?;
+        Ok(watchdog)
+    }
+
+    /// Starts a watchdog. No command may join its group before [`Watchdog::ready`].
+    pub(crate) fn spawn() -> io::Result<Watchdog> {
+        // This link still works after an upgrade has replaced the binary.
+        let link = Path::new("/proc/self/exe");
+        let binary = if link.exists() {
+            link.to_owned()
+        } else {
+            env::current_exe()?
+        };
+        let child = Command::new(binary)
             .arg0(NAME)
             .arg("watchdog")
             // This `conclave` may itself run under another watchdog. Its own watchdog must outlive
@@ -53,16 +69,16 @@ impl Watchdog {
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()?;
-        let id = child
-            .id()
-            .and_then(|id| i32::try_from(id).ok())
-            .and_then(Pid::from_raw);
-        let leader = id.ok_or_else(|| Failure::new(GENERAL, "the watchdog ended at once"))?;
-        let stdout = child.stdout.as_mut().expect("its stdout is a pipe");
-        let mut ready = [0];
-        stdout.read_exact(&mut ready).await?;
+        let leader = pid(&child).ok_or_else(|| io::Error::other("the watchdog ended at once"))?;
         let group = Group::led_by(leader);
         Ok(Watchdog { child, group })
+    }
+
+    pub(crate) async fn ready(&mut self) -> io::Result<()> {
+        if let Some(mut stdout) = self.child.stdout.take() {
+            stdout.read_exact(&mut [0]).await?;
+        }
+        Ok(())
     }
 
     /// The process group for the command.

@@ -97,6 +97,27 @@ macro_rules! named_calls {
 }
 pub(crate) use named_calls;
 
+/// A request that may go under the name of a newer method. Members that would drop some of its
+/// fields reject that name.
+pub(crate) struct Renamed<C>(pub(crate) Option<&'static str>, pub(crate) C);
+
+impl<C: Call + prost::Message> Call for Renamed<C> {
+    type Answer = C::Answer;
+
+    const IS_LONG: bool = C::IS_LONG;
+
+    fn into_request(self) -> Request {
+        match self.0 {
+            Some(method) => named(method, &self.1),
+            None => self.1.into_request(),
+        }
+    }
+
+    fn answer(outcome: Outcome) -> Option<C::Answer> {
+        C::answer(outcome)
+    }
+}
+
 pub(crate) fn named(method: &str, request: &impl prost::Message) -> Request {
     Request::Method(v1::MethodCall {
         name: method.to_owned(),

@@ -10,6 +10,8 @@ use crate::session_state::LossReason;
 
 /// The domain of the error details that our servers send.
 const ERROR_DOMAIN: &str = "conclave.dev";
+/// The reason for a call that needs a newer version than some member runs.
+pub(crate) const UPGRADE_UNFINISHED: &str = "UPGRADE_UNFINISHED";
 
 /// Why a call failed.
 ///
@@ -181,6 +183,21 @@ impl Error {
     pub fn may_have_applied(&self) -> bool {
         matches!(self, Error::OutcomeUnknown { .. } | Error::SessionLost(_))
     }
+
+    /// Says what it means if a server does not know a method that was added after the first release.
+    pub(crate) fn of_newer_call(self) -> Error {
+        match self {
+            Error::Server { reason, .. } if reason == "Unimplemented" => Error::older_server(),
+            error => error,
+        }
+    }
+
+    fn older_server() -> Error {
+        Error::Server {
+            reason: UPGRADE_UNFINISHED.to_owned(),
+            message: "the server is older than this call: upgrade it".to_owned(),
+        }
+    }
 }
 
 /// How one attempt failed.
@@ -304,10 +321,7 @@ fn refusal(reason: &str, message: String, details: &HashMap<String, String>) -> 
         "SESSION_SUPERSEDED" | "ATTACHMENT_CHANGED" => Error::SessionLost(LossReason::Superseded),
         "SESSION_REVOKED" => Error::SessionLost(LossReason::Revoked),
         // The message of an older server for a call that it does not know.
-        _ if message == "request: there is none that this server knows" => Error::Server {
-            reason: "UPGRADE_UNFINISHED".to_owned(),
-            message: "the server is older than this call: upgrade it".to_owned(),
-        },
+        _ if message == "request: there is none that this server knows" => Error::older_server(),
         _ if reason.starts_with("INVALID_") => Error::InvalidArgument {
             reason: reason.to_owned(),
             message,

@@ -1,27 +1,60 @@
 //! A claimed job, and the calls that end or extend its claim.
 
-use std::{ops::Deref, thread, time::Duration};
+use std::{
+    fmt,
+    ops::Deref,
+    panic::AssertUnwindSafe,
+    sync::Arc,
+    thread,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use bytes::Bytes;
-use conclave_proto::v1::{self, Guard, JobClaim, JobExtension, JobNack};
+use conclave_proto::v1::{self, Guard, JobClaim, JobExtension, JobNack, JobResult, JobSnooze};
 
 use crate::{
     error::Error,
+    outcome::{self, ClaimEnd},
     queue::{Headers, NewJob, PutJob, Queue, in_queues, ms},
     renewals::Renewable as _,
+    session::Core,
     session_state::LossReason,
 };
 
 /// The most bytes that the cluster keeps of an error text.
 const ERROR_BYTES_MAX: usize = 1_024;
+/// The most bytes that the cluster keeps of a result.
+const RESULT_BYTES_MAX: usize = 64 << 10;
 
 /// What was put, with the number, token and attempt of this claim.
-#[derive(Clone, Debug)]
 pub struct Job {
     number: u64,
     token: u64,
     attempt: u32,
     job: v1::Job,
+    /// Not a `Session`, which would stay open as long as the job exists.
+    session: AssertUnwindSafe<Arc<Core>>,
+}
+
+impl fmt::Debug for Job {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Job")
+            .field("number", &self.number)
+            .field("token", &self.token)
+            .field("attempt", &self.attempt)
+            .field("job", &self.job)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Clone for Job {
+    fn clone(&self) -> Job {
+        Job {
+            job: self.job.clone(),
+            session: AssertUnwindSafe(Arc::clone(&self.session)),
+            ..*self
+        }
+    }
 }
 
 /// A claimed job. Nobody else gets it until the claim ends: by one of these methods, with the
@@ -75,6 +108,28 @@ impl Job {
         &self.job.group
     }
 
+    /// The date for which a schedule put the job. It may run much later.
+    pub fn scheduled_for(&self) -> Option<SystemTime> {
+        let since_1970 = Some(self.job.scheduled_ms).filter(|ms| *ms != 0)?;
+        UNIX_EPOCH.checked_add(Duration::from_millis(since_1970))
+    }
+
+    /// Whether the job is kept when it is done, so that a result would be stored.
+    pub fn keeps_result(&self) -> bool {
+        self.job.result_kept_ms != 0
+    }
+
+    /// Resolves when this claim has ended: the job was cancelled, its attempt timed out, it was
+    /// taken away, or the session is lost. Work on it should then stop, since no report counts any
+    /// more. An ack does not resolve it. It asks the cluster only once it has been awaited for 100 ms.
+    pub async fn cancelled(&self) -> ClaimEnd {
+        tokio::select! {
+            biased;
+            reason = self.session.lost() => ClaimEnd::SessionLost(reason),
+            end = outcome::of_claim(self.session.transport(), self.claim()) => end,
+        }
+    }
+
     fn claim(&self) -> JobClaim {
         JobClaim {
             number: self.number,
@@ -94,13 +149,14 @@ impl Deref for Claim {
 impl Claim {
     pub(crate) fn new(queue: Queue, taken: v1::TakenJob) -> Claim {
         Claim {
-            queue,
             job: Job {
+                session: AssertUnwindSafe(Arc::clone(queue.session.core())),
                 number: taken.number,
                 token: taken.token,
                 attempt: taken.attempt,
                 job: taken.job.unwrap_or_default(),
             },
+            queue,
             is_over: false,
         }
     }
@@ -111,7 +167,7 @@ impl Claim {
     }
 
     /// Resolves with the reason when the session is lost, and the claim with it. Work on the job
-    /// must then stop. It does not resolve when only the claim's own timeout passes.
+    /// must then stop. For the end of this claim alone, see [`Job::cancelled`].
     pub async fn lost(&self) -> LossReason {
         self.queue.session.lost().await
     }
@@ -120,13 +176,18 @@ impl Claim {
     ///
     /// # Errors
     /// [`Error::ClaimLost`] if the claim had already ended, so that someone else may have the job.
-    pub async fn ack(mut self) -> Result<(), Error> {
-        let acks = vec![self.job.claim()];
-        self.say(Finish {
-            acks,
-            ..Finish::default()
-        })
-        .await
+    pub async fn ack(self) -> Result<(), Error> {
+        self.ack_with(Bytes::new()).await
+    }
+
+    /// Reports the job as done, with a result for those who wait for it. The result is stored only
+    /// if [`Job::keeps_result`], and is dropped if it is longer than 64 KiB.
+    ///
+    /// # Errors
+    /// As [`Claim::ack`].
+    pub async fn ack_with(mut self, result: impl Into<Bytes>) -> Result<(), Error> {
+        let finish = self.acked(result.into());
+        self.say(finish).await
     }
 
     /// Reports the job as done and puts its follow-up jobs, in one step.
@@ -137,12 +198,22 @@ impl Claim {
         &mut self,
         jobs: impl IntoIterator<Item = J>,
     ) -> Result<Vec<PutJob>, Error> {
-        let jobs = in_queues(jobs.into_iter().map(Into::into), self.job.queue())?;
+        self.complete(Bytes::new(), jobs).await
+    }
+
+    /// [`Claim::ack_with`] and [`Claim::ack_and_put`] in one step.
+    ///
+    /// # Errors
+    /// As [`Claim::ack_and_put`].
+    pub async fn complete<J: Into<NewJob>>(
+        &mut self,
+        result: impl Into<Bytes>,
+        jobs: impl IntoIterator<Item = J>,
+    ) -> Result<Vec<PutJob>, Error> {
         let finish = Finish {
-            acks: vec![self.job.claim()],
-            jobs,
+            jobs: in_queues(jobs.into_iter().map(Into::into), self.job.queue())?,
             guard: self.queue.guard.clone(),
-            ..Finish::default()
+            ..self.acked(result.into())
         };
         // From here on the request is carried out even if this future is dropped.
         self.is_over = true;
@@ -207,6 +278,22 @@ impl Claim {
         .await
     }
 
+    /// Gives the job back to run again after `delay`. This is no failure, and uses no attempt.
+    ///
+    /// # Errors
+    /// As [`Claim::ack`].
+    pub async fn snooze(mut self, delay: Duration) -> Result<(), Error> {
+        let snooze = JobSnooze {
+            claim: Some(self.job.claim()),
+            delay_ms: ms(delay),
+        };
+        self.say(Finish {
+            snoozes: vec![snooze],
+            ..Finish::default()
+        })
+        .await
+    }
+
     /// Sets the claim to end after `timeout`, counted from now, instead of its earlier end.
     ///
     /// # Errors
@@ -229,12 +316,25 @@ impl Claim {
         lost(&finish.send(&self.queue.session).await?)
     }
 
+    fn acked(&self, result: Bytes) -> Finish {
+        let mut finish = Finish::default();
+        match result.is_empty() || !self.keeps_result() {
+            true => finish.acks.push(self.job.claim()),
+            false => finish.results.push(job_result(self.job.claim(), result)),
+        }
+        finish
+    }
+
     fn nacked(&self, error: String) -> JobNack {
         JobNack {
             claim: Some(self.job.claim()),
             error: shortened(error),
             ..JobNack::default()
         }
+    }
+
+    pub(crate) fn session(&self) -> Arc<Core> {
+        Arc::clone(&self.job.session)
     }
 
     /// Returns the claim for a report by the caller, so that dropping `self` reports nothing.
@@ -258,6 +358,16 @@ impl Drop for Claim {
     }
 }
 
+/// Drops a result that the cluster would drop, since a very long one could not even be sent.
+pub(crate) fn job_result(claim: JobClaim, result: Bytes) -> JobResult {
+    let dropped = result.len() > RESULT_BYTES_MAX;
+    JobResult {
+        claim: Some(claim),
+        result: if dropped { Bytes::new() } else { result },
+        dropped,
+    }
+}
+
 /// Cuts an error text to what the cluster keeps of it.
 pub(crate) fn shortened(mut error: String) -> String {
     error.truncate(error.floor_char_boundary(ERROR_BYTES_MAX));
@@ -265,7 +375,7 @@ pub(crate) fn shortened(mut error: String) -> String {
 }
 
 /// Fails if the claim of a job had already ended.
-fn lost(finished: &v1::FinishJobsResponse) -> Result<(), Error> {
+pub(crate) fn lost(finished: &v1::FinishJobsResponse) -> Result<(), Error> {
     match finished.stale.is_empty() {
         true => Ok(()),
         false => Err(Error::ClaimLost {
@@ -281,6 +391,8 @@ pub(crate) struct Finish {
     pub(crate) nacks: Vec<JobNack>,
     pub(crate) extensions: Vec<JobExtension>,
     pub(crate) releases: Vec<JobClaim>,
+    pub(crate) results: Vec<JobResult>,
+    pub(crate) snoozes: Vec<JobSnooze>,
     pub(crate) jobs: Vec<v1::NewJob>,
     pub(crate) guard: Option<Guard>,
 }

@@ -106,6 +106,7 @@ mod login;
 mod members;
 mod numbered;
 mod observe;
+mod outcome;
 mod pages;
 mod queue;
 mod queues;
@@ -131,7 +132,7 @@ pub use client::{Client, ServerStatus};
 pub use conclave_proto::v1::job_info::Status as JobStatus;
 pub use conclave_proto::v1::{
     Clock, Contender, CounterInfo, ElectionInfo, JobInfo, Leader, LockInfo, Member, QueueInfo,
-    QueueSettings, ScheduleInfo, SessionInfo, StatusResponse, TakenJob,
+    QueuePolicy, QueueSettings, QueueTotals, ScheduleInfo, SessionInfo, StatusResponse, TakenJob,
 };
 pub use counter::Counter;
 pub use credentials::Credentials;
@@ -147,6 +148,7 @@ pub use lease::{Lease, LeaseInfo, Leases};
 pub use lock::{LockGuard, LockRequest};
 pub use members::{MemberInfo, Members};
 pub use observe::{Observed, Observer};
+pub use outcome::{ClaimEnd, JobOutcome};
 pub use queue::{NewJob, PutJob, Queue, Take};
 pub use queues::{Queues, Rule};
 pub use readiness::Readiness;

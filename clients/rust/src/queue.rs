@@ -16,7 +16,7 @@ use prost::Message;
 use tokio::time::Instant;
 
 use crate::{
-    calls::named_calls,
+    calls::{Renamed, named_calls},
     error::Error,
     job::{Claim, Finish},
     numbered::{self, ask, ask_patiently, repeat, until_answered, wait_ms},
@@ -159,6 +159,20 @@ impl NewJob {
         self
     }
 
+    /// Fails an attempt that takes longer, even if its claim is extended. The worker learns of that
+    /// from [`Job::cancelled`](crate::Job::cancelled). By default the queue's policy says how long.
+    pub fn attempt_timeout(mut self, timeout: Duration) -> NewJob {
+        self.0.attempt_timeout_ms = ms(timeout);
+        self
+    }
+
+    /// Keeps the job and its result for this long after it is done or cancelled, for
+    /// [`Queues::wait`](crate::Queues::wait). By default the queue's policy says how long.
+    pub fn keep_result(mut self, time: Duration) -> NewJob {
+        self.0.result_kept_ms = ms(time);
+        self
+    }
+
     /// Adds a header for the worker. All headers of a job together have at most 16 KiB.
     pub fn header(mut self, name: impl Into<String>, value: impl Into<String>) -> NewJob {
         self.0.headers.insert(name.into(), value.into());
@@ -209,6 +223,7 @@ impl Queue {
     ) -> Result<Vec<PutJob>, Error> {
         let core = self.session.core();
         let jobs = in_queues(jobs.into_iter().map(Into::into), &self.name)?;
+        let method = jobs.iter().any(has_options).then_some("Queue/Submit");
         let attempt = |number| {
             let call = PutJobsRequest {
                 session_id: core.id(),
@@ -216,6 +231,7 @@ impl Queue {
                 jobs: jobs.clone(),
                 guard: self.guard.clone(),
             };
+            let call = Renamed(method, call);
             ask_patiently(core.transport(), Some(LONG_CALL), Some(LONG_CALL), call)
         };
         let put = ask(core, attempt).await?;
@@ -251,6 +267,12 @@ impl Queue {
             stale.extend(call.await?.stale.iter().map(|claim| claim.number));
         }
         Ok(stale)
+    }
+
+    /// Resolves when the dropped requests for jobs of this session are withdrawn, and what they had
+    /// claimed is given back. It gives up after five seconds.
+    pub async fn withdrawn(&self) {
+        self.session.core().takes_withdrawn().await;
     }
 
     /// Creates a [`Worker`], which takes jobs and runs a function for each.
@@ -380,11 +402,13 @@ impl Drop for PendingTake {
             call: self.call.clone(),
             is_over: true,
         };
-        let runtime = self.queue.session.core().transport().runtime().clone();
-        runtime.spawn(async move {
+        let core = Arc::clone(self.queue.session.core());
+        core.dropped_takes.send_modify(|count| *count += 1);
+        core.transport().runtime().clone().spawn(async move {
             if let Err(error) = withdraw(&dropped).await {
                 tracing::debug!(%error, "a take that was dropped was not withdrawn");
             }
+            core.dropped_takes.send_modify(|count| *count -= 1);
         });
     }
 }
@@ -425,6 +449,8 @@ impl Finish {
         let runtime = session.core().transport().runtime().clone();
         let sent = runtime.spawn(async move {
             let core = session.core();
+            let is_newer =
+                self.results.len() + self.snoozes.len() > 0 || self.jobs.iter().any(has_options);
             let attempt = |number| {
                 let call = FinishJobsRequest {
                     session_id: core.id(),
@@ -435,7 +461,10 @@ impl Finish {
                     releases: self.releases.clone(),
                     jobs: self.jobs.clone(),
                     guard: self.guard.clone(),
+                    results: self.results.clone(),
+                    snoozes: self.snoozes.clone(),
                 };
+                let call = Renamed(is_newer.then_some("Queue/Complete"), call);
                 ask_patiently(core.transport(), Some(LONG_CALL), Some(LONG_CALL), call)
             };
             ask(core, attempt).await
@@ -468,8 +497,14 @@ pub(crate) fn in_queues(
     }
 }
 
+/// Whether a job has fields that old members would drop.
+pub(crate) fn has_options(job: &v1::NewJob) -> bool {
+    job.attempt_timeout_ms != 0 || job.result_kept_ms != 0
+}
+
+/// Rounds up, since 0 often means "never" or "the default".
 pub(crate) fn ms(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+    u64::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
 
 fn no_number() -> Error {

@@ -1,18 +1,22 @@
 //! Calls for job queues that need no session: inspecting queues, configuring them, repairing them,
 //! and schedules.
 
+mod claims;
+mod schedules;
+
 use std::{sync::Arc, time::Duration};
 
 use conclave_proto::v1::{
-    self, JobClaim, JobExtension, JobInfo, JobNack, QueueInfo, QueueSettings, ScheduleInfo,
-    ShowJobsRequest, TakenJob, queue_client::QueueClient, show_jobs_request::Which,
+    self, JobInfo, QueueInfo, QueuePolicy, QueueSettings, ShowJobsRequest,
+    queue_client::QueueClient, show_jobs_request::Which,
 };
 
+pub use self::schedules::Rule;
 use crate::{
-    error::Error,
-    job::shortened,
+    error::{Error, UPGRADE_UNFINISHED},
+    outcome::{self, JobOutcome},
     pages,
-    queue::{NewJob, ms},
+    queue::ms,
     transport::{ANSWER_BYTES_MAX, ATTEMPT_TIMEOUT, LIST_TIMEOUT, PATIENCE, Transport, answers},
 };
 
@@ -41,42 +45,6 @@ pub struct Queues {
     body_bytes_max: u32,
 }
 
-/// When a schedule puts its job.
-#[derive(Clone, Debug)]
-pub struct Rule(v1::ScheduleJobRequest);
-
-impl Rule {
-    /// At the dates of a cron line: five fields, or six with the seconds first. In UTC unless
-    /// [`Rule::zone`] sets a time zone.
-    pub fn cron(line: impl Into<String>) -> Rule {
-        Rule(v1::ScheduleJobRequest {
-            cron: line.into(),
-            ..v1::ScheduleJobRequest::default()
-        })
-    }
-
-    /// At this interval, which is at least a second.
-    pub fn every(time: Duration) -> Rule {
-        Rule(v1::ScheduleJobRequest {
-            every_ms: ms(time),
-            ..v1::ScheduleJobRequest::default()
-        })
-    }
-
-    /// The time zone of a cron line, such as `Europe/Berlin`.
-    pub fn zone(mut self, name: impl Into<String>) -> Rule {
-        self.0.zone = name.into();
-        self
-    }
-
-    /// After the cluster was down, puts a job for each missed date. By default, it puts one job for
-    /// the last missed date.
-    pub fn run_missed(mut self) -> Rule {
-        self.0.run_missed = true;
-        self
-    }
-}
-
 impl Queues {
     pub(crate) fn new(transport: Arc<Transport>) -> Queues {
         Queues {
@@ -96,6 +64,16 @@ impl Queues {
     pub async fn queue(&self, name: &str) -> Result<Option<QueueInfo>, Error> {
         let request = v1::ListQueuesRequest {
             queue: name.to_owned(),
+            ..v1::ListQueuesRequest::default()
+        };
+        Ok(self.page(request).await?.queues.pop())
+    }
+
+    /// Like [`Queues::queue`], but it also finds a queue of which only the totals are left.
+    pub async fn stats(&self, name: &str) -> Result<Option<QueueInfo>, Error> {
+        let request = v1::ListQueuesRequest {
+            queue: name.to_owned(),
+            with_idle: true,
             ..v1::ListQueuesRequest::default()
         };
         Ok(self.page(request).await?.queues.pop())
@@ -139,6 +117,49 @@ impl Queues {
         };
         let configured = self.transport.repeat(PATIENCE, ATTEMPT_TIMEOUT, call).await;
         configured.map(drop)
+    }
+
+    /// Like [`Queues::configure`], and changes the queue's policy in the same step.
+    ///
+    /// ```no_run
+    /// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {
+    /// use conclave_client::{QueuePolicy, QueueSettings};
+    ///
+    /// // Across all workers: five jobs at a time, and 100 per second.
+    /// let limits = QueuePolicy {
+    ///     concurrency_max: Some(5),
+    ///     rate_max: Some(100),
+    ///     ..QueuePolicy::default()
+    /// };
+    /// client.queues().set_policy("mail", limits, QueueSettings::default()).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn set_policy(
+        &self,
+        queue: &str,
+        policy: QueuePolicy,
+        settings: QueueSettings,
+    ) -> Result<(), Error> {
+        let request = v1::SetQueuePolicyRequest {
+            queue: queue.to_owned(),
+            policy: Some(policy),
+            settings: Some(settings),
+        };
+        let call = |line| {
+            let request = request.clone();
+            async move { QueueClient::new(line).set_policy(request).await }
+        };
+        let set = self.transport.repeat(PATIENCE, ATTEMPT_TIMEOUT, call).await;
+        set.map(drop).map_err(Error::of_newer_call)
+    }
+
+    /// Waits until a job is done, dead or cancelled, however long that takes. To get the result, and
+    /// to learn the outcome after the fact, the job must be [kept](crate::NewJob::keep_result).
+    ///
+    /// # Errors
+    /// [`Error::Unreachable`] only at the start: the wait outlasts a later outage.
+    pub async fn wait(&self, number: u64) -> Result<JobOutcome, Error> {
+        outcome::of_job(&self.transport, number).await
     }
 
     /// Deletes all unclaimed jobs of a queue, or only the dead ones. The deletion takes several
@@ -191,7 +212,16 @@ impl Queues {
 
     /// The jobs that will run next, in that order; at most 1,000, and 1 MiB together.
     pub async fn next(&self, queue: &str, max: u32) -> Result<Vec<JobInfo>, Error> {
-        self.some(queue, Which::Next, 0, max).await
+        self.show(self.some(queue, Which::Next, 0, max)).await
+    }
+
+    /// Like [`Queues::next`], followed by the jobs that wait for their next attempt.
+    pub async fn peek(&self, queue: &str, max: u32) -> Result<Vec<JobInfo>, Error> {
+        let request = ShowJobsRequest {
+            with_retrying: true,
+            ..self.some(queue, Which::Next, 0, max)
+        };
+        self.show(request).await
     }
 
     /// The jobs of a queue with numbers above `number`, or only the dead ones, in order of number;
@@ -204,25 +234,18 @@ impl Queues {
         dead_only: bool,
     ) -> Result<Vec<JobInfo>, Error> {
         let which = if dead_only { Which::Dead } else { Which::All };
-        self.some(queue, which, number, 0).await
+        self.show(self.some(queue, which, number, 0)).await
     }
 
-    async fn some(
-        &self,
-        queue: &str,
-        which: Which,
-        after: u64,
-        limit: u32,
-    ) -> Result<Vec<JobInfo>, Error> {
-        let request = ShowJobsRequest {
+    fn some(&self, queue: &str, which: Which, after: u64, limit: u32) -> ShowJobsRequest {
+        ShowJobsRequest {
             queue: queue.to_owned(),
             which: which.into(),
             after,
             limit,
-            number: 0,
             body_bytes_max: self.body_bytes_max,
-        };
-        self.show(request).await
+            ..ShowJobsRequest::default()
+        }
     }
 
     /// The job with this number; `None` if it does not exist.
@@ -303,6 +326,24 @@ impl Queues {
     /// # Errors
     /// [`Error::OutcomeUnknown`] if no server answered: some jobs may be deleted.
     pub async fn delete_jobs(&self, numbers: &[u64]) -> Result<Vec<u64>, Error> {
+        self.remove(numbers, false).await
+    }
+
+    /// Deletes jobs, including claimed ones, whose workers are told to stop. Returns the numbers of
+    /// the deleted jobs. Until all members are upgraded, claimed jobs stay.
+    ///
+    /// # Errors
+    /// As [`Queues::delete_jobs`].
+    pub async fn cancel(&self, numbers: &[u64]) -> Result<Vec<u64>, Error> {
+        match self.remove(numbers, true).await {
+            Err(Error::Server { reason, .. }) if reason == UPGRADE_UNFINISHED => {
+                self.delete_jobs(numbers).await
+            }
+            cancelled => cancelled,
+        }
+    }
+
+    async fn remove(&self, numbers: &[u64], claimed: bool) -> Result<Vec<u64>, Error> {
         let mut deleted = Vec::new();
         for numbers in numbers.chunks(JOBS_MAX) {
             let request = v1::DeleteJobsRequest {
@@ -310,177 +351,17 @@ impl Queues {
             };
             let call = |line| {
                 let request = request.clone();
-                async move { QueueClient::new(line).delete(request).await }
+                async move {
+                    match claimed {
+                        true => QueueClient::new(line).cancel(request).await,
+                        false => QueueClient::new(line).delete(request).await,
+                    }
+                }
             };
-            let done = self.transport.once(PATIENCE, call).await?;
+            let done = self.transport.once(PATIENCE, call).await;
+            let done = done.map_err(Error::of_newer_call)?;
             deleted.extend(done.numbers);
         }
         Ok(deleted)
-    }
-
-    /// Puts a job again and again, by this rule. Replaces a schedule of the same name.
-    ///
-    /// ```no_run
-    /// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {
-    /// use conclave_client::{NewJob, Rule};
-    ///
-    /// // With the key, no job is put while the last one is not done.
-    /// let report = NewJob::new("all").queue("reports").key("nightly");
-    /// let at_three = Rule::cron("0 3 * * *").zone("Europe/Berlin");
-    /// client.queues().schedule("nightly", at_three, report).await?;
-    /// # Ok(()) }
-    /// ```
-    ///
-    /// # Errors
-    /// [`Error::InvalidArgument`] for an invalid cron line or an unknown time zone.
-    pub async fn schedule(
-        &self,
-        name: &str,
-        rule: Rule,
-        job: impl Into<NewJob>,
-    ) -> Result<(), Error> {
-        let request = v1::ScheduleJobRequest {
-            name: name.to_owned(),
-            job: Some(job.into().0),
-            ..rule.0
-        };
-        let call = |line| {
-            let request = request.clone();
-            async move { QueueClient::new(line).schedule(request).await }
-        };
-        let scheduled = self.transport.repeat(PATIENCE, ATTEMPT_TIMEOUT, call).await;
-        scheduled.map(drop)
-    }
-
-    /// Deletes a schedule; jobs that it has put stay.
-    pub async fn unschedule(&self, name: &str) -> Result<(), Error> {
-        let call = |line| {
-            let request = v1::UnscheduleJobRequest {
-                name: name.to_owned(),
-            };
-            async move { QueueClient::new(line).unschedule(request).await }
-        };
-        let ended = self.transport.repeat(PATIENCE, ATTEMPT_TIMEOUT, call).await;
-        ended.map(drop)
-    }
-
-    /// All schedules in order of name. Linearizable for up to 1,000 schedules; longer lists take
-    /// several reads.
-    pub async fn schedules(&self) -> Result<Vec<ScheduleInfo>, Error> {
-        let page = |after| async {
-            let request = v1::ListSchedulesRequest { after, limit: 0 };
-            let call = |line| {
-                let request = request.clone();
-                async move {
-                    let mut client =
-                        QueueClient::new(line).max_decoding_message_size(ANSWER_BYTES_MAX);
-                    client.list_schedules(request).await
-                }
-            };
-            let page = self.transport.read(PATIENCE, LIST_TIMEOUT, call).await?;
-            Ok((page.schedules, page.more))
-        };
-        let name = |info: &ScheduleInfo| {
-            let schedule = info.schedule.as_ref();
-            schedule.map_or_else(String::new, |schedule| schedule.name.clone())
-        };
-        pages::all(name, page).await
-    }
-
-    /// Takes up to `max` jobs without a session, and waits for up to `wait`, which is at most a
-    /// minute. Nobody else gets the jobs for `timeout`.
-    ///
-    /// # Errors
-    /// [`Error::OutcomeUnknown`] if no server answered: jobs may be claimed until `timeout` has
-    /// passed.
-    pub async fn take(
-        &self,
-        queue: &str,
-        max: u32,
-        timeout: Duration,
-        wait: Duration,
-    ) -> Result<Vec<TakenJob>, Error> {
-        let request = v1::TakeJobsRequest {
-            queue: queue.to_owned(),
-            max,
-            wait_ms: Some(ms(wait)),
-            timeout_ms: ms(timeout).max(1),
-            ..v1::TakeJobsRequest::default()
-        };
-        let call = |line| {
-            let request = request.clone();
-            async move {
-                let mut client = QueueClient::new(line).max_decoding_message_size(ANSWER_BYTES_MAX);
-                client.take(request).await
-            }
-        };
-        Ok(self.transport.once(wait + PATIENCE, call).await?.jobs)
-    }
-
-    /// Reports a job as done that was taken without a session.
-    ///
-    /// # Errors
-    /// [`Error::ClaimLost`] if the claim had already ended, so that someone else may have the job.
-    pub async fn ack(&self, number: u64, token: u64) -> Result<(), Error> {
-        let request = v1::FinishJobsRequest {
-            acks: vec![JobClaim { number, token }],
-            ..v1::FinishJobsRequest::default()
-        };
-        self.finish(request).await
-    }
-
-    /// Reports such a job as failed. It may run again after `delay`, or after the backoff of its
-    /// queue.
-    ///
-    /// # Errors
-    /// As [`Queues::ack`].
-    pub async fn nack(
-        &self,
-        number: u64,
-        token: u64,
-        error: &str,
-        delay: Option<Duration>,
-    ) -> Result<(), Error> {
-        let nack = JobNack {
-            claim: Some(JobClaim { number, token }),
-            error: shortened(error.to_owned()),
-            delay_ms: delay.map(ms),
-            dead: false,
-        };
-        let request = v1::FinishJobsRequest {
-            nacks: vec![nack],
-            ..v1::FinishJobsRequest::default()
-        };
-        self.finish(request).await
-    }
-
-    /// Sets the claim to end after `timeout`, counted from now, instead of its earlier end.
-    ///
-    /// # Errors
-    /// As [`Queues::ack`].
-    pub async fn extend(&self, number: u64, token: u64, timeout: Duration) -> Result<(), Error> {
-        let extension = JobExtension {
-            claim: Some(JobClaim { number, token }),
-            timeout_ms: ms(timeout),
-        };
-        let request = v1::FinishJobsRequest {
-            extensions: vec![extension],
-            ..v1::FinishJobsRequest::default()
-        };
-        self.finish(request).await
-    }
-
-    async fn finish(&self, request: v1::FinishJobsRequest) -> Result<(), Error> {
-        let call = |line| {
-            let request = request.clone();
-            async move { QueueClient::new(line).finish(request).await }
-        };
-        let finished = self.transport.once(PATIENCE, call).await?;
-        match finished.stale.is_empty() {
-            true => Ok(()),
-            false => Err(Error::ClaimLost {
-                jobs: finished.stale.iter().map(|claim| claim.number).collect(),
-            }),
-        }
     }
 }

@@ -93,6 +93,8 @@ pub(crate) struct Core {
     losses: Notify,
     /// Wakes tasks that wait until a dropped lock is given up.
     departures: Notify,
+    /// How many dropped requests for jobs are being withdrawn.
+    pub(crate) dropped_takes: watch::Sender<usize>,
     /// Wakes the task that renews.
     changed: Notify,
 }
@@ -213,6 +215,7 @@ impl Session {
             status: watch::Sender::new(Status::Active),
             losses: Notify::new(),
             departures: Notify::new(),
+            dropped_takes: watch::Sender::new(0),
             changed: Notify::new(),
         });
         // Add the session first: the task below removes it when it is lost, perhaps at once.
@@ -290,13 +293,15 @@ impl Session {
     }
 
     /// Closes the session. The cluster releases everything that is bound to it at once, and its
-    /// guards are lost.
+    /// guards are lost. Jobs that were claimed for dropped requests are given back first, so that
+    /// they lose no attempt.
     ///
     /// # Errors
     /// If no server answers, the session is over for this client all the same; the cluster ends it
     /// when its TTL has passed.
     pub async fn close(self) -> Result<(), Error> {
         let core = Arc::clone(self.core());
+        core.takes_withdrawn().await;
         core.ended(LossReason::SessionClosed);
         core.close().await
     }
@@ -401,6 +406,13 @@ impl Core {
             }
             notified.await;
         }
+    }
+
+    /// Resolves when no dropped request for jobs is being withdrawn, or no server answers.
+    pub(crate) async fn takes_withdrawn(&self) {
+        let mut dropped = self.dropped_takes.subscribe();
+        let none = async { dropped.wait_for(|dropped| *dropped == 0).await.is_ok() };
+        timeout(PATIENCE, none).await.ok();
     }
 
     pub(crate) fn grant_lost(&self, token: u64, reason: LossReason) {

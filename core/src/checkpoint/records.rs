@@ -552,6 +552,7 @@ fn system_records(system: System) -> impl Iterator<Item = Body> {
         log_time,
         date_ms,
         lacks_room: _,
+        quota_bytes: _,
         is_busy: _,
         sessions_opened,
         members,

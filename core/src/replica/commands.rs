@@ -159,6 +159,7 @@ impl<M: Machine> Replica<M> {
             },
             lacks_room: self.lacks_room(),
             agreed_date_ms,
+            quota_bytes: self.stamped_quota(),
         };
         let entry = Entry {
             stamp: Some(stamp),
@@ -246,10 +247,15 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Proposes an entry when timers are due, or when a compaction left versions to drop. Applying
-    /// the entry does the work, so it needs no command.
+    /// the entry does the work, so it needs no command. While a timer runs, it also saves the log
+    /// time now and then, since a restart continues from that of the last entry.
     fn propose_due_timers(&mut self) {
         let now = self.clock.log_time();
-        let is_due = self.state.next_due().is_some_and(|due| due <= now);
+        let saved_by = self.state.system().log_time() + limits::LOG_TIME_SAVED_EVERY_MS;
+        let is_due = self
+            .state
+            .next_due()
+            .is_some_and(|due| due.min(saved_by) <= now);
         let date = self.state.next_date().filter(|_| self.leadership.is_some());
         if is_due || date.is_some_and(|due| due <= self.date_ms()) {
             self.propose_once(Vec::new(), |leadership| &mut leadership.timers_entry);

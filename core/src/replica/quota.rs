@@ -9,9 +9,17 @@
 use conclave_proto::internal::{NoSpace, command};
 
 use super::{Replica, commands::own};
-use crate::machine::Machine;
+use crate::{STAMPED_QUOTA_SINCE, machine::Machine};
 
 impl<M: Machine> Replica<M> {
+    /// The quota for the stamp of an entry; 0 while older members would ignore it.
+    pub(super) fn stamped_quota(&self) -> u64 {
+        match self.state.system().apply_version() >= STAMPED_QUOTA_SINCE {
+            true => self.config.quota_bytes,
+            false => 0,
+        }
+    }
+
     /// Proposes the alarm if it is due and not proposed yet. After an operator clears it, it is
     /// raised again while the state is too large.
     pub(super) fn guard_quota(&mut self) {

@@ -32,7 +32,9 @@ impl<M: Machine> State<M> {
         if let Some(again) = secret.and_then(|secret| self.opened_with(secret)) {
             return again;
         }
-        if self.system.is_out_of_space() {
+        // At the quota, a worker still needs a session to drain a queue.
+        let reserve = self.system.quota_bytes / limits::QUOTA_PARTS_SESSIONS;
+        if self.system.is_out_of_space() && self.sessions.bytes() >= reserve {
             return AnswerBody::NoSpace;
         }
         let session = self.next_session_id();
@@ -324,7 +326,7 @@ impl<M: Machine> State<M> {
             }
         }
         for record in self.records.of_session(id) {
-            match self.machine.record_outlives(record, now) {
+            match self.machine.record_outlives(record, &self.system) {
                 Some(value) => records.put(record.key.clone(), value, None),
                 None => drop(records.delete(&record.key)),
             }

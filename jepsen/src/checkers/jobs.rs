@@ -28,7 +28,7 @@ pub(crate) const ATTEMPTS_MAX: u32 = 4;
 const CLOCKS_ARE_RIGHT_TO: u64 = 10;
 /// How far the cluster's date may be ahead of the true one, while most clocks are right: for a
 /// minute, it may follow elapsed time alone.
-const DATES_ARE_RIGHT_TO_US: u64 = 6_000_000;
+pub(super) const DATES_ARE_RIGHT_TO_US: u64 = 6_000_000;
 
 /// The settings of a new job; 0 for none.
 #[derive(Clone, Copy, Debug, Default)]
@@ -334,7 +334,7 @@ impl Jobs {
 }
 
 /// The shortest true time that servers may take for this one.
-fn at_least_us(ms: u64) -> u64 {
+pub(super) fn at_least_us(ms: u64) -> u64 {
     ms * 1_000 * (100 - CLOCKS_ARE_RIGHT_TO) / 100
 }
 

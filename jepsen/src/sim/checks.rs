@@ -43,6 +43,8 @@ use crate::checkers::{
     observed::{Observed, Said},
     once::Once,
     one_holder::OneHolder,
+    policies::Policies,
+    scheduled::Scheduled,
     serializable::Serializable,
     shared,
     timestamps::Timestamps,
@@ -68,6 +70,8 @@ pub(crate) struct Checks {
     /// The numbers of a sequence, checked like the additions to a counter.
     pub(crate) numbered: Counted,
     pub(crate) jobs: Jobs,
+    pub(crate) policies: Policies,
+    pub(crate) scheduled: Scheduled,
     pub(crate) timestamps: Timestamps,
     pub(crate) serializable: Serializable,
     pub(crate) watched: Watched,
@@ -174,7 +178,9 @@ impl Checks {
                 let verdict = self.early_expiry.expired(session, at, led_since(since));
                 self.note(verdict);
             }
-            SessionEventBody::SessionEnded(_) | SessionEventBody::SessionAttached { .. } => {}
+            SessionEventBody::SessionEnded(_)
+            | SessionEventBody::SessionAttached { .. }
+            | SessionEventBody::Machine(primitives::Event::Queue(_)) => {}
             SessionEventBody::Machine(primitives::Event::Contention(LockEvent::GrantLost {
                 grant,
                 reason,
@@ -461,6 +467,7 @@ impl Checks {
             self.rebuilt(replica);
             let verdict = self.jobs.in_the_end(&jobs_of(replica.state()));
             self.note(verdict);
+            self.note(self.policies.in_the_end());
             self.nothing_is_forgotten(now_us, locks, replica);
         }
     }

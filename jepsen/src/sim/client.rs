@@ -279,6 +279,7 @@ impl LockClient {
                     context.checks.lock_delay.gives_up(lock, token);
                 }
             }
+            SessionEventBody::Machine(primitives::Event::Queue(_)) => {}
             SessionEventBody::Machine(primitives::Event::Counter(never)) => match never {},
         }
     }

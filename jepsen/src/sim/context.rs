@@ -290,6 +290,8 @@ pub(crate) struct SimContext {
     pub(crate) servers: Vec<usize>,
     /// Which actor is the operator.
     pub(crate) operator: usize,
+    /// Which actor supplies the dates of schedules. It needs the same permissions.
+    pub(crate) scheduler: usize,
     /// Whether clients have been told to begin nothing new.
     pub(crate) draining: bool,
     /// The node whose checkpoints were all damaged, until it has a new one. Only one node at a
@@ -325,6 +327,7 @@ impl SimContext {
             leader: leases::Leader::default(),
             servers: (0..settings.nodes).collect(),
             operator: 0,
+            scheduler: 0,
             draining: false,
             without_state: None,
             fetches: 0,

@@ -16,12 +16,14 @@ use super::{
     jobs::JobClient,
     kv::KvClient,
     lease::LeaseClient,
+    limited::LimitedClient,
     members::{self, Resizer},
     node::{self, Node, id},
     operator::Operator,
     pace::Paced,
     plain::PlainClient,
     register::RegisterClient,
+    scheduler::Scheduler,
     settings::Settings,
     tally::Tally,
     timestamps::TimestampClient,
@@ -107,7 +109,7 @@ impl Actor for WatchClient {
 fn actors(context: &mut SimContext) -> Vec<Box<dyn Actor>> {
     type New = fn(usize, &mut SimContext) -> Box<dyn Actor>;
     let settings = &context.settings;
-    let groups: [(usize, New); 11] = [
+    let groups: [(usize, New); 13] = [
         (settings.lock_clients, |at, c| {
             Box::new(LockClient::new(at, c))
         }),
@@ -130,6 +132,8 @@ fn actors(context: &mut SimContext) -> Vec<Box<dyn Actor>> {
         (settings.job_clients, |at, c| {
             Box::new(JobClient::new(at, c))
         }),
+        (2, |at, c| Box::new(LimitedClient::new(at, c))),
+        (1, |at, c| Box::new(Scheduler::new(at, c))),
         (settings.timestamp_clients, |at, c| {
             Box::new(TimestampClient::new(at, c))
         }),

@@ -4,10 +4,11 @@
 use conclave_core::{
     auth::{Denied, Permit},
     keyspace::Record,
+    machine::View,
 };
-use conclave_proto::internal::{JobClaim, NewJob, QueueCommand, queue_command::Command};
+use conclave_proto::internal::{NewJob, QueueCommand, queue_command::Command};
 
-use super::{JobNumber, Queues, queries::Query, stored};
+use super::{JobNumber, Queues, queries::Query, reports::reported, stored};
 use crate::permissions::Kind;
 
 impl Queues {
@@ -27,11 +28,7 @@ impl Queues {
             Some(Command::Delete(jobs)) => self.may_use_jobs(permit, &jobs.numbers),
             Some(Command::Finish(finish)) => {
                 may_put(permit, &finish.jobs)?;
-                let nacked = finish.nacks.iter().map(|nack| &nack.claim);
-                let extended = finish.extensions.iter().map(|extension| &extension.claim);
-                let claims = nacked.chain(extended).flatten();
-                let claims = claims.chain(&finish.acks).chain(&finish.releases);
-                let numbers = claims.map(|claim: &JobClaim| claim.number);
+                let numbers = reported(finish).map(|claim| claim.number);
                 self.may_use_jobs(permit, &numbers.collect::<Vec<_>>())
             }
             Some(Command::Schedule(schedule)) => {
@@ -48,20 +45,24 @@ impl Queues {
     pub(super) fn permits_question(
         &self,
         permit: &Permit<'_>,
+        view: View<'_>,
         query: &Query,
     ) -> Result<(), Denied> {
         match query {
             Query::Queue(queue) | Query::Jobs { queue, .. } => Kind::Queue.read(permit, queue),
             // Lists omit what the caller may not read.
             Query::Queues { .. } | Query::Schedules { .. } => Ok(()),
-            Query::Numbers(numbers) => {
-                let mut queues = numbers.iter().filter_map(|number| self.queue_of(*number));
-                queues.try_for_each(|queue| {
+            Query::Numbers(numbers) => numbers.iter().try_for_each(|number| {
+                let kept = view.records.get(&stored::result_key(*number));
+                let kept = kept.map(|record| stored::finished(record).queue);
+                let queue = kept.as_deref().or_else(|| self.queue_of(*number));
+                queue.map_or(Ok(()), |queue| {
                     let may_take = Kind::Queue.write(permit, queue);
                     may_take.or_else(|_| Kind::Queue.read(permit, queue))
                 })
-            }
-            Query::ShortSchedules => permit.administer(),
+            }),
+            Query::Schedule(name) => Kind::Schedule.read(permit, name),
+            Query::ShortSchedules { .. } | Query::SchedulesAhead => permit.administer(),
         }
     }
 

@@ -9,28 +9,30 @@ use conclave_core::{
     machine::Context,
 };
 use conclave_proto::internal::{
-    Job, JobNumber as Newest, JobState, NewJob, Queue, QueueConfigure, QueueDelete, QueuePurge,
-    QueuePut, QueueRedrive, QueueReschedule,
-    job_state::{Dead, State},
+    FinishedJob, Job, JobNumber as Newest, JobState, NewJob, QueueDelete, QueuePurge, QueuePut,
+    QueueRedrive, QueueReschedule, job_state::State,
 };
 use prost::Message as _;
 
 use super::{
-    Rejection, Reply,
+    POLICIES_SINCE, Rejection, Reply,
     index::{Index, JobNumber},
     one::QueueIndex,
+    results::Turnover,
+    retries::{Retries, TIMED_OUT},
+    settings::{JOBS_MAX, with_defaults},
     status::Status,
     stored,
+    totals::Additions,
 };
 use crate::name::validate_name;
-
-/// The default maximum of jobs in a queue.
-pub(super) const JOBS_MAX: u64 = 1_000_000;
 
 /// What a command reads and writes.
 pub(super) struct Commands<'a, 'b> {
     pub(super) index: &'a Index,
     pub(super) context: &'a mut Context<'b>,
+    pub(super) totals: Additions<'a>,
+    pub(super) turnover: Turnover,
 }
 
 /// The numbers of jobs that were put, in order.
@@ -48,6 +50,8 @@ pub struct Numbers {
 pub(super) struct Growth {
     /// Whether full queues accept jobs, too.
     is_unlimited: bool,
+    /// The date for which a schedule puts the jobs.
+    scheduled_ms: u64,
     /// How many jobs and bytes each queue has gained.
     by_queue: BTreeMap<String, (i64, i64)>,
     keys: BTreeMap<(String, String), JobNumber>,
@@ -57,6 +61,13 @@ impl Growth {
     pub(super) fn unlimited() -> Self {
         Self {
             is_unlimited: true,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn scheduled(scheduled_ms: u64) -> Self {
+        Self {
+            scheduled_ms,
             ..Self::default()
         }
     }
@@ -80,7 +91,24 @@ impl Growth {
     }
 }
 
-impl Commands<'_, '_> {
+impl<'a, 'b> Commands<'a, 'b> {
+    /// Runs a command or a timer.
+    pub(super) fn run<R>(
+        index: &'a Index,
+        context: &'a mut Context<'b>,
+        work: impl FnOnce(&mut Self) -> R,
+    ) -> R {
+        let mut commands = Self {
+            index,
+            context,
+            totals: Additions::new(),
+            turnover: Turnover::default(),
+        };
+        let result = work(&mut commands);
+        commands.write_totals();
+        result
+    }
+
     pub(super) fn put(&mut self, put: QueuePut) -> Result<Numbers, Rejection> {
         self.put_all(put.jobs, &mut Growth::default())
     }
@@ -109,7 +137,7 @@ impl Commands<'_, '_> {
                 let key = (job.queue.clone(), job.key.clone());
                 growth.keys.insert(key, newest);
             }
-            let job = self.job(job);
+            let job = self.job(job, growth.scheduled_ms);
             let value = Bytes::from(job.encode_to_vec());
             self.make_room(&job.queue, value.len(), growth)?;
             numbers.all.push(newest);
@@ -136,7 +164,7 @@ impl Commands<'_, '_> {
         Ok(numbers)
     }
 
-    fn job(&self, new: NewJob) -> Job {
+    fn job(&self, new: NewJob, scheduled_ms: u64) -> Job {
         #[cfg(feature = "plants")]
         let new = match conclave_core::plant::is("halve-the-delay") {
             true => NewJob {
@@ -155,12 +183,12 @@ impl Commands<'_, '_> {
             group: new.group,
             key: new.key,
             put_ms: now,
-            not_before_ms: match new.delay_ms {
-                0 => 0,
-                delay_ms => after(now, delay_ms),
-            },
+            not_before_ms: self.after_or_zero(new.delay_ms),
             due_ms: new.due_ms,
             key_kept_ms: new.key_kept_ms,
+            attempt_timeout_ms: new.attempt_timeout_ms,
+            result_kept_ms: new.result_kept_ms,
+            scheduled_ms,
         }
     }
 
@@ -205,30 +233,6 @@ impl Commands<'_, '_> {
         }
     }
 
-    pub(super) fn configure(&mut self, configure: QueueConfigure) -> Result<(), Rejection> {
-        validate_name(&configure.queue).map_err(Rejection::Invalid)?;
-        let before = self.index.settings(&configure.queue);
-        let new = configure.settings.unwrap_or_default();
-        let settings = Queue {
-            attempts_max: new.attempts_max.or(before.attempts_max),
-            backoff_ms: new.backoff_ms.or(before.backoff_ms),
-            jobs_max: new.jobs_max.or(before.jobs_max),
-            paused: new.paused.or(before.paused),
-            bytes_max: new.bytes_max.or(before.bytes_max),
-            waiting_ms_max: new.waiting_ms_max.or(before.waiting_ms_max),
-            dead_ms_max: new.dead_ms_max.or(before.dead_ms_max),
-        };
-        if self.index.queue(&configure.queue).is_some() {
-            // Allowed above the quota: a paused queue may fill the state, and must be resumed to
-            // drain it.
-            self.context.gives_back();
-        }
-        let key = stored::queue_key(&configure.queue);
-        let value = settings.encode_to_vec().into();
-        self.context.records.put(key, value, None);
-        Ok(())
-    }
-
     /// Returns the jobs that it has rescheduled. A dead job stays dead if another job has its key
     /// by now.
     pub(super) fn reschedule(&mut self, reschedule: QueueReschedule) -> Vec<JobNumber> {
@@ -267,7 +271,14 @@ impl Commands<'_, '_> {
                 }
                 let key = (queue.to_owned(), key.to_owned());
                 growth.keys.insert(key, number);
-                JobState::default()
+                let JobState {
+                    failures, deaths, ..
+                } = self.state(number);
+                JobState {
+                    failures,
+                    deaths,
+                    ..JobState::default()
+                }
             }
             _ => self.state(number),
         };
@@ -293,20 +304,44 @@ impl Commands<'_, '_> {
         })
     }
 
-    /// Returns the jobs that it has deleted. Claimed jobs stay.
+    /// Returns the jobs that it has deleted.
     pub(super) fn delete(&mut self, delete: QueueDelete) -> Vec<JobNumber> {
         let mut deleted = distinct(delete.numbers);
-        deleted.retain(|number| self.delete_unclaimed(*number));
+        deleted.retain(|number| self.cancel(*number, delete.claimed, true));
         deleted
     }
 
-    fn delete_unclaimed(&mut self, number: JobNumber) -> bool {
+    /// Deletes a job for an operator, a claimed one only if `claimed`. Returns whether it did.
+    fn cancel(&mut self, number: JobNumber, claimed: bool, may_keep: bool) -> bool {
         let found = self.index.find(number);
-        let may = found.is_some_and(|(_, status)| !status.is_claimed());
-        if may {
-            self.delete_one(number, &mut Growth::default());
+        let Some((_, status)) = found.filter(|(_, status)| claimed || !status.is_claimed()) else {
+            return false;
+        };
+        #[cfg(feature = "plants")]
+        if status.is_claimed() && conclave_core::plant::is("let-a-cancelled-job-run") {
+            return true;
         }
-        may
+        if status.is_live()
+            && let Some((queue, mut job)) = self.job_in_force(number)
+        {
+            if !may_keep {
+                job.result_kept_ms = 0;
+            }
+            // Without this, its worker could not tell the cancellation from an ack.
+            if status.is_claimed() && self.has_policies() {
+                job.result_kept_ms = job.result_kept_ms.max(limits::CANCELLED_CLAIM_KEPT_MS);
+            }
+            self.totals.entry(queue).or_default().cancelled += 1;
+            let end = FinishedJob {
+                cancelled: true,
+                ..FinishedJob::default()
+            };
+            self.keep_finished(number, &job, end);
+        }
+        // What this writes is less than what it deletes.
+        self.context.gives_back();
+        self.delete_one(number, &mut Growth::default());
+        true
     }
 
     /// Deletes some jobs of a queue that nobody has claimed: one bounded step. `with_settings`
@@ -314,10 +349,8 @@ impl Commands<'_, '_> {
     pub(super) fn purge(&mut self, purge: &QueuePurge) -> Result<Reply, Rejection> {
         let which = (purge.after, purge.up_to, purge.dead_only);
         let reply = self.step(&purge.queue, which, |this, number| {
-            if purge.with_settings {
-                this.delete_one(number, &mut Growth::default());
-            }
-            purge.with_settings || this.delete_unclaimed(number)
+            // Keeping so many jobs would evict the results of other queues.
+            this.cancel(number, purge.with_settings, false)
         })?;
         if let Reply::Stepped { after, up_to, .. } = reply
             && after == up_to
@@ -325,6 +358,11 @@ impl Commands<'_, '_> {
         {
             let settings = stored::queue_key(&purge.queue);
             self.context.records.delete(&settings);
+            self.reset_rate(&purge.queue);
+            self.totals.clear();
+            self.context
+                .records
+                .delete(&stored::totals_key(&purge.queue));
         }
         Ok(reply)
     }
@@ -372,6 +410,11 @@ impl Commands<'_, '_> {
             .map_or(0, |job| job.value.len());
         if let Some((queue, _)) = self.index.find(number) {
             growth.add(queue, -1, -(bytes as i64));
+            let (failures, deaths) = self.index.failures_and_deaths(number);
+            let totals = self.totals.entry(queue).or_default();
+            totals.removed += 1;
+            totals.failures += failures;
+            totals.deaths += deaths;
         }
         self.context.records.delete(&stored::state_key(number));
         self.context.records.delete(&key);
@@ -381,26 +424,56 @@ impl Commands<'_, '_> {
     pub(super) fn end_of_time(&mut self, number: JobNumber) {
         let before = self.state(number);
         let now = self.context.now();
-        let (queue, status) = self.index.find(number).expect("it has a timer");
+        let (_, status) = self.index.find(number).expect("it has a timer");
+        let retries = self.retries(number);
         let state = match status {
             Status::Dead(_) | Status::Done(_) => {
                 return self.delete_one(number, &mut Growth::default());
             }
-            Status::Claimed(_) => {
-                let why = "its worker took longer than it had";
-                self.index.after_loss(number, before, why, now)
-            }
-            _ if self.index.is_expired(number, now) => JobState {
-                error: "it waited for too long".to_owned(),
-                state: Some(self.index.death(queue, now)),
-                ..before
+            Status::Claimed(end) => match before.state {
+                Some(State::Claimed(claim)) if claim.deadline_ms == end => {
+                    retries.failed(before, TIMED_OUT, None)
+                }
+                _ => retries.lost(before, "its worker took longer than it had"),
             },
+            _ if self.index.is_expired(number, now) => {
+                retries.dead(before, "it waited for too long")
+            }
             _ => JobState {
                 state: Some(State::WaitsUntilMs(0)),
                 ..before
             },
         };
         self.write(number, &state, None);
+    }
+
+    pub(super) fn retries(&self, number: JobNumber) -> Retries<'b> {
+        Retries::of(self.index, number, self.context.view().system)
+    }
+
+    /// The queue of a job, and the job with the defaults of that queue.
+    pub(super) fn job_in_force(&self, number: JobNumber) -> Option<(&'a str, Job)> {
+        let (queue, _) = self.index.find(number)?;
+        let job = stored::job(self.context.records.get(&stored::job_key(number))?);
+        Some((queue, with_defaults(job, self.index.policy(queue))))
+    }
+
+    pub(super) fn has_policies(&self) -> bool {
+        self.context.view().system.apply_version() >= POLICIES_SINCE
+    }
+
+    /// Whether the records or the whole state are at their limit.
+    pub(super) fn is_short_of_space(&self) -> bool {
+        self.context.lacks_room() || self.context.view().system.is_out_of_space()
+    }
+
+    /// The log time that is `ms` from now. 0 stays 0, which means "at once" or "never".
+    pub(super) fn after_or_zero(&self, ms: u64) -> LogTime {
+        if ms == 0 {
+            0
+        } else {
+            after(self.context.now(), ms)
+        }
     }
 
     pub(super) fn state(&self, number: JobNumber) -> JobState {
@@ -420,20 +493,6 @@ impl Commands<'_, '_> {
     }
 }
 
-impl Index {
-    /// The state of a job that dies now.
-    pub(super) fn death(&self, queue: &str, now: LogTime) -> State {
-        let until_ms = match self.settings(queue).dead_ms_max() {
-            0 => 0,
-            dead_ms_max => after(now, dead_ms_max),
-        };
-        State::Dead(Dead {
-            since_ms: now,
-            until_ms,
-        })
-    }
-}
-
 /// The log time that is `ms` from now. Log time is cut to whole milliseconds, so this adds one to
 /// keep it from coming early.
 pub(super) fn after(now: LogTime, ms: u64) -> LogTime {
@@ -441,8 +500,12 @@ pub(super) fn after(now: LogTime, ms: u64) -> LogTime {
 }
 
 /// The setting, or the default if it is 0.
-pub(super) fn or(setting: u64, default: u64) -> u64 {
-    if setting == 0 { default } else { setting }
+pub(super) fn or<T: Default + PartialEq>(setting: T, default: T) -> T {
+    if setting == T::default() {
+        default
+    } else {
+        setting
+    }
 }
 
 fn distinct(mut numbers: Vec<JobNumber>) -> Vec<JobNumber> {

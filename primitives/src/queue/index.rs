@@ -17,19 +17,20 @@ use conclave_core::{
     machine::WaiterId,
     records::Records,
 };
-use conclave_proto::internal::{JobState, Queue};
+use conclave_proto::internal::{Horizon, JobSchedule, JobState, Queue, QueuePolicy};
 
 use super::{
     one::{Entry, Extras, QueueIndex},
+    results::Results,
     status::Status,
-    stored::{self, JOBS, QUEUES, RESTS, SCHEDULES, STATES, WAITS},
+    stored::{self, JOBS, QUEUES, RESTS, RESULTS, SCHEDULES, STATES, TOTALS, WAITS},
 };
 
 /// The number of a job, never used again in the cluster.
 pub type JobNumber = u64;
 
 /// A schedule with fewer known dates needs more.
-const DATES_MIN: usize = 8;
+pub(super) const DATES_MIN: usize = 8;
 
 /// See the module.
 #[derive(Debug, Default, PartialEq)]
@@ -43,8 +44,22 @@ pub(super) struct Index {
     matched: BTreeSet<Arc<str>>,
     /// The waits of requests without a number, by their tags.
     tagged: BTreeMap<u64, Revision>,
-    /// Schedules with fewer than `DATES_MIN` dates.
+    /// Schedules that need more dates.
     short_schedules: BTreeSet<String>,
+    /// Schedules by the last date that they have reached.
+    reached: BTreeSet<(u64, String)>,
+    /// Queues of which only the totals are left, by when those last changed.
+    idle: BTreeSet<(Revision, Arc<str>)>,
+    pub(super) results: Results,
+}
+
+/// What a change of a record means for those who wait.
+pub(super) enum Effect {
+    WaitEnded(WaiterId),
+    /// A claim of the job has ended, or the job is dead or done.
+    Changed(JobNumber),
+    /// The job was deleted, and had this status.
+    Removed(JobNumber, Status),
 }
 
 /// What happens at a log time.
@@ -56,6 +71,8 @@ pub(super) enum Timer {
     Wait(Revision),
     /// A queue that had to pause hands over jobs again.
     Rest(Arc<str>),
+    /// A finished job has been kept for long enough.
+    Result(JobNumber),
 }
 
 /// What happens at a date.
@@ -75,16 +92,19 @@ impl Index {
             // Jobs need their state at once: a dead job may have the same key as a live one.
             index.add_job(record, state.map(stored::state));
         }
-        for prefix in [QUEUES, WAITS, SCHEDULES, RESTS] {
+        for prefix in [QUEUES, WAITS, SCHEDULES, RESTS, TOTALS, RESULTS] {
             let range = KeyRange::prefix(prefix);
             records.range(&range).for_each(|record| index.write(record));
         }
         index
     }
 
-    /// Updates the index with a change. Returns the wait that it ended, if any.
-    pub(super) fn update(&mut self, change: &Change) -> Option<WaiterId> {
+    /// Updates the index with a change.
+    pub(super) fn update(&mut self, change: &Change) -> Option<Effect> {
         match (&change.before, &change.after) {
+            (_, Some(after)) if after.key.starts_with(STATES) => {
+                return self.set_state(stored::number(&after.key), &stored::state(after));
+            }
             (Some(before), Some(after)) if before.key.starts_with(JOBS) => {
                 self.rewrite_job(before, after);
             }
@@ -105,10 +125,13 @@ impl Index {
         let key = &record.key;
         if key.starts_with(JOBS) {
             self.add_job(record, None);
-        } else if key.starts_with(STATES) {
-            let state = stored::state(record);
-            let status = Status::of(&state);
-            self.set_status(stored::number(key), status, state.expires_ms);
+        } else if let Some(name) = stored::name_behind(TOTALS, key) {
+            self.change_queue(&name, |queue| {
+                queue.totals_revision = Some(record.mod_revision)
+            });
+        } else if key.starts_with(RESULTS) {
+            self.timers.insert(result_timer(record));
+            self.results.insert(record);
         } else if key.starts_with(WAITS) {
             let wait = stored::wait(record);
             let (revision, until) = (record.create_revision, wait.wait_until_ms);
@@ -120,12 +143,7 @@ impl Index {
             }
             self.change_queue(&wait.queue, |queue| queue.waits.insert(revision));
         } else if let Some(name) = stored::name_behind(SCHEDULES, key) {
-            let dates = stored::schedule(record).dates;
-            if dates.len() < DATES_MIN {
-                self.short_schedules.insert(name.clone());
-            }
-            let next = dates.first().map(|date| (*date, Dated::Schedule(name)));
-            self.dates.extend(next);
+            self.add_schedule(name, &stored::schedule(record));
         } else if let Some(name) = stored::name_behind(RESTS, key) {
             let timer = Timer::Rest(name.as_str().into());
             self.timers.insert((stored::rest_until(record), timer));
@@ -136,10 +154,15 @@ impl Index {
         }
     }
 
-    fn erase(&mut self, record: &Record) -> Option<WaiterId> {
+    fn erase(&mut self, record: &Record) -> Option<Effect> {
         let key = &record.key;
         if key.starts_with(JOBS) {
-            self.remove_job(record);
+            return self.remove_job(record);
+        } else if key.starts_with(RESULTS) {
+            self.timers.remove(&result_timer(record));
+            self.results.remove(record);
+        } else if let Some(name) = stored::name_behind(TOTALS, key) {
+            self.change_queue(&name, |queue| queue.totals_revision = None);
         } else if key.starts_with(SCHEDULES) {
             self.remove_schedule(record);
         } else if key.starts_with(WAITS) {
@@ -149,7 +172,7 @@ impl Index {
             self.timers.remove(&timer);
             self.tagged.remove(&wait.request);
             self.change_queue(&wait.queue, |queue| queue.waits.remove(&revision));
-            return Some(WaiterId::of(record));
+            return Some(Effect::WaitEnded(WaiterId::of(record)));
         } else if let Some(name) = stored::name_behind(RESTS, key) {
             let timer = Timer::Rest(name.as_str().into());
             self.timers.remove(&(stored::rest_until(record), timer));
@@ -165,15 +188,16 @@ impl Index {
         let (number, job) = (stored::number(&record.key), stored::job(record));
         let status = state.as_ref().map(Status::of);
         let status = status.unwrap_or_else(|| Status::of_new(&job));
-        let expires = state.map_or(0, |state| state.expires_ms);
+        let state = state.unwrap_or_default();
         let extras = Extras {
             group: job.group,
             key: job.key,
-            expires: if expires == 0 {
-                job.expires_ms
-            } else {
-                expires
+            expires: match state.expires_ms {
+                0 => job.expires_ms,
+                expires => expires,
             },
+            failures: state.failures,
+            deaths: state.deaths,
         };
         let entry = Entry {
             queue: self.name_of(&job.queue),
@@ -198,34 +222,38 @@ impl Index {
         });
     }
 
-    fn remove_job(&mut self, record: &Record) {
+    fn remove_job(&mut self, record: &Record) -> Option<Effect> {
         let number = stored::number(&record.key);
-        let Some(entry) = self.jobs.remove(&number) else {
-            return;
-        };
+        let entry = self.jobs.remove(&number)?;
         self.end_timers(number, &entry);
         self.change_queue(&entry.queue, |queue| {
             queue.bytes -= record.value.len() as u64;
             queue.remove(number, &entry);
         });
+        Some(Effect::Removed(number, entry.status))
     }
 
-    fn set_status(&mut self, number: JobNumber, status: Status, expires: LogTime) {
-        let Some(mut entry) = self.jobs.remove(&number) else {
-            return;
-        };
+    fn set_state(&mut self, number: JobNumber, state: &JobState) -> Option<Effect> {
+        let mut entry = self.jobs.remove(&number)?;
+        let (before, status) = (entry.status, Status::of(state));
         self.end_timers(number, &entry);
         let name = Arc::clone(&entry.queue);
         self.change_queue(&name, |queue| {
             queue.remove(number, &entry);
             entry.status = status;
-            if expires != 0 {
-                entry.extras.get_or_insert_default().expires = expires;
+            if state.expires_ms != 0 {
+                entry.extras.get_or_insert_default().expires = state.expires_ms;
+            }
+            if state.failures != 0 || state.deaths != 0 {
+                let extras = entry.extras.get_or_insert_default();
+                (extras.failures, extras.deaths) = (state.failures, state.deaths);
             }
             queue.insert(number, &entry);
         });
         self.set_timers(number, &entry);
         self.jobs.insert(number, entry);
+        let has_ended = before.is_claimed() && !status.is_claimed() || !status.is_live();
+        has_ended.then_some(Effect::Changed(number))
     }
 
     fn set_timers(&mut self, number: JobNumber, entry: &Entry) {
@@ -246,12 +274,29 @@ impl Index {
         }
     }
 
+    fn add_schedule(&mut self, name: String, schedule: &JobSchedule) {
+        let (is_short, waits_for_more) = match schedule.horizon() {
+            Horizon::Unknown => (true, false),
+            Horizon::More => (schedule.dates.len() < DATES_MIN, schedule.dates.len() == 1),
+            Horizon::End => (false, false),
+        };
+        if is_short {
+            self.short_schedules.insert(name.clone());
+        }
+        self.reached.insert((schedule.reached_ms, name.clone()));
+        let next = schedule.dates.first().filter(|_| !waits_for_more);
+        self.dates
+            .extend(next.map(|date| (*date, Dated::Schedule(name))));
+    }
+
     fn remove_schedule(&mut self, record: &Record) {
         let Some(name) = stored::name_behind(SCHEDULES, &record.key) else {
             return;
         };
         self.short_schedules.remove(&name);
-        if let Some(date) = stored::schedule(record).dates.first() {
+        let schedule = stored::schedule(record);
+        self.reached.remove(&(schedule.reached_ms, name.clone()));
+        if let Some(date) = schedule.dates.first() {
             self.dates.remove(&(*date, Dated::Schedule(name)));
         }
     }
@@ -269,8 +314,10 @@ impl Index {
             self.queues.insert(name.into(), QueueIndex::default());
         }
         let queue = self.queues.get_mut(name).expect("it was made");
+        let was_idle = queue.idle_since();
         change(queue);
-        let is_matched = queue.is_matched();
+        let (is_idle, is_matched) = (queue.idle_since(), queue.is_matched());
+        let is_gone = queue.is_unused() && is_idle.is_none();
         if is_matched != queue.was_matched {
             queue.was_matched = is_matched;
             let name = self.name_of(name);
@@ -279,7 +326,14 @@ impl Index {
                 false => self.matched.remove(&name),
             };
         }
-        if self.queues[name].is_unused() {
+        if was_idle != is_idle {
+            let name = self.name_of(name);
+            if let Some(since) = was_idle {
+                self.idle.remove(&(since, Arc::clone(&name)));
+            }
+            self.idle.extend(is_idle.map(|since| (since, name)));
+        }
+        if is_gone {
             self.queues.remove(name);
         }
     }
@@ -304,8 +358,25 @@ impl Index {
         self.tagged.get(&tag).copied()
     }
 
-    pub(super) fn short_schedules(&self) -> impl Iterator<Item = &str> {
-        self.short_schedules.iter().map(String::as_str)
+    /// The schedules after this name that need more dates.
+    pub(super) fn short_schedules(&self, after: &str) -> impl Iterator<Item = &str> {
+        let behind = (Bound::Excluded(after), Bound::Unbounded);
+        self.short_schedules
+            .range::<str, _>(behind)
+            .map(String::as_str)
+    }
+
+    /// The schedules that have reached a later date than this one.
+    pub(super) fn schedules_ahead_of(&self, date_ms: u64) -> impl Iterator<Item = &str> {
+        let ahead = self
+            .reached
+            .range((date_ms.saturating_add(1), String::new())..);
+        ahead.map(|(_, name)| name.as_str())
+    }
+
+    /// The queues of which only the totals are left, the longest unused first.
+    pub(super) fn idle_queues(&self) -> impl ExactSizeIterator<Item = &str> {
+        self.idle.iter().map(|(_, name)| &**name)
     }
 
     /// All queues after this name, in order of name.
@@ -323,6 +394,19 @@ impl Index {
     pub(super) fn settings(&self, name: &str) -> Queue {
         let settings = self.queues.get(name).and_then(|queue| queue.settings);
         settings.unwrap_or_default()
+    }
+
+    pub(super) fn policy(&self, name: &str) -> QueuePolicy {
+        self.queues
+            .get(name)
+            .map(QueueIndex::policy)
+            .unwrap_or_default()
+    }
+
+    pub(super) fn failures_and_deaths(&self, number: JobNumber) -> (u64, u64) {
+        self.jobs
+            .get(&number)
+            .map_or((0, 0), Entry::failures_and_deaths)
     }
 
     pub(super) fn find(&self, number: JobNumber) -> Option<(&str, Status)> {
@@ -347,4 +431,9 @@ impl Index {
         let expires = self.jobs.get(&number).map_or(0, Entry::expires);
         expires != 0 && expires <= now
     }
+}
+
+fn result_timer(record: &Record) -> (LogTime, Timer) {
+    let number = stored::number(&record.key);
+    (stored::finished(record).until_ms, Timer::Result(number))
 }

@@ -11,7 +11,7 @@ use conclave_core::{
     ids::{LogTime, Revision},
     limits,
 };
-use conclave_proto::internal::Queue;
+use conclave_proto::internal::{Queue, QueuePolicy};
 
 use super::{
     index::JobNumber,
@@ -38,6 +38,8 @@ pub(super) struct Extras {
     pub(super) key: String,
     /// The job dies if it still waits at this log time.
     pub(super) expires: LogTime,
+    pub(super) failures: u32,
+    pub(super) deaths: u32,
 }
 
 impl Entry {
@@ -52,6 +54,11 @@ impl Entry {
     /// When the job dies if it still waits then; 0: never.
     pub(super) fn expires(&self) -> LogTime {
         self.extras.as_ref().map_or(0, |extras| extras.expires)
+    }
+
+    pub(super) fn failures_and_deaths(&self) -> (u64, u64) {
+        let extras = self.extras.as_ref();
+        extras.map_or((0, 0), |it| (it.failures.into(), it.deaths.into()))
     }
 
     /// When the status of the job changes by itself.
@@ -75,6 +82,7 @@ pub(super) struct QueueIndex {
     /// Which job has which key. Dead jobs have none.
     keys: BTreeMap<String, JobNumber>,
     dead: BTreeSet<JobNumber>,
+    retrying: BTreeSet<JobNumber>,
     pub(super) waits: BTreeSet<Revision>,
     counts: Counts,
     /// The size of the records of all jobs.
@@ -83,6 +91,11 @@ pub(super) struct QueueIndex {
     pub(super) rests: bool,
     /// The last result of `is_matched`, which says whether the queue is in `Index::matched`.
     pub(super) was_matched: bool,
+    /// The sums over the jobs that it has.
+    pub(super) failures: u64,
+    pub(super) deaths: u64,
+    /// When its record of totals last changed, if it has one.
+    pub(super) totals_revision: Option<Revision>,
 }
 
 /// The live jobs of a group in the order in which they were put. Ready ones have their priority.
@@ -105,6 +118,12 @@ impl QueueIndex {
     pub(super) fn insert(&mut self, number: JobNumber, entry: &Entry) {
         *self.counts.of(entry.status) += 1;
         self.jobs.insert(number);
+        let (failures, deaths) = entry.failures_and_deaths();
+        self.failures += failures;
+        self.deaths += deaths;
+        if entry.status.is_retrying() {
+            self.retrying.insert(number);
+        }
         if entry.status.is_dead() {
             self.dead.insert(number);
             return;
@@ -137,6 +156,12 @@ impl QueueIndex {
     pub(super) fn remove(&mut self, number: JobNumber, entry: &Entry) {
         *self.counts.of(entry.status) -= 1;
         self.jobs.remove(&number);
+        let (failures, deaths) = entry.failures_and_deaths();
+        self.failures -= failures;
+        self.deaths -= deaths;
+        if entry.status.is_retrying() {
+            self.retrying.remove(&number);
+        }
         if entry.status.is_dead() {
             self.dead.remove(&number);
             return;
@@ -180,7 +205,31 @@ impl QueueIndex {
 
     /// Whether there are ready jobs for waiting requests.
     pub(super) fn is_owed(&self) -> bool {
-        !self.ready.is_empty() && !self.waits.is_empty() && !self.is_paused()
+        !self.ready.is_empty()
+            && !self.waits.is_empty()
+            && !self.is_paused()
+            && self.free_claims() > 0
+    }
+
+    /// How many more claims the concurrency limit allows.
+    pub(super) fn free_claims(&self) -> usize {
+        let max = self.policy().concurrency_max() as usize;
+        #[cfg(feature = "plants")]
+        let max = max * (1 + usize::from(conclave_core::plant::is("double-the-concurrency")));
+        match max {
+            0 => usize::MAX,
+            max => max.saturating_sub(self.counts.claimed),
+        }
+    }
+
+    pub(super) fn policy(&self) -> QueuePolicy {
+        let policy = self.settings.as_ref().and_then(|settings| settings.policy);
+        policy.unwrap_or_default()
+    }
+
+    /// When its totals last changed, if nothing else is left of it.
+    pub(super) fn idle_since(&self) -> Option<Revision> {
+        self.totals_revision.filter(|_| self.is_unused())
     }
 
     pub(super) fn is_unused(&self) -> bool {
@@ -194,6 +243,11 @@ impl QueueIndex {
     /// The jobs that can be claimed now, in order.
     pub(super) fn ready(&self) -> impl Iterator<Item = JobNumber> {
         self.ready.iter().map(|(_, number)| *number)
+    }
+
+    /// The jobs that wait for their next attempt, in order of number.
+    pub(super) fn retrying(&self) -> impl Iterator<Item = JobNumber> {
+        self.retrying.iter().copied()
     }
 
     pub(super) fn with_key(&self, key: &str) -> Option<JobNumber> {

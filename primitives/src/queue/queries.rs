@@ -8,16 +8,17 @@ use conclave_core::{
     machine::View,
     page::Page,
 };
-use conclave_proto::internal::{Job, JobSchedule, Queue, job_state::State};
+use conclave_proto::internal::{FinishedJob, Job, JobSchedule, Queue, job_state::State};
 use prost::Message as _;
 
 use super::{
-    claims,
-    commands::{self, or},
     index::{Index, JobNumber},
     one::QueueIndex,
+    rate::Bucket,
+    settings::{in_force, with_defaults},
     status::{Counts, Status},
     stored,
+    totals::Totals,
 };
 use crate::permissions::Kind;
 
@@ -33,7 +34,7 @@ pub enum Query {
         /// At most this many; 0 means `limits::LIST_QUEUES_MAX`, which is also the maximum.
         limit: usize,
     },
-    /// Jobs by their numbers.
+    /// Jobs by their numbers, including finished ones that are kept.
     Numbers(Vec<JobNumber>),
     /// Jobs of a queue.
     Jobs {
@@ -53,8 +54,15 @@ pub enum Query {
         /// At most this many; 0 means `limits::LIST_QUEUES_MAX`, which is also the maximum.
         limit: usize,
     },
-    /// Schedules that need more dates.
-    ShortSchedules,
+    /// One schedule, if it exists.
+    Schedule(String),
+    /// Schedules that need more dates, in order of name.
+    ShortSchedules {
+        /// Only those after this name.
+        after: String,
+    },
+    /// Some of the schedules that are ahead of the cluster's date, which an operator has set back.
+    SchedulesAhead,
 }
 
 /// Some jobs of a queue.
@@ -62,6 +70,8 @@ pub enum Query {
 pub enum Which {
     /// Those that can be claimed now, in the order in which they will be.
     Next,
+    /// Those, and then the ones that wait for their next attempt.
+    NextAndRetrying,
     /// All after this number, in order.
     All(JobNumber),
     /// The dead ones after this number, in order.
@@ -107,6 +117,14 @@ pub struct QueueInfo {
     pub oldest_ready_ms: Option<u64>,
     /// All settings, with defaults for those that nobody has set.
     pub settings: Queue,
+    /// What has happened in it.
+    pub totals: Totals,
+    /// Whether only its totals are left: it has no jobs, settings or waiting requests.
+    pub is_idle: bool,
+    /// Whether the concurrency limit keeps ready jobs from being claimed.
+    pub at_concurrency_limit: bool,
+    /// Whether the rate limit does.
+    pub at_rate_limit: bool,
 }
 
 /// The state of a job.
@@ -134,6 +152,8 @@ pub struct JobInfo {
     pub body_bytes: usize,
     /// Whether it is ready but has to wait for others of its group.
     pub is_blocked: bool,
+    /// How it finished, if it is kept and was asked for by its number.
+    pub finished: Option<FinishedJob>,
 }
 
 pub(super) fn answer(index: &Index, view: View<'_>, query: Query) -> QueryResult {
@@ -164,7 +184,9 @@ pub(super) fn answer(index: &Index, view: View<'_>, query: Query) -> QueryResult
         Query::Numbers(numbers) => QueryResult::Jobs {
             jobs: numbers
                 .into_iter()
-                .filter_map(|number| job_info(index, view, number))
+                .filter_map(|number| {
+                    finished_info(view, number).or_else(|| job_info(index, view, number))
+                })
                 .collect(),
             more: false,
         },
@@ -181,10 +203,10 @@ pub(super) fn answer(index: &Index, view: View<'_>, query: Query) -> QueryResult
             let range = KeyRange::new(behind.into(), end);
             schedules(view, view.records.range(&range), limit)
         }
-        Query::ShortSchedules => {
-            let keys = index.short_schedules().map(stored::schedule_key);
-            let short = keys.filter_map(|key| view.records.get(&key));
-            schedules(view, short, limits::LIST_QUEUES_MAX)
+        Query::Schedule(name) => named_schedules(view, [&name[..]].into_iter()),
+        Query::ShortSchedules { after } => named_schedules(view, index.short_schedules(&after)),
+        Query::SchedulesAhead => {
+            named_schedules(view, index.schedules_ahead_of(view.system.date_ms()))
         }
     }
 }
@@ -194,13 +216,23 @@ fn queue_info(view: View<'_>, name: &str, queue: &QueueIndex) -> QueueInfo {
         let job = view.records.get(&stored::job_key(number));
         job.map(|job| view.now.saturating_sub(stored::job(job).put_ms))
     };
+    let counts = queue.counts();
+    let has_work = counts.ready > 0 && !queue.is_paused();
+    let is_empty = |bucket: Bucket| queue.rests || bucket.tokens(view, name) == 0;
     QueueInfo {
         name: name.to_owned(),
-        counts: queue.counts(),
+        counts,
+        totals: Totals::of(view, name, queue),
+        is_idle: queue.is_unused(),
+        at_concurrency_limit: has_work && queue.free_claims() == 0,
+        at_rate_limit: has_work && Bucket::of(queue.policy()).is_some_and(is_empty),
         bytes: queue.bytes,
         waits: queue.waits.len(),
         oldest_ready_ms: queue.oldest_ready().and_then(age_ms),
-        settings: in_force(queue.settings.unwrap_or_default()),
+        settings: in_force(
+            queue.settings.unwrap_or_default(),
+            view.system.apply_version(),
+        ),
     }
 }
 
@@ -216,6 +248,7 @@ fn jobs(
     let numbers: Box<dyn Iterator<Item = JobNumber>> = match (index.queue(queue), which) {
         (None, _) => Box::new(std::iter::empty()),
         (Some(queue), Which::Next) => Box::new(queue.ready()),
+        (Some(queue), Which::NextAndRetrying) => Box::new(queue.ready().chain(queue.retrying())),
         (Some(queue), Which::All(after)) => Box::new(queue.jobs_after(after, false)),
         (Some(queue), Which::Dead(after)) => Box::new(queue.jobs_after(after, true)),
     };
@@ -235,8 +268,9 @@ fn jobs(
 }
 
 fn job_info(index: &Index, view: View<'_>, number: JobNumber) -> Option<JobInfo> {
-    let (_, status) = index.find(number)?;
+    let (queue, status) = index.find(number)?;
     let job = stored::job(view.records.get(&stored::job_key(number))?);
+    let job = with_defaults(job, index.policy(queue));
     let record = view.records.get(&stored::state_key(number));
     let state = record.map(stored::state).unwrap_or_default();
     let token = match &state.state {
@@ -258,11 +292,41 @@ fn job_info(index: &Index, view: View<'_>, number: JobNumber) -> Option<JobInfo>
         is_blocked: index.is_blocked(number),
         body_bytes: job.body.len(),
         job,
+        finished: None,
+    })
+}
+
+fn finished_info(view: View<'_>, number: JobNumber) -> Option<JobInfo> {
+    let finished = stored::finished(view.records.get(&stored::result_key(number))?);
+    let status = Status::Done(finished.until_ms);
+    // What is left of a job whose key is kept.
+    let rest = view.records.get(&stored::job_key(number)).map(stored::job);
+    Some(JobInfo {
+        number,
+        status,
+        token: 0,
+        session: None,
+        age_ms: view.now.saturating_sub(finished.put_ms),
+        left_ms: left_ms(status, view.now),
+        attempts: finished.attempts,
+        error: String::new(),
+        is_blocked: false,
+        body_bytes: 0,
+        job: Job {
+            queue: finished.queue.clone(),
+            ..rest.unwrap_or_default()
+        },
+        finished: Some(finished),
     })
 }
 
 fn left_ms(status: Status, now: LogTime) -> Option<u64> {
     status.end().map(|end| end.saturating_sub(now))
+}
+
+fn named_schedules<'a>(view: View<'_>, names: impl Iterator<Item = &'a str>) -> QueryResult {
+    let records = names.filter_map(|name| view.records.get(&stored::schedule_key(name)));
+    schedules(view, records, limits::LIST_QUEUES_MAX)
 }
 
 fn schedules<'a>(
@@ -280,23 +344,6 @@ fn schedules<'a>(
         next: page.next.and_then(name),
         skipped: page.skipped,
         date_ms: view.system.date_ms(),
-    }
-}
-
-/// The settings with defaults for those that nobody has set.
-fn in_force(settings: Queue) -> Queue {
-    let attempts_max = match settings.attempts_max() {
-        0 => claims::ATTEMPTS_MAX,
-        attempts_max => attempts_max,
-    };
-    Queue {
-        attempts_max: Some(attempts_max),
-        backoff_ms: Some(or(settings.backoff_ms(), claims::BACKOFF_MS)),
-        jobs_max: Some(or(settings.jobs_max(), commands::JOBS_MAX)),
-        paused: Some(settings.paused()),
-        bytes_max: Some(settings.bytes_max()),
-        waiting_ms_max: Some(settings.waiting_ms_max()),
-        dead_ms_max: Some(settings.dead_ms_max()),
     }
 }
 

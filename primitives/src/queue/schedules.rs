@@ -3,12 +3,13 @@
 //! The dates come from the leader's server. Members must not work out a cron line in a time zone
 //! while they apply, since they may know different rules for that zone.
 
-use conclave_proto::internal::{JobSchedule, QueueDates, QueueSchedule};
+use bytes::Bytes;
+use conclave_proto::internal::{Horizon, JobSchedule, QueueDates, QueueSchedule};
 use prost::Message as _;
 
 use super::{
     Rejection,
-    commands::{Commands, Growth},
+    commands::{Commands, Growth, or},
     index::Dated,
     stored,
 };
@@ -27,17 +28,35 @@ impl Commands<'_, '_> {
         };
         let queue = schedule.job.as_ref().map_or("", |job| &job.queue);
         validate_name(queue).map_err(Rejection::Invalid)?;
-        let schedule = JobSchedule {
-            dates: Vec::new(),
-            known_ms: self.context.date_ms(),
-            ..schedule
+        let date_ms = self.context.date_ms();
+        let before = self.context.records.get(&key).map(stored::schedule);
+        let schedule = match before {
+            _ if !self.has_policies() => JobSchedule {
+                dates: Vec::new(),
+                known_ms: date_ms,
+                cron_as_written: String::new(),
+                ..schedule
+            },
+            #[cfg(feature = "plants")]
+            _ if conclave_core::plant::is("reset-the-schedule") => begun(schedule, date_ms),
+            Some(before) if has_same_rule(&before, &schedule) => {
+                if (&before.job, before.skips_missed) == (&schedule.job, schedule.skips_missed) {
+                    return Ok(());
+                }
+                JobSchedule {
+                    job: schedule.job,
+                    skips_missed: schedule.skips_missed,
+                    ..before
+                }
+            }
+            _ => begun(schedule, date_ms),
         };
-        let value = schedule.encode_to_vec().into();
-        self.context.records.put(key, value, None);
+        self.write_schedule(key, &schedule);
         Ok(())
     }
 
     /// Adds dates to a schedule, unless another command has changed it since these were worked out.
+    /// If the cluster's date was set back, it rewinds the schedule instead.
     pub(super) fn dates(&mut self, dates: QueueDates) {
         let key = stored::schedule_key(&dates.name);
         let Some(record) = self.context.records.get(&key) else {
@@ -47,40 +66,114 @@ impl Commands<'_, '_> {
         if schedule.known_ms != dates.known_ms || !dates.dates.is_sorted() {
             return;
         }
+        if self.has_policies() {
+            // A schedule has a bounded number of dates.
+            self.context.gives_back();
+        }
+        if schedule.reached_ms > self.context.date_ms() {
+            let schedule = rewound(schedule, self.context.date_ms());
+            return self.write_schedule(key, &schedule);
+        }
+        schedule.horizon = dates.horizon;
         for date in dates.dates {
             if date > schedule.known_ms && schedule.dates.len() < DATES_MAX {
                 schedule.known_ms = date;
                 schedule.dates.push(date);
+            } else if date > schedule.known_ms && schedule.horizon() == Horizon::End {
+                schedule.set_horizon(Horizon::More);
             }
         }
-        let value = schedule.encode_to_vec().into();
-        self.context.records.put(key, value, None);
+        self.write_schedule(key, &schedule);
     }
 
     /// The date of a job or schedule has come.
     pub(super) fn dated(&mut self, dated: &Dated) {
         match dated {
             Dated::Job(number) => self.end_of_time(*number),
-            Dated::Schedule(name) => self.put_scheduled(name),
+            Dated::Schedule(name) => self.reach_date(name),
         }
     }
 
-    fn put_scheduled(&mut self, name: &str) {
+    fn reach_date(&mut self, name: &str) {
         let key = stored::schedule_key(name);
         let record = self.context.records.get(&key).expect("it has a date");
         let mut schedule = stored::schedule(record);
-        schedule.dates.remove(0);
+        let date = schedule.dates.remove(0);
         let next = schedule.dates.first();
         let is_missed = next.is_some_and(|next| *next <= self.context.date_ms());
-        let value = schedule.encode_to_vec().into();
-        self.context.records.put(key, value, None);
-        if is_missed && schedule.skips_missed {
+        let is_had = date != 0 && (schedule.had_from_ms..=schedule.had_to_ms).contains(&date);
+        let is_skipped = is_had || is_missed && schedule.skips_missed;
+        let job = Vec::from_iter(schedule.job.clone().filter(|_| !is_skipped));
+        if !self.has_policies() {
+            self.write_schedule(key, &schedule);
+            let put = self.put_all(job, &mut Growth::unlimited());
+            debug_assert!(put.is_ok(), "the name of its queue is valid");
             return;
         }
-        // The limits of the queue do not count, so that a full queue misses no date. If one job at
-        // a time is enough, the schedule's job can have a key.
-        let job = schedule.job.into_iter().collect();
-        let put = self.put_all(job, &mut Growth::unlimited());
-        debug_assert!(put.is_ok(), "the name of its queue is valid");
+        #[cfg(feature = "plants")]
+        if conclave_core::plant::is("put-a-date-twice") {
+            self.put_all(job.clone(), &mut Growth::scheduled(date)).ok();
+        }
+        // A timer cannot be rolled back, so this must fail before it writes. A single job does,
+        // unless the reason is space.
+        let overflows = !job.is_empty()
+            && (self.is_short_of_space()
+                || self.put_all(job, &mut Growth::scheduled(date)).is_err());
+        schedule.overflows += u64::from(overflows);
+        schedule.reached_ms = date;
+        schedule.run_from_ms = match is_missed {
+            true => 0,
+            false => or(schedule.run_from_ms, date),
+        };
+        self.write_schedule(key, &schedule);
+    }
+
+    fn write_schedule(&mut self, key: Bytes, schedule: &JobSchedule) {
+        let value = schedule.encode_to_vec().into();
+        self.context.records.put(key, value, None);
+    }
+}
+
+/// The cron line of a schedule as its user wrote it.
+pub fn cron_as_written(schedule: &JobSchedule) -> &str {
+    or(&schedule.cron_as_written[..], &schedule.cron)
+}
+
+/// Whether a declaration has the rule of a stored schedule, which then keeps its meaning and dates.
+pub fn has_same_rule(stored: &JobSchedule, declared: &JobSchedule) -> bool {
+    let fields = |schedule| cron_as_written(schedule).split_whitespace();
+    let zone = |schedule: &JobSchedule| or(schedule.zone.trim(), "UTC").to_uppercase();
+    (fields(stored).eq(fields(declared)) || stored.cron == declared.cron)
+        && (zone(stored), stored.every_ms) == (zone(declared), declared.every_ms)
+}
+
+fn begun(schedule: JobSchedule, date_ms: u64) -> JobSchedule {
+    JobSchedule {
+        dates: Vec::new(),
+        known_ms: date_ms,
+        reached_ms: date_ms,
+        ..schedule
+    }
+}
+
+/// The schedule as it continues from an earlier date. An interval keeps its phase.
+fn rewound(schedule: JobSchedule, date_ms: u64) -> JobSchedule {
+    let ahead_ms = schedule.known_ms.saturating_sub(date_ms);
+    let back_ms = ahead_ms.checked_next_multiple_of(schedule.every_ms);
+    let (had_from_ms, had_to_ms) = match schedule.run_from_ms {
+        0 => (schedule.had_from_ms, schedule.had_to_ms),
+        from_ms => (from_ms, schedule.reached_ms),
+    };
+    JobSchedule {
+        dates: Vec::new(),
+        known_ms: schedule
+            .known_ms
+            .saturating_sub(back_ms.unwrap_or(ahead_ms)),
+        horizon: Horizon::Unknown.into(),
+        reached_ms: date_ms,
+        run_from_ms: 0,
+        had_from_ms,
+        had_to_ms,
+        ..schedule
     }
 }

@@ -18,7 +18,7 @@ pub enum Status {
     Claimed(LogTime),
     /// It has failed too often, or waited too long. It is deleted at this log time; 0: never.
     Dead(LogTime),
-    /// It is done, but its key is kept until this log time.
+    /// It is done or cancelled, but its key or result is kept until this log time.
     Done(LogTime),
 }
 
@@ -82,7 +82,10 @@ impl Status {
             None | Some(State::WaitsUntilMs(0)) => Self::Ready,
             Some(State::WaitsUntilMs(until)) if state.attempts > 0 => Self::Retrying(*until),
             Some(State::WaitsUntilMs(until)) => Self::Delayed(*until),
-            Some(State::Claimed(claimed)) => Self::Claimed(claimed.until_ms),
+            Some(State::Claimed(claimed)) => {
+                let ends = [claimed.until_ms, claimed.deadline_ms].into_iter();
+                Self::Claimed(ends.filter(|end| *end != 0).min().unwrap_or(0))
+            }
             Some(State::Dead(dead)) => Self::Dead(dead.until_ms),
             Some(State::DueMs(due)) => Self::Due(*due),
             Some(State::DoneUntilMs(until)) => Self::Done(*until),
@@ -111,6 +114,10 @@ impl Status {
 
     pub(super) fn is_claimed(self) -> bool {
         matches!(self, Self::Claimed(_))
+    }
+
+    pub(super) fn is_retrying(self) -> bool {
+        matches!(self, Self::Retrying(_))
     }
 
     pub(super) fn is_dead(self) -> bool {

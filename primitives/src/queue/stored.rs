@@ -8,6 +8,9 @@
 //! | `job-wait/REVISION` | a request that waits for jobs, bound to its session |
 //! | `job-rest/NAME` | the log time until which a queue hands over no jobs |
 //! | `job-schedule/NAME` | a job that is put at several dates |
+//! | `job-rate/NAME` | when the token bucket of a queue is full again, in nanoseconds of log time |
+//! | `job-totals/NAME` | counts of what has left a queue |
+//! | `job-result/NUMBER` | a finished job that is kept, with its result |
 //! | `job-number` | the newest number of all jobs |
 //!
 //! Numbers, revisions and times are 8 bytes, big-endian.
@@ -18,7 +21,8 @@ use conclave_core::{
     keyspace::Record,
 };
 use conclave_proto::internal::{
-    Job, JobNumber, JobSchedule, JobState, JobWaiter, Queue, job_state::State,
+    FinishedJob, Job, JobNumber, JobSchedule, JobState, JobWaiter, Queue, QueueTotals,
+    job_state::State,
 };
 use prost::Message;
 
@@ -32,6 +36,9 @@ pub(super) const RESTS: &[u8] = b"job-rest/";
 pub(super) const SCHEDULES: &[u8] = b"job-schedule/";
 /// The first key after all schedules.
 pub(super) const BEHIND_SCHEDULES: &[u8] = b"job-schedule0";
+const RATES: &[u8] = b"job-rate/";
+pub(super) const TOTALS: &[u8] = b"job-totals/";
+pub(super) const RESULTS: &[u8] = b"job-result/";
 pub(super) const NEWEST: &[u8] = b"job-number";
 
 pub(super) fn queue_key(name: &str) -> Bytes {
@@ -56,6 +63,18 @@ pub(super) fn rest_key(queue: &str) -> Bytes {
 
 pub(super) fn schedule_key(name: &str) -> Bytes {
     [SCHEDULES, name.as_bytes()].concat().into()
+}
+
+pub(super) fn rate_key(queue: &str) -> Bytes {
+    [RATES, queue.as_bytes()].concat().into()
+}
+
+pub(super) fn totals_key(queue: &str) -> Bytes {
+    [TOTALS, queue.as_bytes()].concat().into()
+}
+
+pub(super) fn result_key(number: u64) -> Bytes {
+    [RESULTS, &number.to_be_bytes()].concat().into()
 }
 
 /// The number at the end of a key.
@@ -93,6 +112,14 @@ pub(super) fn schedule(record: &Record) -> JobSchedule {
     decoded(record)
 }
 
+pub(super) fn totals(record: &Record) -> QueueTotals {
+    decoded(record)
+}
+
+pub(super) fn finished(record: &Record) -> FinishedJob {
+    decoded(record)
+}
+
 pub(super) fn newest(record: &Record) -> u64 {
     decoded::<JobNumber>(record).newest
 }
@@ -117,7 +144,11 @@ pub(crate) fn is_well_formed(record: &Record) -> bool {
         JobSchedule::decode(value).is_ok_and(|it| it.job.is_some_and(|job| is_name(&job.queue)))
     } else if named(QUEUES) {
         Queue::decode(value).is_ok()
-    } else if named(RESTS) {
+    } else if numbered(RESULTS) {
+        FinishedJob::decode(value).is_ok()
+    } else if named(TOTALS) {
+        QueueTotals::decode(value).is_ok()
+    } else if named(RESTS) || named(RATES) {
         value.len() == 8
     } else {
         key == NEWEST && JobNumber::decode(value).is_ok()

@@ -12,6 +12,8 @@ mod counters;
 mod elections;
 mod harness;
 mod model;
+mod policies;
 mod queues;
 mod replay;
+mod schedules;
 mod scripts;

@@ -1,10 +1,12 @@
-//! Queues against a naive model: one list of jobs, and one of who waits.
+//! Queues against a naive model: one list of jobs, and one of who waits. The second queue has a
+//! policy, if the apply version allows that.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use bytes::Bytes;
 use conclave_core::{
     ids::SessionId,
+    limits,
     machine::{Outcome, WaiterId},
     replica::AnswerBody,
     session::EndReason,
@@ -12,12 +14,12 @@ use conclave_core::{
 };
 use conclave_primitives::{
     self as primitives, Primitives,
-    queue::{JobNumber, Rejection, Reply},
+    queue::{JobNumber, Rejection, Reply, Totals},
 };
 use conclave_proto::internal::{
-    CloseSession, JobClaim, JobExtension, JobNack, NewJob, Queue, QueueCommand, QueueConfigure,
-    QueueDelete, QueueFinish, QueuePurge, QueuePut, QueueRedrive, QueueReschedule, QueueTake,
-    Request, command::Body, queue_command::Command,
+    CloseSession, JobClaim, JobExtension, JobNack, JobResult, JobSnooze, NewJob, Queue,
+    QueueCommand, QueueConfigure, QueueDelete, QueueFinish, QueuePolicy, QueuePurge, QueuePut,
+    QueueRedrive, QueueReschedule, QueueTake, Request, command::Body, queue_command::Command,
 };
 use proptest::prelude::*;
 
@@ -31,6 +33,12 @@ const JOBS_MAX: usize = 8;
 const WAITING_MS_MAX: u64 = 60;
 const DEAD_MS_MAX: u64 = 25;
 const KEY_KEPT_MS: u64 = 9;
+const CONCURRENCY_MAX: usize = 3;
+/// The time in which the bucket gains a token.
+const TOKEN_MS: u64 = 4;
+const BURST_MAX: u64 = 2;
+const ATTEMPT_TIMEOUT_MS: u64 = 16;
+const RESULT_KEPT_MS: u64 = 12;
 
 #[derive(Clone, Debug)]
 enum Action {
@@ -53,7 +61,8 @@ enum Action {
         claimed: bool,
     },
     Redrive,
-    Delete(JobNumber),
+    /// Whether a claimed job goes, too.
+    Delete(JobNumber, bool),
     Purge {
         dead_only: bool,
         whole: bool,
@@ -70,6 +79,7 @@ enum End {
     Hopeless,
     Extended(u64),
     Released,
+    Snoozed(u64),
 }
 
 /// A job to be put; 0: no group, no key.
@@ -93,6 +103,7 @@ enum Status {
     Claimed {
         token: u64,
         until: Option<u64>,
+        deadline: Option<u64>,
         session: SessionId,
     },
     /// Until it is deleted.
@@ -110,6 +121,14 @@ struct Job {
     status: Status,
     /// Dead if it still waits then.
     expires: u64,
+}
+
+/// What has become of jobs.
+#[derive(Clone, Debug, Default)]
+struct History {
+    totals: BTreeMap<&'static str, Totals>,
+    /// Finished jobs with when they go, and their results; `None` if they were cancelled.
+    kept: BTreeMap<JobNumber, (u64, Option<Bytes>)>,
 }
 
 #[derive(Clone, Debug)]
@@ -136,11 +155,17 @@ struct World {
     paused: BTreeMap<&'static str, bool>,
     /// Every claim that there ever was.
     claims: Vec<JobClaim>,
+    has_policies: bool,
+    history: History,
+    /// What the bucket holds, in milliseconds of refill.
+    bucket_ms: u64,
+    /// Until when the limited queue hands over nothing.
+    rests: Option<u64>,
 }
 
 impl World {
-    fn new() -> Self {
-        let mut driver = Driver::new();
+    fn new(version: u32) -> Self {
+        let mut driver = Driver::at_version(version);
         let open = |_| driver.open("s", Bytes::new()).unwrap();
         let mut world = Self {
             sessions: (0..SESSIONS).map(open).collect(),
@@ -151,6 +176,10 @@ impl World {
             waits: Vec::new(),
             paused: QUEUES.map(|queue| (queue, false)).into(),
             claims: Vec::new(),
+            has_policies: version >= 5,
+            history: History::default(),
+            bucket_ms: BURST_MAX * TOKEN_MS,
+            rests: None,
         };
         for queue in QUEUES {
             world.pause(queue, 0, false);
@@ -184,20 +213,116 @@ impl World {
                 claimed,
             } => self.reschedule(session, *number, *delay_ms, *claimed),
             Action::Redrive => self.redrive(queue, session),
-            Action::Delete(number) => {
-                let numbers = vec![*number];
-                let delete = Command::Delete(QueueDelete { numbers });
+            Action::Delete(number, claimed) => {
+                let (numbers, claimed) = (vec![*number], *claimed && self.has_policies);
+                let delete = Command::Delete(QueueDelete { numbers, claimed });
                 let (outcome, applied) = self.run(session, delete);
-                let is_it = |job: &Job| job.number == *number && !job.is_claimed();
-                let deleted: Vec<_> = self.jobs.extract_if(.., |job| is_it(job)).collect();
-                let deleted = deleted.iter().map(|job| job.number).collect();
-                assert_eq!(done(outcome), Ok(deleted));
+                let is_it = |job: &Job| job.number == *number && (claimed || !job.is_claimed());
+                assert_eq!(done(outcome), Ok(self.cancel(true, is_it)));
                 self.assert_handed_over(applied, Vec::new());
             }
             Action::Purge { dead_only, whole } => self.purge(queue, session, *dead_only, *whole),
             Action::End(reason) => self.end_session(session, *reason),
             Action::Pass(ms) => self.pass(*ms),
         }
+        if self.has_policies {
+            self.assert_history();
+        }
+    }
+
+    fn assert_history(&mut self) {
+        for queue in QUEUES {
+            let totals = self.driver.queue_info(queue).unwrap().totals;
+            assert_eq!(totals, *self.totals(queue), "{queue}");
+        }
+        for number in 1..=self.newest {
+            let kept = self.driver.job(number).and_then(|job| job.finished);
+            let kept = kept.map(|it| (it.until_ms, (!it.cancelled).then_some(it.result)));
+            let expected = self
+                .history
+                .kept
+                .get(&number)
+                .filter(|it| it.0 > self.driver.now);
+            assert_eq!(kept.as_ref(), expected, "job {number}");
+        }
+    }
+
+    fn totals(&mut self, queue: &'static str) -> &mut Totals {
+        self.history.totals.entry(queue).or_default()
+    }
+
+    fn is_limited(&self, queue: &str) -> bool {
+        self.has_policies && queue == QUEUES[1]
+    }
+
+    fn keep(&mut self, queue: &str, number: JobNumber, result: Option<Bytes>) {
+        if self.is_limited(queue) {
+            let until = self.after(RESULT_KEPT_MS);
+            self.history.kept.insert(number, (until, result));
+        }
+    }
+
+    fn cancel(&mut self, may_keep: bool, is_it: impl Fn(&Job) -> bool) -> Vec<JobNumber> {
+        let deleted: Vec<_> = self.jobs.extract_if(.., |job| is_it(job)).collect();
+        for job in deleted
+            .iter()
+            .filter(|job| !job.is_dead() && !job.is_done())
+        {
+            self.totals(job.queue).cancelled += 1;
+            if job.is_claimed() {
+                let until = self.after(limits::CANCELLED_CLAIM_KEPT_MS);
+                self.history.kept.insert(job.number, (until, None));
+            } else if may_keep {
+                self.keep(job.queue, job.number, None);
+            }
+        }
+        deleted.iter().map(|job| job.number).collect()
+    }
+
+    /// How many jobs may be claimed, by the number of claims and by the rate.
+    fn allowed(&self, queue: &str) -> (usize, usize) {
+        if !self.is_limited(queue) {
+            return (usize::MAX, usize::MAX);
+        }
+        let claimed = self
+            .jobs
+            .iter()
+            .filter(|job| job.queue == queue && job.is_claimed());
+        (
+            CONCURRENCY_MAX - claimed.count(),
+            (self.bucket_ms / TOKEN_MS) as usize,
+        )
+    }
+
+    /// A claim has ended without a word.
+    fn lose(&mut self, at: usize) {
+        let Job {
+            number, attempts, ..
+        } = self.jobs[at];
+        let backoff = BACKOFF_MS << (attempts - 1);
+        let spread = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 54;
+        let delay_ms = match attempts {
+            1 => 0,
+            _ => backoff + backoff * spread / 1024,
+        };
+        self.fail(at, Some(delay_ms));
+    }
+
+    fn fail(&mut self, at: usize, delay_ms: Option<u64>) {
+        let Job {
+            queue, attempts, ..
+        } = self.jobs[at];
+        self.totals(queue).failed += 1;
+        let delay_ms = delay_ms.unwrap_or(BACKOFF_MS << (attempts - 1));
+        match attempts >= ATTEMPTS_MAX {
+            true => self.die(at),
+            false => self.jobs[at].status = Status::Waits(self.after(delay_ms)),
+        }
+    }
+
+    fn die(&mut self, at: usize) {
+        self.totals(self.jobs[at].queue).dead += 1;
+        self.jobs[at].status = Status::Dead(self.after(DEAD_MS_MAX));
     }
 
     fn redrive(&mut self, queue: &'static str, session: usize) {
@@ -228,12 +353,14 @@ impl World {
             let may = !job.is_claimed() && (!dead_only || job.is_dead());
             job.queue == queue && (whole || may)
         };
-        let before = self.jobs.len();
-        self.jobs.retain(|job| !is_purged(job));
-        let deleted = (before - self.jobs.len()) as u64;
+        let deleted = self.cancel(false, is_purged).len() as u64;
         assert_eq!(done(outcome), Ok(vec![deleted]));
         self.assert_handed_over(applied, Vec::new());
         if whole {
+            *self.totals(queue) = Totals::default();
+            if self.is_limited(queue) {
+                (self.bucket_ms, self.rests) = (BURST_MAX * TOKEN_MS, None);
+            }
             self.pause(queue, session, false);
         }
     }
@@ -314,6 +441,7 @@ impl World {
             });
             numbers.push(self.newest);
         }
+        self.totals(queue).put += self.newest - before.1;
         numbers.extend(known);
         Ok(numbers)
     }
@@ -350,7 +478,14 @@ impl World {
         token: u64,
     ) -> Vec<JobNumber> {
         let mut numbers = self.ready(queue);
-        numbers.truncate(max);
+        let (free, tokens) = self.allowed(queue);
+        numbers.truncate(max.min(free).min(tokens));
+        let deadline = self
+            .is_limited(queue)
+            .then(|| self.after(ATTEMPT_TIMEOUT_MS));
+        if self.is_limited(queue) {
+            self.bucket_ms -= numbers.len() as u64 * TOKEN_MS;
+        }
         let until = (timeout_ms != 0).then_some(self.driver.now + timeout_ms + 1);
         for job in &mut self.jobs {
             if numbers.contains(&job.number) {
@@ -358,6 +493,7 @@ impl World {
                 job.status = Status::Claimed {
                     token,
                     until,
+                    deadline,
                     session,
                 };
                 let number = job.number;
@@ -381,7 +517,8 @@ impl World {
             tag: 0,
         });
         let id = self.sessions[session];
-        let ready = !self.ready(queue).is_empty();
+        let (free, tokens) = self.allowed(queue);
+        let ready = !self.ready(queue).is_empty() && free.min(tokens) > 0;
         let (outcome, applied) = self.run(session, take);
         match outcome {
             Outcome::Waiting(place) => {
@@ -416,11 +553,24 @@ impl World {
         };
         let claim = self.claims[at];
         let of = Some(claim);
+        let end = match end {
+            End::Snoozed(_) if !self.has_policies => End::Released,
+            end => end,
+        };
         let mut finish = QueueFinish {
             jobs: self.schemas(queue, then),
             ..QueueFinish::default()
         };
         match end {
+            End::Done if self.has_policies => finish.results.push(JobResult {
+                claim: of,
+                result: result(claim.number),
+                dropped: false,
+            }),
+            End::Snoozed(delay_ms) => finish.snoozes.push(JobSnooze {
+                claim: of,
+                delay_ms,
+            }),
             End::Done => finish.acks.push(claim),
             End::Failed(delay_ms) => finish.nacks.push(JobNack {
                 claim: of,
@@ -451,11 +601,11 @@ impl World {
             None if then.is_empty() => Ok(vec![claim.number]),
             None => Err(Rejection::StaleClaims(vec![claim])),
             Some(at) => {
-                let before = self.jobs.clone();
+                let before = (self.jobs.clone(), self.history.clone());
                 self.end_claim(at, end);
                 let put = self.put(queue, then);
                 if put.is_err() {
-                    self.jobs = before;
+                    (self.jobs, self.history) = before;
                 }
                 put
             }
@@ -466,24 +616,31 @@ impl World {
 
     fn end_claim(&mut self, at: usize, end: End) {
         let now = self.driver.now;
+        let Job { queue, number, .. } = self.jobs[at];
         match end {
             End::Done => {
+                self.totals(queue).done += 1;
+                self.keep(queue, number, Some(result(number)));
                 let New { key, keeps_key, .. } = self.jobs[at].new;
                 match key != 0 && keeps_key {
                     true => self.jobs[at].status = Status::Done(self.after(KEY_KEPT_MS)),
                     false => drop(self.jobs.remove(at)),
                 }
             }
-            End::Failed(delay_ms) => fail(&mut self.jobs[at], delay_ms, now),
-            End::Hopeless => self.jobs[at].status = death(now),
+            End::Failed(delay_ms) => self.fail(at, delay_ms),
+            End::Hopeless => {
+                self.totals(queue).failed += 1;
+                self.die(at);
+            }
             End::Extended(timeout_ms) => {
                 if let Status::Claimed { until, .. } = &mut self.jobs[at].status {
                     *until = Some(now + timeout_ms + 1);
                 }
             }
-            End::Released => {
+            End::Released => self.end_claim(at, End::Snoozed(0)),
+            End::Snoozed(delay_ms) => {
                 self.jobs[at].attempts -= 1;
-                self.jobs[at].status = Status::Waits(0);
+                self.jobs[at].status = Status::Waits(self.after(delay_ms));
             }
         }
     }
@@ -499,6 +656,15 @@ impl World {
                 bytes_max: None,
                 waiting_ms_max: Some(WAITING_MS_MAX),
                 dead_ms_max: Some(DEAD_MS_MAX),
+                policy: self.is_limited(queue).then(|| QueuePolicy {
+                    attempt_timeout_ms: Some(ATTEMPT_TIMEOUT_MS),
+                    result_kept_ms: Some(RESULT_KEPT_MS),
+                    concurrency_max: Some(CONCURRENCY_MAX as u32),
+                    rate_max: Some(1),
+                    rate_period_ms: Some(TOKEN_MS),
+                    burst_max: Some(BURST_MAX as u32),
+                    ..QueuePolicy::default()
+                }),
             }),
         });
         let (outcome, applied) = self.run(session, configure);
@@ -516,9 +682,9 @@ impl World {
                 attachment: 0,
             })),
         };
-        for job in &mut self.jobs {
-            if matches!(job.status, Status::Claimed { session, .. } if session == id) {
-                lose(job, self.driver.now);
+        for at in 0..self.jobs.len() {
+            if matches!(self.jobs[at].status, Status::Claimed { session, .. } if session == id) {
+                self.lose(at);
             }
         }
         let why = Err(Rejection::SessionEnded(reason));
@@ -533,6 +699,7 @@ impl World {
     /// Whatever has a time, in order of time.
     fn pass(&mut self, ms: u64) {
         let applied = self.driver.pass(ms);
+        self.bucket_ms = (self.bucket_ms + ms).min(BURST_MAX * TOKEN_MS);
         let mut ended = Vec::new();
         let tokens = tokens(&applied);
         loop {
@@ -541,7 +708,9 @@ impl World {
                 let due = match job.status {
                     Status::Waits(0) => Some(job.expires),
                     Status::Waits(until) => Some(until.min(job.expires)),
-                    Status::Claimed { until, .. } => until,
+                    Status::Claimed {
+                        until, deadline, ..
+                    } => until.into_iter().chain(deadline).min(),
                     Status::Dead(until) | Status::Done(until) => Some(until),
                     Status::Due(_) => None,
                 };
@@ -558,13 +727,17 @@ impl World {
             let waits = self.waits.iter().enumerate();
             let waits = waits.filter_map(|(at, it)| Some((0, it.until?, 1, it.place.revision, at)));
             // What waits for a time goes before what waits for a date.
-            let all = times.chain(waits).chain(dated);
+            let all = times
+                .chain(waits)
+                .chain(dated)
+                .chain(self.rests.map(|until| (0, until, 2, 0, 0)));
             let first = all.filter(|(_, due, ..)| *due <= now).min();
             let Some((_, _, kind, _, at)) = first else {
                 break;
             };
             match kind {
                 0 => self.end_of_time(at),
+                2 => self.rests = None,
                 _ => ended.push((self.waits.remove(at).place, Ok(Vec::new()))),
             }
             ended.extend(self.hand_over(&tokens));
@@ -576,9 +749,14 @@ impl World {
         let now = self.driver.now;
         let job = &mut self.jobs[at];
         match job.status {
-            Status::Waits(_) if job.expires <= now => job.status = death(now),
+            Status::Waits(_) if job.expires <= now => self.die(at),
             Status::Waits(_) | Status::Due(_) => job.status = Status::Waits(0),
-            Status::Claimed { .. } => lose(job, now),
+            Status::Claimed {
+                until,
+                deadline: Some(deadline),
+                ..
+            } if until.is_none_or(|it| deadline <= it) => self.fail(at, None),
+            Status::Claimed { .. } => self.lose(at),
             Status::Dead(_) | Status::Done(_) => drop(self.jobs.remove(at)),
         }
     }
@@ -588,8 +766,14 @@ impl World {
         let mut ended = Vec::new();
         for queue in QUEUES {
             while !self.ready(queue).is_empty()
+                && self.allowed(queue).0 > 0
+                && (self.rests.is_none() || !self.is_limited(queue))
                 && let Some(at) = self.waits.iter().position(|wait| wait.queue == queue)
             {
+                if self.allowed(queue).1 == 0 {
+                    self.rests = Some(self.driver.now + TOKEN_MS - self.bucket_ms);
+                    break;
+                }
                 let wait = self.waits.remove(at);
                 let token = tokens.get(&wait.place).copied().unwrap_or_default();
                 let how = (wait.max, wait.timeout_ms);
@@ -644,27 +828,8 @@ impl Job {
     }
 }
 
-fn death(now: u64) -> Status {
-    Status::Dead(now + DEAD_MS_MAX + 1)
-}
-
-/// A claim has ended without a word.
-fn lose(job: &mut Job, now: u64) {
-    let backoff = BACKOFF_MS << (job.attempts - 1);
-    let spread = job.number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 54;
-    let delay_ms = match job.attempts {
-        1 => 0,
-        _ => backoff + backoff * spread / 1024,
-    };
-    fail(job, Some(delay_ms), now);
-}
-
-fn fail(job: &mut Job, delay_ms: Option<u64>, now: u64) {
-    job.status = match delay_ms.unwrap_or(BACKOFF_MS << (job.attempts - 1)) {
-        _ if job.attempts >= ATTEMPTS_MAX => death(now),
-        0 => Status::Waits(0),
-        delay_ms => Status::Waits(now + delay_ms + 1),
-    };
+fn result(number: JobNumber) -> Bytes {
+    number.to_string().into()
 }
 
 fn schema(queue: &str, new: New, now: u64) -> NewJob {
@@ -685,6 +850,7 @@ fn schema(queue: &str, new: New, now: u64) -> NewJob {
         group: name(new.group),
         key: name(new.key),
         key_kept_ms: if new.keeps_key { KEY_KEPT_MS } else { 0 },
+        ..NewJob::default()
     }
 }
 
@@ -769,6 +935,7 @@ fn action() -> impl Strategy<Value = Action> {
         1 => Just(End::Hopeless),
         1 => (0..20_u64).prop_map(End::Extended),
         1 => Just(End::Released),
+        1 => (1..9_u64).prop_map(End::Snoozed),
     ];
     let then = prop_oneof![2 => Just(Vec::new()), 1 => prop::collection::vec(new_job(), 1..3)];
     let reason = prop_oneof![Just(EndReason::Closed), Just(EndReason::Expired)];
@@ -785,7 +952,7 @@ fn action() -> impl Strategy<Value = Action> {
             Action::Reschedule { number, delay_ms, claimed }
         }),
         1 => Just(Action::Redrive),
-        1 => (1..12_u64).prop_map(Action::Delete),
+        1 => (1..12_u64, any::<bool>()).prop_map(|(number, claimed)| Action::Delete(number, claimed)),
         1 => any::<(bool, bool)>().prop_map(|(dead_only, whole)| Action::Purge { dead_only, whole }),
         1 => reason.prop_map(Action::End),
         3 => (0..15_u64).prop_map(Action::Pass),
@@ -801,12 +968,13 @@ proptest! {
 
     #[test]
     fn queues_match_a_model_with_a_list_of_jobs(
+        version in prop::sample::select(vec![4, 5, 5]),
         actions in prop::collection::vec(
             (prop::sample::select(QUEUES.to_vec()), 0..SESSIONS, action()),
             1..80,
         ),
     ) {
-        let mut world = World::new();
+        let mut world = World::new(version);
         for (queue, session, action) in &actions {
             world.step(queue, *session, action);
         }

@@ -644,7 +644,11 @@ impl Script {
             }
             writeln!(out, "{revision}: {}", self.result(resolved.result)).unwrap();
         }
-        for event in applied.events {
+        for event in applied
+            .events
+            .into_iter()
+            .filter(|it| it.session != SessionId::NONE)
+        {
             let name = self.name(event.session);
             let what = match event.body {
                 SessionEventBody::SessionEnded(reason) => format!("session {}", ended(reason)),

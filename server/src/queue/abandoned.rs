@@ -2,33 +2,37 @@
 //! goes away, its wait ends. Jobs that were claimed for it are released, which does not count as an
 //! attempt.
 
-use std::sync::Arc;
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use conclave_core::replica::Failure;
 use conclave_primitives::{Reply, queue::Reply::Taken};
 use conclave_proto::internal::{
     JobClaim, QueueFinish, QueueGone, QueueTake, queue_command::Command,
 };
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time::sleep};
 
 use super::{Caller, NOBODY, execute};
 use crate::{caller, gateway::Gateway, replicated::Header, status::Refusal};
+
+const GONE_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 type Answer = Result<(Header, Reply), Refusal>;
 
 /// Takes jobs for a call without a number.
 pub(super) async fn take(gateway: &Arc<Gateway>, caller: Caller, take: QueueTake) -> Answer {
     let tag = gateway.tag();
-    let (answer, answered) = oneshot::channel();
+    let (mut answer, answered) = oneshot::channel();
     let mut waiting = Waiting {
         gateway: Arc::clone(gateway),
-        tag,
         answered,
     };
     let gateway = Arc::clone(gateway);
     let take = Command::Take(QueueTake { tag, ..take });
     caller::spawn(async move {
-        let taken = execute(&gateway, caller, take).await;
+        let taken = tokio::select! {
+            taken = execute(&gateway, caller, take) => taken,
+            never = end_wait(&gateway, &mut answer, tag) => match never {},
+        };
         if let Err(untaken) = answer.send(taken) {
             release(&gateway, claims(untaken));
         }
@@ -37,24 +41,31 @@ pub(super) async fn take(gateway: &Arc<Gateway>, caller: Caller, take: QueueTake
     answer.unwrap_or(Err(Failure::OutcomeUnknown.into()))
 }
 
+/// Ends the wait once its client has gone. It keeps trying, since the command can overtake the take.
+async fn end_wait(
+    gateway: &Arc<Gateway>,
+    answer: &mut oneshot::Sender<Answer>,
+    tag: u64,
+) -> Infallible {
+    answer.closed().await;
+    loop {
+        say(gateway, Command::Gone(QueueGone { tag }));
+        sleep(GONE_AGAIN_AFTER).await;
+    }
+}
+
 /// A client that waits for its answer. Dropping this means that the client has gone.
 struct Waiting {
     gateway: Arc<Gateway>,
-    tag: u64,
     answered: oneshot::Receiver<Answer>,
 }
 
 impl Drop for Waiting {
     fn drop(&mut self) {
         self.answered.close();
-        match self.answered.try_recv() {
-            // The answer has arrived, but the client has not read it.
-            Ok(untaken) => release(&self.gateway, claims(untaken)),
-            Err(oneshot::error::TryRecvError::Empty) => {
-                say(&self.gateway, Command::Gone(QueueGone { tag: self.tag }));
-            }
-            // The client has got its answer.
-            Err(oneshot::error::TryRecvError::Closed) => {}
+        // The answer may have arrived without the client having read it.
+        if let Ok(untaken) = self.answered.try_recv() {
+            release(&self.gateway, claims(untaken));
         }
     }
 }

@@ -10,12 +10,12 @@ use conclave_primitives::{
 
 use crate::gateway::Gateway;
 
-/// A limit for metrics: each queue has about ten series.
+/// A limit for metrics: each queue has about fifteen series.
 const QUEUES_MAX: usize = 50;
 /// With more pages of queues than this, only the first ones by name are considered.
 const PAGES_MAX: usize = 20;
 
-/// The queues with the most jobs, according to this member.
+/// The queues with the most jobs, and then those that have had the most, according to this member.
 pub(crate) async fn largest(gateway: &Gateway) -> Vec<QueueInfo> {
     let mut largest: Vec<QueueInfo> = Vec::new();
     let mut after = String::new();
@@ -33,7 +33,7 @@ pub(crate) async fn largest(gateway: &Gateway) -> Vec<QueueInfo> {
             break;
         };
         largest.extend(queues);
-        largest.sort_by_key(|queue| Reverse(queue.counts.sum()));
+        largest.sort_by_key(|queue| Reverse((queue.counts.sum(), queue.totals.put)));
         largest.truncate(QUEUES_MAX);
         let Some(next) = next else {
             break;

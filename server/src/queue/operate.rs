@@ -1,4 +1,4 @@
-//! The calls of operators, and schedules.
+//! The calls of operators.
 
 use conclave_core::limits;
 use conclave_primitives::{
@@ -7,21 +7,20 @@ use conclave_primitives::{
 };
 use conclave_proto::{
     internal::{
-        JobSchedule, QueueConfigure, QueueDelete, QueuePurge, QueueRedrive, QueueReschedule,
-        QueueSchedule, queue_command::Command,
+        Queue, QueueConfigure, QueueDelete, QueuePurge, QueueRedrive, QueueReschedule,
+        queue_command::Command,
     },
     v1,
 };
 
 use super::{
     ANOTHER_KIND, NOBODY, TOO_MANY, ask,
-    convert::{job_info, new_job, queue_info, schedule_info, settings},
+    convert::{job_info, policy, queue_info, settings},
     execute, jobs, numbers,
 };
 use crate::{
     gateway::Gateway,
     replicated::{Header, filled_page},
-    schedules::Rule,
     status::Refusal,
     validate::{self, Invalid},
 };
@@ -33,6 +32,18 @@ pub(crate) async fn configure(
     gateway: &Gateway,
     request: v1::ConfigureQueueRequest,
 ) -> Result<v1::ConfigureQueueResponse, Refusal> {
+    let request = v1::SetQueuePolicyRequest {
+        queue: request.queue,
+        policy: None,
+        settings: request.settings,
+    };
+    set_policy(gateway, request).await
+}
+
+pub(crate) async fn set_policy(
+    gateway: &Gateway,
+    request: v1::SetQueuePolicyRequest,
+) -> Result<v1::ConfigureQueueResponse, Refusal> {
     validate::lock_name(&request.queue)?;
     let bytes_max = request.settings.and_then(|settings| settings.bytes_max);
     if matches!(bytes_max, Some(1..QUEUE_BYTES_MIN)) {
@@ -40,7 +51,10 @@ pub(crate) async fn configure(
     }
     let configure = Command::Configure(QueueConfigure {
         queue: request.queue,
-        settings: request.settings.map(settings),
+        settings: Some(Queue {
+            policy: request.policy.map(policy).transpose()?,
+            ..settings(request.settings.unwrap_or_default())
+        }),
     });
     let (header, _) = execute(gateway, NOBODY, configure).await?;
     Ok(v1::ConfigureQueueResponse { header })
@@ -65,8 +79,23 @@ pub(crate) async fn delete(
     gateway: &Gateway,
     request: v1::DeleteJobsRequest,
 ) -> Result<v1::DeleteJobsResponse, Refusal> {
-    let numbers = few(request.numbers)?;
-    let delete = Command::Delete(QueueDelete { numbers });
+    delete_jobs(gateway, request.numbers, false).await
+}
+
+pub(crate) async fn cancel(
+    gateway: &Gateway,
+    request: v1::DeleteJobsRequest,
+) -> Result<v1::DeleteJobsResponse, Refusal> {
+    delete_jobs(gateway, request.numbers, true).await
+}
+
+async fn delete_jobs(
+    gateway: &Gateway,
+    numbers: Vec<u64>,
+    claimed: bool,
+) -> Result<v1::DeleteJobsResponse, Refusal> {
+    let numbers = few(numbers)?;
+    let delete = Command::Delete(QueueDelete { numbers, claimed });
     let (header, reply) = execute(gateway, NOBODY, delete).await?;
     let numbers = self::numbers(reply)?.all;
     Ok(v1::DeleteJobsResponse { header, numbers })
@@ -147,69 +176,6 @@ async fn step(gateway: &Gateway, command: Command) -> Result<(Header, Step), Ref
     }
 }
 
-pub(crate) async fn schedule(
-    gateway: &Gateway,
-    request: v1::ScheduleJobRequest,
-) -> Result<v1::ScheduleJobResponse, Refusal> {
-    validate::lock_name(&request.name)?;
-    let job = request.job.ok_or(Invalid::Argument("job: there is none"))?;
-    if job.due_ms != 0 {
-        return Err(Invalid::Argument("due_ms: the schedule says when").into());
-    }
-    let schedule = JobSchedule {
-        job: Some(new_job(job)?),
-        cron: request.cron,
-        zone: request.zone,
-        every_ms: request.every_ms,
-        skips_missed: !request.run_missed,
-        ..JobSchedule::default()
-    };
-    Rule::new(&schedule)?;
-    let schedule = Command::Schedule(QueueSchedule {
-        name: request.name,
-        schedule: Some(schedule),
-    });
-    let (header, _) = execute(gateway, NOBODY, schedule).await?;
-    Ok(v1::ScheduleJobResponse { header })
-}
-
-pub(crate) async fn unschedule(
-    gateway: &Gateway,
-    request: v1::UnscheduleJobRequest,
-) -> Result<v1::UnscheduleJobResponse, Refusal> {
-    validate::lock_name(&request.name)?;
-    let unschedule = Command::Schedule(QueueSchedule {
-        name: request.name,
-        schedule: None,
-    });
-    let (header, _) = execute(gateway, NOBODY, unschedule).await?;
-    Ok(v1::UnscheduleJobResponse { header })
-}
-
-pub(crate) async fn list_schedules(
-    gateway: &Gateway,
-    request: v1::ListSchedulesRequest,
-) -> Result<v1::ListSchedulesResponse, Refusal> {
-    let v1::ListSchedulesRequest { after, limit } = request;
-    validate::listed(String::new(), &after)?;
-    let limit = limit as usize;
-    let read = async |after| match ask(gateway, Query::Schedules { after, limit }).await? {
-        (
-            header,
-            QueryResult::Schedules {
-                schedules, next, ..
-            },
-        ) => Ok((header, schedules, next)),
-        _ => Err(ANOTHER_KIND),
-    };
-    let (header, schedules, more) = filled_page(after, read).await?;
-    Ok(v1::ListSchedulesResponse {
-        header,
-        schedules: schedules.into_iter().map(schedule_info).collect(),
-        more,
-    })
-}
-
 pub(crate) async fn list(
     gateway: &Gateway,
     request: v1::ListQueuesRequest,
@@ -218,6 +184,7 @@ pub(crate) async fn list(
         after,
         limit,
         queue,
+        with_idle,
     } = request;
     match queue.is_empty() {
         true => drop(validate::listed(String::new(), &after)?),
@@ -230,14 +197,17 @@ pub(crate) async fn list(
             false => Query::Queue(queue.clone()),
         };
         match ask(gateway, query).await? {
-            (header, QueryResult::Queues { queues, next, .. }) => Ok((header, queues, next)),
+            (header, QueryResult::Queues { queues, next, .. }) => {
+                let shown = queues.into_iter().filter(|it| with_idle || !it.is_idle);
+                Ok((header, shown.map(queue_info).collect(), next))
+            }
             _ => Err(ANOTHER_KIND),
         }
     };
     let (header, queues, more) = filled_page(after, read).await?;
     Ok(v1::ListQueuesResponse {
         header,
-        queues: queues.into_iter().map(queue_info).collect(),
+        queues,
         more,
     })
 }
@@ -248,6 +218,7 @@ pub(crate) async fn show(
 ) -> Result<v1::ShowJobsResponse, Refusal> {
     let which = v1::show_jobs_request::Which::try_from(request.which);
     let which = match which.map_err(|_| Invalid::Argument("which: there is no such kind"))? {
+        v1::show_jobs_request::Which::Next if request.with_retrying => Which::NextAndRetrying,
         v1::show_jobs_request::Which::Next => Which::Next,
         v1::show_jobs_request::Which::All => Which::All(request.after),
         v1::show_jobs_request::Which::Dead => Which::Dead(request.after),

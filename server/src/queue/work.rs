@@ -306,5 +306,8 @@ async fn finished(gateway: Arc<Gateway>, said: v1::FinishJobsRequest) -> Finishe
 /// The claims that this request ends.
 fn ended(said: &v1::FinishJobsRequest) -> impl Iterator<Item = &JobClaim> {
     let nacked = said.nacks.iter().filter_map(|nack| nack.claim.as_ref());
-    said.acks.iter().chain(&said.releases).chain(nacked)
+    let results = said.results.iter().filter_map(|it| it.claim.as_ref());
+    let snoozed = said.snoozes.iter().filter_map(|it| it.claim.as_ref());
+    let others = nacked.chain(results).chain(snoozed);
+    said.acks.iter().chain(&said.releases).chain(others)
 }

@@ -61,7 +61,7 @@ const ROOT: Outcomes = [Login, Denied, Denied, Denied, Served];
 
 /// In the requests, `NAME` stands for `a` or `b`, `BYTES` for the same as JSON has bytes, `OWN` for
 /// a session of the caller, `THEIRS` for one of the second user, `LEASE` for a lease with the key
-/// `a`, `JOB` for a job in the queue `a`, `NTH` for a new number.
+/// `a`, `JOB` and `SPARE` for jobs in the queue `a`, `NTH` for a new number.
 const CALLS: &[(&str, &str, Outcomes)] = &[
     ("etcdserverpb.Lease/LeaseGrant", r#"{"TTL":"9"}"#, ANY_USER),
     (
@@ -217,6 +217,37 @@ const CALLS: &[(&str, &str, Outcomes)] = &[
     ),
     ("conclave.v1.Queue/List", r#"{"queue":"NAME"}"#, BY_NAME),
     ("conclave.v1.Queue/Show", r#"{"queue":"NAME"}"#, BY_NAME),
+    (
+        "conclave.v1.Queue/Submit",
+        r#"{"jobs":[{"queue":"NAME","result_kept_ms":9}]}"#,
+        BY_NAME,
+    ),
+    (
+        "conclave.v1.Queue/Complete",
+        r#"{"snoozes":[{"claim":{"number":"JOB"}}]}"#,
+        OWNER,
+    ),
+    (
+        "conclave.v1.Queue/Declare",
+        r#"{"name":"NAME","every_ms":"9000000","job":{"queue":"NAME"}}"#,
+        BY_NAME,
+    ),
+    (
+        "conclave.v1.Queue/SetPolicy",
+        r#"{"queue":"NAME","policy":{"jitter_percent":3}}"#,
+        BY_NAME,
+    ),
+    ("conclave.v1.Queue/Wait", r#"{"number":"JOB"}"#, OWNER),
+    (
+        "conclave.v1.Queue/WaitClaim",
+        r#"{"claim":{"number":"JOB","token":1}}"#,
+        OWNER,
+    ),
+    (
+        "conclave.v1.Queue/Cancel",
+        r#"{"numbers":["SPARE"]}"#,
+        OWNER,
+    ),
     ("conclave.v1.Queue/Delete", r#"{"numbers":["JOB"]}"#, OWNER),
     ("conclave.v1.Queue/Purge", r#"{"queue":"NAME"}"#, BY_NAME),
     (
@@ -543,10 +574,13 @@ async fn every_call_is_open_to_those_who_may_make_it() {
     add_users(&client).await;
     let lease = grant_lease(&client).await;
     let put = PutJobsRequest {
-        jobs: vec![NewJob {
-            queue: "a".to_owned(),
-            ..Default::default()
-        }],
+        jobs: vec![
+            NewJob {
+                queue: "a".to_owned(),
+                ..Default::default()
+            };
+            2
+        ],
         ..Default::default()
     };
     let job = client.queues().put(put).await.unwrap().into_inner().numbers[0];
@@ -575,6 +609,7 @@ async fn every_call_is_open_to_those_who_may_make_it() {
                 .replace("OWN", &caller.session.to_string())
                 .replace("THEIRS", &helper.session.to_string())
                 .replace("LEASE", &lease.to_string())
+                .replace("SPARE", &(job + 1).to_string())
                 .replace("JOB", &job.to_string())
                 .replace("NTH", &(at + 1).to_string());
             outcomes[at] = caller.call(&method, &request, expected[at]).await;

@@ -468,3 +468,117 @@ async fn jobs_of_a_broken_worker_stream_go_to_other_workers() {
     other.stay(Duration::from_millis(3_500)).await;
     assert_eq!(other.jobs().await[0].attempt, 3);
 }
+
+#[tokio::test]
+async fn a_cancelled_take_stops_waiting() {
+    let directory = Directory::new();
+    let node = Node::alone(&directory);
+    let client = node.connect().await;
+    let take = v1::TakeJobsRequest {
+        queue: "mail".to_owned(),
+        wait_ms: Some(60_000),
+        timeout_ms: LONG_MS,
+        ..v1::TakeJobsRequest::default()
+    };
+    let mut queues = client.queues();
+    let gone = tokio::spawn(async move { queues.take(take).await });
+    let queues_are = async |count| {
+        while list(&client).await.len() != count {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(PATIENCE, queues_are(1)).await.unwrap();
+    gone.abort();
+    timeout(Duration::from_secs(30), queues_are(0))
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
+async fn a_report_is_accepted_with_a_long_error_or_result() {
+    let directory = Directory::new();
+    let node = Node::alone(&directory);
+    let client = node.connect().await;
+    let mut worker = Worker::new(&client).await;
+    let kept = v1::NewJob {
+        result_kept_ms: LONG_MS,
+        ..job("mail", b"x")
+    };
+    worker.put(vec![kept; 25]).await.unwrap();
+    let take = v1::TakeJobsRequest {
+        max: 25,
+        ..worker.take("mail", 0)
+    };
+    let taken = worker.taken(take).await;
+    let result = |(at, job): (usize, &v1::TakenJob)| v1::JobResult {
+        claim: Some(claim(job)),
+        result: vec![7; (64 << 10) + usize::from(at == 0)].into(),
+        dropped: false,
+    };
+    let finish = v1::FinishJobsRequest {
+        nacks: vec![v1::JobNack {
+            claim: Some(claim(&taken[24])),
+            error: format!("x{}", "é".repeat(2_000)),
+            dead: true,
+            ..v1::JobNack::default()
+        }],
+        results: taken[..24].iter().enumerate().map(result).collect(),
+        ..v1::FinishJobsRequest::default()
+    };
+    client.queues().complete(finish).await.unwrap();
+    let mut outcomes = Vec::new();
+    for at in [0, 1, 23, 24] {
+        let wait = v1::WaitJobRequest {
+            number: taken[at].number,
+            wait_ms: 0,
+        };
+        let it = client.queues().wait(wait).await.unwrap().into_inner();
+        outcomes.push((it.result.len(), it.result_dropped, it.error.len()));
+    }
+    let expected = [
+        (0, true, 0),
+        (64 << 10, false, 0),
+        (0, true, 0),
+        (0, false, 1_023),
+    ];
+    assert_eq!(outcomes, expected);
+}
+
+#[tokio::test]
+async fn pages_of_large_schedules_fit_into_a_default_grpc_message() {
+    let directory = Directory::new();
+    let node = Node::alone(&directory);
+    let client = node.connect().await;
+    for name in ["a", "b", "c", "d", "e"] {
+        let schedule = v1::ScheduleJobRequest {
+            name: name.to_owned(),
+            job: Some(v1::NewJob {
+                body: vec![0; 1 << 20].into(),
+                ..job("mail", b"")
+            }),
+            every_ms: LONG_MS,
+            ..v1::ScheduleJobRequest::default()
+        };
+        let next_ms = client
+            .queues()
+            .schedule(schedule)
+            .await
+            .unwrap()
+            .into_inner()
+            .next_ms;
+        assert_eq!(next_ms, [0, 1, 2].map(|nth| next_ms[0] + nth * LONG_MS));
+    }
+    for (after, expected) in [("", (2, true)), ("c", (2, false))] {
+        let list = v1::ListSchedulesRequest {
+            after: after.to_owned(),
+            limit: 0,
+        };
+        let page = client
+            .queues()
+            .list_schedules(list)
+            .await
+            .unwrap()
+            .into_inner();
+        assert_eq!((page.schedules.len(), page.more), expected);
+    }
+}

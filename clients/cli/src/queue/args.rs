@@ -8,6 +8,7 @@ use std::{
 
 use clap::{ArgGroup, Args, Subcommand, builder::NonEmptyStringValueParser};
 
+use super::help;
 use crate::{dashes, date, duration};
 
 #[derive(Debug, Args)]
@@ -19,155 +20,66 @@ pub(crate) struct QueueArgs {
 #[derive(Debug, Subcommand)]
 pub(crate) enum QueueCommand {
     /// List queues, and what is wrong with them; the same as no command.
-    #[command(after_help = LIST_HELP)]
+    #[command(after_help = help::LIST)]
     List,
     /// Put jobs.
-    #[command(after_help = PUT_HELP)]
+    #[command(after_help = help::PUT)]
     Put(PutArgs),
     /// Run a command for each job.
-    #[command(after_help = WORK_HELP)]
+    #[command(after_help = help::WORK)]
     Work(WorkArgs),
     /// Take a job, for scripts that report its result themselves.
-    #[command(after_help = TAKE_HELP)]
+    #[command(after_help = help::TAKE)]
     Take(TakeArgs),
     /// Report a job as done.
-    #[command(after_help = CLAIM_HELP)]
-    Ack(ClaimArgs),
+    #[command(after_help = help::CLAIM)]
+    Ack(AckArgs),
     /// Report a job as failed.
-    #[command(after_help = CLAIM_HELP)]
+    #[command(after_help = help::CLAIM)]
     Nack(NackArgs),
+    /// Give a job back to run later, without using an attempt.
+    #[command(after_help = help::CLAIM)]
+    Snooze(SnoozeArgs),
+    /// Wait until jobs are finished, and print their results.
+    #[command(after_help = help::WAIT)]
+    Wait(WaitArgs),
     /// Keep a job for longer.
-    #[command(after_help = CLAIM_HELP)]
+    #[command(after_help = help::CLAIM)]
     Extend(ExtendArgs),
     /// Show how a queue is set up, and what it has.
     Stats(OneQueue),
-    /// Show the jobs that go next.
+    /// Show the jobs that go next, and those that wait for a retry.
     Peek(PeekArgs),
     /// Show one job.
     Show(OneJob),
     /// List the dead jobs of a queue, and why they died.
     Dead(OneQueue),
     /// Have dead jobs run again.
-    #[command(after_help = REDRIVE_HELP)]
+    #[command(after_help = help::REDRIVE)]
     Redrive(RedriveArgs),
     /// Have jobs run at another time.
     Reschedule(RescheduleArgs),
     /// Put a job again and again.
-    #[command(after_help = SCHEDULE_HELP)]
+    #[command(after_help = help::SCHEDULE)]
     Schedule(ScheduleArgs),
     /// List schedules, and when they put their next jobs.
     Schedules,
     /// End a schedule.
     Unschedule(UnscheduleArgs),
-    /// Delete jobs that nobody has claimed.
+    /// Delete jobs, and stop those that are running.
     Cancel(SomeJobs),
     /// Stop giving out jobs of a queue.
     Pause(OneQueue),
     /// Give out jobs of a queue again.
     Resume(OneQueue),
     /// Make a queue, or change how it is set up.
-    #[command(after_help = CREATE_HELP)]
+    #[command(after_help = help::CREATE)]
     Create(CreateArgs),
     /// Delete the jobs of a queue that nobody has claimed.
     Purge(PurgeArgs),
     /// Delete a queue with all of its jobs, claimed ones included.
     Delete(OneQueue),
 }
-
-const LIST_HELP: &str = "\
-What is wrong with a queue stands in the last column:
-  paused         `conclave queue resume` gives its jobs again
-  full           it takes no more jobs
-  no workers     jobs are ready, nobody takes them
-  groups wait    workers wait, since all jobs wait for others of their groups
-  jobs fail      some wait for their next attempt; `conclave queue peek` shows them
-  dead jobs      some have failed too often: see `conclave queue dead`
-
-OLDEST is how long ago the oldest job was put that may be taken.";
-
-const PUT_HELP: &str = "\
-Without a BODY, or with `-`, the body is read from stdin, to its end, byte for byte. A queue
-is there as soon as it has a job.
-
-Examples:
-  conclave queue put thumbnails cat.jpg
-  conclave queue put thumbnails cat.jpg --priority 5 --header size=200x200
-  conclave queue put reports all --unique monthly --delay 10m   not if that key has a job
-  find . -name '*.jpg' | conclave queue put thumbnails --lines
-
-Exit codes:
-  73 the queue is full, or the lock of --guard is lost: nothing was put
-  64 usage   69 no cluster reached   1 any other failure
-  75 the session was lost, or 128+n, signal n came: stderr says if jobs may have been put";
-
-const WORK_HELP: &str = "\
-The command gets the body of the job on stdin, and finds in its environment:
-  CONCLAVE_QUEUE        the queue
-  CONCLAVE_JOB          the number of the job
-  CONCLAVE_JOB_TOKEN    its fencing token: higher for each later attempt
-  CONCLAVE_JOB_ATTEMPT  1 for the first attempt, 2 for the second
-  CONCLAVE_JOB_HEADERS  what was put with --header, as JSON
-If it ends with 0, the job is done. If not, the job runs again later: after a second, two,
-four, up to an hour; after 25 attempts it is dead. `conclave queue create` changes that. If it
-ends with 100, it is dead at once.
-
-With --then, what the command prints becomes a job of the next queue, also if that is nothing.
-It is put in the same step: neither job is lost, and neither comes twice. While the next queue
-is full, the job waits for room.
-
-The command has a job as long as its session lives, however long it takes. It is killed, with
-all processes of its group, if the session is lost or `conclave` itself is killed. At SIGINT or
-SIGTERM no more jobs are taken, and those under way end; a second signal goes to the commands.
-
-Examples:
-  conclave queue work thumbnails -- sh -c 'convert \"$(cat)\" -resize 200 ...'
-  conclave queue work fetch --jobs 8 --then parse -- xargs curl -sSf
-  conclave queue work nightly --drain -- ./report.sh    leave when no job is ready
-
-Exit codes:
-  0 it was stopped, or has drained the queue   1 the same, but with --drain a job has failed
-  75 the session was lost
-  64 usage   69 no cluster reached   126 and 127 the command cannot be run";
-
-const TAKE_HELP: &str = "\
-Nobody else gets the job until --timeout is over. Say before what became of it, with its
-number and token: `conclave queue ack`, `nack` or `extend`. `conclave queue work` does all
-that for you.
-
-Example:
-  job=$(conclave queue take thumbnails --timeout 5m -o json)
-
-Exit codes:
-  124 there was no job in time   64 usage   69 no cluster reached   1 any other failure";
-
-const CLAIM_HELP: &str = "\
-Exit codes:
-  75 the claim had ended: the job is done, gone, or with another worker
-  64 usage   69 no cluster reached   1 any other failure";
-
-const REDRIVE_HELP: &str = "\
-Examples:
-  conclave queue redrive thumbnails          all dead jobs of the queue
-  conclave queue redrive thumbnails 17 23    these";
-
-const SCHEDULE_HELP: &str = "\
-A schedule of the same name is replaced. If the cluster is off at a date, the job is put as
-soon as it is back; of several dates that were missed, once.
-
-Examples:
-  conclave queue schedule nightly reports all --cron '0 3 * * *' --zone Europe/Berlin
-  conclave queue schedule poll feeds --every 30s --unique poll not while one is not done
-
-The fields of LINE: minute, hour, day of the month, month, day of the week (0 or 7 is Sunday);
-with six, the first one is seconds. `@daily` and the like work, too.";
-
-const CREATE_HELP: &str = "\
-What is not given stays as it is; 0 means the default. Jobs can be put into a queue that nobody
-has made.
-
-Examples:
-  conclave queue create thumbnails --attempts 5 --backoff 10s
-  conclave queue create events --jobs-max 10000 --waiting-max 1d --dead-max 7d";
 
 #[derive(Debug, Args)]
 pub(crate) struct OneQueue {
@@ -199,7 +111,7 @@ pub(crate) struct PutArgs {
     /// Read the body from a file.
     #[arg(long, conflicts_with = "lines")]
     pub(crate) file: Option<PathBuf>,
-    /// Put one job for each line of stdin that is not empty.
+    /// Put one job for each line of stdin that is not empty. UTF-16 is converted to UTF-8.
     #[arg(long)]
     pub(crate) lines: bool,
     /// Jobs with a higher priority go first; may be less than 0.
@@ -213,8 +125,8 @@ pub(crate) struct PutArgs {
     /// Hold the job back for this long.
     #[arg(long, value_parser = duration::parse)]
     pub(crate) delay: Option<Duration>,
-    /// Hold the job back until this date: `2026-12-24 18:00` by the clock of this machine, or
-    /// `2026-12-24T18:00:00Z`.
+    /// Hold the job back until this date: `2026-12-24 18:00` in the time zone of this machine,
+    /// `2026-12-24T18:00Z`, or `2026-12-24 18:00 Asia/Tokyo`.
     #[arg(long, value_name = "DATE", conflicts_with = "delay", value_parser = date::parse)]
     pub(crate) at: Option<SystemTime>,
     /// Jobs of one group run one after the other, in the order in which they were put.
@@ -233,6 +145,31 @@ pub(crate) struct PutArgs {
     /// still holds.
     #[arg(long = "guard")]
     pub(crate) is_guarded: bool,
+    #[command(flatten)]
+    pub(crate) job: JobArgs,
+    /// Wait until the job is finished, and print its result; with `--wait=TIME` for so long at most.
+    #[arg(long, value_name = "TIME", require_equals = true, value_parser = duration::parse)]
+    pub(crate) wait: Option<Option<Duration>>,
+}
+
+/// What a job can set for itself, and a queue for all its jobs.
+#[derive(Debug, Args)]
+pub(crate) struct JobArgs {
+    /// An attempt fails after this time, and its worker is told to stop.
+    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
+    pub(crate) attempt_timeout: Option<Duration>,
+    /// Keep a job and its result for this long after it is done or cancelled.
+    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
+    pub(crate) keep_result: Option<Duration>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct WaitArgs {
+    #[command(flatten)]
+    pub(crate) jobs: SomeJobs,
+    /// Wait for this long at most.
+    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
+    pub(crate) timeout: Option<Duration>,
 }
 
 #[derive(Debug, Args)]
@@ -251,6 +188,12 @@ pub(crate) struct WorkArgs {
     /// How long the jobs stay claimed when this machine is gone: 500ms to 24h.
     #[arg(long, default_value = "10s", value_parser = duration::parse)]
     pub(crate) ttl: Duration,
+    /// The time between SIGTERM and SIGKILL for a job that is cancelled or has timed out.
+    #[arg(long, default_value = "5s", value_name = "TIME", value_parser = duration::parse)]
+    pub(crate) grace: Duration,
+    /// If the command exits with 75, run the job again after this time, without using an attempt.
+    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
+    pub(crate) snooze: Option<Duration>,
     /// The command, after `--`.
     #[arg(last = true, required = true)]
     pub(crate) command: Vec<OsString>,
@@ -277,6 +220,24 @@ pub(crate) struct ClaimArgs {
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct AckArgs {
+    #[command(flatten)]
+    pub(crate) claim: ClaimArgs,
+    /// The result, for a job that is kept: at most 64 KiB.
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    pub(crate) result: Option<OsString>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SnoozeArgs {
+    #[command(flatten)]
+    pub(crate) claim: ClaimArgs,
+    /// After how long it runs again.
+    #[arg(value_parser = duration::parse)]
+    pub(crate) delay: Duration,
+}
+
+#[derive(Debug, Args)]
 pub(crate) struct NackArgs {
     #[command(flatten)]
     pub(crate) claim: ClaimArgs,
@@ -286,6 +247,9 @@ pub(crate) struct NackArgs {
     /// When it may run again; by default as the queue is set up.
     #[arg(long, value_parser = duration::parse)]
     pub(crate) delay: Option<Duration>,
+    /// No retry can succeed: the job is dead at once.
+    #[arg(long, conflicts_with = "delay")]
+    pub(crate) dead: bool,
 }
 
 #[derive(Debug, Args)]
@@ -361,6 +325,8 @@ pub(crate) struct ScheduleArgs {
     /// Put a job for each date that was missed while the cluster was off.
     #[arg(long)]
     pub(crate) run_missed: bool,
+    #[command(flatten)]
+    pub(crate) job: JobArgs,
 }
 
 #[derive(Debug, Args)]
@@ -381,6 +347,25 @@ pub(crate) struct CreateArgs {
     /// default 1s.
     #[arg(long, value_parser = duration::parse)]
     pub(crate) backoff: Option<Duration>,
+    /// The longest wait after a failure; by default 1h, or --backoff if that is more.
+    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
+    pub(crate) backoff_max: Option<Duration>,
+    /// Shorten each of these waits by a random part of up to so many percent; by default 0.
+    #[arg(long, value_name = "PERCENT", value_parser = percent)]
+    pub(crate) jitter: Option<u32>,
+    /// How many jobs run at a time, across all workers; by default any number.
+    #[arg(long, value_name = "N")]
+    pub(crate) concurrency: Option<u32>,
+    /// How many jobs start per time, across all workers: `100/s`, `5/m`, `1/10s`; by default any
+    /// number.
+    #[arg(long, value_name = "N/TIME", value_parser = rate)]
+    pub(crate) rate: Option<(u32, Duration)>,
+    /// How many jobs may start at once within --rate; by default one, and from 10/s on also those
+    /// of 10 ms.
+    #[arg(long, value_name = "N")]
+    pub(crate) burst: Option<u32>,
+    #[command(flatten)]
+    pub(crate) job: JobArgs,
     /// How many jobs the queue takes; by default 1,000,000.
     #[arg(long, value_name = "N")]
     pub(crate) jobs_max: Option<u64>,
@@ -410,4 +395,33 @@ fn header(text: &str) -> Result<(String, String), String> {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
         _ => Err("expected NAME=VALUE".to_owned()),
     }
+}
+
+fn percent(text: &str) -> Result<u32, String> {
+    let percent = text.trim().trim_end_matches('%').parse().ok();
+    percent
+        .filter(|it| *it <= 100)
+        .ok_or_else(|| "expected 0 to 100".to_owned())
+}
+
+/// A bare number is per second.
+fn rate(text: &str) -> Result<(u32, Duration), String> {
+    let (count, period) = text.split_once('/').unwrap_or((text, "s"));
+    let period = match period.trim() {
+        "sec" | "second" => "s",
+        "min" | "minute" => "m",
+        "hour" => "h",
+        "day" => "d",
+        period => period,
+    };
+    let one = if period.starts_with(char::is_alphabetic) {
+        "1"
+    } else {
+        ""
+    };
+    let period = duration::parse(&format!("{one}{period}"))
+        .ok()
+        .filter(|it| !it.is_zero());
+    let rate = count.trim().parse().ok().zip(period);
+    rate.ok_or_else(|| "expected a whole number per time, such as 100/s, 5/m or 1/10s".to_owned())
 }

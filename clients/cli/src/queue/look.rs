@@ -9,7 +9,7 @@ use crate::{
 };
 
 pub(super) async fn stats(queues: &Queues, queue: &str, format: Format) -> Result<(), Failure> {
-    let found = queues.queue(queue).await?;
+    let found = queues.stats(queue).await?;
     if found.is_none() {
         // A queue without settings does not exist while it is empty, so this is no error.
         output::complain(&unknown(queue));
@@ -26,7 +26,7 @@ pub(super) async fn peek(queues: &Queues, args: PeekArgs, format: Format) -> Res
     let short = queues.clone().with_short_bodies(show::BODY_BYTES);
     let jobs = match args.all {
         true => all(&short, queue, false, args.number as usize).await?,
-        false => short.next(queue, args.number).await?,
+        false => short.peek(queue, args.number).await?,
     };
     show_jobs(queues, queue, jobs, format).await
 }

@@ -6,14 +6,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use conclave_client::{JobStatus, NewJob, QueueSettings, Queues, Rule};
+use conclave_client::{JobStatus, NewJob, QueuePolicy, QueueSettings, Queues, Rule};
 use serde_json::json;
 
 use super::{
     args::{CreateArgs, QueueCommand, RedriveArgs, ScheduleArgs},
+    put::with_options,
     show, unknown,
 };
 use crate::{
+    date,
     failure::{Failure, GENERAL},
     output::{self, Format},
 };
@@ -25,7 +27,7 @@ pub(super) async fn run(
 ) -> Result<u8, Failure> {
     match command {
         QueueCommand::Redrive(args) => return redrive(queues, args, format).await,
-        QueueCommand::Schedule(args) => schedule(queues, args).await?,
+        QueueCommand::Schedule(args) => schedule(queues, args, format).await?,
         QueueCommand::Unschedule(args) => unschedule(queues, &args.name).await?,
         QueueCommand::Reschedule(args) => {
             let numbers = args.jobs.numbers;
@@ -33,7 +35,7 @@ pub(super) async fn run(
             return changed(&numbers, &done, "rescheduled", format);
         }
         QueueCommand::Cancel(args) => {
-            let done = queues.delete_jobs(&args.numbers).await?;
+            let done = queues.cancel(&args.numbers).await?;
             return changed(&args.numbers, &done, "cancelled", format);
         }
         QueueCommand::Pause(args) => pause(queues, &args.queue, true).await?,
@@ -47,7 +49,7 @@ pub(super) async fn run(
         }
         QueueCommand::Delete(args) => {
             let progress = Progress::default();
-            if queues.queue(&args.queue).await?.is_none() {
+            if queues.stats(&args.queue).await?.is_none() {
                 return Err(Failure::new(GENERAL, unknown(&args.queue)));
             }
             let deleted = queues.delete(&args.queue, |done| progress.tell(done));
@@ -110,7 +112,7 @@ async fn redrive(queues: &Queues, args: RedriveArgs, format: Format) -> Result<u
     changed(&args.numbers, &done, "redriven", format)
 }
 
-async fn schedule(queues: &Queues, args: ScheduleArgs) -> Result<(), Failure> {
+async fn schedule(queues: &Queues, args: ScheduleArgs, format: Format) -> Result<(), Failure> {
     let rule = match (args.cron, args.every) {
         (Some(line), _) => Rule::cron(line).zone(args.zone),
         (None, every) => Rule::every(every.unwrap_or_default()),
@@ -120,11 +122,18 @@ async fn schedule(queues: &Queues, args: ScheduleArgs) -> Result<(), Failure> {
     } else {
         rule
     };
-    let mut job = NewJob::new(args.body.into_vec()).queue(args.queue);
+    let mut job = with_options(NewJob::new(args.body.into_vec()), &args.job).queue(args.queue);
     if let Some(key) = args.key {
         job = job.key(key);
     }
-    Ok(queues.schedule(&args.name, rule, job).await?)
+    let dates = queues.declare(&args.name, rule, job).await?;
+    let next_ms = Vec::from_iter(dates.into_iter().map(date::ms));
+    Ok(match format {
+        Format::Json => output::json(&json!({ "name": args.name, "next_ms": next_ms })),
+        Format::Table => output::text(&String::from_iter(
+            next_ms.into_iter().map(|it| date::show(it) + "\n"),
+        )),
+    }?)
 }
 
 /// Prints the changed jobs, and names those that could not be changed.
@@ -141,7 +150,10 @@ fn changed(asked: &[u64], done: &[u64], how: &str, format: Format) -> Result<u8,
         1 => String::new(),
         more => format!(" and {} more", more - 1),
     };
-    let why = "not there, claimed, done, or dead while another job has the key";
+    let why = match how {
+        "cancelled" => "not there, or claimed while the cluster is being upgraded",
+        _ => "not there, claimed, done, or dead while another job has the key",
+    };
     let text = format!("not {how}: job {first}{more}: {why}");
     Err(Failure::new(GENERAL, text))
 }
@@ -159,7 +171,8 @@ async fn pause(queues: &Queues, queue: &str, is_paused: bool) -> Result<(), Fail
 }
 
 async fn create(queues: &Queues, args: CreateArgs) -> Result<(), Failure> {
-    let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    let ms =
+        |time: Duration| u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
     let settings = QueueSettings {
         attempts_max: args.attempts,
         backoff_ms: args.backoff.map(ms),
@@ -169,7 +182,22 @@ async fn create(queues: &Queues, args: CreateArgs) -> Result<(), Failure> {
         waiting_ms_max: args.waiting_max.map(ms),
         dead_ms_max: args.dead_max.map(ms),
     };
-    Ok(queues.configure(&args.queue.queue, settings).await?)
+    let policy = QueuePolicy {
+        backoff_ms_max: args.backoff_max.map(ms),
+        jitter_percent: args.jitter,
+        attempt_timeout_ms: args.job.attempt_timeout.map(ms),
+        result_kept_ms: args.job.keep_result.map(ms),
+        concurrency_max: args.concurrency,
+        rate_max: args.rate.map(|(count, _)| count),
+        rate_period_ms: args.rate.map(|(_, period)| ms(period)),
+        burst_max: args.burst,
+    };
+    let queue = &args.queue.queue;
+    // Without a policy, this also works while the cluster has members of earlier versions.
+    match policy == QueuePolicy::default() {
+        true => Ok(queues.configure(queue, settings).await?),
+        false => Ok(queues.set_policy(queue, policy, settings).await?),
+    }
 }
 
 /// Prints the progress of a long operation every second.

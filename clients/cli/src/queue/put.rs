@@ -5,23 +5,32 @@ use std::{
     fs::File,
     io::{self, IsTerminal as _, Read},
     os::unix::ffi::OsStringExt as _,
+    time::Duration,
 };
 
 use conclave_client::{Error, NewJob, PutJob, Session};
 use serde_json::json;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader, Stdin, stdin};
+use tokio::io::{Stdin, stdin};
 
-use super::{args::PutArgs, show};
+use super::{
+    args::{JobArgs, PutArgs},
+    lines::{BODY_BYTES_MAX, Lines},
+    show, wait,
+};
 use crate::{
+    admin::connect,
     cli::Global,
+    duration,
     failure::{Failure, GENERAL, HELD, USAGE},
     output::{self, Format},
     process::Signals,
     session::{Ended, grant, in_session},
 };
 
-/// The most bytes in a job's body, and in all bodies of one call.
-const BODY_BYTES_MAX: usize = 1 << 20;
+/// The most bytes of tags and lengths around a header.
+const FRAMING_BYTES: usize = 12;
+/// How long `--wait` keeps a result, unless `--keep-result` is given.
+const RESULT_KEPT: Duration = Duration::from_secs(60 * 60);
 /// The most jobs in one call.
 const JOBS_MAX: usize = 1_000;
 
@@ -29,9 +38,10 @@ const JOBS_MAX: usize = 1_000;
 pub(super) async fn run(mut args: PutArgs, global: &Global) -> Result<u8, Failure> {
     let guard = args.is_guarded.then(grant).transpose()?;
     let queue = args.queue.queue.clone();
+    prepare_wait(&mut args);
     let mut bodies = match args.lines {
         true => Bodies::Lines {
-            input: BufReader::with_capacity(BODY_BYTES_MAX, stdin()),
+            input: Lines::new(stdin()),
             next: None,
         },
         false => Bodies::One(Some(body(args.body.take(), args.file.as_deref())?)),
@@ -47,7 +57,7 @@ pub(super) async fn run(mut args: PutArgs, global: &Global) -> Result<u8, Failur
             None => queue,
         };
         loop {
-            let bodies = match bodies.next().await {
+            let bodies = match bodies.next(overhead(&args)).await {
                 Ok(bodies) if bodies.is_empty() => return Ok(Ok(())),
                 Ok(bodies) => bodies,
                 Err(failure) => return Ok(Err(failure)),
@@ -59,10 +69,15 @@ pub(super) async fn run(mut args: PutArgs, global: &Global) -> Result<u8, Failur
     };
     let ended = in_session(global, &purpose, &mut signals, put_all).await;
     let (failure, is_known) = match ended? {
-        Ended::Done(Ok(Ok(()))) => return shown(&put, args.lines, global.output),
+        Ended::Done(Ok(Ok(()))) => {
+            return match args.wait {
+                Some(limit) => results(&put, limit, global).await,
+                None => shown(&put, args.lines, global.output),
+            };
+        }
         Ended::Done(Ok(Err(failure))) => (failure, true),
         Ended::Done(Err(error @ Error::QueueFull { .. })) => {
-            (Failure::new(HELD, error.to_string()), true)
+            (Failure::new(HELD, output::plain(&error.to_string())), true)
         }
         Ended::Done(Err(Error::NotHolder { .. })) => {
             let lock = guard.map_or(String::new(), |(lock, _)| lock);
@@ -85,6 +100,28 @@ pub(super) async fn run(mut args: PutArgs, global: &Global) -> Result<u8, Failur
         (false, false) => "; perhaps the job was put".to_owned(),
     };
     Err(Failure::new(failure.code, format!("{failure}{put}")))
+}
+
+/// With `--wait`, the job must be kept.
+fn prepare_wait(args: &mut PutArgs) {
+    let Some(limit) = args.wait else { return };
+    if args.job.keep_result.is_none_or(|time| time.is_zero()) {
+        args.job.keep_result = Some(RESULT_KEPT);
+    }
+    let body = args.body.as_ref().and_then(|it| it.to_str()).unwrap_or("");
+    if limit.is_none() && body.ends_with(char::is_alphabetic) && duration::parse(body).is_ok() {
+        output::complain("the body looks like a duration; a time limit is given as --wait=TIME");
+    }
+}
+
+async fn results(put: &[PutJob], limit: Option<Duration>, global: &Global) -> Result<u8, Failure> {
+    if let Some(PutJob { number, .. }) = put.iter().find(|put| !put.is_new) {
+        output::complain(&format!(
+            "nothing was put: job {number} has the key, and a result only if it is kept"
+        ));
+    }
+    let numbers = Vec::from_iter(put.iter().map(|put| put.number));
+    wait::run(&connect(global)?.queues(), &numbers, limit, global.output).await
 }
 
 fn shown(put: &[PutJob], is_many: bool, format: Format) -> Result<u8, Failure> {
@@ -114,7 +151,7 @@ fn shown(put: &[PutJob], is_many: bool, format: Format) -> Result<u8, Failure> {
 enum Bodies {
     One(Option<Vec<u8>>),
     Lines {
-        input: BufReader<Stdin>,
+        input: Lines<Stdin>,
         /// A line that did not fit into the last batch.
         next: Option<Vec<u8>>,
     },
@@ -122,21 +159,22 @@ enum Bodies {
 
 impl Bodies {
     /// The next batch. It has the lines that have already arrived, and waits only for the first.
-    async fn next(&mut self) -> Result<Vec<Vec<u8>>, Failure> {
+    /// Each job takes `overhead` bytes besides its body.
+    async fn next(&mut self, overhead: usize) -> Result<Vec<Vec<u8>>, Failure> {
         let (input, next) = match self {
             Bodies::One(body) => return Ok(body.take().into_iter().collect()),
             Bodies::Lines { input, next } => (input, next),
         };
         let mut bodies: Vec<_> = next.take().into_iter().collect();
-        let mut bytes = bodies.iter().map(Vec::len).sum::<usize>();
-        while bodies.is_empty() || (bodies.len() < JOBS_MAX && input.buffer().contains(&b'\n')) {
-            let Some(line) = line(input).await? else {
+        let mut bytes = bodies.iter().map(|it| it.len() + overhead).sum::<usize>();
+        while bodies.is_empty() || (bodies.len() < JOBS_MAX && input.has_line()) {
+            let Some(line) = input.next().await? else {
                 break;
             };
             if line.is_empty() {
                 continue;
             }
-            bytes += line.len();
+            bytes += line.len() + overhead;
             if bytes > BODY_BYTES_MAX && !bodies.is_empty() {
                 *next = Some(line);
                 break;
@@ -147,23 +185,13 @@ impl Bodies {
     }
 }
 
-/// Reads a line and removes its end. Returns `None` after the last one.
-async fn line(input: &mut BufReader<Stdin>) -> Result<Option<Vec<u8>>, Failure> {
-    let mut line = Vec::new();
-    let with_end = BODY_BYTES_MAX as u64 + 2;
-    let mut limited = input.take(with_end);
-    if limited.read_until(b'\n', &mut line).await? == 0 {
-        return Ok(None);
-    }
-    for end in [b'\n', b'\r'] {
-        if line.last() == Some(&end) {
-            line.pop();
-        }
-    }
-    match line.len() {
-        0..=BODY_BYTES_MAX => Ok(Some(line)),
-        _ => Err(Failure::new(USAGE, "a line is longer than 1 MiB")),
-    }
+/// The most bytes that a job takes in a call besides its body and its numbers.
+fn overhead(args: &PutArgs) -> usize {
+    let headers = args.headers.iter();
+    let headers: usize = headers
+        .map(|(name, value)| name.len() + value.len() + FRAMING_BYTES)
+        .sum();
+    headers + args.queue.queue.len() + args.group.as_ref().map_or(0, String::len)
 }
 
 /// The body from the command line, from a file, or from stdin.
@@ -197,7 +225,7 @@ fn body(given: Option<OsString>, file: Option<&std::path::Path>) -> Result<Vec<u
 }
 
 fn job(body: Vec<u8>, args: &PutArgs) -> NewJob {
-    let mut job = NewJob::new(body).priority(args.priority);
+    let mut job = with_options(NewJob::new(body), &args.job).priority(args.priority);
     if let Some(delay) = args.delay {
         job = job.delay(delay);
     }
@@ -217,4 +245,9 @@ fn job(body: Vec<u8>, args: &PutArgs) -> NewJob {
         job = job.header(name, value);
     }
     job
+}
+
+pub(super) fn with_options(job: NewJob, args: &JobArgs) -> NewJob {
+    job.attempt_timeout(args.attempt_timeout.unwrap_or_default())
+        .keep_result(args.keep_result.unwrap_or_default())
 }

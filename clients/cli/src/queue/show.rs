@@ -2,7 +2,9 @@
 
 use std::{collections::HashMap, io};
 
-use conclave_client::{JobInfo, JobStatus, QueueInfo, QueueSettings, ScheduleInfo, TakenJob};
+use conclave_client::{
+    JobInfo, JobStatus, QueueInfo, QueuePolicy, QueueSettings, QueueTotals, ScheduleInfo, TakenJob,
+};
 use serde_json::{Value, json};
 
 use crate::{
@@ -32,7 +34,7 @@ pub(super) fn list(queues: &[QueueInfo], format: Format) -> io::Result<()> {
         let oldest = queue.oldest_ready_ms.map(duration::show);
         vec![
             queue.name.clone(),
-            queue.ready.to_string(),
+            (queue.ready + queue.blocked).to_string(),
             queue.delayed.to_string(),
             queue.retrying.to_string(),
             queue.claimed.to_string(),
@@ -65,7 +67,12 @@ pub(super) fn trouble(queue: &QueueInfo) -> Vec<&'static str> {
     [
         (settings.paused(), "paused"),
         (is_full, "full"),
-        (is_idle && queue.waiting == 0, "no workers"),
+        (
+            is_idle && queue.waiting == 0 && !queue.at_rate_limit,
+            "no workers",
+        ),
+        (queue.at_concurrency_limit, "concurrency limit"),
+        (queue.at_rate_limit, "rate limit"),
         (
             queue.blocked > 0 && queue.waiting > 0 && !settings.paused(),
             "groups wait",
@@ -85,7 +92,7 @@ pub(super) fn stats(info: &QueueInfo, format: Format) -> io::Result<()> {
     let settings = info.settings.unwrap_or_default();
     let or_never = |ms| match ms {
         0 => "never".to_owned(),
-        ms => duration::show(ms),
+        ms => duration::exact(ms),
     };
     let bytes_max = match settings.bytes_max() {
         0 => String::new(),
@@ -102,10 +109,23 @@ pub(super) fn stats(info: &QueueInfo, format: Format) -> io::Result<()> {
         ("jobs at most", settings.jobs_max().to_string()),
         ("bytes", format!("{}{bytes_max}", info.bytes)),
         ("attempts", settings.attempts_max().to_string()),
-        ("backoff", duration::show(settings.backoff_ms())),
+        ("backoff", duration::exact(settings.backoff_ms())),
         ("dead if it waits", or_never(settings.waiting_ms_max())),
         ("deleted when dead", or_never(settings.dead_ms_max())),
     ];
+    lines.extend(info.policy.iter().flat_map(policy_lines));
+    if let Some(totals) = info.totals {
+        let QueueTotals {
+            put,
+            done,
+            failed,
+            dead,
+            cancelled,
+        } = totals;
+        let all =
+            format!("{put} put, {done} done, {failed} failed, {dead} dead, {cancelled} cancelled");
+        lines.push(("in total", all));
+    }
     if let Some(oldest_ms) = info.oldest_ready_ms {
         lines.insert(1, ("oldest", duration::show(oldest_ms)));
     }
@@ -119,7 +139,30 @@ pub(super) fn stats(info: &QueueInfo, format: Format) -> io::Result<()> {
     output::text(&lines.collect::<String>())
 }
 
+/// The parts of a policy that are in force.
+fn policy_lines(policy: &QueuePolicy) -> impl Iterator<Item = (&'static str, String)> {
+    let time = |ms| (ms != 0).then(|| duration::exact(ms));
+    let number = |number: u32, unit: &str| (number != 0).then(|| format!("{number}{unit}"));
+    let per = format!("/{}", duration::exact(policy.rate_period_ms()));
+    let lines = [
+        ("backoff at most", time(policy.backoff_ms_max())),
+        ("jitter", number(policy.jitter_percent(), "%")),
+        ("attempt timeout", time(policy.attempt_timeout_ms())),
+        ("results kept", time(policy.result_kept_ms())),
+        ("concurrency", number(policy.concurrency_max(), "")),
+        ("rate", number(policy.rate_max(), &per)),
+        ("burst", number(policy.burst_max(), "")),
+    ];
+    lines
+        .into_iter()
+        .filter_map(|(name, value)| Some((name, value?)))
+}
+
 fn queue(info: &QueueInfo) -> Value {
+    let (policy, totals) = (
+        info.policy.unwrap_or_default(),
+        info.totals.unwrap_or_default(),
+    );
     json!({
         "name": info.name,
         "ready": info.ready,
@@ -134,6 +177,23 @@ fn queue(info: &QueueInfo) -> Value {
         "oldest_ready_ms": info.oldest_ready_ms,
         "trouble": trouble(info),
         "settings": settings(&info.settings.unwrap_or_default()),
+        "policy": {
+            "backoff_ms_max": policy.backoff_ms_max(),
+            "jitter_percent": policy.jitter_percent(),
+            "attempt_timeout_ms": policy.attempt_timeout_ms(),
+            "result_kept_ms": policy.result_kept_ms(),
+            "concurrency_max": policy.concurrency_max(),
+            "rate_max": policy.rate_max(),
+            "rate_period_ms": policy.rate_period_ms(),
+            "burst_max": policy.burst_max(),
+        },
+        "totals": {
+            "put": totals.put,
+            "done": totals.done,
+            "failed": totals.failed,
+            "dead": totals.dead,
+            "cancelled": totals.cancelled,
+        },
     })
 }
 
@@ -191,11 +251,18 @@ pub(super) fn job(info: &JobInfo, format: Format) -> io::Result<()> {
         ("group", job.group.clone()),
         ("key", job.key.clone()),
         ("headers", listed(&job.headers)),
+        ("scheduled", if_set(job.scheduled_ms, date::show)),
+        ("timeout", if_set(job.attempt_timeout_ms, duration::exact)),
         ("body", shown(&job.body)),
+        ("result", shown(&info.result)),
     ];
     let known = lines.iter().filter(|(_, value)| !value.is_empty());
     let lines = known.map(|(name, value)| format!("{name:<9} {}\n", output::plain(value)));
     output::text(&lines.collect::<String>())
+}
+
+fn if_set(ms: u64, show: fn(u64) -> String) -> String {
+    if ms == 0 { String::new() } else { show(ms) }
 }
 
 fn listed(headers: &HashMap<String, String>) -> String {
@@ -210,6 +277,8 @@ fn listed(headers: &HashMap<String, String>) -> String {
 fn status(info: &JobInfo) -> String {
     let left = info.left_ms.map(duration::show);
     match (info.status(), left) {
+        _ if info.cancelled => "cancelled".to_owned(),
+        _ if info.result_dropped => "done, result dropped".to_owned(),
         (JobStatus::Ready, _) => "ready".to_owned(),
         (JobStatus::Blocked, _) => "after its group".to_owned(),
         (JobStatus::Delayed, left) => format!("in {}", left.unwrap_or_default()),
@@ -225,6 +294,7 @@ fn status(info: &JobInfo) -> String {
 fn job_value(info: &JobInfo) -> Value {
     let job = info.job.clone().unwrap_or_default();
     let status = match info.status() {
+        _ if info.cancelled => "cancelled",
         JobStatus::Ready => "ready",
         JobStatus::Blocked => "blocked",
         JobStatus::Delayed => "delayed",
@@ -247,8 +317,14 @@ fn job_value(info: &JobInfo) -> Value {
         "group": job.group,
         "key": job.key,
         "headers": job.headers,
+        "scheduled_ms": job.scheduled_ms,
+        "attempt_timeout_ms": job.attempt_timeout_ms,
+        "result_dropped": info.result_dropped,
     });
     put_bytes(&mut value, "body", &job.body);
+    if info.status() == JobStatus::Done {
+        put_bytes(&mut value, "result", &info.result);
+    }
     value
 }
 
@@ -262,6 +338,7 @@ pub(super) fn taken(taken: &TakenJob, format: Format) -> io::Result<()> {
             "attempt": taken.attempt,
             "queue": job.queue,
             "headers": job.headers,
+            "scheduled_ms": job.scheduled_ms,
         });
         put_bytes(&mut value, "body", &job.body);
         return output::json(&value);
@@ -291,14 +368,10 @@ pub(super) fn count_of(queue: &str, jobs: u64, how: &str, format: Format) -> io:
 pub(super) fn schedules(schedules: &[ScheduleInfo], format: Format) -> io::Result<()> {
     let parts = schedules.iter().filter_map(|info| {
         let schedule = info.schedule.as_ref()?;
-        Some((
-            schedule,
-            schedule.job.clone().unwrap_or_default(),
-            info.next_ms,
-        ))
+        Some((schedule, schedule.job.clone().unwrap_or_default(), info))
     });
     if format == Format::Json {
-        let schedules = parts.map(|(schedule, job, next_ms)| {
+        let schedules = parts.map(|(schedule, job, info)| {
             let mut value = json!({
                 "name": schedule.name,
                 "queue": job.queue,
@@ -307,23 +380,28 @@ pub(super) fn schedules(schedules: &[ScheduleInfo], format: Format) -> io::Resul
                 "every_ms": schedule.every_ms,
                 "run_missed": schedule.run_missed,
                 "key": job.key,
-                "next_ms": next_ms,
+                "next_ms": info.next_ms,
+                "overflows": info.overflows,
             });
             put_bytes(&mut value, "body", &job.body);
             value
         });
         return output::json(&json!({ "schedules": schedules.collect::<Vec<_>>() }));
     }
-    let rows = parts.map(|(schedule, job, next_ms)| {
+    let rows = parts.map(|(schedule, job, info)| {
+        if info.overflows > 0 {
+            let (name, jobs) = (output::plain(&schedule.name), count(info.overflows));
+            output::complain(&format!("`{name}` has skipped {jobs}: the queue was full"));
+        }
         let rule = match schedule.every_ms {
             0 => format!("{} {}", schedule.cron, schedule.zone),
-            every_ms => format!("every {}", duration::show(every_ms)),
+            every_ms => format!("every {}", duration::exact(every_ms)),
         };
         vec![
             schedule.name.clone(),
             job.queue,
             rule,
-            next_ms.map_or_else(|| "-".to_owned(), date::show),
+            info.next_ms.map_or_else(|| "-".to_owned(), date::show),
             short(&shown(&job.body), job.body.len() as u64),
         ]
     });

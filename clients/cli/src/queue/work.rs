@@ -1,42 +1,47 @@
 //! `conclave queue work`: runs a command for each job.
 //!
-//! One loop per concurrent job runs its commands in a process group of their own. Claims last as
-//! long as the session. If the session is lost, all commands are killed, since others get their
-//! jobs.
+//! One loop takes as many jobs as it has room for. Each command runs in the process group of a
+//! watchdog, which later commands reuse. Claims last as long as the session. If the session is lost,
+//! all commands are killed, since others get their jobs.
 
-use std::{cell::Cell, ffi::OsString, io, process::Stdio, rc::Rc, time::Duration};
+mod orphans;
+mod pipes;
+mod run;
 
-use conclave_client::{Bytes, Claim, Error, Job, NewJob, Queue, Queues, Session, SessionOptions};
-use rustix::process::Signal;
+use std::{cell::Cell, future::IntoFuture as _, pin::Pin, rc::Rc, time::Duration};
+
+use conclave_client::{Claim, Error, Queue, Queues, SessionOptions};
+use rustix::process::{Resource, Signal, getrlimit, setrlimit};
 use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    process::Child,
     sync::watch,
     task::{JoinSet, LocalSet},
-    time::{sleep, timeout},
+    time::{Instant, interval, timeout},
 };
 
+use self::{
+    orphans::Orphans,
+    run::{Halt, Runner},
+};
 use super::{args::WorkArgs, show};
 use crate::{
     admin::{connect, open},
     cli::Global,
-    failure::{Failure, GENERAL, LOST},
-    group::Group,
+    failure::{Failure, GENERAL},
     hold::HASTY_GOODBYE,
     output,
-    process::{Signals, asks_to_end, command, not_started},
+    process::{Signals, asks_to_end},
     watchdog::Watchdog,
 };
 
-/// The most output of a command that can become the body of a job.
-const OUTPUT_BYTES_MAX: u64 = 1 << 20;
-/// The pause between attempts to put a job into a full queue.
-const FULL_PAUSE: Duration = Duration::from_secs(1);
-/// How much of a command's stderr output to keep with a failed job; its end is kept.
-const ERROR_CHARS_MAX: usize = 300;
-
-/// With this exit code, a command says that no further attempt can succeed.
-const GIVES_UP: u8 = 100;
+/// How often processes that commands have left behind are collected.
+const REAP_EVERY: Duration = Duration::from_millis(200);
+/// How long `--drain` waits for a job that a limit holds back, before it looks at the queue again.
+const LIMITED_WAIT: Duration = Duration::from_secs(1);
+/// How long the worker runs fewer jobs after the system lacked what a command needs.
+const RECOVER_AFTER: Duration = Duration::from_secs(10);
+/// File descriptors for one job with its watchdog, and for everything else.
+const DESCRIPTORS_PER_JOB: u64 = 7;
+const DESCRIPTORS_OTHER: u64 = 64;
 
 /// The requests that signals have made.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,11 +55,12 @@ struct Asked {
 
 /// Runs the command for each job until a signal comes, or the queue is drained.
 pub(super) async fn run(args: WorkArgs, global: &Global) -> Result<u8, Failure> {
-    let mut signals = Signals::new()?;
+    let signals = Signals::new()?;
     let client = connect(global)?;
+    let name = args.queue.queue.clone();
     let options = SessionOptions {
         ttl: args.ttl,
-        name: format!("queue {}", output::plain(&args.queue.queue))
+        name: format!("queue {}", output::plain(&name))
             .chars()
             .take(60)
             .collect(),
@@ -65,42 +71,177 @@ pub(super) async fn run(args: WorkArgs, global: &Global) -> Result<u8, Failure> 
         // Checks the name of the queue now, before a command has run in vain.
         queues.queue(next).await?;
     }
+    allow_descriptors(args.jobs);
     let session = open(&client, options).await?;
     let (ask, asked) = watch::channel(Asked::default());
-    let args = Rc::new(args);
-    let failures = Rc::new(Cell::new(0));
-    let local = LocalSet::new();
-    let outcome = local
-        .run_until(async {
-            let mut slots = JoinSet::new();
-            for _ in 0..args.jobs {
-                let slot = Slot {
-                    queue: session.queue(&args.queue.queue),
-                    session: session.clone(),
-                    args: Rc::clone(&args),
-                    asked: asked.clone(),
-                    failures: Rc::clone(&failures),
-                };
-                slots.spawn_local(slot.run());
+    let mut worker = Worker {
+        queue: session.queue(&name),
+        queues: queues.clone(),
+        slots: args.jobs.into(),
+        runner: Rc::new(Runner {
+            args,
+            asked,
+            orphans: Orphans::adopt(),
+            failures: Cell::new(0),
+        }),
+        ask,
+        running: JoinSet::new(),
+        idle: Vec::new(),
+        exhausted: None,
+        failure: None,
+    };
+    LocalSet::new().run_until(worker.run(signals)).await;
+    worker.queue.withdrawn().await;
+    timeout(HASTY_GOODBYE, session.close()).await.ok();
+    worker.idle.iter().for_each(|it| it.group().end());
+    for watchdog in worker.idle {
+        watchdog.end().await;
+    }
+    if let Some(failure) = worker.failure {
+        return Err(failure);
+    }
+    if worker.runner.args.drain {
+        drained(&queues, &name, worker.runner.failures.get()).await?;
+    }
+    Ok(0)
+}
+
+/// Raises the soft limit on open files as far as needed and allowed.
+fn allow_descriptors(jobs: u16) {
+    let mut limit = getrlimit(Resource::Nofile);
+    let needed = u64::from(jobs) * DESCRIPTORS_PER_JOB + DESCRIPTORS_OTHER;
+    if limit.current.is_some_and(|current| current < needed) {
+        limit.current = Some(needed.min(limit.maximum.unwrap_or(needed)));
+        setrlimit(Resource::Nofile, limit).ok();
+    }
+}
+
+/// A request for jobs. It gets none only if the queue is drained.
+type Taking = Pin<Box<dyn Future<Output = Result<Vec<Claim>, Error>>>>;
+
+struct Worker {
+    queue: Queue,
+    queues: Queues,
+    runner: Rc<Runner>,
+    ask: watch::Sender<Asked>,
+    /// How many commands may run at a time.
+    slots: usize,
+    /// When the system last lacked what a command needs.
+    exhausted: Option<Instant>,
+    running: JoinSet<(Option<Watchdog>, Result<(), Halt>)>,
+    idle: Vec<Watchdog>,
+    /// Why the worker ends early. Running commands finish first, so that their jobs lose no attempt.
+    failure: Option<Failure>,
+}
+
+impl Worker {
+    async fn run(&mut self, mut signals: Signals) {
+        let mut taking: Option<Taking> = None;
+        let mut reaping = interval(REAP_EVERY);
+        loop {
+            if self
+                .exhausted
+                .is_some_and(|at| at.elapsed() > RECOVER_AFTER)
+            {
+                self.slots = self.runner.args.jobs.into();
             }
-            loop {
-                tokio::select! {
-                    ended = slots.join_next() => match ended {
-                        None => return Ok(0),
-                        Some(Ok(Ok(()))) => {}
-                        Some(Ok(Err(failure))) => return Err(failure),
-                        Some(Err(error)) => return Err(Failure::new(GENERAL, error.to_string())),
-                    },
-                    signal = signals.next() => ask.send_modify(|asked| hear(asked, signal)),
+            if self.ask.borrow().is_ending {
+                taking = None;
+            } else if taking.is_none() && self.running.len() < self.slots {
+                taking = Some(self.take());
+            }
+            if taking.is_none() && self.running.is_empty() {
+                return;
+            }
+            tokio::select! {
+                biased;
+                signal = signals.next() => self.ask.send_modify(|asked| hear(asked, signal)),
+                _ = reaping.tick() => self.runner.orphans.reap(),
+                taken = async { taking.as_mut().expect("it is enabled").await }, if taking.is_some() => {
+                    taking = None;
+                    match taken {
+                        Ok(claims) if claims.is_empty() => return,
+                        Ok(claims) => self.start(claims).await,
+                        Err(error) => self.fail(error.into()),
+                    }
+                }
+                Some(ended) = self.running.join_next() => {
+                    let (watchdog, result) = ended.expect("a job neither panics nor is aborted");
+                    self.idle.extend(watchdog);
+                    result.unwrap_or_else(|halt| self.halt(halt));
+                    if self.runner.args.drain && self.running.is_empty() {
+                        // This request might wait for ever.
+                        taking = None;
+                    }
                 }
             }
-        })
-        .await;
-    timeout(HASTY_GOODBYE, session.close()).await.ok();
-    if outcome.is_ok() && args.drain {
-        drained(&queues, &args.queue.queue, failures.get()).await?;
+        }
     }
-    outcome
+
+    fn take(&self) -> Taking {
+        let free = u32::try_from(self.slots - self.running.len()).unwrap_or(u32::MAX);
+        let take = self.queue.take().max(free);
+        // Running jobs may still put others.
+        if !self.runner.args.drain || !self.running.is_empty() {
+            return take.into_future();
+        }
+        let (queue, queues) = (self.queue.clone(), self.queues.clone());
+        let name = self.runner.args.queue.queue.clone();
+        Box::pin(async move {
+            queue.withdrawn().await;
+            let mut claims = take.clone().try_now().await?;
+            while claims.is_empty() && has_ready(&queues, &name).await? {
+                claims = take.clone().wait(LIMITED_WAIT).await?;
+            }
+            Ok(claims)
+        })
+    }
+
+    async fn start(&mut self, claims: Vec<Claim>) {
+        for claim in claims {
+            if self.running.len() >= self.slots {
+                claim.release().await.ok();
+                continue;
+            }
+            let (runner, idle) = (Rc::clone(&self.runner), self.idle.pop());
+            self.running
+                .spawn_local(async move { runner.run(claim, idle).await });
+        }
+    }
+
+    fn halt(&mut self, halt: Halt) {
+        match halt {
+            Halt::Exhausted(failure) if self.slots > 1 => {
+                if self.exhausted.replace(Instant::now()).is_none() {
+                    output::complain(&format!("{failure}; running fewer jobs at a time"));
+                }
+                self.slots = self.running.len().clamp(1, self.slots - 1);
+                // Its descriptors and its process are needed.
+                if let Some(watchdog) = self.idle.pop() {
+                    self.runner.orphans.ended(watchdog.group().leader());
+                    watchdog.group().end();
+                }
+            }
+            Halt::Exhausted(_) if !self.running.is_empty() => {}
+            Halt::Exhausted(failure) | Halt::Failed(failure) => self.fail(failure),
+        }
+    }
+
+    fn fail(&mut self, failure: Failure) {
+        self.failure.get_or_insert(failure);
+        self.ask.send_modify(|asked| {
+            *asked = Asked {
+                is_ending: true,
+                signal: None,
+            };
+        });
+    }
+}
+
+/// Whether jobs are ready, although none could be taken: a limit holds them back.
+async fn has_ready(queues: &Queues, queue: &str) -> Result<bool, Error> {
+    let found = queues.queue(queue).await?.unwrap_or_default();
+    Ok(found.ready > 0 && !found.settings.unwrap_or_default().paused())
 }
 
 /// Prints which jobs the queue still has. Fails if a command has failed.
@@ -136,248 +277,5 @@ fn hear(asked: &mut Asked, signal: Signal) {
     } else {
         let before = asked.signal.map_or(0, |(_, count)| count);
         asked.signal = Some((signal, before + 1));
-    }
-}
-
-/// Runs one command at a time.
-struct Slot {
-    queue: Queue,
-    session: Session,
-    args: Rc<WorkArgs>,
-    asked: watch::Receiver<Asked>,
-    /// The failures of all slots.
-    failures: Rc<Cell<u64>>,
-}
-
-impl Slot {
-    async fn run(mut self) -> Result<(), Failure> {
-        let watchdog = Watchdog::start().await?;
-        let worked = self.work(watchdog.group()).await;
-        watchdog.end().await;
-        worked
-    }
-
-    async fn work(&mut self, group: Group) -> Result<(), Failure> {
-        loop {
-            let take = match self.args.drain {
-                true => self.queue.take().try_now(),
-                false => self.queue.take(),
-            };
-            let mut asked = self.asked.clone();
-            let claims = tokio::select! {
-                claims = take => claims?,
-                _ = asked.wait_for(|asked| asked.is_ending) => return Ok(()),
-            };
-            if claims.is_empty() {
-                return Ok(());
-            }
-            for claim in claims {
-                self.one(claim, group).await?;
-            }
-        }
-    }
-
-    /// Runs the command for a job, and reports the result.
-    async fn one(&mut self, claim: Claim, group: Group) -> Result<(), Failure> {
-        let mut child = match self.start(&claim, group) {
-            Ok(child) => child,
-            Err(failure) => {
-                claim.release().await.ok();
-                return Err(failure);
-            }
-        };
-        // Earlier signals are not for this command.
-        self.asked.mark_unchanged();
-        let streams = Streams::of(&mut child, claim.body().clone());
-        let waiting = format!("job {} is not done before they end", claim.number());
-        let mut running =
-            Box::pin(async { tokio::join!(group.finished(&mut child, &waiting), streams.carry()) });
-        let (code, printed) = loop {
-            tokio::select! {
-                ended = &mut running => break ended,
-                changed = self.asked.changed() => {
-                    let signal = self.asked.borrow_and_update().signal;
-                    if let (Ok(()), Some((signal, _))) = (changed, signal) {
-                        group.signal(signal);
-                    }
-                }
-                reason = self.session.lost() => {
-                    group.kill();
-                    let text = format!("the session is lost: {reason}; its commands are killed");
-                    return Err(Failure::new(LOST, text));
-                }
-            }
-        };
-        drop(running);
-        let said = match code? {
-            0 => self.done(claim, printed?).await,
-            code => self.failed(claim, code, &printed?.errors).await,
-        };
-        match said {
-            Err(error @ Error::ClaimLost { .. }) => {
-                output::complain(&error.to_string());
-                Ok(())
-            }
-            said => Ok(said?),
-        }
-    }
-
-    fn start(&self, job: &Job, group: Group) -> Result<Child, Failure> {
-        let words: &[OsString] = &self.args.command;
-        let mut command = command(words);
-        group.enrol(&mut command);
-        let headers = serde_json::to_string(job.headers()).unwrap_or_default();
-        command
-            .env("CONCLAVE_QUEUE", job.queue())
-            .env("CONCLAVE_JOB", job.number().to_string())
-            .env("CONCLAVE_JOB_TOKEN", job.token().to_string())
-            .env("CONCLAVE_JOB_ATTEMPT", job.attempt().to_string())
-            .env("CONCLAVE_JOB_HEADERS", headers)
-            .stdin(Stdio::piped())
-            .stderr(Stdio::piped());
-        if self.args.then.is_some() {
-            command.stdout(Stdio::piped());
-        }
-        let started = command.spawn();
-        started.map_err(|error| not_started(&words[0], &error))
-    }
-
-    /// Reports a failed command to the cluster and on stderr.
-    async fn failed(&self, claim: Claim, code: u8, errors: &[u8]) -> Result<(), Error> {
-        let ends = match code {
-            GIVES_UP => "; it is dead",
-            _ => "",
-        };
-        self.complain(&claim, &format!("exit code {code}{ends}"));
-        match code {
-            GIVES_UP => claim.bury(why(code, errors)).await,
-            code => claim.nack(why(code, errors)).await,
-        }
-    }
-
-    fn complain(&self, job: &Job, what: &str) {
-        self.failures.set(self.failures.get() + 1);
-        let (number, attempt) = (job.number(), job.attempt());
-        output::complain(&format!(
-            "job {number} has failed, attempt {attempt}: {what}"
-        ));
-    }
-
-    /// Reports a job as done. With `--then`, also puts the command's output as the next job.
-    async fn done(&self, mut claim: Claim, printed: Printed) -> Result<(), Error> {
-        let Some(next) = &self.args.then else {
-            return claim.ack().await;
-        };
-        if printed.output.len() as u64 > OUTPUT_BYTES_MAX {
-            let long = "it has printed more than 1 MiB";
-            self.complain(&claim, long);
-            return claim.nack(long).await;
-        }
-        let job = NewJob::new(printed.output).queue(next);
-        let mut asked = self.asked.clone();
-        let mut is_told = false;
-        loop {
-            match claim.ack_and_put([job.clone()]).await {
-                Err(error @ Error::QueueFull { .. }) => {
-                    if !is_told {
-                        let number = claim.number();
-                        output::complain(&format!("{error}: job {number} waits for room"));
-                    }
-                    is_told = true;
-                }
-                finished => return finished.map(drop),
-            }
-            tokio::select! {
-                () = sleep(FULL_PAUSE) => {}
-                _ = asked.wait_for(|asked| asked.is_ending) => {
-                    let number = claim.number();
-                    output::complain(&format!("job {number} is given back, and runs again"));
-                    return claim.release().await;
-                }
-            }
-        }
-    }
-}
-
-/// The error text to store with a failed job.
-fn why(code: u8, errors: &[u8]) -> String {
-    let errors = String::from_utf8_lossy(errors);
-    let errors = errors.trim();
-    let start = errors.char_indices().rev().nth(ERROR_CHARS_MAX);
-    let end = &errors[start.map_or(0, |(start, _)| start)..];
-    match end.is_empty() {
-        true => format!("exit code {code}"),
-        false => format!("exit code {code}: {end}"),
-    }
-}
-
-/// The output of a command.
-#[derive(Debug, Default)]
-struct Printed {
-    output: Vec<u8>,
-    errors: Vec<u8>,
-}
-
-/// The pipes of a command, and the job's body for its stdin.
-struct Streams {
-    stdin: Option<tokio::process::ChildStdin>,
-    stdout: Option<tokio::process::ChildStdout>,
-    stderr: Option<tokio::process::ChildStderr>,
-    body: Bytes,
-}
-
-impl Streams {
-    fn of(child: &mut Child, body: Bytes) -> Streams {
-        Streams {
-            stdin: child.stdin.take(),
-            stdout: child.stdout.take(),
-            stderr: child.stderr.take(),
-            body,
-        }
-    }
-
-    /// Writes the body to stdin, and reads stdout and stderr to their ends.
-    async fn carry(self) -> io::Result<Printed> {
-        let Streams {
-            stdin,
-            stdout,
-            stderr,
-            body,
-        } = self;
-        let write = async {
-            if let Some(mut stdin) = stdin {
-                // The command may close stdin without reading the job, so ignore errors.
-                stdin.write_all(&body).await.ok();
-            }
-        };
-        let output = async {
-            let mut output = Vec::new();
-            if let Some(mut stdout) = stdout {
-                let mut part = (&mut stdout).take(OUTPUT_BYTES_MAX + 1);
-                part.read_to_end(&mut output).await?;
-                // Discard the rest of an output that is too long; otherwise, the command would
-                // hang.
-                tokio::io::copy(&mut stdout, &mut tokio::io::sink()).await?;
-            }
-            Ok::<_, io::Error>(output)
-        };
-        let errors = async {
-            let mut errors = Vec::new();
-            let mut part = [0; 4096];
-            if let Some(mut stderr) = stderr {
-                while let read @ 1.. = stderr.read(&mut part).await? {
-                    output::pass_on(&part[..read]);
-                    errors.extend_from_slice(&part[..read]);
-                    let old = errors.len().saturating_sub(4 * ERROR_CHARS_MAX);
-                    errors.drain(..old);
-                }
-            }
-            Ok::<_, io::Error>(errors)
-        };
-        let ((), output, errors) = tokio::join!(write, output, errors);
-        Ok(Printed {
-            output: output?,
-            errors: errors?,
-        })
     }
 }

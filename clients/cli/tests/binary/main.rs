@@ -28,6 +28,8 @@ mod members;
 mod monitoring;
 mod overload;
 mod queue_command;
+mod queue_policies;
+mod queue_workers;
 mod readiness;
 mod released;
 mod restrictions;

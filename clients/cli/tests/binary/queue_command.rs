@@ -14,12 +14,12 @@ use crate::support::{Cluster, PATIENCE, eventually};
 
 const TTL: Duration = Duration::from_secs(30);
 
-async fn stats(cluster: &Cluster, queue: &str) -> Value {
+pub async fn stats(cluster: &Cluster, queue: &str) -> Value {
     let stats = ["queue", "stats", queue, "-o", "json"];
     cluster.run(stats).await.json()
 }
 
-async fn until(cluster: &Cluster, queue: &str, what: &str, count: u64) {
+pub async fn until(cluster: &Cluster, queue: &str, what: &str, count: u64) {
     eventually(what, || async {
         (stats(cluster, queue).await[what] == count).then_some(())
     })

@@ -320,3 +320,22 @@ async fn a_lost_member_of_the_release_is_replaced_once_the_others_are_upgraded()
     cluster.kill(0);
     cluster.client().timestamp().await.unwrap();
 }
+
+#[tokio::test]
+async fn a_member_that_never_started_does_not_hold_the_upgrade_back() {
+    let Some(released) = released() else { return };
+    let directory = Directory::new("upgrade-vacant");
+    let mut cluster = Cluster::start_programs(directory, &[released], Box::new(|_, _| ()));
+    let url = format!("http://127.0.0.1:{}", crate::support::free_ports(1)[0]);
+    eventually("a vacant seat", || async {
+        let add = ["member", "add", "late", "--peer-urls", &url];
+        (cluster.run(add).await.code == 0).then_some(())
+    })
+    .await;
+    replace(&mut cluster, 0, Path::new(CURRENT)).await;
+    eventually("the new apply version", || async {
+        let limit = ["queue", "create", "q", "--concurrency", "1"];
+        (cluster.run(limit).await.code == 0).then_some(())
+    })
+    .await;
+}

@@ -58,7 +58,8 @@ impl Node {
             call.body,
             CallBody::Command(command::Body::Compact(_) | command::Body::ChangeMembers(_))
         );
-        let from = context.caller(operates || call.actor == context.operator);
+        let from =
+            context.caller(operates || [context.operator, context.scheduler].contains(&call.actor));
         let input = match call.body {
             CallBody::Command(body) => Input::Command {
                 number,

@@ -11,9 +11,11 @@ use conclave_core::{
 use conclave_primitives::{
     self as primitives, Primitives,
     contention::{Event, Query, QueryResult as Found, Rejection, Reply},
+    queue,
 };
 use conclave_proto::internal::{
-    Caller, Command, Entry, ExpireSessions, OpenSession, Origin, Stamp, command,
+    Caller, Command, Entry, ExpireSessions, OpenSession, Origin, QueueCommand, RaiseApplyVersion,
+    Stamp, command, queue_command,
 };
 use prost::Message as _;
 
@@ -27,6 +29,9 @@ const TERM: u64 = 1;
 pub(crate) struct Driver {
     pub(crate) state: State<Primitives>,
     pub(crate) now: LogTime,
+    /// The date at log time 0, by the clocks of the members.
+    pub(crate) epoch_ms: u64,
+    pub(crate) quota_bytes: u64,
 }
 
 /// What one command led to.
@@ -40,6 +45,58 @@ impl Driver {
         Self {
             state: State::new(1),
             now: 0,
+            epoch_ms: DATE_MS,
+            quota_bytes: 1 << 30,
+        }
+    }
+
+    pub(crate) fn at_version(version: u32) -> Self {
+        let mut driver = Self::new();
+        driver.run(command::Body::RaiseApplyVersion(RaiseApplyVersion {
+            version,
+        }));
+        driver
+    }
+
+    /// Runs a command of queues without a session.
+    pub(crate) fn queue(
+        &mut self,
+        command: queue_command::Command,
+    ) -> Result<queue::Reply, queue::Rejection> {
+        let command = QueueCommand {
+            command: Some(command),
+            ..QueueCommand::default()
+        };
+        match self
+            .run(primitives::command(command))
+            .outcome
+            .map(|it| it.body)
+        {
+            Outcome::Done(AnswerBody::Machine(Ok(primitives::Reply::Queue(reply)))) => Ok(reply),
+            Outcome::Done(AnswerBody::Machine(Err(primitives::Rejection::Queue(why)))) => Err(why),
+            other => panic!("no answer of a queue: {other:?}"),
+        }
+    }
+
+    pub(crate) fn ask_queues(&self, query: queue::Query) -> queue::QueryResult {
+        let query = primitives::Query::Queue(query);
+        match self.state.machine().query(self.state.view(), query) {
+            primitives::QueryResult::Queue(found) => found,
+            other => panic!("no answer of a queue: {other:?}"),
+        }
+    }
+
+    pub(crate) fn queue_info(&self, name: &str) -> Option<queue::QueueInfo> {
+        match self.ask_queues(queue::Query::Queue(name.to_owned())) {
+            queue::QueryResult::Queues { mut queues, .. } => queues.pop(),
+            other => panic!("no queues: {other:?}"),
+        }
+    }
+
+    pub(crate) fn job(&self, number: u64) -> Option<queue::JobInfo> {
+        match self.ask_queues(queue::Query::Numbers(vec![number])) {
+            queue::QueryResult::Jobs { mut jobs, .. } => jobs.pop(),
+            other => panic!("no jobs: {other:?}"),
         }
     }
 
@@ -105,7 +162,12 @@ impl Driver {
     fn apply(&mut self, commands: Vec<Command>) -> Applied<Primitives> {
         let stamp = Stamp {
             log_time_ms: self.now,
-            date_ms: DATE_MS + self.now,
+            date_ms: self.epoch_ms + self.now,
+            agreed_date_ms: self.epoch_ms + self.now,
+            quota_bytes: match self.state.system().apply_version() {
+                5.. => self.quota_bytes,
+                _ => 0,
+            },
             ..Stamp::default()
         };
         let entry = Entry {

@@ -20,7 +20,6 @@
 
 use std::fmt::Write as _;
 
-use conclave_core::machine::Machine as _;
 use conclave_primitives::{
     self as primitives,
     queue::{JobInfo, Query, QueryResult, Rejection, Reply, Status},
@@ -80,18 +79,10 @@ impl Script {
         }
     }
 
-    fn ask_queues(&self, query: Query) -> QueryResult {
-        let state = &self.driver.state;
-        let query = primitives::Query::Queue(query);
-        match state.machine().query(state.view(), query) {
-            primitives::QueryResult::Queue(found) => found,
-            other => panic!("no answer of a queue: {other:?}"),
-        }
-    }
-
     fn queues(&self) -> String {
         let after = String::new();
-        let QueryResult::Queues { queues, .. } = self.ask_queues(Query::Queues { after, limit: 0 })
+        let QueryResult::Queues { queues, .. } =
+            self.driver.ask_queues(Query::Queues { after, limit: 0 })
         else {
             panic!("no list of queues");
         };
@@ -125,7 +116,7 @@ impl Script {
     fn schedules(&self) -> String {
         let after = String::new();
         let query = Query::Schedules { after, limit: 0 };
-        let QueryResult::Schedules { schedules, .. } = self.ask_queues(query) else {
+        let QueryResult::Schedules { schedules, .. } = self.driver.ask_queues(query) else {
             panic!("no list of schedules");
         };
         let line = |(name, schedule): (String, JobSchedule)| {
@@ -137,7 +128,7 @@ impl Script {
 
     fn show_job(&self, number: &str) -> String {
         let query = Query::Numbers(vec![number.parse().unwrap()]);
-        let QueryResult::Jobs { jobs, .. } = self.ask_queues(query) else {
+        let QueryResult::Jobs { jobs, .. } = self.driver.ask_queues(query) else {
             panic!("no jobs");
         };
         let Some(JobInfo {
@@ -188,6 +179,7 @@ fn new_job(queue: &str, words: &Words<'_>) -> NewJob {
         group: words.text("group"),
         key: words.text("key"),
         key_kept_ms: number_or_0(words, "kept"),
+        ..NewJob::default()
     }
 }
 
@@ -215,6 +207,7 @@ fn client_command(verb: &str, subject: &str, words: &Words<'_>) -> Command {
             name: subject.to_owned(),
             known_ms: number_or_0(words, "known"),
             dates: vec![number_or_0(words, "next")],
+            horizon: 0,
         }),
     }
 }
@@ -232,6 +225,7 @@ fn operator_command(verb: &str, subject: &str, words: &Words<'_>) -> Command {
                 bytes_max: words.number("bytes"),
                 waiting_ms_max: words.number("waiting"),
                 dead_ms_max: words.number("dead"),
+                policy: None,
             }),
         }),
         "reschedule" => Command::Reschedule(QueueReschedule {
@@ -252,7 +246,10 @@ fn operator_command(verb: &str, subject: &str, words: &Words<'_>) -> Command {
             dead_only: words.text("only") == "dead",
             with_settings: number_or_0(words, "settings") == 1,
         }),
-        _ => Command::Delete(QueueDelete { numbers }),
+        _ => Command::Delete(QueueDelete {
+            numbers,
+            claimed: false,
+        }),
     }
 }
 
@@ -327,6 +324,7 @@ pub(super) fn refusal(rejection: &Rejection) -> String {
         Rejection::TooManyWaits => "too many wait".to_owned(),
         Rejection::TooManyJobs => "too many jobs".to_owned(),
         Rejection::Withdrawn => "withdrawn".to_owned(),
+        Rejection::BackoffAboveMax => "backoff above its maximum".to_owned(),
     }
 }
 

@@ -63,6 +63,11 @@ const SESSIONS: &[(&str, &str)] = &[
         r#"{"session_id":"@","queue":"NAME","wait_ms":0,"timeout_ms":9000}"#,
     ),
     ("Queue/Finish", r#"{"session_id":"@"}"#),
+    ("Queue/Complete", r#"{"session_id":"@"}"#),
+    (
+        "Queue/Submit",
+        r#"{"session_id":"@","jobs":[{"queue":"NAME"}]}"#,
+    ),
     ("Keys/Next", r#"{"session_id":"@","name":"NAME"}"#),
     (
         "Channel/Connect",
@@ -158,6 +163,11 @@ const GUARDS: &[(&str, &str)] = &[
         r#"{"guard":"@","session_id":"OWN","jobs":[{"queue":"NAME"}]}"#,
     ),
     ("Queue/Finish", r#"{"guard":"@","session_id":"OWN"}"#),
+    ("Queue/Complete", r#"{"guard":"@","session_id":"OWN"}"#),
+    (
+        "Queue/Submit",
+        r#"{"guard":"@","session_id":"OWN","jobs":[{"queue":"NAME"}]}"#,
+    ),
     (
         "Keys/Next",
         r#"{"guard":"@","session_id":"OWN","name":"NAME"}"#,

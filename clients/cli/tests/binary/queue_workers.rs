@@ -1,0 +1,195 @@
+//! `conclave queue work` when it stops, drains or runs short, and what operators see of a queue.
+
+use std::{fs, process::Command, time::Duration};
+
+use conclave_client::{Client, Error, NewJob};
+use rustix::process::Signal;
+
+use crate::{
+    queue_command::{stats, until},
+    queue_policies::{ok, queue, started},
+    support::{Cluster, Process, eventually},
+};
+
+const CONCLAVE: &str = env!("CARGO_BIN_EXE_conclave");
+const TTL: Duration = Duration::from_secs(30);
+
+async fn put(cluster: &Cluster, count: usize, job: impl Into<NewJob>) {
+    let session = cluster.session(&cluster.client(), TTL).await;
+    session
+        .queue("q")
+        .put_all(vec![job.into(); count])
+        .await
+        .unwrap();
+}
+
+/// Starts a shell script in the cluster's directory, with `conclave` as `$0`.
+fn shell(cluster: &Cluster, script: &str) -> Process {
+    let mut command = Command::new("sh");
+    command
+        .args(["-c", script, CONCLAVE])
+        .current_dir(cluster.directory())
+        .env("CONCLAVE_ENDPOINTS", cluster.endpoints().join(","));
+    Process::start(cluster.directory(), &mut command)
+}
+
+#[tokio::test]
+async fn a_graceful_stop_uses_no_attempt_of_a_job_that_never_ran() {
+    let cluster = started("work-stop", 1).await;
+    ok(&cluster, "create q --attempts 1").await;
+    for _ in 0..10 {
+        put(&cluster, 1_000, "x").await;
+        let worker = cluster.begin(["queue", "work", "q", "--jobs", "8", "--", "cat"]);
+        worker.printed("xxxx").await;
+        worker.signal(Signal::TERM);
+        assert_eq!(worker.ended().await.code, 0);
+    }
+    assert_eq!(stats(&cluster, "q").await["totals"]["failed"], 0);
+}
+
+#[tokio::test]
+async fn a_worker_without_enough_descriptors_runs_fewer_jobs_and_fails_none() {
+    let cluster = started("work-descriptors", 1).await;
+    put(&cluster, 60, "x").await;
+    let script = "ulimit -n 64; exec $0 queue work q --drain --jobs 50 -- sleep 0.2";
+    let ended = shell(&cluster, script).ended().await;
+    assert_eq!(ended.code, 0, "{ended:?}");
+    assert!(ended.stderr.contains("fewer jobs"), "{ended:?}");
+    let totals = &stats(&cluster, "q").await["totals"];
+    assert_eq!(
+        (&totals["done"], &totals["failed"]),
+        (&60.into(), &0.into())
+    );
+}
+
+#[tokio::test]
+async fn drain_keeps_its_slots_for_jobs_that_jobs_put_and_waits_for_a_limit() {
+    let cluster = started("work-drain", 1).await;
+    ok(&cluster, "create q --rate 5/s").await;
+    put(&cluster, 1, "first").await;
+    // The three later jobs end only when all of them run.
+    let job = format!(
+        "if [ $(cat) = first ]; then sleep 0.3; seq 3 | {CONCLAVE} queue put q --lines; exit; fi
+        touch runs.$CONCLAVE_JOB; until [ $(ls runs.* | wc -l) = 3 ]; do sleep 0.05; done"
+    );
+    fs::write(cluster.directory().join("job"), job).unwrap();
+    let worker = shell(&cluster, "exec $0 queue work q --drain --jobs 8 -- sh job");
+    assert_eq!(worker.ended().await.code, 0);
+    put(&cluster, 3, "x").await;
+    ok(&cluster, "work q --drain -- true").await;
+    assert_eq!(stats(&cluster, "q").await["totals"]["done"], 7);
+}
+
+#[tokio::test]
+async fn a_job_waits_for_its_background_processes_but_not_for_a_daemon() {
+    let cluster = started("work-daemon", 1).await;
+    let job = "setsid timeout 60 sh -c 'until [ -e stop ]; do sleep 0.05; done; echo bye >&2; touch left' &
+        (sleep 0.3; echo late) &";
+    fs::write(cluster.directory().join("job"), job).unwrap();
+    let worker = shell(&cluster, "exec $0 queue work q -- sh job");
+    assert_eq!(ok(&cluster, "put q x --wait").await, "late");
+    fs::write(cluster.directory().join("stop"), "").unwrap();
+    eventually("the last words of the daemon", || async {
+        let has_left = cluster.directory().join("left").exists();
+        (has_left && worker.stderr().contains("bye")).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_command_snoozes_its_job_only_with_the_flag() {
+    let cluster = started("work-snooze", 1).await;
+    put(&cluster, 1, "x").await;
+    let work = [
+        "queue", "work", "q", "--drain", "--snooze", "1h", "--", "sh", "-c", "exit 75",
+    ];
+    assert_eq!(cluster.run(work).await.code, 0);
+    let job = queue(&cluster, "show 1 -o json").await.json();
+    assert_eq!(
+        (&job["status"], &job["attempts"]),
+        (&"delayed".into(), &0.into())
+    );
+    ok(&cluster, "create q --backoff 1h").await;
+    ok(&cluster, "reschedule 1").await;
+    assert_eq!(cluster.run([&work[..4], &work[6..]].concat()).await.code, 1);
+    assert!(ok(&cluster, "peek q").await.contains("again in"));
+}
+
+#[tokio::test]
+async fn a_worker_without_a_permission_fails_at_once() {
+    let cluster = started("work-denied", 1).await;
+    let users = cluster.client().users();
+    for name in ["root", "ann"] {
+        users.add(name, Some("pw")).await.unwrap();
+    }
+    users.grant("root", "root").await.unwrap();
+    users.enable().await.unwrap();
+    let ann = Client::builder(cluster.endpoints()).user("ann", "pw");
+    let session = cluster.session(&ann.connect().unwrap(), TTL).await;
+    let worker = session
+        .queue("q")
+        .worker()
+        .run(async |_| Ok::<_, Error>(()));
+    let ended = tokio::time::timeout(TTL, worker).await.unwrap();
+    assert!(matches!(ended, Err(Error::Server { reason, .. }) if reason == "PERMISSION_DENIED"));
+}
+
+#[tokio::test]
+async fn lines_with_headers_groups_and_odd_names_are_put_and_shown() {
+    let cluster = started("work-lines", 1).await;
+    let script = "seq 500 >in; $0 queue put q --lines --group g --header h=$(seq -s, 2000) <in";
+    assert_eq!(
+        shell(&cluster, script).ended().await.stdout,
+        "500 jobs put\n"
+    );
+    until(&cluster, "q", "blocked", 499).await;
+    assert!(ok(&cluster, "list").await.contains(" 500 "));
+
+    let name = "a\x1b[2J";
+    ok(&cluster, &format!("create {name} --jobs-max 1")).await;
+    ok(&cluster, &format!("put {name} x")).await;
+    let full = queue(&cluster, &format!("put {name} x")).await;
+    assert!(full.code == 73 && !full.stderr.contains('\x1b'), "{full:?}");
+}
+
+#[tokio::test]
+async fn a_worker_goes_on_after_its_binary_is_replaced() {
+    let cluster = started("work-replaced", 1).await;
+    let worker = shell(&cluster, "cp $0 copy; exec ./copy queue work q -- cat");
+    until(&cluster, "q", "waiting", 1).await;
+    fs::remove_file(cluster.directory().join("copy")).unwrap();
+    put(&cluster, 1, "hello").await;
+    worker.printed("hello").await;
+}
+
+#[tokio::test]
+async fn a_command_may_acknowledge_its_own_job_and_go_on() {
+    let cluster = started("work-own-ack", 1).await;
+    put(&cluster, 1, "x").await;
+    let script = "$0 queue ack $CONCLAVE_JOB $CONCLAVE_JOB_TOKEN; sleep 1; echo more";
+    let work = [
+        "queue", "work", "q", "--drain", "--", "sh", "-c", script, CONCLAVE,
+    ];
+    assert_eq!(cluster.run(work).await.stdout, "more\n");
+}
+
+#[tokio::test]
+async fn a_command_that_leaves_its_session_is_stopped_at_its_timeout() {
+    let cluster = started("work-setsid", 1).await;
+    ok(&cluster, "create q --attempts 1 --attempt-timeout 300ms").await;
+    put(&cluster, 1, "x").await;
+    let ended = queue(&cluster, "work q --drain --grace 1h -- setsid sleep 600").await;
+    assert!(ended.stderr.contains("timed out"), "{ended:?}");
+}
+
+#[tokio::test]
+async fn a_slow_reader_of_a_worker_costs_it_no_session() {
+    let cluster = started("work-slow-reader", 1).await;
+    put(&cluster, 1, NewJob::new("x").keep_result(TTL)).await;
+    let script = "$0 queue work q --ttl 4s --drain -- head -c 300000 /dev/zero | (sleep 6; wc -c)";
+    assert_eq!(
+        shell(&cluster, script).ended().await.stdout.trim(),
+        "300000"
+    );
+    assert_eq!(stats(&cluster, "q").await["totals"]["done"], 1);
+}

@@ -1,0 +1,58 @@
+//! Promises of a schedule with an interval, checked by the jobs that it has put.
+
+use std::collections::BTreeMap;
+
+use super::{Verdict, broken, jobs::DATES_ARE_RIGHT_TO_US};
+
+/// Each date puts one job at most, and not before its time.
+const ONCE: &str = "schedule_once";
+/// The dates are whole intervals apart, however often the schedule is declared.
+const STEADY: &str = "schedule_steady";
+
+pub(crate) const EVERY_MS: u64 = 2_000;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Scheduled {
+    /// The numbers of jobs by their dates.
+    jobs: BTreeMap<u64, u64>,
+}
+
+impl Scheduled {
+    /// A job for the date `date_ms` exists at the true date `now_ms`.
+    pub(crate) fn seen(&mut self, number: u64, date_ms: u64, now_ms: u64) -> Verdict {
+        let first = self.jobs.keys().next().copied().unwrap_or(date_ms);
+        if *self.jobs.entry(date_ms).or_insert(number) != number {
+            return broken(ONCE, format!("job {number} is the second for its date"));
+        }
+        if date_ms > now_ms + DATES_ARE_RIGHT_TO_US / 1_000 {
+            return broken(ONCE, format!("job {number} was put before its date"));
+        }
+        match first.abs_diff(date_ms) % EVERY_MS {
+            0 => Ok(()),
+            off => broken(
+                STEADY,
+                format!("the date of job {number} is off by {off} ms"),
+            ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_dates_that_repeat_come_early_or_drift() {
+        let mut scheduled = Scheduled::default();
+        for (number, date_ms) in [(1, 1_000), (1, 1_000), (2, 5_000)] {
+            assert_eq!(scheduled.seen(number, date_ms, 5_000), Ok(()));
+        }
+        for (date_ms, checker) in [(5_000, ONCE), (99_000, ONCE), (6_000, STEADY)] {
+            assert_eq!(
+                scheduled.seen(3, date_ms, 6_000).unwrap_err().checker,
+                checker
+            );
+        }
+    }
+}

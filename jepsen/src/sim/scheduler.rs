@@ -1,0 +1,125 @@
+//! Declares a schedule again and again, supplies its dates as the leader's server does, and takes
+//! away the jobs that it puts.
+
+use conclave_core::{APPLY_VERSION, replica::AnswerBody};
+use conclave_primitives::{
+    self as primitives,
+    queue::{Interval, Query, QueryResult, Which, more_dates},
+};
+use conclave_proto::internal::{
+    JobSchedule, NewJob, QueueDelete, QueueSchedule, queue_command::Command,
+};
+
+use super::{
+    context::{About, CallBody, Reply, SimContext},
+    limited::{answered, command, read},
+    link::Pending,
+    node::date_ms,
+    pace::{Pace, Paced},
+    tally::Operation,
+};
+use crate::checkers::scheduled::EVERY_MS;
+
+/// Of the schedule and of its queue.
+const NAME: &str = "ticks";
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Scheduler {
+    pace: Pace<()>,
+    /// The command that follows from the last read.
+    next: Option<Command>,
+}
+
+impl Scheduler {
+    pub(crate) fn new(actor: usize, context: &mut SimContext) -> Self {
+        context.scheduler = actor;
+        Self {
+            pace: Pace::new(actor, context),
+            next: None,
+        }
+    }
+}
+
+fn choose(context: &mut SimContext) -> CallBody {
+    match context.rng.below(6) {
+        0 => command(Command::Schedule(QueueSchedule {
+            name: NAME.to_owned(),
+            schedule: Some(JobSchedule {
+                job: Some(NewJob {
+                    queue: NAME.to_owned(),
+                    ..NewJob::default()
+                }),
+                every_ms: EVERY_MS,
+                skips_missed: context.rng.chance(800_000),
+                ..JobSchedule::default()
+            }),
+        })),
+        1 => read(Query::SchedulesAhead),
+        2 | 3 => read(Query::ShortSchedules {
+            after: String::new(),
+        }),
+        _ => read(Query::Jobs {
+            queue: NAME.to_owned(),
+            which: Which::All(0),
+            limit: 0,
+            body_bytes_max: 0,
+        }),
+    }
+}
+
+fn follow_up(found: QueryResult, context: &mut SimContext) -> Option<Command> {
+    match found {
+        QueryResult::Schedules {
+            mut schedules,
+            date_ms,
+            ..
+        } => {
+            let (name, schedule) = schedules.pop()?;
+            let mut more =
+                more_dates(name, &schedule, &Interval(EVERY_MS), date_ms, APPLY_VERSION)?;
+            // So few that they run out during faults.
+            more.dates.truncate(2);
+            Some(Command::Dates(more))
+        }
+        QueryResult::Jobs { jobs, .. } if !jobs.is_empty() => {
+            context.did(Operation::JobScheduled);
+            let now_ms = date_ms(context.now_us);
+            for info in &jobs {
+                let verdict =
+                    context
+                        .checks
+                        .scheduled
+                        .seen(info.number, info.job.scheduled_ms, now_ms);
+                context.checks.note(verdict);
+            }
+            let numbers = jobs.iter().map(|info| info.number).collect();
+            Some(Command::Delete(QueueDelete {
+                numbers,
+                claimed: false,
+            }))
+        }
+        _ => None,
+    }
+}
+
+impl Paced for Scheduler {
+    type Call = ();
+
+    fn pace(&mut self) -> &mut Pace<()> {
+        &mut self.pace
+    }
+
+    fn begin(&mut self, context: &mut SimContext) {
+        let body = self.next.take().map_or_else(|| choose(context), command);
+        self.pace.call(body, About::Other, (), context);
+    }
+
+    fn ended(&mut self, (): (), _: Pending, reply: Reply, context: &mut SimContext) {
+        let rest_us = context.rng.between(100_000, 700_000);
+        let answer = answered(&mut self.pace, reply, rest_us, context);
+        if let Some((_, AnswerBody::Query(primitives::QueryResult::Queue(found)))) = answer {
+            self.next = follow_up(found, context);
+        }
+    }
+}

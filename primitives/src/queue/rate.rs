@@ -1,0 +1,95 @@
+//! The rate limit of a queue: a token bucket on the log's time.
+//!
+//! Its only state is the time at which it is full again, so nothing has to refill it.
+
+use conclave_core::{ids::LogTime, machine::View};
+use conclave_proto::internal::QueuePolicy;
+
+use super::{
+    commands::{Commands, or},
+    stored,
+};
+
+const NS_PER_MS: u64 = 1_000_000;
+/// Timers fire a little late. The default bucket holds the tokens of this time, so that the rate is
+/// still reached.
+const LATE_MS: u64 = 10;
+/// With more time between two claims, that loss is too small to allow a burst for it.
+const SLOW_MS: u64 = 100;
+
+/// The limit of a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Bucket {
+    pub(super) period_ms: u64,
+    pub(super) burst: u32,
+    /// The time in which one token comes back.
+    token_ns: u64,
+}
+
+impl Bucket {
+    /// `None` if the queue has no rate limit.
+    pub(super) fn of(policy: QueuePolicy) -> Option<Self> {
+        let rate = Some(u64::from(policy.rate_max())).filter(|rate| *rate != 0)?;
+        let period_ms = or(policy.rate_period_ms(), 1_000);
+        let late = match period_ms > rate * SLOW_MS {
+            true => 0,
+            false => (rate * LATE_MS).div_ceil(period_ms),
+        };
+        Some(Self {
+            period_ms,
+            burst: or(
+                policy.burst_max(),
+                u32::try_from(late + 1).unwrap_or(u32::MAX),
+            ),
+            token_ns: period_ms.saturating_mul(NS_PER_MS).div_ceil(rate),
+        })
+    }
+
+    /// How many claims may begin now.
+    pub(super) fn tokens(self, view: View<'_>, queue: &str) -> usize {
+        #[cfg(feature = "plants")]
+        if conclave_core::plant::is("ignore-the-rate") {
+            return usize::MAX;
+        }
+        let missing = (full_at_ns(view, queue) - now_ns(view)).div_ceil(self.token_ns);
+        u64::from(self.burst).saturating_sub(missing) as usize
+    }
+
+    /// When an empty bucket has a token again.
+    pub(super) fn next_token(self, view: View<'_>, queue: &str) -> LogTime {
+        let others_ns = self.token_ns.saturating_mul(u64::from(self.burst) - 1);
+        full_at_ns(view, queue)
+            .saturating_sub(others_ns)
+            .div_ceil(NS_PER_MS)
+    }
+}
+
+impl Commands<'_, '_> {
+    pub(super) fn spend(&mut self, bucket: Bucket, queue: &str, tokens: usize) {
+        let spent_ns = bucket.token_ns.saturating_mul(tokens as u64);
+        let full_at_ns = full_at_ns(self.context.view(), queue).saturating_add(spent_ns);
+        let value = full_at_ns.to_be_bytes().to_vec().into();
+        self.context
+            .records
+            .put(stored::rate_key(queue), value, None);
+    }
+
+    /// Fills the bucket, and ends the wait for its next token.
+    pub(super) fn reset_rate(&mut self, queue: &str) {
+        if self.context.records.delete(&stored::rate_key(queue)) {
+            self.context.records.delete(&stored::rest_key(queue));
+        }
+    }
+}
+
+/// Never in the past.
+fn full_at_ns(view: View<'_>, queue: &str) -> u64 {
+    let record = view.records.get(&stored::rate_key(queue));
+    record
+        .map_or(0, |it| stored::number(&it.value))
+        .max(now_ns(view))
+}
+
+fn now_ns(view: View<'_>) -> u64 {
+    view.now.saturating_mul(NS_PER_MS)
+}

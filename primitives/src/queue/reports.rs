@@ -1,0 +1,184 @@
+//! The command with which workers report on claimed jobs.
+
+use bytes::Bytes;
+use conclave_core::ids::SessionId;
+use conclave_proto::internal::{
+    FinishedJob, Job, JobClaim, JobExtension, JobNack, JobResult, JobSnooze, JobState, QueueFinish,
+    job_state::State,
+};
+use prost::Message as _;
+
+use super::{
+    Rejection, Reply,
+    commands::{Commands, Growth, after},
+    index::JobNumber,
+    stored,
+};
+
+/// A report is applied, or its claim is stale.
+type Reported = Result<(), JobClaim>;
+
+impl Commands<'_, '_> {
+    /// Ends and extends claims, and puts new jobs. If there are new jobs and one of the claims had
+    /// ended before, it does nothing at all.
+    pub(super) fn finish(&mut self, finish: QueueFinish) -> Result<Reply, Rejection> {
+        let QueueFinish {
+            acks,
+            nacks,
+            extensions,
+            jobs,
+            releases,
+            results,
+            snoozes,
+        } = finish;
+        let acks = acks.into_iter().map(|claim| JobResult {
+            claim: Some(claim),
+            ..JobResult::default()
+        });
+        let releases = releases.into_iter().map(|claim| JobSnooze {
+            claim: Some(claim),
+            delay_ms: 0,
+        });
+        let mut stale = Vec::new();
+        let mut growth = Growth::default();
+        stale.extend(
+            acks.chain(results)
+                .filter_map(|it| self.ack(it, &mut growth).err()),
+        );
+        stale.extend(nacks.iter().filter_map(|it| self.nack(it).err()));
+        stale.extend(
+            extensions
+                .into_iter()
+                .filter_map(|it| self.extend(it).err()),
+        );
+        stale.extend(
+            releases
+                .chain(snoozes)
+                .filter_map(|it| self.snooze(it).err()),
+        );
+        #[cfg(feature = "plants")]
+        if !stale.is_empty() && conclave_core::plant::is("put-the-next-job-anyway") {
+            self.put_all(jobs, &mut growth)?;
+            return Ok(Reply::Finished(stale));
+        }
+        let reply = match jobs.is_empty() {
+            true => Reply::Finished(stale),
+            false if stale.is_empty() => Reply::Numbers(self.put_all(jobs, &mut growth)?),
+            false => return Err(Rejection::StaleClaims(stale)),
+        };
+        if growth.is_none() {
+            self.context.gives_back();
+        }
+        Ok(reply)
+    }
+
+    /// Deletes a completed job. If its key has to be kept, only the body and headers go.
+    fn ack(&mut self, ack: JobResult, growth: &mut Growth) -> Reported {
+        let (number, state, _) = self.claimed(ack.claim)?;
+        let Some((queue, job)) = self.job_in_force(number) else {
+            return Ok(());
+        };
+        self.totals.entry(queue).or_default().done += 1;
+        let end = FinishedJob {
+            result: ack.result,
+            result_dropped: ack.dropped,
+            ..FinishedJob::default()
+        };
+        self.keep_finished(number, &job, end);
+        if job.key.is_empty() || job.key_kept_ms == 0 {
+            self.delete_one(number, growth);
+            return Ok(());
+        }
+        let state = JobState {
+            state: Some(State::DoneUntilMs(after(
+                self.context.now(),
+                job.key_kept_ms,
+            ))),
+            error: String::new(),
+            ..state
+        };
+        let rest = Job {
+            body: Bytes::new(),
+            headers: Vec::new(),
+            ..job
+        };
+        let value = rest.encode_to_vec().into();
+        self.context
+            .records
+            .put(stored::job_key(number), value, None);
+        self.write(number, &state, None);
+        Ok(())
+    }
+
+    fn nack(&mut self, nack: &JobNack) -> Reported {
+        let (number, state, _) = self.claimed(nack.claim)?;
+        let state = match nack.dead {
+            true => self.retries(number).buried(state, &nack.error),
+            false => self
+                .retries(number)
+                .failed(state, &nack.error, nack.delay_ms),
+        };
+        self.write(number, &state, None);
+        Ok(())
+    }
+
+    fn extend(&mut self, extension: JobExtension) -> Reported {
+        let (number, mut state, session) = self.claimed(extension.claim)?;
+        if let Some(State::Claimed(claimed)) = &mut state.state {
+            claimed.until_ms = after(self.context.now(), extension.timeout_ms);
+            #[cfg(feature = "plants")]
+            if conclave_core::plant::is("extend-the-attempt") {
+                claimed.deadline_ms = 0;
+            }
+        }
+        self.write(number, &state, session);
+        Ok(())
+    }
+
+    fn snooze(&mut self, snooze: JobSnooze) -> Reported {
+        let (number, state, _) = self.claimed(snooze.claim)?;
+        #[cfg(feature = "plants")]
+        let snooze = match conclave_core::plant::is("wake-a-snoozed-job") {
+            true => JobSnooze::default(),
+            false => snooze,
+        };
+        let state = JobState {
+            attempts: state.attempts.saturating_sub(1),
+            state: Some(State::WaitsUntilMs(self.after_or_zero(snooze.delay_ms))),
+            ..state
+        };
+        self.write(number, &state, None);
+        Ok(())
+    }
+
+    /// The state of a job and the session of its claim, if this claim still lasts.
+    fn claimed(
+        &self,
+        claim: Option<JobClaim>,
+    ) -> Result<(JobNumber, JobState, Option<SessionId>), JobClaim> {
+        let claim @ JobClaim { number, token } = claim.unwrap_or_default();
+        let record = self.context.records.get(&stored::state_key(number));
+        let record = record.ok_or(claim)?;
+        let state = stored::state(record);
+        match &state.state {
+            Some(State::Claimed(claimed)) if claimed.token == token => {
+                Ok((number, state, record.lease))
+            }
+            #[cfg(feature = "plants")]
+            Some(State::Claimed(_)) if conclave_core::plant::is("accept-a-stale-claim") => {
+                Ok((number, state, record.lease))
+            }
+            _ => Err(claim),
+        }
+    }
+}
+
+/// Every claim that a command reports on.
+pub(super) fn reported(finish: &QueueFinish) -> impl Iterator<Item = &JobClaim> {
+    let nacks = finish.nacks.iter().map(|it| &it.claim);
+    let extensions = finish.extensions.iter().map(|it| &it.claim);
+    let results = finish.results.iter().map(|it| &it.claim);
+    let snoozes = finish.snoozes.iter().map(|it| &it.claim);
+    let others = nacks.chain(extensions).chain(results).chain(snoozes);
+    others.flatten().chain(&finish.acks).chain(&finish.releases)
+}

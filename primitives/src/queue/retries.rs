@@ -1,0 +1,130 @@
+//! What becomes of a job after an attempt without success: a retry after its backoff, or death.
+
+use conclave_core::system::System;
+use conclave_proto::internal::{
+    JobState, Queue,
+    job_state::{Dead, State},
+};
+
+use super::{
+    POLICIES_SINCE,
+    commands::after,
+    index::{Index, JobNumber},
+    settings::in_force,
+};
+
+/// The error of a job whose attempt has timed out.
+pub const TIMED_OUT: &str = "the attempt timed out";
+
+const SPREAD: u64 = 1 << 10;
+
+/// The rules for one job, in the entry that is being applied.
+pub(super) struct Retries<'a> {
+    number: JobNumber,
+    settings: Queue,
+    system: &'a System,
+}
+
+impl<'a> Retries<'a> {
+    pub(super) fn of(index: &Index, number: JobNumber, system: &'a System) -> Self {
+        let queue = index.find(number).map_or("", |(queue, _)| queue);
+        Self {
+            number,
+            settings: in_force(index.settings(queue), system.apply_version()),
+            system,
+        }
+    }
+
+    /// The state after a failed attempt. Without a delay the job waits for its backoff.
+    pub(super) fn failed(&self, state: JobState, error: &str, delay_ms: Option<u64>) -> JobState {
+        let max = self.settings.attempts_max();
+        #[cfg(feature = "plants")]
+        let max = max + u32::from(conclave_core::plant::is("run-a-job-once-more"));
+        if state.attempts >= max {
+            return self.buried(state, error);
+        }
+        let until_ms = match delay_ms.unwrap_or_else(|| self.jittered_ms(state.attempts)) {
+            0 => 0,
+            delay_ms => after(self.system.log_time(), delay_ms),
+        };
+        JobState {
+            failures: self.counted(state.failures),
+            error: error.to_owned(),
+            state: Some(State::WaitsUntilMs(until_ms)),
+            ..state
+        }
+    }
+
+    /// The state after a claim has ended without a report from the worker. After the first attempt
+    /// the job may run again at once. After later ones it waits for its backoff and up to as much
+    /// again. It may be the job that kills its workers, and the random-looking part keeps it from
+    /// meeting the same other jobs each time.
+    pub(super) fn lost(&self, state: JobState, error: &str) -> JobState {
+        let backoff_ms = match state.attempts {
+            0 | 1 => 0,
+            attempts => self.backoff_ms(attempts),
+        };
+        let more_ms = part(backoff_ms, self.number);
+        let delay_ms = match backoff_ms.saturating_add(more_ms) {
+            delay_ms if delay_ms > self.longest_ms() && self.has_policies() => {
+                self.longest_ms() - more_ms / 2
+            }
+            delay_ms => delay_ms,
+        };
+        self.failed(state, error, Some(delay_ms))
+    }
+
+    /// The state after a failed attempt that was the last one.
+    pub(super) fn buried(&self, state: JobState, error: &str) -> JobState {
+        let failures = self.counted(state.failures);
+        self.dead(JobState { failures, ..state }, error)
+    }
+
+    /// The state of a job that dies now.
+    pub(super) fn dead(&self, state: JobState, error: &str) -> JobState {
+        let since_ms = self.system.log_time();
+        let until_ms = match self.settings.dead_ms_max() {
+            0 => 0,
+            dead_ms_max => after(since_ms, dead_ms_max),
+        };
+        JobState {
+            deaths: self.counted(state.deaths),
+            error: error.to_owned(),
+            state: Some(State::Dead(Dead { since_ms, until_ms })),
+            ..state
+        }
+    }
+
+    fn backoff_ms(&self, attempts: u32) -> u64 {
+        let doubled = 2_u64.saturating_pow(attempts.saturating_sub(1));
+        let backoff_ms = self.settings.backoff_ms().saturating_mul(doubled);
+        backoff_ms.min(self.longest_ms())
+    }
+
+    /// Jitter only shortens the backoff, so that the maximum holds.
+    fn jittered_ms(&self, attempts: u32) -> u64 {
+        let backoff_ms = self.backoff_ms(attempts);
+        let percent = self.settings.policy.unwrap_or_default().jitter_percent();
+        let most_ms = u128::from(backoff_ms) * u128::from(percent.min(100)) / 100;
+        let seed = self.number.wrapping_mul(u64::from(attempts));
+        backoff_ms - part(most_ms as u64, seed)
+    }
+
+    fn longest_ms(&self) -> u64 {
+        self.settings.policy.unwrap_or_default().backoff_ms_max()
+    }
+
+    fn counted(&self, count: u32) -> u32 {
+        count.saturating_add(self.has_policies().into())
+    }
+
+    fn has_policies(&self) -> bool {
+        self.system.apply_version() >= POLICIES_SINCE
+    }
+}
+
+/// A part of `ms`, unrelated to those for the seeds just before and after.
+fn part(ms: u64, seed: u64) -> u64 {
+    let spread = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - SPREAD.ilog2());
+    (u128::from(ms) * u128::from(spread) / u128::from(SPREAD)) as u64
+}

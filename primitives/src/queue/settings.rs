@@ -1,0 +1,109 @@
+//! The settings of a queue: their defaults, and the command that changes them.
+
+use conclave_proto::internal::{Job, Queue, QueueConfigure, QueuePolicy};
+use prost::Message as _;
+
+use super::{
+    POLICIES_SINCE, Rejection,
+    commands::{Commands, or},
+    rate::Bucket,
+    stored,
+};
+use crate::name::validate_name;
+
+/// The default maximum of jobs in a queue.
+pub(super) const JOBS_MAX: u64 = 1_000_000;
+const ATTEMPTS_MAX: u32 = 25;
+const BACKOFF_MS: u64 = 1_000;
+const BACKOFF_MS_MAX: u64 = 60 * 60 * 1_000;
+
+/// The settings with defaults for those that nobody has set.
+pub(super) fn in_force(settings: Queue, apply_version: u32) -> Queue {
+    let backoff_ms = or(settings.backoff_ms(), BACKOFF_MS);
+    let longest_ms = match apply_version >= POLICIES_SINCE {
+        true => backoff_ms.max(BACKOFF_MS_MAX),
+        false => BACKOFF_MS_MAX,
+    };
+    let policy = settings.policy.unwrap_or_default();
+    let bucket = Bucket::of(policy);
+    Queue {
+        attempts_max: Some(or(settings.attempts_max(), ATTEMPTS_MAX)),
+        backoff_ms: Some(backoff_ms),
+        jobs_max: Some(or(settings.jobs_max(), JOBS_MAX)),
+        paused: Some(settings.paused()),
+        bytes_max: Some(settings.bytes_max()),
+        waiting_ms_max: Some(settings.waiting_ms_max()),
+        dead_ms_max: Some(settings.dead_ms_max()),
+        policy: Some(QueuePolicy {
+            backoff_ms_max: Some(or(policy.backoff_ms_max(), longest_ms)),
+            jitter_percent: Some(policy.jitter_percent()),
+            attempt_timeout_ms: Some(policy.attempt_timeout_ms()),
+            result_kept_ms: Some(policy.result_kept_ms()),
+            concurrency_max: Some(policy.concurrency_max()),
+            rate_max: Some(policy.rate_max()),
+            rate_period_ms: Some(bucket.map_or(0, |bucket| bucket.period_ms)),
+            burst_max: Some(bucket.map_or(0, |bucket| bucket.burst)),
+        }),
+    }
+}
+
+/// The job with the defaults of its queue.
+pub(super) fn with_defaults(job: Job, policy: QueuePolicy) -> Job {
+    Job {
+        attempt_timeout_ms: or(job.attempt_timeout_ms, policy.attempt_timeout_ms()),
+        result_kept_ms: or(job.result_kept_ms, policy.result_kept_ms()),
+        ..job
+    }
+}
+
+impl Commands<'_, '_> {
+    pub(super) fn configure(&mut self, configure: QueueConfigure) -> Result<(), Rejection> {
+        let queue = &configure.queue;
+        validate_name(queue).map_err(Rejection::Invalid)?;
+        let before = self.index.settings(queue);
+        let settings = merged(configure.settings.unwrap_or_default(), before);
+        let policy = settings.policy.unwrap_or_default();
+        if (1..or(settings.backoff_ms(), BACKOFF_MS)).contains(&policy.backoff_ms_max()) {
+            return Err(Rejection::BackoffAboveMax);
+        }
+        if self.index.queue(queue).is_some() {
+            // Allowed above the quota: a paused queue may fill the state, and must be resumed to
+            // drain it.
+            self.context.gives_back();
+        }
+        if Bucket::of(policy) != Bucket::of(self.index.policy(queue)) {
+            self.reset_rate(queue);
+        }
+        let value = settings.encode_to_vec().into();
+        self.context
+            .records
+            .put(stored::queue_key(queue), value, None);
+        Ok(())
+    }
+}
+
+fn merged(new: Queue, old: Queue) -> Queue {
+    let policy = |new: QueuePolicy| {
+        let old = old.policy.unwrap_or_default();
+        QueuePolicy {
+            backoff_ms_max: new.backoff_ms_max.or(old.backoff_ms_max),
+            jitter_percent: new.jitter_percent.or(old.jitter_percent),
+            attempt_timeout_ms: new.attempt_timeout_ms.or(old.attempt_timeout_ms),
+            result_kept_ms: new.result_kept_ms.or(old.result_kept_ms),
+            concurrency_max: new.concurrency_max.or(old.concurrency_max),
+            rate_max: new.rate_max.or(old.rate_max),
+            rate_period_ms: new.rate_period_ms.or(old.rate_period_ms),
+            burst_max: new.burst_max.or(old.burst_max),
+        }
+    };
+    Queue {
+        attempts_max: new.attempts_max.or(old.attempts_max),
+        backoff_ms: new.backoff_ms.or(old.backoff_ms),
+        jobs_max: new.jobs_max.or(old.jobs_max),
+        paused: new.paused.or(old.paused),
+        bytes_max: new.bytes_max.or(old.bytes_max),
+        waiting_ms_max: new.waiting_ms_max.or(old.waiting_ms_max),
+        dead_ms_max: new.dead_ms_max.or(old.dead_ms_max),
+        policy: new.policy.map(policy).or(old.policy),
+    }
+}

@@ -1,0 +1,89 @@
+//! What has happened in each queue.
+//!
+//! The totals are the sum of a record for the jobs that have left the queue, and of the counts of
+//! those that it still has. So a put or a failure writes nothing for them, and neither does the end
+//! of a session, which can change only its own records.
+
+use std::collections::BTreeMap;
+
+use conclave_core::{limits, machine::View};
+use conclave_proto::internal::QueueTotals;
+use prost::Message as _;
+
+use super::{commands::Commands, one::QueueIndex, stored};
+
+/// What has happened in a queue.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Totals {
+    /// Jobs that were put.
+    pub put: u64,
+    /// Jobs that were acknowledged.
+    pub done: u64,
+    /// Attempts that failed, timed out or lost their worker.
+    pub failed: u64,
+    /// How often a job died.
+    pub dead: u64,
+    /// Jobs that were deleted before they were done or dead.
+    pub cancelled: u64,
+}
+
+/// What a command adds to the records of totals, by queue.
+pub(super) type Additions<'a> = BTreeMap<&'a str, QueueTotals>;
+
+impl Totals {
+    pub(super) fn of(view: View<'_>, name: &str, queue: &QueueIndex) -> Self {
+        let left = view.records.get(&stored::totals_key(name));
+        let left = left.map(stored::totals).unwrap_or_default();
+        Self {
+            put: left.removed.wrapping_add(queue.len() as u64),
+            done: left.done,
+            failed: left.failures.wrapping_add(queue.failures),
+            dead: left.deaths.wrapping_add(queue.deaths),
+            cancelled: left.cancelled,
+        }
+    }
+
+    /// The totals by their names.
+    pub fn each(&self) -> [(&'static str, u64); 5] {
+        [
+            ("put", self.put),
+            ("done", self.done),
+            ("failed", self.failed),
+            ("dead", self.dead),
+            ("cancelled", self.cancelled),
+        ]
+    }
+}
+
+impl Commands<'_, '_> {
+    /// Writes what this command has counted. Each new record may displace that of an idle queue.
+    pub(super) fn write_totals(&mut self) {
+        if self.totals.is_empty() || !self.has_policies() {
+            return;
+        }
+        let idle = self.index.idle_queues();
+        let is_crowded = idle.len() >= limits::IDLE_QUEUES_MAX;
+        let mut displaced = idle.filter(|_| is_crowded);
+        for (queue, added) in &self.totals {
+            let key = stored::totals_key(queue);
+            let before = self.context.records.get(&key).map(stored::totals);
+            if before.is_none() {
+                // Two, so that the number falls again after many queues became idle at once.
+                for oldest in displaced.by_ref().take(2) {
+                    self.context.records.delete(&stored::totals_key(oldest));
+                }
+            }
+            let before = before.unwrap_or_default();
+            let totals = QueueTotals {
+                removed: before.removed.wrapping_add(added.removed),
+                failures: before.failures.wrapping_add(added.failures),
+                deaths: before.deaths.wrapping_add(added.deaths),
+                done: before.done.wrapping_add(added.done),
+                cancelled: before.cancelled.wrapping_add(added.cancelled),
+            };
+            self.context
+                .records
+                .put(key, totals.encode_to_vec().into(), None);
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! Schedules that get their dates as the leader's server gives them.
+
+use conclave_primitives::queue::{Interval, Query, QueryResult, Which, more_dates};
+use conclave_proto::internal::{
+    AcceptClocks, Horizon, JobSchedule, NewJob, NoSpace, Queue, QueueConfigure, QueueDates,
+    QueuePurge, QueueSchedule, command::Body, queue_command::Command,
+};
+
+use crate::harness::Driver;
+
+const START_MS: u64 = 1_800_000_000_000;
+const MINUTE_MS: u64 = 60_000;
+const YEAR_MS: u64 = 365 * 24 * 60 * MINUTE_MS;
+
+struct World(Driver);
+
+impl World {
+    /// With a schedule for every minute.
+    fn new(version: u32, skips_missed: bool) -> Self {
+        let mut world = Self(Driver::at_version(version));
+        world.0.epoch_ms = START_MS;
+        world.declare("", skips_missed);
+        world
+    }
+
+    fn declare(&mut self, body: &'static str, skips_missed: bool) {
+        let schedule = JobSchedule {
+            job: Some(NewJob {
+                queue: "q".into(),
+                body: body.into(),
+                ..NewJob::default()
+            }),
+            every_ms: MINUTE_MS,
+            skips_missed,
+            ..JobSchedule::default()
+        };
+        let declare = QueueSchedule {
+            name: "s".into(),
+            schedule: Some(schedule),
+        };
+        self.0.queue(Command::Schedule(declare)).unwrap();
+        self.pass(0);
+    }
+
+    fn schedules(&self, query: Query) -> (Vec<(String, JobSchedule)>, u64) {
+        match self.0.ask_queues(query) {
+            QueryResult::Schedules {
+                schedules, date_ms, ..
+            } => (schedules, date_ms),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Lets time pass in one step, and then gives dates for a few rounds.
+    fn pass(&mut self, ms: u64) {
+        self.0.pass(ms);
+        let version = self.0.state.system().apply_version();
+        for _ in 0..3 {
+            for query in [
+                Query::SchedulesAhead,
+                Query::ShortSchedules {
+                    after: String::new(),
+                },
+            ] {
+                let (schedules, date_ms) = self.schedules(query);
+                for (name, it) in schedules {
+                    if let Some(dates) =
+                        more_dates(name, &it, &Interval(MINUTE_MS), date_ms, version)
+                    {
+                        self.0.queue(Command::Dates(dates)).unwrap();
+                    }
+                }
+            }
+            self.0.pass(0);
+        }
+    }
+
+    fn set_clocks_ahead(&mut self, ms: u64) {
+        self.0.epoch_ms = START_MS + ms;
+        self.pass(0);
+    }
+
+    fn accept_right_clocks(&mut self) {
+        self.0.epoch_ms = START_MS;
+        let date_ms = START_MS + self.0.now;
+        self.0.run(Body::AcceptClocks(AcceptClocks { date_ms }));
+        self.pass(0);
+    }
+
+    /// Takes away the jobs, and returns the minutes for which they were put.
+    fn minutes(&mut self) -> Vec<u64> {
+        let all = Query::Jobs {
+            queue: "q".into(),
+            which: Which::All(0),
+            limit: 0,
+            body_bytes_max: 0,
+        };
+        let QueryResult::Jobs { jobs, .. } = self.0.ask_queues(all) else {
+            panic!("no jobs");
+        };
+        let purge = QueuePurge {
+            queue: "q".into(),
+            ..QueuePurge::default()
+        };
+        self.0.queue(Command::Purge(purge)).unwrap();
+        let minute = |ms: u64| ms.saturating_sub(START_MS) / MINUTE_MS;
+        jobs.iter().map(|it| minute(it.job.scheduled_ms)).collect()
+    }
+}
+
+#[test]
+fn declaring_the_same_rule_again_keeps_the_dates_since_version_5() {
+    for (version, expected) in [(4, &[][..]), (5, &[1, 2])] {
+        let mut world = World::new(version, true);
+        for body in ["", "", "changed", "changed"] {
+            world.pass(MINUTE_MS / 2);
+            world.declare(body, true);
+        }
+        assert_eq!(world.minutes(), expected);
+    }
+}
+
+#[test]
+fn an_outage_of_any_length_puts_one_job_for_the_last_date() {
+    for minutes in [2, 31, 32, 33, 34, 1_000] {
+        let mut world = World::new(5, true);
+        world.pass(minutes * MINUTE_MS + 1);
+        assert_eq!(world.minutes(), [minutes]);
+    }
+    let mut world = World::new(5, false);
+    world.pass(70 * MINUTE_MS);
+    assert_eq!(world.minutes(), Vec::from_iter(1..=70));
+}
+
+#[test]
+fn a_schedule_goes_on_after_clocks_were_a_year_ahead() {
+    for skips_missed in [true, false] {
+        let mut world = World::new(5, skips_missed);
+        world.pass(MINUTE_MS);
+        world.set_clocks_ahead(YEAR_MS);
+        world.accept_right_clocks();
+        world.minutes();
+        (0..2).for_each(|_| world.pass(MINUTE_MS));
+        assert_eq!(world.minutes(), [2, 3]);
+    }
+}
+
+#[test]
+fn a_date_that_came_early_puts_no_second_job() {
+    let mut world = World::new(5, true);
+    world.set_clocks_ahead(3 * MINUTE_MS);
+    world.pass(MINUTE_MS);
+    world.accept_right_clocks();
+    (0..4).for_each(|_| world.pass(MINUTE_MS));
+    assert_eq!(world.minutes(), [3, 4, 2, 5]);
+}
+
+#[test]
+fn a_full_queue_or_state_gets_no_jobs() {
+    let mut world = World::new(5, true);
+    let configure = QueueConfigure {
+        queue: "q".into(),
+        settings: Some(Queue {
+            jobs_max: Some(2),
+            ..Queue::default()
+        }),
+    };
+    world.0.queue(Command::Configure(configure)).unwrap();
+    (0..3).for_each(|_| world.pass(MINUTE_MS));
+    assert_eq!(world.minutes(), [1, 2]);
+    let alarm = |raised| Body::NoSpace(NoSpace { raised, member: 1 });
+    world.0.run(alarm(true));
+    (0..40).for_each(|_| world.pass(MINUTE_MS));
+    world.0.run(alarm(false));
+    world.pass(MINUTE_MS);
+    assert_eq!(world.minutes(), [44]);
+    assert_eq!(
+        world.schedules(Query::Schedule("s".into())).0[0]
+            .1
+            .overflows,
+        41
+    );
+}
+
+#[test]
+fn a_schedule_whose_dates_end_puts_the_last_one_and_asks_for_no_more() {
+    let mut world = World::new(5, true);
+    let last = QueueDates {
+        name: "s".into(),
+        known_ms: START_MS + 32 * MINUTE_MS,
+        dates: Vec::new(),
+        horizon: Horizon::End.into(),
+    };
+    world.0.queue(Command::Dates(last)).unwrap();
+    world.pass(100 * MINUTE_MS);
+    assert_eq!(world.minutes(), [32]);
+    assert_eq!(
+        world
+            .schedules(Query::ShortSchedules {
+                after: String::new()
+            })
+            .0,
+        []
+    );
+}

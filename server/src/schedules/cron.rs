@@ -1,0 +1,122 @@
+//! Cron lines.
+//!
+//! Users write them as for Vixie cron. They are stored in the stricter syntax of `croner`, which
+//! every release evaluates alike. So a stored line keeps its meaning.
+
+use conclave_primitives::queue::Calendar;
+use croner::{
+    Cron,
+    parser::{CronParser, FixedTimeRule},
+};
+use jiff::{Timestamp, ZonedDateTime, tz::TimeZone};
+
+/// The name, the lowest and the highest value of each field of a line with all seven.
+const FIELDS: [(&str, u32, u32); 7] = [
+    ("seconds", 0, 59),
+    ("minutes", 0, 59),
+    ("hours", 0, 23),
+    ("days", 1, 31),
+    ("months", 1, 12),
+    ("weekdays", 0, 6),
+    ("years", 1, 5_000),
+];
+
+/// The dates of a stored cron line in a time zone.
+pub(super) struct CronLine {
+    cron: Cron,
+    zone: TimeZone,
+}
+
+impl CronLine {
+    pub(super) fn new(line: &str, zone: &str) -> Result<Self, String> {
+        // As in Vixie cron, a time of day without `*` comes once on the days when clocks change.
+        let mut time_of_day = line.split_whitespace().take(3 - first_field(line));
+        let rule = match line.starts_with('@') || time_of_day.any(|it| it.starts_with('*')) {
+            true => FixedTimeRule::SingleValue,
+            false => FixedTimeRule::All,
+        };
+        let cron = CronParser::builder()
+            .fixed_time_rule(rule)
+            .build()
+            .parse(line);
+        let zone = match zone {
+            "" => Ok(TimeZone::UTC),
+            name => TimeZone::get(name),
+        };
+        Ok(Self {
+            cron: cron.map_err(|error| format!("cron: `{line}`: {error}"))?,
+            zone: zone.map_err(|error| format!("zone: {error}"))?,
+        })
+    }
+
+    fn zoned(&self, date_ms: u64) -> Option<ZonedDateTime> {
+        let date = Timestamp::from_millisecond(i64::try_from(date_ms).ok()?);
+        Some(date.ok()?.to_zoned_datetime(self.zone.clone()))
+    }
+}
+
+impl Calendar for CronLine {
+    fn after(&self, date_ms: u64, count: usize) -> Vec<u64> {
+        let dates = self.zoned(date_ms).map(|date| self.cron.iter_after(date));
+        let dates = dates.into_iter().flatten().take(count);
+        dates.filter_map(|date| milliseconds(&date)).collect()
+    }
+
+    fn last_up_to(&self, date_ms: u64, _known_ms: u64) -> Option<u64> {
+        let last = self
+            .cron
+            .find_previous_occurrence(&self.zoned(date_ms)?, true);
+        milliseconds(&last.ok()?)
+    }
+}
+
+/// The line as it is stored, if that differs. Rejects steps that could never be taken.
+pub(super) fn translate(line: &str) -> Result<Option<String>, String> {
+    let (written, first) = (Vec::from_iter(line.split_whitespace()), first_field(line));
+    if !(5..=7).contains(&written.len()) {
+        return Ok(None);
+    }
+    let mut fields = Vec::new();
+    for (field, bounds) in written.iter().zip(&FIELDS[first..]) {
+        let parts = field.split(',').map(|part| stepped(part, *bounds));
+        fields.push(parts.collect::<Result<Vec<_>, _>>()?.join(","));
+    }
+    // If one of the two begins with `*`, both must match; otherwise either.
+    let (days, weekdays) = (written[3 - first], written[5 - first]);
+    let is_any = |field| matches!(field, "*" | "?");
+    let has_star = days.starts_with('*') || weekdays.starts_with('*');
+    if has_star && !is_any(days) && !is_any(weekdays) && !weekdays.starts_with('+') {
+        fields[5 - first].insert(0, '+');
+    }
+    Ok((fields != written).then(|| fields.join(" ")))
+}
+
+/// Writes `5/15` as `5-59/15`.
+fn stepped(part: &str, (name, lowest, highest): (&str, u32, u32)) -> Result<String, String> {
+    let Some((range, step)) = part.split_once('/') else {
+        return Ok(part.to_owned());
+    };
+    let values = highest - lowest + 1;
+    if step.parse::<u32>().is_ok_and(|step| step > values) {
+        return Err(format!(
+            "the step {step} is more than the {values} {name} that it counts within; use an \
+             interval (--every) instead"
+        ));
+    }
+    Ok(match range.parse::<u32>() {
+        Ok(start) if start <= highest => format!("{start}-{highest}/{step}"),
+        Err(_) if !range.is_empty() && range.chars().all(char::is_alphabetic) => {
+            format!("{range}-{highest}/{step}")
+        }
+        _ => part.to_owned(),
+    })
+}
+
+/// The position in [`FIELDS`] of the line's first field.
+fn first_field(line: &str) -> usize {
+    usize::from(line.split_whitespace().count() <= 5)
+}
+
+fn milliseconds(date: &ZonedDateTime) -> Option<u64> {
+    u64::try_from(date.timestamp().as_millisecond()).ok()
+}
