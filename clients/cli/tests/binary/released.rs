@@ -95,7 +95,13 @@ impl Server {
             let recorded: Value = serde_json::from_str(line).unwrap();
             let arguments = recorded["arguments"].as_array().unwrap();
             let arguments: Vec<_> = arguments.iter().map(|it| it.as_str().unwrap()).collect();
-            let now = self.json(&arguments).await;
+            let mut now = self.json(&arguments).await;
+            // The leader may have added run times to each schedule, which takes a revision.
+            if let Some(then) = recorded["printed"]["revision"].as_u64()
+                && (then..=then + SCHEDULES).contains(&now["revision"].as_u64().unwrap())
+            {
+                now["revision"] = then.into();
+            }
             assert_contains(&now, &recorded["printed"], &arguments.join(" "));
         }
     }
@@ -123,6 +129,9 @@ impl Server {
         }
     }
 }
+
+/// How many schedules a fixture has at most.
+const SCHEDULES: u64 = 2;
 
 /// Fields that count time.
 const TIMES: [&str; 3] = ["since_ms", "age_ms", "left_ms"];
