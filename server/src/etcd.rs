@@ -1,5 +1,5 @@
 //! The etcd v3 API, on the same keyspace, sessions and locks as the native one.
-//! `docs/etcd.md` says what differs from etcd, and why.
+//! `docs/reference/etcd.md` says what differs from etcd, and why.
 //!
 //! In reading order:
 //!

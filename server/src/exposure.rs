@@ -70,7 +70,7 @@ pub(crate) fn certificate_gaps(settings: &Settings) -> Vec<String> {
     };
     gaps.push(format!(
         "the peer CA also signs client certificates: admit only members with \
-         `--peer-cert-allowed-cn {name}`, or move to a separate peer CA (docs/tls.md)"
+         `--peer-cert-allowed-cn {name}`, or move to a separate peer CA (docs/operating/tls.md)"
     ));
     gaps
 }

@@ -81,7 +81,7 @@ pub(crate) fn run(args: &CertsArgs) -> Result<u8, Failure> {
     if had_one_ca && exists("peer/ca") {
         output::text(
             "\nThe peer CA is new. A running cluster can keep its flags. To move it to the peer CA,\n\
-             all members must first trust both CAs: see docs/tls.md.\n",
+             all members must first trust both CAs: see docs/operating/tls.md.\n",
         )?;
     }
     Ok(0)

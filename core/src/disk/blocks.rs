@@ -2,7 +2,7 @@
 //!
 //! A log is not read while it is written, and each write waits for the disk anyway. The page cache
 //! would only add work: a copy, a dirty page, and a search for it at the next sync. Direct writes
-//! took a third less time when this was measured (docs/decisions/speed.md).
+//! took a third less time when this was measured (docs/internals/decisions/speed.md).
 
 use std::{
     fs::{File, OpenOptions},

@@ -2,7 +2,7 @@
 //!
 //! An entry costs every member a turn, a message, an answer and a save, for one command as for
 //! many. So while entries are uncommitted, new commands wait until there are 1.5 times as many as
-//! in those entries, or until those are committed (docs/decisions/speed.md).
+//! in those entries, or until those are committed (docs/internals/decisions/speed.md).
 //!
 //! A request for a lock that others hold and wait for is not urgent, since they get the lock first
 //! and most release it by a command of their own. Such a request goes into the log right before the

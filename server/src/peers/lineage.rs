@@ -3,7 +3,7 @@
 //!
 //! A member's *lineage* is the incarnation of every data directory that it has heard of. Members
 //! compare lineages in the handshake, and store their union before they exchange any message.
-//! `docs/decisions/lineage.md` says why that keeps two histories apart.
+//! `docs/internals/decisions/lineage.md` says why that keeps two histories apart.
 
 use std::{
     collections::BTreeMap,

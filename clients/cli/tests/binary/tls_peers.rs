@@ -91,7 +91,7 @@ fn flags(others: &[&str], ca_file: &str) -> String {
     format!("{} --peer-trusted-ca-file {ca_file}", others.join(" "))
 }
 
-/// Follows docs/tls.md.
+/// Follows docs/operating/tls.md.
 #[tokio::test]
 async fn a_cluster_with_one_ca_is_upgraded_behind_nat_and_moves_to_a_peer_ca() {
     let Some(first) = released() else { return };

@@ -1,5 +1,5 @@
 //! Where Conclave answers otherwise than the reference, and means to. What users
-//! should know of it is in `docs/etcd.md`.
+//! should know of it is in `docs/reference/etcd.md`.
 
 use conclave_proto::etcd::etcdserverpb::{RangeRequest, TxnRequest, request_op::Request};
 

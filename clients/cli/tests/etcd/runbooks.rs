@@ -1,4 +1,4 @@
-//! Runs the commands of `docs/members.md` and `docs/backup.md` as they stand there. A machine is a
+//! Runs the commands of `docs/operating/members.md` and `docs/operating/backup.md` as they stand there. A machine is a
 //! folder and two ports here, `systemctl stop` a signal, and `systemctl start` a server on the data
 //! directory of the shipped unit.
 
@@ -15,8 +15,8 @@ use crate::{
 };
 
 const PAGES: [&str; 2] = [
-    include_str!("../../../../docs/members.md"),
-    include_str!("../../../../docs/backup.md"),
+    include_str!("../../../../docs/operating/members.md"),
+    include_str!("../../../../docs/operating/backup.md"),
 ];
 const UNIT: &str = include_str!("../../../../contrib/systemd/conclave.service");
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];

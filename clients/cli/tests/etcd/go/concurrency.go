@@ -35,7 +35,7 @@ func (r run) mutex() {
 	must(other.Close())
 }
 
-// owns asks in a transaction, as a program guards its writes (docs/guarantees.md).
+// owns asks in a transaction, as a program guards its writes (docs/reference/guarantees.md).
 func (r run) owns(mutex *concurrency.Mutex, session *concurrency.Session) bool {
 	done, err := r.client.Txn(r.ctx).If(
 		mutex.IsOwner(), // the create revision
