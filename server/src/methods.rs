@@ -1,22 +1,8 @@
 //! The table of all calls, for metrics and for calls by name on a channel.
 
-use std::{
-    collections::HashSet,
-    sync::{Arc, LazyLock},
-};
+use std::{collections::HashSet, sync::LazyLock};
 
-use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use prost::Message as _;
-use tonic::Status;
-
-use crate::{
-    counter, election, gateway::Gateway, keys, lock, oracle, queue, session, validate::Invalid,
-};
-
-/// Makes the table. Calls in the first two groups have one request and one short answer, so clients
-/// can also make them by name, on a channel. Each has the function that answers it.
-macro_rules! methods {
+macro_rules! define_methods {
     (
         gives_back { $($Freeing:ident $freeing_label:literal => $free:path,)* }
         wants { $($Unary:ident $unary_label:literal => $work:path,)* }
@@ -56,28 +42,6 @@ macro_rules! methods {
         /// overload.
         pub(crate) fn gives_back(name: &str) -> bool {
             [$($freeing_label),*].contains(&name)
-        }
-
-        /// Runs a call by name as its service would, from the encoded request to the encoded
-        /// answer. `None` if no such call can be made by name.
-        pub(crate) fn call(gateway: &Arc<Gateway>, name: &str, request: Bytes) -> Option<Running> {
-            let gateway = Arc::clone(gateway);
-            macro_rules! call {
-                ($Method:ident, $made_by:path) => {
-                    Some(Box::pin(async move {
-                        let request = prost::Message::decode(request)
-                            .map_err(|_| gateway.status_of(MALFORMED.into()))?;
-                        let work = $made_by(&gateway, request);
-                        let answer = gateway.serve(Method::$Method, work).await?;
-                        Ok(answer.into_inner().encode_to_vec().into())
-                    }))
-                };
-            }
-            match name {
-                $($freeing_label => call!($Freeing, $free),)*
-                $($unary_label => call!($Unary, $work),)*
-                _ => None,
-            }
         }
     };
 }
@@ -128,155 +92,129 @@ pub(crate) enum Needs {
     Permissions,
 }
 
-pub(crate) type Running = BoxFuture<'static, Result<Bytes, Status>>;
-
-const MALFORMED: Invalid = Invalid::Argument("request: it is not that of the method");
-
-methods! {
-    gives_back {
-        SessionRenew "Session/Renew" => session::renew,
-        SessionClose "Session/Close" => session::close,
-        SessionWithdraw "Session/Withdraw" => session::withdraw,
-        LockRelease "Lock/Release" => lock::release,
-        LockCancel "Lock/Cancel" => lock::cancel,
-        ElectionResign "Election/Resign" => election::resign,
-        ElectionCancel "Election/Cancel" => lock::cancel,
-        CounterDelete "Counter/Delete" => counter::delete,
-        QueueFinish "Queue/Finish" => queue::finish,
-        QueueComplete "Queue/Complete" => queue::complete,
-        QueueCancel "Queue/Cancel" => queue::cancel,
-        QueueDelete "Queue/Delete" => queue::delete,
-        QueuePurge "Queue/Purge" => queue::purge,
-        QueueUnschedule "Queue/Unschedule" => queue::unschedule,
-        KeysForget "Keys/Forget" => keys::forget,
-    }
-    wants {
-        SessionOpen "Session/Open" => session::open,
-        SessionAttach "Session/Attach" => session::attach,
-        LockAcquire "Lock/Acquire" => lock::acquire,
-        ElectionCampaign "Election/Campaign" => election::campaign,
-        ElectionProclaim "Election/Proclaim" => election::proclaim,
-        CounterAdd "Counter/Add" => counter::add,
-        CounterSet "Counter/Set" => counter::set,
-        CounterWait "Counter/Wait" => counter::wait,
-        QueuePut "Queue/Put" => queue::put,
-        QueueTake "Queue/Take" => queue::take,
-        QueueConfigure "Queue/Configure" => queue::configure,
-        QueueReschedule "Queue/Reschedule" => queue::reschedule,
-        QueueRedrive "Queue/Redrive" => queue::redrive,
-        QueueSchedule "Queue/Schedule" => queue::schedule,
-        QueueSubmit "Queue/Submit" => queue::submit,
-        QueueDeclare "Queue/Declare" => queue::declare,
-        QueueSetPolicy "Queue/SetPolicy" => queue::set_policy,
-        QueueWait "Queue/Wait" => queue::wait,
-        QueueWaitClaim "Queue/WaitClaim" => queue::wait_claim,
-        KeysWrite "Keys/Write" => keys::write,
-        KeysNext "Keys/Next" => keys::next,
-        OracleGet "Oracle/Get" => oracle::get,
-    }
-    others {
-        CounterGet "Counter/Get" needs Permissions,
-        CounterList "Counter/List" needs Permissions,
-        QueueList "Queue/List" needs Permissions,
-        QueueShow "Queue/Show" needs Permissions,
-        QueueWork "Queue/Work" needs Permissions,
-        QueueListSchedules "Queue/ListSchedules" needs Permissions,
-        SessionList "Session/List" needs Permissions,
-        SessionWatch "Session/Watch" needs Permissions,
-        LockForceRelease "Lock/ForceRelease" needs Root,
-        LockList "Lock/List" needs Permissions,
-        LockCheck "Lock/Check" needs Permissions,
-        ElectionLeader "Election/Leader" needs Permissions,
-        ElectionList "Election/List" needs Permissions,
-        ElectionObserve "Election/Observe" needs Permissions,
-        ClusterStatus "Cluster/Status" needs User,
-        ClusterCompact "Cluster/Compact" needs Root,
-        ClusterDisarm "Cluster/Disarm" needs Root,
-        ClusterAcceptClocks "Cluster/AcceptClocks" needs Root,
-        OracleStream "Oracle/Stream" needs Permissions,
-        ChannelConnect "Channel/Connect" needs Nobody,
-        KvRange "etcdserverpb.KV/Range" needs Permissions,
-        KvRangeStream "etcdserverpb.KV/RangeStream" needs Permissions,
-        KvPut "etcdserverpb.KV/Put" needs Permissions,
-        KvDeleteRange "etcdserverpb.KV/DeleteRange" needs Permissions,
-        KvTxn "etcdserverpb.KV/Txn" needs Permissions,
-        KvCompact "etcdserverpb.KV/Compact" needs Root,
-        Watch "etcdserverpb.Watch/Watch" needs Permissions,
-        LeaseGrant "etcdserverpb.Lease/LeaseGrant" needs Permissions,
-        LeaseRevoke "etcdserverpb.Lease/LeaseRevoke" needs Permissions,
-        LeaseKeepAlive "etcdserverpb.Lease/LeaseKeepAlive" needs Permissions,
-        LeaseTimeToLive "etcdserverpb.Lease/LeaseTimeToLive" needs Permissions,
-        LeaseLeases "etcdserverpb.Lease/LeaseLeases" needs Permissions,
-        MemberAdd "etcdserverpb.Cluster/MemberAdd" needs Root,
-        MemberRemove "etcdserverpb.Cluster/MemberRemove" needs Root,
-        MemberUpdate "etcdserverpb.Cluster/MemberUpdate" needs Root,
-        MemberList "etcdserverpb.Cluster/MemberList" needs User,
-        MemberPromote "etcdserverpb.Cluster/MemberPromote" needs Root,
-        Alarm "etcdserverpb.Maintenance/Alarm" needs User,
-        MemberStatus "etcdserverpb.Maintenance/Status" needs User,
-        Defragment "etcdserverpb.Maintenance/Defragment" needs Root,
-        Hash "etcdserverpb.Maintenance/Hash" needs Root,
-        HashKv "etcdserverpb.Maintenance/HashKV" needs Root,
-        Snapshot "etcdserverpb.Maintenance/Snapshot" needs Root,
-        MoveLeader "etcdserverpb.Maintenance/MoveLeader" needs Root,
-        Downgrade "etcdserverpb.Maintenance/Downgrade" needs Root,
-        AuthEnable "etcdserverpb.Auth/AuthEnable" needs Root,
-        AuthDisable "etcdserverpb.Auth/AuthDisable" needs Root,
-        AuthStatus "etcdserverpb.Auth/AuthStatus" needs Nobody,
-        Authenticate "etcdserverpb.Auth/Authenticate" needs Nobody,
-        UserAdd "etcdserverpb.Auth/UserAdd" needs Root,
-        UserGet "etcdserverpb.Auth/UserGet" needs User,
-        UserList "etcdserverpb.Auth/UserList" needs Root,
-        UserDelete "etcdserverpb.Auth/UserDelete" needs Root,
-        UserChangePassword "etcdserverpb.Auth/UserChangePassword" needs Root,
-        UserGrantRole "etcdserverpb.Auth/UserGrantRole" needs Root,
-        UserRevokeRole "etcdserverpb.Auth/UserRevokeRole" needs Root,
-        RoleAdd "etcdserverpb.Auth/RoleAdd" needs Root,
-        RoleGet "etcdserverpb.Auth/RoleGet" needs User,
-        RoleList "etcdserverpb.Auth/RoleList" needs Root,
-        RoleDelete "etcdserverpb.Auth/RoleDelete" needs Root,
-        RoleGrantPermission "etcdserverpb.Auth/RoleGrantPermission" needs Root,
-        RoleRevokePermission "etcdserverpb.Auth/RoleRevokePermission" needs Root,
-        V3Lock "v3lockpb.Lock/Lock" needs Permissions,
-        V3Unlock "v3lockpb.Lock/Unlock" needs Permissions,
-        V3Campaign "v3electionpb.Election/Campaign" needs Permissions,
-        V3Proclaim "v3electionpb.Election/Proclaim" needs Permissions,
-        V3Leader "v3electionpb.Election/Leader" needs Permissions,
-        V3Observe "v3electionpb.Election/Observe" needs Permissions,
-        V3Resign "v3electionpb.Election/Resign" needs Permissions,
-    }
-}
-
-/// Defines a service of the native API. Each call is counted, and answered by the function of the
-/// same name next to the service. Anything else, such as streams, is copied into the `impl` as it
-/// is.
-macro_rules! service {
-    (
-        $(#[$doc:meta])*
-        $Service:ident: $Trait:path {
-            $($name:ident($Request:ident) -> $Response:ident: $Method:ident,)*
-        }
-        $($other:tt)*
-    ) => {
-        $(#[$doc])*
-        #[derive(Clone, Debug)]
-        pub(crate) struct $Service(pub(crate) std::sync::Arc<$crate::gateway::Gateway>);
-
-        #[async_trait::async_trait]
-        impl $Trait for $Service {
-            $(async fn $name(
-                &self,
-                request: tonic::Request<v1::$Request>,
-            ) -> Result<tonic::Response<v1::$Response>, tonic::Status> {
-                let work = $name(&self.0, request.into_inner());
-                self.0.serve($crate::methods::Method::$Method, work).await
-            })*
-
-            $($other)*
+/// Passes the table to the macro `$with`. Calls in the first two groups have one request and one
+/// short response, so clients can also make them by name, on a channel. Each names its handler.
+macro_rules! with_methods {
+    ($with:ident) => {
+        $with! {
+            gives_back {
+                SessionRenew "Session/Renew" => session::renew,
+                SessionClose "Session/Close" => session::close,
+                SessionWithdraw "Session/Withdraw" => session::withdraw,
+                LockRelease "Lock/Release" => lock::release,
+                LockCancel "Lock/Cancel" => lock::cancel,
+                ElectionResign "Election/Resign" => election::resign,
+                ElectionCancel "Election/Cancel" => lock::cancel,
+                CounterDelete "Counter/Delete" => counter::delete,
+                QueueFinish "Queue/Finish" => queue::finish,
+                QueueComplete "Queue/Complete" => queue::complete,
+                QueueCancel "Queue/Cancel" => queue::cancel,
+                QueueDelete "Queue/Delete" => queue::delete,
+                QueuePurge "Queue/Purge" => queue::purge,
+                QueueUnschedule "Queue/Unschedule" => queue::unschedule,
+                KeysForget "Keys/Forget" => keys::forget,
+            }
+            wants {
+                SessionOpen "Session/Open" => session::open,
+                SessionAttach "Session/Attach" => session::attach,
+                LockAcquire "Lock/Acquire" => lock::acquire,
+                ElectionCampaign "Election/Campaign" => election::campaign,
+                ElectionProclaim "Election/Proclaim" => election::proclaim,
+                CounterAdd "Counter/Add" => counter::add,
+                CounterSet "Counter/Set" => counter::set,
+                CounterWait "Counter/Wait" => counter::wait,
+                QueuePut "Queue/Put" => queue::put,
+                QueueTake "Queue/Take" => queue::take,
+                QueueConfigure "Queue/Configure" => queue::configure,
+                QueueReschedule "Queue/Reschedule" => queue::reschedule,
+                QueueRedrive "Queue/Redrive" => queue::redrive,
+                QueueSchedule "Queue/Schedule" => queue::schedule,
+                QueueSubmit "Queue/Submit" => queue::submit,
+                QueueDeclare "Queue/Declare" => queue::declare,
+                QueueSetPolicy "Queue/SetPolicy" => queue::set_policy,
+                QueueWait "Queue/Wait" => queue::wait,
+                QueueWaitClaim "Queue/WaitClaim" => queue::wait_claim,
+                KeysWrite "Keys/Write" => keys::write,
+                KeysNext "Keys/Next" => keys::next,
+                OracleGet "Oracle/Get" => oracle::get,
+            }
+            others {
+                CounterGet "Counter/Get" needs Permissions,
+                CounterList "Counter/List" needs Permissions,
+                QueueList "Queue/List" needs Permissions,
+                QueueShow "Queue/Show" needs Permissions,
+                QueueWork "Queue/Work" needs Permissions,
+                QueueListSchedules "Queue/ListSchedules" needs Permissions,
+                SessionList "Session/List" needs Permissions,
+                SessionWatch "Session/Watch" needs Permissions,
+                LockForceRelease "Lock/ForceRelease" needs Root,
+                LockList "Lock/List" needs Permissions,
+                LockCheck "Lock/Check" needs Permissions,
+                ElectionLeader "Election/Leader" needs Permissions,
+                ElectionList "Election/List" needs Permissions,
+                ElectionObserve "Election/Observe" needs Permissions,
+                ClusterStatus "Cluster/Status" needs User,
+                ClusterCompact "Cluster/Compact" needs Root,
+                ClusterDisarm "Cluster/Disarm" needs Root,
+                ClusterAcceptClocks "Cluster/AcceptClocks" needs Root,
+                OracleStream "Oracle/Stream" needs Permissions,
+                ChannelConnect "Channel/Connect" needs Nobody,
+                KvRange "etcdserverpb.KV/Range" needs Permissions,
+                KvRangeStream "etcdserverpb.KV/RangeStream" needs Permissions,
+                KvPut "etcdserverpb.KV/Put" needs Permissions,
+                KvDeleteRange "etcdserverpb.KV/DeleteRange" needs Permissions,
+                KvTxn "etcdserverpb.KV/Txn" needs Permissions,
+                KvCompact "etcdserverpb.KV/Compact" needs Root,
+                Watch "etcdserverpb.Watch/Watch" needs Permissions,
+                LeaseGrant "etcdserverpb.Lease/LeaseGrant" needs Permissions,
+                LeaseRevoke "etcdserverpb.Lease/LeaseRevoke" needs Permissions,
+                LeaseKeepAlive "etcdserverpb.Lease/LeaseKeepAlive" needs Permissions,
+                LeaseTimeToLive "etcdserverpb.Lease/LeaseTimeToLive" needs Permissions,
+                LeaseLeases "etcdserverpb.Lease/LeaseLeases" needs Permissions,
+                MemberAdd "etcdserverpb.Cluster/MemberAdd" needs Root,
+                MemberRemove "etcdserverpb.Cluster/MemberRemove" needs Root,
+                MemberUpdate "etcdserverpb.Cluster/MemberUpdate" needs Root,
+                MemberList "etcdserverpb.Cluster/MemberList" needs User,
+                MemberPromote "etcdserverpb.Cluster/MemberPromote" needs Root,
+                Alarm "etcdserverpb.Maintenance/Alarm" needs User,
+                MemberStatus "etcdserverpb.Maintenance/Status" needs User,
+                Defragment "etcdserverpb.Maintenance/Defragment" needs Root,
+                Hash "etcdserverpb.Maintenance/Hash" needs Root,
+                HashKv "etcdserverpb.Maintenance/HashKV" needs Root,
+                Snapshot "etcdserverpb.Maintenance/Snapshot" needs Root,
+                MoveLeader "etcdserverpb.Maintenance/MoveLeader" needs Root,
+                Downgrade "etcdserverpb.Maintenance/Downgrade" needs Root,
+                AuthEnable "etcdserverpb.Auth/AuthEnable" needs Root,
+                AuthDisable "etcdserverpb.Auth/AuthDisable" needs Root,
+                AuthStatus "etcdserverpb.Auth/AuthStatus" needs Nobody,
+                Authenticate "etcdserverpb.Auth/Authenticate" needs Nobody,
+                UserAdd "etcdserverpb.Auth/UserAdd" needs Root,
+                UserGet "etcdserverpb.Auth/UserGet" needs User,
+                UserList "etcdserverpb.Auth/UserList" needs Root,
+                UserDelete "etcdserverpb.Auth/UserDelete" needs Root,
+                UserChangePassword "etcdserverpb.Auth/UserChangePassword" needs Root,
+                UserGrantRole "etcdserverpb.Auth/UserGrantRole" needs Root,
+                UserRevokeRole "etcdserverpb.Auth/UserRevokeRole" needs Root,
+                RoleAdd "etcdserverpb.Auth/RoleAdd" needs Root,
+                RoleGet "etcdserverpb.Auth/RoleGet" needs User,
+                RoleList "etcdserverpb.Auth/RoleList" needs Root,
+                RoleDelete "etcdserverpb.Auth/RoleDelete" needs Root,
+                RoleGrantPermission "etcdserverpb.Auth/RoleGrantPermission" needs Root,
+                RoleRevokePermission "etcdserverpb.Auth/RoleRevokePermission" needs Root,
+                V3Lock "v3lockpb.Lock/Lock" needs Permissions,
+                V3Unlock "v3lockpb.Lock/Unlock" needs Permissions,
+                V3Campaign "v3electionpb.Election/Campaign" needs Permissions,
+                V3Proclaim "v3electionpb.Election/Proclaim" needs Permissions,
+                V3Leader "v3electionpb.Election/Leader" needs Permissions,
+                V3Observe "v3electionpb.Election/Observe" needs Permissions,
+                V3Resign "v3electionpb.Election/Resign" needs Permissions,
+            }
         }
     };
 }
-pub(crate) use service;
+pub(crate) use with_methods;
+
+with_methods!(define_methods);
 
 #[cfg(test)]
 mod tests {

@@ -25,7 +25,7 @@ use futures_util::Stream;
 use tonic::Code;
 
 use self::histogram::Histogram;
-use crate::{methods::Method, tls::Port};
+use crate::{config::tls::Port, methods::Method};
 
 /// One time series, or several that differ in their labels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

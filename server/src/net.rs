@@ -1,6 +1,11 @@
 //! Sockets: listens, accepts connections and hands them to the threads that serve them, and limits
 //! the number of client connections.
 
+pub(crate) mod acceptor;
+pub(crate) mod authority;
+pub(crate) mod client_stream;
+pub(crate) mod keepalive;
+
 use std::{
     fs, io,
     net::{SocketAddr, TcpListener as StdListener, TcpStream as StdStream, ToSocketAddrs as _},
@@ -24,10 +29,8 @@ use tokio::{
 };
 use tokio_stream::{Stream, StreamExt as _, wrappers::ReceiverStream};
 
-use crate::{
-    gate::Gate,
-    options::{Address, Url},
-};
+use self::acceptor::Acceptor;
+use crate::config::options::{Address, Url};
 
 /// Connections that may wait to be accepted. After a restart, all clients of the cluster connect at
 /// once.
@@ -138,7 +141,7 @@ fn remove_stale(path: &Path) -> io::Result<()> {
 pub(crate) struct Connection<S = TcpStream> {
     pub(crate) stream: S,
     /// Through which it has come, and which may have to do a handshake first.
-    pub(crate) gate: Arc<Gate>,
+    pub(crate) acceptor: Arc<Acceptor>,
     /// Its permit, if it counts against the limit for clients.
     pub(crate) place: Option<OwnedSemaphorePermit>,
 }
@@ -207,7 +210,7 @@ impl Listener {
 /// is reached, new connections are closed at once, so that clients can try another member.
 pub(crate) async fn accept(
     listener: StdListener,
-    gate: Arc<Gate>,
+    acceptor: Arc<Acceptor>,
     servers: Vec<ConnectionSender>,
     places: Option<Arc<Semaphore>>,
     accepted: impl Fn(),
@@ -232,7 +235,7 @@ pub(crate) async fn accept(
         accepted();
         let connection = Connection {
             stream,
-            gate: Arc::clone(&gate),
+            acceptor: Arc::clone(&acceptor),
             place,
         };
         if server.send(connection).await.is_err() {
@@ -264,13 +267,13 @@ pub(crate) fn incoming(
     ReceiverStream::new(connections).map(|connection| {
         let Connection {
             stream,
-            gate,
+            acceptor,
             place,
         } = connection;
         let stream = TcpStream::from_std(stream)?;
         Ok(Connection {
             stream,
-            gate,
+            acceptor,
             place,
         })
     })
@@ -306,10 +309,10 @@ mod tests {
     use tokio::io::AsyncReadExt as _;
 
     use super::*;
-    use crate::options::Options;
+    use crate::config::options::Options;
 
-    fn gate() -> Arc<Gate> {
-        Gate::plain()
+    fn acceptor() -> Arc<Acceptor> {
+        Acceptor::plain()
     }
 
     fn address(text: &str) -> Address {
@@ -349,7 +352,7 @@ mod tests {
         drop(first);
         let listener = listen(&file).unwrap();
         let (server, mut served) = connections();
-        let accepting = tokio::spawn(accept(listener, gate(), vec![server], None, || ()));
+        let accepting = tokio::spawn(accept(listener, acceptor(), vec![server], None, || ()));
         let client = tokio::net::UnixStream::connect(&path).await.unwrap();
         assert!(served.recv().await.is_some());
         drop(client);
@@ -368,7 +371,7 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let (one, mut ones) = connections();
         let (two, mut twos) = connections();
-        let accepting = tokio::spawn(accept(listener, gate(), vec![one, two], None, || ()));
+        let accepting = tokio::spawn(accept(listener, acceptor(), vec![one, two], None, || ()));
         let mut clients = vec![];
         for _ in 0..4 {
             clients.push(TcpStream::connect(address).await.unwrap());
@@ -386,7 +389,7 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let (server, mut served) = connections();
         let places = Some(Arc::new(Semaphore::new(1)));
-        let accepting = tokio::spawn(accept(listener, gate(), vec![server], places, || ()));
+        let accepting = tokio::spawn(accept(listener, acceptor(), vec![server], places, || ()));
         let connect = async || TcpStream::connect(address).await.unwrap();
         let first = connect().await;
         let place = served.recv().await.unwrap();

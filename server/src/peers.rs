@@ -14,6 +14,7 @@ mod dial;
 mod dialler;
 mod fetch;
 mod handshake;
+pub mod joining;
 mod lineage;
 mod outbox;
 mod wire;
@@ -42,10 +43,9 @@ use conclave_proto::internal::{PeerGreeting, PeerMessage};
 use tokio::sync::{SetOnce, watch};
 
 use crate::{
-    gate::Gate,
+    config::options::{Member, Settings, Topology},
     metrics::LinkReport,
-    net,
-    options::{Member, Settings, Topology},
+    net::{self, acceptor::Acceptor},
     storage::Storage,
 };
 pub(crate) use dial::ask_for_roster;
@@ -204,12 +204,12 @@ impl Peers {
         self: Arc<Self>,
         handle: Handle<Primitives>,
         checkpoints: FjallCheckpoints,
-        listeners: Vec<(StdListener, Arc<Gate>)>,
+        listeners: Vec<(StdListener, Arc<Acceptor>)>,
     ) {
         tokio::spawn(dial::keep_links(Arc::clone(&self), handle.clone()));
         let (sender, connections) = net::connections();
-        for (listener, gate) in listeners {
-            let accept = net::accept(listener, gate, vec![sender.clone()], None, || ());
+        for (listener, acceptor) in listeners {
+            let accept = net::accept(listener, acceptor, vec![sender.clone()], None, || ());
             tokio::spawn(accept);
         }
         let sender = fetch::Sender::new(checkpoints, handle.clone());

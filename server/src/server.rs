@@ -5,12 +5,19 @@
 //! the machine has too few cores; `conclave-checkpoint` writes checkpoints. The thread that calls
 //! [`Server::wait`] accepts connections and watches the others.
 
+mod backups;
+mod error;
+mod exposure;
+mod listeners;
+mod log;
+pub mod shutdown;
+mod startup;
+pub mod systemd;
+mod wiring;
+
 use std::{
     future::{Future, pending},
-    io,
-    net::{SocketAddr, TcpListener as StdListener},
     panic,
-    path::Path,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -19,50 +26,34 @@ use std::{
     time::Duration,
 };
 
-use conclave_core::{
-    checkpoint::Writer,
-    limits,
-    node::{self, Outlets, RosterOutlet, Stores},
-    replica::{Config, Fatal, Role, Status},
-};
-use conclave_primitives::Primitives;
-use conclave_tls::Acceptor;
+use conclave_core::replica::{Fatal, Role, Status};
 use tokio::{
     runtime::{Builder, Runtime},
-    sync::{Notify, Semaphore, watch},
+    sync::{Semaphore, watch},
     time,
 };
 use tokio_util::task::TaskTracker;
 
-use crate::{
-    caller,
-    cluster::role_name,
-    connections,
-    etcd::Snapshots,
-    events::SessionHub,
-    exposure,
-    gate::{Gate, Speech},
-    gateway::{Gateway, Parts},
-    http,
-    joining::JoinError,
-    jwt::{Jwt, JwtError},
-    logins::Logins,
-    mailbox::Mailbox,
-    members,
-    metrics::Metrics,
-    net::{self, BindError, Bound, ConnectionReceiver, ConnectionSender},
-    options::{Address, ExtraOptions, Options, OptionsError, Settings},
-    peers::{Dialler, Peers},
-    readers::Readers,
-    restore::{self, RestoreError},
-    routes::Routes,
-    schedules,
+pub use self::{error::ServerError, listeners::Addresses};
+use self::{
+    listeners::{
+        Listener, bind_all, client_acceptors, listen_all, local_addresses, peer_acceptors,
+    },
+    log::{log_leader, log_start, warn_if_unreached, warn_of_dangers},
     shutdown::{Requests, Shutdown},
-    snapshot, startup,
-    storage::{self, Storage, StorageError},
-    supervisor,
-    tls::{Port, Tls},
-    turns,
+    wiring::{open_node, run_node},
+};
+use crate::{
+    api::{connections, http, routes::Routes},
+    auth::{jwt::Jwt, logins::Logins},
+    config::options::{ExtraOptions, Options, Settings},
+    metrics::Metrics,
+    net::{self, ConnectionReceiver, ConnectionSender},
+    node::{caller, context::ServiceContext, mailbox::Mailbox, schedules},
+    storage::{
+        self, Storage,
+        restore::{self},
+    },
 };
 
 /// How often the control thread checks the node's thread and who leads.
@@ -89,7 +80,7 @@ pub fn run(options: &Options, shutdown: Shutdown) -> Result<(), ServerError> {
 /// A started server.
 #[derive(Debug)]
 pub struct Server {
-    gateway: Arc<Gateway>,
+    context: Arc<ServiceContext>,
     /// The runtime that accepts connections and watches the threads; runs only inside
     /// [`Server::wait`].
     control: Runtime,
@@ -109,21 +100,8 @@ pub struct Server {
     io: Vec<JoinHandle<()>>,
 }
 
-/// A listener, and what is spoken there.
-type Listener = (StdListener, Arc<Gate>);
 /// Its result says why the node ended.
 type LoopThread = JoinHandle<Result<(), Fatal>>;
-
-/// The addresses at which a server listens, with the ports that the system chose.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Addresses {
-    /// For clients.
-    pub clients: Vec<SocketAddr>,
-    /// For the other members.
-    pub peers: Vec<SocketAddr>,
-    /// Those that serve only metrics and health.
-    pub metrics: Vec<SocketAddr>,
-}
 
 /// How far a server has come in stopping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -157,11 +135,11 @@ impl Server {
         startup::force_if_asked(options, &mut settings)?;
         let storage = Storage::open(&settings)?;
         let metered = Arc::new(Metrics::new().timing_calls(options.times_calls));
-        let gate = client_gates(&settings, &metered)?;
-        let peer_gate = peer_gates(&settings, &metered)?;
-        let clients = listen_all(clients, &gate)?;
-        let peer_listeners = listen_all(peers, peer_gate)?;
-        let metrics = listen_all(metrics, &gate)?;
+        let acceptor = client_acceptors(&settings, &metered)?;
+        let peer_acceptor = peer_acceptors(&settings, &metered)?;
+        let clients = listen_all(clients, &acceptor)?;
+        let peer_listeners = listen_all(peers, peer_acceptor)?;
+        let metrics = listen_all(metrics, &acceptor)?;
         let addresses = Addresses {
             clients: local_addresses(&clients),
             peers: local_addresses(&peer_listeners),
@@ -173,17 +151,17 @@ impl Server {
         let (serves, health) = watch::channel(false);
         let checkpoints = storage.checkpoints.clone();
         let log_is_closed = Arc::default();
-        let (gateway, turns) = open_node(settings, storage, &log_is_closed, metered, logins)?;
-        let gateway = Arc::new(gateway);
-        let peers = Arc::clone(&gateway.peers);
-        let links = peers.run(gateway.handle.clone(), checkpoints, peer_listeners);
+        let (context, turns) = open_node(settings, storage, &log_is_closed, metered, logins)?;
+        let context = Arc::new(context);
+        let peers = Arc::clone(&context.peers);
+        let links = peers.run(context.handle.clone(), checkpoints, peer_listeners);
         let clients_served = TaskTracker::new();
-        let (client_threads, mut services): (Vec<_>, Vec<_>) = gateway
+        let (client_threads, mut services): (Vec<_>, Vec<_>) = context
             .client_mailboxes()
-            .map(|mailbox| serve_clients(&gateway, mailbox, &health, phases.clone()))
+            .map(|mailbox| serve_clients(&context, mailbox, &health, phases.clone()))
             .map(|(sender, service)| (sender, clients_served.track_future(service)))
             .unzip();
-        let here = services.pop_if(|_| gateway.settings.io_threads == 0);
+        let here = services.pop_if(|_| context.settings.io_threads == 0);
         let replica = spawn("conclave-loop".to_owned(), run_node(turns, links, here))?;
         let io = services
             .into_iter()
@@ -192,7 +170,7 @@ impl Server {
             .collect::<Result<_, _>>()?;
         drop(inside);
         Ok(Self {
-            gateway,
+            context,
             control,
             clients,
             client_threads,
@@ -226,7 +204,7 @@ impl Server {
     /// Serves until asked to stop, or until the replica cannot go on.
     pub fn wait(mut self, shutdown: Shutdown) -> Result<(), ServerError> {
         let control = std::mem::replace(&mut self.control, runtime()?);
-        let peers = Arc::clone(&self.gateway.peers);
+        let peers = Arc::clone(&self.context.peers);
         let served = control.block_on(async {
             tokio::select! {
                 served = self.serve(shutdown) => served,
@@ -234,9 +212,9 @@ impl Server {
             }
         });
         if served.is_err() {
-            self.gateway.handle.stop();
+            self.context.handle.stop();
         }
-        self.gateway.hub.close();
+        self.context.hub.close();
         self.phase.send_replace(Phase::Stopped);
         if !matches!(served, Ok(false)) {
             // A timeout is no error here: the code below checks which threads have ended.
@@ -271,24 +249,24 @@ impl Server {
     /// Returns whether the threads should get time to end.
     async fn serve(&mut self, shutdown: Shutdown) -> Result<bool, ServerError> {
         let mut shutdown = shutdown.listen().map_err(ServerError::Signals)?;
-        let own = &self.gateway.settings.topology.own().peer_url;
-        self.gateway.peers.wait_for_former_peers(own).await;
+        let own = &self.context.settings.topology.own().peer_url;
+        self.context.peers.wait_for_former_peers(own).await;
         self.accept();
-        supervisor::notify(supervisor::READY);
-        let gateway = Arc::clone(&self.gateway);
-        let mailbox = Arc::clone(&gateway.mailbox);
+        systemd::notify(systemd::READY);
+        let context = Arc::clone(&self.context);
+        let mailbox = Arc::clone(&context.mailbox);
         tokio::spawn(async move { mailbox.deliver().await });
-        tokio::spawn(caller::as_member(schedules::keep(Arc::clone(&gateway))));
-        tokio::spawn(caller::as_member(snapshot::keep_saving(Arc::clone(
-            &gateway,
+        tokio::spawn(caller::as_member(schedules::keep(Arc::clone(&context))));
+        tokio::spawn(caller::as_member(backups::keep_saving(Arc::clone(
+            &context,
         ))));
         let serves = std::mem::take(&mut self.serves);
         tokio::spawn(warn_of_dangers(
-            Arc::clone(&gateway),
+            Arc::clone(&context),
             self.addresses.clone(),
         ));
-        tokio::spawn(warn_if_unreached(Arc::clone(&gateway)));
-        tokio::spawn(report_health(gateway, serves, self.phase.subscribe()));
+        tokio::spawn(warn_if_unreached(Arc::clone(&context)));
+        tokio::spawn(report_health(context, serves, self.phase.subscribe()));
         tokio::select! {
             () = self.watch_replica() => Ok(true),
             () = self.removed() => Ok(self.drain(&mut shutdown).await),
@@ -298,23 +276,23 @@ impl Server {
 
     /// Begins to accept connections. The tasks end with the runtime.
     fn accept(&mut self) {
-        for (listener, gate) in self.clients.drain(..) {
-            let gateway = Arc::clone(&self.gateway);
+        for (listener, acceptor) in self.clients.drain(..) {
+            let context = Arc::clone(&self.context);
             let count = move || {
-                gateway.metrics.connections.fetch_add(1, Ordering::Relaxed);
+                context.metrics.connections.fetch_add(1, Ordering::Relaxed);
             };
             let (threads, places) = (self.client_threads.clone(), Arc::clone(&self.places));
-            let accept = net::accept(listener, gate, threads, Some(places), count);
+            let accept = net::accept(listener, acceptor, threads, Some(places), count);
             tokio::spawn(until(self.phase.subscribe(), Phase::Draining, accept));
         }
-        for (listener, gate) in self.metrics.drain(..) {
+        for (listener, acceptor) in self.metrics.drain(..) {
             let (sender, connections) = net::connections();
-            tokio::spawn(net::accept(listener, gate, vec![sender], None, || ()));
-            let routes = Routes::of_metrics(&self.gateway);
+            tokio::spawn(net::accept(listener, acceptor, vec![sender], None, || ()));
+            let routes = Routes::of_metrics(&self.context);
             tokio::spawn(serve_connections(
                 routes,
                 connections,
-                Arc::clone(&self.gateway.settings),
+                Arc::clone(&self.context.settings),
                 self.phase.subscribe(),
             ));
         }
@@ -326,7 +304,7 @@ impl Server {
     async fn watch_replica(&self) {
         let mut seen = Status::default();
         while !self.replica.is_finished() {
-            let status = self.gateway.handle.status();
+            let status = self.context.handle.status();
             if (status.leader, status.term, status.role) != (seen.leader, seen.term, seen.role) {
                 log_leader(&status, seen.leader.is_some());
                 seen = Status::clone(&status);
@@ -337,11 +315,11 @@ impl Server {
 
     /// Resolves when this member knows that it was removed.
     async fn removed(&self) {
-        while !self.gateway.handle.status().is_removed {
+        while !self.context.handle.status().is_removed {
             time::sleep(WATCH_EVERY).await;
         }
         tracing::warn!(
-            data_dir = %self.gateway.settings.data_dir.display(),
+            data_dir = %self.context.settings.data_dir.display(),
             "this member was removed from the cluster; to come back, delete the data directory, \
              and start with --join"
         );
@@ -351,7 +329,7 @@ impl Server {
     /// which means "at once".
     async fn drain(&self, shutdown: &mut Requests) -> bool {
         tracing::info!("stopping");
-        supervisor::notify(supervisor::STOPPING);
+        systemd::notify(systemd::STOPPING);
         tokio::select! {
             () = self.leave() => true,
             () = shutdown.next() => false,
@@ -363,14 +341,14 @@ impl Server {
     /// were refused.
     async fn leave(&self) {
         self.phase.send_replace(Phase::Draining);
-        self.gateway.hub.close();
-        let (clients, on_loan) = (&self.clients_served, &self.gateway.on_loan);
+        self.context.hub.close();
+        let (clients, on_loan) = (&self.clients_served, &self.context.on_loan);
         clients.close();
         on_loan.close();
         let left = async { tokio::join!(clients.wait(), on_loan.wait()) };
         time::timeout(LEAVE_WITHIN, left).await.ok();
         self.finish_for_others().await;
-        self.gateway.handle.stop();
+        self.context.handle.stop();
         time::timeout(DRAIN_WITHIN, self.drained()).await.ok();
     }
 
@@ -378,12 +356,12 @@ impl Server {
     /// leadership. Otherwise these commands fail, and their clients cannot know whether they were
     /// applied.
     async fn finish_for_others(&self) {
-        let Gateway {
+        let ServiceContext {
             handle,
             peers,
             settings,
             ..
-        } = &*self.gateway;
+        } = &*self.context;
         let status = handle.status();
         if status.role == Role::Leader && status.roster.seats.len() > 1 {
             peers.refuse_commands();
@@ -407,216 +385,20 @@ pub(crate) fn runtime() -> Result<Runtime, ServerError> {
         .map_err(ServerError::Thread)
 }
 
-/// Reserves each address. One that is given with and without TLS is one socket that speaks both.
-fn bind_all(addresses: &[Address]) -> Result<Vec<(Bound, Speech)>, ServerError> {
-    let mut bound: Vec<(Bound, Speech)> = Vec::new();
-    for (index, address) in addresses.iter().enumerate() {
-        let other = address.clone().with_tls(!address.is_tls());
-        let is_chosen_later = address.url().is_some_and(|url| url.port() == 0);
-        let is_first = !addresses[..index].contains(&other);
-        let speech = match address.is_tls() {
-            _ if addresses.contains(&other) && !is_chosen_later => Speech::Both,
-            true => Speech::Tls,
-            false => Speech::Plain,
-        };
-        if is_first || is_chosen_later {
-            bound.push((net::bind(address)?, speech));
-        }
-    }
-    Ok(bound)
-}
-
-fn listen_all(
-    bound: Vec<(Bound, Speech)>,
-    gate: impl Fn(Speech) -> Arc<Gate>,
-) -> Result<Vec<Listener>, ServerError> {
-    let listen = |(bound, speech): (Bound, Speech)| Ok((bound.listen()?, gate(speech)));
-    bound.into_iter().map(listen).collect()
-}
-
-fn acceptor(tls: &Option<Tls>, data_dir: &Path) -> Result<Option<Arc<Acceptor>>, ServerError> {
-    let acceptor = tls.as_ref().map(|tls| tls.acceptor(data_dir)).transpose()?;
-    Ok(acceptor.map(Arc::new))
-}
-
-fn local_addresses(listeners: &[Listener]) -> Vec<SocketAddr> {
-    let addresses = listeners.iter().map(|(listener, _)| listener.local_addr());
-    addresses.filter_map(Result::ok).collect()
-}
-
-/// Opens the node. The returned future runs its turns.
-fn open_node(
-    settings: Settings,
-    storage: Storage,
-    log_is_closed: &Arc<AtomicBool>,
-    metrics: Arc<Metrics>,
-    logins: Logins,
-) -> Result<
-    (
-        Gateway,
-        impl Future<Output = Result<(), Fatal>> + Send + 'static,
-    ),
-    ServerError,
-> {
-    let config = Config {
-        node: settings.topology.own().id,
-        boot: storage::random(),
-        seed: storage::random(),
-        heartbeat_ms: settings.heartbeat_ms,
-        election_ms: settings.election_ms,
-        name: settings.name.clone(),
-        client_urls: settings
-            .advertise_client
-            .iter()
-            .map(Address::to_string)
-            .collect(),
-        retention: settings.retention,
-        quota_bytes: settings.quota_bytes,
-        watch_queue_bytes: limits::WATCH_QUEUE_BYTES_MAX,
-        hold_upgrade: settings.hold_upgrade,
-        roster: Arc::new(settings.topology.roster()),
-        login_key: storage::random_key(),
-    };
-    let dialler = Dialler::new(settings.peer_mode, settings.peer_tls.as_ref())?;
-    let peers = Peers::new(&settings, &storage, config.boot, dialler);
-    let peers = Arc::new(peers);
-    let hub = Arc::new(SessionHub::default());
-    let readers = Arc::new(Readers::default());
-    let mailboxes: Vec<Arc<Mailbox>> = (0..=settings.io_threads.max(1))
-        .map(|_| Arc::default())
-        .collect();
-    let arrived = Arc::new(Notify::new());
-    let roster = follow_roster(&settings, &peers);
-    let outlets = outlets(roster, &arrived, &peers, &hub, &readers, &mailboxes);
-    let snapshots = Snapshots::new(storage.checkpoints.clone());
-    let stores = Stores {
-        log: storage.log,
-        recovered: storage.recovered,
-        state: storage.state,
-        checkpoints: Writer::start(storage.checkpoints).map_err(ServerError::Thread)?,
-        checkpoint_every: settings.snapshot_count,
-        log_bytes_max: settings.log_retention_bytes,
-    };
-    let (handle, node) = node::open(config, stores, outlets);
-    let gateway = Gateway::new(Parts {
-        handle,
-        settings: Arc::new(settings),
-        hub,
-        readers,
-        peers,
-        metrics,
-        snapshots,
-        logins,
-        mailboxes,
-    });
-    let turns = turns::run(
-        node,
-        arrived,
-        Arc::clone(log_is_closed),
-        Arc::clone(&gateway.metrics),
-    );
-    Ok((gateway, turns))
-}
-
-/// Writes each new roster to the data directory, and has the links follow it.
-fn follow_roster(settings: &Settings, peers: &Arc<Peers>) -> RosterOutlet {
-    let (at_start, data_dir) = (settings.topology.clone(), settings.data_dir.clone());
-    let peers = Arc::clone(peers);
-    Box::new(move |roster| {
-        let topology = at_start.with(roster);
-        members::write(&data_dir, &topology)?;
-        peers.follow(&topology);
-        let members = topology.seated();
-        let members = members.map(|it| format!("{} {} {:?}", it.id, it.peer_url, it.suffrage));
-        tracing::info!(members = ?members.collect::<Vec<_>>(), "the members have changed");
-        Ok(())
-    })
-}
-
-/// The callbacks through which the node sends everything.
-fn outlets(
-    roster: RosterOutlet,
-    arrived: &Arc<Notify>,
-    peers: &Arc<Peers>,
-    hub: &Arc<SessionHub>,
-    readers: &Arc<Readers>,
-    mailboxes: &[Arc<Mailbox>],
-) -> Outlets<Primitives> {
-    let post = {
-        let mailboxes = mailboxes.to_vec();
-        move || mailboxes.iter().for_each(|mailbox| mailbox.post())
-    };
-    Outlets {
-        roster,
-        wake: Box::new({
-            let arrived = Arc::clone(arrived);
-            move || arrived.notify_one()
-        }),
-        answered: Box::new(post.clone()),
-        send: Box::new({
-            let peers = Arc::clone(peers);
-            move |messages| peers.send(messages)
-        }),
-        publish: Box::new({
-            let hub = Arc::clone(hub);
-            move |events| hub.publish(events)
-        }),
-        missed: Box::new({
-            let hub = Arc::clone(hub);
-            move || hub.missed()
-        }),
-        notify: Box::new({
-            let readers = Arc::clone(readers);
-            move |notices| {
-                readers.notify(notices);
-                post();
-            }
-        }),
-        fetch: Box::new({
-            let peers = Arc::clone(peers);
-            move |fetch, sink| peers.fetch(fetch, sink)
-        }),
-    }
-}
-
-/// The work of the loop thread: the node's turns, the links to other members, and, if there are no
-/// I/O threads, clients.
-async fn run_node(
-    turns: impl Future<Output = Result<(), Fatal>> + Send + 'static,
-    links: impl Future<Output = ()> + Send + 'static,
-    clients: Option<impl Future<Output = ()> + Send + 'static>,
-) -> Result<(), Fatal> {
-    // The links end with the runtime.
-    tokio::spawn(links);
-    let clients = clients.map(tokio::spawn);
-    // Spawned as a task: waking the future that `block_on` runs costs a write and a read of an
-    // eventfd, even from the same thread.
-    match tokio::spawn(turns).await {
-        Ok(ended) => ended?,
-        Err(error) => panic::resume_unwind(error.into_panic()),
-    }
-    if let Some(clients) = clients {
-        // Clients still get their answers. The result is ignored, since a panic ends the process in
-        // release builds.
-        clients.await.ok();
-    }
-    Ok(())
-}
-
 /// The service for one thread's share of the clients, and the channel that brings it connections.
 fn serve_clients(
-    gateway: &Gateway,
+    context: &ServiceContext,
     mailbox: &Arc<Mailbox>,
     health: &watch::Receiver<bool>,
     phases: watch::Receiver<Phase>,
 ) -> (ConnectionSender, impl Future<Output = ()> + Send + 'static) {
-    let gateway = Arc::new(gateway.with_mailbox(Arc::clone(mailbox)));
+    let context = Arc::new(context.with_mailbox(Arc::clone(mailbox)));
     let (sender, connections) = net::connections();
-    let routes = Routes::new(&gateway, health.clone());
+    let routes = Routes::new(&context, health.clone());
     let serve = async move {
         tokio::select! {
-            () = gateway.mailbox.deliver() => {}
-            () = serve_connections(routes, connections, Arc::clone(&gateway.settings), phases) => {}
+            () = context.mailbox.deliver() => {}
+            () = serve_connections(routes, connections, Arc::clone(&context.settings), phases) => {}
         }
     };
     (sender, serve)
@@ -663,7 +445,7 @@ async fn until<T>(mut phases: watch::Receiver<Phase>, phase: Phase, work: impl F
 }
 
 async fn report_health(
-    gateway: Arc<Gateway>,
+    context: Arc<ServiceContext>,
     serves: watch::Sender<bool>,
     phases: watch::Receiver<Phase>,
 ) {
@@ -674,160 +456,9 @@ async fn report_health(
         let mut every = time::interval(HEALTH_EVERY);
         loop {
             every.tick().await;
-            tell(http::is_ready(&gateway).await.is_ok());
+            tell(http::is_ready(&context).await.is_ok());
         }
     };
     until::<()>(phases, Phase::Draining, report).await;
     tell(false);
-}
-
-/// What lets clients in at an address, by what is spoken there.
-fn client_gates(
-    settings: &Settings,
-    metrics: &Arc<Metrics>,
-) -> Result<impl Fn(Speech) -> Arc<Gate> + use<>, ServerError> {
-    let tls = acceptor(&settings.client_tls, &settings.data_dir)?;
-    let names_users = settings
-        .client_tls
-        .as_ref()
-        .is_some_and(|tls| tls.names_users);
-    let metrics = Arc::clone(metrics);
-    Ok(move |speech| {
-        let (tls, metrics) = (tls.clone(), Arc::clone(&metrics));
-        let mut gate = Gate::new(Port::Clients, speech, tls, metrics);
-        gate.names_users = names_users;
-        Arc::new(gate)
-    })
-}
-
-/// What lets in the other members.
-fn peer_gates(
-    settings: &Settings,
-    metrics: &Arc<Metrics>,
-) -> Result<impl Fn(Speech) -> Arc<Gate>, ServerError> {
-    let tls = acceptor(&settings.peer_tls, &settings.data_dir)?;
-    Ok(move |speech| Gate::for_peers(settings, speech, tls.clone(), Arc::clone(metrics)).into())
-}
-
-/// A new member with a wrong address reaches the others, so nothing else in its log looks wrong.
-async fn warn_if_unreached(gateway: Arc<Gateway>) {
-    time::sleep(Duration::from_millis(10 * gateway.settings.election_ms)).await;
-    if !gateway.votes() && gateway.handle.status().leader.is_none() {
-        let own = gateway.settings.topology.own();
-        tracing::warn!(
-            "no leader has reached this member at {}; if that address is wrong, run `conclave \
-             member update {} --peer-urls URL`",
-            own.peer_url,
-            own.id
-        );
-    }
-}
-
-/// Once this member knows whether the cluster has users.
-async fn warn_of_dangers(gateway: Arc<Gateway>, addresses: Addresses) {
-    while http::is_ready(&gateway).await.is_err() {
-        time::sleep(HEALTH_EVERY).await;
-    }
-    let has_users = gateway.handle.status().auth.is_enabled();
-    for danger in exposure::dangers(&gateway.settings, &addresses, has_users) {
-        tracing::warn!("{danger}");
-    }
-}
-
-fn log_start(settings: &Settings, addresses: &Addresses) {
-    let topology = &settings.topology;
-    tracing::info!(
-        version = env!("CARGO_PKG_VERSION"),
-        name = settings.name,
-        member = %topology.own().id,
-        cluster = %format_args!("{:x}", topology.cluster),
-        members = topology.members().len(),
-        data_dir = %settings.data_dir.display(),
-        clients = ?addresses.clients,
-        peers = ?addresses.peers,
-        peer_tls = %settings.peer_mode,
-        "starting"
-    );
-    log_idle_tls(settings);
-    for gap in exposure::certificate_gaps(settings) {
-        tracing::warn!("{gap}");
-    }
-    for url in settings.advertised_wildcards() {
-        tracing::warn!(%url, "advertises an address that other machines cannot dial");
-    }
-}
-
-/// As in etcd, certificates that no address uses are no error.
-fn log_idle_tls(settings: &Settings) {
-    for (is_idle, port) in [
-        (settings.idle_client_tls, "client"),
-        (settings.idle_peer_tls, "peer"),
-    ] {
-        if is_idle {
-            tracing::warn!(
-                "the TLS settings for {port}s have no effect, since no {port} address begins with \
-                 https"
-            );
-        }
-    }
-}
-
-fn log_leader(status: &Status, had_leader: bool) {
-    let (term, role) = (status.term, role_name(status.role));
-    let Some(leader) = status.leader else {
-        if had_leader {
-            tracing::warn!(term, role, "no leader is known any more");
-        } else {
-            tracing::info!(term, role, "no leader is known yet");
-        }
-        return;
-    };
-    let name = status
-        .roster
-        .seats
-        .get(&leader)
-        .map_or("", |member| member.name.as_str());
-    let leads = status.role == Role::Leader;
-    tracing::info!(term = status.term, leader = name, id = %leader, leads, "a leader is known");
-}
-
-/// Why a server did not start, or could not go on.
-#[derive(Debug, thiserror::Error)]
-pub enum ServerError {
-    /// The options are invalid.
-    #[error(transparent)]
-    Options(#[from] OptionsError),
-    /// The data directory cannot be used.
-    #[error(transparent)]
-    Storage(#[from] StorageError),
-    /// The server has an empty data directory, and cannot join the cluster.
-    #[error(transparent)]
-    Join(#[from] JoinError),
-    /// The server cannot make a new cluster of its data.
-    #[error(transparent)]
-    Restore(#[from] RestoreError),
-    /// The directory for snapshots cannot be written.
-    #[error("--snapshot-dir cannot be written")]
-    Backups(#[source] io::Error),
-    /// The server cannot listen on an address.
-    #[error(transparent)]
-    Bind(#[from] BindError),
-    /// A certificate or key cannot be used.
-    #[error("TLS cannot be used")]
-    Tls(#[from] conclave_tls::Error),
-    /// A key for login tokens cannot be used.
-    #[error(transparent)]
-    Jwt(#[from] JwtError),
-    /// The system gave no thread or no runtime.
-    #[error("cannot start a thread")]
-    Thread(#[source] io::Error),
-    /// Signals cannot be received.
-    #[error("cannot listen for signals")]
-    Signals(#[source] io::Error),
-    /// The replica cannot go on.
-    #[error(transparent)]
-    Fatal(#[from] Fatal),
-    /// A bug in the replica.
-    #[error("the replica's thread panicked")]
-    LoopPanicked,
 }

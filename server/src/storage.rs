@@ -13,6 +13,10 @@
 //!     fixtures/       certificates that the server made for itself
 //! ```
 
+pub mod inspect;
+pub(crate) mod members;
+pub mod restore;
+pub mod snapshot;
 mod start_checks;
 
 use std::{
@@ -30,19 +34,14 @@ use conclave_core::{
     state::State,
 };
 use conclave_primitives::Primitives;
-use rustix::{
-    fs::syncfs,
-    io::Errno,
-    rand::{GetRandomFlags, getrandom},
-};
+use rustix::{fs::syncfs, io::Errno};
 
 pub(crate) use self::start_checks::{
     check_kind, check_neighbours, check_not_replaced, mark_replaced,
 };
 use crate::{
-    members,
-    options::{ClusterState, Settings, Topology},
-    restore,
+    config::options::{ClusterState, Settings, Topology},
+    random::random,
 };
 
 pub(crate) const LOG: &str = "log";
@@ -261,23 +260,6 @@ fn check_identity(
     }
 }
 
-/// A random number other than 0.
-pub(crate) fn random() -> u64 {
-    let mut bytes = [0; 8];
-    let filled = getrandom(&mut bytes, GetRandomFlags::empty());
-    assert_eq!(
-        filled,
-        Ok(bytes.len()),
-        "the kernel gives out small random numbers whole"
-    );
-    u64::from_le_bytes(bytes).max(1)
-}
-
-/// A new key to sign login tokens with.
-pub(crate) fn random_key() -> bytes::Bytes {
-    (0..4).flat_map(|_| random().to_be_bytes()).collect()
-}
-
 /// Writes a file durably. A crash leaves the old file or the new one.
 pub(crate) fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let new = path.with_added_extension("new");
@@ -386,7 +368,7 @@ pub enum StorageError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::options::Options;
+    use crate::config::options::Options;
 
     fn topology(name: &str, members: &[&str], token: &str) -> Topology {
         let options = Options {

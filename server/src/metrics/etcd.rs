@@ -8,7 +8,7 @@ use rustix::process::{Resource, getrlimit};
 use tonic::Code;
 
 use super::{LinkCounters, Metrics, Page, Snapshot, counter, gauge, histogram::histogram, load};
-use crate::{etcd::VERSION, methods::Method};
+use crate::{etcd_format::VERSION, methods::Method};
 
 pub(super) fn render(page: &mut Page, metrics: &Metrics, snapshot: &Snapshot<'_>) {
     consensus(page, snapshot);

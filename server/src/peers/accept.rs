@@ -29,9 +29,9 @@ use super::{
     fetch::{Chunks, KEEPALIVE, Sender, WINDOW_BYTES},
     wire::{self, Wire},
 };
-use crate::{
-    gate::{Gate, Refusals},
-    net::{self, Connection, ConnectionReceiver},
+use crate::net::{
+    self, Connection, ConnectionReceiver,
+    acceptor::{Acceptor, Refusals},
 };
 
 /// How long a new connection may send nothing. Members send their greeting at once.
@@ -51,8 +51,11 @@ pub(super) async fn serve(
     });
     let mut connections = std::pin::pin!(net::incoming(connections));
     while let Some(connection) = connections.next().await {
-        if let Ok(Connection { stream, gate, .. }) = connection {
-            tokio::spawn(Arc::clone(&service).serve_one(stream, gate));
+        if let Ok(Connection {
+            stream, acceptor, ..
+        }) = connection
+        {
+            tokio::spawn(Arc::clone(&service).serve_one(stream, acceptor));
         }
     }
 }
@@ -80,11 +83,11 @@ impl Peer for PeerService {
 
 impl PeerService {
     /// Serves a connection that carries frames, or one with HTTP.
-    async fn serve_one(self: Arc<Self>, stream: TcpStream, gate: Arc<Gate>) {
-        let Some(stream) = gate.open(stream).await else {
+    async fn serve_one(self: Arc<Self>, stream: TcpStream, acceptor: Arc<Acceptor>) {
+        let Some(stream) = acceptor.open(stream).await else {
             return;
         };
-        let _counted = gate.count(&stream);
+        let _counted = acceptor.count(&stream);
         match time::timeout(GREETING_WITHIN, wire::carries_frames(&stream)).await {
             Ok(Ok(true)) => self.read(Wire::new(stream)).await,
             Ok(Ok(false)) => self.answer(stream).await,

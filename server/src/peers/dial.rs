@@ -15,7 +15,7 @@ use super::{
     outbox::Frames,
     wire::Wire,
 };
-use crate::{
+use crate::config::{
     options::{Member, Url},
     tls::FRAMES,
 };

@@ -8,7 +8,7 @@ use tokio::{
     time,
 };
 
-use crate::{
+use crate::config::{
     options::{PeerTls, Url},
     tls::Tls,
 };

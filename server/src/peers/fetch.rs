@@ -34,9 +34,8 @@ use tower::service_fn;
 
 use super::{Link, dialler::Dialler};
 use crate::{
-    options::Member,
-    outflow::{self, Pace, STALLED_AFTER, Untaken},
-    tls::HTTP_2,
+    config::{options::Member, tls::HTTP_2},
+    throttle::{self, Pace, STALLED_AFTER, Untaken},
 };
 
 /// The interval and timeout of HTTP/2 pings, which find a dead machine.
@@ -306,7 +305,7 @@ impl Row {
         let chunk = std::mem::take(&mut self.packed);
         self.pace
             .wait_for(std::mem::take(&mut self.packed_bytes) as u64);
-        outflow::put(&self.chunks, Ok(chunk), self.patience)
+        throttle::put(&self.chunks, Ok(chunk), self.patience)
     }
 }
 

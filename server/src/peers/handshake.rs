@@ -16,7 +16,7 @@ use super::{
     dialler::CONNECT_WITHIN,
     lineage::{Lineage, LineageFile},
 };
-use crate::{options::Url, storage};
+use crate::{config::options::Url, storage};
 
 /// For this long after its first start, a member has next to nothing to lose by stopping.
 const NEW_FOR: Duration = Duration::from_secs(10);

@@ -21,7 +21,7 @@ use tokio::{
 use tokio_stream::StreamExt as _;
 use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 
-use crate::tls::FRAMES;
+use crate::config::tls::FRAMES;
 
 /// How often each side sends something.
 const BEAT: Duration = Duration::from_secs(1);

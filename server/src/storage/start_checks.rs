@@ -9,8 +9,8 @@ use conclave_core::{ids::NodeId, replica::Fatal};
 
 use super::{CHECKPOINTS, LOG, OF_ETCD, REPLACED, StorageError, failed, is_new, replace_file};
 use crate::{
-    options::{ClusterState, Options},
-    restore, snapshot,
+    config::options::{ClusterState, Options},
+    storage::{restore, snapshot},
 };
 
 /// Rejects a directory with data that the operator means to serve, and that a start would ignore.

@@ -1,0 +1,14 @@
+//! Everything that clients can call: the `native` API, the `etcd` API, `health` and `http`.
+//!
+//! A request arrives on one of the `connections`; `routes` and `services` find its handler, and
+//! `deadline` enforces its timeout.
+
+pub(crate) mod connections;
+mod deadline;
+pub(crate) mod etcd;
+mod health;
+pub(crate) mod http;
+pub(crate) mod native;
+pub(crate) mod routes;
+mod schemas;
+mod services;

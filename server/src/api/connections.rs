@@ -1,0 +1,163 @@
+//! Client connections, on the thread that serves them: HTTP/2, which gRPC needs, or HTTP/1.
+//!
+//! This uses hyper directly. tonic's own server wraps each call in eight layers that are not needed
+//! here, and copies most of them for every call.
+
+use std::{io, pin::pin, sync::Arc, time::Duration};
+
+use conclave_core::limits;
+use hyper::{Request, body::Incoming, service::service_fn};
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo, TokioTimer},
+    server::{
+        conn::auto,
+        graceful::{GracefulShutdown, Watcher},
+    },
+};
+use tokio_stream::StreamExt as _;
+use tonic::body::Body;
+
+use crate::{
+    api::routes::Routes,
+    config::keepalive::Keepalive,
+    methods,
+    net::{self, Connection, ConnectionReceiver, acceptor, client_stream::ClientStream},
+    node::caller::ClientAddress,
+};
+
+/// Disables hyper's own timeout for ping answers; see `keepalive`.
+const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+/// Streams that one connection may have open, which includes calls that wait. As many as the
+/// replica accepts, since all of them may be calls of one client.
+const STREAMS_MAX: u32 = 1 << 17;
+/// Calls that a client may cancel in one burst.
+const RESETS_MAX: usize = 4_096;
+/// How many calls of one connection may fail, over its life, while the client still sends. Clients
+/// that repeat their requests while there is no leader get to thousands.
+const FAILED_EARLY_MAX: usize = 1 << 20;
+/// How much a client may send on a stream before the service has read it. Renewals pile up while
+/// there is no leader. h2 counts each small unread message as 256 bytes. If these reach half of the
+/// connection's window, h2 closes the connection with all its calls. So a stream full of the
+/// smallest messages, which have 7 bytes, must stop before that.
+const STREAM_WINDOW_BYTES: u32 = 96 << 10;
+/// The same limit for all streams of a connection together.
+const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
+/// Headers of one call, by HTTP/2's way of counting: enough for any token that clients send.
+const HEADERS_BYTES_MAX: u32 = 64 << 10;
+
+const _: () = assert!(STREAMS_MAX as usize >= limits::PENDING_COMMANDS_MAX);
+const _: () = assert!(STREAM_WINDOW_BYTES / 7 * 256 < CONNECTION_WINDOW_BYTES / 2);
+
+/// Serves connections until there are no more, or until `draining` resolves. Then it lets open
+/// connections finish their calls. Each may have `streams_max` calls open; 0 is no limit.
+pub(crate) async fn serve(
+    routes: Routes,
+    connections: ConnectionReceiver,
+    keepalive: Keepalive,
+    streams_max: u32,
+    draining: impl Future<Output = ()>,
+) {
+    let open = GracefulShutdown::new();
+    tokio::select! {
+        () = accept(routes, connections, keepalive, streams_max, &open) => {}
+        () = draining => {}
+    }
+    open.shutdown().await;
+}
+
+async fn accept(
+    routes: Routes,
+    connections: ConnectionReceiver,
+    keepalive: Keepalive,
+    streams_max: u32,
+    open: &GracefulShutdown,
+) {
+    let builder = Arc::new(builder(keepalive, streams_max));
+    let mut connections = pin!(net::incoming(connections));
+    while let Some(connected) = connections.next().await {
+        let Ok(connection) = connected else {
+            continue;
+        };
+        let served = serve_one(
+            connection,
+            routes.clone(),
+            keepalive,
+            Arc::clone(&builder),
+            open.watcher(),
+        );
+        tokio::spawn(served);
+    }
+}
+
+async fn serve_one(
+    connection: Connection,
+    routes: Routes,
+    keepalive: Keepalive,
+    builder: Arc<auto::Builder<TokioExecutor>>,
+    watcher: Watcher,
+) {
+    let Connection {
+        stream,
+        acceptor,
+        place,
+    } = connection;
+    let from = acceptor::address(&stream);
+    let Some(stream) = acceptor.open(stream).await else {
+        return;
+    };
+    let _counted = acceptor.count(&stream);
+    let routes = routes.for_connection(stream.is_tls());
+    let user = acceptor.user_of(&stream);
+    let address = ClientAddress(from.as_str().into());
+    let answer = move |request: Request<Incoming>| {
+        let mut request = request.map(Body::new);
+        if let Some(user) = &user {
+            request.extensions_mut().insert(user.clone());
+        }
+        if methods::is_logged(request.uri().path()) {
+            request.extensions_mut().insert(address.clone());
+        }
+        routes.answer(request)
+    };
+    let stream = TokioIo::new(ClientStream::new(
+        stream,
+        keepalive,
+        Arc::clone(&acceptor.metrics),
+    ));
+    let served = builder.serve_connection(stream, service_fn(answer));
+    if let Err(error) = watcher.watch(served.into_owned()).await {
+        match error.downcast_ref::<io::Error>() {
+            Some(error) if error.kind() == io::ErrorKind::InvalidData => {
+                acceptor.refuse(&from, &error.to_string());
+            }
+            _ => tracing::debug!(error, "the connection of a client broke"),
+        }
+    }
+    drop(place);
+}
+
+fn builder(keepalive: Keepalive, streams_max: u32) -> auto::Builder<TokioExecutor> {
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    // This timeout would also close idle connections, which clients keep for their next request.
+    builder.http1().header_read_timeout(None);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .keep_alive_interval(keepalive.ping_after())
+        .keep_alive_timeout(YEAR)
+        .max_concurrent_streams(match streams_max {
+            0 => STREAMS_MAX,
+            given => given.min(STREAMS_MAX),
+        })
+        .max_header_list_size(HEADERS_BYTES_MAX)
+        .max_pending_accept_reset_streams(RESETS_MAX)
+        .max_local_error_reset_streams(FAILED_EARLY_MAX)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        // gRPC servers send no date either, and the header would cost bytes in every call.
+        .auto_date_header(false);
+    builder
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,285 @@
+//! Enforces the timeouts that clients send with their calls (`grpc-timeout`). A call that exceeds
+//! its timeout fails with DEADLINE_EXCEEDED, even if its answer has begun.
+
+use std::{
+    convert::Infallible,
+    future::Future,
+    pin::Pin,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, Either};
+use http_body::{Body as HttpBody, Frame, SizeHint};
+use tokio::time::{self, Sleep};
+use tonic::{
+    Status,
+    body::Body,
+    codegen::http::{HeaderMap, Request, Response},
+};
+
+use crate::api::{etcd::json, http::is_grpc};
+
+const HEADER: &str = "grpc-timeout";
+/// The limit in gRPC's specification.
+const DIGITS_MAX: usize = 8;
+
+/// Serves a request within the timeout that its client has sent, if any.
+pub(crate) fn within<F>(
+    request: Request<Body>,
+    serve: impl FnOnce(Request<Body>) -> F,
+) -> Either<F, BoxFuture<'static, F::Output>>
+where
+    F: Future<Output = Result<Response<Body>, Infallible>> + Send + 'static,
+{
+    let Some(timeout) = asked(request.headers()) else {
+        return Either::Left(serve(request));
+    };
+    let form = Form::of(&request);
+    let mut timer = Box::pin(time::sleep(timeout));
+    let work = serve(request);
+    Either::Right(Box::pin(async move {
+        tokio::select! {
+            biased;
+            answer = work => Ok(form.bounded(answer?, timer)),
+            () = timer.as_mut() => Ok(form.refused()),
+        }
+    }))
+}
+
+/// The timeout of a request; `None` if there is none or it is malformed.
+fn asked(headers: &HeaderMap) -> Option<Duration> {
+    let text = headers.get(HEADER)?.to_str().ok()?;
+    let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    if digits.len() > DIGITS_MAX || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
+        return None;
+    }
+    let count = digits.parse().ok()?;
+    Some(match unit {
+        "H" => Duration::from_secs(count * 3_600),
+        "M" => Duration::from_secs(count * 60),
+        "S" => Duration::from_secs(count),
+        "m" => Duration::from_millis(count),
+        "u" => Duration::from_micros(count),
+        "n" => Duration::from_nanos(count),
+        _ => return None,
+    })
+}
+
+fn exceeded() -> Status {
+    Status::deadline_exceeded("context deadline exceeded")
+}
+
+/// The format of an answer.
+#[derive(Clone, Copy, Debug)]
+enum Form {
+    Grpc,
+    /// A single HTTP response.
+    Http,
+    /// A stream of JSON messages, one per line.
+    JsonLines,
+}
+
+impl Form {
+    fn of<B>(request: &Request<B>) -> Self {
+        if is_grpc(request.headers()) {
+            Self::Grpc
+        } else if json::is_stream(request.uri().path()) {
+            Self::JsonLines
+        } else {
+            Self::Http
+        }
+    }
+
+    /// The answer if the time is over before there was any.
+    fn refused(self) -> Response<Body> {
+        match self {
+            Self::Grpc => exceeded().into_http(),
+            Self::Http => json::refused(&exceeded(), false).map(Body::new),
+            Self::JsonLines => json::refused(&exceeded(), true).map(Body::new),
+        }
+    }
+
+    /// Limits the time for the rest of an answer. A plain HTTP answer is complete as soon as it has
+    /// begun.
+    fn bounded(self, answer: Response<Body>, timer: Pin<Box<Sleep>>) -> Response<Body> {
+        let form = self;
+        match self {
+            Self::Grpc | Self::JsonLines => {
+                answer.map(|body| Body::new(Bounded { body, timer, form }))
+            }
+            Self::Http => answer,
+        }
+    }
+
+    /// The last part of a stream that exceeds its timeout.
+    fn last(self) -> Frame<Bytes> {
+        match self {
+            Self::Grpc => {
+                let mut trailers = HeaderMap::new();
+                // Fails only for texts that are not allowed in a header.
+                exceeded().add_header(&mut trailers).ok();
+                Frame::trailers(trailers)
+            }
+            Self::Http | Self::JsonLines => Frame::data(json::error_line(&exceeded())),
+        }
+    }
+}
+
+/// The rest of an answer, with its time limit.
+struct Bounded {
+    body: Body,
+    timer: Pin<Box<Sleep>>,
+    form: Form,
+}
+
+impl HttpBody for Bounded {
+    type Data = Bytes;
+    type Error = Status;
+
+    /// Polls the timer first, since a busy stream may never be pending.
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if self.body.is_end_stream() {
+            return Poll::Ready(None);
+        }
+        if self.timer.as_mut().poll(context).is_ready() {
+            // Dropping the body ends the call.
+            self.body = Body::empty();
+            return Poll::Ready(Some(Ok(self.form.last())));
+        }
+        Poll::Ready(ready!(Pin::new(&mut self.body).poll_frame(context)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, poll_fn};
+
+    use axum::{Router, routing::post};
+    use futures_util::{StreamExt as _, stream};
+    use tonic::{
+        Code,
+        codegen::{Service as _, http::header},
+        service::Routes,
+    };
+
+    use super::*;
+
+    const LONG: Duration = Duration::from_secs(30);
+
+    /// A service that sends one line and then hangs, or hangs at once.
+    fn service() -> Routes {
+        let says = || async {
+            let said = stream::iter([Ok::<_, Status>(Bytes::from_static(b"said\n"))]);
+            axum::body::Body::from_stream(said.chain(stream::pending()))
+        };
+        let router = Router::new()
+            .route("/s.S/Says", post(says))
+            .route("/v3/watch", post(says))
+            .route("/{*any}", post(pending::<()>));
+        Routes::from(router)
+    }
+
+    async fn call(path: &str, kind: &str, timeout: &str) -> Response<Body> {
+        let request = Request::post(path)
+            .header(header::CONTENT_TYPE, kind)
+            .header(HEADER, timeout)
+            .body(Body::empty())
+            .unwrap();
+        let answer = time::timeout(LONG, within(request, |request| service().call(request))).await;
+        answer.expect("an end in time").unwrap()
+    }
+
+    /// The next part of the answer.
+    async fn frame(answer: &mut Response<Body>) -> Option<Frame<Bytes>> {
+        let frame = poll_fn(|context| Pin::new(answer.body_mut()).poll_frame(context));
+        let frame = time::timeout(LONG, frame).await.expect("a part in time");
+        frame.map(Result::unwrap)
+    }
+
+    async fn data(answer: &mut Response<Body>) -> String {
+        let frame = frame(answer).await.unwrap();
+        String::from_utf8(frame.into_data().unwrap().to_vec()).unwrap()
+    }
+
+    const GRPC: &str = "application/grpc";
+    const JSON: &str = "application/json";
+
+    #[tokio::test]
+    async fn a_call_that_exceeds_its_deadline_fails() {
+        let answer = call("/s.S/Waits", GRPC, "20m").await;
+        let status = Status::from_header_map(answer.headers()).unwrap();
+        let reported = (status.code(), status.message());
+        assert_eq!(
+            reported,
+            (Code::DeadlineExceeded, "context deadline exceeded")
+        );
+
+        let mut answer = call("/v3/lock/lock", JSON, "20000u").await;
+        assert_eq!(answer.status().as_u16(), 504);
+        let text = "context deadline exceeded";
+        let body = format!(r#"{{"code":4,"error":"{text}","message":"{text}"}}"#);
+        assert_eq!(data(&mut answer).await, body);
+
+        let mut answer = call("/v3/election/observe", JSON, "20m").await;
+        assert_eq!(answer.status().as_u16(), 504);
+        assert!(
+            data(&mut answer)
+                .await
+                .starts_with(r#"{"error":{"code":4,"#)
+        );
+    }
+
+    #[tokio::test]
+    async fn a_started_stream_ends_at_its_deadline() {
+        let mut answer = call("/s.S/Says", GRPC, "20m").await;
+        assert_eq!(data(&mut answer).await, "said\n");
+        let last = frame(&mut answer).await.unwrap().into_trailers().unwrap();
+        let status = Status::from_header_map(&last).unwrap();
+        assert_eq!(status.code(), Code::DeadlineExceeded);
+        assert!(frame(&mut answer).await.is_none());
+
+        let mut answer = call("/v3/watch", JSON, "20m").await;
+        assert_eq!(answer.status().as_u16(), 200);
+        assert_eq!(data(&mut answer).await, "said\n");
+        let last = data(&mut answer).await;
+        assert!(last.starts_with(r#"{"error":{"code":4,"#) && last.ends_with('\n'));
+        assert!(frame(&mut answer).await.is_none());
+    }
+
+    #[tokio::test]
+    async fn a_call_without_a_valid_deadline_never_times_out() {
+        for timeout in ["", "1", "m", "1x", "-1m", "+1m", "123456789n", "ä"] {
+            let waits = call("/s.S/Waits", GRPC, timeout);
+            let answered = time::timeout(Duration::from_millis(5), waits).await;
+            assert!(answered.is_err(), "{timeout}");
+        }
+    }
+
+    #[test]
+    fn every_unit_of_a_grpc_timeout_is_parsed() {
+        let asked = |text: &'static str| {
+            let mut headers = HeaderMap::new();
+            headers.insert(HEADER, text.parse().unwrap());
+            asked(&headers)
+        };
+        assert_eq!(asked("2H"), Some(Duration::from_secs(7_200)));
+        assert_eq!(asked("3M"), Some(Duration::from_secs(180)));
+        assert_eq!(asked("4S"), Some(Duration::from_secs(4)));
+        assert_eq!(asked("5m"), Some(Duration::from_millis(5)));
+        assert_eq!(asked("6u"), Some(Duration::from_micros(6)));
+        assert_eq!(asked("99999999n"), Some(Duration::from_nanos(99_999_999)));
+    }
+}

@@ -1,0 +1,247 @@
+//! `etcdserverpb.Cluster`. The leader decides on each change; this service checks addresses, and
+//! asks again while a refusal may pass by itself.
+
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use conclave_core::{
+    ids::NodeId,
+    replica::{AnswerBody, Failure, Query},
+    roster::{Refusal as Unchanged, Roster, Suffrage},
+};
+use conclave_proto::etcd::etcdserverpb::{
+    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
+    MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
+    MemberUpdateRequest, MemberUpdateResponse, ResponseHeader, cluster_server::Cluster,
+};
+use conclave_proto::internal::{AddMember, ChangeMembers, change_members::Change, command::Body};
+use tokio::time::{self, Instant};
+use tonic::{Request, Response, Status};
+
+use super::{Etcd, RETRY_AFTER, status::Error};
+use crate::{config::options::Url, methods::Method, node::status::Refusal, random};
+
+/// For how many election timeouts a change is repeated. A new leader has heard from all members by
+/// then.
+const PATIENCE_TIMEOUTS: u64 = 4;
+/// Host names have 253 bytes at most, and paths of sockets 108.
+const URL_BYTES_MAX: usize = 512;
+
+/// See the module.
+#[derive(Clone, Debug)]
+pub(super) struct ClusterService(pub(super) Etcd);
+
+#[async_trait]
+impl Cluster for ClusterService {
+    async fn member_add(
+        &self,
+        request: Request<MemberAddRequest>,
+    ) -> Result<Response<MemberAddResponse>, Status> {
+        let etcd = &self.0;
+        let work = |request| add(etcd, request);
+        etcd.serve(Method::MemberAdd, request, work).await
+    }
+
+    async fn member_remove(
+        &self,
+        request: Request<MemberRemoveRequest>,
+    ) -> Result<Response<MemberRemoveResponse>, Status> {
+        let etcd = &self.0;
+        let work = |request| remove(etcd, request);
+        etcd.serve(Method::MemberRemove, request, work).await
+    }
+
+    async fn member_update(
+        &self,
+        request: Request<MemberUpdateRequest>,
+    ) -> Result<Response<MemberUpdateResponse>, Status> {
+        let etcd = &self.0;
+        let work = |request| update(etcd, request);
+        etcd.serve(Method::MemberUpdate, request, work).await
+    }
+
+    async fn member_list(
+        &self,
+        request: Request<MemberListRequest>,
+    ) -> Result<Response<MemberListResponse>, Status> {
+        let etcd = &self.0;
+        let work = |request| list(etcd, request);
+        etcd.serve(Method::MemberList, request, work).await
+    }
+
+    async fn member_promote(
+        &self,
+        request: Request<MemberPromoteRequest>,
+    ) -> Result<Response<MemberPromoteResponse>, Status> {
+        let etcd = &self.0;
+        let work = |request| promote(etcd, request);
+        etcd.serve(Method::MemberPromote, request, work).await
+    }
+}
+
+async fn list(etcd: &Etcd, request: MemberListRequest) -> Result<MemberListResponse, Error> {
+    if request.linearizable {
+        etcd.read(|| Query::Barrier).await?;
+    }
+    let (header, members) = described(etcd, &etcd.handle.status().roster);
+    Ok(MemberListResponse { header, members })
+}
+
+async fn add(etcd: &Etcd, request: MemberAddRequest) -> Result<MemberAddResponse, Error> {
+    let add = AddMember {
+        peer_url: peer_url(&request.peer_ur_ls)?,
+        is_learner: request.is_learner,
+        learners_max: etcd.settings.max_learners,
+    };
+    let id = random::random();
+    let roster = change(etcd, id, Change::Add(add)).await?;
+    let (header, members) = described(etcd, &roster);
+    let member = members.iter().find(|member| member.id == id).cloned();
+    Ok(MemberAddResponse {
+        header,
+        member,
+        members,
+    })
+}
+
+async fn remove(etcd: &Etcd, request: MemberRemoveRequest) -> Result<MemberRemoveResponse, Error> {
+    let id = NodeId(request.id);
+    let was_member = is_member(etcd, request.id);
+    // A member gets no entries after its own removal, perhaps not even the commit of that.
+    let gone = async {
+        while !etcd.handle.status().roster.removed.contains(&id) {
+            time::sleep(RETRY_AFTER).await;
+        }
+        Arc::clone(&etcd.handle.status().roster)
+    };
+    let asked = async {
+        let asked = change(etcd, request.id, Change::Remove(true)).await;
+        if asked == Err(Refusal::Failed(Failure::OutcomeUnknown).into()) {
+            time::sleep(patience(etcd)).await;
+        }
+        asked
+    };
+    let roster = tokio::select! {
+        roster = gone, if was_member => roster,
+        asked = asked => asked?,
+    };
+    let (header, members) = described(etcd, &roster);
+    Ok(MemberRemoveResponse { header, members })
+}
+
+async fn update(etcd: &Etcd, request: MemberUpdateRequest) -> Result<MemberUpdateResponse, Error> {
+    let url = peer_url(&request.peer_ur_ls)?;
+    let roster = change(etcd, request.id, Change::UpdatePeerUrl(url)).await?;
+    let (header, members) = described(etcd, &roster);
+    Ok(MemberUpdateResponse { header, members })
+}
+
+async fn promote(
+    etcd: &Etcd,
+    request: MemberPromoteRequest,
+) -> Result<MemberPromoteResponse, Error> {
+    let roster = change(etcd, request.id, Change::Promote(true)).await?;
+    let (header, members) = described(etcd, &roster);
+    Ok(MemberPromoteResponse { header, members })
+}
+
+/// The roster after a change.
+async fn change(etcd: &Etcd, node: u64, change: Change) -> Result<Arc<Roster>, Error> {
+    let body = Body::ChangeMembers(ChangeMembers {
+        node,
+        change: Some(change),
+        decision: None,
+    });
+    let until = Instant::now() + patience(etcd);
+    loop {
+        // With priority, since overload may be the reason for the change.
+        let error = match etcd.priority_command(body.clone()).await.map(|it| it.body) {
+            Ok(AnswerBody::Members(Ok(roster))) => return Ok(roster),
+            Ok(AnswerBody::Members(Err(why))) => Error::Members(why),
+            Ok(_) => Refusal::Internal("Cluster").into(),
+            Err(Error::Refused(Refusal::Failed(Failure::NotAgreed) | Refusal::NotRun(_))) => {
+                Error::MembersTooOld
+            }
+            Err(error) => error,
+        };
+        let may_pass = matches!(
+            error,
+            Error::MembersTooOld
+                | Error::Members(Unchanged::Busy | Unchanged::NotInSync | Unchanged::NoMajority)
+        );
+        if !may_pass || Instant::now() >= until {
+            return Err(error);
+        }
+        time::sleep(RETRY_AFTER).await;
+    }
+}
+
+fn patience(etcd: &Etcd) -> Duration {
+    Duration::from_millis(PATIENCE_TIMEOUTS * etcd.settings.election_ms)
+}
+
+/// As in etcd, a member that has never served has no name and no client addresses.
+fn described(etcd: &Etcd, roster: &Roster) -> (Option<ResponseHeader>, Vec<Member>) {
+    let status = etcd.handle.status();
+    let topology = etcd.settings.topology.with(roster);
+    let members = topology.seated().map(|member| {
+        let published = status.members.iter().find(|(id, _, _)| *id == member.id);
+        let (name, client_urls) = published
+            .map(|(_, name, urls)| (name.clone(), urls.clone()))
+            .unwrap_or_default();
+        Member {
+            id: member.id.0,
+            name,
+            peer_ur_ls: vec![member.peer_url.to_string()],
+            client_ur_ls: client_urls,
+            is_learner: member.suffrage == Suffrage::Learner,
+        }
+    });
+    (etcd.header(0, status.term), members.collect())
+}
+
+pub(super) fn is_member(etcd: &Etcd, id: u64) -> bool {
+    etcd.handle.status().roster.seats.contains_key(&NodeId(id))
+}
+
+/// The one address of a member, in the form of rosters.
+fn peer_url(urls: &[String]) -> Result<String, Error> {
+    let parse = |url: &String| {
+        let is_plain = url.len() <= URL_BYTES_MAX && !url.trim().contains(char::is_control);
+        Url::parse_peer("peer-urls", url.trim())
+            .ok()
+            .filter(|_| is_plain)
+    };
+    match urls
+        .iter()
+        .map(parse)
+        .collect::<Option<Vec<_>>>()
+        .as_deref()
+    {
+        Some([url]) => Ok(url.recorded()),
+        Some([]) | None => Err(Error::InvalidMemberUrls),
+        Some(_) => Err(Error::SeveralPeerUrls),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_valid_member_urls_are_accepted() {
+        let one = |url: &str| peer_url(&[url.to_owned()]).is_ok();
+        assert!(one("http://a:2380") && one("https://[::1]:1") && one("unix://a:1"));
+        for wrong in [
+            "",
+            "a:1",
+            "ftp://a:1",
+            "http://a",
+            "http://a:b",
+            "http://a:1/b",
+        ] {
+            assert!(!one(wrong), "{wrong}");
+        }
+        assert!(peer_url(&[]).is_err());
+    }
+}

@@ -1,0 +1,209 @@
+//! What etcd's services for locks and elections share. The lease comes from the client, or the
+//! server grants one for the call. The contender's key is removed if the call is abandoned.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use conclave_core::{
+    ids::{Revision, SessionId},
+    node::ClientCommand,
+    replica::AnswerBody,
+};
+use conclave_primitives::{
+    Rejection as AnyRejection, Reply as AnyReply,
+    contention::{Rejection, Reply},
+    name::{self, Invalid},
+};
+use conclave_proto::{
+    etcd::etcdserverpb::ResponseHeader,
+    internal::{
+        self, CloseSession, OpenSession, Txn, command::Body, compare::Target,
+        operation::Operation as Kind, primitive_command::Contention as Command,
+    },
+};
+
+use prost::Message as _;
+use tokio::sync::oneshot;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use super::{Etcd, is_untaken, patiently, status::Error};
+use crate::node::{caller, context::ServiceContext, replicated::run_unnumbered, status::Refusal};
+
+/// The TTL of a lease that is granted for a call without one. Nobody renews it, unless the client
+/// reads the lease id from the key.
+const LEASE_TTL_MS: u64 = 60_000;
+
+const ANOTHER_KIND: Error = Error::Refused(Refusal::Internal("contention"));
+
+/// A contender's key that is now the first in its queue.
+pub(super) struct Granted {
+    pub(super) header: Option<ResponseHeader>,
+    pub(super) key: Bytes,
+    pub(super) revision: Revision,
+    pub(super) lease: i64,
+}
+
+/// The lease of a call.
+struct Lease {
+    context: Arc<ServiceContext>,
+    id: i64,
+    /// Set if the lease was granted for this call, and the call has not succeeded yet. The member
+    /// does not stop before it has given such a lease back.
+    loan: Option<TaskTrackerToken>,
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        let Some(loan) = self.loan.take() else {
+            return;
+        };
+        let context = Arc::clone(&self.context);
+        let close = CloseSession {
+            session_id: self.id,
+            attachment: 0,
+        };
+        tokio::spawn(caller::as_member(async move {
+            if let Err(error) = context.priority_command(Body::CloseSession(close)).await {
+                tracing::debug!(%error, "the lease of an abandoned call will expire");
+            }
+            drop(loan);
+        }));
+    }
+}
+
+/// The name of a lock or election. etcd allows any bytes here, Conclave only text.
+pub(super) fn name_of(name: &Bytes) -> Result<String, Error> {
+    let text = str::from_utf8(name).map_err(|_| Error::BadName)?;
+    match name::validate_name(text) {
+        Ok(()) => Ok(text.to_owned()),
+        Err(_) => Err(Error::BadName),
+    }
+}
+
+/// Puts a key into the queue of a name, unless this lease already has one there, and waits until
+/// the key is the first. If the call is dropped, a key that it created is removed.
+pub(super) async fn contend(
+    etcd: &Etcd,
+    name: String,
+    lease: i64,
+    command: impl Fn(i64, u64) -> Command,
+) -> Result<Granted, Error> {
+    let mut lease = lease_of(etcd, lease).await?;
+    let id = lease.id;
+    // As in etcd, a call with a lease from the client renews it, even if it does not get the lock.
+    let renews = lease.loan.is_none().then_some(SessionId(id));
+    let outcome = patiently(is_untaken, || {
+        let contender = (name.clone(), id, String::new());
+        run_unnumbered(&etcd.0, contender, renews, |tag| command(id, tag))
+    });
+    let outcome = tokio::select! {
+        biased;
+        outcome = outcome => outcome,
+        // Otherwise the lease would outlive the call, which nobody will answer any more.
+        why = Arc::clone(&etcd.0).wait_closed(false), if lease.loan.is_some() => {
+            Err(Refusal::from(why).into())
+        }
+    };
+    let (header, reply) = outcome.map_err(place_lost)?;
+    let AnyReply::Contention(Reply::Granted { key, token }) = reply else {
+        return Err(ANOTHER_KIND);
+    };
+    lease.loan = None;
+    Ok(Granted {
+        header: header.and_then(|header| etcd.header(header.revision, header.term)),
+        key,
+        revision: token,
+        lease: id,
+    })
+}
+
+async fn lease_of(etcd: &Etcd, id: i64) -> Result<Lease, Error> {
+    if id == 0 {
+        // This task goes on if the call is dropped. The unused lease is then given back.
+        let (sender, granted) = oneshot::channel();
+        let etcd = etcd.clone();
+        caller::spawn(async move { sender.send(grant(&etcd).await) });
+        return granted.await.unwrap_or(Err(Error::Stopped));
+    }
+    Ok(Lease {
+        context: Arc::clone(&etcd.0),
+        id,
+        loan: None,
+    })
+}
+
+async fn grant(etcd: &Etcd) -> Result<Lease, Error> {
+    let open = OpenSession {
+        ttl_ms: LEASE_TTL_MS,
+        ..OpenSession::default()
+    };
+    let answer = etcd.command(Body::OpenSession(open)).await?;
+    let AnswerBody::SessionOpened { session, .. } = answer.body else {
+        return Err(ANOTHER_KIND);
+    };
+    Ok(Lease {
+        context: Arc::clone(&etcd.0),
+        id: session.0,
+        loan: Some(etcd.on_loan.token()),
+    })
+}
+
+/// Runs an operation if the key was created at this revision. Returns the header of the answer, and
+/// whether the operation ran. Renews `lease`, unless it is 0.
+pub(super) async fn if_made_at(
+    etcd: &Etcd,
+    (key, revision): (Bytes, i64),
+    then: Kind,
+    lease: i64,
+) -> Result<(Option<ResponseHeader>, bool), Error> {
+    let compare = internal::Compare {
+        key,
+        target: Some(Target::CreateRevision(revision)),
+        ..internal::Compare::default()
+    };
+    let gives_back = matches!(then, Kind::DeleteRange(_));
+    let operation = internal::Operation {
+        operation: Some(then),
+    };
+    let txn = Txn {
+        compares: vec![compare],
+        success: vec![operation],
+        ..Txn::default()
+    };
+    etcd.check_size(txn.encoded_len())?;
+    let command = ClientCommand {
+        body: Body::Txn(txn),
+        renews: (lease != 0).then_some(SessionId(lease)),
+    };
+    let answer = match gives_back {
+        true => etcd.priority_command(command).await?,
+        false => etcd.command(command).await?,
+    };
+    let AnswerBody::Txn(ran) = answer.body else {
+        return Err(ANOTHER_KIND);
+    };
+    let reply = ran.map_err(Error::from)?;
+    Ok((etcd.header(answer.revision, answer.term), reply.succeeded))
+}
+
+/// Converts the error of a contender. etcd reports every lost place in a queue as an expired
+/// session, except that a lease which was missing from the start is reported as not found.
+fn place_lost(error: Error) -> Error {
+    let rejection = match error {
+        Error::Refused(Refusal::WaitEnded(AnyRejection::Contention(Rejection::SessionEnded(
+            _,
+        )))) => return Error::SessionExpired,
+        Error::Refused(
+            Refusal::Rejected(AnyRejection::Contention(rejection))
+            | Refusal::WaitEnded(AnyRejection::Contention(rejection)),
+        ) => rejection,
+        error => return error,
+    };
+    match rejection {
+        Rejection::SessionEnded(end) => Error::Refused(Refusal::SessionEnded(end)),
+        Rejection::PlaceLost(_) | Rejection::Cancelled => Error::SessionExpired,
+        Rejection::AlreadyContending { .. } => Error::OtherContender,
+        Rejection::Invalid(Invalid::ValueOfLock) => Error::ValueOfLock,
+        rejection => Error::Refused(Refusal::Rejected(AnyRejection::Contention(rejection))),
+    }
+}

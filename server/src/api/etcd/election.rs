@@ -1,0 +1,214 @@
+//! `v3electionpb.Election`, on the queue of native elections.
+//!
+//! The key of a candidate is `NAME/LEASE`, with the lease in lowercase hex. Its value is what the
+//! candidate proclaims. As in etcd, any candidate may proclaim; the request identifies it by the
+//! create revision of its key. Unlike in etcd, a candidate whose lease has ended never becomes
+//! leader.
+
+use async_trait::async_trait;
+use conclave_core::replica::{AnswerBody, Query};
+use conclave_primitives::{
+    self as primitives,
+    contention::{self, Leader, observer::Observation},
+};
+use conclave_proto::{
+    etcd::{
+        mvccpb::KeyValue,
+        v3electionpb::{
+            CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse,
+            ProclaimRequest, ProclaimResponse, ResignRequest, ResignResponse,
+            election_server::Election,
+        },
+    },
+    internal::{
+        DeleteRange, ElectCampaign, Put, operation::Operation as Kind,
+        primitive_command::Contention as Command,
+    },
+};
+use futures_util::stream::{BoxStream, StreamExt as _};
+use prost::Message as _;
+use tonic::{Request, Response, Status};
+
+use super::{
+    Etcd,
+    contention::{contend, if_made_at, name_of},
+    signed,
+    status::Error,
+};
+use crate::{
+    methods::Method,
+    metrics::Counted,
+    node::{observe, status::Refusal},
+};
+
+const ANOTHER_KIND: Error = Error::Refused(Refusal::Internal("election"));
+
+/// See the module.
+#[derive(Clone, Debug)]
+pub(super) struct ElectionService(pub(super) Etcd);
+
+#[async_trait]
+impl Election for ElectionService {
+    type ObserveStream = Counted<BoxStream<'static, Result<LeaderResponse, Status>>>;
+
+    async fn campaign(
+        &self,
+        request: Request<CampaignRequest>,
+    ) -> Result<Response<CampaignResponse>, Status> {
+        let etcd = &self.0;
+        let work = |request| async { campaign(etcd, request).await.map_err(Error::in_recipe) };
+        etcd.serve(Method::V3Campaign, request, work).await
+    }
+
+    async fn proclaim(
+        &self,
+        request: Request<ProclaimRequest>,
+    ) -> Result<Response<ProclaimResponse>, Status> {
+        let etcd = &self.0;
+        let work = |request| async { proclaim(etcd, request).await.map_err(Error::in_recipe) };
+        etcd.serve(Method::V3Proclaim, request, work).await
+    }
+
+    async fn leader(
+        &self,
+        request: Request<LeaderRequest>,
+    ) -> Result<Response<LeaderResponse>, Status> {
+        let etcd = &self.0;
+        let work = |request| async { leader(etcd, request).await.map_err(Error::in_recipe) };
+        etcd.serve(Method::V3Leader, request, work).await
+    }
+
+    async fn observe(
+        &self,
+        request: Request<LeaderRequest>,
+    ) -> Result<Response<Self::ObserveStream>, Status> {
+        let etcd = &self.0;
+        let open = async |request, wants_leader| {
+            let observed = observe(etcd, request, wants_leader).await;
+            observed.map_err(Error::in_recipe)
+        };
+        etcd.stream(Method::V3Observe, request, open).await
+    }
+
+    async fn resign(
+        &self,
+        request: Request<ResignRequest>,
+    ) -> Result<Response<ResignResponse>, Status> {
+        let etcd = &self.0;
+        let work = |request| async { resign(etcd, request).await.map_err(Error::in_recipe) };
+        etcd.serve(Method::V3Resign, request, work).await
+    }
+}
+
+async fn campaign(etcd: &Etcd, request: CampaignRequest) -> Result<CampaignResponse, Error> {
+    etcd.check_size(request.encoded_len())?;
+    let CampaignRequest { name, lease, value } = request;
+    let text = name_of(&name)?;
+    let command = |session_id, tag| {
+        Command::ElectCampaign(ElectCampaign {
+            name: text.clone(),
+            session_id,
+            tag,
+            value: value.clone(),
+            plain: true,
+            ..ElectCampaign::default()
+        })
+    };
+    let granted = contend(etcd, text.clone(), lease, command).await?;
+    let leader = LeaderKey {
+        name,
+        key: granted.key,
+        rev: signed(granted.revision),
+        lease: granted.lease,
+    };
+    Ok(CampaignResponse {
+        header: granted.header,
+        leader: Some(leader),
+    })
+}
+
+/// Changes the value of a candidate. If the request names no lease, the key keeps its lease.
+async fn proclaim(etcd: &Etcd, request: ProclaimRequest) -> Result<ProclaimResponse, Error> {
+    let ProclaimRequest { leader, value } = request;
+    let LeaderKey {
+        key, rev, lease, ..
+    } = leader.ok_or(Error::LeaderMissing)?;
+    let put = Put {
+        key: key.clone(),
+        value,
+        lease,
+        ignore_lease: lease == 0,
+        ..Put::default()
+    };
+    match if_made_at(etcd, (key, rev), Kind::Put(put), lease).await? {
+        (header, true) => Ok(ProclaimResponse { header }),
+        (_, false) => Err(Error::NotElected),
+    }
+}
+
+/// Removes a candidate. Succeeds even if the candidate has already gone.
+async fn resign(etcd: &Etcd, request: ResignRequest) -> Result<ResignResponse, Error> {
+    let LeaderKey {
+        key, rev, lease, ..
+    } = request.leader.ok_or(Error::LeaderMissing)?;
+    let delete = DeleteRange {
+        key: key.clone(),
+        ..DeleteRange::default()
+    };
+    let (header, _) = if_made_at(etcd, (key, rev), Kind::DeleteRange(delete), lease).await?;
+    Ok(ResignResponse { header })
+}
+
+async fn leader(etcd: &Etcd, request: LeaderRequest) -> Result<LeaderResponse, Error> {
+    let name = name_of(&request.name)?;
+    let question = || {
+        let question = contention::Query::Leader { name: name.clone() };
+        Query::Machine(primitives::Query::Contention(question))
+    };
+    let answer = etcd.read(question).await?;
+    let AnswerBody::Query(primitives::QueryResult::Contention(contention::QueryResult::Leader(
+        leader,
+    ))) = answer.body
+    else {
+        return Err(ANOTHER_KIND);
+    };
+    Ok(LeaderResponse {
+        header: etcd.header(answer.revision, answer.term),
+        kv: Some(key_value(leader.ok_or(Error::NobodyElected)?)),
+    })
+}
+
+/// Streams the leader and its value after every change. Sends nothing while there is no leader.
+async fn observe(
+    etcd: &Etcd,
+    request: LeaderRequest,
+    wants_leader: bool,
+) -> Result<BoxStream<'static, Result<LeaderResponse, Status>>, Error> {
+    let name = name_of(&request.name)?;
+    let observations = observe::observe(&etcd.0, &name, 0, wants_leader).await?;
+    let reported = etcd.clone();
+    let reported = observations.filter_map(move |observation| {
+        let response = match observation {
+            Ok(Observation { revision, leader }) => leader.map(|leader| {
+                Ok(LeaderResponse {
+                    header: reported.header(revision, reported.handle.status().term),
+                    kv: Some(key_value(leader)),
+                })
+            }),
+            Err(refusal) => Some(Err(Error::from(refusal).in_recipe().into_status())),
+        };
+        async { response }
+    });
+    Ok(reported.boxed())
+}
+
+fn key_value(leader: Leader) -> KeyValue {
+    KeyValue {
+        key: leader.key,
+        create_revision: signed(leader.term),
+        mod_revision: signed(leader.proclaimed),
+        version: signed(leader.version),
+        value: leader.value,
+        lease: leader.session.map_or(0, |session| session.0),
+    }
+}

@@ -1,0 +1,136 @@
+//! Sends a [snapshot file](crate::storage::snapshot) to a client, in the messages that clients of etcd
+//! expect.
+
+use std::{io, sync::Arc};
+
+use bytes::{Bytes, BytesMut};
+use conclave_core::{auth::Caller, checkpoint::FjallCheckpoints, ids::Index, replica::Query};
+use conclave_proto::etcd::etcdserverpb::SnapshotResponse;
+use tokio::{sync::mpsc, task};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Status, metadata::MetadataMap};
+
+use super::{
+    Etcd,
+    maintenance::{checkpoint, local_checkpoint},
+    status::Error,
+};
+use crate::{
+    etcd_format::VERSION,
+    node::{caller, status::Refusal},
+    storage::snapshot::Export,
+    throttle::{STALLED_AFTER, put},
+};
+
+/// The size of one message, as in etcd.
+const BLOB_BYTES: usize = 32 << 10;
+/// Messages that may wait for the network.
+const QUEUED_MAX: usize = 8;
+
+pub(super) type Blobs = ReceiverStream<Result<SnapshotResponse, Status>>;
+type Sender = mpsc::Sender<Result<SnapshotResponse, Status>>;
+
+/// Whether a client takes a snapshot that no majority has confirmed. etcd's Go client, and so
+/// `etcdctl`, does: etcd never asks a majority.
+pub(super) fn allows_stale(metadata: &MetadataMap) -> bool {
+    metadata.contains_key(conclave_proto::ALLOW_STALE_HEADER)
+        || metadata.contains_key("client-api-version")
+}
+
+/// Begins to send a snapshot that includes everything that was acknowledged before, or else, if
+/// that is allowed, one that is marked as possibly stale.
+pub(super) fn begin(etcd: &Etcd, allows_stale: bool) -> Blobs {
+    let (blobs, stream) = mpsc::channel(QUEUED_MAX);
+    tokio::spawn(send(etcd.clone(), caller::current(), allows_stale, blobs));
+    ReceiverStream::new(stream)
+}
+
+async fn send(etcd: Etcd, caller: Caller, allows_stale: bool, blobs: Sender) {
+    let sent = tokio::select! {
+        () = blobs.closed() => return,
+        sent = prepare(&etcd, &caller, allows_stale, &blobs) => sent,
+    };
+    if let Err(error) = sent {
+        blobs.send(Err(error.into_status())).await.ok();
+    }
+}
+
+async fn prepare(
+    etcd: &Etcd,
+    caller: &Caller,
+    allows_stale: bool,
+    blobs: &Sender,
+) -> Result<(), Error> {
+    let source = &etcd.snapshots;
+    let turn = Arc::clone(&source.turn).acquire_owned().await;
+    let turn = turn.map_err(|_| Error::Stopped)?;
+    let (at, is_stale) = choose_checkpoint(etcd, allows_stale).await?;
+    // When the call was admitted, this member may not have had the users that it has now.
+    let auth = Arc::clone(&etcd.handle.status().auth);
+    auth.permit(caller)
+        .and_then(|it| it.administer())
+        .map_err(Refusal::Denied)?;
+    tracing::info!(
+        checkpoint = at,
+        possibly_stale = is_stale,
+        "sends a snapshot"
+    );
+    let (store, to) = (source.store.clone(), blobs.clone());
+    // The turn ends only when nothing reads the checkpoint any more, even if the call is dropped.
+    let work = move || {
+        let _turn = turn;
+        write(&store, at, is_stale, &to)
+    };
+    let sent = task::spawn_blocking(work).await;
+    match sent {
+        Ok(Ok(bytes)) => tracing::info!(checkpoint = at, bytes, "sent a snapshot"),
+        Ok(Err(error)) => {
+            tracing::warn!(checkpoint = at, %error, "cannot send a snapshot");
+            return Err(Error::SnapshotFailed);
+        }
+        // A panic ends the process in release builds.
+        Err(_) => return Err(Error::SnapshotFailed),
+    }
+    Ok(())
+}
+
+/// The checkpoint to send, and whether it is possibly stale.
+async fn choose_checkpoint(etcd: &Etcd, allows_stale: bool) -> Result<(Index, bool), Error> {
+    // One attempt lasts long enough for an election.
+    if allows_stale && etcd.0.read(Query::Barrier).await.is_err() {
+        let has_state = etcd.read_local(Query::Barrier).await.is_ok();
+        if has_state && etcd.handle.status().applied > 0 {
+            tracing::warn!("no majority responds, so the snapshot may lack acknowledged writes");
+            return Ok((local_checkpoint(etcd).await?, true));
+        }
+    }
+    Ok((checkpoint(etcd).await?, false))
+}
+
+/// Sends the whole file; returns its size.
+fn write(store: &FjallCheckpoints, at: Index, is_stale: bool, blobs: &Sender) -> io::Result<u64> {
+    let export = Export::prepare(store, at, is_stale)?;
+    let mut left = export.bytes();
+    let mut send = |blob: Bytes| {
+        // The hash does not count.
+        left = left.saturating_sub(blob.len() as u64);
+        let response = SnapshotResponse {
+            header: None,
+            remaining_bytes: left,
+            blob,
+            version: VERSION.to_owned(),
+        };
+        put(blobs, Ok(response), STALLED_AFTER).map_err(io::Error::other)
+    };
+    let mut unsent = BytesMut::new();
+    let hash = export.write(|pages| {
+        unsent.extend_from_slice(pages);
+        while unsent.len() > BLOB_BYTES {
+            send(unsent.split_to(BLOB_BYTES).freeze())?;
+        }
+        Ok(())
+    })?;
+    send(unsent.freeze())?;
+    send(hash.into())?;
+    Ok(export.bytes())
+}

@@ -1,0 +1,97 @@
+//! `grpc.health.v1.Health`: whether this member serves.
+
+use std::{pin::Pin, sync::Arc};
+
+use async_trait::async_trait;
+use futures_util::{Stream, StreamExt as _, stream};
+use tokio::sync::watch;
+use tokio_stream::wrappers::WatchStream;
+use tonic::{Request, Response, Status, metadata::MetadataValue};
+use tonic_health::pb::{
+    HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus,
+    health_server::Health,
+};
+
+use crate::{
+    api::{http::checks, schemas::SERVICES},
+    node::context::ServiceContext,
+};
+
+/// The service name for which `Check` runs the checks of `/readyz`.
+const READYZ: &str = "readyz";
+
+/// Follows whether this member serves. Streams end when the sender is dropped.
+#[derive(Clone, Debug)]
+pub(crate) struct HealthService {
+    pub(crate) serves: watch::Receiver<bool>,
+    pub(crate) context: Arc<ServiceContext>,
+}
+
+#[async_trait]
+impl Health for HealthService {
+    async fn check(
+        &self,
+        request: Request<HealthCheckRequest>,
+    ) -> Result<Response<HealthCheckResponse>, Status> {
+        if request.get_ref().service == READYZ {
+            return Ok(readiness(&self.context).await);
+        }
+        if !is_known(&request) {
+            return Err(Status::not_found("unknown service"));
+        }
+        Ok(Response::new(response(status(*self.serves.borrow()))))
+    }
+
+    type WatchStream = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
+
+    /// Sends the current status and each change. The protocol demands that the stream stays open
+    /// for an unknown service, because the service may appear later.
+    async fn watch(
+        &self,
+        request: Request<HealthCheckRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        let changes = WatchStream::new(self.serves.clone()).map(status);
+        let statuses = match is_known(&request) {
+            true => changes.left_stream(),
+            false => stream::iter([ServingStatus::ServiceUnknown])
+                .chain(changes.filter_map(async |_| None))
+                .right_stream(),
+        };
+        let statuses = statuses.map(|status| Ok(response(status)));
+        Ok(Response::new(Box::pin(statuses)))
+    }
+}
+
+/// The standard message has no field for a reason, so that goes into the metadata.
+async fn readiness(context: &ServiceContext) -> Response<HealthCheckResponse> {
+    let ready = checks::ready(context).await;
+    let mut response = Response::new(response(status(ready.is_ok())));
+    let metadata = response.metadata_mut();
+    let value = |text: String| MetadataValue::from_bytes(text.as_bytes());
+    if let Err(problem) = ready {
+        metadata.insert_bin("conclave-problem-bin", value(problem));
+    }
+    for name in checks::missing_members(context) {
+        metadata.append_bin("conclave-missing-bin", value(name));
+    }
+    response
+}
+
+/// The empty name is the whole server. All services have the same status.
+fn is_known(request: &Request<HealthCheckRequest>) -> bool {
+    let service = &request.get_ref().service;
+    service.is_empty() || SERVICES.contains(service)
+}
+
+fn status(serves: bool) -> ServingStatus {
+    match serves {
+        true => ServingStatus::Serving,
+        false => ServingStatus::NotServing,
+    }
+}
+
+fn response(status: ServingStatus) -> HealthCheckResponse {
+    HealthCheckResponse {
+        status: status.into(),
+    }
+}

@@ -1,0 +1,170 @@
+//! Plain HTTP for people and their tools: health, metrics and version, on the same addresses as
+//! gRPC.
+
+pub(crate) mod browsers;
+pub(crate) mod checks;
+
+use std::{sync::Arc, time::Duration};
+
+use axum::{
+    Router,
+    extract::State,
+    http::{HeaderMap, StatusCode, Uri, header},
+    response::{IntoResponse, Response},
+    routing::get,
+};
+use conclave_core::replica::Query;
+use conclave_primitives::queue::QueueInfo;
+use serde_json::json;
+use tokio::time;
+
+use crate::{
+    api::native::queue,
+    config::{
+        options::{QueueNames, Settings},
+        tls::{Port, Tls},
+    },
+    etcd_format::VERSION,
+    metrics::Snapshot,
+    node::{caller, context::ServiceContext},
+};
+
+/// How long a health check waits for an answer from the replica.
+pub(crate) const READY_WITHIN: Duration = Duration::from_secs(1);
+
+pub(crate) fn routes(context: Arc<ServiceContext>) -> Router {
+    Router::new()
+        .route("/health", get(health))
+        .route("/metrics", get(metrics))
+        .route("/version", get(version))
+        .merge(checks::routes())
+        .with_state(context)
+}
+
+pub(crate) async fn unknown() -> Response {
+    (StatusCode::NOT_FOUND, "not found\n").into_response()
+}
+
+/// Whether a request with these headers is a gRPC call.
+pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
+    let kind = headers.get(header::CONTENT_TYPE);
+    kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+}
+
+/// Whether a linearizable read succeeds.
+pub(crate) async fn is_ready(context: &ServiceContext) -> Result<(), String> {
+    match time::timeout(READY_WITHIN, context.read(Query::Barrier)).await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(refusal)) => Err(refusal.to_string()),
+        Err(_) => Err("a read got no answer in time".to_owned()),
+    }
+}
+
+/// Answers like etcd's `/health`.
+async fn health(State(context): State<Arc<ServiceContext>>, uri: Uri) -> Response {
+    let (status, health, reason) = match illness(&context, uri.query().unwrap_or_default()).await {
+        None => (StatusCode::OK, "true", String::new()),
+        Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, "false", reason),
+    };
+    // The content type is plain text, as in etcd.
+    let body = json!({ "health": health, "reason": reason });
+    (status, body.to_string()).into_response()
+}
+
+/// The reason why the member is unhealthy, in etcd's words. The query can exclude alarms. With
+/// `serializable=true`, only this member's own state counts.
+async fn illness(context: &ServiceContext, query: &str) -> Option<String> {
+    let has = |parameter: &str| query.split('&').any(|given| given == parameter);
+    let status = context.handle.status();
+    if status.is_out_of_space() && !has("exclude=NOSPACE") {
+        return Some("ALARM NOSPACE".to_owned());
+    }
+    if has("serializable=true") {
+        return status.is_behind.then(|| "RANGE ERROR:no state".to_owned());
+    }
+    if status.leader.is_none() {
+        return Some("RAFT NO LEADER".to_owned());
+    }
+    let read = is_ready(context).await;
+    read.err().map(|reason| format!("RANGE ERROR:{reason}"))
+}
+
+async fn metrics(State(context): State<Arc<ServiceContext>>) -> Response {
+    let status = context.handle.status();
+    // If a local read hangs, the other metrics are still shown.
+    let queues = time::timeout(READY_WITHIN, caller::as_member(queue::largest(&context))).await;
+    let mut queues = queues.unwrap_or_default();
+    if !shows_queue_names(&context) {
+        queues = Vec::from_iter(total(queues));
+    }
+    let text = context.metrics.render(&Snapshot {
+        status: &status,
+        member: &context.settings.name,
+        watched_sessions: context.hub.watched(),
+        log_bytes: context.handle.log_bytes(),
+        installs: context.handle.installs(),
+        id: context.settings.topology.own().id,
+        quota_bytes: context.settings.quota_bytes,
+        links: context.peers.reports(),
+        queues: &queues,
+        certificates: certificates(&context.settings),
+    });
+    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text).into_response()
+}
+
+fn shows_queue_names(context: &ServiceContext) -> bool {
+    match context.settings.extra.metrics_queue_names {
+        QueueNames::Auto => !context.handle.status().auth.is_enabled(),
+        QueueNames::Always => true,
+        QueueNames::Never => false,
+    }
+}
+
+/// The metrics of these queues as those of one without a name, so that alerts still fire.
+fn total(mut queues: Vec<QueueInfo>) -> Option<QueueInfo> {
+    let mut total = queues.pop()?;
+    total.name.clear();
+    for queue in queues {
+        total.counts.ready += queue.counts.ready;
+        total.counts.blocked += queue.counts.blocked;
+        total.counts.delayed += queue.counts.delayed;
+        total.counts.retrying += queue.counts.retrying;
+        total.counts.claimed += queue.counts.claimed;
+        total.counts.dead += queue.counts.dead;
+        total.counts.done += queue.counts.done;
+        total.totals.put += queue.totals.put;
+        total.totals.done += queue.totals.done;
+        total.totals.failed += queue.totals.failed;
+        total.totals.dead += queue.totals.dead;
+        total.totals.cancelled += queue.totals.cancelled;
+        total.waits += queue.waits;
+        total.oldest_ready_ms = total.oldest_ready_ms.max(queue.oldest_ready_ms);
+    }
+    Some(total)
+}
+
+/// When the certificate of each port ends.
+fn certificates(settings: &Settings) -> Vec<(Port, i64)> {
+    let ports = [
+        (Port::Clients, &settings.client_tls),
+        (Port::Peers, &settings.peer_tls),
+    ];
+    let ends_at = |(port, tls): (Port, &Option<Tls>)| {
+        let pair = tls.as_ref()?.pair(&settings.data_dir);
+        Some((port, pair.ends_at()?))
+    };
+    ports.into_iter().filter_map(ends_at).collect()
+}
+
+/// Answers like etcd's `/version`, and adds Conclave's own name and version.
+async fn version() -> Response {
+    let body = json!({
+        "etcdserver": VERSION,
+        "etcdcluster": VERSION,
+        "storage": VERSION,
+        "server": "conclave",
+        "version": env!("CARGO_PKG_VERSION"),
+    });
+    let kind = [(header::CONTENT_TYPE, "application/json")];
+    (kind, body.to_string()).into_response()
+}

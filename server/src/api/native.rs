@@ -1,0 +1,16 @@
+//! The `conclave.v1` services, one per module. `validate` checks their requests, `convert` builds
+//! their responses, `events` streams session events, and `dispatch` finds the handler of a call.
+
+pub(crate) mod channel;
+pub(crate) mod cluster;
+mod convert;
+pub(crate) mod counter;
+mod dispatch;
+pub(crate) mod election;
+mod events;
+pub(crate) mod keys;
+pub(crate) mod lock;
+pub(crate) mod oracle;
+pub(crate) mod queue;
+pub(crate) mod session;
+mod validate;

@@ -1,0 +1,165 @@
+//! `conclave.v1.Cluster`.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use conclave_core::replica::{AnswerBody, Role, Status as NodeStatus};
+use conclave_proto::{
+    internal::{self, Compact, NoSpace, command::Body},
+    v1::{self, cluster_server::Cluster},
+};
+use tonic::{Request, Response, Status};
+
+use crate::{
+    config::options::Member,
+    methods::Method,
+    node::{context::ServiceContext, status::Refusal},
+};
+
+const ANOTHER_KIND: Refusal = Refusal::Internal("cluster");
+
+/// See the module.
+#[derive(Clone, Debug)]
+pub(crate) struct ClusterService(pub(crate) Arc<ServiceContext>);
+
+#[async_trait]
+impl Cluster for ClusterService {
+    async fn status(
+        &self,
+        _request: Request<v1::StatusRequest>,
+    ) -> Result<Response<v1::StatusResponse>, Status> {
+        let context = &self.0;
+        context
+            .serve(Method::ClusterStatus, async { Ok(status(context)) })
+            .await
+    }
+
+    async fn compact(
+        &self,
+        request: Request<v1::CompactRequest>,
+    ) -> Result<Response<v1::CompactResponse>, Status> {
+        let context = &self.0;
+        let work = compact(context, request.into_inner());
+        context.serve(Method::ClusterCompact, work).await
+    }
+
+    async fn disarm(
+        &self,
+        _request: Request<v1::DisarmRequest>,
+    ) -> Result<Response<v1::DisarmResponse>, Status> {
+        let context = &self.0;
+        let work = disarm(context);
+        context.serve(Method::ClusterDisarm, work).await
+    }
+
+    async fn accept_clocks(
+        &self,
+        _request: Request<v1::AcceptClocksRequest>,
+    ) -> Result<Response<v1::AcceptClocksResponse>, Status> {
+        let context = &self.0;
+        let work = accept_clocks(context);
+        context.serve(Method::ClusterAcceptClocks, work).await
+    }
+}
+
+async fn compact(
+    context: &ServiceContext,
+    request: v1::CompactRequest,
+) -> Result<v1::CompactResponse, Refusal> {
+    let revision = request.revision;
+    tracing::info!(revision, "history is to be compacted");
+    let body = Body::Compact(Compact { revision });
+    let answer = context.command(body).await?;
+    let AnswerBody::Compacted(Ok(())) = answer.body else {
+        return Err(ANOTHER_KIND);
+    };
+    let header = context.header(answer.revision, answer.term);
+    Ok(v1::CompactResponse { header })
+}
+
+async fn disarm(context: &ServiceContext) -> Result<v1::DisarmResponse, Refusal> {
+    tracing::info!("alarms are to be cleared");
+    let body = Body::NoSpace(NoSpace {
+        raised: false,
+        member: 0,
+    });
+    let answer = context.command(body).await?;
+    let header = context.header(answer.revision, answer.term);
+    Ok(v1::DisarmResponse { header })
+}
+
+async fn accept_clocks(context: &ServiceContext) -> Result<v1::AcceptClocksResponse, Refusal> {
+    tracing::info!("the date is to be what most clocks say");
+    let body = Body::AcceptClocks(internal::AcceptClocks::default());
+    let answer = context.command(body).await?;
+    let AnswerBody::Date { date_ms } = answer.body else {
+        return Err(ANOTHER_KIND);
+    };
+    let header = context.header(answer.revision, answer.term);
+    Ok(v1::AcceptClocksResponse { header, date_ms })
+}
+
+fn status(context: &ServiceContext) -> v1::StatusResponse {
+    let settings = &context.settings;
+    let status = context.handle.status();
+    v1::StatusResponse {
+        header: context.header(status.revision, status.term),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        member_name: settings.name.clone(),
+        role: match status.role {
+            Role::Follower if !context.votes() => "learner".to_owned(),
+            role => role_name(role).to_owned(),
+        },
+        applied_index: status.applied,
+        committed_index: status.committed,
+        log_bytes: context.handle.log_bytes(),
+        sessions: status.sessions as u64,
+        keys: status.keys as u64,
+        members: settings
+            .topology
+            .with(&status.roster)
+            .seated()
+            .map(|member| describe(member, &status))
+            .collect(),
+        compacted_revision: status.compacted,
+        state_bytes: status.state_bytes,
+        alarms: [
+            ("NOSPACE", status.is_out_of_space()),
+            ("CLOCK", status.is_clock_wrong()),
+        ]
+        .into_iter()
+        .filter(|(_, is_raised)| *is_raised)
+        .map(|(alarm, _)| alarm.to_owned())
+        .collect(),
+        clocks: status
+            .clocks
+            .iter()
+            .map(|(member, ahead_ms)| v1::Clock {
+                member_id: member.0,
+                ahead_ms: *ahead_ms,
+            })
+            .collect(),
+    }
+}
+
+fn describe(member: &Member, status: &NodeStatus) -> v1::Member {
+    let published = status.members.iter().find(|(id, _, _)| *id == member.id);
+    v1::Member {
+        id: member.id.0,
+        name: published.map_or(&member.name, |(_, name, _)| name).clone(),
+        peer_urls: vec![member.peer_url.to_string()],
+        client_urls: published
+            .map(|(_, _, urls)| urls.clone())
+            .unwrap_or_default(),
+    }
+}
+
+/// The name of a role, as in the schema.
+pub(crate) fn role_name(role: Role) -> &'static str {
+    match role {
+        Role::Joining => "joining",
+        Role::Follower => "follower",
+        Role::Candidate => "candidate",
+        Role::Leader => "leader",
+    }
+}

@@ -1,0 +1,203 @@
+//! `conclave.v1.Counter`.
+
+use conclave_primitives::{
+    self as primitives, Guarded, Reply,
+    counter::{CounterInfo, Query, QueryResult},
+};
+use conclave_proto::{
+    internal::{
+        CounterAdd, CounterCommand, CounterDelete, CounterSet, CounterWait,
+        counter_command::Command,
+    },
+    v1::{self, counter_server::Counter},
+};
+
+use crate::{
+    api::native::{dispatch::service, validate},
+    node::{
+        context::ServiceContext,
+        replicated::{ANOTHER_REQUEST, Header, filled_page, query, run},
+        status::{Invalid, Refusal},
+    },
+};
+
+const ANOTHER_KIND: Refusal = Refusal::Internal("counter");
+
+service! {
+    /// See the module.
+    CounterService: Counter {
+        add(AddCounterRequest) -> AddCounterResponse: CounterAdd,
+        set(SetCounterRequest) -> SetCounterResponse: CounterSet,
+        wait(WaitCounterRequest) -> WaitCounterResponse: CounterWait,
+        delete(DeleteCounterRequest) -> DeleteCounterResponse: CounterDelete,
+        get(GetCounterRequest) -> GetCounterResponse: CounterGet,
+        list(ListCountersRequest) -> ListCountersResponse: CounterList,
+    }
+}
+
+pub(crate) async fn add(
+    context: &ServiceContext,
+    request: v1::AddCounterRequest,
+) -> Result<v1::AddCounterResponse, Refusal> {
+    let of = Of {
+        name: request.name,
+        session_id: request.session_id,
+        number: request.number,
+        guard: request.guard,
+    };
+    let command = Command::Add(CounterAdd {
+        amount: request.amount,
+        min: request.min,
+        max: request.max,
+        bound: request.bound,
+    });
+    let (header, value) = execute(context, of, command).await?;
+    Ok(v1::AddCounterResponse { header, value })
+}
+
+pub(crate) async fn set(
+    context: &ServiceContext,
+    request: v1::SetCounterRequest,
+) -> Result<v1::SetCounterResponse, Refusal> {
+    let of = Of {
+        name: request.name,
+        session_id: request.session_id,
+        number: request.number,
+        guard: request.guard,
+    };
+    let command = Command::Set(CounterSet {
+        value: request.value,
+        expected: request.expected,
+        bound: request.bound,
+    });
+    let (header, _) = execute(context, of, command).await?;
+    Ok(v1::SetCounterResponse { header })
+}
+
+pub(crate) async fn wait(
+    context: &ServiceContext,
+    request: v1::WaitCounterRequest,
+) -> Result<v1::WaitCounterResponse, Refusal> {
+    if request
+        .number
+        .as_ref()
+        .is_none_or(|number| number.request == 0)
+    {
+        return Err(Invalid::Argument("number: a wait needs one, to be withdrawn by").into());
+    }
+    let of = Of {
+        name: request.name,
+        session_id: request.session_id,
+        number: request.number,
+        guard: None,
+    };
+    let command = Command::Wait(CounterWait {
+        at_least: request.at_least,
+        wait_ms: request.wait_ms,
+    });
+    let (header, value) = execute(context, of, command).await?;
+    Ok(v1::WaitCounterResponse { header, value })
+}
+
+pub(crate) async fn delete(
+    context: &ServiceContext,
+    request: v1::DeleteCounterRequest,
+) -> Result<v1::DeleteCounterResponse, Refusal> {
+    let of = Of {
+        name: request.name,
+        session_id: request.session_id,
+        number: request.number,
+        guard: request.guard,
+    };
+    let (header, value) = execute(context, of, Command::Delete(CounterDelete {})).await?;
+    Ok(v1::DeleteCounterResponse { header, value })
+}
+
+pub(crate) async fn get(
+    context: &ServiceContext,
+    request: v1::GetCounterRequest,
+) -> Result<v1::GetCounterResponse, Refusal> {
+    let v1::GetCounterRequest { name } = request;
+    validate::lock_name(&name)?;
+    match ask(context, Query::Get { name }).await? {
+        (header, QueryResult::Value(value)) => Ok(v1::GetCounterResponse { header, value }),
+        _ => Err(ANOTHER_KIND),
+    }
+}
+
+pub(crate) async fn list(
+    context: &ServiceContext,
+    request: v1::ListCountersRequest,
+) -> Result<v1::ListCountersResponse, Refusal> {
+    let v1::ListCountersRequest { after, limit } = request;
+    validate::listed(String::new(), &after)?;
+    // The primitive limits it, and takes 0 for its maximum.
+    let limit = limit as usize;
+    let read = async |after| match ask(context, Query::List { after, limit }).await? {
+        (header, QueryResult::Counters { counters, next, .. }) => {
+            Ok((header, counters.into_iter().map(info).collect(), next))
+        }
+        _ => Err(ANOTHER_KIND),
+    };
+    let (header, counters, more) = filled_page(after, read).await?;
+    Ok(v1::ListCountersResponse {
+        header,
+        counters,
+        more,
+    })
+}
+
+/// The fields that all commands share.
+struct Of {
+    name: String,
+    session_id: i64,
+    number: Option<v1::RequestNumber>,
+    guard: Option<v1::Guard>,
+}
+
+async fn execute(
+    context: &ServiceContext,
+    of: Of,
+    command: Command,
+) -> Result<(Header, i64), Refusal> {
+    let Of {
+        name,
+        session_id,
+        number,
+        guard,
+    } = of;
+    validate::lock_name(&name)?;
+    if session_id != 0 || !matches!(command, Command::Delete(_)) {
+        validate::session(session_id)?;
+    }
+    let command = CounterCommand {
+        name,
+        session_id,
+        request: Some(validate::number(number)?),
+        command: Some(command),
+    };
+    let command = Guarded {
+        guard: validate::guard(guard)?,
+        ..command.into()
+    };
+    match run(context, command).await? {
+        (header, Reply::Counter(value)) => Ok((header, value)),
+        _ => Err(ANOTHER_REQUEST.into()),
+    }
+}
+
+async fn ask(context: &ServiceContext, question: Query) -> Result<(Header, QueryResult), Refusal> {
+    match query(context, primitives::Query::Counter(question)).await? {
+        (header, primitives::QueryResult::Counter(found)) => Ok((header, found)),
+        _ => Err(ANOTHER_KIND),
+    }
+}
+
+fn info(counter: CounterInfo) -> v1::CounterInfo {
+    v1::CounterInfo {
+        name: counter.name,
+        value: counter.value,
+        session_id: counter.session.map_or(0, |session| session.0),
+        waiters: counter.waiters as u64,
+    }
+}

@@ -1,0 +1,81 @@
+//! Connects calls to their handlers: by gRPC method, or by name on a channel.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use prost::Message as _;
+use tonic::Status;
+
+use crate::{
+    api::native::{counter, election, keys, lock, oracle, queue, session},
+    methods::{Method, with_methods},
+    node::{context::ServiceContext, status::Invalid},
+};
+
+pub(crate) type Running = BoxFuture<'static, Result<Bytes, Status>>;
+
+const MALFORMED: Invalid = Invalid::Argument("request: it is not that of the method");
+
+macro_rules! define_call {
+    (
+        gives_back { $($Freeing:ident $freeing_label:literal => $free:path,)* }
+        wants { $($Unary:ident $unary_label:literal => $work:path,)* }
+        others $others:tt
+    ) => {
+        /// Runs a call by name as its service would, from the encoded request to the encoded
+        /// answer. `None` if no such call can be made by name.
+        pub(crate) fn call(context: &Arc<ServiceContext>, name: &str, request: Bytes) -> Option<Running> {
+            let context = Arc::clone(context);
+            macro_rules! call {
+                ($Method:ident, $made_by:path) => {
+                    Some(Box::pin(async move {
+                        let request = prost::Message::decode(request)
+                            .map_err(|_| context.status_of(MALFORMED.into()))?;
+                        let work = $made_by(&context, request);
+                        let answer = context.serve(Method::$Method, work).await?;
+                        Ok(answer.into_inner().encode_to_vec().into())
+                    }))
+                };
+            }
+            match name {
+                $($freeing_label => call!($Freeing, $free),)*
+                $($unary_label => call!($Unary, $work),)*
+                _ => None,
+            }
+        }
+    };
+}
+
+with_methods!(define_call);
+
+/// Defines a service of the native API. Each call is counted, and answered by the function of the
+/// same name next to the service. Anything else, such as streams, is copied into the `impl` as it
+/// is.
+macro_rules! service {
+    (
+        $(#[$doc:meta])*
+        $Service:ident: $Trait:path {
+            $($name:ident($Request:ident) -> $Response:ident: $Method:ident,)*
+        }
+        $($other:tt)*
+    ) => {
+        $(#[$doc])*
+        #[derive(Clone, Debug)]
+        pub(crate) struct $Service(pub(crate) std::sync::Arc<$crate::node::context::ServiceContext>);
+
+        #[async_trait::async_trait]
+        impl $Trait for $Service {
+            $(async fn $name(
+                &self,
+                request: tonic::Request<v1::$Request>,
+            ) -> Result<tonic::Response<v1::$Response>, tonic::Status> {
+                let work = $name(&self.0, request.into_inner());
+                self.0.serve($crate::methods::Method::$Method, work).await
+            })*
+
+            $($other)*
+        }
+    };
+}
+pub(crate) use service;

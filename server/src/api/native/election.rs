@@ -1,0 +1,220 @@
+//! `conclave.v1.Election`.
+
+use std::sync::Arc;
+
+use conclave_core::ids::SessionId;
+use conclave_primitives::{
+    contention::{Query, QueryResult, Reply, observer::Observation},
+    name::contender_key,
+};
+use conclave_proto::{
+    internal::{
+        ElectCampaign, ElectProclaim, ElectResign, primitive_command::Contention as Command,
+    },
+    v1::{self, election_server::Election},
+};
+use futures_util::stream::{BoxStream, StreamExt as _};
+use tonic::{Request, Response, Status};
+
+use crate::{
+    api::native::{
+        convert,
+        dispatch::service,
+        lock::{cancel, of_contention, query, run},
+        validate,
+    },
+    methods::Method,
+    metrics::Counted,
+    node::{
+        context::ServiceContext,
+        observe,
+        replicated::{ANOTHER_REQUEST, filled_page, run_unnumbered},
+        status::Refusal,
+    },
+};
+
+const ANOTHER_KIND: Refusal = Refusal::Internal("election");
+
+service! {
+    /// See the module.
+    ElectionService: Election {
+        campaign(CampaignRequest) -> CampaignResponse: ElectionCampaign,
+        proclaim(ProclaimRequest) -> ProclaimResponse: ElectionProclaim,
+        resign(ResignRequest) -> ResignResponse: ElectionResign,
+        cancel(CancelRequest) -> CancelResponse: ElectionCancel,
+        leader(LeaderRequest) -> LeaderResponse: ElectionLeader,
+        list(ListElectionsRequest) -> ListElectionsResponse: ElectionList,
+    }
+
+    type ObserveStream = Counted<BoxStream<'static, Result<v1::ObserveResponse, Status>>>;
+
+    async fn observe(
+        &self,
+        request: Request<v1::ObserveRequest>,
+    ) -> Result<Response<Self::ObserveStream>, Status> {
+        let work = observe(Arc::clone(&self.0), request.into_inner());
+        self.0.stream(Method::ElectionObserve, work).await
+    }
+}
+
+pub(crate) async fn campaign(
+    context: &Arc<ServiceContext>,
+    request: v1::CampaignRequest,
+) -> Result<v1::CampaignResponse, Refusal> {
+    validate::contender(&request.name, request.session_id, &request.owner)?;
+    validate::election_value(&request.value)?;
+    let number = validate::number(request.number)?;
+    let is_numbered = number.number != 0;
+    let candidate = (
+        request.name.clone(),
+        request.session_id,
+        request.owner.clone(),
+    );
+    let command = ElectCampaign {
+        name: request.name,
+        session_id: request.session_id,
+        owner: request.owner,
+        request: Some(number),
+        tag: 0,
+        wait_ms: request.wait_ms,
+        value: request.value,
+        plain: false,
+    };
+    let (name, session_id, owner) = candidate.clone();
+    let (header, reply) = if is_numbered {
+        run(context, Command::ElectCampaign(command)).await?
+    } else {
+        let tagged = |tag| Command::ElectCampaign(ElectCampaign { tag, ..command });
+        of_contention(run_unnumbered(context, candidate, None, tagged).await?)?
+    };
+    match reply {
+        Reply::Granted { key, token }
+            if contender_key(&name, SessionId(session_id), &owner).as_ref() == Ok(&key) =>
+        {
+            let term = token;
+            Ok(v1::CampaignResponse { header, key, term })
+        }
+        _ => Err(ANOTHER_REQUEST.into()),
+    }
+}
+
+pub(crate) async fn proclaim(
+    context: &ServiceContext,
+    request: v1::ProclaimRequest,
+) -> Result<v1::ProclaimResponse, Refusal> {
+    validate::contender(&request.name, request.session_id, &request.owner)?;
+    validate::election_value(&request.value)?;
+    let v1::ProclaimRequest {
+        name,
+        session_id,
+        owner,
+        term: token,
+        value,
+        number,
+    } = request;
+    let command = Command::ElectProclaim(ElectProclaim {
+        name,
+        session_id,
+        owner,
+        token,
+        value,
+        request: Some(validate::number(number)?),
+    });
+    match run(context, command).await? {
+        (header, Reply::Proclaimed) => Ok(v1::ProclaimResponse { header }),
+        _ => Err(ANOTHER_REQUEST.into()),
+    }
+}
+
+pub(crate) async fn resign(
+    context: &ServiceContext,
+    request: v1::ResignRequest,
+) -> Result<v1::ResignResponse, Refusal> {
+    validate::contender(&request.name, request.session_id, &request.owner)?;
+    let v1::ResignRequest {
+        name,
+        session_id,
+        owner,
+        term: token,
+        number,
+    } = request;
+    let command = Command::ElectResign(ElectResign {
+        name,
+        session_id,
+        owner,
+        token,
+        request: Some(validate::number(number)?),
+    });
+    match run(context, command).await? {
+        (header, Reply::Resigned) => Ok(v1::ResignResponse { header }),
+        _ => Err(ANOTHER_REQUEST.into()),
+    }
+}
+
+async fn leader(
+    context: &ServiceContext,
+    request: v1::LeaderRequest,
+) -> Result<v1::LeaderResponse, Refusal> {
+    let v1::LeaderRequest { name } = request;
+    validate::lock_name(&name)?;
+    let (header, found) = query(context, Query::Leader { name }).await?;
+    let QueryResult::Leader(leader) = found else {
+        return Err(ANOTHER_KIND);
+    };
+    let leader = leader.map(convert::leader);
+    Ok(v1::LeaderResponse { header, leader })
+}
+
+async fn observe(
+    context: Arc<ServiceContext>,
+    request: v1::ObserveRequest,
+) -> Result<BoxStream<'static, Result<v1::ObserveResponse, Status>>, Refusal> {
+    let v1::ObserveRequest {
+        name,
+        after_revision,
+    } = request;
+    validate::lock_name(&name)?;
+    let observations = observe::observe(&context, &name, after_revision, true).await?;
+    let response = move |observation: Result<Observation, Refusal>| {
+        let Observation { revision, leader } =
+            observation.map_err(|refusal| context.status_of(refusal))?;
+        Ok(v1::ObserveResponse {
+            header: context.header(revision, context.handle.status().term),
+            revision,
+            leader: leader.map(convert::leader),
+        })
+    };
+    Ok(observations.map(response).boxed())
+}
+
+async fn list(
+    context: &ServiceContext,
+    request: v1::ListElectionsRequest,
+) -> Result<v1::ListElectionsResponse, Refusal> {
+    let v1::ListElectionsRequest { name, limit, after } = request;
+    let name = validate::listed(name, &after)?;
+    // The primitive limits it, and takes 0 for its maximum.
+    let limit = limit as usize;
+    let read = async |after| {
+        let name = name.clone();
+        match query(context, Query::Elections { name, after, limit }).await? {
+            (
+                header,
+                QueryResult::Elections {
+                    elections, next, ..
+                },
+            ) => Ok((
+                header,
+                elections.into_iter().map(convert::election).collect(),
+                next,
+            )),
+            _ => Err(ANOTHER_KIND),
+        }
+    };
+    let (header, elections, more) = filled_page(after, read).await?;
+    Ok(v1::ListElectionsResponse {
+        header,
+        elections,
+        more,
+    })
+}

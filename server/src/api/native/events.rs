@@ -1,0 +1,598 @@
+//! Streams of session events: which stream follows which session, and what it is sent.
+//!
+//! The loop thread puts two things into one bounded queue per stream: the answers to the stream's
+//! queries, and the events of its sessions. So their order in the queue is the order in which they
+//! happened, and a comparison of revisions finds the events after a snapshot. If the queue is full
+//! because the client reads too slowly, the stream ends. The client then attaches again and gets a
+//! fresh snapshot.
+
+use std::{
+    collections::BTreeMap,
+    pin::pin,
+    sync::{Arc, atomic::Ordering},
+};
+
+use conclave_core::{
+    ids::{Attachment, Revision, SessionId},
+    node::Request,
+    replica::{AnswerBody, Failure, Query, SessionEventBody},
+    session::EndReason,
+};
+use conclave_primitives::{
+    self as primitives,
+    contention::{self, QueryResult as Found},
+};
+use conclave_proto::v1::{self, session_event};
+use tokio::sync::mpsc::{self};
+use tonic::{Status, Streaming};
+
+use crate::{
+    api::native::{convert, validate},
+    node::{
+        caller,
+        context::{Answer, ServiceContext},
+        session_hub::{Inbox, Note, NoteBody, QUEUED_MAX},
+        status::Refusal,
+    },
+};
+
+/// Sessions of one stream whose snapshots are not there yet.
+const ATTACHING_MAX: usize = 1_024;
+/// Converted events that may wait for the connection.
+const BUFFERED: usize = 64;
+
+const _: () = assert!(2 * ATTACHING_MAX < QUEUED_MAX);
+
+/// The sessions of one stream, each with the revision of its snapshot.
+#[derive(Debug, Default)]
+struct Attachments {
+    sessions: BTreeMap<SessionId, Followed>,
+    asking: usize,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Followed {
+    /// The attachment that follows the session; 0 means the first.
+    attachment: u64,
+    /// The revision of the snapshot that the stream was sent. Before that, events are dropped,
+    /// because the snapshot will include them.
+    since: Option<Revision>,
+}
+
+impl Attachments {
+    fn ask(&mut self, of: Attachment) {
+        let asked = Followed {
+            attachment: of.number,
+            since: None,
+        };
+        let before = self.sessions.insert(of.session, asked);
+        if before.is_none_or(|before| before.since.is_some()) {
+            self.asking += 1;
+        }
+    }
+
+    /// Stops following a session; returns whether it was followed.
+    fn leave(&mut self, session: SessionId) -> bool {
+        let Some(followed) = self.sessions.remove(&session) else {
+            return false;
+        };
+        if followed.since.is_none() {
+            self.asking -= 1;
+        }
+        true
+    }
+
+    /// Turns a note into the event that the client is sent, if any. An error ends the stream.
+    fn take(&mut self, note: Note) -> Result<Option<v1::SessionEvent>, Refusal> {
+        let Note { session, body } = note;
+        match body {
+            NoteBody::Grants(outcome) => self.attached(session, outcome?),
+            NoteBody::Liveness(outcome) => {
+                let Answer { revision, body, .. } = outcome?;
+                match body {
+                    AnswerBody::SessionEnded(end) => Ok(self.ended(session, revision, end)),
+                    AnswerBody::Session(found) => {
+                        Ok(self.superseded(session, revision, found.attachment))
+                    }
+                    AnswerBody::Denied(why) => Err(why.into()),
+                    _ => Ok(None),
+                }
+            }
+            NoteBody::Happened(revision, SessionEventBody::SessionEnded(end)) => {
+                Ok(self.ended(session, revision, end))
+            }
+            NoteBody::Happened(revision, SessionEventBody::SessionAttached { attachment }) => {
+                Ok(self.superseded(session, revision, attachment))
+            }
+            NoteBody::Happened(revision, SessionEventBody::Machine(event)) => {
+                Ok(self.happened(session, revision, event))
+            }
+        }
+    }
+
+    fn attached(
+        &mut self,
+        session: SessionId,
+        answer: Answer,
+    ) -> Result<Option<v1::SessionEvent>, Refusal> {
+        if let AnswerBody::Denied(why) = answer.body {
+            return Err(Refusal::Denied(why));
+        }
+        let AnswerBody::Query(primitives::QueryResult::Contention(Found::Grants {
+            grants,
+            waiting,
+            forced,
+        })) = answer.body
+        else {
+            return Err(Refusal::Internal("grants of a session"));
+        };
+        let Some(followed) = self.sessions.get_mut(&session) else {
+            return Ok(None);
+        };
+        if followed.since.replace(answer.revision).is_none() {
+            self.asking -= 1;
+        }
+        let attached = v1::SessionAttached {
+            grants: grants.into_iter().map(convert::held).collect(),
+            forced: forced.into_iter().map(convert::forced).collect(),
+            places: waiting.into_iter().map(convert::place).collect(),
+        };
+        Ok(Some(event(
+            session,
+            answer.revision,
+            session_event::Event::Attached(attached),
+        )))
+    }
+
+    fn ended(
+        &mut self,
+        session: SessionId,
+        revision: Revision,
+        end: EndReason,
+    ) -> Option<v1::SessionEvent> {
+        self.leave(session).then(|| ended(session, revision, end))
+    }
+
+    /// The session now has this attachment. A stream that follows it for an older one is told that
+    /// its attachment has ended.
+    fn superseded(
+        &mut self,
+        session: SessionId,
+        revision: Revision,
+        present: u64,
+    ) -> Option<v1::SessionEvent> {
+        let followed = self.sessions.get(&session)?;
+        if followed.attachment.max(1) >= present {
+            return None;
+        }
+        self.leave(session);
+        let ended = v1::SessionEnded {
+            reason: v1::LossReason::Superseded.into(),
+            attachment: present,
+        };
+        Some(event(session, revision, session_event::Event::Ended(ended)))
+    }
+
+    fn happened(
+        &self,
+        session: SessionId,
+        revision: Revision,
+        happened: primitives::Event,
+    ) -> Option<v1::SessionEvent> {
+        let since = self.sessions.get(&session)?.since?;
+        let lost = match happened {
+            primitives::Event::Contention(contention::Event::GrantLost { grant, reason }) => {
+                session_event::Event::GrantLost(convert::grant_lost(grant, reason))
+            }
+            primitives::Event::Counter(never) => match never {},
+            primitives::Event::Queue(_) => return None,
+        };
+        (revision > since).then(|| event(session, revision, lost))
+    }
+}
+
+fn ended(session: SessionId, revision: Revision, end: EndReason) -> v1::SessionEvent {
+    let ended = v1::SessionEnded {
+        reason: convert::end_reason(end).into(),
+        attachment: 0,
+    };
+    event(session, revision, session_event::Event::Ended(ended))
+}
+
+fn event(session: SessionId, revision: Revision, event: session_event::Event) -> v1::SessionEvent {
+    v1::SessionEvent {
+        session_id: session.0,
+        revision,
+        event: Some(event),
+    }
+}
+
+/// Serves one stream until either side ends it.
+pub(crate) fn follow(
+    context: Arc<ServiceContext>,
+    requests: Streaming<v1::WatchSessionsRequest>,
+) -> mpsc::Receiver<Result<v1::SessionEvent, Status>> {
+    let (out, events) = mpsc::channel(BUFFERED);
+    let (inbox, notes) = Inbox::new();
+    let follower = Follower {
+        context,
+        inbox,
+        attachments: Attachments::default(),
+    };
+    // The task ends with the connection: either `requests` fails or `out` is closed.
+    caller::spawn(follower.run(requests, notes, out));
+    events
+}
+
+#[derive(Debug)]
+struct Follower {
+    context: Arc<ServiceContext>,
+    inbox: Arc<Inbox>,
+    attachments: Attachments,
+}
+
+type Out = mpsc::Sender<Result<v1::SessionEvent, Status>>;
+
+impl Follower {
+    async fn run(
+        mut self,
+        requests: Streaming<v1::WatchSessionsRequest>,
+        notes: mpsc::Receiver<Note>,
+        out: Out,
+    ) {
+        let context = Arc::clone(&self.context);
+        let reason = caller::while_logged_in(&context, pin!(self.forward(requests, notes, &out)))
+            .await
+            .unwrap_or_else(Some);
+        self.context
+            .hub
+            .unregister(self.attachments.sessions.keys().copied(), &self.inbox);
+        let Some(reason) = reason else {
+            return;
+        };
+        if reason == Refusal::SlowReader {
+            self.context
+                .metrics
+                .slow_readers
+                .fetch_add(1, Ordering::Relaxed);
+        }
+        // The client may be gone by now.
+        out.send(Err(self.context.status_of(reason))).await.ok();
+    }
+
+    /// Runs until the stream ends. Returns the reason, unless the client ended it.
+    async fn forward(
+        &mut self,
+        mut requests: Streaming<v1::WatchSessionsRequest>,
+        mut notes: mpsc::Receiver<Note>,
+        out: &Out,
+    ) -> Option<Refusal> {
+        let inbox = Arc::clone(&self.inbox);
+        let mut asks = true;
+        loop {
+            let event = tokio::select! {
+                () = out.closed() => return None,
+                reason = inbox.ended() => return Some(reason),
+                Some(note) = notes.recv() => match self.take(note) {
+                    Ok(event) => event,
+                    Err(refusal) => return Some(refusal),
+                },
+                request = requests.message(), if asks && self.attachments.asking < ATTACHING_MAX => {
+                    match request {
+                        Ok(Some(request)) => self.attach(request),
+                        Ok(None) => {
+                            asks = false;
+                            None
+                        }
+                        Err(_) => return None,
+                    }
+                }
+            };
+            let Some(event) = event else {
+                continue;
+            };
+            tokio::select! {
+                sent = out.send(Ok(event)) => sent.ok()?,
+                reason = inbox.ended() => return Some(reason),
+            }
+        }
+    }
+
+    /// Turns a note into an event. Also stops following a session that has ended: if it ended
+    /// before the client asked for it, no later event would do that.
+    fn take(&mut self, note: Note) -> Result<Option<v1::SessionEvent>, Refusal> {
+        self.check_permission(&note)?;
+        let session = note.session;
+        let event = self.attachments.take(note)?;
+        if !self.attachments.sessions.contains_key(&session) {
+            self.context
+                .hub
+                .unregister(std::iter::once(session), &self.inbox);
+        }
+        Ok(event)
+    }
+
+    /// A lease may have been empty when the stream began to follow it, and hold another user's lock
+    /// now. If a session's owner is rejected here, the snapshot of its next stream has the loss.
+    fn check_permission(&self, note: &Note) -> Result<(), Refusal> {
+        let NoteBody::Happened(_, SessionEventBody::Machine(event)) = &note.body else {
+            return Ok(());
+        };
+        let lock = match event {
+            primitives::Event::Contention(contention::Event::GrantLost { grant, .. }) => {
+                &grant.lock
+            }
+            _ => return Ok(()),
+        };
+        let (status, caller) = (self.context.handle.status(), caller::current());
+        Ok(primitives::see_grants(&status.auth.permit(&caller)?, lock)?)
+    }
+
+    /// Registers before it queries, so that no event is missed in between.
+    fn attach(&mut self, request: v1::WatchSessionsRequest) -> Option<v1::SessionEvent> {
+        let v1::WatchSessionsRequest {
+            session_id: id,
+            attachment: number,
+        } = request;
+        let Ok(session) = validate::session(id) else {
+            return Some(ended(SessionId(id), 0, EndReason::Unknown));
+        };
+        self.attachments.ask(Attachment { session, number });
+        self.context.hub.register(session, &self.inbox);
+        // Liveness comes first. Otherwise an ended session would look like one without locks.
+        self.ask(session, Query::Session(session), NoteBody::Liveness);
+        let grants = contention::Query::GrantsOf(session);
+        let grants = Query::Machine(primitives::Query::Contention(grants));
+        self.ask(session, grants, NoteBody::Grants);
+        None
+    }
+
+    fn ask(
+        &self,
+        session: SessionId,
+        query: Query<primitives::Primitives>,
+        body: fn(Result<Answer, Failure>) -> NoteBody,
+    ) {
+        let note = move |outcome| Note {
+            session,
+            body: body(outcome),
+        };
+        let inbox = Arc::clone(&self.inbox);
+        let respond = Box::new(move |outcome| inbox.put(note(outcome)));
+        let request = Request::Read(query);
+        let asked = self
+            .context
+            .handle
+            .ask_as(caller::current(), request, respond);
+        if let Err(failure) = asked {
+            self.inbox.put(note(Err(failure)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SESSION: SessionId = SessionId(7);
+    const FIRST: Attachment = Attachment {
+        session: SESSION,
+        number: 0,
+    };
+
+    fn grant(token: Revision) -> contention::Grant {
+        let key = format!("l/{token}").into();
+        contention::Grant {
+            is_candidate: false,
+            lock: "l".to_owned(),
+            owner: String::new(),
+            key,
+            token,
+        }
+    }
+
+    fn lost(revision: Revision) -> SessionEvent<primitives::Event> {
+        let reason = contention::LossReason::KeyDeleted;
+        let grant = grant(2);
+        let lost = contention::Event::GrantLost { grant, reason };
+        let body = SessionEventBody::Machine(primitives::Event::Contention(lost));
+        SessionEvent {
+            session: SESSION,
+            revision,
+            body,
+        }
+    }
+
+    fn session_ended(revision: Revision) -> SessionEvent<primitives::Event> {
+        SessionEvent {
+            session: SESSION,
+            revision,
+            body: SessionEventBody::SessionEnded(EndReason::Expired),
+        }
+    }
+
+    fn grants_at(revision: Revision) -> Note {
+        let grants = Found::Grants {
+            grants: vec![contention::Held {
+                grant: grant(2),
+                holds: vec![1],
+            }],
+            waiting: vec![],
+            forced: vec![],
+        };
+        let answer = Answer {
+            revision,
+            term: 1,
+            has_waited: false,
+            body: AnswerBody::Query(primitives::QueryResult::Contention(grants)),
+        };
+        Note {
+            session: SESSION,
+            body: NoteBody::Grants(Ok(answer)),
+        }
+    }
+
+    fn liveness(revision: Revision, end: EndReason) -> Note {
+        let answer = Answer {
+            revision,
+            term: 1,
+            has_waited: false,
+            body: AnswerBody::SessionEnded(end),
+        };
+        Note {
+            session: SESSION,
+            body: NoteBody::Liveness(Ok(answer)),
+        }
+    }
+
+    /// The names and revisions of the events that the client is sent.
+    fn reported(
+        attachments: &mut Attachments,
+        notes: &mut mpsc::Receiver<Note>,
+    ) -> Vec<(&'static str, u64)> {
+        let mut reported = vec![];
+        while let Ok(note) = notes.try_recv() {
+            let Some(event) = attachments.take(note).unwrap() else {
+                continue;
+            };
+            let name = match event.event.unwrap() {
+                session_event::Event::Attached(_) => "attached",
+                session_event::Event::Ended(_) => "ended",
+                session_event::Event::GrantLost(_) => "lost",
+            };
+            reported.push((name, event.revision));
+        }
+        reported
+    }
+
+    fn attached() -> (SessionHub, Arc<Inbox>, mpsc::Receiver<Note>, Attachments) {
+        let hub = SessionHub::default();
+        let (inbox, notes) = Inbox::new();
+        let mut attachments = Attachments::default();
+        attachments.ask(FIRST);
+        hub.register(SESSION, &inbox);
+        (hub, inbox, notes, attachments)
+    }
+
+    #[test]
+    fn a_session_stream_gets_a_snapshot_and_then_only_later_events() {
+        let (hub, inbox, mut notes, mut attachments) = attached();
+        hub.publish(vec![lost(3)]);
+        inbox.put(grants_at(5));
+        hub.publish(vec![lost(5), lost(6)]);
+        assert_eq!(
+            reported(&mut attachments, &mut notes),
+            [("attached", 5), ("lost", 6)]
+        );
+        assert_eq!(attachments.asking, 0);
+    }
+
+    #[test]
+    fn the_end_of_a_session_is_reported_only_once() {
+        let (hub, inbox, mut notes, mut attachments) = attached();
+        inbox.put(grants_at(5));
+        hub.publish(vec![session_ended(5), lost(6)]);
+        inbox.put(liveness(5, EndReason::Expired));
+        assert_eq!(
+            reported(&mut attachments, &mut notes),
+            [("attached", 5), ("ended", 5)]
+        );
+        assert_eq!(hub.watched(), 0);
+    }
+
+    #[test]
+    fn watching_an_ended_session_reports_its_end() {
+        let (_hub, inbox, mut notes, mut attachments) = attached();
+        inbox.put(liveness(5, EndReason::Unknown));
+        inbox.put(grants_at(5));
+        assert_eq!(reported(&mut attachments, &mut notes), [("ended", 5)]);
+        assert_eq!(attachments.asking, 0);
+    }
+
+    #[test]
+    fn attaching_again_gives_a_new_snapshot_and_no_duplicate_events() {
+        let (hub, inbox, mut notes, mut attachments) = attached();
+        inbox.put(grants_at(5));
+        assert_eq!(reported(&mut attachments, &mut notes), [("attached", 5)]);
+        attachments.ask(FIRST);
+        hub.register(SESSION, &inbox);
+        hub.publish(vec![lost(6)]);
+        inbox.put(grants_at(6));
+        hub.publish(vec![lost(7)]);
+        assert_eq!(
+            reported(&mut attachments, &mut notes),
+            [("attached", 6), ("lost", 7)]
+        );
+    }
+
+    #[test]
+    fn a_newer_attachment_ends_the_stream_of_the_older_one() {
+        let attached = |attachment| SessionEvent {
+            session: SESSION,
+            revision: 6,
+            body: SessionEventBody::SessionAttached { attachment },
+        };
+        let (hub, inbox, mut notes, mut attachments) = self::attached();
+        inbox.put(grants_at(5));
+        hub.publish(vec![attached(2), lost(7)]);
+        assert_eq!(
+            reported(&mut attachments, &mut notes),
+            [("attached", 5), ("ended", 6)]
+        );
+        attachments.ask(Attachment { number: 2, ..FIRST });
+        inbox.put(grants_at(7));
+        hub.publish(vec![attached(2), lost(8)]);
+        assert_eq!(
+            reported(&mut attachments, &mut notes),
+            [("attached", 7), ("lost", 8)]
+        );
+    }
+
+    #[test]
+    fn a_failed_snapshot_ends_the_stream_with_its_error() {
+        let (_hub, inbox, mut notes, mut attachments) = attached();
+        inbox.put(Note {
+            session: SESSION,
+            body: NoteBody::Grants(Err(Failure::Overloaded)),
+        });
+        let note = notes.try_recv().unwrap();
+        assert_eq!(attachments.take(note), Err(Failure::Overloaded.into()));
+    }
+
+    #[test]
+    fn a_full_queue_ends_only_the_stream_of_the_slow_reader() {
+        let (hub, inbox, notes, _attachments) = attached();
+        let (other, mut others) = Inbox::new();
+        hub.register(SESSION, &other);
+        for revision in 0..QUEUED_MAX as u64 {
+            hub.publish(vec![lost(revision)]);
+            others.try_recv().unwrap();
+        }
+        assert_eq!(inbox.end.get(), None);
+        hub.publish(vec![lost(9)]);
+        assert_eq!(inbox.end.get(), Some(&Refusal::SlowReader));
+        assert_eq!(other.end.get(), None);
+        assert_eq!(notes.len(), QUEUED_MAX);
+    }
+
+    #[test]
+    fn closing_the_hub_ends_existing_and_new_streams() {
+        let (hub, inbox, _notes, _attachments) = attached();
+        hub.close();
+        assert_eq!(inbox.end.get(), Some(&Failure::ShuttingDown.into()));
+        let (late, _notes) = Inbox::new();
+        hub.register(SESSION, &late);
+        assert_eq!(late.end.get(), Some(&Failure::ShuttingDown.into()));
+    }
+
+    #[test]
+    fn a_closed_stream_is_removed_from_the_hub() {
+        let (hub, inbox, _notes, attachments) = attached();
+        let (other, _others) = Inbox::new();
+        hub.register(SESSION, &other);
+        hub.unregister(attachments.sessions.keys().copied(), &inbox);
+        assert_eq!(hub.watched(), 1);
+        hub.unregister(std::iter::once(SESSION), &other);
+        assert_eq!(hub.watched(), 0);
+    }
+}

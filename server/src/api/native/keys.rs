@@ -1,0 +1,183 @@
+//! `conclave.v1.Keys`.
+
+use std::sync::Arc;
+
+use conclave_core::{
+    keyspace::txn::{self, OperationReply, TxnError},
+    replica::AnswerBody,
+};
+use conclave_primitives::{Guarded, Rejection, Reply, sequence};
+use conclave_proto::{
+    etcd::etcdserverpb::PutResponse,
+    internal::{
+        GuardedWrite, Request, SequenceCommand, SequenceNext, command::Body, guarded_write::Write,
+        sequence_command::Command,
+    },
+    v1::{
+        self, keys_server::Keys, write_keys_request::Write as Asked, write_keys_response::Written,
+    },
+};
+use prost::Message;
+
+use crate::{
+    api::{
+        etcd::kv::convert,
+        native::{dispatch::service, validate},
+    },
+    node::{
+        context::ServiceContext,
+        replicated::{ANOTHER_REQUEST, Header, run},
+        status::{Invalid, Refusal},
+    },
+};
+
+const ANOTHER_KIND: Refusal = Refusal::Internal("keys");
+
+service! {
+    /// See the module.
+    KeysService: Keys {
+        write(WriteKeysRequest) -> WriteKeysResponse: KeysWrite,
+        next(NextKeyRequest) -> NextKeyResponse: KeysNext,
+        forget(ForgetSequenceRequest) -> ForgetSequenceResponse: KeysForget,
+    }
+}
+
+pub(crate) async fn write(
+    context: &ServiceContext,
+    request: v1::WriteKeysRequest,
+) -> Result<v1::WriteKeysResponse, Refusal> {
+    check_size(context, &request)?;
+    let guard = validate::guard(request.guard)?;
+    let guard = guard.ok_or(Invalid::Argument("guard: there is none"))?;
+    let write = match request.write {
+        Some(Asked::Put(put)) => {
+            let put = convert::put(put);
+            txn::check_put(&put).map_err(wrong)?;
+            Write::Put(put)
+        }
+        Some(Asked::Delete(delete)) => {
+            let delete = convert::delete(delete);
+            txn::check_delete(&delete).map_err(wrong)?;
+            Write::DeleteRange(delete)
+        }
+        Some(Asked::Txn(txn)) => {
+            let txn = convert::txn(txn);
+            txn::check(&txn, context.settings.max_txn_ops).map_err(wrong)?;
+            Write::Txn(txn)
+        }
+        None => return Err(Invalid::Argument("write: there is none").into()),
+    };
+    let write = GuardedWrite {
+        guard: Some(guard),
+        write: Some(write),
+    };
+    let answer = context.command(Body::GuardedWrite(write)).await?;
+    let (header, revision) = (
+        context.header(answer.revision, answer.term),
+        answer.revision,
+    );
+    let written = match answer.body {
+        AnswerBody::Operation(reply) => match reply.map_err(wrong)? {
+            OperationReply::Put(previous) => Written::Put(PutResponse {
+                header: convert::header_of(revision),
+                prev_kv: previous.map(convert::key_value),
+            }),
+            OperationReply::DeleteRange { deleted, previous } => {
+                let header = convert::header_of(revision);
+                Written::Delete(convert::deleted(header, deleted, previous))
+            }
+            _ => return Err(ANOTHER_KIND),
+        },
+        AnswerBody::Txn(reply) => {
+            let header = convert::header_of(revision);
+            Written::Txn(convert::transacted(header, reply.map_err(wrong)?, revision))
+        }
+        _ => return Err(ANOTHER_KIND),
+    };
+    Ok(v1::WriteKeysResponse {
+        header,
+        written: Some(written),
+    })
+}
+
+fn is_unnumbered(number: Option<&v1::RequestNumber>) -> bool {
+    number.is_none_or(|number| number.request == 0)
+}
+
+fn check_size(context: &ServiceContext, request: &impl Message) -> Result<(), Refusal> {
+    match request.encoded_len() > context.settings.max_request_bytes {
+        true => Err(Refusal::Wrong("the request is too large".to_owned())),
+        false => Ok(()),
+    }
+}
+
+fn wrong(error: TxnError) -> Refusal {
+    match error {
+        TxnError::Revision(error) => error.into(),
+        TxnError::SessionNotAlive(_) => {
+            Refusal::Rejected(Rejection::Sequence(sequence::Rejection::NoLease))
+        }
+        error => Refusal::Wrong(error.to_string()),
+    }
+}
+
+pub(crate) async fn next(
+    context: &Arc<ServiceContext>,
+    request: v1::NextKeyRequest,
+) -> Result<v1::NextKeyResponse, Refusal> {
+    check_size(context, &request)?;
+    let number = match request.session_id {
+        0 if is_unnumbered(request.number.as_ref()) => Request::default(),
+        0 => return Err(Invalid::Argument("number: only calls of a session have one").into()),
+        _ => validate::number(request.number)?,
+    };
+    let next = SequenceNext {
+        value: request.value,
+        lease: request.lease,
+    };
+    let command = SequenceCommand {
+        session_id: request.session_id,
+        request: Some(number),
+        name: request.name.clone(),
+        command: Some(Command::Next(next)),
+    };
+    let (header, reply) = sequenced(context, request.guard, command).await?;
+    let sequence::Reply::Next(number) = reply else {
+        return Err(ANOTHER_REQUEST.into());
+    };
+    let key = sequence::key(&request.name, number);
+    Ok(v1::NextKeyResponse {
+        header,
+        number,
+        key,
+    })
+}
+
+pub(crate) async fn forget(
+    context: &ServiceContext,
+    request: v1::ForgetSequenceRequest,
+) -> Result<v1::ForgetSequenceResponse, Refusal> {
+    let command = SequenceCommand {
+        name: request.name,
+        command: Some(Command::Forget(true)),
+        ..SequenceCommand::default()
+    };
+    let (header, _) = sequenced(context, None, command).await?;
+    Ok(v1::ForgetSequenceResponse { header })
+}
+
+async fn sequenced(
+    context: &ServiceContext,
+    guard: Option<v1::Guard>,
+    command: SequenceCommand,
+) -> Result<(Header, sequence::Reply), Refusal> {
+    validate::lock_name(&command.name)?;
+    let command = Guarded {
+        guard: validate::guard(guard)?,
+        ..command.into()
+    };
+    match run(context, command).await? {
+        (header, Reply::Sequence(reply)) => Ok((header, reply)),
+        _ => Err(ANOTHER_REQUEST.into()),
+    }
+}

@@ -1,0 +1,234 @@
+//! `conclave.v1.Lock`.
+
+use std::sync::Arc;
+
+use conclave_core::limits;
+use conclave_primitives::{
+    self as primitives,
+    contention::{Query, QueryResult, Reply},
+};
+use conclave_proto::{
+    internal::{
+        self, LockAcquire, LockCancel, LockForceRelease, LockRelease,
+        primitive_command::Contention as Command,
+    },
+    v1::{self, lock_server::Lock},
+};
+
+use crate::{
+    api::native::{convert, dispatch::service, validate},
+    node::{
+        context::ServiceContext,
+        replicated::{self, ANOTHER_REQUEST, Header, filled_page, run_unnumbered},
+        status::{Invalid, Refusal},
+    },
+};
+
+const ANOTHER_KIND: Refusal = Refusal::Internal("lock");
+
+service! {
+    /// See the module.
+    LockService: Lock {
+        acquire(AcquireRequest) -> AcquireResponse: LockAcquire,
+        release(ReleaseRequest) -> ReleaseResponse: LockRelease,
+        cancel(CancelRequest) -> CancelResponse: LockCancel,
+        force_release(ForceReleaseRequest) -> ForceReleaseResponse: LockForceRelease,
+        list(ListLocksRequest) -> ListLocksResponse: LockList,
+        check(CheckRequest) -> CheckResponse: LockCheck,
+    }
+}
+
+pub(crate) async fn acquire(
+    context: &Arc<ServiceContext>,
+    request: v1::AcquireRequest,
+) -> Result<v1::AcquireResponse, Refusal> {
+    validate::contender(&request.name, request.session_id, &request.owner)?;
+    validate::lock_delay(request.lock_delay_ms)?;
+    let number = validate::number(request.number)?;
+    let is_numbered = number.number != 0;
+    let command = LockAcquire {
+        name: request.name,
+        session_id: request.session_id,
+        owner: request.owner,
+        request: Some(number),
+        tag: 0,
+        wait_ms: request.wait_ms,
+        delay_ms: request.lock_delay_ms,
+        reentrant: request.reentrant,
+        plain: false,
+    };
+    let (header, reply) = if is_numbered {
+        run(context, Command::LockAcquire(command)).await?
+    } else {
+        let contender = (
+            command.name.clone(),
+            command.session_id,
+            command.owner.clone(),
+        );
+        let tagged = |tag| Command::LockAcquire(LockAcquire { tag, ..command });
+        of_contention(run_unnumbered(context, contender, None, tagged).await?)?
+    };
+    let Reply::Granted { key, token } = reply else {
+        return Err(ANOTHER_REQUEST.into());
+    };
+    Ok(v1::AcquireResponse { header, key, token })
+}
+
+pub(crate) async fn release(
+    context: &ServiceContext,
+    request: v1::ReleaseRequest,
+) -> Result<v1::ReleaseResponse, Refusal> {
+    validate::contender(&request.name, request.session_id, &request.owner)?;
+    let v1::ReleaseRequest {
+        name,
+        session_id,
+        owner,
+        token,
+        entry,
+        number,
+    } = request;
+    let command = Command::LockRelease(LockRelease {
+        name,
+        session_id,
+        owner,
+        token,
+        hold: entry,
+        request: number
+            .map(|number| validate::number(Some(number)))
+            .transpose()?,
+    });
+    match run(context, command).await? {
+        (header, Reply::Released) => Ok(v1::ReleaseResponse { header }),
+        _ => Err(ANOTHER_REQUEST.into()),
+    }
+}
+
+pub(crate) async fn cancel(
+    context: &ServiceContext,
+    request: v1::CancelRequest,
+) -> Result<v1::CancelResponse, Refusal> {
+    validate::contender(&request.name, request.session_id, &request.owner)?;
+    if !(1..=limits::REQUEST_NUMBER_MAX).contains(&request.request) {
+        return Err(Invalid::Argument("request: it must be the number of an Acquire").into());
+    }
+    let v1::CancelRequest {
+        name,
+        session_id,
+        owner,
+        request: entry,
+        attachment,
+    } = request;
+    let command = Command::LockCancel(LockCancel {
+        name,
+        session_id,
+        owner,
+        hold: entry,
+        request: Some(internal::Request {
+            attachment,
+            ..internal::Request::default()
+        }),
+    });
+    let (header, _) = run(context, command).await?;
+    Ok(v1::CancelResponse { header })
+}
+
+async fn force_release(
+    context: &ServiceContext,
+    request: v1::ForceReleaseRequest,
+) -> Result<v1::ForceReleaseResponse, Refusal> {
+    validate::lock_name(&request.name)?;
+    validate::reason(&request.reason)?;
+    let v1::ForceReleaseRequest {
+        name,
+        reason,
+        token,
+        skip_delay,
+    } = request;
+    tracing::info!(
+        lock = name,
+        reason,
+        token,
+        skip_delay,
+        "a lock is to be released by force"
+    );
+    let command = Command::LockForceRelease(LockForceRelease {
+        name,
+        reason,
+        token,
+        skip_delay,
+    });
+    let (header, reply) = run(context, command).await?;
+    let Reply::ForceReleased(released) = reply else {
+        return Err(ANOTHER_KIND);
+    };
+    Ok(v1::ForceReleaseResponse {
+        header,
+        released: Some(convert::contender(released)),
+    })
+}
+
+async fn list(
+    context: &ServiceContext,
+    request: v1::ListLocksRequest,
+) -> Result<v1::ListLocksResponse, Refusal> {
+    let v1::ListLocksRequest { name, limit, after } = request;
+    let name = validate::listed(name, &after)?;
+    // The primitive limits it, and takes 0 for its maximum.
+    let limit = limit as usize;
+    let read = async |after| {
+        let name = name.clone();
+        match query(context, Query::Locks { name, after, limit }).await? {
+            (header, QueryResult::Locks { locks, next, .. }) => {
+                Ok((header, locks.into_iter().map(convert::lock).collect(), next))
+            }
+            _ => Err(ANOTHER_KIND),
+        }
+    };
+    let (header, locks, more) = filled_page(after, read).await?;
+    Ok(v1::ListLocksResponse {
+        header,
+        locks,
+        more,
+    })
+}
+
+async fn check(
+    context: &ServiceContext,
+    request: v1::CheckRequest,
+) -> Result<v1::CheckResponse, Refusal> {
+    validate::lock_name(&request.name)?;
+    let v1::CheckRequest { name, token } = request;
+    let (header, found) = query(context, Query::Check { name, token }).await?;
+    let QueryResult::Checked(held) = found else {
+        return Err(ANOTHER_KIND);
+    };
+    Ok(v1::CheckResponse { header, held })
+}
+
+/// Replicates a command for a lock or election.
+pub(crate) async fn run(
+    context: &ServiceContext,
+    command: Command,
+) -> Result<(Header, Reply), Refusal> {
+    of_contention(replicated::run(context, command).await?)
+}
+
+pub(crate) fn of_contention(
+    (header, reply): (Header, primitives::Reply),
+) -> Result<(Header, Reply), Refusal> {
+    match reply {
+        primitives::Reply::Contention(reply) => Ok((header, reply)),
+        _ => Err(ANOTHER_REQUEST.into()),
+    }
+}
+
+/// Runs a linearizable query about locks and elections.
+pub(crate) async fn query(
+    context: &ServiceContext,
+    query: Query,
+) -> Result<(Header, QueryResult), Refusal> {
+    match replicated::query(context, primitives::Query::Contention(query)).await? {
+        (header, primitives::QueryResult::Contention(found)) => Ok((header, found)),
+        _ => Err(ANOTHER_KIND),
+    }
+}

@@ -1,0 +1,90 @@
+//! `conclave.v1.Oracle`.
+
+use std::sync::Arc;
+
+use conclave_core::replica::AnswerBody;
+use conclave_proto::v1::{self, oracle_server::Oracle};
+use futures_util::{
+    FutureExt as _, StreamExt as _, future,
+    stream::{self, BoxStream},
+};
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::{
+    api::native::dispatch::service,
+    methods::Method,
+    metrics::Counted,
+    node::{
+        context::ServiceContext,
+        status::{Invalid, Refusal},
+    },
+};
+
+const COUNT_MAX: u32 = 1_000_000;
+/// Requests of one stream that may be in progress; further ones are not read yet.
+const UNDER_WAY_MAX: usize = 64;
+
+service! {
+    /// See the module.
+    OracleService: Oracle {
+        get(GetTimestampsRequest) -> GetTimestampsResponse: OracleGet,
+    }
+
+    type StreamStream = Counted<Answers>;
+
+    async fn stream(
+        &self,
+        request: Request<Streaming<v1::GetTimestampsRequest>>,
+    ) -> Result<Response<Self::StreamStream>, Status> {
+        let answers = answers(Arc::clone(&self.0), request.into_inner());
+        let open = async { Ok(answers) };
+        self.0.stream(Method::OracleStream, open).await
+    }
+}
+
+type Answers = BoxStream<'static, Result<v1::GetTimestampsResponse, Status>>;
+
+/// Answers requests until the client sends no more or this server stops.
+fn answers(context: Arc<ServiceContext>, requests: Streaming<v1::GetTimestampsRequest>) -> Answers {
+    let closed = Arc::clone(&context).wait_closed(false);
+    let answers = requests
+        .map({
+            let context = Arc::clone(&context);
+            move |request| answer(Arc::clone(&context), request)
+        })
+        .buffered(UNDER_WAY_MAX);
+    // `None` marks the end of the answers. Without it, the stream would wait for `closed` as well.
+    let answers = answers.map(Some).chain(stream::iter([None]));
+    let closed = closed.map(move |why| Some(Err(context.status_of(why.into()))));
+    let either = stream::select(answers, closed.into_stream());
+    either
+        .take_while(|answer| future::ready(answer.is_some()))
+        .filter_map(future::ready)
+        .boxed()
+}
+
+async fn answer(
+    context: Arc<ServiceContext>,
+    request: Result<v1::GetTimestampsRequest, Status>,
+) -> Result<v1::GetTimestampsResponse, Status> {
+    let answer = get(&context, request?).await;
+    answer.map_err(|refusal| context.status_of(refusal))
+}
+
+pub(crate) async fn get(
+    context: &ServiceContext,
+    request: v1::GetTimestampsRequest,
+) -> Result<v1::GetTimestampsResponse, Refusal> {
+    if request.count > COUNT_MAX {
+        return Err(Invalid::Argument("count: there may be 1,000,000 in a call").into());
+    }
+    let answer = context.timestamps(request.count.max(1).into()).await?;
+    match answer.body {
+        AnswerBody::Timestamps { first } => Ok(v1::GetTimestampsResponse {
+            header: context.header(answer.revision, answer.term),
+            first,
+        }),
+        AnswerBody::NotRun(why) => Err(Refusal::NotRun(why)),
+        _ => Err(Refusal::Internal("timestamps")),
+    }
+}

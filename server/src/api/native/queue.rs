@@ -1,0 +1,274 @@
+//! `conclave.v1.Queue`: this file has the calls of workers, `operate` those of operators.
+
+mod abandoned;
+mod convert;
+mod largest;
+mod operate;
+mod schedule;
+mod waits;
+mod work;
+
+use std::sync::Arc;
+
+use conclave_primitives::{
+    self as primitives, Guarded, Reply,
+    queue::{JobInfo, Numbers, Query, QueryResult, Reply as Said, Taken},
+};
+use conclave_proto::{
+    internal::{QueueCommand, QueuePut, QueueTake, Request, queue_command::Command},
+    v1::{self, queue_server::Queue},
+};
+
+use tonic::{Response, Status, Streaming};
+
+use self::convert::{as_job, new_jobs, reports, stale};
+pub(crate) use self::{
+    finish as complete,
+    largest::largest,
+    operate::{cancel, configure, delete, list, purge, redrive, reschedule, set_policy, show},
+    put as submit,
+    schedule::{list_schedules, schedule, schedule as declare, unschedule},
+    waits::{wait, wait_claim},
+};
+use crate::{
+    api::native::{dispatch::service, validate},
+    methods::Method,
+    metrics::Counted,
+    node::{
+        context::ServiceContext,
+        replicated::{ANOTHER_REQUEST, Header, query, run},
+        status::{Invalid, Refusal},
+    },
+};
+
+const ANOTHER_KIND: Refusal = Refusal::Internal("queue");
+const TOO_MANY: Invalid = Invalid::Argument("jobs: there may be 1,000 in a call");
+/// How long a call without a number may wait. If its client vanishes unnoticed, the call stays in
+/// the queue no longer than that.
+const UNNUMBERED_WAIT_MS_MAX: u64 = 60_000;
+
+service! {
+    /// See the module.
+    QueueService: Queue {
+        put(PutJobsRequest) -> PutJobsResponse: QueuePut,
+        take(TakeJobsRequest) -> TakeJobsResponse: QueueTake,
+        finish(FinishJobsRequest) -> FinishJobsResponse: QueueFinish,
+        configure(ConfigureQueueRequest) -> ConfigureQueueResponse: QueueConfigure,
+        reschedule(RescheduleJobsRequest) -> RescheduleJobsResponse: QueueReschedule,
+        redrive(RedriveQueueRequest) -> RedriveQueueResponse: QueueRedrive,
+        delete(DeleteJobsRequest) -> DeleteJobsResponse: QueueDelete,
+        purge(PurgeQueueRequest) -> PurgeQueueResponse: QueuePurge,
+        schedule(ScheduleJobRequest) -> ScheduleJobResponse: QueueSchedule,
+        unschedule(UnscheduleJobRequest) -> UnscheduleJobResponse: QueueUnschedule,
+        list_schedules(ListSchedulesRequest) -> ListSchedulesResponse: QueueListSchedules,
+        list(ListQueuesRequest) -> ListQueuesResponse: QueueList,
+        show(ShowJobsRequest) -> ShowJobsResponse: QueueShow,
+        set_policy(SetQueuePolicyRequest) -> ConfigureQueueResponse: QueueSetPolicy,
+        cancel(DeleteJobsRequest) -> DeleteJobsResponse: QueueCancel,
+        wait(WaitJobRequest) -> WaitJobResponse: QueueWait,
+        wait_claim(WaitClaimRequest) -> WaitClaimResponse: QueueWaitClaim,
+        submit(PutJobsRequest) -> PutJobsResponse: QueueSubmit,
+        complete(FinishJobsRequest) -> FinishJobsResponse: QueueComplete,
+        declare(ScheduleJobRequest) -> ScheduleJobResponse: QueueDeclare,
+    }
+
+    type WorkStream = Counted<work::Responses>;
+
+    async fn work(
+        &self,
+        request: tonic::Request<Streaming<v1::WorkRequest>>,
+    ) -> Result<Response<Self::WorkStream>, Status> {
+        let work = work::open(Arc::clone(&self.0), request.into_inner());
+        self.0.stream(Method::QueueWork, work).await
+    }
+}
+
+/// On whose behalf a command runs.
+struct Caller {
+    session_id: i64,
+    number: Option<v1::RequestNumber>,
+    guard: Option<v1::Guard>,
+}
+
+const NOBODY: Caller = Caller {
+    session_id: 0,
+    number: None,
+    guard: None,
+};
+
+pub(crate) async fn put(
+    context: &ServiceContext,
+    request: v1::PutJobsRequest,
+) -> Result<v1::PutJobsResponse, Refusal> {
+    let caller = Caller {
+        session_id: request.session_id,
+        number: request.number,
+        guard: request.guard,
+    };
+    let jobs = new_jobs(request.jobs)?;
+    let (header, reply) = execute(context, caller, Command::Put(QueuePut { jobs })).await?;
+    let Numbers { all, known } = numbers(reply)?;
+    Ok(v1::PutJobsResponse {
+        header,
+        numbers: all,
+        known,
+    })
+}
+
+pub(crate) async fn take(
+    context: &Arc<ServiceContext>,
+    request: v1::TakeJobsRequest,
+) -> Result<v1::TakeJobsResponse, Refusal> {
+    validate::lock_name(&request.queue)?;
+    let number = request.number.as_ref().map_or(0, |number| number.request);
+    if number == 0 && request.timeout_ms == 0 {
+        let lasting = "timeout_ms: a claim by a call without a number needs one";
+        return Err(Invalid::Argument(lasting).into());
+    }
+    if number == 0
+        && request
+            .wait_ms
+            .is_none_or(|wait_ms| wait_ms > UNNUMBERED_WAIT_MS_MAX)
+    {
+        let long = "wait_ms: without a number, a call waits for a minute at most";
+        return Err(Invalid::Argument(long).into());
+    }
+    let caller = Caller {
+        session_id: request.session_id,
+        number: request.number,
+        guard: None,
+    };
+    let take = QueueTake {
+        queue: request.queue,
+        max: request.max,
+        wait_ms: request.wait_ms,
+        timeout_ms: request.timeout_ms,
+        tag: 0,
+    };
+    let (header, reply) = match number {
+        0 => abandoned::take(context, caller, take).await?,
+        _ => execute(context, caller, Command::Take(take)).await?,
+    };
+    let Reply::Queue(Said::Taken(taken)) = reply else {
+        return Err(ANOTHER_REQUEST.into());
+    };
+    let jobs = whole(context, taken).await?;
+    Ok(v1::TakeJobsResponse { header, jobs })
+}
+
+/// The jobs that a call has taken. The answer to a repeated call has only their numbers and the
+/// token. So the jobs are read again, except for those whose claims have ended meanwhile.
+async fn whole(context: &ServiceContext, taken: Vec<Taken>) -> Result<Vec<v1::TakenJob>, Refusal> {
+    let lack_jobs = taken.iter().filter(|taken| taken.job.is_none());
+    let numbers: Vec<_> = lack_jobs.map(|taken| taken.number).collect();
+    if numbers.is_empty() {
+        return Ok(taken.into_iter().filter_map(taken_job).collect());
+    }
+    let (_, found, _) = jobs(context, Query::Numbers(numbers)).await?;
+    let is_claimed = |info: &JobInfo| taken.iter().any(|taken| taken.token == info.token);
+    let found = found.into_iter().filter(is_claimed);
+    let again = found.map(|info| v1::TakenJob {
+        number: info.number,
+        token: info.token,
+        attempt: info.attempts,
+        job: Some(as_job(info.job)),
+    });
+    Ok(again.collect())
+}
+
+fn taken_job(taken: Taken) -> Option<v1::TakenJob> {
+    Some(v1::TakenJob {
+        number: taken.number,
+        token: taken.token,
+        attempt: taken.attempt,
+        job: Some(as_job(taken.job?)),
+    })
+}
+
+pub(crate) async fn finish(
+    context: &ServiceContext,
+    mut request: v1::FinishJobsRequest,
+) -> Result<v1::FinishJobsResponse, Refusal> {
+    let caller = Caller {
+        session_id: request.session_id,
+        number: request.number.take(),
+        guard: request.guard.take(),
+    };
+    let finish = Command::Finish(reports(request)?);
+    let (header, reply) = execute(context, caller, finish).await?;
+    let finished = v1::FinishJobsResponse {
+        header,
+        ..v1::FinishJobsResponse::default()
+    };
+    Ok(match reply {
+        Reply::Queue(Said::Finished(claims)) => v1::FinishJobsResponse {
+            stale: claims.into_iter().map(stale).collect(),
+            ..finished
+        },
+        reply => {
+            let Numbers { all, known } = numbers(reply)?;
+            v1::FinishJobsResponse {
+                numbers: all,
+                known,
+                ..finished
+            }
+        }
+    })
+}
+
+async fn execute(
+    context: &ServiceContext,
+    caller: Caller,
+    command: Command,
+) -> Result<(Header, Reply), Refusal> {
+    let Caller {
+        session_id,
+        number,
+        guard,
+    } = caller;
+    let request = match session_id {
+        0 if number.as_ref().is_some_and(|number| number.request != 0) => {
+            return Err(Invalid::Argument("number: only calls of a session have one").into());
+        }
+        0 => Request::default(),
+        _ => {
+            validate::session(session_id)?;
+            validate::number(number)?
+        }
+    };
+    let command = QueueCommand {
+        session_id,
+        request: Some(request),
+        command: Some(command),
+    };
+    let command = Guarded {
+        guard: validate::guard(guard)?,
+        ..command.into()
+    };
+    run(context, command).await
+}
+
+async fn ask(context: &ServiceContext, question: Query) -> Result<(Header, QueryResult), Refusal> {
+    match query(context, primitives::Query::Queue(question)).await? {
+        (header, primitives::QueryResult::Queue(found)) => Ok((header, found)),
+        _ => Err(ANOTHER_KIND),
+    }
+}
+
+/// Queries jobs; also returns whether there are more.
+async fn jobs(
+    context: &ServiceContext,
+    query: Query,
+) -> Result<(Header, Vec<JobInfo>, bool), Refusal> {
+    match ask(context, query).await? {
+        (header, QueryResult::Jobs { jobs, more }) => Ok((header, jobs, more)),
+        _ => Err(ANOTHER_KIND),
+    }
+}
+
+fn numbers(reply: Reply) -> Result<Numbers, Refusal> {
+    match reply {
+        Reply::Queue(Said::Numbers(numbers)) => Ok(numbers),
+        _ => Err(ANOTHER_REQUEST.into()),
+    }
+}

@@ -1,0 +1,101 @@
+//! Takes jobs for calls without a number, which clients cannot repeat. If the client of such a call
+//! goes away, its wait ends. Jobs that were claimed for it are released, which does not count as an
+//! attempt.
+
+use std::{convert::Infallible, sync::Arc, time::Duration};
+
+use conclave_core::replica::Failure;
+use conclave_primitives::{Reply, queue::Reply::Taken};
+use conclave_proto::internal::{
+    JobClaim, QueueFinish, QueueGone, QueueTake, queue_command::Command,
+};
+use tokio::{sync::oneshot, time::sleep};
+
+use super::{Caller, NOBODY, execute};
+use crate::node::{caller, context::ServiceContext, replicated::Header, status::Refusal};
+
+const GONE_AGAIN_AFTER: Duration = Duration::from_secs(1);
+
+type Answer = Result<(Header, Reply), Refusal>;
+
+/// Takes jobs for a call without a number.
+pub(super) async fn take(context: &Arc<ServiceContext>, caller: Caller, take: QueueTake) -> Answer {
+    let tag = context.tag();
+    let (mut answer, answered) = oneshot::channel();
+    let mut waiting = Waiting {
+        context: Arc::clone(context),
+        answered,
+    };
+    let context = Arc::clone(context);
+    let take = Command::Take(QueueTake { tag, ..take });
+    caller::spawn(async move {
+        let taken = tokio::select! {
+            taken = execute(&context, caller, take) => taken,
+            never = end_wait(&context, &mut answer, tag) => match never {},
+        };
+        if let Err(untaken) = answer.send(taken) {
+            release(&context, claims(untaken));
+        }
+    });
+    let answer = (&mut waiting.answered).await;
+    answer.unwrap_or(Err(Failure::OutcomeUnknown.into()))
+}
+
+/// Ends the wait once its client has gone. It keeps trying, since the command can overtake the take.
+async fn end_wait(
+    context: &Arc<ServiceContext>,
+    answer: &mut oneshot::Sender<Answer>,
+    tag: u64,
+) -> Infallible {
+    answer.closed().await;
+    loop {
+        say(context, Command::Gone(QueueGone { tag }));
+        sleep(GONE_AGAIN_AFTER).await;
+    }
+}
+
+/// A client that waits for its answer. Dropping this means that the client has gone.
+struct Waiting {
+    context: Arc<ServiceContext>,
+    answered: oneshot::Receiver<Answer>,
+}
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        self.answered.close();
+        // The answer may have arrived without the client having read it.
+        if let Ok(untaken) = self.answered.try_recv() {
+            release(&self.context, claims(untaken));
+        }
+    }
+}
+
+fn claims(untaken: Answer) -> Vec<JobClaim> {
+    let Ok((_, Reply::Queue(Taken(jobs)))) = untaken else {
+        return Vec::new();
+    };
+    let claims = jobs.iter().map(|taken| JobClaim {
+        number: taken.number,
+        token: taken.token,
+    });
+    claims.collect()
+}
+
+/// Releases jobs that no client has received.
+pub(super) fn release(context: &Arc<ServiceContext>, releases: Vec<JobClaim>) {
+    if !releases.is_empty() {
+        let finish = QueueFinish {
+            releases,
+            ..QueueFinish::default()
+        };
+        say(context, Command::Finish(finish));
+    }
+}
+
+/// Sends a command in the background. If it fails, claims and waits time out on their own.
+fn say(context: &Arc<ServiceContext>, command: Command) {
+    let context = Arc::clone(context);
+    context.on_loan.clone().spawn(caller::as_member(async move {
+        execute(&context, NOBODY, command).await.ok();
+    }));
+}

@@ -1,0 +1,308 @@
+//! Converts jobs and queues between the API and the log.
+
+use std::collections::HashMap;
+
+use conclave_core::limits;
+use conclave_primitives::queue::{JobInfo, QueueInfo, Status, cron_as_written};
+use conclave_proto::{
+    internal::{self, JobHeader, JobSchedule},
+    v1,
+};
+use prost::Message as _;
+
+use super::TOO_MANY;
+use crate::{api::native::validate, node::status::Invalid};
+
+const RATE_PERIOD_MS_MAX: u64 = 366 * 24 * 60 * 60 * 1_000;
+
+pub(super) fn new_jobs(jobs: Vec<v1::NewJob>) -> Result<Vec<internal::NewJob>, Invalid> {
+    if jobs.len() > limits::JOBS_TAKEN_MAX {
+        return Err(TOO_MANY);
+    }
+    let bytes: usize = jobs.iter().map(prost::Message::encoded_len).sum();
+    if bytes > limits::JOBS_PUT_BYTES_MAX {
+        return Err(Invalid::Argument(
+            "jobs: they have more than 1.25 MiB together",
+        ));
+    }
+    jobs.into_iter().map(new_job).collect()
+}
+
+pub(super) fn new_job(job: v1::NewJob) -> Result<internal::NewJob, Invalid> {
+    validate::lock_name(&job.queue)?;
+    let headers = job.headers.iter();
+    let headers_bytes: usize = headers.map(|(name, value)| name.len() + value.len()).sum();
+    let is_long = |label: &str| label.len() > limits::JOB_LABEL_BYTES_MAX;
+    if job.body.len() > limits::JOB_BYTES_MAX {
+        return Err(Invalid::Argument("body: it is longer than 1 MiB"));
+    }
+    if headers_bytes > limits::JOB_HEADERS_BYTES_MAX {
+        return Err(Invalid::Argument("headers: they are longer than 16 KiB"));
+    }
+    if job.delay_ms != 0 && job.due_ms != 0 {
+        let both = "delay_ms, due_ms: there may be one of them";
+        return Err(Invalid::Argument(both));
+    }
+    if is_long(&job.group) || is_long(&job.key) {
+        let long = "group, key: they may have 1,024 bytes each";
+        return Err(Invalid::Argument(long));
+    }
+    let headers = job.headers.into_iter();
+    let mut headers: Vec<_> = headers
+        .map(|(name, value)| JobHeader { name, value })
+        .collect();
+    headers.sort_by(|one, other| one.name.cmp(&other.name));
+    Ok(internal::NewJob {
+        queue: job.queue,
+        body: job.body,
+        headers,
+        priority: job.priority,
+        delay_ms: job.delay_ms,
+        group: job.group,
+        key: job.key,
+        key_kept_ms: job.key_kept_ms,
+        due_ms: job.due_ms,
+        attempt_timeout_ms: job.attempt_timeout_ms,
+        result_kept_ms: job.result_kept_ms,
+    })
+}
+
+/// What a worker reports. Errors and results never fail it: they are truncated or dropped.
+pub(super) fn reports(request: v1::FinishJobsRequest) -> Result<internal::QueueFinish, Invalid> {
+    let v1::FinishJobsRequest {
+        acks,
+        nacks,
+        extensions,
+        jobs,
+        releases,
+        results,
+        snoozes,
+        ..
+    } = request;
+    let ends = acks.len() + nacks.len() + releases.len() + results.len() + snoozes.len();
+    if ends + extensions.len() > limits::JOBS_TAKEN_MAX {
+        return Err(TOO_MANY);
+    }
+    if extensions.iter().any(|it| it.timeout_ms == 0) {
+        return Err(Invalid::Argument("timeout_ms: an extension needs one"));
+    }
+    let extension = |it: v1::JobExtension| internal::JobExtension {
+        claim: it.claim.map(claim),
+        timeout_ms: it.timeout_ms,
+    };
+    let snooze = |it: v1::JobSnooze| internal::JobSnooze {
+        claim: it.claim.map(claim),
+        delay_ms: it.delay_ms,
+    };
+    let mut finish = internal::QueueFinish {
+        acks: acks.into_iter().map(claim).collect(),
+        nacks: nacks.into_iter().map(nack).collect(),
+        extensions: extensions.into_iter().map(extension).collect(),
+        releases: releases.into_iter().map(claim).collect(),
+        snoozes: snoozes.into_iter().map(snooze).collect(),
+        jobs: new_jobs(jobs)?,
+        results: Vec::new(),
+    };
+    if !results.is_empty() {
+        let mut room = limits::JOBS_PUT_BYTES_MAX.saturating_sub(finish.encoded_len());
+        finish.results = results
+            .into_iter()
+            .map(|it| result(it, &mut room))
+            .collect();
+    }
+    Ok(finish)
+}
+
+fn nack(mut nack: v1::JobNack) -> internal::JobNack {
+    nack.error
+        .truncate(nack.error.floor_char_boundary(limits::JOB_LABEL_BYTES_MAX));
+    internal::JobNack {
+        claim: nack.claim.map(claim),
+        error: nack.error,
+        delay_ms: nack.delay_ms,
+        dead: nack.dead,
+    }
+}
+
+/// `room` is what the command has left for results.
+fn result(mut ack: v1::JobResult, room: &mut usize) -> internal::JobResult {
+    let dropped = ack.dropped || ack.result.len() > limits::JOB_RESULT_BYTES_MAX.min(*room);
+    if dropped {
+        ack.result.clear();
+    }
+    *room -= ack.result.len();
+    internal::JobResult {
+        claim: ack.claim.map(claim),
+        result: ack.result,
+        dropped,
+    }
+}
+
+fn claim(claim: v1::JobClaim) -> internal::JobClaim {
+    internal::JobClaim {
+        number: claim.number,
+        token: claim.token,
+    }
+}
+
+pub(super) fn stale(claim: internal::JobClaim) -> v1::JobClaim {
+    v1::JobClaim {
+        number: claim.number,
+        token: claim.token,
+    }
+}
+
+pub(super) fn as_job(job: internal::Job) -> v1::Job {
+    v1::Job {
+        queue: job.queue,
+        body: job.body,
+        headers: headers(job.headers),
+        priority: job.priority,
+        group: job.group,
+        key: job.key,
+        attempt_timeout_ms: job.attempt_timeout_ms,
+        result_kept_ms: job.result_kept_ms,
+        scheduled_ms: job.scheduled_ms,
+    }
+}
+
+fn headers(headers: Vec<JobHeader>) -> HashMap<String, String> {
+    let headers = headers.into_iter();
+    headers.map(|it| (it.name, it.value)).collect()
+}
+
+pub(super) fn settings(settings: v1::QueueSettings) -> internal::Queue {
+    internal::Queue {
+        attempts_max: settings.attempts_max,
+        backoff_ms: settings.backoff_ms,
+        jobs_max: settings.jobs_max,
+        paused: settings.paused,
+        bytes_max: settings.bytes_max,
+        waiting_ms_max: settings.waiting_ms_max,
+        dead_ms_max: settings.dead_ms_max,
+        policy: None,
+    }
+}
+
+pub(super) fn policy(policy: v1::QueuePolicy) -> Result<internal::QueuePolicy, Invalid> {
+    if policy.jitter_percent() > 100 {
+        return Err(Invalid::Argument("jitter_percent: it may be 100 at most"));
+    }
+    if policy.rate_period_ms() > RATE_PERIOD_MS_MAX {
+        return Err(Invalid::Argument(
+            "rate_period_ms: it may be a year at most",
+        ));
+    }
+    Ok(internal::QueuePolicy {
+        backoff_ms_max: policy.backoff_ms_max,
+        jitter_percent: policy.jitter_percent,
+        attempt_timeout_ms: policy.attempt_timeout_ms,
+        result_kept_ms: policy.result_kept_ms,
+        concurrency_max: policy.concurrency_max,
+        rate_max: policy.rate_max,
+        rate_period_ms: policy.rate_period_ms,
+        burst_max: policy.burst_max,
+    })
+}
+
+pub(super) fn queue_info(queue: QueueInfo) -> v1::QueueInfo {
+    let (counts, settings, totals) = (queue.counts, queue.settings, queue.totals);
+    v1::QueueInfo {
+        name: queue.name,
+        ready: counts.ready as u64,
+        blocked: counts.blocked as u64,
+        delayed: counts.delayed as u64,
+        retrying: counts.retrying as u64,
+        claimed: counts.claimed as u64,
+        dead: counts.dead as u64,
+        done: counts.done as u64,
+        waiting: queue.waits as u64,
+        bytes: queue.bytes,
+        oldest_ready_ms: queue.oldest_ready_ms,
+        settings: Some(v1::QueueSettings {
+            attempts_max: settings.attempts_max,
+            backoff_ms: settings.backoff_ms,
+            jobs_max: settings.jobs_max,
+            paused: settings.paused,
+            bytes_max: settings.bytes_max,
+            waiting_ms_max: settings.waiting_ms_max,
+            dead_ms_max: settings.dead_ms_max,
+        }),
+        policy: settings.policy.map(|policy| v1::QueuePolicy {
+            backoff_ms_max: policy.backoff_ms_max,
+            jitter_percent: policy.jitter_percent,
+            attempt_timeout_ms: policy.attempt_timeout_ms,
+            result_kept_ms: policy.result_kept_ms,
+            concurrency_max: policy.concurrency_max,
+            rate_max: policy.rate_max,
+            rate_period_ms: policy.rate_period_ms,
+            burst_max: policy.burst_max,
+        }),
+        totals: Some(v1::QueueTotals {
+            put: totals.put,
+            done: totals.done,
+            failed: totals.failed,
+            dead: totals.dead,
+            cancelled: totals.cancelled,
+        }),
+        at_concurrency_limit: queue.at_concurrency_limit,
+        at_rate_limit: queue.at_rate_limit,
+    }
+}
+
+pub(super) fn job_info(info: JobInfo) -> v1::JobInfo {
+    let finished = info.finished.unwrap_or_default();
+    let status = match info.status {
+        _ if finished.cancelled => v1::job_info::Status::Unknown,
+        Status::Ready if info.is_blocked => v1::job_info::Status::Blocked,
+        Status::Ready => v1::job_info::Status::Ready,
+        Status::Delayed(_) | Status::Due(_) => v1::job_info::Status::Delayed,
+        Status::Retrying(_) => v1::job_info::Status::Retrying,
+        Status::Claimed(_) => v1::job_info::Status::Claimed,
+        Status::Dead(_) => v1::job_info::Status::Dead,
+        Status::Done(_) => v1::job_info::Status::Done,
+    };
+    v1::JobInfo {
+        number: info.number,
+        status: status.into(),
+        attempts: info.attempts,
+        error: info.error,
+        job: Some(as_job(info.job)),
+        age_ms: info.age_ms,
+        left_ms: info.left_ms,
+        session_id: info.session.map_or(0, |session| session.0),
+        body_bytes: info.body_bytes as u64,
+        cancelled: finished.cancelled,
+        result: finished.result,
+        result_dropped: finished.result_dropped,
+    }
+}
+
+pub(super) fn schedule_info((name, schedule): (String, JobSchedule)) -> v1::ScheduleInfo {
+    let cron = cron_as_written(&schedule).to_owned();
+    let job = schedule.job.unwrap_or_default();
+    v1::ScheduleInfo {
+        next_ms: schedule.dates.first().copied(),
+        overflows: schedule.overflows,
+        schedule: Some(v1::ScheduleJobRequest {
+            name,
+            job: Some(v1::NewJob {
+                queue: job.queue,
+                body: job.body,
+                headers: headers(job.headers),
+                priority: job.priority,
+                delay_ms: job.delay_ms,
+                group: job.group,
+                key: job.key,
+                key_kept_ms: job.key_kept_ms,
+                due_ms: 0,
+                attempt_timeout_ms: job.attempt_timeout_ms,
+                result_kept_ms: job.result_kept_ms,
+            }),
+            cron,
+            zone: schedule.zone,
+            every_ms: schedule.every_ms,
+            run_missed: !schedule.skips_missed,
+        }),
+    }
+}

@@ -1,0 +1,44 @@
+//! Chooses the queues that metrics show.
+
+use std::cmp::Reverse;
+
+use conclave_core::replica::{AnswerBody, Query as Asked};
+use conclave_primitives::{
+    self as primitives,
+    queue::{Query, QueryResult, QueueInfo},
+};
+
+use crate::node::context::ServiceContext;
+
+/// A limit for metrics: each queue has about fifteen series.
+const QUEUES_MAX: usize = 50;
+/// With more pages of queues than this, only the first ones by name are considered.
+const PAGES_MAX: usize = 20;
+
+/// The queues with the most jobs, and then those that have had the most, according to this member.
+pub(crate) async fn largest(context: &ServiceContext) -> Vec<QueueInfo> {
+    let mut largest: Vec<QueueInfo> = Vec::new();
+    let mut after = String::new();
+    for _ in 0..PAGES_MAX {
+        let query = primitives::Query::Queue(Query::Queues { after, limit: 0 });
+        let Ok(answer) = context.read_local(Asked::Machine(query)).await else {
+            break;
+        };
+        let AnswerBody::Query(primitives::QueryResult::Queue(QueryResult::Queues {
+            queues,
+            next,
+            ..
+        })) = answer.body
+        else {
+            break;
+        };
+        largest.extend(queues);
+        largest.sort_by_key(|queue| Reverse((queue.counts.sum(), queue.totals.put)));
+        largest.truncate(QUEUES_MAX);
+        let Some(next) = next else {
+            break;
+        };
+        after = next;
+    }
+    largest
+}

@@ -1,0 +1,252 @@
+//! The calls of operators.
+
+use conclave_core::limits;
+use conclave_primitives::{
+    Reply,
+    queue::{Query, QueryResult, Reply as Said, Which},
+};
+use conclave_proto::{
+    internal::{
+        Queue, QueueConfigure, QueueDelete, QueuePurge, QueueRedrive, QueueReschedule,
+        queue_command::Command,
+    },
+    v1,
+};
+
+use super::{
+    ANOTHER_KIND, NOBODY, TOO_MANY, ask,
+    convert::{job_info, policy, queue_info, settings},
+    execute, jobs, numbers,
+};
+use crate::{
+    api::native::validate,
+    node::{
+        context::ServiceContext,
+        replicated::{Header, filled_page},
+        status::{Invalid, Refusal},
+    },
+};
+
+/// Any job fits into this. With a smaller limit, a large job might wait for ever.
+const QUEUE_BYTES_MIN: u64 = 2 << 20;
+
+pub(crate) async fn configure(
+    context: &ServiceContext,
+    request: v1::ConfigureQueueRequest,
+) -> Result<v1::ConfigureQueueResponse, Refusal> {
+    let request = v1::SetQueuePolicyRequest {
+        queue: request.queue,
+        policy: None,
+        settings: request.settings,
+    };
+    set_policy(context, request).await
+}
+
+pub(crate) async fn set_policy(
+    context: &ServiceContext,
+    request: v1::SetQueuePolicyRequest,
+) -> Result<v1::ConfigureQueueResponse, Refusal> {
+    validate::lock_name(&request.queue)?;
+    let bytes_max = request.settings.and_then(|settings| settings.bytes_max);
+    if matches!(bytes_max, Some(1..QUEUE_BYTES_MIN)) {
+        return Err(Invalid::Argument("bytes_max: it must be at least 2,097,152, or 0").into());
+    }
+    let configure = Command::Configure(QueueConfigure {
+        queue: request.queue,
+        settings: Some(Queue {
+            policy: request.policy.map(policy).transpose()?,
+            ..settings(request.settings.unwrap_or_default())
+        }),
+    });
+    let (header, _) = execute(context, NOBODY, configure).await?;
+    Ok(v1::ConfigureQueueResponse { header })
+}
+
+pub(crate) async fn reschedule(
+    context: &ServiceContext,
+    request: v1::RescheduleJobsRequest,
+) -> Result<v1::RescheduleJobsResponse, Refusal> {
+    let reschedule = Command::Reschedule(QueueReschedule {
+        numbers: few(request.numbers)?,
+        delay_ms: request.delay_ms,
+        due_ms: request.due_ms,
+        claimed: request.claimed,
+    });
+    let (header, reply) = execute(context, NOBODY, reschedule).await?;
+    let numbers = numbers(reply)?.all;
+    Ok(v1::RescheduleJobsResponse { header, numbers })
+}
+
+pub(crate) async fn delete(
+    context: &ServiceContext,
+    request: v1::DeleteJobsRequest,
+) -> Result<v1::DeleteJobsResponse, Refusal> {
+    delete_jobs(context, request.numbers, false).await
+}
+
+pub(crate) async fn cancel(
+    context: &ServiceContext,
+    request: v1::DeleteJobsRequest,
+) -> Result<v1::DeleteJobsResponse, Refusal> {
+    delete_jobs(context, request.numbers, true).await
+}
+
+async fn delete_jobs(
+    context: &ServiceContext,
+    numbers: Vec<u64>,
+    claimed: bool,
+) -> Result<v1::DeleteJobsResponse, Refusal> {
+    let numbers = few(numbers)?;
+    let delete = Command::Delete(QueueDelete { numbers, claimed });
+    let (header, reply) = execute(context, NOBODY, delete).await?;
+    let numbers = self::numbers(reply)?.all;
+    Ok(v1::DeleteJobsResponse { header, numbers })
+}
+
+pub(crate) async fn redrive(
+    context: &ServiceContext,
+    request: v1::RedriveQueueRequest,
+) -> Result<v1::RedriveQueueResponse, Refusal> {
+    validate::lock_name(&request.queue)?;
+    let redrive = Command::Redrive(QueueRedrive {
+        queue: request.queue,
+        after: request.after,
+        up_to: request.up_to,
+    });
+    let (header, step) = step(context, redrive).await?;
+    Ok(v1::RedriveQueueResponse {
+        header,
+        redriven: step.changed,
+        after: step.after,
+        up_to: step.up_to,
+    })
+}
+
+pub(crate) async fn purge(
+    context: &ServiceContext,
+    request: v1::PurgeQueueRequest,
+) -> Result<v1::PurgeQueueResponse, Refusal> {
+    validate::lock_name(&request.queue)?;
+    if request.dead_only && request.with_settings {
+        let both = "dead_only, with_settings: there may be one of them";
+        return Err(Invalid::Argument(both).into());
+    }
+    let purge = Command::Purge(QueuePurge {
+        queue: request.queue,
+        after: request.after,
+        up_to: request.up_to,
+        dead_only: request.dead_only,
+        with_settings: request.with_settings,
+    });
+    let (header, step) = step(context, purge).await?;
+    Ok(v1::PurgeQueueResponse {
+        header,
+        deleted: step.changed,
+        after: step.after,
+        up_to: step.up_to,
+    })
+}
+
+/// The result of one step through the jobs of a queue.
+struct Step {
+    changed: u64,
+    after: u64,
+    up_to: u64,
+}
+
+async fn step(context: &ServiceContext, command: Command) -> Result<(Header, Step), Refusal> {
+    match execute(context, NOBODY, command).await? {
+        (
+            header,
+            Reply::Queue(Said::Stepped {
+                changed,
+                after,
+                up_to,
+            }),
+        ) => {
+            let changed = changed as u64;
+            Ok((
+                header,
+                Step {
+                    changed,
+                    after,
+                    up_to,
+                },
+            ))
+        }
+        _ => Err(ANOTHER_KIND),
+    }
+}
+
+pub(crate) async fn list(
+    context: &ServiceContext,
+    request: v1::ListQueuesRequest,
+) -> Result<v1::ListQueuesResponse, Refusal> {
+    let v1::ListQueuesRequest {
+        after,
+        limit,
+        queue,
+        with_idle,
+    } = request;
+    match queue.is_empty() {
+        true => drop(validate::listed(String::new(), &after)?),
+        false => validate::lock_name(&queue)?,
+    }
+    let limit = limit as usize;
+    let read = async |after| {
+        let query = match queue.is_empty() {
+            true => Query::Queues { after, limit },
+            false => Query::Queue(queue.clone()),
+        };
+        match ask(context, query).await? {
+            (header, QueryResult::Queues { queues, next, .. }) => {
+                let shown = queues.into_iter().filter(|it| with_idle || !it.is_idle);
+                Ok((header, shown.map(queue_info).collect(), next))
+            }
+            _ => Err(ANOTHER_KIND),
+        }
+    };
+    let (header, queues, more) = filled_page(after, read).await?;
+    Ok(v1::ListQueuesResponse {
+        header,
+        queues,
+        more,
+    })
+}
+
+pub(crate) async fn show(
+    context: &ServiceContext,
+    request: v1::ShowJobsRequest,
+) -> Result<v1::ShowJobsResponse, Refusal> {
+    let which = v1::show_jobs_request::Which::try_from(request.which);
+    let which = match which.map_err(|_| Invalid::Argument("which: there is no such kind"))? {
+        v1::show_jobs_request::Which::Next if request.with_retrying => Which::NextAndRetrying,
+        v1::show_jobs_request::Which::Next => Which::Next,
+        v1::show_jobs_request::Which::All => Which::All(request.after),
+        v1::show_jobs_request::Which::Dead => Which::Dead(request.after),
+    };
+    let query = if request.number == 0 {
+        validate::lock_name(&request.queue)?;
+        Query::Jobs {
+            queue: request.queue,
+            which,
+            limit: request.limit as usize,
+            body_bytes_max: request.body_bytes_max as usize,
+        }
+    } else {
+        Query::Numbers(vec![request.number])
+    };
+    let (header, jobs, more) = jobs(context, query).await?;
+    Ok(v1::ShowJobsResponse {
+        header,
+        jobs: jobs.into_iter().map(job_info).collect(),
+        more,
+    })
+}
+
+fn few(numbers: Vec<u64>) -> Result<Vec<u64>, Invalid> {
+    match numbers.len() {
+        0..=limits::JOBS_TAKEN_MAX => Ok(numbers),
+        _ => Err(TOO_MANY),
+    }
+}

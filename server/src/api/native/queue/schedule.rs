@@ -1,0 +1,124 @@
+//! The calls for schedules.
+
+use conclave_core::limits;
+use conclave_primitives::queue::{Query, QueryResult, has_same_rule, upcoming};
+use conclave_proto::{
+    internal::{JobSchedule, QueueSchedule, queue_command::Command},
+    v1,
+};
+use jiff::Timestamp;
+
+use super::{
+    ANOTHER_KIND, NOBODY, ask,
+    convert::{new_job, schedule_info},
+    execute,
+};
+use crate::{
+    api::native::validate,
+    node::{
+        caller,
+        context::ServiceContext,
+        replicated::filled_page,
+        schedules::{calendar, checked},
+        status::{Invalid, Refusal},
+    },
+};
+
+/// How many dates the response to a declaration has.
+const DATES_SHOWN: usize = 3;
+
+pub(crate) async fn schedule(
+    context: &ServiceContext,
+    request: v1::ScheduleJobRequest,
+) -> Result<v1::ScheduleJobResponse, Refusal> {
+    let name = request.name;
+    validate::lock_name(&name)?;
+    let job = request.job.ok_or(Invalid::Argument("job: there is none"))?;
+    if job.due_ms != 0 {
+        return Err(Invalid::Argument("due_ms: the schedule says when").into());
+    }
+    if request.cron.len().max(request.zone.len()) > limits::JOB_LABEL_BYTES_MAX {
+        return Err(Invalid::Argument("cron, zone: they may have 1,024 bytes each").into());
+    }
+    let declared = JobSchedule {
+        job: Some(new_job(job)?),
+        cron: request.cron,
+        zone: request.zone,
+        every_ms: request.every_ms,
+        skips_missed: !request.run_missed,
+        ..JobSchedule::default()
+    };
+    let now_ms = Timestamp::now().as_millisecond().unsigned_abs();
+    let schedule = match checked(declared.clone(), now_ms) {
+        Ok(schedule) => schedule,
+        // A program that declares its schedule at each start must go on working after the last
+        // date, and with a line that an earlier release accepted.
+        Err(refusal) => match stored(context, &name).await {
+            Some(stored) if has_same_rule(&stored, &declared) => declared,
+            _ => return Err(refusal),
+        },
+    };
+    let command = Command::Schedule(QueueSchedule {
+        name: name.clone(),
+        schedule: Some(schedule),
+    });
+    let (header, _) = execute(context, NOBODY, command).await?;
+    let next_ms = stored(context, &name).await.and_then(|stored| {
+        Some(upcoming(
+            &stored,
+            &*calendar(&stored).ok()?,
+            now_ms,
+            DATES_SHOWN,
+        ))
+    });
+    let next_ms = next_ms.unwrap_or_default();
+    Ok(v1::ScheduleJobResponse { header, next_ms })
+}
+
+/// The schedule as this member has applied it. A caller may write it without being allowed to read.
+async fn stored(context: &ServiceContext, name: &str) -> Option<JobSchedule> {
+    let query = Query::Schedule(name.to_owned());
+    let mut page = caller::as_member(crate::node::schedules::read(context, query)).await?;
+    page.schedules.pop().map(|(_, schedule)| schedule)
+}
+
+pub(crate) async fn unschedule(
+    context: &ServiceContext,
+    request: v1::UnscheduleJobRequest,
+) -> Result<v1::UnscheduleJobResponse, Refusal> {
+    validate::lock_name(&request.name)?;
+    let unschedule = Command::Schedule(QueueSchedule {
+        name: request.name,
+        schedule: None,
+    });
+    let (header, _) = execute(context, NOBODY, unschedule).await?;
+    Ok(v1::UnscheduleJobResponse { header })
+}
+
+pub(crate) async fn list_schedules(
+    context: &ServiceContext,
+    request: v1::ListSchedulesRequest,
+) -> Result<v1::ListSchedulesResponse, Refusal> {
+    let v1::ListSchedulesRequest { after, limit } = request;
+    validate::listed(String::new(), &after)?;
+    let limit = limit as usize;
+    let read = async |after| match ask(context, Query::Schedules { after, limit }).await? {
+        (
+            header,
+            QueryResult::Schedules {
+                schedules, next, ..
+            },
+        ) => Ok((
+            header,
+            schedules.into_iter().map(schedule_info).collect(),
+            next,
+        )),
+        _ => Err(ANOTHER_KIND),
+    };
+    let (header, schedules, more) = filled_page(after, read).await?;
+    Ok(v1::ListSchedulesResponse {
+        header,
+        schedules,
+        more,
+    })
+}

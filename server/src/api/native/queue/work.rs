@@ -1,0 +1,315 @@
+//! The stream of a worker: it is sent jobs as they become ready, and reports what it has done.
+//!
+//! Nothing of a stream is replicated. The worker's claims have a timeout, which the server extends
+//! whenever the worker sends something. If the worker or this server dies or hangs, the claims time
+//! out and other workers get the jobs.
+
+use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
+
+use conclave_core::{limits, replica::Failure};
+use conclave_proto::{
+    internal,
+    v1::{self, JobClaim, work_request::Request, work_response::Response},
+};
+use futures_util::{
+    FutureExt as _, StreamExt as _,
+    future::BoxFuture,
+    stream::{FuturesOrdered, FuturesUnordered},
+};
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep_until},
+};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Status, Streaming};
+use tonic_types::StatusExt as _;
+
+use super::{UNNUMBERED_WAIT_MS_MAX, abandoned, finish, take};
+use crate::{
+    api::native::validate,
+    node::{
+        caller,
+        context::ServiceContext,
+        status::{Invalid, Refusal},
+    },
+};
+
+/// How long a worker may be silent, unless it chooses another time.
+const TIMEOUT_MS: u64 = 30_000;
+/// Shorter claims would time out between two requests of an idle worker.
+const TIMEOUT_MS_MIN: u64 = 1_000;
+/// How often claims are extended within their timeout, if the worker sends something.
+const EXTENSIONS: u32 = 4;
+const STARTED: &str = "start: only the first request has it";
+const SILENT: &str = "the worker has said nothing for as long as `timeout_ms`; \
+     an empty request every third of that is enough";
+/// Requests of one worker that may be in progress; further ones are not read yet.
+const FINISHING_MAX: usize = 64;
+
+pub(super) type Responses = ReceiverStream<Result<v1::WorkResponse, Status>>;
+
+struct Worker {
+    context: Arc<ServiceContext>,
+    start: v1::WorkStart,
+    responses: mpsc::Sender<Result<v1::WorkResponse, Status>>,
+    claims: BTreeMap<u64, Claimed>,
+    /// Claims of jobs that the worker cannot have received yet.
+    unsent: Vec<internal::JobClaim>,
+    /// Whether the claims should be extended now. The answer also tells which of them have ended.
+    is_due: bool,
+}
+
+struct Claimed {
+    token: u64,
+    /// Whether a request of the worker that ends this claim is in progress.
+    ends: bool,
+}
+
+/// The result of a request that the stream makes on its own.
+enum Done {
+    Taken(Result<v1::TakeJobsResponse, Refusal>),
+    Extended(Result<v1::FinishJobsResponse, Refusal>),
+}
+
+/// Opens a stream. Its first request says what the worker wants.
+pub(super) async fn open(
+    context: Arc<ServiceContext>,
+    mut requests: Streaming<v1::WorkRequest>,
+) -> Result<Responses, Refusal> {
+    let Some(Ok(v1::WorkRequest {
+        request: Some(Request::Start(mut start)),
+    })) = requests.next().await
+    else {
+        return Err(Invalid::Argument("start: the first request has to have it").into());
+    };
+    validate::lock_name(&start.queue)?;
+    start.credit = start.credit.max(1);
+    if start.claims.len().max(start.credit as usize) > limits::JOBS_TAKEN_MAX {
+        return Err(Invalid::Argument("credit: a worker has 1,000 jobs at most").into());
+    }
+    start.timeout_ms = match start.timeout_ms {
+        0 => TIMEOUT_MS,
+        TIMEOUT_MS_MIN.. => start.timeout_ms,
+        _ => return Err(Invalid::Argument("timeout_ms: it must be at least 1,000").into()),
+    };
+    let known = start.claims.iter().map(|JobClaim { number, token }| {
+        let (token, ends) = (*token, false);
+        (*number, Claimed { token, ends })
+    });
+    let claims: BTreeMap<_, _> = known.collect();
+    let (responses, stream) = mpsc::channel(1);
+    let worker = Worker {
+        context,
+        start,
+        responses,
+        is_due: !claims.is_empty(),
+        claims,
+        unsent: Vec::new(),
+    };
+    caller::spawn(worker.run(requests));
+    Ok(ReceiverStream::new(stream))
+}
+
+impl Worker {
+    async fn run(mut self, requests: Streaming<v1::WorkRequest>) {
+        let (context, responses) = (Arc::clone(&self.context), self.responses.clone());
+        let work = async { caller::while_logged_in(&context, pin!(self.work(requests))).await };
+        let ended = tokio::select! {
+            ended = work => ended.unwrap_or_else(|why| Err(context.status_of(why))),
+            () = context.hub.closed() => Err(context.status_of(Failure::ShuttingDown.into())),
+            () = responses.closed() => Ok(()),
+        };
+        abandoned::release(&context, std::mem::take(&mut self.unsent));
+        if let Err(status) = ended {
+            responses.send(Err(status)).await.ok();
+        }
+    }
+
+    /// Runs until the worker has closed its half and has got the answers to all its requests.
+    async fn work(&mut self, mut requests: Streaming<v1::WorkRequest>) -> Result<(), Status> {
+        let mut own = FuturesUnordered::new();
+        let mut finishing = FuturesOrdered::new();
+        let patience = Duration::from_millis(self.start.timeout_ms);
+        let (mut is_taking, mut is_extending) = (false, false);
+        // The time of the worker's last request, and of the request for which the claims were last
+        // extended.
+        let mut heard = Instant::now();
+        let mut extended = heard;
+        loop {
+            if self.is_due && !is_extending && !self.claims.is_empty() {
+                (self.is_due, is_extending, extended) = (false, true, heard);
+                own.push(self.extend());
+            }
+            let free = (self.start.credit as usize).saturating_sub(self.claims.len());
+            if !is_taking && free > 0 {
+                is_taking = true;
+                own.push(self.take(free));
+            }
+            tokio::select! {
+                request = requests.next(), if finishing.len() < FINISHING_MAX => {
+                    heard = Instant::now();
+                    self.is_due |= heard >= extended + patience / EXTENSIONS;
+                    match request {
+                        Some(Ok(v1::WorkRequest { request: Some(Request::Finish(finish)) })) => {
+                            self.note(&finish, true);
+                            finishing.push_back(finished(Arc::clone(&self.context), finish));
+                        }
+                        Some(Ok(v1::WorkRequest { request: None })) => {}
+                        Some(Ok(_)) => return Err(Status::invalid_argument(STARTED)),
+                        Some(Err(_)) | None => break,
+                    }
+                }
+                Some(finished) = finishing.next() => self.tell(finished).await?,
+                Some(done) = own.next() => match done {
+                    Done::Taken(taken) => {
+                        is_taking = false;
+                        self.give(taken.map_err(|why| self.context.status_of(why))?).await;
+                    }
+                    Done::Extended(extended) => {
+                        is_extending = false;
+                        self.lose(extended.map_err(|why| self.context.status_of(why))?).await;
+                    }
+                },
+                () = sleep_until(heard + patience), if finishing.is_empty() => {
+                    return Err(Status::deadline_exceeded(SILENT));
+                }
+            }
+        }
+        drop(own);
+        while let Some(finished) = finishing.next().await {
+            self.tell(finished).await?;
+        }
+        Ok(())
+    }
+
+    fn take(&self, max: usize) -> BoxFuture<'static, Done> {
+        let request = v1::TakeJobsRequest {
+            queue: self.start.queue.clone(),
+            max: u32::try_from(max).unwrap_or(u32::MAX),
+            wait_ms: Some(UNNUMBERED_WAIT_MS_MAX),
+            timeout_ms: self.start.timeout_ms,
+            ..v1::TakeJobsRequest::default()
+        };
+        let context = Arc::clone(&self.context);
+        async move { Done::Taken(take(&context, request).await) }.boxed()
+    }
+
+    /// Extends all claims that no request of the worker is about to end.
+    fn extend(&self) -> BoxFuture<'static, Done> {
+        let timeout_ms = self.start.timeout_ms;
+        let claims = self.claims.iter().filter(|(_, claimed)| !claimed.ends);
+        let extensions = claims.map(|(number, claimed)| v1::JobExtension {
+            claim: Some(JobClaim {
+                number: *number,
+                token: claimed.token,
+            }),
+            timeout_ms,
+        });
+        let request = v1::FinishJobsRequest {
+            extensions: extensions.collect(),
+            ..v1::FinishJobsRequest::default()
+        };
+        let context = Arc::clone(&self.context);
+        async move { Done::Extended(finish(&context, request).await) }.boxed()
+    }
+
+    /// Sends jobs to the worker. If it is gone, they stay in `unsent` and will be released.
+    async fn give(&mut self, taken: v1::TakeJobsResponse) {
+        if taken.jobs.is_empty() {
+            return;
+        }
+        for v1::TakenJob { number, token, .. } in &taken.jobs {
+            let (number, token, ends) = (*number, *token, false);
+            self.claims.insert(number, Claimed { token, ends });
+            self.unsent.push(internal::JobClaim { number, token });
+        }
+        if self.respond(Response::Jobs(taken)).await {
+            self.unsent.clear();
+        }
+    }
+
+    /// Tells the worker which claims have ended, except for those that it has ended itself.
+    async fn lose(&mut self, extended: v1::FinishJobsResponse) {
+        let mut lost = extended.stale;
+        lost.retain(|claim| {
+            self.claims
+                .get(&claim.number)
+                .is_some_and(|known| known.token == claim.token && !known.ends)
+        });
+        for claim in &lost {
+            self.claims.remove(&claim.number);
+        }
+        if !lost.is_empty() {
+            self.respond(Response::Lost(v1::LostClaims { claims: lost }))
+                .await;
+        }
+    }
+
+    /// Sends the worker the answer to one of its requests.
+    async fn tell(&mut self, finished: Finished) -> Result<(), Status> {
+        let (said, outcome) = finished;
+        let response = match outcome {
+            Ok(finished) => {
+                for claim in ended(&said) {
+                    self.claims.remove(&claim.number);
+                }
+                Response::Finished(finished)
+            }
+            Err(refusal) => {
+                let status = self.context.status_of(refusal);
+                if matches!(
+                    status.code(),
+                    Code::Unavailable | Code::Unknown | Code::Internal
+                ) {
+                    return Err(status);
+                }
+                self.note(&said, false);
+                self.is_due = true;
+                let info = status.get_details_error_info();
+                Response::Refused(v1::WorkRefusal {
+                    reason: info.map(|info| info.reason).unwrap_or_default(),
+                    message: status.message().to_owned(),
+                })
+            }
+        };
+        self.respond(response).await;
+        Ok(())
+    }
+
+    /// Notes that a request in progress ends these claims, or that it was refused.
+    fn note(&mut self, said: &v1::FinishJobsRequest, ends: bool) {
+        for claim in ended(said) {
+            if let Some(claimed) = self.claims.get_mut(&claim.number) {
+                claimed.ends = ends;
+            }
+        }
+    }
+
+    /// Sends a response; returns whether the stream was still open.
+    async fn respond(&self, response: Response) -> bool {
+        let response = v1::WorkResponse {
+            response: Some(response),
+        };
+        self.responses.send(Ok(response)).await.is_ok()
+    }
+}
+
+/// A request of the worker, and its outcome.
+type Finished = (
+    v1::FinishJobsRequest,
+    Result<v1::FinishJobsResponse, Refusal>,
+);
+
+async fn finished(context: Arc<ServiceContext>, said: v1::FinishJobsRequest) -> Finished {
+    let outcome = finish(&context, said.clone()).await;
+    (said, outcome)
+}
+
+/// The claims that this request ends.
+fn ended(said: &v1::FinishJobsRequest) -> impl Iterator<Item = &JobClaim> {
+    let nacked = said.nacks.iter().filter_map(|nack| nack.claim.as_ref());
+    let results = said.results.iter().filter_map(|it| it.claim.as_ref());
+    let snoozed = said.snoozes.iter().filter_map(|it| it.claim.as_ref());
+    let others = nacked.chain(results).chain(snoozed);
+    said.acks.iter().chain(&said.releases).chain(others)
+}

@@ -1,0 +1,216 @@
+//! `conclave.v1.Session`.
+
+use std::sync::Arc;
+
+use conclave_core::{
+    ids::{Attachment, SessionId},
+    limits,
+    replica::{AnswerBody, Query},
+};
+use conclave_primitives::{self as primitives, contention::QueryResult};
+use conclave_proto::{
+    internal::{AttachSession, CloseSession, OpenSession, WithdrawRequest, command::Body},
+    v1::{self, session_server::Session},
+};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::{
+    api::native::{convert, dispatch::service, events, validate},
+    methods::Method,
+    metrics::Counted,
+    node::{
+        context::ServiceContext,
+        replicated::filled_page,
+        status::{Invalid, Refusal},
+    },
+};
+
+const ANOTHER_KIND: Refusal = Refusal::Internal("session");
+
+service! {
+    /// See the module.
+    SessionService: Session {
+        open(OpenSessionRequest) -> OpenSessionResponse: SessionOpen,
+        renew(RenewSessionRequest) -> RenewSessionResponse: SessionRenew,
+        attach(AttachSessionRequest) -> AttachSessionResponse: SessionAttach,
+        close(CloseSessionRequest) -> CloseSessionResponse: SessionClose,
+        withdraw(WithdrawRequest) -> WithdrawResponse: SessionWithdraw,
+        list(ListSessionsRequest) -> ListSessionsResponse: SessionList,
+    }
+
+    type WatchStream = Counted<ReceiverStream<Result<v1::SessionEvent, Status>>>;
+
+    async fn watch(
+        &self,
+        request: Request<Streaming<v1::WatchSessionsRequest>>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        let follow = async {
+            let events = events::follow(Arc::clone(&self.0), request.into_inner());
+            Ok(ReceiverStream::new(events))
+        };
+        self.0.stream(Method::SessionWatch, follow).await
+    }
+}
+
+pub(crate) async fn open(
+    context: &ServiceContext,
+    request: v1::OpenSessionRequest,
+) -> Result<v1::OpenSessionResponse, Refusal> {
+    validate::session_info(&request.name, &request.metadata)?;
+    let ttl_ms = validate::ttl_ms(request.ttl_ms)?;
+    validate::secret(&request.secret)?;
+    let v1::OpenSessionRequest {
+        name,
+        metadata,
+        secret,
+        ..
+    } = request;
+    let answer = context
+        .command(Body::OpenSession(OpenSession {
+            ttl_ms,
+            name,
+            metadata,
+            secret,
+        }))
+        .await?;
+    let AnswerBody::SessionOpened { session, ttl_ms } = answer.body else {
+        return Err(ANOTHER_KIND);
+    };
+    let header = context.header(answer.revision, answer.term);
+    Ok(v1::OpenSessionResponse {
+        header,
+        session_id: session.0,
+        ttl_ms,
+    })
+}
+
+pub(crate) async fn attach(
+    context: &ServiceContext,
+    request: v1::AttachSessionRequest,
+) -> Result<v1::AttachSessionResponse, Refusal> {
+    validate::secret(&request.secret)?;
+    let session_id = validate::session(request.session_id)?.0;
+    let v1::AttachSessionRequest {
+        secret,
+        replaces,
+        nonce,
+        wanted,
+        ..
+    } = request;
+    if wanted.len() > limits::REQUESTS_OPEN_MAX {
+        return Err(Invalid::Argument("wanted: there are too many").into());
+    }
+    let attach = Body::AttachSession(AttachSession {
+        session_id,
+        secret,
+        replaces,
+        nonce,
+        wanted,
+    });
+    let answer = context.priority_command(attach).await?;
+    let AnswerBody::SessionAttached {
+        attachment,
+        last_request,
+        ttl_ms,
+        holdings:
+            primitives::QueryResult::Contention(QueryResult::Grants {
+                grants, waiting, ..
+            }),
+    } = answer.body
+    else {
+        return Err(ANOTHER_KIND);
+    };
+    Ok(v1::AttachSessionResponse {
+        header: context.header(answer.revision, answer.term),
+        attachment,
+        last_request,
+        ttl_ms,
+        grants: grants.into_iter().map(convert::held).collect(),
+        places: waiting.into_iter().map(convert::place).collect(),
+    })
+}
+
+pub(crate) async fn renew(
+    context: &ServiceContext,
+    request: v1::RenewSessionRequest,
+) -> Result<v1::RenewSessionResponse, Refusal> {
+    let of = Attachment {
+        session: validate::session(request.session_id)?,
+        number: request.attachment,
+    };
+    let answer = context.renew(of).await?;
+    let AnswerBody::Renewed { ttl_ms } = answer.body else {
+        return Err(ANOTHER_KIND);
+    };
+    let header = context.header(answer.revision, answer.term);
+    Ok(v1::RenewSessionResponse { header, ttl_ms })
+}
+
+pub(crate) async fn close(
+    context: &ServiceContext,
+    request: v1::CloseSessionRequest,
+) -> Result<v1::CloseSessionResponse, Refusal> {
+    let session_id = validate::session(request.session_id)?.0;
+    let answer = context
+        .priority_command(Body::CloseSession(CloseSession {
+            session_id,
+            attachment: request.attachment,
+        }))
+        .await?;
+    let header = context.header(answer.revision, answer.term);
+    Ok(v1::CloseSessionResponse { header })
+}
+
+/// Ends the wait of a request. This frees a place in a queue, so it goes ahead of other commands.
+pub(crate) async fn withdraw(
+    context: &ServiceContext,
+    request: v1::WithdrawRequest,
+) -> Result<v1::WithdrawResponse, Refusal> {
+    let session_id = validate::session(request.session_id)?.0;
+    let request = validate::number(request.number)?;
+    if request.number == 0 {
+        return Err(Invalid::Argument("number: it must be that of a request that waits").into());
+    }
+    let withdraw = Body::WithdrawRequest(WithdrawRequest {
+        session_id,
+        request: Some(request),
+    });
+    let answer = context.priority_command(withdraw).await?;
+    let header = context.header(answer.revision, answer.term);
+    Ok(v1::WithdrawResponse { header })
+}
+
+async fn list(
+    context: &ServiceContext,
+    request: v1::ListSessionsRequest,
+) -> Result<v1::ListSessionsResponse, Refusal> {
+    let limit = match request.limit as usize {
+        0 => limits::LIST_SESSIONS_MAX,
+        limit => limit.min(limits::LIST_SESSIONS_MAX),
+    };
+    let after = (request.after != 0).then_some(SessionId(request.after));
+    let read = async |after| {
+        let answer = context.read(Query::Sessions { after, limit }).await?;
+        let AnswerBody::Sessions {
+            log_time_ms,
+            sessions,
+            next,
+        } = answer.body
+        else {
+            return Err(ANOTHER_KIND);
+        };
+        let sessions = sessions
+            .into_iter()
+            .map(|(id, session)| convert::session_info(id, session, log_time_ms))
+            .collect();
+        let header = context.header(answer.revision, answer.term);
+        Ok((header, sessions, next.map(Some)))
+    };
+    let (header, sessions, more) = filled_page(after, read).await?;
+    Ok(v1::ListSessionsResponse {
+        header,
+        sessions,
+        more,
+    })
+}

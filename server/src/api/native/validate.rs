@@ -1,0 +1,214 @@
+//! Validates requests before anything is tried.
+
+use std::collections::HashMap;
+
+use conclave_core::{ids::SessionId, limits, session::EndReason};
+use conclave_primitives::name;
+use conclave_proto::{
+    internal::{Guard, Request},
+    v1,
+};
+
+use crate::node::status::{Invalid, Refusal};
+
+pub(crate) fn contender(name: &str, session_id: i64, owner: &str) -> Result<(), Refusal> {
+    name::validate_name(name).map_err(Invalid::from)?;
+    name::validate_owner(owner).map_err(Invalid::from)?;
+    session(session_id)?;
+    Ok(())
+}
+
+pub(crate) fn lock_name(name: &str) -> Result<(), Invalid> {
+    Ok(name::validate_name(name)?)
+}
+
+/// Validates the lock and token on which a request depends.
+pub(crate) fn guard(guard: Option<v1::Guard>) -> Result<Option<Guard>, Invalid> {
+    let Some(v1::Guard { name, token }) = guard else {
+        return Ok(None);
+    };
+    lock_name(&name)?;
+    Ok(Some(Guard { name, token }))
+}
+
+/// Validates what a list should show: one name, or all names after `after`.
+pub(crate) fn listed(name: String, after: &str) -> Result<Option<String>, Invalid> {
+    if after.len() > limits::NAME_BYTES_MAX {
+        return Err(Invalid::Argument("after: it is longer than any name"));
+    }
+    if name.is_empty() {
+        return Ok(None);
+    }
+    lock_name(&name)?;
+    Ok(Some(name))
+}
+
+/// Validates the time for which a lock stays blocked after its holder is lost.
+pub(crate) fn lock_delay(delay_ms: u64) -> Result<(), Invalid> {
+    if delay_ms > limits::LOCK_DELAY_MS_MAX {
+        Err(Invalid::LockDelay)
+    } else {
+        Ok(())
+    }
+}
+
+pub(crate) fn election_value(value: &[u8]) -> Result<(), Invalid> {
+    match value.len() {
+        0..=limits::ELECTION_VALUE_BYTES_MAX => Ok(()),
+        _ => Err(name::Invalid::ValueTooLong.into()),
+    }
+}
+
+pub(crate) fn reason(reason: &str) -> Result<(), Invalid> {
+    Ok(name::validate_reason(reason)?)
+}
+
+/// The TTL for a request; 0 means the default.
+pub(crate) fn ttl_ms(ttl_ms: u64) -> Result<u64, Invalid> {
+    match ttl_ms {
+        0 => Ok(limits::SESSION_TTL_MS_DEFAULT),
+        limits::SESSION_TTL_MS_MIN..=limits::SESSION_TTL_MS_MAX => Ok(ttl_ms),
+        _ => Err(Invalid::Ttl),
+    }
+}
+
+/// Validates the name and metadata of a session, which only people read.
+pub(crate) fn session_info(name: &str, metadata: &HashMap<String, String>) -> Result<(), Invalid> {
+    if name.len() > limits::SESSION_NAME_BYTES_MAX {
+        return Err(Invalid::SessionName);
+    }
+    let bytes: usize = metadata
+        .iter()
+        .map(|(key, value)| key.len() + value.len())
+        .sum();
+    if metadata.len() > limits::SESSION_METADATA_ENTRIES_MAX
+        || bytes > limits::SESSION_METADATA_BYTES_MAX
+    {
+        return Err(Invalid::SessionMetadata);
+    }
+    Ok(())
+}
+
+/// Validates the secret of a session; an empty one means none.
+pub(crate) fn secret(secret: &[u8]) -> Result<(), Invalid> {
+    if secret.is_empty() || secret.len() == limits::SECRET_BYTES {
+        Ok(())
+    } else {
+        Err(Invalid::Argument("secret: it must have 16 bytes, or none"))
+    }
+}
+
+/// Validates the numbers that make a request safe to repeat.
+pub(crate) fn number(number: Option<v1::RequestNumber>) -> Result<Request, Invalid> {
+    let v1::RequestNumber {
+        attachment,
+        request,
+        acknowledged,
+        unfinished,
+    } = number.unwrap_or_default();
+    if request.max(acknowledged) > limits::REQUEST_NUMBER_MAX {
+        return Err(Invalid::Argument("number: it must be less than 2^63"));
+    }
+    if unfinished.len() > limits::REQUESTS_OPEN_MAX || !unfinished.is_sorted_by(|a, b| a < b) {
+        return Err(Invalid::Argument(
+            "number: unfinished must be in order, and at most 4,096",
+        ));
+    }
+    Ok(Request {
+        attachment,
+        number: request,
+        acknowledged,
+        unfinished,
+    })
+}
+
+/// Validates a session id. No session has the id 0.
+pub(crate) fn session(id: i64) -> Result<SessionId, Refusal> {
+    if id == 0 {
+        return Err(Refusal::SessionEnded(EndReason::Unknown));
+    }
+    Ok(SessionId(id))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn session_ttls_are_limited_and_have_a_default() {
+        assert_eq!(ttl_ms(0), Ok(10_000));
+        assert_eq!(ttl_ms(500), Ok(500));
+        assert_eq!(ttl_ms(86_400_000), Ok(86_400_000));
+        for bad in [1, 499, 86_400_001, u64::MAX] {
+            assert_eq!(ttl_ms(bad), Err(Invalid::Ttl));
+        }
+    }
+
+    #[test]
+    fn list_filters_accept_a_name_up_to_its_limit() {
+        let longest = "n".repeat(limits::NAME_BYTES_MAX);
+        assert_eq!(listed(String::new(), &longest), Ok(None));
+        assert_eq!(listed("one".into(), ""), Ok(Some("one".into())));
+        assert!(listed(String::new(), &format!("{longest}n")).is_err());
+        assert!(listed(format!("{longest}n"), "").is_err());
+    }
+
+    #[test]
+    fn lock_delays_are_limited() {
+        assert_eq!(lock_delay(0), Ok(()));
+        assert_eq!(lock_delay(60_000), Ok(()));
+        assert_eq!(lock_delay(60_001), Err(Invalid::LockDelay));
+    }
+
+    #[test]
+    fn the_name_and_metadata_of_a_session_are_limited() {
+        let metadata = |entries: usize, bytes: usize| {
+            (0..entries)
+                .map(|i| (format!("{i:02}"), "x".repeat(bytes)))
+                .collect::<HashMap<_, _>>()
+        };
+        assert_eq!(session_info("worker", &metadata(16, 254)), Ok(()));
+        let invalid = |name: &str, entries, bytes| session_info(name, &metadata(entries, bytes));
+        assert_eq!(invalid(&"x".repeat(257), 0, 0), Err(Invalid::SessionName));
+        assert_eq!(invalid("", 17, 0), Err(Invalid::SessionMetadata));
+        assert_eq!(invalid("", 16, 255), Err(Invalid::SessionMetadata));
+    }
+
+    #[test]
+    fn a_session_secret_is_empty_or_has_the_exact_length() {
+        for good in [0, limits::SECRET_BYTES] {
+            assert_eq!(secret(&vec![1; good]), Ok(()));
+        }
+        for bad in [1, 15, 17] {
+            assert!(secret(&vec![1; bad]).is_err());
+        }
+    }
+
+    #[test]
+    fn request_numbers_are_limited_and_unfinished_ones_must_ascend() {
+        let numbered = |request, acknowledged, unfinished: &[u64]| {
+            number(Some(v1::RequestNumber {
+                attachment: 0,
+                request,
+                acknowledged,
+                unfinished: unfinished.to_vec(),
+            }))
+        };
+        let max = limits::REQUEST_NUMBER_MAX;
+        assert!(numbered(max, max, &[3, 4]).is_ok());
+        assert!(numbered(max + 1, 0, &[]).is_err());
+        assert!(numbered(1, max + 1, &[]).is_err());
+        assert!(numbered(9, 8, &[4, 3]).is_err());
+        assert!(numbered(9, 8, &[4, 4]).is_err());
+        assert!(numbered(9, 8, &(0..4_097).collect::<Vec<_>>()).is_err());
+        assert_eq!(number(None), Ok(Request::default()));
+    }
+
+    #[test]
+    fn session_id_zero_is_refused_as_unknown() {
+        for good in [1, -1, i64::MIN] {
+            assert_eq!(session(good), Ok(SessionId(good)));
+        }
+        assert_eq!(session(0), Err(Refusal::SessionEnded(EndReason::Unknown)));
+    }
+}

@@ -1,0 +1,195 @@
+//! Routes all requests on the client addresses.
+
+use std::{convert::Infallible, future::Future, sync::Arc, time::Duration};
+
+use axum::Router;
+use conclave_proto::v1::{
+    channel_server::ChannelServer, cluster_server::ClusterServer, counter_server::CounterServer,
+    election_server::ElectionServer, keys_server::KeysServer, lock_server::LockServer,
+    oracle_server::OracleServer, queue_server::QueueServer, session_server::SessionServer,
+};
+use futures_util::{TryFutureExt as _, future::Either};
+use tokio::{sync::watch, time};
+use tonic::{
+    body::Body,
+    codegen::{
+        Service as _,
+        http::{Request, Response, header},
+    },
+};
+use tonic_health::pb::health_server::HealthServer;
+use tonic_reflection::server::Builder;
+
+use crate::{
+    api::{
+        deadline, etcd,
+        health::HealthService,
+        http::{
+            self,
+            browsers::{self, Policy},
+        },
+        native::{
+            channel::ChannelService, cluster::ClusterService, counter::CounterService,
+            election::ElectionService, keys::KeysService, lock::LockService, oracle::OracleService,
+            queue::QueueService, session::SessionService,
+        },
+        schemas,
+        services::{Services, with_all},
+    },
+    auth::identity::CertifiedUser,
+    node::context::ServiceContext,
+};
+
+/// How much larger than its largest field a request may be.
+pub(crate) const REQUEST_OVERHEAD_BYTES: usize = 512 << 10;
+/// How much of a rejected request is read, and for how long.
+const DRAIN_BYTES_MAX: usize = 64 << 10;
+const DRAIN_WITHIN: Duration = Duration::from_secs(1);
+/// The paths of gRPC's health service.
+const HEALTH: &str = "/grpc.health.v1.Health/";
+
+/// The handlers of one address: gRPC services and HTTP paths.
+#[derive(Clone, Debug)]
+pub(crate) struct Routes {
+    services: Services,
+    http: Router,
+    policy: Arc<Policy>,
+    is_tls: bool,
+}
+
+impl Routes {
+    /// All handlers, for one I/O thread.
+    pub(crate) fn new(context: &Arc<ServiceContext>, serves: watch::Receiver<bool>) -> Self {
+        let health = HealthService {
+            serves,
+            context: Arc::clone(context),
+        };
+        let bytes_max = context.settings.max_request_bytes + REQUEST_OVERHEAD_BYTES;
+        let services = native_services(context, health, bytes_max);
+        let services = etcd::add_services(services, context, bytes_max);
+        let json = match context.settings.extra.disable_grpc_gateway {
+            true => Router::new(),
+            false => etcd::json::routes(&services, bytes_max),
+        };
+        Self {
+            services,
+            http: prepared(http::routes(Arc::clone(context)).merge(json)),
+            policy: Arc::new(Policy::for_clients(&context.settings)),
+            is_tls: false,
+        }
+    }
+
+    /// The handlers of addresses that serve only health and metrics.
+    pub(crate) fn of_metrics(context: &Arc<ServiceContext>) -> Self {
+        Self {
+            services: Services::default(),
+            http: prepared(http::routes(Arc::clone(context))),
+            policy: Arc::new(Policy::for_metrics(&context.settings)),
+            is_tls: false,
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn of_http(http: Router) -> Self {
+        Self {
+            services: Services::default(),
+            http: http.with_state(()),
+            policy: Arc::default(),
+            is_tls: false,
+        }
+    }
+
+    /// The same handlers for one connection.
+    pub(crate) fn for_connection(self, is_tls: bool) -> Self {
+        Self { is_tls, ..self }
+    }
+
+    /// Answers a request, within the timeout that its client has sent.
+    pub(crate) fn answer(
+        &self,
+        request: Request<Body>,
+    ) -> impl Future<Output = Result<Response<Body>, Infallible>> + Send + use<> {
+        if let Some(response) = self.policy.intercept(&request, self.is_tls) {
+            return Either::Left(Box::pin(after_body(
+                request.into_body(),
+                response.map(Body::new),
+            )));
+        }
+        Either::Right(deadline::within(request, |mut request| {
+            if http::is_grpc(request.headers()) {
+                if request.uri().path().starts_with(HEALTH) {
+                    // Health needs no user, and verifying one can need a leader.
+                    request.extensions_mut().remove::<CertifiedUser>();
+                }
+                return Either::Left(self.services.answer(request));
+            }
+            let origin = request.headers().get(header::ORIGIN).cloned();
+            let answer = self.http.clone().call(request);
+            Either::Right(answer.map_ok(|answer| match origin {
+                Some(origin) => browsers::share(answer, origin).map(Body::new),
+                None => answer.map(Body::new),
+            }))
+        }))
+    }
+}
+
+/// Responding before the body has arrived resets an HTTP/2 stream, and `curl` then drops the
+/// response.
+async fn after_body(body: Body, response: Response<Body>) -> Result<Response<Body>, Infallible> {
+    let read = axum::body::to_bytes(axum::body::Body::new(body), DRAIN_BYTES_MAX);
+    time::timeout(DRAIN_WITHIN, read).await.ok();
+    Ok(response)
+}
+
+fn native_services(
+    context: &Arc<ServiceContext>,
+    health: HealthService,
+    bytes_max: usize,
+) -> Services {
+    let reflection_v1 = reflection().build_v1();
+    let reflection_v1alpha = reflection().build_v1alpha();
+    with_all!(
+        Services::for_users_of(context),
+        bytes_max,
+        [
+            SessionServer::new(SessionService(Arc::clone(context))),
+            LockServer::new(LockService(Arc::clone(context))),
+            ElectionServer::new(ElectionService(Arc::clone(context))),
+            CounterServer::new(CounterService(Arc::clone(context))),
+            QueueServer::new(QueueService(Arc::clone(context))),
+            KeysServer::new(KeysService(Arc::clone(context))),
+            OracleServer::new(OracleService(Arc::clone(context))),
+            ClusterServer::new(ClusterService(Arc::clone(context))),
+            ChannelServer::new(ChannelService(Arc::clone(context))),
+            HealthServer::new(health),
+            reflection_v1.expect("the schemas were compiled with this"),
+            reflection_v1alpha.expect("the schemas were compiled with this"),
+        ]
+    )
+}
+
+/// Finishes the router once, so that this is not repeated for each request.
+fn prepared(router: Router) -> Router {
+    router.fallback(http::unknown).with_state(())
+}
+
+fn reflection() -> Builder<'static> {
+    Builder::configure()
+        .register_file_descriptor_set(schemas::public())
+        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reflection_shows_the_native_api_and_nothing_internal() {
+        let schemas = schemas::public();
+        let packages: Vec<_> = schemas.file.iter().map(|file| file.package()).collect();
+        assert!(packages.contains(&"conclave.v1"));
+        assert!(!packages.contains(&"conclave.internal"));
+        reflection().build_v1().unwrap();
+        reflection().build_v1alpha().unwrap();
+    }
+}

@@ -1,0 +1,302 @@
+//! Login tokens as JWT, with etcd's settings (`--auth-token jwt,...`) and claims. So a cluster can
+//! accept users that another service has logged in.
+
+use std::{
+    fmt, fs,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use aws_lc_rs::signature::{
+    ECDSA_P256_SHA256_FIXED_SIGNING, ECDSA_P384_SHA384_FIXED_SIGNING, EcdsaKeyPair,
+    EcdsaSigningAlgorithm, Ed25519KeyPair, KeyPair as _, RsaKeyPair,
+};
+use conclave_core::auth::{Caller, Login};
+use jsonwebtoken::{
+    Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, Header, TokenData, Validation, decode,
+    encode, errors::Result as JwtResult,
+};
+use rustls_pki_types::{PrivateKeyDer, pem::PemObject as _};
+use serde_json::{Value, json};
+
+use crate::{
+    auth::identity::Identity,
+    config::jwt::{JwtOptions, family},
+};
+
+/// Why the keys cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("--auth-token: {}: {what}", path.display())]
+pub struct JwtError {
+    path: PathBuf,
+    what: String,
+}
+
+/// Makes and reads tokens.
+pub(crate) struct Jwt {
+    header: Header,
+    ttl: Duration,
+    /// `None` if tokens are only read.
+    signs_with: Option<EncodingKey>,
+    reads_with: DecodingKey,
+    validation: Validation,
+}
+
+impl Jwt {
+    pub(crate) fn open(options: &JwtOptions) -> Result<Self, JwtError> {
+        let read = |path: &Path| fs::read(path).map_err(|error| failed(path, &error));
+        let family = family(options.method);
+        let own = match &options.private_key {
+            Some(path) => {
+                let key = private_key(options.method, &read(path)?);
+                let key = key.map_err(|error| failed(path, &error))?;
+                let public = public_part(options.method, &key);
+                let what = &"it does not fit the sign-method";
+                Some((key, public.ok_or_else(|| failed(path, what))?))
+            }
+            None => None,
+        };
+        let given = match &options.public_key {
+            Some(path) if family != AlgorithmFamily::Hmac => {
+                let key = public_key(family, &read(path)?);
+                Some((path, key.map_err(|error| failed(path, &error))?))
+            }
+            _ => None,
+        };
+        let mut validation = Validation::new(options.method);
+        validation.leeway = 0;
+        validation.validate_nbf = true;
+        // Tokens of another service may be for others, too; etcd does not look at this.
+        validation.validate_aud = false;
+        let (signs_with, reads_with) = match (own, given) {
+            (Some((own, public)), given) => (Some(own), given.map_or(public, |(_, key)| key)),
+            (None, Some((_, key))) => (None, key),
+            (None, None) => unreachable!("`JwtOptions::parse` wants one of them"),
+        };
+        let jwt = Self {
+            header: Header::new(options.method),
+            ttl: options.ttl,
+            signs_with,
+            reads_with,
+            validation,
+        };
+        match (jwt.token("root", 1), &options.public_key) {
+            (Some(token), Some(path)) if jwt.login(&token).is_err() => {
+                Err(failed(path, &"it is not the public part of the priv-key"))
+            }
+            _ => Ok(jwt),
+        }
+    }
+
+    /// A token for a user who has just logged in; `None` if there is no key to sign it.
+    pub(crate) fn token(&self, user: &str, revision: u64) -> Option<String> {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).ok()?;
+        let claims = json!({
+            "username": user,
+            "revision": revision,
+            "exp": (now + self.ttl).as_secs(),
+        });
+        encode(&self.header, &claims, self.signs_with.as_ref()?).ok()
+    }
+
+    /// The user that a token proves, or why it proves none. Without a revision it is good until it
+    /// ends, whatever happens to the password.
+    pub(crate) fn login(&self, token: &str) -> Result<Identity, String> {
+        let read: JwtResult<TokenData<Value>> = decode(token, &self.reads_with, &self.validation);
+        let claims = read.map_err(|error| error.to_string())?.claims;
+        identity(&claims).ok_or_else(|| "its claims have no username, or not as text".to_owned())
+    }
+}
+
+fn identity(claims: &Value) -> Option<Identity> {
+    let revision = claims.get("revision");
+    let login = Login {
+        user: claims.get("username")?.as_str()?.to_owned(),
+        revision: match revision {
+            Some(revision) => revision.as_u64()?,
+            None => u64::MAX,
+        },
+    };
+    // JSON numbers may have fractions.
+    let until = Duration::try_from_secs_f64(claims.get("exp")?.as_f64()?).ok()?;
+    Some(Identity {
+        caller: Caller::User(Arc::new(login)),
+        until: UNIX_EPOCH.checked_add(until),
+        ..Identity::default()
+    })
+}
+
+impl fmt::Debug for Jwt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Jwt")
+            .field("method", &self.header.alg)
+            .finish_non_exhaustive()
+    }
+}
+
+fn failed(path: &Path, what: &impl ToString) -> JwtError {
+    JwtError {
+        path: path.to_owned(),
+        what: what.to_string(),
+    }
+}
+
+fn private_key(method: Algorithm, file: &[u8]) -> JwtResult<EncodingKey> {
+    match family(method) {
+        AlgorithmFamily::Hmac => EncodingKey::from_secret(file),
+        AlgorithmFamily::Rsa => EncodingKey::from_rsa_pem(file),
+        AlgorithmFamily::Ec => {
+            EncodingKey::from_ec_pem(file).or_else(|error| ec_key(method, file).ok_or(error))
+        }
+        AlgorithmFamily::Ed => EncodingKey::from_ed_pem(file),
+    }
+}
+
+/// A key as `openssl ecparam -genkey` writes it.
+fn ec_key(method: Algorithm, file: &[u8]) -> Option<EncodingKey> {
+    let der = PrivateKeyDer::from_pem_slice(file).ok()?;
+    let pair = EcdsaKeyPair::from_private_key_der(curve(method), der.secret_der()).ok()?;
+    Some(EncodingKey::from_ec_der(pair.to_pkcs8v1().ok()?.as_ref()))
+}
+
+fn curve(method: Algorithm) -> &'static EcdsaSigningAlgorithm {
+    match method {
+        Algorithm::ES384 => &ECDSA_P384_SHA384_FIXED_SIGNING,
+        _ => &ECDSA_P256_SHA256_FIXED_SIGNING,
+    }
+}
+
+fn public_key(family: AlgorithmFamily, file: &[u8]) -> JwtResult<DecodingKey> {
+    match family {
+        AlgorithmFamily::Hmac => DecodingKey::from_secret(file),
+        AlgorithmFamily::Rsa => DecodingKey::from_rsa_pem(file),
+        AlgorithmFamily::Ec => DecodingKey::from_ec_pem(file),
+        AlgorithmFamily::Ed => DecodingKey::from_ed_pem(file),
+    }
+}
+
+/// What checks the signatures of a private key.
+fn public_part(method: Algorithm, key: &EncodingKey) -> Option<DecodingKey> {
+    let der = key.as_bytes();
+    Some(match method {
+        Algorithm::ES256 | Algorithm::ES384 => {
+            let pair = EcdsaKeyPair::from_pkcs8(curve(method), der).ok()?;
+            DecodingKey::from_ec_der(pair.public_key().as_ref())
+        }
+        Algorithm::EdDSA => {
+            let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).ok()?;
+            DecodingKey::from_ed_der(pair.public_key().as_ref())
+        }
+        Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512 => {
+            DecodingKey::from_secret(der).ok()?
+        }
+        _ => {
+            let pair = RsaKeyPair::from_der(der).ok()?;
+            DecodingKey::from_rsa_der(pair.public_key().as_ref())
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    fn options(text: &str) -> Result<JwtOptions, String> {
+        JwtOptions::parse(text)
+    }
+
+    #[test]
+    fn wrong_settings_are_named() {
+        for (text, named) in [
+            ("", "priv-key"),
+            (
+                "sign-method=RS256,priv-key=-----BEGIN PRIVATE",
+                "not its contents",
+            ),
+            ("priv-key=a", "sign-method"),
+            ("sign-method=RS256", "priv-key"),
+            ("sign-method=HS256,pub-key=a", "priv-key"),
+            ("sign-method=none,priv-key=a", "none"),
+            ("sign-method=RS256,priv-key=a,ttl=5", "ttl 5"),
+            ("sign-method=RS256,priv-key", "priv-key"),
+            ("sign-method=RS256,priv-key=a,x=y", "x"),
+        ] {
+            let refused = options(text).unwrap_err();
+            assert!(refused.contains(named), "{text}: {refused}");
+        }
+        let good = options("sign-method=RS256, priv-key=a ,ttl=10m").unwrap();
+        assert_eq!(good.ttl, Duration::from_secs(600));
+    }
+
+    /// Runs openssl; `false` if there is none.
+    fn openssl(directory: &Path, line: &str) -> bool {
+        let made = Command::new("openssl")
+            .args(line.split(' '))
+            .current_dir(directory)
+            .output();
+        made.is_ok_and(|made| made.status.success())
+    }
+
+    #[test]
+    fn a_token_is_read_by_whoever_has_the_public_key() {
+        let name = format!("conclave-jwt-{:x}", crate::random::random());
+        let directory = std::env::temp_dir().join(name);
+        fs::create_dir(&directory).unwrap();
+        let file = |name: &str| directory.join(name).display().to_string();
+        for (method, make) in [
+            ("HS256", "rand -out key 32"),
+            ("RS256", "genpkey -algorithm RSA -out key"),
+            ("PS512", "genpkey -algorithm RSA -out key"),
+            (
+                "ES256",
+                "genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out key",
+            ),
+            (
+                "ES384",
+                "genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-384 -out key",
+            ),
+            ("ES256", "ecparam -name prime256v1 -genkey -out key"),
+            ("EdDSA", "genpkey -algorithm ed25519 -out key"),
+        ] {
+            if !openssl(&directory, make) {
+                #[expect(clippy::print_stderr, reason = "a test says that it is skipped")]
+                {
+                    eprintln!("skipped: no openssl that makes keys for {method}");
+                }
+                continue;
+            }
+            let (key, public) = (file("key"), file("public"));
+            let signs = options(&format!("sign-method={method},priv-key={key}")).unwrap();
+            let signs = Jwt::open(&signs).unwrap();
+            let token = signs.token("ann", 7).unwrap();
+            let login = Login {
+                user: "ann".to_owned(),
+                revision: 7,
+            };
+            let found = |token: &str| signs.login(token).ok().map(|found| found.caller);
+            assert_eq!(found(&token), Some(Caller::User(login.into())), "{method}");
+            let changed = token.replace('.', "x.");
+            assert_eq!(found(&changed), None, "{method}");
+            if method == "HS256" {
+                continue;
+            }
+            assert!(openssl(&directory, "pkey -in key -pubout -out public"));
+            let reads = options(&format!("sign-method={method},pub-key={public}")).unwrap();
+            let reads = Jwt::open(&reads).unwrap();
+            let read = reads.login(&token).ok().map(|found| found.caller);
+            assert_eq!(read, found(&token), "{method}");
+            assert_eq!(reads.token("ann", 7), None);
+            assert!(openssl(&directory, make));
+            let others = format!("sign-method={method},priv-key={key},pub-key={public}");
+            let refused = Jwt::open(&options(&others).unwrap()).unwrap_err();
+            assert!(
+                refused.to_string().contains("not the public part"),
+                "{refused}"
+            );
+        }
+        fs::remove_dir_all(&directory).unwrap();
+    }
+}

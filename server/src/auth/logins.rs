@@ -1,0 +1,361 @@
+//! How users prove who they are: with a password, and from then on with a token.
+//!
+//! A token names the user and the auth revision of the login, signed with a key of the cluster. So
+//! it is good on every member, also after a restart, until the password changes or its
+//! [`TokenTtl`] has passed.
+
+use std::{
+    collections::BTreeMap,
+    fmt::Write as _,
+    num::NonZero,
+    sync::{Arc, Mutex, PoisonError},
+    thread,
+    time::Duration,
+};
+
+use bcrypt::{BcryptError, Version};
+use conclave_core::auth::{Auth, Caller, Login};
+use futures_util::{
+    FutureExt as _,
+    future::{BoxFuture, Shared},
+};
+use hmac::{Hmac, Mac as _};
+use sha2::Sha256;
+use tokio::{sync::Semaphore, task};
+
+use crate::{
+    auth::{
+        identity::Identity,
+        jwt::Jwt,
+        token_ttl::{DATED_TOKENS_SINCE, TokenTtl, now_ms},
+    },
+    etcd_format::LOCKED,
+    random,
+};
+
+/// Passwords that were checked lately; with more, all are forgotten.
+const CHECKED_MAX: usize = 10_000;
+/// bcrypt reads no more of a password.
+const PASSWORD_BYTES_MAX: usize = 72;
+/// Precedes the revision in a token whose password was not empty. Earlier releases, which also gave
+/// tokens for the empty password, read it as a leading zero.
+const NOT_EMPTY: char = '0';
+
+/// Checks and hashes passwords. That is slow on purpose, so it runs on threads of its own, and not
+/// on all processors at once.
+#[derive(Debug)]
+pub(crate) struct Logins {
+    cost: u32,
+    /// What tokens are, if not [`token`].
+    jwt: Option<Jwt>,
+    ttl: Option<TokenTtl>,
+    threads: Semaphore,
+    /// Random, for the hashes in `checked`.
+    salt: [u8; 16],
+    /// For each user: the hash of the password in the replicated state, and a fast hash of what was
+    /// found to fit it.
+    checked: Mutex<BTreeMap<String, (String, Vec<u8>)>>,
+    /// For the hashes behind tokens without [`NOT_EMPTY`]: whether the empty password fits.
+    of_empty: Mutex<BTreeMap<String, Shared<BoxFuture<'static, bool>>>>,
+}
+
+impl Logins {
+    /// `cost` is that of bcrypt for new passwords.
+    pub(crate) fn new(cost: u32, jwt: Option<Jwt>) -> Self {
+        let processors = thread::available_parallelism().map_or(1, NonZero::get);
+        let mut salt = [0; 16];
+        for half in salt.chunks_exact_mut(8) {
+            half.copy_from_slice(&random::random().to_be_bytes());
+        }
+        Self {
+            cost,
+            jwt,
+            ttl: None,
+            threads: Semaphore::new((processors / 2).max(1)),
+            salt,
+            checked: Mutex::default(),
+            of_empty: Mutex::default(),
+        }
+    }
+
+    /// Lets simple tokens expire when they are not used.
+    pub(crate) fn with_ttl(mut self, ttl: Option<Duration>) -> Self {
+        self.ttl = ttl.map(TokenTtl::new);
+        self
+    }
+
+    /// The token for a user who has just logged in.
+    pub(crate) fn token(&self, auth: &Auth, user: &str, apply_version: u32) -> String {
+        let issued_ms = (apply_version >= DATED_TOKENS_SINCE).then(now_ms);
+        let jwt = self.jwt.as_ref();
+        let token_of = |jwt: &Jwt| jwt.token(user, auth.revision());
+        jwt.and_then(token_of)
+            .unwrap_or_else(|| token(auth, user, issued_ms))
+    }
+
+    /// The user that a token was given for, or why it proves none. Either kind is accepted, so
+    /// that the settings of members can be changed one by one.
+    pub(crate) async fn login(
+        self: &Arc<Self>,
+        auth: &Auth,
+        token: &str,
+        apply_version: u32,
+    ) -> Result<Identity, String> {
+        // Anybody could sign with the empty key that a state has until its restore is finished.
+        let own = login(auth, token).filter(|_| !auth.key().is_empty());
+        match (own, &self.jwt) {
+            (Some((login, issued_ms)), _) => {
+                if !is_marked(token) && self.has_empty_password(auth, &login).await {
+                    return Err(
+                        "its user has the empty password; set one with `user passwd`".to_owned(),
+                    );
+                }
+                let is_valid = self.ttl.as_ref().is_none_or(|ttl| match issued_ms {
+                    Some(issued_ms) => ttl.renew(&login.user, issued_ms, now_ms()),
+                    None => apply_version < DATED_TOKENS_SINCE,
+                });
+                match is_valid {
+                    true => Ok(Identity {
+                        key: Some(auth.key().clone()),
+                        ..Caller::User(Arc::new(login)).into()
+                    }),
+                    false => Err("it was not used within --auth-token-ttl".to_owned()),
+                }
+            }
+            (None, Some(jwt)) => jwt.login(token),
+            (None, None) => {
+                Err("this cluster has not given it, or auth was enabled anew".to_owned())
+            }
+        }
+    }
+
+    /// Checks each hash once, in a task that outlives calls that time out.
+    async fn has_empty_password(self: &Arc<Self>, auth: &Auth, login: &Login) -> bool {
+        let Some(user) = auth.users().get(&login.user) else {
+            return false;
+        };
+        let check = |hash: &String| {
+            let (logins, hash) = (Arc::clone(self), hash.clone());
+            let fits = async move { logins.slowly(move || bcrypt::verify("", &hash)).await };
+            tokio::spawn(fits)
+                .map(|fits| !matches!(fits, Ok(Ok(false))))
+                .boxed()
+                .shared()
+        };
+        let fits = {
+            let mut known = self.of_empty.lock().unwrap_or_else(PoisonError::into_inner);
+            known
+                .entry(user.password_hash.clone())
+                .or_insert_with_key(check)
+                .clone()
+        };
+        fits.await
+    }
+
+    /// The hash that is kept of a password; `None` if it is too long.
+    pub(crate) async fn hash(&self, password: String) -> Option<String> {
+        if password.len() > PASSWORD_BYTES_MAX {
+            return None;
+        }
+        if is_empty(&password) {
+            return Some(LOCKED.to_owned());
+        }
+        let cost = self.cost;
+        let hash = self.slowly(move || {
+            let parts = bcrypt::hash_with_result(password, cost)?;
+            // The version that etcd writes.
+            Ok(parts.format_for_version(Version::TwoA))
+        });
+        hash.await.ok()
+    }
+
+    /// Whether this is the password that the hash was made of. The empty one never is.
+    pub(crate) async fn check(&self, user: &str, password: String, hash: &str) -> bool {
+        if is_empty(&password) {
+            return false;
+        }
+        let fast = signature(&self.salt, password.as_bytes()).finalize();
+        let fast = fast.into_bytes().to_vec();
+        if self.known(user, hash, &fast) {
+            return true;
+        }
+        let of = hash.to_owned();
+        let fits = self.slowly(move || bcrypt::verify(password, &of)).await;
+        let fits = fits.unwrap_or(false);
+        if fits {
+            let mut checked = self.checked.lock().unwrap_or_else(PoisonError::into_inner);
+            if checked.len() >= CHECKED_MAX {
+                checked.clear();
+            }
+            checked.insert(user.to_owned(), (hash.to_owned(), fast));
+        }
+        fits
+    }
+
+    fn known(&self, user: &str, hash: &str, fast: &[u8]) -> bool {
+        let checked = self.checked.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = checked.get(user);
+        known.is_some_and(|(of, known)| of == hash && known == fast)
+    }
+
+    async fn slowly<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T, BcryptError> + Send + 'static,
+    ) -> Result<T, BcryptError> {
+        let _thread = self.threads.acquire().await;
+        let done = task::spawn_blocking(work).await;
+        done.unwrap_or_else(|_| Err(BcryptError::InvalidHash("")))
+    }
+}
+
+/// Whether bcrypt takes this for the empty password. It appends a zero byte and repeats the result.
+fn is_empty(password: &str) -> bool {
+    password
+        .bytes()
+        .take(PASSWORD_BYTES_MAX)
+        .all(|byte| byte == 0)
+}
+
+fn is_marked(token: &str) -> bool {
+    token
+        .split_once('.')
+        .is_some_and(|(_, rest)| rest.starts_with(NOT_EMPTY))
+}
+
+fn token(auth: &Auth, user: &str, issued_ms: Option<u64>) -> String {
+    let mut token = hex(user.as_bytes());
+    write!(token, ".{NOT_EMPTY}{}", auth.revision()).expect("a string takes all that is written");
+    token.extend(issued_ms.map(|ms| format!(".{ms}")));
+    let signature = signature(auth.key(), token.as_bytes()).finalize();
+    format!("{token}.{}", hex(&signature.into_bytes()))
+}
+
+/// The login and its time; `None` if this cluster has not given the token.
+fn login(auth: &Auth, token: &str) -> Option<(Login, Option<u64>)> {
+    let (signed, given) = token.rsplit_once('.')?;
+    let given = bytes(given)?;
+    signature(auth.key(), signed.as_bytes())
+        .verify_slice(&given)
+        .ok()?;
+    let mut parts = signed.split('.');
+    let (user, revision) = (parts.next()?, parts.next()?);
+    let login = Login {
+        user: String::from_utf8(bytes(user)?).ok()?,
+        revision: revision.parse().ok()?,
+    };
+    Some((login, parts.next().and_then(|ms| ms.parse().ok())))
+}
+
+fn signature(key: &[u8], text: &[u8]) -> Hmac<Sha256> {
+    let mut signature = Hmac::<Sha256>::new_from_slice(key).expect("a key may have any length");
+    signature.update(text);
+    signature
+}
+
+fn hex(bytes: &[u8]) -> String {
+    let digits = bytes.iter().map(|byte| format!("{byte:02x}"));
+    digits.collect()
+}
+
+fn bytes(hex: &str) -> Option<Vec<u8>> {
+    let pairs = hex.as_bytes().chunks(2);
+    let byte = |pair: &[u8]| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
+    pairs.map(byte).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use conclave_core::state::State;
+    use conclave_primitives::Primitives;
+    use conclave_proto::internal::{
+        AddUser, ChangeAuth, Command, Entry, UserRole, change_auth::Change, command::Body,
+    };
+    use prost::Message as _;
+
+    use super::*;
+
+    fn with_root_password(password: &str) -> Arc<Auth> {
+        let root = || "root".to_owned();
+        let changes = [
+            Change::AddUser(AddUser {
+                name: root(),
+                password_hash: bcrypt::hash(password, 4).unwrap(),
+            }),
+            Change::GrantRole(UserRole {
+                user: root(),
+                role: root(),
+            }),
+            Change::Enable("key".into()),
+        ];
+        let commands = changes.map(|change| Command {
+            body: Some(Body::ChangeAuth(ChangeAuth {
+                change: Some(change),
+            })),
+            ..Command::default()
+        });
+        let entry = Entry {
+            stamp: None,
+            commands: commands.into(),
+        };
+        let mut state = State::<Primitives>::new(1);
+        state
+            .apply(1, 1, &entry.encode_to_vec().into(), |_| false)
+            .unwrap();
+        Arc::clone(state.system().auth())
+    }
+
+    #[tokio::test]
+    async fn a_token_of_an_earlier_release_is_accepted_unless_the_password_is_empty() {
+        let logins = Arc::new(Logins::new(4, None));
+        let signed = format!("{}.3", hex(b"root"));
+        let signature = signature(b"key", signed.as_bytes()).finalize();
+        let token = format!("{signed}.{}", hex(&signature.into_bytes()));
+        assert!(
+            logins
+                .login(&with_root_password("pw"), &token, 4)
+                .await
+                .is_ok()
+        );
+        assert!(
+            logins
+                .login(&with_root_password(""), &token, 4)
+                .await
+                .is_err()
+        );
+    }
+
+    #[tokio::test]
+    async fn only_the_right_password_fits_its_hash() {
+        let logins = Logins::new(4, None);
+        let hash = logins.hash("secret".to_owned()).await.unwrap();
+        assert!(hash.starts_with("$2a$04$"), "{hash}");
+        for _ in 0..2 {
+            assert!(logins.check("a", "secret".to_owned(), &hash).await);
+            assert!(!logins.check("a", "Secret".to_owned(), &hash).await);
+        }
+        let other = logins.hash("other".to_owned()).await.unwrap();
+        assert!(!logins.check("a", "secret".to_owned(), &other).await);
+        assert!(!logins.check("a", "secret".to_owned(), "").await);
+        assert_eq!(logins.hash("x".repeat(73)).await, None);
+        // As etcd 3.5 has stored the password `pw`.
+        let hash = "$2a$10$yaqXURTWSnkMYmRpTsy.xuDICUxXIlRCmDPUsXnzrpGJ8PLTw5eGO";
+        assert!(!logins.check("b", "wp".to_owned(), hash).await);
+    }
+
+    #[test]
+    fn a_token_that_was_changed_is_not_accepted() {
+        let auth = Auth::default();
+        let token = token(&auth, "jo.hn\u{e9}", Some(7));
+        let (found, _) = login(&auth, &token).unwrap();
+        assert_eq!((found.user.as_str(), found.revision), ("jo.hn\u{e9}", 1));
+        for at in 0..token.len() {
+            let mut changed = token.clone().into_bytes();
+            changed[at] ^= 1;
+            let changed = String::from_utf8(changed).unwrap();
+            assert_eq!(login(&auth, &changed), None, "{changed}");
+        }
+        for other in ["", ".", "..", "a.b.c", "\u{e9}.1.00"] {
+            assert_eq!(login(&auth, other), None);
+        }
+    }
+}

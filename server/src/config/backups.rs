@@ -1,0 +1,14 @@
+//! The settings of periodic snapshots.
+
+use std::{num::NonZeroUsize, path::PathBuf, time::Duration};
+
+/// Where and how often a member saves snapshots.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Backups {
+    /// The directory; it is created if it does not exist.
+    pub directory: PathBuf,
+    /// The pause between two snapshots.
+    pub interval: Duration,
+    /// How many of this member's files stay.
+    pub keep: NonZeroUsize,
+}

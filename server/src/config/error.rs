@@ -1,0 +1,92 @@
+//! Why the options of a server are rejected.
+
+use conclave_core::limits::{self, VOTERS_MAX};
+
+use crate::config::{
+    address::{Address, Url},
+    options::{
+        ELECTION_MS_MAX, HEARTBEAT_MS_MAX, HEARTBEAT_MS_MIN, HEARTBEATS_PER_ELECTION_MIN,
+        IO_THREADS_MAX, REQUEST_BYTES_MIN,
+    },
+};
+
+/// Why options are refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(
+    missing_docs,
+    reason = "the messages say it, and the fields are what they name"
+)]
+pub enum OptionsError {
+    #[error("name `{name}` is empty, too long, or has `=`, `,` or control characters in it")]
+    BadName { name: String },
+    #[error("--{flag}: `{url}`: {what}")]
+    BadUrl {
+        flag: &'static str,
+        url: String,
+        what: &'static str,
+    },
+    #[error("{what}")]
+    TlsSettings { what: String },
+    #[error("--auth-token: {what}")]
+    AuthToken { what: String },
+    #[error(
+        "other members have https addresses, but --listen-peer-urls has none: give it https, or \
+         say with --peer-tls what is meant"
+    )]
+    PlainPeers,
+    #[error("--initial-cluster: `{entry}` is not name=url")]
+    BadMember { entry: String },
+    #[error("--initial-cluster names `{name}` twice; a member has one peer address")]
+    DuplicateName { name: String },
+    #[error("--initial-cluster gives {url} to two members")]
+    DuplicatePeerUrl { url: Url },
+    #[error("--initial-cluster has {members} members; at most {VOTERS_MAX} are supported")]
+    TooManyMembers { members: usize },
+    #[error("two members have the same id by chance; change --initial-cluster-token")]
+    IdCollision,
+    #[error("--name is `{name}`, which --initial-cluster does not list")]
+    NotInCluster { name: String },
+    #[error("--initial-advertise-peer-urls must be a single address")]
+    SeveralPeerUrls,
+    #[error(
+        "--initial-cluster has {listed} for `{name}`, but --initial-advertise-peer-urls is {advertised}"
+    )]
+    AdvertiseMismatch {
+        name: String,
+        listed: Url,
+        advertised: Url,
+    },
+    #[error("--{flag} is needed, because nobody can dial {listen}")]
+    NothingToAdvertise { flag: &'static str, listen: Url },
+    #[error("{address} is given twice as an address to listen on")]
+    ListensTwice { address: Address },
+    #[error(
+        "--heartbeat-interval is {heartbeat_ms} ms; it must be {HEARTBEAT_MS_MIN} to \
+         {HEARTBEAT_MS_MAX}"
+    )]
+    Heartbeat { heartbeat_ms: u64 },
+    #[error(
+        "--election-timeout is {election_ms} ms; it must be at least \
+         {HEARTBEATS_PER_ELECTION_MIN} times --heartbeat-interval ({heartbeat_ms} ms)"
+    )]
+    ElectionTooShort { heartbeat_ms: u64, election_ms: u64 },
+    #[error("--election-timeout is {election_ms} ms; at most {ELECTION_MS_MAX} ms are allowed")]
+    ElectionTooLong { election_ms: u64 },
+    #[error(
+        "--max-request-bytes is {bytes}; it must be {REQUEST_BYTES_MIN} to {}",
+        limits::LARGE_COMMAND_BYTES_MAX
+    )]
+    RequestBytes { bytes: usize },
+    #[error(
+        "--max-txn-ops is {operations}; it must be 1 to {}",
+        limits::TXN_OPERATIONS_MAX
+    )]
+    TxnOperations { operations: usize },
+    #[error(
+        "--auto-compaction-retention: `{text}` is not a time such as 1h or 30m, \
+         or, with --auto-compaction-mode=revision, a number"
+    )]
+    CompactionRetention { text: String },
+    #[error("{threads} I/O threads were asked for; it must be at most {IO_THREADS_MAX}")]
+    IoThreads { threads: usize },
+}

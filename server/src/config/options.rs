@@ -1,0 +1,853 @@
+//! The options of a server: plain data, checked once and turned into the [`Settings`] that the rest
+//! of the crate uses.
+//!
+//! Names and meanings are those of etcd's flags, so that a start script carries over. Known
+//! differences: each member has exactly one peer address, and an address that is not given is
+//! derived where that is unambiguous.
+
+mod extra;
+
+use std::{collections::BTreeSet, path::PathBuf, thread};
+
+use conclave_core::{
+    limits::{self},
+    replica::Retention,
+};
+use conclave_tls::Protocol;
+
+pub use self::extra::{ExtraOptions, QueueNames};
+pub use crate::config::{
+    address::{Address, Url},
+    backups::Backups,
+    error::OptionsError,
+    retention::CompactionMode,
+    tls::{PeerTls, TlsOptions},
+    topology::{Member, Topology},
+};
+use crate::config::{
+    jwt::JwtOptions,
+    keepalive::Keepalive,
+    retention::retention,
+    tls::{Port, Tls},
+};
+
+/// The name of a member that is given none.
+pub(crate) const DEFAULT_NAME: &str = "default";
+const MEMBER_NAME_BYTES_MAX: usize = 1_024;
+/// Below this, the precision of the operating system's timers matters more than the setting.
+pub(super) const HEARTBEAT_MS_MIN: u64 = 10;
+/// What etcd uses if the option is 0. It does not mean "never".
+const WATCH_PROGRESS_MS_DEFAULT: u64 = 10 * 60 * 1_000;
+/// The minimum that etcd enforces, too: more frequent notifications are useless traffic.
+const WATCH_PROGRESS_MS_MIN: u64 = 100;
+/// A single late heartbeat must not start an election.
+pub(super) const HEARTBEATS_PER_ELECTION_MIN: u64 = 5;
+/// The default, unless [`HEARTBEATS_PER_ELECTION_MIN`] heartbeats take longer.
+const ELECTION_MS_DEFAULT: u64 = 500;
+/// With a longer timeout, a dead leader would stop the service for minutes.
+pub(super) const ELECTION_MS_MAX: u64 = 50_000;
+/// Above this, no allowed election timeout would be long enough.
+pub(super) const HEARTBEAT_MS_MAX: u64 = ELECTION_MS_MAX / HEARTBEATS_PER_ELECTION_MIN;
+/// A smaller limit would refuse requests with the longest names.
+pub(super) const REQUEST_BYTES_MIN: usize = 64 << 10;
+/// As in etcd: some 50 ms.
+const BCRYPT_COST_DEFAULT: u32 = 10;
+/// Login tokens that the cluster signs.
+const SIMPLE: &str = "simple";
+/// What a certificate that the server makes is valid for, besides its addresses.
+const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+/// More threads than this only compete for processor time.
+pub(super) const IO_THREADS_MAX: usize = 64;
+
+/// How a server is to run. [`Options::default`] is a cluster of one member on this machine. Empty
+/// lists and `None` are derived from the other options.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Options {
+    /// The member's name; must be one of those in `initial_cluster`.
+    pub name: String,
+    /// Where the member keeps its log; by default `NAME.conclave`.
+    pub data_dir: Option<PathBuf>,
+    /// Where to listen for clients, as `http://host:port`, `https://host:port` or `unix://path`; by default
+    /// `http://localhost:2379`.
+    pub listen_client_urls: Vec<String>,
+    /// More addresses to listen on for clients. Etcd serves only HTTP there, and only gRPC on the
+    /// others; this server serves both on all of them.
+    pub listen_client_http_urls: Vec<String>,
+    /// The addresses that clients are told to dial; by default `listen_client_urls`.
+    pub advertise_client_urls: Vec<String>,
+    /// Where to listen for the other members; by default `http://localhost:2380`.
+    pub listen_peer_urls: Vec<String>,
+    /// The address that the other members dial: exactly one, and the same as in `initial_cluster`,
+    /// which is also the default.
+    pub initial_advertise_peer_urls: Vec<String>,
+    /// Every member as `name=url`; by default this one alone. Must be the same on all members.
+    /// Counts only for a new data directory, as everything that begins with `initial_` does.
+    pub initial_cluster: Vec<String>,
+    /// Whether an empty data directory may start a cluster.
+    pub initial_cluster_state: ClusterState,
+    /// Distinguishes clusters that have the same members.
+    pub initial_cluster_token: String,
+    /// Whether this member makes a new cluster of its data, with itself as the only member.
+    pub force_new_cluster: bool,
+    /// How many members may be added as learners that do not vote.
+    pub max_learners: u32,
+    /// Whether this member saves snapshots from time to time.
+    pub backups: Option<Backups>,
+    /// How many calls one connection of a client may have open; 0 means as many as possible.
+    pub max_concurrent_streams: u32,
+    /// Whether metrics show how long calls take.
+    pub times_calls: bool,
+    /// The time between two heartbeats of the leader, in milliseconds.
+    pub heartbeat_interval_ms: u64,
+    /// How long a member waits for a heartbeat before it campaigns, in milliseconds. 0 means 500,
+    /// or five heartbeats if that is longer.
+    pub election_timeout_ms: u64,
+    /// Where to serve metrics and health in addition to the client addresses.
+    pub listen_metrics_urls: Vec<String>,
+    /// The largest request of a client, in bytes.
+    pub max_request_bytes: usize,
+    /// The most operations that a transaction of the etcd API may have in each of its lists.
+    pub max_txn_ops: usize,
+    /// The unit of `auto_compaction_retention`.
+    pub auto_compaction_mode: CompactionMode,
+    /// How much history automatic compaction keeps, as text; `0` keeps everything. By default the
+    /// newest 1,000,000 revisions and 10 minutes.
+    pub auto_compaction_retention: Option<String>,
+    /// The size of the state, in bytes, above which commands that grow it are refused. 0 means 2
+    /// GiB, a negative number no limit.
+    pub quota_backend_bytes: i64,
+    /// Entries of the log between two checkpoints; 0 means the default.
+    pub snapshot_count: u64,
+    /// Bytes of log that are kept for members that are offline. A member that needs older entries
+    /// gets a checkpoint instead. 0 means 1 GiB.
+    pub log_retention_bytes: u64,
+    /// How often a quiet watcher with `progress_notify` is sent the current revision, in
+    /// milliseconds. 0 means 10 minutes; the minimum is 100.
+    pub watch_progress_notify_interval_ms: u64,
+    /// When the server closes connections of silent clients.
+    pub keepalive: Keepalive,
+    /// TLS on the addresses for clients that begin with `https`.
+    pub client_tls: TlsOptions,
+    /// TLS between members.
+    pub peer_tls: TlsOptions,
+    /// Whether members talk over TLS; by default as `listen_peer_urls` begin.
+    pub peer_tls_mode: Option<PeerTls>,
+    /// The versions and cipher suites of TLS on all ports.
+    pub tls_protocol: Protocol,
+    /// For how many years certificates are valid that the server makes for itself.
+    pub self_signed_cert_validity: u32,
+    /// How slowly passwords are hashed: the exponent of bcrypt, from 4 to 31.
+    pub bcrypt_cost: u32,
+    /// What login tokens are: `simple`, or `jwt,` with settings as in etcd.
+    pub auth_token: String,
+    /// Whether the cluster stays able to go back to the previous version.
+    pub hold_upgrade: bool,
+    /// The number of threads that serve clients; with 0 the node's thread serves them, too. The
+    /// default is 0 on one or two processors, where switching threads costs more than it gains. On
+    /// more, it is half the number of processors, up to 4.
+    pub io_threads: Option<usize>,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            name: DEFAULT_NAME.to_owned(),
+            data_dir: None,
+            listen_client_urls: Vec::new(),
+            listen_client_http_urls: Vec::new(),
+            advertise_client_urls: Vec::new(),
+            listen_peer_urls: Vec::new(),
+            initial_advertise_peer_urls: Vec::new(),
+            initial_cluster: Vec::new(),
+            initial_cluster_state: ClusterState::New,
+            initial_cluster_token: "conclave-cluster".to_owned(),
+            force_new_cluster: false,
+            max_learners: 1,
+            backups: None,
+            max_concurrent_streams: 0,
+            times_calls: false,
+            heartbeat_interval_ms: 100,
+            election_timeout_ms: 0,
+            listen_metrics_urls: Vec::new(),
+            max_request_bytes: limits::COMMAND_BYTES_MAX,
+            max_txn_ops: limits::TXN_OPERATIONS_DEFAULT,
+            auto_compaction_mode: CompactionMode::default(),
+            auto_compaction_retention: None,
+            quota_backend_bytes: 0,
+            snapshot_count: limits::CHECKPOINT_ENTRIES,
+            log_retention_bytes: limits::LOG_BYTES_MAX,
+            watch_progress_notify_interval_ms: 0,
+            keepalive: Keepalive::default(),
+            client_tls: TlsOptions::default(),
+            peer_tls: TlsOptions::default(),
+            peer_tls_mode: None,
+            tls_protocol: Protocol::default(),
+            self_signed_cert_validity: 1,
+            bcrypt_cost: BCRYPT_COST_DEFAULT,
+            auth_token: SIMPLE.to_owned(),
+            hold_upgrade: false,
+            io_threads: None,
+        }
+    }
+}
+
+/// What an empty data directory means.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClusterState {
+    /// The cluster is new, so an empty directory is expected.
+    New,
+    /// The cluster already runs, and has a vacant seat for this member.
+    Existing,
+}
+
+impl Options {
+    /// Checks everything that can be checked without touching the file system or the network, for a
+    /// new data directory.
+    pub fn validate(&self) -> Result<Settings, OptionsError> {
+        self.validate_with(None)
+    }
+
+    /// Whether the options list other members than the data directory does. Then the latter counts.
+    pub(crate) fn lists_others(&self, recorded: &Topology) -> bool {
+        let is_same = |settings: Settings| settings.topology.is_same_list(recorded);
+        recorded.version == 0
+            && !self.initial_cluster.is_empty()
+            && !self.validate().is_ok_and(is_same)
+    }
+
+    /// The members of a new cluster, by the name and the options that begin with `initial_` alone.
+    pub(crate) fn founders(&self) -> Result<Topology, OptionsError> {
+        check_name(&self.name)?;
+        self.topology(&[Url::localhost(2380)])
+    }
+
+    /// Where other members will reach this one. Checks all options but the list of the others.
+    pub fn peer_url(&self) -> Result<Url, OptionsError> {
+        let (alone, _) = self.split_cluster()?;
+        Ok(alone.topology.own().peer_url.clone())
+    }
+
+    /// The settings of this member without the others, and the addresses of those. A member that
+    /// joins needs no more of `initial_cluster`, in which members that have not started have no
+    /// name.
+    pub(crate) fn split_cluster(&self) -> Result<(Settings, Vec<Url>), OptionsError> {
+        let mut alone = self.clone();
+        let is_other = |it: &mut String| it.split_once('=').is_some_and(|it| it.0 != self.name);
+        let others = alone.initial_cluster.extract_if(.., is_other);
+        let others = others.filter_map(|entry| Some(entry.split_once('=')?.1.to_owned()));
+        let others = peer_urls("initial-cluster", &others.collect::<Vec<_>>())?;
+        Ok((alone.validate()?, others))
+    }
+
+    /// Where the member keeps its data.
+    pub fn data_dir(&self) -> PathBuf {
+        let given = self.data_dir.clone();
+        given.unwrap_or_else(|| format!("{}.conclave", self.name).into())
+    }
+
+    /// Like [`Options::validate`], with the members that the data directory names. They count
+    /// instead of the options that begin with `initial_`.
+    pub(crate) fn validate_with(
+        &self,
+        recorded: Option<Topology>,
+    ) -> Result<Settings, OptionsError> {
+        check_name(&self.name)?;
+        let election_ms = self.election_ms()?;
+        self.check_sizes()?;
+        let mut listen_client = addresses("listen-client-urls", &self.listen_client_urls)?;
+        if listen_client.is_empty() {
+            listen_client.push(Address::Http(Url::localhost(2379)));
+        }
+        let advertise_client = self.advertise_client(&listen_client)?;
+        let for_http = "listen-client-http-urls";
+        listen_client.extend(addresses(for_http, &self.listen_client_http_urls)?);
+        let mut listen_peer = peer_urls("listen-peer-urls", &self.listen_peer_urls)?;
+        if listen_peer.is_empty() {
+            listen_peer.push(Url::localhost(2380));
+        }
+        let peer_mode = self.peer_mode(&listen_peer)?;
+        let mut topology = match recorded {
+            Some(recorded) => recorded,
+            None => self.topology(&listen_peer)?,
+        };
+        topology.turn_to_tls(peer_mode != PeerTls::Off);
+        let listen_peer = places(listen_peer, self.peer_tls_mode);
+        let listen_metrics = addresses("listen-metrics-urls", &self.listen_metrics_urls)?;
+        check_distinct(&[&listen_client, &listen_peer, &listen_metrics])?;
+        let client_tls = self.client_tls(&listen_client, &listen_metrics, &advertise_client)?;
+        let peer_tls = self.peer_tls(peer_mode, &listen_peer, &topology)?;
+        let quota_bytes = self.quota_bytes();
+        Ok(Settings {
+            name: topology.own().name.clone(),
+            data_dir: self.data_dir(),
+            cluster_state: self.initial_cluster_state,
+            listen_client,
+            advertise_client,
+            listen_peer,
+            listen_metrics,
+            topology,
+            heartbeat_ms: self.heartbeat_interval_ms,
+            election_ms,
+            max_request_bytes: self.max_request_bytes,
+            max_txn_ops: self.max_txn_ops,
+            retention: retention(
+                self.auto_compaction_mode,
+                self.auto_compaction_retention.as_deref(),
+                quota_bytes,
+            )?,
+            quota_bytes,
+            snapshot_count: given_or(self.snapshot_count, limits::CHECKPOINT_ENTRIES),
+            log_retention_bytes: given_or(self.log_retention_bytes, limits::LOG_BYTES_MAX),
+            watch_progress_ms: match self.watch_progress_notify_interval_ms {
+                0 => WATCH_PROGRESS_MS_DEFAULT,
+                ms => ms.max(WATCH_PROGRESS_MS_MIN),
+            },
+            keepalive: self.keepalive,
+            idle_client_tls: client_tls.is_none() && self.client_tls.is_given(),
+            idle_peer_tls: peer_tls.is_none() && self.peer_tls.is_given(),
+            client_tls,
+            peer_tls,
+            peer_mode,
+            bcrypt_cost: match self.bcrypt_cost {
+                cost @ 4..=31 => cost,
+                _ => BCRYPT_COST_DEFAULT,
+            },
+            jwt: self.jwt()?,
+            hold_upgrade: self.hold_upgrade,
+            max_learners: self.max_learners,
+            backups: self.backups.clone(),
+            max_concurrent_streams: self.max_concurrent_streams,
+            io_threads: self.io_threads.unwrap_or_else(default_io_threads),
+            extra: ExtraOptions::default(),
+        })
+    }
+
+    fn jwt(&self) -> Result<Option<JwtOptions>, OptionsError> {
+        let (kind, settings) = self
+            .auth_token
+            .split_once(',')
+            .unwrap_or((&self.auth_token, ""));
+        let refused = |what| OptionsError::AuthToken { what };
+        match kind.trim() {
+            "jwt" => JwtOptions::parse(settings).map(Some).map_err(refused),
+            SIMPLE | "" => Ok(None),
+            kind => Err(refused(format!("{kind} is neither {SIMPLE} nor jwt"))),
+        }
+    }
+
+    fn quota_bytes(&self) -> u64 {
+        match u64::try_from(self.quota_backend_bytes) {
+            Ok(0) => limits::QUOTA_BYTES_DEFAULT,
+            Ok(bytes) => bytes,
+            Err(_) => u64::MAX,
+        }
+    }
+
+    fn election_ms(&self) -> Result<u64, OptionsError> {
+        let heartbeat_ms = self.heartbeat_interval_ms;
+        if !(HEARTBEAT_MS_MIN..=HEARTBEAT_MS_MAX).contains(&heartbeat_ms) {
+            return Err(OptionsError::Heartbeat { heartbeat_ms });
+        }
+        let shortest = heartbeat_ms * HEARTBEATS_PER_ELECTION_MIN;
+        match self.election_timeout_ms {
+            0 => Ok(shortest.max(ELECTION_MS_DEFAULT)),
+            election_ms if election_ms > ELECTION_MS_MAX => {
+                Err(OptionsError::ElectionTooLong { election_ms })
+            }
+            election_ms if election_ms < shortest => Err(OptionsError::ElectionTooShort {
+                heartbeat_ms,
+                election_ms,
+            }),
+            election_ms => Ok(election_ms),
+        }
+    }
+
+    fn check_sizes(&self) -> Result<(), OptionsError> {
+        let bytes = self.max_request_bytes;
+        if !(REQUEST_BYTES_MIN..=limits::LARGE_COMMAND_BYTES_MAX).contains(&bytes) {
+            return Err(OptionsError::RequestBytes { bytes });
+        }
+        let operations = self.max_txn_ops;
+        if !(1..=limits::TXN_OPERATIONS_MAX).contains(&operations) {
+            return Err(OptionsError::TxnOperations { operations });
+        }
+        if let Some(threads) = self.io_threads
+            && threads > IO_THREADS_MAX
+        {
+            return Err(OptionsError::IoThreads { threads });
+        }
+        Ok(())
+    }
+
+    fn peer_mode(&self, listen: &[Url]) -> Result<PeerTls, OptionsError> {
+        if let Some(mode) = self.peer_tls_mode {
+            return Ok(mode);
+        }
+        let with_tls = listen.iter().filter(|url| url.is_tls()).count();
+        if with_tls > 0 {
+            return Ok(match with_tls == listen.len() {
+                true => PeerTls::Only,
+                false => PeerTls::Both,
+            });
+        }
+        let others = self
+            .initial_cluster
+            .iter()
+            .filter_map(|it| it.split_once('='));
+        let urls = others.map(|(_, url)| url);
+        let mut urls = urls.chain(self.initial_advertise_peer_urls.iter().map(String::as_str));
+        match urls.any(|url| url.to_ascii_lowercase().starts_with("https:")) {
+            true => Err(OptionsError::PlainPeers),
+            false => Ok(PeerTls::Off),
+        }
+    }
+
+    /// TLS for clients; `None` if no address has it.
+    fn client_tls(
+        &self,
+        listen: &[Address],
+        metrics: &[Address],
+        advertised: &[Address],
+    ) -> Result<Option<Tls>, OptionsError> {
+        self.client_tls.pairs(Port::Clients)?;
+        if !listen.iter().chain(metrics).any(Address::is_tls) {
+            self.client_tls.check_unused(Port::Clients)?;
+            return Ok(None);
+        }
+        let urls = listen.iter().chain(advertised).filter_map(Address::url);
+        self.tls(&self.client_tls, Port::Clients, urls).map(Some)
+    }
+
+    /// TLS between members; `None` if they talk in plain text.
+    fn peer_tls(
+        &self,
+        mode: PeerTls,
+        listen: &[Address],
+        topology: &Topology,
+    ) -> Result<Option<Tls>, OptionsError> {
+        self.peer_tls.pairs(Port::Peers)?;
+        if mode == PeerTls::Off {
+            if self.peer_tls_mode.is_none() {
+                self.peer_tls.check_unused(Port::Peers)?;
+            }
+            return Ok(None);
+        }
+        let urls = listen.iter().filter_map(Address::url);
+        let urls = urls.chain([&topology.own().peer_url]);
+        self.tls(&self.peer_tls, Port::Peers, urls).map(Some)
+    }
+
+    fn tls<'a>(
+        &self,
+        options: &TlsOptions,
+        port: Port,
+        urls: impl Iterator<Item = &'a Url>,
+    ) -> Result<Tls, OptionsError> {
+        let hosts = urls.filter(|url| !url.is_wildcard());
+        let hosts: BTreeSet<&str> = hosts.map(Url::host).chain(LOOPBACK).collect();
+        let hosts = hosts.into_iter().map(str::to_owned).collect();
+        let years = self.self_signed_cert_validity;
+        options.check(port, hosts, &self.tls_protocol, years)
+    }
+
+    fn advertise_client(&self, listen: &[Address]) -> Result<Vec<Address>, OptionsError> {
+        if !self.advertise_client_urls.is_empty() {
+            return addresses("advertise-client-urls", &self.advertise_client_urls);
+        }
+        let urls: Vec<&Url> = listen.iter().filter_map(Address::url).collect();
+        match urls.iter().find(|url| url.is_wildcard()) {
+            Some(url) => Err(OptionsError::NothingToAdvertise {
+                flag: "advertise-client-urls",
+                listen: Url::clone(url),
+            }),
+            None if urls.is_empty() => Ok(listen.to_vec()),
+            // A Unix socket is of no use to clients on other machines.
+            None => Ok(urls.into_iter().cloned().map(Address::Http).collect()),
+        }
+    }
+
+    fn topology(&self, listen_peer: &[Url]) -> Result<Topology, OptionsError> {
+        let advertised = peer_urls(
+            "initial-advertise-peer-urls",
+            &self.initial_advertise_peer_urls,
+        )?;
+        if advertised.len() > 1 {
+            return Err(OptionsError::SeveralPeerUrls);
+        }
+        let advertised = advertised.into_iter().next();
+        if self.initial_cluster.is_empty() {
+            let url = self.own_peer_url(advertised, listen_peer)?;
+            return Topology::new(
+                &self.name,
+                vec![(self.name.clone(), url)],
+                &self.initial_cluster_token,
+            );
+        }
+        let members = self
+            .initial_cluster
+            .iter()
+            .map(|entry| member(entry))
+            .collect::<Result<_, _>>()?;
+        let topology = Topology::new(&self.name, members, &self.initial_cluster_token)?;
+        match advertised {
+            Some(advertised) if !advertised.is_same_place(&topology.own().peer_url) => {
+                Err(OptionsError::AdvertiseMismatch {
+                    name: self.name.clone(),
+                    listed: topology.own().peer_url.clone(),
+                    advertised,
+                })
+            }
+            _ => Ok(topology),
+        }
+    }
+
+    fn own_peer_url(&self, advertised: Option<Url>, listen: &[Url]) -> Result<Url, OptionsError> {
+        if let Some(url) = advertised {
+            return Ok(url);
+        }
+        let listen = listen
+            .first()
+            .expect("an empty list was replaced by the default")
+            .clone();
+        if listen.is_wildcard() {
+            return Err(OptionsError::NothingToAdvertise {
+                flag: "initial-advertise-peer-urls",
+                listen,
+            });
+        }
+        Ok(listen)
+    }
+}
+
+/// Options that were checked and completed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Settings {
+    /// See [`Options::name`].
+    pub name: String,
+    /// See [`Options::data_dir`](field@Options::data_dir).
+    pub data_dir: PathBuf,
+    /// See [`Options::initial_cluster_state`].
+    pub cluster_state: ClusterState,
+    /// At least one.
+    pub listen_client: Vec<Address>,
+    /// At least one.
+    pub advertise_client: Vec<Address>,
+    /// At least one.
+    pub listen_peer: Vec<Address>,
+    /// May be empty.
+    pub listen_metrics: Vec<Address>,
+    /// The members of the cluster at the start of this process.
+    pub topology: Topology,
+    /// See [`Options::heartbeat_interval_ms`].
+    pub heartbeat_ms: u64,
+    /// See [`Options::election_timeout_ms`].
+    pub election_ms: u64,
+    /// See [`Options::max_request_bytes`].
+    pub max_request_bytes: usize,
+    /// See [`Options::max_txn_ops`].
+    pub max_txn_ops: usize,
+    /// How much history automatic compaction keeps; `None`: everything.
+    pub retention: Option<Retention>,
+    /// The size of the state, in bytes, above which commands that grow it are refused.
+    pub quota_bytes: u64,
+    /// Entries between two checkpoints, at least 1.
+    pub snapshot_count: u64,
+    /// Bytes of log that are kept for members that are offline, at least 1.
+    pub log_retention_bytes: u64,
+    /// See [`Options::watch_progress_notify_interval_ms`].
+    pub watch_progress_ms: u64,
+    /// See [`Options::keepalive`].
+    pub keepalive: Keepalive,
+    /// TLS for clients; `None` if they are served in plain text only.
+    pub client_tls: Option<Tls>,
+    /// TLS between members; `None` if they talk in plain text only.
+    pub peer_tls: Option<Tls>,
+    /// Whether members talk over TLS.
+    pub peer_mode: PeerTls,
+    /// Whether there are TLS settings for clients, but no address with TLS.
+    pub(crate) idle_client_tls: bool,
+    /// The same for the other members.
+    pub(crate) idle_peer_tls: bool,
+    /// See [`Options::bcrypt_cost`].
+    pub bcrypt_cost: u32,
+    /// What login tokens are as JWT; `None` if they are not.
+    pub jwt: Option<JwtOptions>,
+    /// See [`Options::hold_upgrade`].
+    pub hold_upgrade: bool,
+    /// See [`Options::max_learners`].
+    pub max_learners: u32,
+    /// See [`Options::backups`].
+    pub backups: Option<Backups>,
+    /// See [`Options::max_concurrent_streams`].
+    pub max_concurrent_streams: u32,
+    /// See [`Options::io_threads`].
+    pub io_threads: usize,
+    /// What was passed to [`Server::start_with`](crate::Server::start_with).
+    pub extra: ExtraOptions,
+}
+
+impl Settings {
+    /// Advertised addresses that are wildcards. Other machines cannot dial them: such an address
+    /// leads each machine to itself.
+    pub(crate) fn advertised_wildcards(&self) -> impl Iterator<Item = &Url> {
+        let clients = self.advertise_client.iter().filter_map(Address::url);
+        let advertised = clients.chain([&self.topology.own().peer_url]);
+        advertised.filter(|url| url.is_wildcard())
+    }
+}
+
+fn addresses(flag: &'static str, texts: &[String]) -> Result<Vec<Address>, OptionsError> {
+    let addresses = texts.iter().map(|text| Address::parse(flag, text));
+    addresses.collect()
+}
+
+/// Parses the addresses that a flag lists for members.
+fn peer_urls(flag: &'static str, texts: &[String]) -> Result<Vec<Url>, OptionsError> {
+    texts
+        .iter()
+        .map(|text| Url::parse_peer(flag, text))
+        .collect()
+}
+
+fn member(entry: &str) -> Result<(String, Url), OptionsError> {
+    let (name, url) = entry
+        .split_once('=')
+        .ok_or_else(|| OptionsError::BadMember {
+            entry: entry.to_owned(),
+        })?;
+    check_name(name)?;
+    Ok((name.to_owned(), Url::parse_peer("initial-cluster", url)?))
+}
+
+/// Checks the name of a member.
+pub fn check_name(name: &str) -> Result<(), OptionsError> {
+    let fits = (1..=MEMBER_NAME_BYTES_MAX).contains(&name.len());
+    if fits && !name.contains(|c: char| c.is_control() || matches!(c, '=' | ',')) {
+        return Ok(());
+    }
+    Err(OptionsError::BadName {
+        name: name.to_owned(),
+    })
+}
+
+/// Where to listen for other members: each address once. A `mode` overrides the schemes.
+fn places(listen: Vec<Url>, mode: Option<PeerTls>) -> Vec<Address> {
+    let mut places: Vec<Address> = Vec::new();
+    for url in listen {
+        let is_tls = mode.map_or_else(|| url.is_tls(), |mode| mode == PeerTls::Only);
+        let place = url.with_tls(is_tls).to_address();
+        if url.port() == 0 || !places.contains(&place) {
+            places.push(place);
+        }
+    }
+    places
+}
+
+/// Within a list, one place may be given with and without TLS: then it speaks both.
+fn check_distinct(lists: &[&[Address]]) -> Result<(), OptionsError> {
+    let mut seen: BTreeSet<(Address, usize, bool)> = BTreeSet::new();
+    for (list, addresses) in lists.iter().enumerate() {
+        for address in *addresses {
+            let place = address.clone().with_tls(false);
+            let is_taken = seen.iter().any(|(other, of, is_tls)| {
+                *other == place && (*of != list || *is_tls == address.is_tls())
+            });
+            let is_chosen_later = address.url().is_some_and(|url| url.port() == 0);
+            if is_taken && !is_chosen_later {
+                let address = address.clone();
+                return Err(OptionsError::ListensTwice { address });
+            }
+            seen.insert((place, list, address.is_tls()));
+        }
+    }
+    Ok(())
+}
+
+/// 0 stands for the default.
+fn given_or(number: u64, default: u64) -> u64 {
+    match number {
+        0 => default,
+        given => given,
+    }
+}
+
+fn default_io_threads() -> usize {
+    match thread::available_parallelism().map_or(1, usize::from) {
+        0..=2 => 0,
+        processors => (processors / 2).min(4),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn strings(list: &[&str]) -> Vec<String> {
+        list.iter().map(|&text| text.to_owned()).collect()
+    }
+
+    fn three() -> Options {
+        Options {
+            name: "b".to_owned(),
+            initial_cluster: strings(&["a=http://h1:2380", "b=http://h2:2380", "c=http://h3:2380"]),
+            ..Options::default()
+        }
+    }
+
+    #[test]
+    fn the_default_options_are_a_single_member_on_localhost() {
+        let settings = Options::default().validate().unwrap();
+        assert_eq!(settings.data_dir, PathBuf::from("default.conclave"));
+        assert_eq!(settings.topology.members().len(), 1);
+        assert_eq!(
+            settings.topology.own().peer_url.to_string(),
+            "http://localhost:2380"
+        );
+        assert_eq!(settings.advertise_client, settings.listen_client);
+        assert!(settings.io_threads <= 4);
+        assert_eq!(settings.quota_bytes, 2 << 30);
+    }
+
+    #[test]
+    fn member_ids_do_not_depend_on_the_order_of_the_initial_cluster() {
+        let mut other = three();
+        other.name = "c".to_owned();
+        other.initial_cluster.reverse();
+        let (b, c) = (three().validate().unwrap(), other.validate().unwrap());
+        assert_eq!(b.topology.cluster, c.topology.cluster);
+        assert_eq!(b.topology.members(), c.topology.members());
+        assert_ne!(b.topology.own().id, c.topology.own().id);
+        assert_eq!(b.topology.others().count(), 2);
+    }
+
+    #[test]
+    fn cluster_and_member_ids_never_change_between_versions() {
+        let topology = three().validate().unwrap().topology;
+        let ids: Vec<String> = topology
+            .members()
+            .iter()
+            .map(|member| member.id.to_string())
+            .collect();
+        assert_eq!(format!("{:x}", topology.cluster), "76fbd70b79b550e4");
+        assert_eq!(
+            ids,
+            ["c9ffafee1866c3", "80b18dce3dd9a480", "d4fd881b85ee9b78"]
+        );
+    }
+
+    #[test]
+    fn a_different_cluster_token_gives_different_ids() {
+        let mut other = three();
+        other.initial_cluster_token = "other".to_owned();
+        let (one, two) = (three().validate().unwrap(), other.validate().unwrap());
+        assert_ne!(one.topology.cluster, two.topology.cluster);
+        assert_ne!(one.topology.own().id, two.topology.own().id);
+    }
+
+    #[test]
+    fn addresses_are_compared_without_case_and_trailing_slash() {
+        let options = Options {
+            initial_advertise_peer_urls: strings(&["http://H2:2380/"]),
+            ..three()
+        };
+        assert!(options.validate().is_ok());
+    }
+
+    #[test]
+    fn omitted_timeouts_are_derived_from_the_other_options() {
+        let election_ms = |heartbeat_interval_ms| {
+            let options = Options {
+                heartbeat_interval_ms,
+                ..three()
+            };
+            options.validate().unwrap().election_ms
+        };
+        assert_eq!([20, 100, 200].map(election_ms), [500, 500, 1_000]);
+        let progress_ms = |watch_progress_notify_interval_ms| {
+            let options = Options {
+                watch_progress_notify_interval_ms,
+                ..three()
+            };
+            options.validate().unwrap().watch_progress_ms
+        };
+        assert_eq!([0, 1, 5_000].map(progress_ms), [600_000, 100, 5_000]);
+    }
+
+    /// Spoils valid options in one way and returns the name of the resulting error.
+    fn refused(spoil: impl FnOnce(&mut Options)) -> String {
+        let mut options = three();
+        spoil(&mut options);
+        let error = format!("{:?}", options.validate().expect_err("spoilt"));
+        error
+            .split([' ', '{'])
+            .next()
+            .unwrap_or_default()
+            .to_owned()
+    }
+
+    #[test]
+    fn each_mistake_in_names_and_members_has_its_own_error() {
+        let many = |o: &mut Options| {
+            o.initial_cluster
+                .extend((0..5).map(|i| format!("n{i}=http://n{i}:1")));
+        };
+        assert_eq!(refused(|o| o.name = String::new()), "BadName");
+        assert_eq!(refused(|o| o.name = "a=b".to_owned()), "BadName");
+        assert_eq!(refused(|o| o.name = "x".repeat(1_025)), "BadName");
+        assert_eq!(refused(|o| o.name = "d".to_owned()), "NotInCluster");
+        assert_eq!(
+            refused(|o| o.initial_cluster[0] = "a".to_owned()),
+            "BadMember"
+        );
+        assert_eq!(
+            refused(|o| o.initial_cluster[0] = "=http://h:1".to_owned()),
+            "BadName"
+        );
+        assert_eq!(
+            refused(|o| o.initial_cluster[0] = "b=http://h9:1".to_owned()),
+            "DuplicateName"
+        );
+        let twice = "a=http://h2:2380".to_owned();
+        assert_eq!(
+            refused(|o| o.initial_cluster[0] = twice),
+            "DuplicatePeerUrl"
+        );
+        assert_eq!(refused(many), "TooManyMembers");
+    }
+
+    #[test]
+    fn each_mistake_in_addresses_has_its_own_error() {
+        let advertise =
+            |urls: &'static [&str]| refused(|o| o.initial_advertise_peer_urls = strings(urls));
+        let listen = |url: &'static str| refused(|o| o.listen_client_urls = strings(&[url]));
+        assert_eq!(advertise(&["http://h9:2380"]), "AdvertiseMismatch");
+        assert_eq!(
+            advertise(&["http://h2:2380", "http://h4:2380"]),
+            "SeveralPeerUrls"
+        );
+        assert_eq!(listen("http://0.0.0.0:2379"), "NothingToAdvertise");
+        assert_eq!(listen("http://[::]:2379"), "NothingToAdvertise");
+        assert_eq!(listen("http://localhost:2380"), "ListensTwice");
+    }
+
+    #[test]
+    fn each_number_out_of_range_has_its_own_error() {
+        assert_eq!(refused(|o| o.heartbeat_interval_ms = 1), "Heartbeat");
+        assert_eq!(refused(|o| o.heartbeat_interval_ms = u64::MAX), "Heartbeat");
+        assert_eq!(refused(|o| o.election_timeout_ms = 499), "ElectionTooShort");
+        assert_eq!(
+            refused(|o| o.election_timeout_ms = 60_000),
+            "ElectionTooLong"
+        );
+        assert_eq!(refused(|o| o.max_request_bytes = 1), "RequestBytes");
+        assert_eq!(refused(|o| o.max_request_bytes = 1 << 30), "RequestBytes");
+        assert_eq!(refused(|o| o.max_txn_ops = 0), "TxnOperations");
+        assert_eq!(refused(|o| o.max_txn_ops = 5_000), "TxnOperations");
+        assert_eq!(refused(|o| o.io_threads = Some(65)), "IoThreads");
+        let retention = Some("1d".to_owned());
+        assert_eq!(
+            refused(|o| o.auto_compaction_retention = retention),
+            "CompactionRetention"
+        );
+    }
+}

@@ -1,0 +1,227 @@
+//! What is spoken at an address: plain text, TLS, or both. Opens accepted connections accordingly,
+//! and logs those that are refused.
+
+pub(crate) mod peer_check;
+
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{Arc, Mutex, PoisonError},
+    time::{Duration, Instant},
+};
+
+use conclave_tls::{Acceptor as TlsAcceptor, Stream, begins_handshake, explain};
+use tokio::{io::AsyncWriteExt as _, net::TcpStream, time};
+
+use self::peer_check::PeerCheck;
+use crate::{
+    auth::identity::CertifiedUser,
+    config::{
+        options::{PeerTls, Settings},
+        tls::Port,
+    },
+    metrics::{Metrics, OpenPlain},
+};
+
+/// How long a handshake may take, as in etcd.
+const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
+/// The same refusal is logged again after this time.
+const LOGGED_EVERY: Duration = Duration::from_secs(600);
+/// Different refusals that are remembered. Further ones are logged only when these are forgotten.
+const REMEMBERED_MAX: usize = 64;
+/// For people who open an address with `http://` instead of `https://`.
+const NEEDS_TLS: &[u8] = b"HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain\r\n\
+    Connection: close\r\n\r\nThis port speaks TLS only: use https://\n";
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Acceptor {
+    mode: TlsMode,
+    /// `None` if only plain text is spoken.
+    tls: Option<Arc<TlsAcceptor>>,
+    port: Port,
+    /// Whether the common name in a client's certificate is that of a user.
+    pub(crate) names_users: bool,
+    /// `None` for clients.
+    peer_check: Option<PeerCheck>,
+    refusals: Refusals,
+    pub(crate) metrics: Arc<Metrics>,
+}
+
+/// What is spoken at an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TlsMode {
+    Plain,
+    Tls,
+    /// Either, as the first byte of a connection tells.
+    Both,
+}
+
+impl From<PeerTls> for TlsMode {
+    fn from(mode: PeerTls) -> Self {
+        match mode {
+            PeerTls::Off => Self::Plain,
+            PeerTls::Both => Self::Both,
+            PeerTls::Only => Self::Tls,
+        }
+    }
+}
+
+impl Acceptor {
+    /// Without `tls`, only plain text is accepted.
+    pub(crate) fn new(
+        port: Port,
+        mode: TlsMode,
+        tls: Option<Arc<TlsAcceptor>>,
+        metrics: Arc<Metrics>,
+    ) -> Self {
+        Self {
+            mode: match tls {
+                Some(_) => mode,
+                None => TlsMode::Plain,
+            },
+            tls: tls.filter(|_| mode != TlsMode::Plain),
+            peer_check: None,
+            port,
+            names_users: false,
+            refusals: Refusals::default(),
+            metrics,
+        }
+    }
+
+    /// The acceptor of a peer address. An `https` address never accepts plain text.
+    pub(crate) fn for_peers(
+        settings: &Settings,
+        mode: TlsMode,
+        tls: Option<Arc<TlsAcceptor>>,
+        metrics: Arc<Metrics>,
+    ) -> Self {
+        let mode = match mode {
+            TlsMode::Tls => TlsMode::Tls,
+            TlsMode::Plain | TlsMode::Both => settings.peer_mode.into(),
+        };
+        let checks_address = !settings.extra.peer_skip_client_san_verification;
+        let peer_tls = settings.peer_tls.as_ref();
+        Self {
+            peer_check: peer_tls.map(|tls| PeerCheck::new(tls, checks_address)),
+            ..Self::new(Port::Peers, mode, tls, metrics)
+        }
+    }
+
+    /// Lets in clients that speak plain text.
+    #[cfg(test)]
+    pub(crate) fn plain() -> Arc<Self> {
+        let metrics = Arc::new(Metrics::new());
+        Arc::new(Self::new(Port::Clients, TlsMode::Plain, None, metrics))
+    }
+
+    /// The user that a client's certificate names, if users are named so.
+    pub(crate) fn user_of(&self, stream: &Stream) -> Option<CertifiedUser> {
+        let name = stream.common_name().filter(|_| self.names_users)?;
+        Some(CertifiedUser(name.into()))
+    }
+
+    /// Counts a connection until the returned value is dropped, if it has no TLS.
+    pub(crate) fn count(&self, stream: &Stream) -> Option<OpenPlain> {
+        (!stream.is_tls()).then(|| self.metrics.connected_plain(self.port))
+    }
+
+    /// Lets a connection in, after a handshake if it is to have TLS. If not, logs why and returns
+    /// `None`.
+    pub(crate) async fn open(&self, stream: TcpStream) -> Option<Stream> {
+        let Some(tls) = &self.tls else {
+            return Some(Stream::Plain(stream));
+        };
+        let from = address(&stream);
+        let opened = time::timeout(HANDSHAKE_WITHIN, self.greet(tls, stream));
+        match opened.await {
+            Ok(Ok(stream)) => return Some(stream),
+            // Somebody has only looked whether the port is open.
+            Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {}
+            Ok(Err(error)) => {
+                let reason = explain(&error).unwrap_or_else(|| error.to_string());
+                self.refuse(&from, &reason);
+            }
+            Err(_) => self.refuse(&from, "it did not finish the TLS handshake in time"),
+        }
+        None
+    }
+
+    async fn greet(&self, tls: &TlsAcceptor, mut stream: TcpStream) -> io::Result<Stream> {
+        if begins_handshake(&stream).await? {
+            let from = stream.peer_addr().map(|address| address.ip());
+            let stream = tls.accept(stream).await?;
+            if let Some(peers) = &self.peer_check
+                && let Some(names) = stream.names()
+            {
+                let from = match from {
+                    // A Unix socket.
+                    Err(error) if error.kind() == io::ErrorKind::InvalidInput => None,
+                    from => Some(from?),
+                };
+                peers.check(names, from).await.map_err(io::Error::other)?;
+            }
+            return Ok(stream);
+        }
+        if self.mode == TlsMode::Both {
+            return Ok(Stream::Plain(stream));
+        }
+        // Whether it reads the answer does not matter.
+        stream.write_all(NEEDS_TLS).await.ok();
+        stream.shutdown().await.ok();
+        Err(io::Error::other("it speaks plain text, and this port TLS"))
+    }
+
+    /// Logs that a connection from this address is refused.
+    pub(crate) fn refuse(&self, from: &str, reason: &str) {
+        if self
+            .refusals
+            .is_new(format!("{from} {reason}"), Instant::now())
+        {
+            let who = match self.port {
+                Port::Clients => "client",
+                Port::Peers => "peer",
+            };
+            tracing::warn!(from, reason, "refused the connection of a {who}");
+        }
+    }
+}
+
+/// The IP address of the other side; empty for a Unix socket.
+pub(crate) fn address(stream: &TcpStream) -> String {
+    let address = stream.peer_addr();
+    address.map_or_else(|_| String::new(), |address| address.ip().to_string())
+}
+
+/// Remembers what was logged, so that a program that tries again and again does not fill the log.
+#[derive(Debug, Default)]
+pub(crate) struct Refusals(Mutex<BTreeMap<String, Instant>>);
+
+impl Refusals {
+    /// Whether this refusal is to be logged.
+    pub(crate) fn is_new(&self, refusal: String, now: Instant) -> bool {
+        let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        logged.retain(|_, at| now.duration_since(*at) < LOGGED_EVERY);
+        let is_new = logged.len() < REMEMBERED_MAX && !logged.contains_key(&refusal);
+        if is_new {
+            logged.insert(refusal, now);
+        }
+        is_new
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_same_refusal_is_logged_once_in_ten_minutes() {
+        let refusals = Refusals::default();
+        let now = Instant::now();
+        let is_new = |reason: &str, now| refusals.is_new(reason.to_owned(), now);
+        assert!(is_new("a", now) && is_new("b", now) && !is_new("a", now));
+        let now = now + LOGGED_EVERY;
+        assert!(is_new("a", now));
+        assert!(!(0..REMEMBERED_MAX).all(|n| is_new(&n.to_string(), now)));
+    }
+}

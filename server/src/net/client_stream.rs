@@ -1,0 +1,115 @@
+//! The byte stream of a client connection. It replaces invalid `:authority` headers before the HTTP
+//! library sees them, and fails if the client is silent for too long, or speaks TLS here.
+
+use std::{
+    io::{self, IoSlice},
+    pin::Pin,
+    sync::{Arc, atomic::Ordering},
+    task::{Context, Poll},
+};
+
+use conclave_tls::is_handshake;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use crate::{
+    config::keepalive::Keepalive,
+    metrics::Metrics,
+    net::{authority::Names, keepalive::Silence},
+};
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct ClientStream<S> {
+    stream: S,
+    names: Names,
+    /// `None` if the client may be silent for ever.
+    silence: Option<Silence>,
+    metrics: Arc<Metrics>,
+}
+
+impl<S> ClientStream<S> {
+    pub(crate) fn new(stream: S, keepalive: Keepalive, metrics: Arc<Metrics>) -> Self {
+        Self {
+            stream,
+            names: Names::default(),
+            silence: keepalive.watch(),
+            metrics,
+        }
+    }
+
+    fn count_sent(&self, bytes: usize) -> usize {
+        self.metrics
+            .sent_bytes
+            .fetch_add(bytes as u64, Ordering::Relaxed);
+        bytes
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let this = &mut *self;
+        let before = buffer.filled().len();
+        match Pin::new(&mut this.stream).poll_read(context, buffer) {
+            Poll::Ready(outcome) => {
+                let arrived = &mut buffer.filled_mut()[before..];
+                if this.names.is_new() && is_handshake(arrived) {
+                    let reason = "it speaks TLS, and this port plain text";
+                    return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, reason)));
+                }
+                let received = &this.metrics.received_bytes;
+                received.fetch_add(arrived.len() as u64, Ordering::Relaxed);
+                this.names.pass(arrived);
+                if let Some(silence) = &mut this.silence {
+                    silence.broken();
+                }
+                Poll::Ready(outcome)
+            }
+            // Only HTTP/2 has pings.
+            Poll::Pending => match &mut this.silence {
+                Some(silence) if this.names.is_http_2() => {
+                    silence.goes_on(context)?;
+                    Poll::Pending
+                }
+                _ => Poll::Pending,
+            },
+        }
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream)
+            .poll_write(context, bytes)
+            .map_ok(|bytes| self.count_sent(bytes))
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream)
+            .poll_write_vectored(context, slices)
+            .map_ok(|bytes| self.count_sent(bytes))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}

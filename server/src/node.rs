@@ -1,0 +1,21 @@
+//! Runs the replica, and carries requests, responses and events between it and both APIs.
+//!
+//! - Threads: `event_loop` runs the replica; `wal_writer` writes the log meanwhile.
+//! - Requests: `context` submits them as the current `caller`, `replicated` runs the commands of
+//!   primitives, `mailbox` delivers the responses, and `status` has the errors.
+//! - Events: `session_hub`, `job_hub`, `watch_streams` and `observe`.
+//! - `schedules` computes the next run times of recurring jobs while this member leads.
+
+pub(crate) mod caller;
+pub(crate) mod context;
+pub(crate) mod event_loop;
+pub(crate) mod job_hub;
+pub(crate) mod mailbox;
+pub(crate) mod observe;
+pub(crate) mod replicated;
+pub(crate) mod schedules;
+pub(crate) mod session_hub;
+pub(crate) mod snapshot_source;
+pub(crate) mod status;
+pub(crate) mod wal_writer;
+pub(crate) mod watch_streams;

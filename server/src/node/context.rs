@@ -1,0 +1,427 @@
+//! What all services share: the connection to the replica.
+
+use std::{
+    future::Future,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use conclave_core::{
+    ids::{Attachment, Revision, SessionId, Term},
+    limits,
+    node::{ClientCommand, Handle, Request},
+    replica::{self, AnswerBody, Failure, Query, Status},
+};
+use conclave_primitives::Primitives;
+use conclave_proto::v1;
+use tokio::{sync::oneshot, time};
+use tokio_util::task::TaskTracker;
+use tonic::{Code, Response};
+
+use crate::{
+    auth::logins::Logins,
+    config::options::Settings,
+    methods::{Method, Needs},
+    metrics::{Counted, Metrics},
+    node::{
+        caller,
+        mailbox::Mailbox,
+        session_hub::SessionHub,
+        snapshot_source::SnapshotSource,
+        status::Refusal,
+        watch_streams::{WatchStream, WatchStreams},
+    },
+    peers::Peers,
+    random,
+};
+
+/// What the replica answers.
+pub(crate) type Answer = replica::Answer<Primitives>;
+
+/// A stream that needs a leader ends after this many election timeouts without one.
+const TIMEOUTS_WITHOUT_LEADER: u32 = 3;
+/// A request waits two seconds for a new cluster, which is less than clients wait for it.
+const AGREED_WITHIN_TRIES: u32 = 40;
+const AGREED_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+#[derive(Debug)]
+pub(crate) struct ServiceContext {
+    pub(crate) handle: Handle<Primitives>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) hub: Arc<SessionHub>,
+    readers: Arc<WatchStreams>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) snapshots: Arc<SnapshotSource>,
+    pub(crate) logins: Arc<Logins>,
+    /// Receives the answers for this thread, where `deliver` must run.
+    pub(crate) mailbox: Arc<Mailbox>,
+    /// The mailboxes of all threads; the control thread's is the first.
+    mailboxes: Arc<[Arc<Mailbox>]>,
+    next_tag: Arc<AtomicU64>,
+    /// Tracks what this member must give back before it stops: leases that it granted for waiting
+    /// calls, and jobs that it claimed for clients that have gone.
+    pub(crate) on_loan: TaskTracker,
+}
+
+/// What a [`ServiceContext`] is made of.
+pub(crate) struct Parts {
+    pub(crate) handle: Handle<Primitives>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) hub: Arc<SessionHub>,
+    pub(crate) readers: Arc<WatchStreams>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) snapshots: SnapshotSource,
+    pub(crate) logins: Logins,
+    pub(crate) mailboxes: Vec<Arc<Mailbox>>,
+}
+
+impl ServiceContext {
+    /// The context of the control thread, which uses the first mailbox.
+    pub(crate) fn new(parts: Parts) -> Self {
+        Self {
+            handle: parts.handle,
+            settings: parts.settings,
+            hub: parts.hub,
+            readers: parts.readers,
+            peers: parts.peers,
+            metrics: parts.metrics,
+            snapshots: Arc::new(parts.snapshots),
+            logins: Arc::new(parts.logins),
+            mailbox: Arc::clone(&parts.mailboxes[0]),
+            mailboxes: parts.mailboxes.into(),
+            // Starts at a random number, so that tags differ from those of other processes.
+            next_tag: Arc::new(AtomicU64::new(random::random())),
+            on_loan: TaskTracker::new(),
+        }
+    }
+
+    /// The mailboxes of the threads that serve clients.
+    pub(crate) fn client_mailboxes(&self) -> impl Iterator<Item = &Arc<Mailbox>> {
+        self.mailboxes.iter().skip(1)
+    }
+
+    /// The same context for the thread that owns `mailbox`.
+    pub(crate) fn with_mailbox(&self, mailbox: Arc<Mailbox>) -> Self {
+        Self {
+            handle: self.handle.clone(),
+            settings: Arc::clone(&self.settings),
+            hub: Arc::clone(&self.hub),
+            readers: Arc::clone(&self.readers),
+            peers: Arc::clone(&self.peers),
+            metrics: Arc::clone(&self.metrics),
+            snapshots: Arc::clone(&self.snapshots),
+            logins: Arc::clone(&self.logins),
+            mailbox,
+            mailboxes: Arc::clone(&self.mailboxes),
+            next_tag: Arc::clone(&self.next_tag),
+            on_loan: self.on_loan.clone(),
+        }
+    }
+
+    /// A reader for a stream of events that this thread serves.
+    pub(crate) fn reader(&self) -> WatchStream {
+        WatchStream::new(&self.readers, self.handle.clone(), &self.mailbox)
+    }
+
+    /// Whether this member counts for majorities.
+    pub(crate) fn votes(&self) -> bool {
+        self.handle
+            .status()
+            .roster
+            .is_voter(self.settings.topology.own().id)
+    }
+
+    /// A tag for a request that the client did not number.
+    pub(crate) fn tag(&self) -> u64 {
+        self.next_tag.fetch_add(1, Ordering::Relaxed) | (limits::REQUEST_NUMBER_MAX + 1)
+    }
+
+    pub(crate) async fn command(
+        &self,
+        command: impl Into<ClientCommand>,
+    ) -> Result<Answer, Refusal> {
+        self.ask_once_agreed(command.into(), Request::Command).await
+    }
+
+    /// Replicates a command that frees something, ahead of other commands.
+    pub(crate) async fn priority_command(
+        &self,
+        command: impl Into<ClientCommand>,
+    ) -> Result<Answer, Refusal> {
+        self.ask_once_agreed(command.into(), Request::PriorityCommand)
+            .await
+    }
+
+    /// Runs a linearizable query.
+    pub(crate) async fn read(&self, query: Query<Primitives>) -> Result<Answer, Refusal> {
+        self.ask(Request::Read(query)).await
+    }
+
+    /// Runs a query on what this member has applied.
+    pub(crate) async fn read_local(&self, query: Query<Primitives>) -> Result<Answer, Refusal> {
+        self.ask(Request::LocalRead(query)).await
+    }
+
+    pub(crate) async fn renew(&self, of: Attachment) -> Result<Answer, Refusal> {
+        caller::check_login(self)?;
+        self.ask(Request::Renew(of)).await
+    }
+
+    /// Asks the leader how long a session has left.
+    pub(crate) async fn time_left(&self, session: SessionId) -> Result<Answer, Refusal> {
+        self.admit_user()?;
+        self.ask(Request::TimeLeft(session)).await
+    }
+
+    /// Gets `count` consecutive timestamps.
+    pub(crate) async fn timestamps(&self, count: u64) -> Result<Answer, Refusal> {
+        caller::check_login(self)?;
+        self.admit_user()?;
+        self.ask_once_agreed(count, Request::Timestamps).await
+    }
+
+    /// Gets a hash of all keys of this member, at a revision or now.
+    pub(crate) async fn hash(&self, at: Option<Revision>) -> Result<Answer, Refusal> {
+        self.ask(Request::Hash(at)).await
+    }
+
+    /// A new cluster rejects newer kinds of requests until its members have agreed on an apply
+    /// version. That takes a moment if they all run, so the request waits.
+    async fn ask_once_agreed<T: Clone>(
+        &self,
+        what: T,
+        request: fn(T) -> Request<Primitives>,
+    ) -> Result<Answer, Refusal> {
+        let mut tries = AGREED_WITHIN_TRIES;
+        while tries > 0 && self.handle.status().apply_version == 0 {
+            match self.ask(request(what.clone())).await {
+                Err(Refusal::Failed(Failure::NotAgreed)) => tries -= 1,
+                outcome => return outcome,
+            }
+            // Boxed, so that it does not enlarge the future of every call.
+            Box::pin(time::sleep(AGREED_POLL_INTERVAL)).await;
+        }
+        self.ask(request(what)).await
+    }
+
+    /// Waits for the answer to a request. If the loop thread ends without an answer, the request
+    /// may have been applied.
+    async fn ask(&self, request: Request<Primitives>) -> Result<Answer, Refusal> {
+        let (sender, receiver) = oneshot::channel();
+        let mailbox = Arc::clone(&self.mailbox);
+        let respond = Box::new(move |outcome| mailbox.put(sender, outcome));
+        self.handle.ask_as(caller::current(), request, respond)?;
+        let outcome = receiver.await.unwrap_or(Err(Failure::OutcomeUnknown));
+        match outcome? {
+            Answer {
+                body: AnswerBody::SessionEnded(end),
+                ..
+            } => Err(Refusal::SessionEnded(end)),
+            Answer {
+                body: AnswerBody::NotRun(why),
+                ..
+            } => Err(Refusal::NotRun(why)),
+            Answer {
+                body: AnswerBody::Denied(why),
+                ..
+            } => Err(Refusal::Denied(why)),
+            Answer {
+                body: AnswerBody::Machine(Err(rejection)),
+                has_waited,
+                ..
+            } => Err(match has_waited {
+                true => Refusal::WaitEnded(rejection),
+                false => Refusal::Rejected(rejection),
+            }),
+            Answer {
+                body:
+                    AnswerBody::Compacted(Err(error))
+                    | AnswerBody::Range(Err(error))
+                    | AnswerBody::Hashed(Err(error)),
+                ..
+            } => Err(Refusal::Revision(error)),
+            Answer {
+                body: AnswerBody::NoSpace,
+                ..
+            } => Err(Refusal::NoSpace),
+            answer => Ok(answer),
+        }
+    }
+
+    /// Waits until this member must end a stream or a long wait, and returns the reason. Either the
+    /// member stops, or it has lost the leader and the client has asked to know.
+    pub(crate) async fn wait_closed(self: Arc<Self>, wants_leader: bool) -> Failure {
+        tokio::select! {
+            () = self.hub.closed() => Failure::ShuttingDown,
+            () = self.leader_is_lost(), if wants_leader => Failure::NotLeader { leader: None },
+        }
+    }
+
+    /// Resolves when no leader was known at three checks in a row, an election timeout apart.
+    async fn leader_is_lost(&self) {
+        let timeout = Duration::from_millis(self.settings.election_ms);
+        let mut without = 0;
+        while without < TIMEOUTS_WITHOUT_LEADER {
+            time::sleep(timeout).await;
+            without = match self.handle.status().leader {
+                Some(_) => 0,
+                None => without + 1,
+            };
+        }
+    }
+
+    pub(crate) fn header(&self, revision: Revision, term: Term) -> Option<v1::ResponseHeader> {
+        let topology = &self.settings.topology;
+        Some(v1::ResponseHeader {
+            cluster_id: topology.cluster,
+            member_id: topology.own().id.0,
+            revision,
+            term,
+            leader_id: self.handle.status().leader.map_or(0, |leader| leader.0),
+        })
+    }
+
+    /// Whether the present caller may make this call at all. What it needs for keys, locks and the
+    /// like is checked where the replica reads or changes them.
+    pub(crate) async fn admit_caller(&self, method: Method) -> Result<(), Refusal> {
+        caller::check_login(self)?;
+        match method.needs() {
+            Needs::Nobody | Needs::Permissions => Ok(()),
+            Needs::User => self.admit_user(),
+            Needs::Root => {
+                let admitted = self.admit_root(method).await;
+                let (caller, from) = (caller::current(), caller::address());
+                let (call, user) = (method.label(), caller.user().unwrap_or_default());
+                match &admitted {
+                    Ok(()) => tracing::info!(call, user, %from, "a call of an operator"),
+                    Err(why) => tracing::warn!(call, user, %from, %why, "refused a call"),
+                }
+                admitted
+            }
+        }
+    }
+
+    async fn admit_root(&self, method: Method) -> Result<(), Refusal> {
+        if !self.handle.status().auth.is_enabled() {
+            return Ok(());
+        }
+        // This member may lag behind, and not know yet that the user has lost the role.
+        let answer = match self.read(Query::Auth).await {
+            // A stale snapshot is checked against the users that are in it.
+            Err(Refusal::Failed(_)) if method == Method::Snapshot => {
+                self.read_local(Query::Auth).await?
+            }
+            answer => answer?,
+        };
+        let AnswerBody::Auth(auth) = answer.body else {
+            return Err(Refusal::Internal("auth"));
+        };
+        let current = caller::current();
+        let permit = auth.permit(&current).map_err(Refusal::Denied)?;
+        permit.administer().map_err(Refusal::Denied)
+    }
+
+    fn admit_user(&self) -> Result<(), Refusal> {
+        let permit = self
+            .handle
+            .status()
+            .auth
+            .permit(&caller::current())
+            .map(drop);
+        permit.map_err(Refusal::Denied)
+    }
+
+    /// Runs a call, counts it, and turns a refusal into a gRPC status.
+    pub(crate) async fn serve<T>(
+        &self,
+        method: Method,
+        work: impl Future<Output = Result<T, Refusal>>,
+    ) -> Result<Response<T>, tonic::Status> {
+        let call = self.metrics.begin(method);
+        let outcome = match self.admit_caller(method).await {
+            Ok(()) if method.may_wait() => {
+                caller::while_logged_in(self, pin!(work)).await.flatten()
+            }
+            Ok(()) => work.await,
+            Err(refusal) => Err(refusal),
+        };
+        match outcome {
+            Ok(response) => {
+                call.end(Code::Ok);
+                Ok(Response::new(response))
+            }
+            Err(refusal) => {
+                let status = self.status_of(refusal);
+                call.end(status.code());
+                Err(status)
+            }
+        }
+    }
+
+    /// Opens a stream, counts it until it ends, and turns a refusal into a gRPC status.
+    pub(crate) async fn stream<S>(
+        &self,
+        method: Method,
+        open: impl Future<Output = Result<S, Refusal>>,
+    ) -> Result<Response<Counted<S>>, tonic::Status> {
+        let call = self.metrics.begin(method);
+        let opened = match self.admit_caller(method).await {
+            Ok(()) => open.await,
+            Err(refusal) => Err(refusal),
+        };
+        match opened {
+            Ok(stream) => Ok(Response::new(call.stream(stream))),
+            Err(refusal) => {
+                let status = self.status_of(refusal);
+                call.end(status.code());
+                Err(status)
+            }
+        }
+    }
+
+    /// The gRPC status for a refusal, with the leader's address if that may help.
+    pub(crate) fn status_of(&self, refusal: Refusal) -> tonic::Status {
+        if let Refusal::Internal(what) = refusal {
+            tracing::error!(what, "a defect: the replica gave an answer of another kind");
+        }
+        let leader = leader_address(&self.handle.status());
+        refusal.into_status(leader.as_deref())
+    }
+}
+
+/// The client address of the leader, if it is known.
+fn leader_address(status: &Status) -> Option<String> {
+    let leader = status.leader?;
+    let (_, _, urls) = status.members.iter().find(|(id, _, _)| *id == leader)?;
+    urls.first().cloned()
+}
+
+#[cfg(test)]
+mod tests {
+    use conclave_core::ids::NodeId;
+
+    use super::*;
+
+    #[test]
+    fn the_leader_is_reported_by_its_advertised_address() {
+        let mut status = Status {
+            members: Arc::new(vec![(
+                NodeId(7),
+                "a".to_owned(),
+                vec!["http://h:1".to_owned()],
+            )]),
+            ..Status::default()
+        };
+        assert_eq!(leader_address(&status), None);
+        status.leader = Some(NodeId(8));
+        assert_eq!(leader_address(&status), None);
+        status.leader = Some(NodeId(7));
+        assert_eq!(leader_address(&status).as_deref(), Some("http://h:1"));
+    }
+}

@@ -1,0 +1,157 @@
+//! Runs commands and queries of primitives for the services of the native API.
+
+use std::{sync::Arc, time::Duration};
+
+use conclave_core::{
+    ids::SessionId,
+    limits,
+    node::ClientCommand,
+    replica::{AnswerBody, Failure, Query},
+};
+use conclave_primitives::{self as primitives, Guarded, Reply};
+use conclave_proto::{
+    internal::{LockCancel, primitive_command::Contention},
+    v1,
+};
+use tokio::time::{self, Instant};
+
+use crate::node::{
+    caller,
+    context::ServiceContext,
+    status::{Invalid, Refusal},
+};
+
+/// How long the server tries to withdraw an abandoned call. After that, the call keeps its place in
+/// the queue until the session ends.
+const WITHDRAW_FOR: Duration = Duration::from_secs(60);
+/// The pause between two attempts.
+const WITHDRAW_PAUSE: Duration = Duration::from_millis(500);
+
+const ANOTHER_KIND: Refusal = Refusal::Internal("primitive");
+/// The client has reused a request number for another request.
+pub(crate) const ANOTHER_REQUEST: Invalid =
+    Invalid::Argument("number: it is that of another request");
+
+pub(crate) type Header = Option<v1::ResponseHeader>;
+
+/// Replicates a command. Commands that free something go ahead of others.
+pub(crate) async fn run(
+    context: &ServiceContext,
+    command: impl Into<Guarded>,
+) -> Result<(Header, Reply), Refusal> {
+    run_renewing(context, command.into(), None).await
+}
+
+/// The same, and renews a session if one is given.
+async fn run_renewing(
+    context: &ServiceContext,
+    command: Guarded,
+    renews: Option<SessionId>,
+) -> Result<(Header, Reply), Refusal> {
+    let frees = command.command.frees();
+    let body = primitives::command(command);
+    let command = ClientCommand { body, renews };
+    let answer = match frees {
+        true => context.priority_command(command).await?,
+        false => context.command(command).await?,
+    };
+    let AnswerBody::Machine(Ok(reply)) = answer.body else {
+        return Err(ANOTHER_KIND);
+    };
+    Ok((context.header(answer.revision, answer.term), reply))
+}
+
+/// Lets a client without a request number enter a queue. Such a client cannot cancel its call. So
+/// the server withdraws the call if it is dropped, or if its outcome is unknown. The tag, which is
+/// assigned here, identifies the call for that.
+pub(crate) async fn run_unnumbered(
+    context: &Arc<ServiceContext>,
+    (name, session_id, owner): (String, i64, String),
+    renews: Option<SessionId>,
+    tagged: impl FnOnce(u64) -> Contention,
+) -> Result<(Header, Reply), Refusal> {
+    let tag = context.tag();
+    let mut abandoned = Abandoned {
+        context: Arc::clone(context),
+        cancel: Some(LockCancel {
+            name,
+            session_id,
+            owner,
+            hold: tag,
+            request: None,
+        }),
+    };
+    let outcome = run_renewing(context, tagged(tag).into(), renews).await;
+    if outcome != Err(Failure::OutcomeUnknown.into()) {
+        abandoned.cancel = None;
+    }
+    outcome
+}
+
+/// Withdraws a call in the background when it is dropped, unless `cancel` is `None`.
+struct Abandoned {
+    context: Arc<ServiceContext>,
+    cancel: Option<LockCancel>,
+}
+
+impl Drop for Abandoned {
+    fn drop(&mut self) {
+        if let Some(cancel) = self.cancel.take() {
+            let withdrawn = withdraw(Arc::clone(&self.context), cancel);
+            tokio::spawn(caller::as_member(withdrawn));
+        }
+    }
+}
+
+/// Repeats a cancellation until it is answered. It must not overtake the call. So it does not use
+/// the priority queue, and this member passes both to the leader in order.
+async fn withdraw(context: Arc<ServiceContext>, cancel: LockCancel) {
+    let until = Instant::now() + WITHDRAW_FOR;
+    while Instant::now() < until {
+        let body = primitives::command(Contention::LockCancel(cancel.clone()));
+        match context.command(body).await {
+            Err(Refusal::Failed(Failure::ShuttingDown)) => return,
+            Err(Refusal::Failed(_)) => time::sleep(WITHDRAW_PAUSE).await,
+            Ok(_) | Err(_) => return,
+        }
+    }
+    tracing::warn!(lock = cancel.name, session = %format_args!("{:x}", cancel.session_id),
+        "an abandoned call could not be withdrawn");
+}
+
+pub(crate) async fn query(
+    context: &ServiceContext,
+    query: primitives::Query,
+) -> Result<(Header, primitives::QueryResult), Refusal> {
+    let answer = context.read(Query::Machine(query)).await?;
+    let AnswerBody::Query(found) = answer.body else {
+        return Err(ANOTHER_KIND);
+    };
+    Ok((context.header(answer.revision, answer.term), found))
+}
+
+/// Reads pages of a list until one has entries or the list ends, since clients continue after the
+/// last entry that they got. `read` returns a page and where the list continues. The page is cut
+/// to what gRPC clients accept. The result says whether more entries may follow.
+pub(crate) async fn filled_page<C, T: prost::Message, F>(
+    mut after: C,
+    read: impl Fn(C) -> F,
+) -> Result<(Header, Vec<T>, bool), Refusal>
+where
+    F: Future<Output = Result<(Header, Vec<T>, Option<C>), Refusal>>,
+{
+    loop {
+        match read(after).await? {
+            (_, entries, Some(next)) if entries.is_empty() => after = next,
+            (header, mut entries, next) => {
+                let mut bytes = entries.first().map_or(0, T::encoded_len);
+                let too_many = entries.iter().skip(1).position(|entry| {
+                    bytes += entry.encoded_len();
+                    bytes > limits::LIST_BYTES_MAX
+                });
+                entries.truncate(too_many.map_or(usize::MAX, |at| at + 1));
+                return Ok((header, entries, next.is_some() || too_many.is_some()));
+            }
+        }
+    }
+}

@@ -1,0 +1,240 @@
+//! Keeps schedules supplied with dates. The replicated state has the next dates of each schedule;
+//! the leader adds more before they run out.
+
+mod cron;
+
+use std::{sync::Arc, time::Duration};
+
+use conclave_core::replica::{AnswerBody, Query as Asked, Role};
+use conclave_primitives::{
+    self as primitives,
+    queue::{Calendar, Interval, Query, QueryResult, more_dates},
+};
+use conclave_proto::internal::{JobSchedule, QueueCommand, queue_command::Command};
+use futures_util::{StreamExt as _, stream};
+use tokio::time;
+
+use self::cron::{CronLine, translate};
+use crate::node::{context::ServiceContext, status::Refusal};
+
+/// How often the leader checks for schedules that need dates.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// How many schedules get dates at the same time.
+const EXTENDING_MAX: usize = 32;
+/// The shortest time between two jobs of a schedule.
+const EVERY_MS_MIN: u64 = 1_000;
+
+/// Some schedules by name, and the date of the newest entry.
+pub(crate) struct Page {
+    pub(crate) schedules: Vec<(String, JobSchedule)>,
+    next: Option<String>,
+    date_ms: u64,
+}
+
+/// The dates of a stored schedule, or an error that says what is wrong with it.
+pub(crate) fn calendar(schedule: &JobSchedule) -> Result<Box<dyn Calendar + Send>, Refusal> {
+    let calendar: Result<Box<dyn Calendar + Send>, String> =
+        match (schedule.cron.trim(), schedule.every_ms) {
+            ("", 0) => Err("cron, every_ms: one of them is needed".to_owned()),
+            ("", every_ms @ EVERY_MS_MIN..) => Ok(Box::new(Interval(every_ms))),
+            ("", _) => Err(format!("every_ms: it must be at least {EVERY_MS_MIN}")),
+            (_, 1..) => Err("cron, every_ms: there may be one of them".to_owned()),
+            (line, 0) => CronLine::new(line, schedule.zone.trim()).map(|it| Box::new(it) as _),
+        };
+    calendar.map_err(Refusal::Wrong)
+}
+
+/// A new schedule as it is stored, if it has a date after `now_ms`.
+pub(crate) fn checked(mut schedule: JobSchedule, now_ms: u64) -> Result<JobSchedule, Refusal> {
+    let written = schedule.cron.clone();
+    let wrong = |why: &str| Refusal::Wrong(format!("cron: `{written}`: {why}"));
+    if let Some(translated) = translate(&written).map_err(|why| wrong(&why))? {
+        schedule.cron_as_written = std::mem::replace(&mut schedule.cron, translated);
+    }
+    match calendar(&schedule)?.after(now_ms, 1).is_empty() {
+        true if schedule.every_ms == 0 => Err(wrong("there is no such date in the future")),
+        true => Err(Refusal::Wrong("every_ms: it is too large".to_owned())),
+        false => Ok(schedule),
+    }
+}
+
+/// Reads schedules from what this member has applied.
+pub(crate) async fn read(context: &ServiceContext, query: Query) -> Option<Page> {
+    let query = Asked::Machine(primitives::Query::Queue(query));
+    match context.read_local(query).await.ok()?.body {
+        AnswerBody::Query(primitives::QueryResult::Queue(QueryResult::Schedules {
+            schedules,
+            next,
+            date_ms,
+            ..
+        })) => Some(Page {
+            schedules,
+            next,
+            date_ms,
+        }),
+        _ => None,
+    }
+}
+
+/// Adds dates to schedules while this member leads.
+pub(crate) async fn keep(context: Arc<ServiceContext>) {
+    loop {
+        time::sleep(LOOK_EVERY).await;
+        if context.handle.status().role != Role::Leader {
+            continue;
+        }
+        extend_page(&context, Query::SchedulesAhead).await;
+        let mut next = Some(String::new());
+        while let Some(after) = next {
+            next = extend_page(&context, Query::ShortSchedules { after }).await;
+        }
+    }
+}
+
+/// Returns the name after which the next page begins.
+async fn extend_page(context: &ServiceContext, query: Query) -> Option<String> {
+    let Page {
+        schedules,
+        next,
+        date_ms,
+    } = read(context, query).await?;
+    let extend = async |(name, schedule)| {
+        if let Err(refusal) = extend(context, name, &schedule, date_ms).await {
+            tracing::debug!(%refusal, "a schedule waits for its next dates");
+        }
+    };
+    stream::iter(schedules)
+        .for_each_concurrent(EXTENDING_MAX, extend)
+        .await;
+    next
+}
+
+async fn extend(
+    context: &ServiceContext,
+    name: String,
+    schedule: &JobSchedule,
+    date_ms: u64,
+) -> Result<(), Refusal> {
+    let version = context.handle.status().apply_version;
+    let Some(dates) = more_dates(name, schedule, &*calendar(schedule)?, date_ms, version) else {
+        return Ok(());
+    };
+    let command = QueueCommand {
+        command: Some(Command::Dates(dates)),
+        ..QueueCommand::default()
+    };
+    context.command(primitives::command(command)).await?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::Timestamp;
+
+    use super::*;
+
+    /// The day before clocks go forward in Europe, a Saturday.
+    const NOON: &str = "2026-03-28T12:00Z";
+    const HOUR_MS: u64 = 60 * 60 * 1_000;
+
+    fn ms(date: &str) -> u64 {
+        date.parse::<Timestamp>()
+            .unwrap()
+            .as_millisecond()
+            .unsigned_abs()
+    }
+
+    fn stored(cron: &str, zone: &str, every_ms: u64) -> JobSchedule {
+        JobSchedule {
+            cron: cron.to_owned(),
+            zone: zone.to_owned(),
+            every_ms,
+            known_ms: ms(NOON),
+            ..JobSchedule::default()
+        }
+    }
+
+    fn declared(cron: &str, zone: &str) -> JobSchedule {
+        checked(stored(cron, zone, 0), ms(NOON)).unwrap()
+    }
+
+    #[track_caller]
+    fn assert_next(schedule: &JobSchedule, now: &str, expected: [&str; 2]) {
+        let calendar = calendar(schedule).unwrap();
+        let more = more_dates(String::new(), schedule, &*calendar, ms(now), 5);
+        assert_eq!(more.unwrap().dates[..2], expected.map(ms));
+    }
+
+    #[test]
+    fn a_cron_expression_is_evaluated_in_its_time_zone() {
+        let utc = ["2026-03-29T02:30Z", "2026-03-30T02:30Z"];
+        assert_next(&declared("30 2 * * *", ""), NOON, utc);
+        let berlin = ["2026-03-29T10:00Z", "2026-03-30T10:00Z"];
+        assert_next(&declared("0 12 * * *", "Europe/Berlin"), NOON, berlin);
+    }
+
+    #[test]
+    fn fixed_times_come_once_when_clocks_change() {
+        for line in ["30 2,14 * * *", "30 2-14/12 * * *"] {
+            let mut twice = declared(line, "Europe/Berlin");
+            assert_next(&twice, NOON, ["2026-03-28T13:30Z", "2026-03-29T01:00Z"]);
+            twice.known_ms = ms("2026-10-25T00:00Z");
+            let autumn = ["2026-10-25T00:30Z", "2026-10-25T13:30Z"];
+            assert_next(&twice, "2026-10-25T00:00Z", autumn);
+            twice.skips_missed = true;
+            assert_next(&twice, "2026-10-25T01:45Z", autumn);
+        }
+        let mut hourly = declared("30 * * * *", "Europe/Berlin");
+        hourly.known_ms = ms("2026-10-25T00:00Z");
+        assert_next(&hourly, NOON, ["2026-10-25T00:30Z", "2026-10-25T01:30Z"]);
+    }
+
+    #[test]
+    fn new_lines_mean_what_they_do_in_vixie_cron_and_stored_ones_what_they_did() {
+        let quarters = ["2026-03-28T12:05Z", "2026-03-28T12:20Z"];
+        assert_next(&declared("5/15 * * * *", ""), NOON, quarters);
+        let months = ["2026-04-01T00:00Z", "2026-07-01T00:00Z"];
+        assert_next(&declared("0 0 1 jan/3 *", ""), NOON, months);
+        let odd_mondays = ["2026-04-13T00:00Z", "2026-04-27T00:00Z"];
+        assert_next(&declared("0 0 */2 * 1", ""), NOON, odd_mondays);
+        assert_next(&declared("0 0 0 */2 * mon", ""), NOON, odd_mondays);
+        let either = ["2026-03-29T00:00Z", "2026-03-30T00:00Z"];
+        assert_next(&declared("0 0 29 * 1", ""), NOON, either);
+        assert_next(&stored("0 0 */2 * 1", "", 0), NOON, either);
+        let hours = ["2026-03-28T13:00Z", "2026-03-28T14:00Z"];
+        assert_next(&stored("*/90 * * * *", "", 0), NOON, hours);
+        assert_next(&declared("*/60 * * * *", ""), NOON, hours);
+    }
+
+    #[test]
+    fn missed_runs_are_all_caught_up_or_only_the_last_one() {
+        let (every, now) = (stored("", "", HOUR_MS), "2026-03-28T17:00:01Z");
+        assert_next(&every, now, ["2026-03-28T13:00Z", "2026-03-28T14:00Z"]);
+        for rule in [every, declared("0 * * * *", "")] {
+            let skips = JobSchedule {
+                skips_missed: true,
+                ..rule
+            };
+            assert_next(&skips, now, ["2026-03-28T17:00Z", "2026-03-28T18:00Z"]);
+        }
+    }
+
+    #[test]
+    fn an_invalid_schedule_is_refused_with_the_reason() {
+        for (cron, zone, every_ms, reason) in [
+            ("", "", 0, "one of them is needed"),
+            ("", "", 10, "at least 1000"),
+            ("", "", u64::MAX, "too large"),
+            ("* * * * *", "", 5_000, "one of them"),
+            ("61 * * * *", "", 0, "`61 * * * *`"),
+            ("* * * * *", "Europe/Atlantis", 0, "Atlantis"),
+            ("*/90 * * * *", "", 0, "step 90"),
+            ("0 */36 * * *", "", 0, "step 36"),
+            ("0 0 0 1 1 * 2025", "", 0, "in the future"),
+            ("0 0 30 2 *", "", 0, "in the future"),
+        ] {
+            let problem = checked(stored(cron, zone, every_ms), ms(NOON)).unwrap_err();
+            assert!(problem.to_string().contains(reason), "{problem}");
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! Passes the events of sessions from the event loop to the streams that follow them.
+
+use crate::node::{context::Answer, job_hub::JobHub, status::Refusal};
+use conclave_core::{
+    ids::{Revision, SessionId},
+    replica::{Failure, SessionEvent, SessionEventBody},
+};
+use conclave_primitives::{self as primitives};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+};
+use tokio::sync::{
+    Notify,
+    mpsc::{self, error::TrySendError},
+    watch,
+};
+
+/// Notes that may wait for one stream. A client with many sessions can lose all of them at once
+/// after a long partition; this has room for that.
+pub(crate) const QUEUED_MAX: usize = 16_384;
+
+#[derive(Debug, Default)]
+pub(crate) struct SessionHub {
+    /// Gets the events that belong to no session.
+    pub(crate) jobs: JobHub,
+    registry: Mutex<Registry>,
+    /// Changes only while the registry is locked.
+    closed: watch::Sender<bool>,
+}
+
+#[derive(Debug, Default)]
+struct Registry {
+    followers: BTreeMap<SessionId, Vec<Arc<Inbox>>>,
+}
+
+impl SessionHub {
+    /// Sends events to the streams that follow their sessions. Never waits.
+    pub(crate) fn publish(&self, events: Vec<SessionEvent<primitives::Event>>) {
+        if events.is_empty() {
+            return;
+        }
+        self.jobs
+            .publish(events.iter().filter_map(|event| match event.body {
+                SessionEventBody::Machine(primitives::Event::Queue(event)) => Some(event),
+                _ => None,
+            }));
+        let mut registry = self.registry();
+        for SessionEvent {
+            session,
+            revision,
+            body,
+        } in events
+        {
+            let followers = match body {
+                SessionEventBody::SessionEnded(_) => {
+                    registry.followers.remove(&session).unwrap_or_default()
+                }
+                SessionEventBody::Machine(_) | SessionEventBody::SessionAttached { .. } => registry
+                    .followers
+                    .get(&session)
+                    .cloned()
+                    .unwrap_or_default(),
+            };
+            for inbox in followers {
+                let body = NoteBody::Happened(revision, body.clone());
+                inbox.put(Note { session, body });
+            }
+        }
+    }
+
+    /// Ends every stream, and any that is opened later.
+    pub(crate) fn close(&self) {
+        let mut registry = self.registry();
+        self.closed.send_replace(true);
+        for inbox in std::mem::take(&mut registry.followers)
+            .into_values()
+            .flatten()
+        {
+            inbox.end(Failure::ShuttingDown.into());
+        }
+    }
+
+    /// Resolves after [`SessionHub::close`].
+    pub(crate) fn closed(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut closed = self.closed.subscribe();
+        async move {
+            // An error means that the hub was dropped.
+            closed.wait_for(|closed| *closed).await.ok();
+        }
+    }
+
+    /// Ends every stream, because this member has missed events. Clients must attach again and get
+    /// a fresh snapshot.
+    pub(crate) fn missed(&self) {
+        self.jobs.missed();
+        for inbox in std::mem::take(&mut self.registry().followers)
+            .into_values()
+            .flatten()
+        {
+            inbox.end(Failure::NotLeader { leader: None }.into());
+        }
+    }
+
+    pub(crate) fn watched(&self) -> usize {
+        self.registry().followers.len()
+    }
+
+    pub(crate) fn register(&self, session: SessionId, inbox: &Arc<Inbox>) {
+        let mut registry = self.registry();
+        if *self.closed.borrow() {
+            return inbox.end(Failure::ShuttingDown.into());
+        }
+        let followers = registry.followers.entry(session).or_default();
+        if !followers.iter().any(|other| Arc::ptr_eq(other, inbox)) {
+            followers.push(Arc::clone(inbox));
+        }
+    }
+
+    pub(crate) fn unregister(&self, sessions: impl Iterator<Item = SessionId>, inbox: &Arc<Inbox>) {
+        let mut registry = self.registry();
+        for session in sessions {
+            if let Some(followers) = registry.followers.get_mut(&session) {
+                followers.retain(|other| !Arc::ptr_eq(other, inbox));
+                if followers.is_empty() {
+                    registry.followers.remove(&session);
+                }
+            }
+        }
+    }
+
+    fn registry(&self) -> MutexGuard<'_, Registry> {
+        // No code panics while the registry is half changed.
+        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The queue in which the loop thread puts everything for one stream.
+#[derive(Debug)]
+pub(crate) struct Inbox {
+    notes: mpsc::Sender<Note>,
+    end: OnceLock<Refusal>,
+    ended: Notify,
+}
+
+impl Inbox {
+    pub(crate) fn new() -> (Arc<Self>, mpsc::Receiver<Note>) {
+        let (notes, receiver) = mpsc::channel(QUEUED_MAX);
+        (
+            Arc::new(Self {
+                notes,
+                end: OnceLock::new(),
+                ended: Notify::new(),
+            }),
+            receiver,
+        )
+    }
+
+    pub(crate) fn put(&self, note: Note) {
+        if let Err(TrySendError::Full(_)) = self.notes.try_send(note) {
+            self.end(Refusal::SlowReader);
+        }
+    }
+
+    /// Ends the stream. Only the first reason counts.
+    pub(crate) fn end(&self, reason: Refusal) {
+        if self.end.set(reason).is_ok() {
+            self.ended.notify_one();
+        }
+    }
+
+    pub(crate) async fn ended(&self) -> Refusal {
+        loop {
+            if let Some(reason) = self.end.get() {
+                return reason.clone();
+            }
+            self.ended.notified().await;
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Note {
+    pub(crate) session: SessionId,
+    pub(crate) body: NoteBody,
+}
+
+#[derive(Debug)]
+pub(crate) enum NoteBody {
+    /// The answer to a query for the session's locks and places in queues.
+    Grants(Result<Answer, Failure>),
+    /// The answer to the query whether the session is alive.
+    Liveness(Result<Answer, Failure>),
+    Happened(Revision, SessionEventBody<primitives::Event>),
+}

@@ -1,0 +1,22 @@
+//! The checkpoints that snapshots are made of.
+
+use std::sync::Arc;
+
+use conclave_core::checkpoint::FjallCheckpoints;
+use tokio::sync::Semaphore;
+
+/// Sends snapshots, one at a time.
+#[derive(Debug)]
+pub(crate) struct SnapshotSource {
+    pub(crate) store: FjallCheckpoints,
+    pub(crate) turn: Arc<Semaphore>,
+}
+
+impl SnapshotSource {
+    pub(crate) fn new(store: FjallCheckpoints) -> Self {
+        Self {
+            store,
+            turn: Arc::new(Semaphore::new(1)),
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! The thread that writes the log while turns go on.
+
+use std::{
+    io,
+    sync::{
+        Arc,
+        mpsc::{self, Receiver, Sender, TryRecvError},
+    },
+    thread::{self, JoinHandle},
+    time::{Duration, Instant},
+};
+
+use conclave_core::{
+    disk::FileDisk,
+    limits,
+    node::{Save, Saved},
+};
+use tokio::sync::Notify;
+
+use crate::metrics::Metrics;
+
+const GOES_ON_FOR: Duration = Duration::from_micros(limits::TURNS_DURING_SAVE_US);
+
+const LIVES: &str = "the thread that writes the log lives as long as who gives it work";
+
+/// See the module. Dropping it waits until a save in progress is done.
+#[derive(Debug)]
+pub(crate) struct WalWriter {
+    /// `None` when the thread is to end.
+    to: Option<Sender<Save<FileDisk>>>,
+    from: Receiver<Saved<FileDisk>>,
+    /// When the save in progress began.
+    since: Option<Instant>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl WalWriter {
+    /// Starts the thread. It notifies `done` after each save.
+    pub(crate) fn start(done: Arc<Notify>, metrics: Arc<Metrics>) -> io::Result<Self> {
+        let (to, saves) = mpsc::channel::<Save<FileDisk>>();
+        let (saved, from) = mpsc::channel();
+        let save_all = move || {
+            for save in saves {
+                // An error means that the `Saver` was dropped.
+                saved.send(timed(save, &metrics)).ok();
+                done.notify_one();
+            }
+        };
+        let thread = thread::Builder::new().name("conclave-log".to_owned());
+        Ok(Self {
+            to: Some(to),
+            from,
+            since: None,
+            thread: Some(thread.spawn(save_all)?),
+        })
+    }
+
+    /// Begins a save. There must be none in progress.
+    pub(crate) fn save(&mut self, save: Save<FileDisk>) {
+        self.since = Some(Instant::now());
+        let to = self.to.as_ref().expect("it is not to end");
+        assert!(to.send(save).is_ok(), "{LIVES}");
+    }
+
+    /// The result of the save in progress, if it is done. If the save has taken longer than
+    /// [`GOES_ON_FOR`], this blocks until it is done.
+    pub(crate) fn saved(&mut self) -> Option<Saved<FileDisk>> {
+        let is_late = self.since?.elapsed() > GOES_ON_FOR;
+        let saved = match is_late {
+            true => Some(self.from.recv().expect(LIVES)),
+            false => match self.from.try_recv() {
+                Err(TryRecvError::Disconnected) => panic!("{LIVES}"),
+                saved => saved.ok(),
+            },
+        };
+        self.since = self.since.filter(|_| saved.is_none());
+        saved
+    }
+}
+
+/// Runs a save on this thread, and notes how long its sync took.
+pub(crate) fn timed(save: Save<FileDisk>, metrics: &Metrics) -> Saved<FileDisk> {
+    let began = (!save.is_empty()).then(Instant::now);
+    let saved = save.run();
+    if let Some(began) = began {
+        metrics.syncs.observe(began.elapsed());
+    }
+    saved
+}
+
+impl Drop for WalWriter {
+    fn drop(&mut self) {
+        self.to = None;
+        if let Some(thread) = self.thread.take() {
+            // The thread panics only if the log does, and the panic was reported then.
+            thread.join().ok();
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Saves snapshots to a directory from time to time, as `NAME-20261225T031500Z.db`, and deletes the
+//! oldest. A member touches only files with its own name, so members may share the directory.
+
+use std::{
+    fs,
+    io::{self, Write as _},
+    path::PathBuf,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use conclave_core::ids::Index;
+use jiff::{Timestamp, civil::DateTime, tz::Offset};
+use rustix::fs::{Access, access};
+use tokio::{task, time};
+
+use crate::{
+    api::etcd::{self, Etcd},
+    config::backups::Backups,
+    node::context::ServiceContext,
+    storage::{
+        self,
+        snapshot::{Export, PartFile},
+    },
+};
+
+const DATE: &str = "%Y%m%dT%H%M%SZ";
+const WHOLE: &str = ".db";
+const UNFINISHED: &str = ".db.part";
+/// The longest pause after a failure.
+const RETRY_AFTER: Duration = Duration::from_secs(60);
+
+impl Backups {
+    /// So that a wrong path shows at the start, and not when a backup is needed.
+    pub(crate) fn check_directory(&self) -> io::Result<()> {
+        storage::make_durable(&self.directory)?;
+        Ok(access(self.directory.join("."), Access::WRITE_OK)?)
+    }
+
+    /// A member's files with this ending, the oldest first.
+    fn files(&self, prefix: &str, ending: &str) -> io::Result<Vec<(Timestamp, PathBuf)>> {
+        let dated = |entry: fs::DirEntry| {
+            let name = entry.file_name();
+            let date = name.to_str()?.strip_prefix(prefix)?.strip_suffix(ending)?;
+            let date = Offset::UTC.to_timestamp(DateTime::strptime(DATE, date).ok()?);
+            Some((date.ok()?, entry.path()))
+        };
+        let mut files: Vec<_> = fs::read_dir(&self.directory)?
+            .flatten()
+            .filter_map(dated)
+            .collect();
+        files.sort_unstable();
+        Ok(files)
+    }
+
+    /// Old files go only once the new one is durable. Blocks.
+    fn save(&self, context: &ServiceContext, at: Index) -> io::Result<PathBuf> {
+        let (prefix, now) = (prefix(context), Timestamp::now());
+        for (_, unfinished) in self.files(&prefix, UNFINISHED)? {
+            fs::remove_file(unfinished)?;
+        }
+        let path = self
+            .directory
+            .join(format!("{prefix}{}{WHOLE}", now.strftime(DATE)));
+        let mut part = PartFile::create(&path)?;
+        let hash = Export::prepare(&context.snapshots.store, at, false)?.write(|pages| {
+            match context.on_loan.is_closed() {
+                true => Err(io::Error::other("the server stops")),
+                false => part.file.write_all(pages),
+            }
+        })?;
+        part.file.write_all(&hash)?;
+        part.finish()?;
+        note_saved(context, now);
+        // If the clock went back, the new file is not the last.
+        let others = self.files(&prefix, WHOLE)?.into_iter().rev();
+        for (_, old) in others.filter(|it| it.1 != path).skip(self.keep.get() - 1) {
+            fs::remove_file(old)?;
+        }
+        Ok(path)
+    }
+}
+
+/// Runs for ever, if this member saves snapshots. The schedule continues from the newest file, so
+/// that frequent restarts neither prevent snapshots nor push out old ones.
+pub(crate) async fn keep_saving(context: Arc<ServiceContext>) {
+    let Some(backups) = &context.settings.backups else {
+        return;
+    };
+    let mut pause = Duration::ZERO;
+    if let Some((newest, _)) = backups
+        .files(&prefix(&context), WHOLE)
+        .unwrap_or_default()
+        .pop()
+    {
+        note_saved(&context, newest);
+        let age = Timestamp::now().duration_since(newest).unsigned_abs();
+        pause = backups.interval.saturating_sub(age);
+    }
+    loop {
+        time::sleep(pause).await;
+        pause = backups.interval;
+        match save(Etcd(Arc::clone(&context)), backups.clone()).await {
+            Ok(path) => tracing::info!(file = %path.display(), "saved a snapshot"),
+            Err(error) => {
+                let directory = backups.directory.display();
+                tracing::error!(%directory, %error, "cannot save a snapshot");
+                context
+                    .metrics
+                    .backups_failed
+                    .fetch_add(1, Ordering::Relaxed);
+                pause = pause.min(RETRY_AFTER);
+            }
+        }
+    }
+}
+
+async fn save(etcd: Etcd, backups: Backups) -> io::Result<PathBuf> {
+    let at = etcd::checkpoint(&etcd).await;
+    let at = at.map_err(|error| io::Error::other(error.into_status().message()))?;
+    task::spawn_blocking(move || backups.save(&etcd, at)).await?
+}
+
+fn prefix(context: &ServiceContext) -> String {
+    format!("{}-", context.settings.name.replace('/', "_"))
+}
+
+fn note_saved(context: &ServiceContext, at: Timestamp) {
+    let seconds = at.as_second().unsigned_abs();
+    context
+        .metrics
+        .backup_saved
+        .store(seconds, Ordering::Relaxed);
+}

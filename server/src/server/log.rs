@@ -1,0 +1,93 @@
+//! What a server logs about its settings and its role.
+
+use crate::{
+    api::{http, native::cluster::role_name},
+    config::options::Settings,
+    node::context::ServiceContext,
+    server::{HEALTH_EVERY, exposure, listeners::Addresses},
+};
+use conclave_core::replica::{Role, Status};
+use std::{sync::Arc, time::Duration};
+use tokio::time;
+
+/// A new member with a wrong address reaches the others, so nothing else in its log looks wrong.
+pub(crate) async fn warn_if_unreached(context: Arc<ServiceContext>) {
+    time::sleep(Duration::from_millis(10 * context.settings.election_ms)).await;
+    if !context.votes() && context.handle.status().leader.is_none() {
+        let own = context.settings.topology.own();
+        tracing::warn!(
+            "no leader has reached this member at {}; if that address is wrong, run `conclave \
+             member update {} --peer-urls URL`",
+            own.peer_url,
+            own.id
+        );
+    }
+}
+
+/// Once this member knows whether the cluster has users.
+pub(crate) async fn warn_of_dangers(context: Arc<ServiceContext>, addresses: Addresses) {
+    while http::is_ready(&context).await.is_err() {
+        time::sleep(HEALTH_EVERY).await;
+    }
+    let has_users = context.handle.status().auth.is_enabled();
+    for danger in exposure::dangers(&context.settings, &addresses, has_users) {
+        tracing::warn!("{danger}");
+    }
+}
+
+pub(crate) fn log_start(settings: &Settings, addresses: &Addresses) {
+    let topology = &settings.topology;
+    tracing::info!(
+        version = env!("CARGO_PKG_VERSION"),
+        name = settings.name,
+        member = %topology.own().id,
+        cluster = %format_args!("{:x}", topology.cluster),
+        members = topology.members().len(),
+        data_dir = %settings.data_dir.display(),
+        clients = ?addresses.clients,
+        peers = ?addresses.peers,
+        peer_tls = %settings.peer_mode,
+        "starting"
+    );
+    log_idle_tls(settings);
+    for gap in exposure::certificate_gaps(settings) {
+        tracing::warn!("{gap}");
+    }
+    for url in settings.advertised_wildcards() {
+        tracing::warn!(%url, "advertises an address that other machines cannot dial");
+    }
+}
+
+/// As in etcd, certificates that no address uses are no error.
+fn log_idle_tls(settings: &Settings) {
+    for (is_idle, port) in [
+        (settings.idle_client_tls, "client"),
+        (settings.idle_peer_tls, "peer"),
+    ] {
+        if is_idle {
+            tracing::warn!(
+                "the TLS settings for {port}s have no effect, since no {port} address begins with \
+                 https"
+            );
+        }
+    }
+}
+
+pub(crate) fn log_leader(status: &Status, had_leader: bool) {
+    let (term, role) = (status.term, role_name(status.role));
+    let Some(leader) = status.leader else {
+        if had_leader {
+            tracing::warn!(term, role, "no leader is known any more");
+        } else {
+            tracing::info!(term, role, "no leader is known yet");
+        }
+        return;
+    };
+    let name = status
+        .roster
+        .seats
+        .get(&leader)
+        .map_or("", |member| member.name.as_str());
+    let leads = status.role == Role::Leader;
+    tracing::info!(term = status.term, leader = name, id = %leader, leads, "a leader is known");
+}

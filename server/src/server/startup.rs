@@ -1,0 +1,125 @@
+//! Finds out which member of which cluster a starting server is: from its data directory, from the
+//! members that it joins, or from its flags.
+
+use std::{panic, thread};
+
+use conclave_core::roster::Roster;
+
+use crate::{
+    config::{
+        error::OptionsError,
+        options::{ClusterState, Member, Options, Settings, Topology},
+    },
+    peers::{Dialler, joining},
+    server::{error::ServerError, runtime},
+    storage::{self, StorageError, members, restore},
+};
+
+/// Completes the options with the members, and reads the files that they name. The caller holds
+/// the lock of the data directory.
+pub(crate) fn settings(options: &Options) -> Result<Settings, ServerError> {
+    let data_dir = options.data_dir();
+    restore::move_in(&data_dir)?;
+    storage::check_kind(&data_dir)?;
+    storage::check_neighbours(options)?;
+    let forces = restore::will_force(options);
+    if !forces {
+        storage::check_not_replaced(&data_dir)?;
+    }
+    let joins = options.initial_cluster_state == ClusterState::Existing;
+    let recorded = match members::read(&data_dir, &options.name) {
+        Ok(None) if joins && storage::is_new(&data_dir) => join(options)?,
+        Ok(None) => from_log(options, forces)?,
+        Err(StorageError::Members { .. }) if forces => from_log(options, forces)?,
+        recorded => recorded?,
+    };
+    if recorded.as_ref().is_some_and(|it| options.lists_others(it)) {
+        tracing::warn!("--initial-cluster has other members than the data directory, which counts");
+    }
+    let settings = options.validate_with(recorded)?;
+    check_files(&settings)?;
+    Ok(settings)
+}
+
+pub(crate) fn check_files(settings: &Settings) -> Result<(), ServerError> {
+    for tls in [&settings.client_tls, &settings.peer_tls]
+        .into_iter()
+        .flatten()
+    {
+        tls.check_files()?;
+    }
+    if let Some(backups) = &settings.backups {
+        backups.check_directory().map_err(ServerError::Backups)?;
+    }
+    Ok(())
+}
+
+/// Makes this member the only one of a new cluster, if the flag is given and was not at the last
+/// start: left in a unit file, it would split the cluster at each restart.
+pub(crate) fn force_if_asked(
+    options: &Options,
+    settings: &mut Settings,
+) -> Result<(), ServerError> {
+    if restore::will_force(options) {
+        let recorded = &settings.topology.own().peer_url;
+        let url = match options.initial_advertise_peer_urls.is_empty() {
+            true => recorded.clone(),
+            false => own_member(options)?.peer_url,
+        };
+        settings.topology = restore::force(settings, url)?;
+    } else if options.force_new_cluster {
+        tracing::warn!(
+            "ignores --force-new-cluster, which has been carried out: remove the flag. To force \
+             once more, delete {}",
+            settings.data_dir.join(restore::FORCED).display()
+        );
+    }
+    Ok(())
+}
+
+/// Stands in for `members.json` if this member needs nobody's address: it is the only voter, or is
+/// about to be. The log has its ids.
+fn from_log(options: &Options, forces: bool) -> Result<Option<Topology>, ServerError> {
+    let Some(log) = storage::read_log(&options.data_dir())? else {
+        return Ok(None);
+    };
+    let id = log.identity.node;
+    if !forces && log.membership.has_other_voters(id) {
+        return Ok(None);
+    }
+    let own = Member {
+        id,
+        ..own_member(options)?
+    };
+    Ok(Some(Topology::of(
+        log.identity.cluster,
+        &own,
+        &Roster::default(),
+    )))
+}
+
+/// This member according to its flags. An advertised address overrides `initial_cluster`.
+fn own_member(options: &Options) -> Result<Member, OptionsError> {
+    let mut options = options.clone();
+    if !options.initial_advertise_peer_urls.is_empty() {
+        options.initial_cluster.clear();
+    }
+    Ok(options.split_cluster()?.0.topology.own().clone())
+}
+
+/// `None` if the options name no other member.
+fn join(options: &Options) -> Result<Option<Topology>, ServerError> {
+    let (alone, others) = options.split_cluster()?;
+    if others.is_empty() {
+        return Ok(None);
+    }
+    let dialler = Dialler::new(alone.peer_mode, alone.peer_tls.as_ref())?;
+    tracing::info!("the data directory is empty: asks the other members for its id");
+    let find = || {
+        let seat = joining::find_seat(alone.topology.own(), &others, &dialler);
+        Ok(Some(runtime()?.block_on(seat)?))
+    };
+    // The caller's thread may have a runtime already, and then cannot block on another.
+    let found = thread::scope(|scope| scope.spawn(find).join());
+    found.unwrap_or_else(|panic| panic::resume_unwind(panic))
+}

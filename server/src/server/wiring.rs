@@ -1,0 +1,191 @@
+//! Opens the node, and connects it to storage, peers and services.
+
+use crate::{
+    auth::logins::Logins,
+    config::options::{Address, Settings},
+    metrics::Metrics,
+    node::{
+        context::{Parts, ServiceContext},
+        event_loop,
+        mailbox::Mailbox,
+        session_hub::SessionHub,
+        snapshot_source::SnapshotSource,
+        watch_streams::WatchStreams,
+    },
+    peers::{Dialler, Peers},
+    random,
+    server::error::ServerError,
+    storage::{Storage, members},
+};
+use conclave_core::{
+    checkpoint::Writer,
+    limits,
+    node::{self, Outlets, RosterOutlet, Stores},
+    replica::{Config, Fatal},
+};
+use conclave_primitives::Primitives;
+use std::{
+    future::Future,
+    panic,
+    sync::{Arc, atomic::AtomicBool},
+};
+use tokio::sync::Notify;
+
+/// Opens the node. The returned future runs its turns.
+pub(crate) fn open_node(
+    settings: Settings,
+    storage: Storage,
+    log_is_closed: &Arc<AtomicBool>,
+    metrics: Arc<Metrics>,
+    logins: Logins,
+) -> Result<
+    (
+        ServiceContext,
+        impl Future<Output = Result<(), Fatal>> + Send + 'static,
+    ),
+    ServerError,
+> {
+    let config = Config {
+        node: settings.topology.own().id,
+        boot: random::random(),
+        seed: random::random(),
+        heartbeat_ms: settings.heartbeat_ms,
+        election_ms: settings.election_ms,
+        name: settings.name.clone(),
+        client_urls: settings
+            .advertise_client
+            .iter()
+            .map(Address::to_string)
+            .collect(),
+        retention: settings.retention,
+        quota_bytes: settings.quota_bytes,
+        watch_queue_bytes: limits::WATCH_QUEUE_BYTES_MAX,
+        hold_upgrade: settings.hold_upgrade,
+        roster: Arc::new(settings.topology.roster()),
+        login_key: random::random_key(),
+    };
+    let dialler = Dialler::new(settings.peer_mode, settings.peer_tls.as_ref())?;
+    let peers = Peers::new(&settings, &storage, config.boot, dialler);
+    let peers = Arc::new(peers);
+    let hub = Arc::new(SessionHub::default());
+    let readers = Arc::new(WatchStreams::default());
+    let mailboxes: Vec<Arc<Mailbox>> = (0..=settings.io_threads.max(1))
+        .map(|_| Arc::default())
+        .collect();
+    let arrived = Arc::new(Notify::new());
+    let roster = follow_roster(&settings, &peers);
+    let outlets = outlets(roster, &arrived, &peers, &hub, &readers, &mailboxes);
+    let snapshots = SnapshotSource::new(storage.checkpoints.clone());
+    let stores = Stores {
+        log: storage.log,
+        recovered: storage.recovered,
+        state: storage.state,
+        checkpoints: Writer::start(storage.checkpoints).map_err(ServerError::Thread)?,
+        checkpoint_every: settings.snapshot_count,
+        log_bytes_max: settings.log_retention_bytes,
+    };
+    let (handle, node) = node::open(config, stores, outlets);
+    let context = ServiceContext::new(Parts {
+        handle,
+        settings: Arc::new(settings),
+        hub,
+        readers,
+        peers,
+        metrics,
+        snapshots,
+        logins,
+        mailboxes,
+    });
+    let turns = event_loop::run(
+        node,
+        arrived,
+        Arc::clone(log_is_closed),
+        Arc::clone(&context.metrics),
+    );
+    Ok((context, turns))
+}
+
+/// Writes each new roster to the data directory, and has the links follow it.
+fn follow_roster(settings: &Settings, peers: &Arc<Peers>) -> RosterOutlet {
+    let (at_start, data_dir) = (settings.topology.clone(), settings.data_dir.clone());
+    let peers = Arc::clone(peers);
+    Box::new(move |roster| {
+        let topology = at_start.with(roster);
+        members::write(&data_dir, &topology)?;
+        peers.follow(&topology);
+        let members = topology.seated();
+        let members = members.map(|it| format!("{} {} {:?}", it.id, it.peer_url, it.suffrage));
+        tracing::info!(members = ?members.collect::<Vec<_>>(), "the members have changed");
+        Ok(())
+    })
+}
+
+/// The callbacks through which the node sends everything.
+fn outlets(
+    roster: RosterOutlet,
+    arrived: &Arc<Notify>,
+    peers: &Arc<Peers>,
+    hub: &Arc<SessionHub>,
+    readers: &Arc<WatchStreams>,
+    mailboxes: &[Arc<Mailbox>],
+) -> Outlets<Primitives> {
+    let post = {
+        let mailboxes = mailboxes.to_vec();
+        move || mailboxes.iter().for_each(|mailbox| mailbox.post())
+    };
+    Outlets {
+        roster,
+        wake: Box::new({
+            let arrived = Arc::clone(arrived);
+            move || arrived.notify_one()
+        }),
+        answered: Box::new(post.clone()),
+        send: Box::new({
+            let peers = Arc::clone(peers);
+            move |messages| peers.send(messages)
+        }),
+        publish: Box::new({
+            let hub = Arc::clone(hub);
+            move |events| hub.publish(events)
+        }),
+        missed: Box::new({
+            let hub = Arc::clone(hub);
+            move || hub.missed()
+        }),
+        notify: Box::new({
+            let readers = Arc::clone(readers);
+            move |notices| {
+                readers.notify(notices);
+                post();
+            }
+        }),
+        fetch: Box::new({
+            let peers = Arc::clone(peers);
+            move |fetch, sink| peers.fetch(fetch, sink)
+        }),
+    }
+}
+
+/// The work of the loop thread: the node's turns, the links to other members, and, if there are no
+/// I/O threads, clients.
+pub(crate) async fn run_node(
+    turns: impl Future<Output = Result<(), Fatal>> + Send + 'static,
+    links: impl Future<Output = ()> + Send + 'static,
+    clients: Option<impl Future<Output = ()> + Send + 'static>,
+) -> Result<(), Fatal> {
+    // The links end with the runtime.
+    tokio::spawn(links);
+    let clients = clients.map(tokio::spawn);
+    // Spawned as a task: waking the future that `block_on` runs costs a write and a read of an
+    // eventfd, even from the same thread.
+    match tokio::spawn(turns).await {
+        Ok(ended) => ended?,
+        Err(error) => panic::resume_unwind(error.into_panic()),
+    }
+    if let Some(clients) = clients {
+        // Clients still get their answers. The result is ignored, since a panic ends the process in
+        // release builds.
+        clients.await.ok();
+    }
+    Ok(())
+}

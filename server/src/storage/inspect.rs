@@ -1,0 +1,288 @@
+//! Reports what the data directory of a stopped server holds, and whether a server would start from
+//! it. This never changes the directory.
+//!
+//! The verdict comes from the same code as a start, up to the point where a start begins to write.
+//! Opening a checkpoint's database may write as well, so each checkpoint is verified in a copy.
+
+use std::{
+    env,
+    fs::{self, DirBuilder},
+    io::{self, Write as _},
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
+    path::{Path, PathBuf},
+};
+
+use conclave_core::{
+    checkpoint::{
+        self, CheckpointStore as _, FjallCheckpoints, FrozenState, ReadError, RestoreError,
+    },
+    ids::Index,
+    log::Log,
+    state::State,
+};
+
+pub use conclave_core::log;
+
+use crate::{
+    random::random,
+    storage::{
+        self, CHECKPOINTS, StorageError, members, restore,
+        snapshot::{Export, PartFile},
+    },
+};
+
+/// The contents of a data directory.
+#[derive(Debug)]
+pub struct Inspection {
+    /// The contents of the log, if it is undamaged.
+    pub log: Option<log::Inspection>,
+    /// Oldest first.
+    pub checkpoints: Vec<Checkpoint>,
+    /// What a start would load, or why it would fail. Whether the server's flags fit the directory
+    /// is not checked.
+    pub start: Result<Start, StorageError>,
+}
+
+/// A checkpoint in the directory.
+#[derive(Debug)]
+pub struct Checkpoint {
+    /// The index of the newest entry that it includes, according to its name.
+    pub at: Index,
+    /// Bytes on disk.
+    pub bytes: u64,
+    /// Its contents, or why it is invalid.
+    pub content: Result<Content, String>,
+}
+
+/// The contents of a valid checkpoint.
+#[derive(Clone, Copy, Debug)]
+pub struct Content {
+    /// The cluster that it belongs to.
+    pub cluster: u64,
+    /// The term of its newest entry.
+    pub term: u64,
+    /// The hash of the history up to its newest entry, equal on all members.
+    pub digest: u64,
+    /// How many versions of keys it holds.
+    pub versions: usize,
+    /// How many sessions it holds.
+    pub sessions: usize,
+}
+
+/// What a start would load.
+#[derive(Clone, Copy, Debug)]
+pub struct Start {
+    /// The checkpoint; `None` if the log alone is enough.
+    pub checkpoint: Option<Index>,
+    /// How many entries of the log follow the checkpoint.
+    pub entries: u64,
+    /// Whether the state before these entries must come from another member.
+    pub needs_leader: bool,
+}
+
+impl Inspection {
+    /// Whether a server can start from the directory alone, and every checkpoint is valid.
+    pub fn is_whole(&self) -> bool {
+        let needs_leader = |start: &Start| start.needs_leader;
+        !self.start.as_ref().map_or(true, needs_leader)
+            && self.checkpoints.iter().all(|one| one.content.is_ok())
+    }
+}
+
+/// Inspects a data directory, and locks it meanwhile so that no server can start. Checkpoints are
+/// copied, one at a time, to the system's directory for temporary files (`TMPDIR`).
+///
+/// Fails if the directory cannot be read, or is in use ([`StorageError::InUse`]).
+pub fn inspect(data_dir: &Path) -> Result<Inspection, StorageError> {
+    let failed = &storage::failed(data_dir);
+    // Keeps the directory locked until the end of this function.
+    let disk = storage::disk_to_read(data_dir)?;
+    let directory = data_dir.join(CHECKPOINTS);
+    let is_begun = directory.is_dir();
+    let at = if is_begun {
+        let store = FjallCheckpoints::open(directory.clone()).map_err(failed)?;
+        store.list().map_err(failed)?
+    } else {
+        fs::read_dir(data_dir).map_err(failed)?;
+        Vec::new()
+    };
+    let log = match &disk {
+        Some(disk) => Log::inspect(disk),
+        None => Ok(None),
+    };
+
+    let mut checkpoints = Vec::new();
+    let mut newest_first = at.into_iter().rev().map(|at| {
+        let read = verify(&directory, at);
+        checkpoints.push(Checkpoint {
+            at,
+            bytes: bytes_below(&directory.join(name(at))).unwrap_or_default(),
+            content: read.as_ref().map(Content::of).map_err(ToString::to_string),
+        });
+        (at, read)
+    });
+    let path = || data_dir.to_owned();
+    let (log, start) = match log {
+        Ok(Some(log)) => {
+            let chosen = checkpoint::choose(&mut newest_first, &log.recovered);
+            let start = match chosen {
+                Ok(state) => Ok(Start::from(state.map(|state| state.applied()), &log)),
+                Err(RestoreError::NoCheckpoint { .. } | RestoreError::Gap { .. })
+                    if log
+                        .recovered
+                        .membership
+                        .has_other_voters(log.recovered.identity.node) =>
+                {
+                    Ok(Start::without_state(&log))
+                }
+                Err(source) => Err(StorageError::Checkpoint {
+                    path: path(),
+                    source,
+                }),
+            };
+            (Some(log), start)
+        }
+        Ok(None) if is_begun => (None, Err(StorageError::LogGone { path: path() })),
+        Ok(None) => (None, Ok(Start::new())),
+        Err(source) => {
+            let path = path();
+            (None, Err(StorageError::Log { path, source }))
+        }
+    };
+    let start = storage::check_kind(data_dir)
+        .and_then(|()| storage::check_not_replaced(data_dir))
+        .and_then(|()| members::load(data_dir))
+        .and(start);
+    // Also verifies the checkpoints that a start would not have tried.
+    newest_first.for_each(drop);
+    checkpoints.reverse();
+    Ok(Inspection {
+        log,
+        checkpoints,
+        start,
+    })
+}
+
+/// Writes a snapshot of a stopped member, marked as possibly stale. It has the member's whole log,
+/// committed or not. Like [`inspect`], this changes nothing in the directory and needs room for a
+/// checkpoint in `TMPDIR`.
+pub fn save_snapshot(data_dir: &Path, to: &mut PartFile) -> Result<(), restore::RestoreError> {
+    let (path, directory) = (data_dir.to_owned(), data_dir.join(CHECKPOINTS));
+    let _lock = storage::lock_if_exists(data_dir)?;
+    let Some(log) = storage::read_log(data_dir)?.filter(|_| directory.is_dir()) else {
+        return Err(restore::RestoreError::NoState { path });
+    };
+    let list = storage::open_checkpoints(data_dir)?.list();
+    let list = list.map_err(storage::failed(data_dir))?.into_iter().rev();
+    let chosen = checkpoint::choose(&mut list.map(|at| (at, verify(&directory, at))), &log);
+    let chosen = chosen.map_err(|source| StorageError::Checkpoint { path, source })?;
+    let state = chosen.map_or_else(|| State::new(log.identity.cluster), State::restore);
+    let mut state = restore::replay(data_dir, state, &log.entries)?;
+    let mut export = || {
+        let (scratch, at) = (Scratch::new()?, state.applied());
+        let mut store = FjallCheckpoints::open(scratch.0.clone())?;
+        store.write(at.into(), &mut restore::records(&mut state))?;
+        let hash = Export::prepare(&store, at, true)?.write(|pages| to.file.write_all(pages))?;
+        to.file.write_all(&hash)
+    };
+    let not_written = |error| io::Error::other(format!("cannot write its snapshot: {error}"));
+    Ok(export()
+        .map_err(not_written)
+        .map_err(storage::failed(data_dir))?)
+}
+
+impl Start {
+    /// The start in an empty directory.
+    fn new() -> Self {
+        Self {
+            checkpoint: None,
+            entries: 0,
+            needs_leader: false,
+        }
+    }
+
+    /// The start with a log whose preceding entries are in no valid checkpoint.
+    fn without_state(log: &log::Inspection) -> Self {
+        Self {
+            checkpoint: None,
+            entries: log.recovered.entries.len() as u64,
+            needs_leader: true,
+        }
+    }
+
+    fn from(checkpoint: Option<Index>, log: &log::Inspection) -> Self {
+        let recovered = &log.recovered;
+        let next = recovered.first + recovered.entries.len() as u64;
+        Self {
+            checkpoint,
+            entries: next - 1 - checkpoint.unwrap_or(0),
+            needs_leader: false,
+        }
+    }
+}
+
+impl Content {
+    fn of(state: &FrozenState) -> Self {
+        Self {
+            cluster: state.cluster(),
+            term: state.term(),
+            digest: state.digest(),
+            versions: state.versions(),
+            sessions: state.sessions(),
+        }
+    }
+}
+
+fn verify(directory: &Path, at: Index) -> Result<FrozenState, ReadError> {
+    let scratch = Scratch::new()?;
+    copy(&directory.join(name(at)), &scratch.0.join(name(at)))?;
+    checkpoint::read(&FjallCheckpoints::open(scratch.0.clone())?, at)
+}
+
+/// A directory that is removed when this is dropped.
+#[derive(Debug)]
+struct Scratch(PathBuf);
+
+impl Scratch {
+    fn new() -> io::Result<Self> {
+        let path = env::temp_dir().join(format!("conclave-check-{:x}", random()));
+        DirBuilder::new().mode(0o700).create(&path)?;
+        Ok(Self(path))
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        // If this fails, a temporary directory is left over, which does no harm.
+        fs::remove_dir_all(&self.0).ok();
+    }
+}
+
+fn name(at: Index) -> String {
+    format!("{at:020}")
+}
+
+fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    if !from.is_dir() {
+        return fs::copy(from, to).map(drop);
+    }
+    fs::create_dir(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        copy(&entry.path(), &to.join(entry.file_name()))?;
+    }
+    Ok(())
+}
+
+/// The size of the files on disk, without holes.
+fn bytes_below(path: &Path) -> io::Result<u64> {
+    let metadata = fs::symlink_metadata(path)?;
+    if !metadata.is_dir() {
+        return Ok(metadata.blocks() * 512);
+    }
+    let mut bytes = 0;
+    for entry in fs::read_dir(path)? {
+        bytes += bytes_below(&entry?.path())?;
+    }
+    Ok(bytes)
+}

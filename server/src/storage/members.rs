@@ -1,0 +1,203 @@
+//! `members.json` in the data directory: the members of the cluster, with their ids and addresses.
+//!
+//! It is written at a member's first start and at each change of members. It counts instead of the
+//! `initial-*` flags, as in etcd. So a directory stays usable when addresses, names or the token in
+//! the flags change. Version 0.1.0 neither writes nor reads this file: it computes the same ids from
+//! its flags.
+
+use std::{fmt::Write as _, fs, io, path::Path};
+
+use conclave_core::{
+    ids::NodeId,
+    roster::{Roster, Seat, Suffrage},
+};
+use prost::Message as _;
+use serde_json::{Value, json};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::{
+    config::{
+        options::DEFAULT_NAME,
+        topology::{Member, Topology},
+    },
+    storage::{self, StorageError},
+};
+
+pub(crate) const FILE: &str = "members.json";
+/// The version of the format. Newer ones are refused.
+const FORMAT: u64 = 1;
+
+/// Reads the members that the data directory names; `None` if it names none. `name` is this member's
+/// name by its flags, which may be a new one.
+///
+/// Fails if that is the name of another member, since the directory is then probably the other
+/// one's.
+pub(crate) fn read(data_dir: &Path, name: &str) -> Result<Option<Topology>, StorageError> {
+    let Some(mut topology) = load(data_dir)? else {
+        return Ok(None);
+    };
+    if topology.own().name != name
+        && let Some(other) = topology.others().find(|member| member.name == name)
+    {
+        return Err(StorageError::OtherMember {
+            path: data_dir.to_owned(),
+            found: topology.own().id,
+            own: other.id,
+        });
+    }
+    if name != DEFAULT_NAME {
+        topology.rename(name);
+    }
+    Ok(Some(topology))
+}
+
+/// The members as the file has them.
+pub(crate) fn load(data_dir: &Path) -> Result<Option<Topology>, StorageError> {
+    let path = data_dir.join(FILE);
+    let text = match fs::read(&path) {
+        Ok(text) => text,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(source) => return Err(StorageError::Io { path, source }),
+    };
+    let parsed = serde_json::from_slice(&text).ok().as_ref().and_then(parse);
+    parsed.map(Some).ok_or(StorageError::Members { path })
+}
+
+/// Writes the members, unless the directory names them already. A crash leaves the old file or the
+/// new one.
+pub(crate) fn write(data_dir: &Path, topology: &Topology) -> io::Result<()> {
+    let path = data_dir.join(FILE);
+    let text = format!("{:#}\n", describe(topology));
+    if fs::read(&path).is_ok_and(|before| before == text.as_bytes()) {
+        return Ok(());
+    }
+    storage::replace_file(&path, text.as_bytes())
+}
+
+fn describe(topology: &Topology) -> Value {
+    let members = topology.members().iter().map(|member| {
+        json!({
+            "id": member.id.to_string(),
+            "name": member.name,
+            "peer_url": member.peer_url.recorded(),
+            "suffrage": member.suffrage.as_str_name(),
+            "incarnation": format!("{:x}", member.incarnation),
+        })
+    });
+    json!({
+        "format": FORMAT,
+        "cluster": format!("{:x}", topology.cluster),
+        "own": topology.own().id.to_string(),
+        "members": members.collect::<Vec<_>>(),
+        "version": topology.version,
+        "removed": topology.removed.iter().map(NodeId::to_string).collect::<Vec<_>>(),
+        "checksum": checksum(topology),
+    })
+}
+
+/// Of all that the file says, so that a damaged address or id is noticed.
+fn checksum(topology: &Topology) -> String {
+    let mut text = format!("{FORMAT} {:x} {}", topology.cluster, topology.own().id);
+    for member in topology.members() {
+        let url = member.peer_url.with_tls(false);
+        write!(text, "\n{} {} {url}", member.id, member.name).expect("a string takes all");
+    }
+    let mut bytes = text.into_bytes();
+    // Founders have nothing more.
+    let is_founder = |it: &Member| it.suffrage == Suffrage::Voter && it.incarnation == 0;
+    if topology.version > 0 || !topology.members().iter().all(is_founder) {
+        bytes.extend(topology.roster().to_schema().encode_to_vec());
+    }
+    format!("{:x}", xxh3_64(&bytes))
+}
+
+fn parse(file: &Value) -> Option<Topology> {
+    let text = |value: &Value, field: &str| Some(value.get(field)?.as_str()?.to_owned());
+    let id = |value: &Value, field: &str| u64::from_str_radix(&text(value, field)?, 16).ok();
+    if file.get("format")?.as_u64()? != FORMAT {
+        return None;
+    }
+    let seats = file.get("members")?.as_array()?.iter().map(|member| {
+        let suffrage = text(member, "suffrage").and_then(|it| Suffrage::from_str_name(&it));
+        let seat = Seat {
+            name: text(member, "name")?,
+            peer_url: text(member, "peer_url")?,
+            suffrage: suffrage.unwrap_or_default(),
+            incarnation: id(member, "incarnation").unwrap_or_default(),
+        };
+        Some((NodeId(id(member, "id")?), seat))
+    });
+    let removed = file["removed"].as_array().into_iter().flatten();
+    let removed = removed.map(|id| u64::from_str_radix(id.as_str()?, 16).ok().map(NodeId));
+    let roster = Roster {
+        version: file["version"].as_u64().unwrap_or_default(),
+        seats: seats.collect::<Option<_>>()?,
+        removed: removed.collect::<Option<_>>()?,
+    };
+    let own = NodeId(id(file, "own")?);
+    let own = Member::of(own, roster.seats.get(&own)?)?;
+    let topology = Topology::of(id(file, "cluster")?, &own, &roster);
+    (text(file, "checksum")? == checksum(&topology)).then_some(topology)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::PathBuf;
+
+    use super::*;
+    use crate::config::options::Options;
+
+    fn topology(name: &str) -> Topology {
+        let members = ["a=http://h:1", "b=http://h:2", "c\"=http://[::1]:3"];
+        let options = Options {
+            name: name.to_owned(),
+            initial_cluster: members.map(str::to_owned).to_vec(),
+            ..Options::default()
+        };
+        options.validate().unwrap().topology
+    }
+
+    fn directory() -> PathBuf {
+        let path = std::env::temp_dir().join(format!("conclave-members-{:x}", random::random()));
+        fs::create_dir(&path).unwrap();
+        path
+    }
+
+    #[test]
+    fn members_are_the_same_when_read_again() {
+        let path = directory();
+        assert_eq!(read(&path, "a").unwrap(), None);
+        write(&path, &topology("a")).unwrap();
+        assert_eq!(read(&path, "a").unwrap(), Some(topology("a")));
+        assert_eq!(read(&path, DEFAULT_NAME).unwrap(), Some(topology("a")));
+        let renamed = read(&path, "new").unwrap().unwrap();
+        assert_eq!(renamed.own().name, "new");
+        assert_eq!(renamed.own().id, topology("a").own().id);
+        assert!(matches!(
+            read(&path, "b"),
+            Err(StorageError::OtherMember { .. })
+        ));
+        fs::remove_dir_all(&path).unwrap();
+    }
+
+    #[test]
+    fn a_damaged_list_of_members_is_refused() {
+        let path = directory();
+        let refused = |text: &str| {
+            fs::write(path.join(FILE), text).unwrap();
+            matches!(read(&path, "a"), Err(StorageError::Members { .. }))
+        };
+        assert!(refused(""));
+        assert!(refused("{}"));
+        assert!(refused(
+            r#"{"format":2,"cluster":"1","own":"1","members":[]}"#
+        ));
+        assert!(refused(
+            r#"{"format":1,"cluster":"1","own":"1","members":[]}"#
+        ));
+        write(&path, &topology("a")).unwrap();
+        let text = fs::read_to_string(path.join(FILE)).unwrap();
+        assert!(!refused(&text) && refused(&text.replace("h:2", "h:3")));
+        fs::remove_dir_all(&path).unwrap();
+    }
+}

@@ -1,0 +1,232 @@
+//! Snapshot files: etcd's database, followed by its SHA-256. etcd and its tools read them, and this
+//! server reads theirs.
+//!
+//! `bolt` is the format of the database, and `schema` what is in it. `export` makes a file of a
+//! checkpoint, and `import` the records of a checkpoint of a file; `first_format` does that for the
+//! files of version 0.1.0. `audit` checks files without a valid hash.
+
+mod audit;
+mod bolt;
+mod export;
+mod first_format;
+mod import;
+mod schema;
+
+use std::{
+    fs::{self, File},
+    io::{self, BufReader, Read as _},
+    os::unix::fs::{FileExt as _, OpenOptionsExt as _},
+    path::{Path, PathBuf},
+};
+
+use conclave_core::{ids::Revision, keyspace::RESERVED_PREFIX};
+use conclave_proto::internal::checkpoint_record::Record;
+use sha2::{Digest as _, Sha256};
+
+pub(crate) use self::export::Export;
+pub use crate::config::backups::Backups;
+
+const HASH_BYTES: u64 = 32;
+/// Without the hash, the length of a file is a multiple of this.
+const BLOCK_BYTES: u64 = 512;
+const BUFFER_BYTES: usize = 1 << 20;
+
+/// Takes the records of a checkpoint, one at a time.
+pub(crate) type Sink<'a> = &'a mut dyn FnMut(Record) -> io::Result<()>;
+
+/// A snapshot file that is open for reading.
+#[derive(Debug)]
+pub struct Snapshot {
+    file: File,
+    /// The size of the file.
+    pub bytes: u64,
+    /// The SHA-256 of the file without the hash at its end, in hexadecimal.
+    pub hash: String,
+    /// Whether the file ends with that hash; `None` if it ends with none, like a copy of etcd's
+    /// `member/snap/db`.
+    pub is_intact: Option<bool>,
+    /// Whether it was saved without a majority, and so may lack acknowledged writes.
+    pub is_possibly_stale: bool,
+}
+
+/// Who wrote a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// This server, in any version.
+    Conclave,
+    /// etcd.
+    Etcd,
+    /// etcd, which was restored from a snapshot of Conclave, and has changed keys since. The
+    /// queues, counters and sequences in the file no longer fit the keys, and are left out.
+    EtcdAfterConclave,
+}
+
+/// What a snapshot holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Contents {
+    /// Who wrote it.
+    pub origin: Origin,
+    /// The newest revision.
+    pub revision: Revision,
+    /// The keys of clients that exist at that revision.
+    pub keys: u64,
+    /// Leases and sessions.
+    pub leases: u64,
+    /// Users.
+    pub users: u64,
+    /// The records of queues, counters and sequences.
+    pub records: u64,
+}
+
+impl Snapshot {
+    /// Opens a file, and reads it once for its hash.
+    pub fn open(path: &Path) -> io::Result<Self> {
+        if !fs::metadata(path)?.is_file() {
+            return Err(invalid("it is no regular file"));
+        }
+        let file = File::open(path)?;
+        let bytes = file.metadata()?.len();
+        // Also rejects another kind of file before all of it is read.
+        let is_possibly_stale =
+            !first_format::is_one(&file) && is_marked_stale(&bolt::Reader::open(&file)?)?;
+        let has_hash = bytes % BLOCK_BYTES == HASH_BYTES;
+        let covered = bytes - if has_hash { HASH_BYTES } else { 0 };
+        let mut sum = Sha256::new();
+        let mut reader = BufReader::with_capacity(BUFFER_BYTES, (&file).take(covered));
+        io::copy(&mut reader, &mut sum)?;
+        let (sum, mut given) = (sum.finalize(), [0; HASH_BYTES as usize]);
+        if has_hash {
+            file.read_exact_at(&mut given, covered)?;
+        }
+        Ok(Self {
+            file,
+            bytes,
+            hash: format!("{sum:x}"),
+            is_intact: has_hash.then(|| sum[..] == given),
+            is_possibly_stale,
+        })
+    }
+
+    /// Whether the file ends with its hash.
+    pub fn is_verified(&self) -> bool {
+        self.is_intact == Some(true)
+    }
+
+    /// Reads everything that a restore would, and counts it. A file that is not
+    /// [verified](Self::is_verified) is loaded in full, which takes as much memory as a server.
+    pub fn contents(&self) -> io::Result<Contents> {
+        if self.is_verified() {
+            return self.read(&mut |_| Ok(()));
+        }
+        let contents = audit::rehearse(self)?;
+        if !first_format::is_one(&self.file) {
+            audit::check_complete(&bolt::Reader::open(&self.file)?)?;
+        }
+        Ok(contents)
+    }
+
+    /// Passes all records to the sink. Keeps the names of keys in memory, but no values.
+    pub(crate) fn read(&self, sink: Sink<'_>) -> io::Result<Contents> {
+        let (mut keys, mut leases, mut users, mut records) = (0, 0, 0, 0);
+        let mut counting = |record: Record| {
+            match &record {
+                Record::Version(it) if it.ended_revision == 0 => {
+                    keys += u64::from(!it.key.starts_with(RESERVED_PREFIX));
+                }
+                Record::Session(_) => leases += 1,
+                Record::User(_) => users += 1,
+                Record::Unversioned(_) => records += 1,
+                _ => {}
+            }
+            sink(record)
+        };
+        let (origin, revision) = match first_format::is_one(&self.file) {
+            true => (
+                Origin::Conclave,
+                first_format::read(&self.file, &mut counting)?,
+            ),
+            false => import::read(&bolt::Reader::open(&self.file)?, &mut counting)?,
+        };
+        Ok(Contents {
+            origin,
+            revision,
+            keys,
+            leases,
+            users,
+            records,
+        })
+    }
+}
+
+/// Whether a file begins like a snapshot.
+pub(crate) fn is_one(path: &Path) -> bool {
+    let begins_so = |file: File| first_format::is_one(&file) || bolt::Reader::open(&file).is_ok();
+    path.is_file() && File::open(path).is_ok_and(begins_so)
+}
+
+/// etcd copies the mark into its own snapshots, where it means nothing.
+fn is_marked_stale(file: &bolt::Reader<'_>) -> io::Result<bool> {
+    Ok(file.get(schema::OWN_META, schema::STALE)?.is_some() && !import::has_been_in_etcd(file)?)
+}
+
+/// A snapshot file that is being written, as `NAME.part`. Only its owner can read it. It is removed
+/// if it is dropped unfinished, so a file with the final name is always whole.
+#[derive(Debug)]
+pub struct PartFile {
+    /// Takes the bytes.
+    pub file: File,
+    /// `None` once the file has its final name.
+    part: Option<PathBuf>,
+    path: PathBuf,
+}
+
+impl PartFile {
+    /// Begins a file, or takes over what a killed process left. Fails while another one writes it.
+    pub fn create(path: &Path) -> io::Result<Self> {
+        if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
+            return Err(invalid("it is no regular file"));
+        }
+        let part = path.with_added_extension("part");
+        let file = File::options()
+            .append(true)
+            .create(true)
+            .mode(0o600)
+            .open(&part)?;
+        if let Err(fs::TryLockError::WouldBlock) = file.try_lock() {
+            return Err(io::Error::other("another process is writing it"));
+        }
+        file.set_len(0)?;
+        Ok(Self {
+            file,
+            part: Some(part),
+            path: path.to_owned(),
+        })
+    }
+
+    /// Reads the file back, makes it durable, and gives it its name.
+    pub fn finish(mut self) -> io::Result<Snapshot> {
+        let part = self.part.as_ref().expect("it is finished once");
+        self.file.sync_all()?;
+        let snapshot = Snapshot::open(part)?;
+        if !snapshot.is_verified() {
+            return Err(invalid("it does not end with its hash"));
+        }
+        fs::rename(part, &self.path)?;
+        self.part = None;
+        File::open(self.path.with_file_name("."))?.sync_all()?;
+        Ok(snapshot)
+    }
+}
+
+impl Drop for PartFile {
+    fn drop(&mut self) {
+        if let Some(part) = &self.part {
+            // The error that ended the writing matters more.
+            fs::remove_file(part).ok();
+        }
+    }
+}
+
+fn invalid(what: impl ToString) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, what.to_string())
+}

@@ -1,0 +1,192 @@
+//! The buckets of a snapshot, and their records beside those of a checkpoint.
+//!
+//! Keys, leases, users and roles are in etcd's buckets. What etcd does not have is in [`OWN`], as
+//! the records of a checkpoint. etcd keeps buckets that it does not know, so they may come back
+//! beside other keys; the [`Seal`] tells.
+
+use std::io;
+
+use bytes::{Buf as _, Bytes};
+use conclave_core::{ids::Revision, limits};
+use conclave_proto::{
+    etcd::{authpb, mvccpb::KeyValue},
+    internal::{CheckpointRole, CheckpointUser, CheckpointVersion, Permission},
+};
+use prost::Message;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::invalid;
+use crate::etcd_format::signed;
+
+/// Versions of keys, under their [`revision_key`].
+pub(super) const KEYS: &str = "key";
+pub(super) const LEASES: &str = "lease";
+pub(super) const USERS: &str = "authUsers";
+pub(super) const ROLES: &str = "authRoles";
+pub(super) const AUTH: &str = "auth";
+pub(super) const AUTH_ENABLED: &str = "authEnabled";
+pub(super) const AUTH_REVISION: &str = "authRevision";
+pub(super) const META: &str = "meta";
+/// In [`META`]: the compaction that has ended, and one that may have been under way.
+pub(super) const COMPACTIONS: [&str; 2] = ["finishedCompactRev", "scheduledCompactRev"];
+/// In [`META`]: written by etcd and its tools, and never by Conclave.
+pub(super) const CONSISTENT_INDEX: &str = "consistent_index";
+pub(super) const OWN: &str = "conclave";
+pub(super) const OWN_META: &str = "conclave_meta";
+pub(super) const SEAL: &str = "seal";
+/// In [`OWN_META`], if no majority has confirmed that the snapshot is up to date.
+pub(super) const STALE: &str = "stale";
+/// etcd's tools expect these, even if they are empty.
+pub(super) const OF_ETCD: [&str; 10] = [
+    KEYS,
+    LEASES,
+    USERS,
+    ROLES,
+    AUTH,
+    META,
+    "alarm",
+    "cluster",
+    "members",
+    "members_removed",
+];
+
+/// The version of what [`OWN`] holds. Format 1 was no database.
+pub(super) const FORMAT: u32 = 2;
+/// Follows the revision of a deletion.
+pub(super) const DELETED: u8 = b't';
+
+/// Says which keys the records of [`OWN`] belong to.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(super) struct Seal {
+    #[prost(uint32, tag = "1")]
+    pub(super) format: u32,
+    #[prost(uint64, tag = "2")]
+    pub(super) revision: Revision,
+    /// A sum over the existing keys, so that their order does not count.
+    #[prost(fixed64, tag = "3")]
+    pub(super) keys_hash: u64,
+}
+
+impl Seal {
+    /// Adds a key, as it is stored in [`KEYS`].
+    pub(super) fn add(&mut self, stored: &[u8]) {
+        self.keys_hash = self.keys_hash.wrapping_add(xxh3_64(stored));
+    }
+}
+
+/// A record of [`LEASES`].
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(super) struct Lease {
+    #[prost(int64, tag = "1")]
+    pub(super) id: i64,
+    #[prost(int64, tag = "2")]
+    pub(super) ttl_s: i64,
+}
+
+/// `sub` keeps apart the writes of one revision.
+pub(super) fn revision_key(revision: Revision, sub: u64) -> Vec<u8> {
+    [&revision.to_be_bytes()[..], b"_", &sub.to_be_bytes()].concat()
+}
+
+/// The number at the start of a key or value, such as the revision of a [`revision_key`].
+pub(super) fn number(mut bytes: &[u8]) -> io::Result<u64> {
+    let number = bytes.try_get_u64().ok();
+    number
+        .filter(|it| *it <= limits::RESTORED_REVISION_MAX)
+        .ok_or_else(damaged)
+}
+
+pub(super) fn decode<T: Message + Default>(stored: &[u8]) -> io::Result<T> {
+    T::decode(stored).map_err(|_| damaged())
+}
+
+pub(super) fn stored_key(version: CheckpointVersion) -> Vec<u8> {
+    let stored = KeyValue {
+        key: version.key,
+        create_revision: signed(version.create_revision),
+        mod_revision: signed(version.mod_revision),
+        version: signed(version.version),
+        value: version.value,
+        lease: version.lease.unwrap_or_default(),
+    };
+    stored.encode_to_vec()
+}
+
+pub(super) fn key_of(stored: KeyValue) -> io::Result<CheckpointVersion> {
+    Ok(CheckpointVersion {
+        key: stored.key,
+        value: stored.value,
+        create_revision: unsigned(stored.create_revision)?,
+        mod_revision: unsigned(stored.mod_revision)?,
+        version: unsigned(stored.version)?,
+        lease: Some(stored.lease).filter(|lease| *lease != 0),
+        ended_revision: 0,
+    })
+}
+
+pub(super) fn stored_user(user: CheckpointUser) -> Vec<u8> {
+    let no_password = user.password_hash.is_empty();
+    let stored = authpb::User {
+        name: user.name.into(),
+        password: user.password_hash.into(),
+        roles: user.roles,
+        options: Some(authpb::UserAddOptions { no_password }),
+    };
+    stored.encode_to_vec()
+}
+
+/// etcd does not say when a password changed, so it is taken to be at `auth_revision`.
+pub(super) fn user_of(stored: authpb::User, auth_revision: u64) -> io::Result<CheckpointUser> {
+    let has_password = stored.options.is_none_or(|options| !options.no_password);
+    Ok(CheckpointUser {
+        name: text(stored.name)?,
+        password_hash: match has_password {
+            true if stored.password.is_empty() => crate::etcd_format::LOCKED.to_owned(),
+            true => text(stored.password)?,
+            false => String::new(),
+        },
+        roles: stored.roles,
+        password_revision: auth_revision,
+    })
+}
+
+pub(super) fn stored_role(role: CheckpointRole) -> Vec<u8> {
+    let permissions = role.permissions.into_iter().map(|it| authpb::Permission {
+        perm_type: it.kind,
+        key: it.key,
+        range_end: it.end,
+    });
+    let stored = authpb::Role {
+        name: role.name.into(),
+        key_permission: permissions.collect(),
+    };
+    stored.encode_to_vec()
+}
+
+pub(super) fn role_of(stored: authpb::Role) -> io::Result<CheckpointRole> {
+    let permissions = stored.key_permission.into_iter().map(|it| Permission {
+        kind: it.perm_type,
+        key: it.key,
+        end: it.range_end,
+    });
+    Ok(CheckpointRole {
+        name: text(stored.name)?,
+        permissions: permissions.collect(),
+    })
+}
+
+fn text(bytes: Bytes) -> io::Result<String> {
+    String::from_utf8(bytes.into()).map_err(|_| invalid("a user or role in it is not UTF-8"))
+}
+
+fn unsigned(number: i64) -> io::Result<u64> {
+    u64::try_from(number).map_err(|_| damaged())
+}
+
+pub(super) fn ensure(is_intact: bool) -> io::Result<()> {
+    is_intact.then_some(()).ok_or_else(damaged)
+}
+
+pub(super) fn damaged() -> io::Error {
+    invalid("a record of it is damaged")
+}
