@@ -1,59 +1,36 @@
 //! The `conclave` binary: servers, and the commands that use them from a shell.
 //!
-//! In reading order: `cli`, `dashes` and `etcd_forms` (the command line);
-//! `lock`, `elect`, `hold`, `process`,
-//! `group`, `stat`, `suspension` and `watchdog` (running a command under a lock or while leading);
-//! `counter`, `queue`, `kv`, `lease` and `watch` (counters, jobs, keys, leases, and reactions to
-//! changes of keys); `session` (a session for one call); `admin` and `readiness` (inspecting a
-//! cluster and intervening);
-//! `member` and `snapshot`; `check_data` (verifying a data directory); `certs`
-//! (certificates); `bench` and `histogram`; `serve`, `dev` and `gateway` (servers), with `discovery`
-//! (SRV records); `output` and `failure` (the output and exit codes of all commands).
+//! Each folder imports only from those listed after it:
+//!
+//! - `cli`: parses the command line.
+//! - `commands`: the arguments, help and code of each subcommand.
+//! - `child`: runs and supervises the user's commands.
+//! - `common`: connecting, parsing values, output and exit codes.
 
-mod admin;
-mod bench;
-mod certs;
-mod check_data;
+mod child;
 mod cli;
-mod counter;
-mod dashes;
-mod date;
-mod dev;
-mod discovery;
-mod duration;
-mod elect;
-mod etcd_forms;
-mod failure;
-mod gateway;
-mod group;
-mod histogram;
-mod hold;
-mod kv;
-mod lease;
-mod lock;
-mod member;
-mod output;
-mod process;
-mod queue;
-mod readiness;
-mod serve;
-mod session;
-mod snapshot;
-mod stat;
-mod suspension;
-mod tso;
-mod users;
-mod watch;
-mod watchdog;
+mod commands;
+mod common;
 
 use std::{env, ffi::OsString, process::ExitCode, time::Duration};
 
 use clap::{CommandFactory as _, error::ErrorKind};
 
 use crate::{
-    cli::{Cli, Command, Global},
-    failure::{Failure, UNREACHED, USAGE},
-    serve::settings,
+    child::watchdog,
+    cli::{Cli, Command, dashes, etcd_forms},
+    commands::{
+        bench, certs, check_data, compact, counter, dev, elect, gateway, kv, lease, list, lock,
+        member, queue, readiness,
+        serve::{self, settings},
+        snapshot, status, tso, unlock, users, watch,
+    },
+    common::{
+        failure::{Failure, UNREACHED, USAGE},
+        global::Global,
+        output,
+        runtime::run,
+    },
 };
 
 #[global_allocator]
@@ -92,23 +69,23 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
         Command::Gateway(args) => run(gateway::run(args, global)),
         Command::Dev(args) => run(dev::run(args)),
         Command::Lock(args) => call.run(lock::run(args, global)),
-        Command::Unlock(args) => call.run(admin::unlock(args, global)),
-        Command::Locks(args) => call.run(admin::locks(args, global)),
+        Command::Unlock(args) => call.run(unlock::run(args, global)),
+        Command::Locks(args) => call.run(list::locks(args, global)),
         Command::Elect(args) => call.run(elect::run(args, global)),
-        Command::Elections(args) => call.run(admin::elections(args, global)),
+        Command::Elections(args) => call.run(list::elections(args, global)),
         Command::Counter(args) => call.run(counter::run(args, global)),
         Command::Tso(args) => call.run(tso::run(args, global)),
         Command::Queue(args) => call.run(queue::run(args, global)),
-        Command::Sessions => call.run(admin::sessions(global)),
-        Command::Status { check: false } => run(within(call.limit, admin::status(global))),
+        Command::Sessions => call.run(list::sessions(global)),
+        Command::Status { check: false } => run(within(call.limit, status::run(global))),
         Command::Status { check: true } => run(within(call.limit, readiness::check(global))),
         Command::Member(args) => call.run(member::run(args, global)),
         Command::Snapshot(args) => {
             serve::fail_at_size_limit()?;
             call.run(snapshot::run(args, global))
         }
-        Command::Compact(args) => call.run(admin::compact(args, global)),
-        Command::Disarm => call.run(admin::disarm(global)),
+        Command::Compact(args) => call.run(compact::run(args, global)),
+        Command::Disarm => call.run(compact::disarm(global)),
         Command::Kv(args) => call.run(kv::run(args, global)),
         Command::Lease(args) => call.run(lease::run(args, global)),
         Command::Watch(args) => call.run(watch::run(args, global)),
@@ -156,15 +133,6 @@ async fn within(
     let result = tokio::time::timeout(limit.unwrap_or(Duration::MAX), work).await;
     let late = "--command-timeout has passed; a change may still take effect";
     result.unwrap_or_else(|_| Err(Failure::new(UNREACHED, late)))
-}
-
-/// Runs everything on one thread. If the servers run on the same machine, a second thread costs
-/// more than it gains.
-fn run<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    runtime.block_on(work)
 }
 
 /// Prints help to stdout, and errors in the command line to stderr with exit code 64.

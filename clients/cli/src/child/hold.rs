@@ -1,0 +1,427 @@
+//! Runs a command while holding a lock or leading: the code that `conclave lock` and `conclave
+//! elect` share.
+//!
+//! The command, with all processes that it has started, must end before anyone else can hold the
+//! lock. As long as renewals succeed, the lock is kept until then. If they fail, the command gets
+//! SIGTERM while there is still time for it to end, and SIGKILL shortly before the client's own
+//! deadline, which lies before the cluster's.
+
+use std::{ffi::OsString, fs, io, pin::pin, time::Duration};
+
+use conclave_client::{Client, Error, Leadership, LockGuard, LossReason, Session, SessionOptions};
+use rustix::process::Signal;
+use serde_json::json;
+use tokio::{
+    process::Child,
+    time::{Instant, sleep, timeout},
+};
+
+use crate::{
+    child::{group::Group, suspension::suspend, watchdog::Watchdog},
+    common::{
+        connect::{connect, open},
+        failure::{Failure, LOST, UNREACHED},
+        global::Global,
+        output::{self, Format},
+        process::{Signals, command, not_started, signal_code},
+        session::{GUARD_NAME, GUARD_TOKEN, HASTY_GOODBYE},
+    },
+};
+
+/// The longest time between SIGTERM and SIGKILL.
+const GRACE_MAX: Duration = Duration::from_secs(5);
+/// The longest time between SIGKILL and the deadline.
+const MARGIN_MAX: Duration = Duration::from_millis(250);
+/// How often to check the deadline. Timers stop while the machine is suspended, but the deadline
+/// does not.
+const LOOK: Duration = Duration::from_millis(500);
+/// How long to try to release the lock and close the session. After that, they expire with the TTL.
+const GOODBYE: Duration = Duration::from_secs(3);
+
+const LOCK: [&str; 3] = [
+    "CONCLAVE_LOCK_NAME",
+    "CONCLAVE_LOCK_KEY",
+    "CONCLAVE_LOCK_TOKEN",
+];
+const ELECTION: [&str; 3] = [
+    "CONCLAVE_ELECTION_NAME",
+    "CONCLAVE_ELECTION_KEY",
+    "CONCLAVE_ELECTION_TERM",
+];
+
+/// A lock or leadership that is held.
+pub(crate) enum Held {
+    /// A lock.
+    Lock(LockGuard),
+    /// Leadership.
+    Leadership(Leadership),
+}
+
+impl Held {
+    /// The kind and name, for messages.
+    fn described(&self) -> String {
+        match self {
+            Self::Lock(guard) => format!("lock `{}`", guard.name()),
+            Self::Leadership(leadership) => format!("leadership of `{}`", leadership.name()),
+        }
+    }
+
+    fn session(&self) -> &Session {
+        match self {
+            Self::Lock(guard) => guard.session(),
+            Self::Leadership(leadership) => leadership.session(),
+        }
+    }
+
+    fn remaining(&self) -> Duration {
+        match self {
+            Self::Lock(guard) => guard.remaining(),
+            Self::Leadership(leadership) => leadership.remaining(),
+        }
+    }
+
+    async fn lost(&self) -> LossReason {
+        match self {
+            Self::Lock(guard) => guard.lost().await,
+            Self::Leadership(leadership) => leadership.lost().await,
+        }
+    }
+
+    async fn give_up(self) -> Result<(), Error> {
+        match self {
+            Self::Lock(guard) => guard.release().await,
+            Self::Leadership(leadership) => leadership.resign().await,
+        }
+    }
+
+    fn announce(&self, format: Format) -> Result<(), Failure> {
+        let session = output::session_hex(self.session().id());
+        let (key, number) = match self {
+            Self::Lock(guard) => (guard.key(), guard.token()),
+            Self::Leadership(leadership) => (leadership.key(), leadership.term()),
+        };
+        let text = output::shown(key);
+        match (self, format) {
+            (Self::Lock(_), Format::Table) => {
+                output::text(&format!("key    {text}\ntoken  {number}\n"))?;
+            }
+            (Self::Leadership(_), Format::Table) => {
+                output::text(&format!("key   {text}\nterm  {number}\n"))?;
+            }
+            (Self::Lock(guard), Format::Json) => {
+                let mut shown = json!({
+                    "lock": guard.name(),
+                    "token": number,
+                    "session_id": session,
+                });
+                output::put_bytes(&mut shown, "key", key);
+                output::json(&shown)?;
+            }
+            (Self::Leadership(leadership), Format::Json) => {
+                let mut shown = json!({
+                    "election": leadership.name(),
+                    "term": number,
+                    "session_id": session,
+                });
+                output::put_bytes(&mut shown, "key", key);
+                output::json(&shown)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The environment variables for the command.
+    fn environment(&self) -> [(&'static str, String); 6] {
+        let (variables, name, key, token) = match self {
+            Self::Lock(guard) => (LOCK, guard.name(), guard.key(), guard.token()),
+            Self::Leadership(leader) => (ELECTION, leader.name(), leader.key(), leader.term()),
+        };
+        let [name_variable, key_variable, token_variable] = variables;
+        [
+            (name_variable, name.to_owned()),
+            (key_variable, String::from_utf8_lossy(key).into_owned()),
+            (token_variable, token.to_string()),
+            (GUARD_NAME, name.to_owned()),
+            (GUARD_TOKEN, token.to_string()),
+            ("CONCLAVE_SESSION", output::session_hex(self.session().id())),
+        ]
+    }
+}
+
+/// Opens a session, requests the lock or leadership, and runs the command while it is held. Without
+/// a command, just holds it.
+pub(crate) async fn run<F>(
+    global: &Global,
+    ttl: Duration,
+    name: &str,
+    args: &[OsString],
+    request: impl FnOnce(&Session) -> F,
+) -> Result<u8, Failure>
+where
+    F: Future<Output = Result<Held, Error>>,
+{
+    let mut signals = Signals::new()?;
+    if ttl < conclave_client::FAILOVER_TTL_MIN {
+        output::complain("with a --ttl below 3s the command may be stopped when a server fails");
+    }
+    let client = connect(global)?;
+    let opened = tokio::select! {
+        opened = open_for(&client, ttl) => opened?,
+        signal = signals.end() => return Ok(signal_code(signal.as_raw())),
+    };
+    let outcome = async {
+        let held = tokio::select! {
+            granted = request(&opened) => match granted {
+                Ok(held) => held,
+                Err(error) => {
+                    explain(&client, name, &error).await;
+                    return Err(not_acquired(name, error));
+                }
+            },
+            signal = signals.end() => return Ok(signal_code(signal.as_raw())),
+        };
+        hold(held, args, global, &mut signals).await
+    };
+    let outcome = outcome.await;
+    let patience = if outcome == Ok(0) {
+        GOODBYE
+    } else {
+        HASTY_GOODBYE
+    };
+    if let Ok(Err(error)) = timeout(patience, opened.close()).await {
+        tracing::debug!(%error, "the session will expire");
+    }
+    outcome
+}
+
+/// How long a command that fails may take to find out why.
+const EXPLAIN_WITHIN: Duration = Duration::from_secs(1);
+
+/// If a key that no session owns blocks the lock, says so: it may be there for ever.
+async fn explain(client: &Client, name: &str, error: &Error) {
+    if !matches!(error, Error::LockHeld | Error::WaitTimedOut) {
+        return;
+    }
+    let asked = timeout(EXPLAIN_WITHIN, client.lock_info(name)).await;
+    if let Ok(Ok(Some(lock))) = asked
+        && let Some(first) = lock.holder
+        && first.session_id == 0
+    {
+        output::complain(&in_the_way(name, &first.key));
+    }
+}
+
+async fn open_for(client: &Client, ttl: Duration) -> Result<Session, Failure> {
+    let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let name = format!("{}/{}", host.trim(), std::process::id());
+    let options = SessionOptions {
+        ttl,
+        name,
+        ..SessionOptions::default()
+    };
+    open(client, options).await
+}
+
+/// Holds the lock until the command has ended, a signal asks to end, or the lock is lost.
+async fn hold(
+    held: Held,
+    args: &[OsString],
+    global: &Global,
+    signals: &mut Signals,
+) -> Result<u8, Failure> {
+    if !args.is_empty() {
+        return supervise(held, args, signals).await;
+    }
+    held.announce(global.output)?;
+    tokio::select! {
+        reason = held.lost() => Err(lost(&held, &reason)),
+        _ = signals.end() => give_up(held, 0).await,
+    }
+}
+
+/// Turns a refusal into a timeout unless `--try` was given: a request with a time limit of zero is
+/// refused at once, but its caller asked to wait.
+pub(crate) fn in_time(try_now: bool, error: Error) -> Error {
+    match error {
+        Error::LockHeld if !try_now => Error::WaitTimedOut,
+        error => error,
+    }
+}
+
+fn not_acquired(name: &str, error: Error) -> Failure {
+    let failure = Failure::from(error.clone());
+    match error {
+        Error::SessionLost(LossReason::SessionExpired) => Failure::new(
+            UNREACHED,
+            format!("no contact with the cluster while waiting for `{name}`"),
+        ),
+        _ => Failure::new(failure.code, format!("`{name}`: {error}")),
+    }
+}
+
+/// Runs the command, and ends it if the lock is lost or about to be.
+async fn supervise(held: Held, args: &[OsString], signals: &mut Signals) -> Result<u8, Failure> {
+    signals.hear(Signal::TSTP)?;
+    let watchdog = Watchdog::start().await?;
+    let group = watchdog.group();
+    let mut child = match start(&held, args, group) {
+        Ok(child) => child,
+        Err(failure) => {
+            watchdog.end().await;
+            give_up(held, failure.code).await?;
+            return Err(failure);
+        }
+    };
+    let grace = grace(held.session().ttl());
+    let margin = margin(held.session().ttl());
+    let kept = format!("the {} is not given up before they end", held.described());
+    let mut finished = pin!(group.finished(&mut child, &kept));
+    let danger = loop {
+        tokio::select! {
+            code = &mut finished => {
+                watchdog.end().await;
+                return give_up(held, code?).await;
+            }
+            signal = signals.next() => match signal {
+                Signal::TSTP => suspend(group, || held.remaining() > margin),
+                signal => group.signal(signal),
+            },
+            reason = danger(&held, grace + margin) => break reason,
+        }
+    };
+    let failure = match &danger {
+        Some(reason) => lost(&held, reason),
+        // The lock is not lost yet, but would be if the command ran on.
+        None => Failure::new(
+            LOST,
+            format!("{} lost: no server renews it", held.described()),
+        ),
+    };
+    output::complain(&format!("{}; stopping the command", failure.message));
+    group.signal(Signal::TERM);
+    let began = Instant::now();
+    let patience = || {
+        let grace = grace.saturating_sub(began.elapsed());
+        match danger {
+            // The lock is lost already, so the time left does not matter.
+            Some(_) => grace,
+            None => held.remaining().saturating_sub(margin).min(grace),
+        }
+    };
+    if !ends_within(&mut finished, patience).await {
+        group.kill();
+        // A process may have been starting during the kill, so kill again until all have ended.
+        while timeout(LOOK, &mut finished).await.is_err() {
+            group.kill();
+        }
+    }
+    watchdog.end().await;
+    if danger.is_none() && timeout(HASTY_GOODBYE, held.give_up()).await.is_err() {
+        tracing::debug!("not released, will expire");
+    }
+    Ok(failure.code)
+}
+
+fn start(held: &Held, args: &[OsString], group: Group) -> Result<Child, Failure> {
+    let mut command = command(args);
+    group.enrol(&mut command);
+    command
+        .envs(held.environment())
+        .spawn()
+        .map_err(|error| not_started(&args[0], &error))
+}
+
+/// Resolves with the reason when the lock is lost, or with `None` when only `lead` is left until
+/// the deadline.
+async fn danger(held: &Held, lead: Duration) -> Option<LossReason> {
+    loop {
+        let left = held.remaining();
+        let pause = left.saturating_sub(lead);
+        if pause.is_zero() && !left.is_zero() {
+            return None;
+        }
+        tokio::select! {
+            biased;
+            reason = held.lost() => return Some(reason),
+            () = sleep(pause.min(LOOK)) => {}
+        }
+    }
+}
+
+/// Whether the command ends before `patience` runs out. Checks the clock regularly, like
+/// [`danger`].
+async fn ends_within(
+    mut end: impl Future<Output = io::Result<u8>> + Unpin,
+    patience: impl Fn() -> Duration,
+) -> bool {
+    loop {
+        let left = patience();
+        if timeout(left.min(LOOK), &mut end).await.is_ok() {
+            return true;
+        }
+        if left <= LOOK {
+            return false;
+        }
+    }
+}
+
+/// Releases the lock after the command has ended with `code`.
+async fn give_up(held: Held, code: u8) -> Result<u8, Failure> {
+    let described = held.described();
+    match timeout(GOODBYE, held.give_up()).await {
+        Ok(Ok(())) => Ok(code),
+        Ok(Err(error)) => Err(Failure::new(
+            LOST,
+            format!("{described} was lost before the end: {error}"),
+        )),
+        Err(_) => {
+            output::complain(&format!(
+                "no server takes the {described} back; it is free after its TTL"
+            ));
+            Ok(code)
+        }
+    }
+}
+
+fn lost(held: &Held, reason: &LossReason) -> Failure {
+    Failure::new(LOST, format!("{} lost: {reason}", held.described()))
+}
+
+/// How long the command has to end by itself.
+fn grace(ttl: Duration) -> Duration {
+    GRACE_MAX.min(ttl / 4)
+}
+
+fn margin(ttl: Duration) -> Duration {
+    MARGIN_MAX.min(ttl / 20)
+}
+
+/// The key of some client blocks the lock. It may hold data, so it is only reported and not
+/// deleted.
+pub(crate) fn in_the_way(name: &str, key: &[u8]) -> String {
+    let key = String::from_utf8_lossy(key);
+    format!(
+        "nobody holds `{name}`: the key `{key}` is in the way, which is not that of a lock; \
+         if it can go, `conclave kv del '{key}'` deletes it"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_held_lock_gives_different_exit_codes_for_try_and_for_a_wait_of_zero() {
+        let code = |try_now| Failure::from(in_time(try_now, Error::LockHeld)).code;
+        assert_eq!((code(true), code(false)), (73, 124));
+    }
+
+    #[test]
+    fn every_ttl_leaves_time_to_stop_the_command_before_the_session_expires() {
+        for ttl_ms in [500, 1_000, 10_000, 60_000, 86_400_000] {
+            let ttl = Duration::from_millis(ttl_ms);
+            // Renewals start after a third of the TTL at the latest; the deadline is at 0.85 of it.
+            assert!(grace(ttl) + margin(ttl) < ttl.mul_f64(0.85) - ttl / 3);
+        }
+    }
+}

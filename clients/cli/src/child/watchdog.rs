@@ -1,0 +1,121 @@
+//! Kills a command when the `conclave` that runs it has ended, for whatever reason.
+//!
+//! The watchdog is another process of this binary, started before the command. It leads the process
+//! group that the command joins, so the command never runs without it. It holds the read end of a
+//! pipe, and only its parent has the write end. When the pipe closes, the parent has ended, and the
+//! watchdog kills the whole group, including itself.
+
+use std::{
+    env, fs,
+    io::{self, Read as _, Write as _},
+    path::Path,
+    process::Stdio,
+};
+
+use rustix::process::getpid;
+use tokio::{
+    io::AsyncReadExt as _,
+    process::{Child, Command},
+    signal::unix::{self, SignalKind},
+};
+
+use crate::{
+    child::group::{self, Group},
+    common::{
+        failure::{Failure, GENERAL},
+        process::pid,
+    },
+};
+
+/// The watchdog's process name. It differs from the parent's, or `killall -9 conclave` would end
+/// both and leave the command running.
+const NAME: &str = "watchdog";
+/// Sent by the watchdog when only SIGKILL can end it.
+const READY: &[u8] = b"+";
+/// The highest number of a signal.
+const SIGNAL_MAX: i32 = 64;
+
+/// A running watchdog. It kills its group when this process ends.
+#[derive(Debug)]
+pub(crate) struct Watchdog {
+    child: Child,
+    group: Group,
+}
+
+impl Watchdog {
+    /// Starts a watchdog in a new process group, and waits until it is ready.
+    pub(crate) async fn start() -> Result<Watchdog, Failure> {
+        let mut watchdog = Watchdog::spawn()?;
+        watchdog.ready().await?;
+        Ok(watchdog)
+    }
+
+    /// Starts a watchdog. No command may join its group before [`Watchdog::ready`].
+    pub(crate) fn spawn() -> io::Result<Watchdog> {
+        // This link still works after an upgrade has replaced the binary.
+        let link = Path::new("/proc/self/exe");
+        let binary = if link.exists() {
+            link.to_owned()
+        } else {
+            env::current_exe()?
+        };
+        let child = Command::new(binary)
+            .arg0(NAME)
+            .arg("watchdog")
+            // This `conclave` may itself run under another watchdog. Its own watchdog must outlive
+            // that one.
+            .env_remove(group::VARIABLE)
+            .process_group(0)
+            .current_dir("/")
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .spawn()?;
+        let leader = pid(&child).ok_or_else(|| io::Error::other("the watchdog ended at once"))?;
+        let group = Group::led_by(leader);
+        Ok(Watchdog { child, group })
+    }
+
+    pub(crate) async fn ready(&mut self) -> io::Result<()> {
+        if let Some(mut stdout) = self.child.stdout.take() {
+            stdout.read_exact(&mut [0]).await?;
+        }
+        Ok(())
+    }
+
+    /// The process group for the command.
+    pub(crate) fn group(&self) -> Group {
+        self.group
+    }
+
+    /// Ends the watchdog after the command has ended.
+    pub(crate) async fn end(mut self) {
+        self.group.end();
+        if let Err(error) = self.child.wait().await {
+            tracing::debug!(%error, "the watchdog cannot be waited for");
+        }
+    }
+}
+
+/// The program of the watchdog process.
+pub(crate) fn run() -> Result<u8, Failure> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let _within = runtime.enter();
+    // Signals for the command reach this process, too. Catch and ignore them, so that they do not
+    // end it. A few of the numbers cannot be caught.
+    for number in 1..=SIGNAL_MAX {
+        drop(unix::signal(SignalKind::from_raw(number)));
+    }
+    if let Err(error) = fs::write("/proc/self/comm", NAME) {
+        tracing::debug!(%error, "the watchdog keeps the name of its binary");
+    }
+    io::stdout().write_all(READY)?;
+    io::stdout().flush()?;
+    // Nothing is ever written to this pipe. It closes when the parent ends.
+    let end = io::stdin().read_to_end(&mut Vec::new());
+    tracing::debug!(?end, "the parent is gone");
+    Group::led_by(getpid()).kill();
+    Ok(GENERAL)
+}

@@ -1,0 +1,116 @@
+//! `conclave bench`: measures a running cluster under load, and checks its answers.
+//!
+//! Everything runs on one thread, so that the order of observations is certain: if a client gets a
+//! lock before the last holder has begun to release it, the cluster has granted the lock twice.
+
+pub(crate) mod args;
+mod contention;
+mod histogram;
+mod kv;
+mod queue;
+mod sessions;
+mod tally;
+mod tso;
+
+use std::time::Duration;
+
+use conclave_client::{Client, Error, Session, SessionOptions};
+use tokio::task::{JoinError, JoinHandle, spawn_local};
+
+use self::args::{BenchArgs, BenchCommand};
+use crate::common::{
+    connect::connect,
+    failure::{Failure, GENERAL},
+    global::Global,
+};
+
+/// The most concurrent calls while a run is prepared.
+const PREPARING: usize = 1_024;
+/// The default number of connections.
+const CONNECTIONS: u32 = 4;
+/// The pause after an error, to spare a cluster that is down.
+const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(10);
+
+/// Runs the benchmark and prints its figures.
+pub(crate) async fn run(args: BenchArgs, global: Global) -> Result<u8, Failure> {
+    match args.what {
+        BenchCommand::Lock(load) => contention::run(load.into(), global).await,
+        BenchCommand::Election(load) => contention::run(load.into(), global).await,
+        BenchCommand::Kv(load) => kv::run(load, global).await,
+        BenchCommand::Queue(load) => queue::run(load, global).await,
+        BenchCommand::Tso(load) => tso::run(load, global).await,
+        BenchCommand::Sessions(load) => sessions::run(load, global).await,
+    }
+}
+
+/// The number of connections for this many clients.
+fn connections(asked: Option<u32>, clients: u32) -> u32 {
+    asked.unwrap_or_else(|| clients.min(CONNECTIONS))
+}
+
+/// Clients of the cluster, each with a connection of its own.
+async fn clients(global: &Global, connections: u32) -> Result<Vec<Client>, Failure> {
+    let mut clients = Vec::new();
+    for _ in 0..connections {
+        let client = connect(global)?;
+        client.find_leader().await;
+        clients.push(client);
+    }
+    Ok(clients)
+}
+
+/// Opens sessions, distributed over the clients.
+async fn open(
+    clients: &[Client],
+    count: usize,
+    options: &SessionOptions,
+) -> Result<Vec<Session>, Failure> {
+    let clients: Vec<&Client> = clients.iter().cycle().take(count).collect();
+    let mut sessions = Vec::with_capacity(count);
+    for some in clients.chunks(PREPARING) {
+        let opening = some.iter().map(|client| {
+            let client = Client::clone(client);
+            let options = options.clone();
+            spawn_local(async move { client.session(options).await })
+        });
+        for opened in all(opening.collect()).await? {
+            sessions.push(opened?);
+        }
+    }
+    Ok(sessions)
+}
+
+/// Closes sessions. If one cannot be closed, it expires.
+async fn close(sessions: Vec<Session>) -> Result<(), Failure> {
+    let mut sessions = sessions.into_iter().peekable();
+    while sessions.peek().is_some() {
+        let closing = sessions.by_ref().take(PREPARING).map(|session| {
+            spawn_local(async move {
+                if let Err(error) = session.close().await {
+                    tracing::debug!(%error, "the session will expire");
+                }
+            })
+        });
+        all(closing.collect()).await?;
+    }
+    Ok(())
+}
+
+/// Waits for all tasks and returns their results.
+async fn all<T>(running: Vec<JoinHandle<T>>) -> Result<Vec<T>, Failure> {
+    let mut results = Vec::with_capacity(running.len());
+    for task in running {
+        results.push(joined(task.await)?);
+    }
+    Ok(results)
+}
+
+/// Turns the panic of a task into a failure of the run.
+fn joined<T>(result: Result<T, JoinError>) -> Result<T, Failure> {
+    result.map_err(|error| Failure::new(GENERAL, format!("a client ended early: {error}")))
+}
+
+/// Whether the session is over.
+fn is_lost(error: &Error) -> bool {
+    matches!(error, Error::SessionLost(_))
+}

@@ -1,0 +1,230 @@
+//! The figures that are collected during a run.
+
+use std::{
+    cell::{Cell, RefCell},
+    time::Duration,
+};
+
+use conclave_client::Error;
+use serde_json::Value;
+use tokio::time::Instant;
+
+use crate::{
+    commands::bench::histogram::Histogram,
+    common::{
+        failure::{Failure, GENERAL},
+        output::{self, Format},
+    },
+};
+
+/// The figures of a run, shared by all of its clients.
+#[derive(Debug)]
+pub(super) struct Tally {
+    /// The start of the run. Operations that began earlier are measured from here.
+    start: Instant,
+    /// The end of the run. Operations that end later do not count.
+    end: Instant,
+    latencies: RefCell<Histogram>,
+    /// The number of operations in each whole second.
+    seconds: RefCell<Vec<u64>>,
+    errors: Cell<u64>,
+    pub(super) violations: Cell<u64>,
+}
+
+/// The observations of one lock.
+#[derive(Debug)]
+pub(super) struct Observed {
+    last_token: Cell<u64>,
+    is_held: Cell<bool>,
+    given_up_at: Cell<Instant>,
+    /// The times from when a holder begins to release the lock until the next one has it.
+    hand_offs: RefCell<Histogram>,
+}
+
+/// The results of a run.
+#[derive(Debug)]
+struct Figures {
+    ops: u64,
+    ops_s: f64,
+    /// Operations in the slowest whole second.
+    ops_s_min: u64,
+    p50_us: u64,
+    p99_us: u64,
+    max_us: u64,
+}
+
+impl Tally {
+    pub(super) fn new(start: Instant, time: Duration) -> Tally {
+        let seconds = usize::try_from(time.as_secs()).expect("a run takes less than an age");
+        Tally {
+            start,
+            end: start + time,
+            latencies: RefCell::new(Histogram::new()),
+            seconds: RefCell::new(vec![0; seconds]),
+            errors: Cell::new(0),
+            violations: Cell::new(0),
+        }
+    }
+
+    /// When the run is over.
+    pub(super) fn end(&self) -> Instant {
+        self.end
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        Instant::now() >= self.end
+    }
+
+    pub(super) fn record(&self, began: Instant) {
+        let now = Instant::now();
+        if now > self.end {
+            return;
+        }
+        let latency = now.duration_since(began.max(self.start));
+        self.latencies.borrow_mut().record(micros(latency));
+        let second = usize::try_from(now.duration_since(self.start).as_secs());
+        let mut seconds = self.seconds.borrow_mut();
+        if let Some(count) = second.ok().and_then(|second| seconds.get_mut(second)) {
+            *count += 1;
+        }
+    }
+
+    pub(super) fn count(counter: &Cell<u64>) {
+        counter.set(counter.get() + 1);
+    }
+
+    /// Counts a failed operation, and prints the error of the first one.
+    pub(super) fn failed(&self, error: &Error) {
+        if self.errors.get() == 0 {
+            output::complain(&format!("an operation failed: {error}"));
+        }
+        Tally::count(&self.errors);
+    }
+
+    /// Prints the results. `of` describes the load in JSON, and `done` names the operations in
+    /// text. Returns the exit code, which is 0 only if operations succeeded and the checks found
+    /// nothing wrong.
+    pub(super) fn report(&self, mut of: Value, done: &str, format: Format) -> Result<u8, Failure> {
+        let Figures {
+            ops,
+            ops_s,
+            ops_s_min,
+            p50_us,
+            p99_us,
+            max_us,
+        } = self.figures();
+        let seconds = self.end.duration_since(self.start).as_secs_f64();
+        let (errors, violations) = (self.errors.get(), self.violations.get());
+        match format {
+            Format::Json => {
+                of["seconds"] = seconds.into();
+                of["ops"] = ops.into();
+                of["ops_s"] = ops_s.into();
+                of["ops_s_min"] = ops_s_min.into();
+                of["p50_us"] = p50_us.into();
+                of["p99_us"] = p99_us.into();
+                of["max_us"] = max_us.into();
+                of["errors"] = errors.into();
+                of["violations"] = violations.into();
+                output::json(&of)?;
+            }
+            Format::Table => output::text(&format!(
+                "{ops} {done} in {seconds} s, {ops_s} a second, {ops_s_min} in the worst second\n\
+                 latency: p50 {p50_us} us, p99 {p99_us} us, max {max_us} us\n\
+                 errors {errors}, violations {violations}\n"
+            ))?,
+        }
+        Ok(if ops > 0 && violations == 0 {
+            0
+        } else {
+            GENERAL
+        })
+    }
+
+    fn figures(&self) -> Figures {
+        let latencies = self.latencies.borrow();
+        let seconds = self.end.duration_since(self.start).as_secs_f64();
+        let ops = latencies.total();
+        Figures {
+            ops,
+            ops_s: (ops as f64 / seconds).round(),
+            ops_s_min: self.seconds.borrow().iter().copied().min().unwrap_or(ops),
+            p50_us: latencies.percentile(50),
+            p99_us: latencies.percentile(99),
+            max_us: latencies.max(),
+        }
+    }
+}
+
+impl Observed {
+    pub(super) fn new() -> Observed {
+        Observed {
+            last_token: Cell::new(0),
+            is_held: Cell::new(false),
+            given_up_at: Cell::new(Instant::now()),
+            hand_offs: RefCell::new(Histogram::new()),
+        }
+    }
+
+    /// Notes a grant. Returns whether it is valid: nobody else holds the lock, and the token is
+    /// higher than the last.
+    pub(super) fn granted(&self, token: u64) -> bool {
+        let waited = micros(self.given_up_at.get().elapsed());
+        self.hand_offs.borrow_mut().record(waited);
+        let is_alone = !self.is_held.replace(true);
+        let grows = token > self.last_token.replace(token);
+        is_alone && grows
+    }
+
+    /// Notes that the holder begins to release the lock, or has lost it.
+    pub(super) fn given_up(&self) {
+        self.is_held.set(false);
+        self.given_up_at.set(Instant::now());
+    }
+
+    /// The percentiles 50 and 99 of hand-offs, in microseconds.
+    pub(super) fn hand_offs(&self) -> (u64, u64) {
+        let hand_offs = self.hand_offs.borrow();
+        (hand_offs.percentile(50), hand_offs.percentile(99))
+    }
+}
+
+fn micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_holders_and_tokens_that_do_not_grow_are_violations() {
+        let observed = Observed::new();
+        assert!(observed.granted(5));
+        assert!(!observed.granted(6), "two at once");
+        observed.given_up();
+        assert!(observed.granted(7));
+        observed.given_up();
+        assert!(!observed.granted(7), "the same token again");
+    }
+
+    #[test]
+    fn operations_that_end_after_the_benchmark_do_not_count() {
+        let start = Instant::now() - Duration::from_secs(10);
+        let tally = Tally::new(start, Duration::from_secs(5));
+        tally.record(start);
+        assert_eq!(tally.figures().ops, 0);
+        let tally = Tally::new(start, Duration::from_secs(1_000));
+        tally.record(start);
+        let figures = tally.figures();
+        assert_eq!((figures.ops, figures.ops_s_min), (1, 0));
+    }
+
+    #[test]
+    fn the_latency_of_an_operation_counts_from_the_start_of_the_benchmark() {
+        let start = Instant::now();
+        let tally = Tally::new(start, Duration::from_secs(1_000));
+        tally.record(start - Duration::from_secs(500));
+        assert!(tally.figures().max_us < 500_000_000);
+    }
+}

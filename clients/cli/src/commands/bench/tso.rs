@@ -1,0 +1,61 @@
+//! `conclave bench tso`.
+
+use std::{cell::Cell, rc::Rc};
+
+use conclave_client::Client;
+use serde_json::json;
+use tokio::{
+    task::{LocalSet, spawn_local},
+    time::{Instant, sleep},
+};
+
+use super::{PAUSE_AFTER_ERROR, all, clients, connections, tally::Tally};
+use crate::{
+    commands::bench::args::BenchTso,
+    common::{failure::Failure, global::Global},
+};
+
+/// Runs the benchmark and prints its figures.
+pub(super) async fn run(load: BenchTso, global: Global) -> Result<u8, Failure> {
+    let connections = connections(load.connections, load.clients);
+    let clients = clients(&global, connections).await?;
+    let tally = Rc::new(Tally::new(Instant::now(), load.seconds));
+    let highest = Rc::new(Cell::new(0));
+    let running = async {
+        let tasks = clients.iter().cycle().take(load.clients as usize);
+        let tasks = tasks.map(|client| {
+            let (client, tally, highest) = (client.clone(), Rc::clone(&tally), Rc::clone(&highest));
+            spawn_local(ask(client, tally, highest))
+        });
+        all(tasks.collect()).await
+    };
+    LocalSet::new().run_until(running).await?;
+    let of = json!({
+        "bench": "tso",
+        "clients": load.clients,
+        "connections": connections,
+    });
+    tally.report(of, "timestamps", global.output)
+}
+
+/// Requests one timestamp after the other. Each must be higher than all that any client had
+/// received before the request.
+async fn ask(client: Client, tally: Rc<Tally>, highest: Rc<Cell<u64>>) {
+    while !tally.is_over() {
+        let (began, before) = (Instant::now(), highest.get());
+        match client.timestamp().await {
+            Ok(timestamp) => {
+                if timestamp <= before {
+                    Tally::count(&tally.violations);
+                }
+                highest.set(timestamp.max(highest.get()));
+                tally.record(began);
+            }
+            Err(_) if tally.is_over() => return,
+            Err(error) => {
+                tally.failed(&error);
+                sleep(PAUSE_AFTER_ERROR).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! `conclave compact` and `conclave disarm`: free space, and clear the alarms.
+
+use crate::common::{
+    connect::connect,
+    failure::{Failure, GENERAL},
+    global::Global,
+    output::{self, Format},
+};
+use clap::Args;
+use conclave_client::ServerStatus;
+use serde_json::json;
+
+pub(crate) const COMPACT_HELP: &str = "\
+Reads of revisions below this one are refused from then on; what is there now
+stays. Without a revision, all history is given up. The leader compacts by
+itself, too: see --auto-compaction-mode of the server.
+
+Examples:
+  conclave compact
+  conclave compact 100000";
+
+pub(crate) const DISARM_HELP: &str = "\
+The alarm NOSPACE is raised when the state has reached its quota, and refuses what
+would let it grow. Make room first (compact, close sessions) or raise the quota:
+while its cause lasts, the alarm is raised again at once. `conclave status` shows
+alarms.
+
+Example:
+  conclave compact && conclave disarm";
+
+#[derive(Debug, Args)]
+pub(crate) struct CompactArgs {
+    /// The lowest revision that stays readable; by default the current one.
+    pub(crate) revision: Option<u64>,
+}
+
+/// `conclave compact`. Without a revision, compacts up to the highest one that any server knows.
+pub(crate) async fn run(args: CompactArgs, global: Global) -> Result<u8, Failure> {
+    let client = connect(&global)?;
+    let revision = match args.revision {
+        Some(revision) => revision,
+        None => newest_revision(&client.status().await)?,
+    };
+    client.compact(revision).await?;
+    match global.output {
+        Format::Json => output::json(&json!({ "compacted_revision": revision }))?,
+        Format::Table => output::text(&format!("history begins with revision {revision} now\n"))?,
+    }
+    Ok(0)
+}
+
+fn newest_revision(servers: &[ServerStatus]) -> Result<u64, Failure> {
+    let answered = servers
+        .iter()
+        .filter_map(|server| server.status.as_ref().ok());
+    let revisions = answered.filter_map(|status| status.header.map(|header| header.revision));
+    revisions.max().ok_or_else(|| {
+        let errors = servers.iter().filter_map(|it| it.status.as_ref().err());
+        match errors.min_by_key(|error| error.is_retryable()) {
+            Some(error) => error.clone().into(),
+            None => Failure::new(GENERAL, "no server has sent its revision; give one"),
+        }
+    })
+}
+
+/// `conclave disarm`.
+pub(crate) async fn disarm(global: Global) -> Result<u8, Failure> {
+    connect(&global)?.disarm().await?;
+    match global.output {
+        Format::Json => output::json(&json!({ "disarmed": true }))?,
+        Format::Table => output::text("all alarms are cleared\n")?,
+    }
+    Ok(0)
+}

@@ -1,0 +1,540 @@
+//! `conclave dev`: runs a cluster of real server processes on this machine.
+//!
+//! The servers are processes of this binary. Each has a pipe from here as its stdin, and stops when
+//! the pipe closes. So the servers end with this process, whatever ends it.
+
+use clap::Args;
+use std::{
+    collections::BTreeSet,
+    env,
+    ffi::OsString,
+    fs::{self, File},
+    io,
+    net::{Ipv4Addr, TcpListener},
+    path::{Path, PathBuf},
+    process::Stdio,
+    sync::Arc,
+    time::Duration,
+};
+
+use conclave_tls::{Connector, Protocol, Servers, Stream, Trust};
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+    process::{Child, ChildStdin, Command},
+    task::JoinSet,
+    time::{Instant, sleep, sleep_until, timeout},
+};
+
+use crate::{
+    commands::certs::{self, Certificates},
+    common::{
+        failure::{Failure, GENERAL, USAGE},
+        output,
+        process::{Signals, command, exit_code, not_started, signal_code},
+    },
+};
+
+pub(crate) const DEV_HELP: &str = "\
+The servers are real processes with real logs on disk; kill them as you like.
+Clients connect to ports PORT, PORT+20000, PORT+30000; one above each is for the
+servers among themselves. Without --data-dir everything is removed at the end.
+
+Examples:
+  conclave dev
+  conclave dev --nodes 1 --data-dir ./data
+  conclave dev --tls
+  conclave dev -- ./integration-tests.sh    (CONCLAVE_ENDPOINTS is set for it)";
+
+#[derive(Debug, Args)]
+pub(crate) struct DevArgs {
+    /// How many servers; at most 6, since there are no ports for more.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=6))]
+    pub(crate) nodes: u16,
+    /// Keep the data here, and go on with what is there.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data_dir: Option<PathBuf>,
+    /// The first server's port for clients.
+    #[arg(long, default_value_t = 2379, value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) port: u16,
+    /// Talk TLS, with certificates that are made for it.
+    #[arg(long)]
+    pub(crate) tls: bool,
+    /// Run this with the cluster, then stop and exit with its code.
+    #[arg(last = true, value_name = "COMMAND")]
+    pub(crate) command: Vec<OsString>,
+}
+
+/// The distance between the client ports of two servers. The first step is twice as long, to keep
+/// clear of the well-known ports of other programs.
+const PORT_STEP: u32 = 10_000;
+/// How long the servers may take to start.
+const READY: Duration = Duration::from_secs(30);
+/// The pause between two checks whether they have started.
+const READY_PAUSE: Duration = Duration::from_millis(20);
+/// How often to check whether a server has ended by itself.
+const LOOK: Duration = Duration::from_millis(100);
+/// How long a server may take to stop before it is killed.
+const STOP: Duration = Duration::from_secs(5);
+/// Where the servers listen.
+const HOST: &str = "127.0.0.1";
+/// How long the certificates of `--tls` are valid.
+const DAYS: u32 = 365;
+/// How many lines of its log to show if a server fails.
+const LOG_TAIL_LINES: usize = 10;
+
+/// Flags to override: the environment may set these addresses for a server on this machine, but
+/// only one of several servers could listen on them.
+const NOT_SHARED: [&str; 2] = ["--listen-client-http-urls=", "--listen-metrics-urls="];
+
+/// The addresses, name and directory of one server.
+#[derive(Clone, Debug)]
+struct Plan {
+    name: String,
+    client: String,
+    peer: String,
+    data_dir: PathBuf,
+    log: PathBuf,
+}
+
+/// A server that was started.
+#[derive(Debug)]
+struct Server {
+    plan: Plan,
+    child: Child,
+    /// Keeps the server running until it is dropped. It is taken out of `child`, which would close
+    /// it when waited for.
+    _lifeline: Option<ChildStdin>,
+    has_ended: bool,
+}
+
+/// The directory of the cluster. A temporary one is removed at the end.
+#[derive(Debug)]
+struct Directory {
+    path: PathBuf,
+    is_temporary: bool,
+}
+
+/// Certificates for the cluster.
+#[derive(Debug)]
+struct Tls {
+    files: Certificates,
+    connector: Arc<Connector>,
+}
+
+impl Tls {
+    fn new(directory: &Path) -> Result<Tls, Failure> {
+        let hosts = [HOST.to_owned()];
+        let files = certs::make(&directory.join("certs"), &hosts, "client", DAYS)?;
+        let servers = Servers::Trusted(Trust {
+            authorities: Some(files.authority.clone()),
+            ..Trust::default()
+        });
+        let own = Some(files.client.clone());
+        let connector = Connector::new(own, servers, Protocol::default());
+        let connector = connector.map_err(|error| Failure::new(GENERAL, error.to_string()))?;
+        Ok(Tls {
+            files,
+            connector: Arc::new(connector),
+        })
+    }
+
+    fn flags(&self) -> Vec<OsString> {
+        let flags = self.files.flags().into_iter();
+        flags
+            .flat_map(|(flag, file)| [flag.into(), file.into()])
+            .collect()
+    }
+}
+
+/// Variables by which commands find the cluster.
+type Environment = Vec<(&'static str, String)>;
+
+fn environment(endpoints: &str, tls: Option<&Tls>) -> Environment {
+    let mut variables = vec![("CONCLAVE_ENDPOINTS", endpoints.to_owned())];
+    if let Some(Tls { files, .. }) = tls {
+        for (name, file) in [
+            ("CONCLAVE_CACERT", &files.authority),
+            ("CONCLAVE_CERT", &files.client.cert),
+            ("CONCLAVE_KEY", &files.client.key),
+        ] {
+            variables.push((name, file.display().to_string()));
+        }
+    }
+    variables
+}
+
+/// Starts the cluster, runs the command or waits for a signal, and stops the cluster.
+pub(crate) async fn run(args: DevArgs) -> Result<u8, Failure> {
+    let mut signals = Signals::new()?;
+    let ports = ports(args.port, args.nodes)?;
+    check_free(&ports)?;
+    let directory = Directory::new(args.data_dir.as_deref())?;
+    let plans: Vec<Plan> = (1..)
+        .zip(ports)
+        .map(|(n, port)| directory.plan(n, port))
+        .collect();
+    let mut servers = Vec::new();
+    let tls = args.tls.then(|| Tls::new(&directory.path)).transpose()?;
+    let outcome = match start_all(&plans, tls.as_ref(), &mut servers) {
+        Ok(()) => use_cluster(&mut servers, tls.as_ref(), &args.command, &mut signals).await,
+        Err(failure) => Err(failure),
+    };
+    stop_all(servers).await;
+    outcome
+}
+
+async fn use_cluster(
+    servers: &mut [Server],
+    tls: Option<&Tls>,
+    command: &[OsString],
+    signals: &mut Signals,
+) -> Result<u8, Failure> {
+    tokio::select! {
+        ready = ready(servers, tls) => ready?,
+        signal = signals.end() => return Ok(signal_code(signal.as_raw())),
+    }
+    let scheme = if tls.is_some() { "https://" } else { "" };
+    let endpoints: Vec<String> = servers
+        .iter()
+        .map(|server| format!("{scheme}{}", server.plan.client))
+        .collect();
+    let endpoints = endpoints.join(",");
+    let environment = environment(&endpoints, tls);
+    output::text(&format!("ready endpoints={endpoints}\n"))?;
+    if !command.is_empty() {
+        return run_command(command, &environment, signals).await;
+    }
+    output::text(&hints(servers, &environment))?;
+    tokio::select! {
+        () = watch(servers) => Err(Failure::new(GENERAL, "all servers have ended")),
+        _ = signals.end() => Ok(0),
+    }
+}
+
+/// The client ports. Each server's peer port is one higher.
+fn ports(first: u16, nodes: u16) -> Result<Vec<u16>, Failure> {
+    let offset = |n: u32| if n == 0 { 0 } else { (n + 1) * PORT_STEP };
+    let ports: Vec<u32> = (0..u32::from(nodes))
+        .map(|n| u32::from(first) + offset(n))
+        .collect();
+    let highest = u32::from(first) + offset(u32::from(nodes) - 1) + 1;
+    let room = u32::from(u16::MAX);
+    if highest > room {
+        let most = room
+            .checked_sub(offset(u32::from(nodes) - 1) + 1)
+            .filter(|most| *most > 0);
+        let advice = match most {
+            Some(most) => format!("--port may be at most {most}"),
+            None => "there are not enough ports for so many".to_owned(),
+        };
+        let message =
+            format!("{nodes} servers from port {first} on would need port {highest}: {advice}");
+        return Err(Failure::new(USAGE, message));
+    }
+    Ok(ports
+        .into_iter()
+        .filter_map(|port| u16::try_from(port).ok())
+        .collect())
+}
+
+/// Checks the ports before the servers start. A server would notice a port in use only later; until
+/// then, the program that uses the port might answer the readiness check.
+fn check_free(ports: &[u16]) -> Result<(), Failure> {
+    for port in ports.iter().flat_map(|port| [*port, port + 1]) {
+        TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| {
+            let advice = "choose others with --port";
+            Failure::new(
+                GENERAL,
+                format!("cannot use port {port}: {error}; {advice}"),
+            )
+        })?;
+    }
+    Ok(())
+}
+
+impl Directory {
+    fn new(given: Option<&Path>) -> io::Result<Directory> {
+        let is_temporary = given.is_none();
+        let path = match given {
+            Some(path) => path.to_owned(),
+            None => env::temp_dir().join(format!("conclave-dev-{}", std::process::id())),
+        };
+        fs::create_dir_all(&path)?;
+        Ok(Directory { path, is_temporary })
+    }
+
+    fn plan(&self, number: usize, port: u16) -> Plan {
+        let name = format!("node{number}");
+        Plan {
+            client: format!("{HOST}:{port}"),
+            peer: format!("{HOST}:{}", port + 1),
+            data_dir: self.path.join(&name),
+            log: self.path.join(format!("{name}.log")),
+            name,
+        }
+    }
+}
+
+impl Drop for Directory {
+    fn drop(&mut self) {
+        if self.is_temporary
+            && let Err(error) = fs::remove_dir_all(&self.path)
+        {
+            output::complain(&format!("cannot remove {}: {error}", self.path.display()));
+        }
+    }
+}
+
+fn start_all(plans: &[Plan], tls: Option<&Tls>, servers: &mut Vec<Server>) -> Result<(), Failure> {
+    let members: Vec<String> = plans
+        .iter()
+        .map(|plan| format!("{}={}", plan.name, url(&plan.peer, tls)))
+        .collect();
+    let members = members.join(",");
+    for plan in plans {
+        servers.push(start(plan, &members, tls)?);
+    }
+    Ok(())
+}
+
+fn url(address: &str, tls: Option<&Tls>) -> String {
+    let scheme = if tls.is_some() { "https" } else { "http" };
+    format!("{scheme}://{address}")
+}
+
+fn start(plan: &Plan, members: &str, tls: Option<&Tls>) -> Result<Server, Failure> {
+    let more: &[&str] = match members.contains(',') {
+        true => &NOT_SHARED,
+        false => &[],
+    };
+    let log = File::options().create(true).append(true).open(&plan.log)?;
+    let mut child = Command::new(env::current_exe()?)
+        .arg("serve")
+        .args(["--name", &plan.name])
+        .arg("--data-dir")
+        .arg(&plan.data_dir)
+        .args(["--listen-client-urls", &url(&plan.client, tls)])
+        .args(["--advertise-client-urls", &url(&plan.client, tls)])
+        .args(["--listen-peer-urls", &url(&plan.peer, tls)])
+        .args(["--initial-advertise-peer-urls", &url(&plan.peer, tls)])
+        .args(tls.map(Tls::flags).unwrap_or_default())
+        .args(["--initial-cluster", members])
+        .args(["--initial-cluster-state", "new"])
+        .args(more)
+        .arg("--stop-on-stdin-eof")
+        // Ctrl-C must reach only this process, which then stops the servers in an orderly way.
+        .process_group(0)
+        .stdin(Stdio::piped())
+        .stdout(log.try_clone()?)
+        .stderr(log)
+        .spawn()?;
+    Ok(Server {
+        plan: plan.clone(),
+        _lifeline: child.stdin.take(),
+        child,
+        has_ended: false,
+    })
+}
+
+/// Waits until every server answers linearizable reads. Fails if a server ends before that.
+async fn ready(servers: &mut [Server], tls: Option<&Tls>) -> Result<(), Failure> {
+    let mut asked = JoinSet::new();
+    for (n, server) in servers.iter().enumerate() {
+        let address = server.plan.client.clone();
+        let connector = tls.map(|tls| Arc::clone(&tls.connector));
+        asked.spawn(async move {
+            until_ready(&address, connector.as_deref()).await;
+            n
+        });
+    }
+    let mut waiting: BTreeSet<usize> = (0..servers.len()).collect();
+    let deadline = Instant::now() + READY;
+    while let Some(first) = waiting.first() {
+        tokio::select! {
+            Some(Ok(ready)) = asked.join_next() => {
+                waiting.remove(&ready);
+            }
+            () = sleep(LOOK) => none_has_ended(servers)?,
+            () = sleep_until(deadline) => {
+                return Err(not_ready(&servers[*first].plan, "is not ready in time"));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn none_has_ended(servers: &mut [Server]) -> Result<(), Failure> {
+    for Server {
+        plan,
+        child,
+        has_ended,
+        ..
+    } in servers
+    {
+        if let Some(status) = child.try_wait()? {
+            *has_ended = true;
+            return Err(not_ready(plan, &format!("ended: {status}")));
+        }
+    }
+    Ok(())
+}
+
+async fn until_ready(address: &str, tls: Option<&Connector>) {
+    while !matches!(
+        timeout(READY_PAUSE * 50, is_ready(address, tls)).await,
+        Ok(Ok(true))
+    ) {
+        sleep(READY_PAUSE).await;
+    }
+}
+
+async fn is_ready(address: &str, tls: Option<&Connector>) -> io::Result<bool> {
+    let stream = TcpStream::connect(address).await?;
+    let mut stream = match tls {
+        Some(tls) => tls.connect(HOST, stream, "http/1.1").await?,
+        None => Stream::Plain(stream),
+    };
+    let request = format!("GET /readyz HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).await?;
+    let mut answer = Vec::new();
+    stream.read_to_end(&mut answer).await?;
+    Ok(answer.starts_with(b"HTTP/1.1 200"))
+}
+
+fn not_ready(plan: &Plan, what: &str) -> Failure {
+    let log = fs::read(&plan.log).unwrap_or_default();
+    let log = String::from_utf8_lossy(&log);
+    let lines: Vec<&str> = log.lines().collect();
+    let tail = lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n");
+    Failure::new(
+        GENERAL,
+        format!("server {} {what}; its log ends with:\n{tail}", plan.name),
+    )
+}
+
+fn hints(servers: &[Server], environment: &Environment) -> String {
+    let exports = environment.iter();
+    let exports = exports.map(|(name, value)| format!("  export {name}={value}\n"));
+    let mut text = format!(
+        "\nIn another terminal:\n{}  \
+         conclave lock demo -- sleep 30     hold a lock while a command runs\n  \
+         conclave lock demo --try -- true   be refused meanwhile\n  \
+         conclave locks                     see who holds, and who waits\n  \
+         conclave status                    see who leads\n",
+        exports.collect::<String>()
+    );
+    for server in servers {
+        if let Some(id) = server.child.id() {
+            text.push_str(&format!("  kill -9 {id:<26} lose {}\n", server.plan.name));
+        }
+    }
+    text.push_str("\nCtrl-C stops the cluster.\n");
+    text
+}
+
+/// Reports each server that ends. Returns when all have ended.
+async fn watch(servers: &mut [Server]) {
+    let mut running = servers.len();
+    while running > 0 {
+        for server in servers.iter_mut().filter(|server| !server.has_ended) {
+            if let Ok(Some(status)) = server.child.try_wait() {
+                server.has_ended = true;
+                running -= 1;
+                output::complain(&format!("server {} ended: {status}", server.plan.name));
+            }
+        }
+        sleep(LOOK).await;
+    }
+}
+
+/// Runs the command, with the addresses of the cluster in its environment.
+async fn run_command(
+    words: &[OsString],
+    environment: &Environment,
+    signals: &mut Signals,
+) -> Result<u8, Failure> {
+    let mut child = command(words)
+        .envs(environment.iter().map(|(name, value)| (name, value)))
+        .env("PATH", path_with_this_binary()?)
+        .spawn()
+        .map_err(|error| not_started(&words[0], &error))?;
+    loop {
+        tokio::select! {
+            status = child.wait() => return Ok(exit_code(status?)),
+            signal = signals.next() => {
+                // These signals usually come from a terminal, which sends them to the command, too.
+                let is_from_terminal = signal == Signal::INT || signal == Signal::QUIT;
+                if !is_from_terminal {
+                    signal_child(&child, signal);
+                }
+            }
+        }
+    }
+}
+
+fn path_with_this_binary() -> Result<OsString, Failure> {
+    let exe = env::current_exe()?;
+    let own = exe.parent().map(Path::to_owned);
+    let path = env::var_os("PATH").unwrap_or_default();
+    env::join_paths(own.into_iter().chain(env::split_paths(&path)))
+        .map_err(|error| Failure::new(GENERAL, format!("cannot extend PATH: {error}")))
+}
+
+/// Stops all servers, and kills those that take too long.
+async fn stop_all(servers: Vec<Server>) {
+    let mut stopping = JoinSet::new();
+    for mut server in servers {
+        stopping.spawn(async move {
+            signal_child(&server.child, Signal::TERM);
+            if timeout(STOP, server.child.wait()).await.is_err()
+                && let Err(error) = server.child.kill().await
+            {
+                output::complain(&format!("cannot stop {}: {error}", server.plan.name));
+            }
+        });
+    }
+    while stopping.join_next().await.is_some() {}
+}
+
+/// Sends a signal to a child process, unless it has already been waited for.
+fn signal_child(child: &Child, signal: Signal) {
+    let id = child
+        .id()
+        .and_then(|id| i32::try_from(id).ok())
+        .and_then(Pid::from_raw);
+    if let Some(id) = id
+        && let Err(error) = kill_process(id, signal)
+    {
+        tracing::debug!(%error, "the process has ended");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_port_in_use_is_refused() {
+        let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let port = taken.local_addr().unwrap().port();
+        assert!(check_free(&[port]).is_err());
+    }
+
+    #[test]
+    fn the_ports_of_dev_servers_are_as_documented_and_never_exceed_65535() {
+        assert_eq!(ports(2379, 3).unwrap(), [2379, 22379, 32379]);
+        assert_eq!(ports(2379, 5).unwrap(), [2379, 22379, 32379, 42379, 52379]);
+        assert_eq!(ports(65534, 1).unwrap(), [65534]);
+        assert_eq!(ports(65535, 1).unwrap_err().code, USAGE);
+        let failure = ports(45_000, 3).unwrap_err();
+        assert!(
+            failure.message.contains("at most 35534"),
+            "{}",
+            failure.message
+        );
+        assert!(ports(1, 7).is_err());
+        assert_eq!(ports(35_534, 3).unwrap(), [35534, 55534, 65534]);
+    }
+}

@@ -1,0 +1,256 @@
+//! `conclave locks`, `conclave elections` and `conclave sessions`.
+
+use clap::Args;
+use std::collections::BTreeMap;
+
+use conclave_client::{Contender, ElectionInfo, Leader, LockInfo, SessionInfo};
+use serde_json::{Value, json};
+
+use crate::common::{
+    connect::connect,
+    duration,
+    failure::Failure,
+    global::Global,
+    output::{self, Format, session_hex, session_value},
+};
+
+pub(crate) const LOCKS_HELP: &str = "\
+Place 0 holds the lock, the others wait in this order. The token of a place is the
+one that its grant will have. `delay 4.2s` instead of `holder`: the holder is lost,
+and nobody gets the lock for so long.
+
+Examples:
+  conclave locks
+  conclave locks deploy
+  conclave locks -o json | jq '.locks[] | select(.waiters_total > 0) | .name'";
+
+pub(crate) const ELECTIONS_HELP: &str = "\
+Place 0 leads, the others follow in this order. An election whose candidates are all
+etcd clients is shown when it is named. `no leader`: a lock of the same name is held.
+
+Examples:
+  conclave elections
+  conclave elections primary
+  conclave elections -o json | jq -r '.elections[] | [.name, .leader.value] | @tsv'";
+
+pub(crate) const SESSIONS_HELP: &str = "\
+A session ends when it was not renewed for its TTL, and its locks end with it.
+KEYS counts what is bound to it: locks that it holds or waits for, elections, counters,
+and all keys that were put with it as a lease.
+
+Examples:
+  conclave sessions
+  conclave sessions -o json | jq '.sessions[].session_id'";
+
+#[derive(Debug, Args)]
+pub(crate) struct LocksArgs {
+    /// Only this lock.
+    pub(crate) name: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ElectionsArgs {
+    /// Only this election.
+    pub(crate) name: Option<String>,
+}
+
+/// `conclave locks`.
+pub(crate) async fn locks(args: LocksArgs, global: Global) -> Result<u8, Failure> {
+    let client = connect(&global)?;
+    let locks = match &args.name {
+        Some(name) => client.lock_info(name).await?.into_iter().collect(),
+        None => client.locks().await?,
+    };
+    match global.output {
+        Format::Json => {
+            let locks: Vec<Value> = locks.iter().map(lock).collect();
+            output::json(&json!({ "locks": locks }))?;
+        }
+        Format::Table => {
+            let header = ["LOCK", "PLACE", "TOKEN", "SESSION", "NAME", "OWNER", "FOR"];
+            let rows: Vec<Vec<String>> = locks.iter().flat_map(lock_rows).collect();
+            output::table(&header, &rows)?;
+        }
+    }
+    Ok(0)
+}
+
+/// `conclave elections`.
+pub(crate) async fn elections(args: ElectionsArgs, global: Global) -> Result<u8, Failure> {
+    let client = connect(&global)?;
+    let elections = match &args.name {
+        Some(name) => client.election_info(name).await?.into_iter().collect(),
+        None => client.elections().await?,
+    };
+    match global.output {
+        Format::Json => {
+            let elections: Vec<Value> = elections.iter().map(election).collect();
+            output::json(&json!({ "elections": elections }))?;
+        }
+        Format::Table => {
+            let header = [
+                "ELECTION", "PLACE", "TERM", "SESSION", "NAME", "OWNER", "FOR", "VALUE",
+            ];
+            let rows: Vec<Vec<String>> = elections.iter().flat_map(election_rows).collect();
+            output::table(&header, &rows)?;
+        }
+    }
+    Ok(0)
+}
+
+/// `conclave sessions`.
+pub(crate) async fn sessions(global: Global) -> Result<u8, Failure> {
+    let sessions = connect(&global)?.sessions().await?;
+    match global.output {
+        Format::Json => {
+            let sessions: Vec<Value> = sessions.iter().map(session).collect();
+            output::json(&json!({ "sessions": sessions }))?;
+        }
+        Format::Table => {
+            let header = ["SESSION", "NAME", "TTL", "AGE", "KEYS"];
+            let row = |session: &SessionInfo| {
+                vec![
+                    session_hex(session.session_id),
+                    session.name.clone(),
+                    duration::show(session.ttl_ms),
+                    duration::show(session.age_ms),
+                    session.keys.to_string(),
+                ]
+            };
+            output::table(&header, &sessions.iter().map(row).collect::<Vec<_>>())?;
+        }
+    }
+    Ok(0)
+}
+
+fn lock(lock: &LockInfo) -> Value {
+    json!({
+        "name": lock.name,
+        "holder": lock.holder.as_ref().map(contender),
+        "waiters": lock.waiters.iter().map(contender).collect::<Vec<_>>(),
+        "waiters_total": lock.waiters_total,
+    })
+}
+
+pub(super) fn contender(contender: &Contender) -> Value {
+    let mut shown = json!({
+        "session_id": session_value(contender.session_id),
+        "session_name": contender.session_name,
+        "owner": contender.owner,
+        "token": contender.token,
+        "since_ms": contender.since_ms,
+        "place": contender.place,
+        "entries": contender.entries,
+        "candidate": contender.candidate,
+    });
+    output::put_bytes(&mut shown, "key", &contender.key);
+    if let Some(left_ms) = contender.delay_left_ms {
+        shown["delay_left_ms"] = left_ms.into();
+    }
+    shown
+}
+
+fn lock_rows(lock: &LockInfo) -> Vec<Vec<String>> {
+    let row = |contender: &Contender| {
+        let place = match (contender.place, contender.delay_left_ms) {
+            (_, Some(left_ms)) => format!("delay {}", duration::show(left_ms)),
+            (0, None) if contender.candidate => "leader".to_owned(),
+            (0, None) => "holder".to_owned(),
+            (place, None) => place.to_string(),
+        };
+        vec![
+            lock.name.clone(),
+            place,
+            contender.token.to_string(),
+            session_hex(contender.session_id),
+            contender.session_name.clone(),
+            contender.owner.clone(),
+            duration::show(contender.since_ms),
+        ]
+    };
+    lock.holder.iter().chain(&lock.waiters).map(row).collect()
+}
+
+fn election(election: &ElectionInfo) -> Value {
+    json!({
+        "name": election.name,
+        "leader": election.leader.as_ref().map(leader),
+        "candidates": election.candidates.iter().map(contender).collect::<Vec<_>>(),
+        "candidates_total": election.candidates_total,
+    })
+}
+
+/// A leader in JSON. Its value is shown as text if it is valid text.
+pub(crate) fn leader(leader: &Leader) -> Value {
+    let mut shown = json!({
+        "term": leader.term,
+        "proclaimed_revision": leader.proclaimed_revision,
+        "session_id": session_value(leader.session_id),
+        "owner": leader.owner,
+    });
+    output::put_bytes(&mut shown, "key", &leader.key);
+    output::put_bytes(&mut shown, "value", &leader.value);
+    shown
+}
+
+fn election_rows(election: &ElectionInfo) -> Vec<Vec<String>> {
+    let row = |candidate: &Contender| {
+        let leader = election.leader.as_ref().filter(|_| candidate.place == 0);
+        let place = match (candidate.place, leader) {
+            (0, Some(_)) => "leader".to_owned(),
+            (0, None) => "no leader".to_owned(),
+            (place, _) => place.to_string(),
+        };
+        let value = leader.map(|leader| output::shown(&leader.value));
+        vec![
+            election.name.clone(),
+            place,
+            candidate.token.to_string(),
+            session_hex(candidate.session_id),
+            candidate.session_name.clone(),
+            candidate.owner.clone(),
+            duration::show(candidate.since_ms),
+            value.unwrap_or_default(),
+        ]
+    };
+    election.candidates.iter().map(row).collect()
+}
+
+fn session(session: &SessionInfo) -> Value {
+    let metadata: BTreeMap<&String, &String> = session.metadata.iter().collect();
+    json!({
+        "session_id": session_hex(session.session_id),
+        "name": session.name,
+        "metadata": metadata,
+        "ttl_ms": session.ttl_ms,
+        "age_ms": session.age_ms,
+        "opened_revision": session.opened_revision,
+        "keys": session.keys,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn json_output_encodes_binary_keys_and_values_as_base64() {
+        let shown = leader(&Leader {
+            key: "db/\u{fffd}".into(),
+            value: b"\xff"[..].into(),
+            ..Leader::default()
+        });
+        assert_eq!(shown["value_base64"], "/w==");
+        assert_eq!(
+            (&shown["value"], &shown["session_id"]),
+            (&Value::Null, &Value::Null)
+        );
+        let shown = contender(&Contender {
+            key: b"a/\xff"[..].into(),
+            session_id: 31,
+            ..Contender::default()
+        });
+        assert_eq!(shown["key_base64"], "YS//");
+        assert_eq!(shown["session_id"], "1f");
+    }
+}

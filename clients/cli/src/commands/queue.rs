@@ -1,0 +1,113 @@
+//! `conclave queue`: job queues, whose jobs each go to one worker at a time.
+
+pub(crate) mod args;
+mod help;
+mod lines;
+mod look;
+mod operate;
+mod put;
+mod show;
+mod wait;
+mod work;
+
+use std::{
+    os::unix::ffi::OsStringExt as _,
+    time::{Duration, Instant},
+};
+
+use conclave_client::Queues;
+
+use crate::common::{
+    connect::connect,
+    failure::{Failure, TIMED_OUT, USAGE},
+    global::Global,
+    output::{self, Format},
+};
+
+use self::args::{ClaimArgs, QueueArgs, QueueCommand, TakeArgs};
+
+/// The longest wait that a single call allows.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// Runs one of the commands.
+pub(crate) async fn run(args: QueueArgs, global: Global) -> Result<u8, Failure> {
+    let command = match args.what {
+        Some(QueueCommand::Put(args)) => return put::run(args, &global).await,
+        Some(QueueCommand::Work(args)) => return work::run(args, &global).await,
+        Some(command) => command,
+        None => QueueCommand::List,
+    };
+    let queues = connect(&global)?.queues();
+    let format = global.output;
+    match command {
+        QueueCommand::Take(args) => return take(&queues, args, format).await,
+        QueueCommand::Wait(args) => {
+            return wait::run(&queues, &args.jobs.numbers, args.timeout, format).await;
+        }
+        QueueCommand::Ack(args) => {
+            let ClaimArgs { number, token } = args.claim;
+            match args.result {
+                Some(result) => queues.ack_with(number, token, result.into_vec()).await?,
+                None => queues.ack(number, token).await?,
+            }
+        }
+        QueueCommand::Snooze(args) => {
+            let ClaimArgs { number, token } = args.claim;
+            queues.snooze(number, token, args.delay).await?;
+        }
+        QueueCommand::Nack(args) => {
+            let ClaimArgs { number, token } = args.claim;
+            match args.dead {
+                true => queues.bury(number, token, &args.error).await?,
+                false => queues.nack(number, token, &args.error, args.delay).await?,
+            }
+        }
+        QueueCommand::Extend(args) => {
+            let ClaimArgs { number, token } = args.claim;
+            queues.extend(number, token, args.timeout).await?;
+        }
+        QueueCommand::List => show::list(&queues.list().await?, format)?,
+        QueueCommand::Schedules => show::schedules(&queues.schedules().await?, format)?,
+        QueueCommand::Stats(args) => look::stats(&queues, &args.queue, format).await?,
+        QueueCommand::Peek(args) => look::peek(&queues, args, format).await?,
+        QueueCommand::Show(args) => look::job(&queues, args.number, format).await?,
+        QueueCommand::Dead(args) => look::dead(&queues, &args.queue, format).await?,
+        other => return operate::run(&queues, other, format).await,
+    }
+    Ok(0)
+}
+
+/// The message for a queue without settings, jobs and waiting workers, which therefore does not
+/// exist.
+fn unknown(queue: &str) -> String {
+    let queue = output::plain(queue);
+    format!("there is no queue `{queue}` now: it has neither jobs nor settings nor workers")
+}
+
+async fn take(queues: &Queues, args: TakeArgs, format: Format) -> Result<u8, Failure> {
+    if args.timeout.is_zero() {
+        return Err(Failure::new(USAGE, "--timeout must be more than 0"));
+    }
+    let queue = &args.queue.queue;
+    let started = Instant::now();
+    loop {
+        let left = args.wait.saturating_sub(started.elapsed());
+        let taken = queues.take(queue, 1, args.timeout, left.min(WAIT_MAX));
+        if let Some(job) = taken.await?.first() {
+            show::taken(job, format)?;
+            return Ok(0);
+        }
+        if left <= WAIT_MAX {
+            break;
+        }
+    }
+    let found = queues.queue(queue).await?.unwrap_or_default();
+    let trouble = show::trouble(&found).join(", ");
+    let why = match (show::left(&found), trouble.is_empty()) {
+        (0, _) => "has no job".to_owned(),
+        (left, true) => format!("has {}, but none that is ready", show::count(left)),
+        (left, false) => format!("has {}, but none to give: {trouble}", show::count(left)),
+    };
+    let queue = output::plain(queue);
+    Err(Failure::new(TIMED_OUT, format!("`{queue}` {why}")))
+}

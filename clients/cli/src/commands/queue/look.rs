@@ -1,0 +1,86 @@
+//! The commands that show queues and jobs.
+
+use conclave_client::{JobInfo, QueueInfo, Queues};
+
+use super::{args::PeekArgs, show, unknown};
+use crate::common::{
+    failure::{Failure, GENERAL},
+    output::{self, Format},
+};
+
+pub(super) async fn stats(queues: &Queues, queue: &str, format: Format) -> Result<(), Failure> {
+    let found = queues.stats(queue).await?;
+    if found.is_none() {
+        // A queue without settings does not exist while it is empty, so this is no error.
+        output::complain(&unknown(queue));
+    }
+    let none = || QueueInfo {
+        name: queue.to_owned(),
+        ..QueueInfo::default()
+    };
+    Ok(show::stats(&found.unwrap_or_else(none), format)?)
+}
+
+pub(super) async fn peek(queues: &Queues, args: PeekArgs, format: Format) -> Result<(), Failure> {
+    let queue = &args.queue.queue;
+    let short = queues.clone().with_short_bodies(show::BODY_BYTES);
+    let jobs = match args.all {
+        true => all(&short, queue, false, args.number as usize).await?,
+        false => short.peek(queue, args.number).await?,
+    };
+    show_jobs(queues, queue, jobs, format).await
+}
+
+pub(super) async fn job(queues: &Queues, number: u64, format: Format) -> Result<(), Failure> {
+    let job = queues.job(number).await?;
+    let gone = || Failure::new(GENERAL, format!("there is no job {number}"));
+    Ok(show::job(&job.ok_or_else(gone)?, format)?)
+}
+
+pub(super) async fn dead(queues: &Queues, queue: &str, format: Format) -> Result<(), Failure> {
+    let short = queues.clone().with_short_bodies(show::BODY_BYTES);
+    let jobs = all(&short, queue, true, usize::MAX).await?;
+    show_jobs(queues, queue, jobs, format).await
+}
+
+/// Up to `max` jobs of a queue in order of number, or of its dead jobs.
+async fn all(
+    queues: &Queues,
+    queue: &str,
+    dead_only: bool,
+    max: usize,
+) -> Result<Vec<JobInfo>, Failure> {
+    let mut jobs: Vec<JobInfo> = Vec::new();
+    loop {
+        let after = jobs.last().map_or(0, |job| job.number);
+        let page = queues.jobs_after(queue, after, dead_only).await?;
+        if page.is_empty() || jobs.len() >= max {
+            jobs.truncate(max);
+            return Ok(jobs);
+        }
+        jobs.extend(page);
+    }
+}
+
+/// Prints jobs that were read with shortened bodies.
+async fn show_jobs(
+    queues: &Queues,
+    queue: &str,
+    mut jobs: Vec<JobInfo>,
+    format: Format,
+) -> Result<(), Failure> {
+    if jobs.is_empty() && queues.queue(queue).await?.is_none() {
+        output::complain(&unknown(queue));
+    }
+    // JSON output has whole bodies, so read the shortened ones again.
+    let is_cut = |info: &JobInfo| {
+        let body = info.job.as_ref().map_or(0, |job| job.body.len());
+        format == Format::Json && info.body_bytes > body as u64
+    };
+    for info in jobs.iter_mut().filter(|info| is_cut(info)) {
+        if let Some(whole) = queues.job(info.number).await? {
+            *info = whole;
+        }
+    }
+    Ok(show::jobs(&jobs, format)?)
+}

@@ -1,0 +1,219 @@
+//! The commands that configure and repair queues.
+
+use std::{
+    cell::Cell,
+    os::unix::ffi::OsStringExt as _,
+    time::{Duration, Instant},
+};
+
+use conclave_client::{JobStatus, NewJob, QueuePolicy, QueueSettings, Queues, Rule};
+use serde_json::json;
+
+use super::{
+    args::{CreateArgs, QueueCommand, RedriveArgs, ScheduleArgs},
+    put::with_options,
+    show, unknown,
+};
+use crate::common::{
+    date,
+    failure::{Failure, GENERAL},
+    output::{self, Format},
+};
+
+pub(super) async fn run(
+    queues: &Queues,
+    command: QueueCommand,
+    format: Format,
+) -> Result<u8, Failure> {
+    match command {
+        QueueCommand::Redrive(args) => return redrive(queues, args, format).await,
+        QueueCommand::Schedule(args) => schedule(queues, args, format).await?,
+        QueueCommand::Unschedule(args) => unschedule(queues, &args.name).await?,
+        QueueCommand::Reschedule(args) => {
+            let numbers = args.jobs.numbers;
+            let done = queues.reschedule(&numbers, args.delay, args.force).await?;
+            return changed(&numbers, &done, "rescheduled", format);
+        }
+        QueueCommand::Cancel(args) => {
+            let done = queues.cancel(&args.numbers).await?;
+            return changed(&args.numbers, &done, "cancelled", format);
+        }
+        QueueCommand::Pause(args) => pause(queues, &args.queue, true).await?,
+        QueueCommand::Resume(args) => pause(queues, &args.queue, false).await?,
+        QueueCommand::Create(args) => create(queues, args).await?,
+        QueueCommand::Purge(args) => {
+            let progress = Progress::default();
+            let queue = &args.queue.queue;
+            let deleted = queues.purge(queue, args.dead, |done| progress.tell(done));
+            counted(queues, queue, deleted.await?, "deleted", format).await?;
+        }
+        QueueCommand::Delete(args) => {
+            let progress = Progress::default();
+            if queues.stats(&args.queue).await?.is_none() {
+                return Err(Failure::new(GENERAL, unknown(&args.queue)));
+            }
+            let deleted = queues.delete(&args.queue, |done| progress.tell(done));
+            show::count_of(&args.queue, deleted.await?, "deleted", format)?;
+        }
+        _ => unreachable!("others do the other commands"),
+    }
+    Ok(0)
+}
+
+/// Prints how many jobs a command has changed. If there are none, checks whether the queue exists.
+async fn counted(
+    queues: &Queues,
+    queue: &str,
+    jobs: u64,
+    how: &str,
+    format: Format,
+) -> Result<(), Failure> {
+    if jobs == 0 && queues.queue(queue).await?.is_none() {
+        output::complain(&unknown(queue));
+    }
+    Ok(show::count_of(queue, jobs, how, format)?)
+}
+
+async fn unschedule(queues: &Queues, name: &str) -> Result<(), Failure> {
+    let schedules = queues.schedules().await?;
+    let mut known = schedules.iter().filter_map(|it| it.schedule.as_ref());
+    if !known.any(|schedule| schedule.name == name) {
+        let name = output::plain(name);
+        return Err(Failure::new(
+            GENERAL,
+            format!("there is no schedule `{name}`"),
+        ));
+    }
+    Ok(queues.unschedule(name).await?)
+}
+
+async fn redrive(queues: &Queues, args: RedriveArgs, format: Format) -> Result<u8, Failure> {
+    let queue = &args.queue.queue;
+    if args.numbers.is_empty() {
+        let redriven = queues.redrive(queue).await?;
+        counted(queues, queue, redriven, "redriven", format).await?;
+        return Ok(0);
+    }
+    for number in &args.numbers {
+        let job = queues.job(*number).await?;
+        let is_dead = job.is_some_and(|info| {
+            let is_of_queue = info.job.as_ref().is_some_and(|job| job.queue == *queue);
+            is_of_queue && info.status() == JobStatus::Dead
+        });
+        if !is_dead {
+            let queue = output::plain(queue);
+            let other = format!("job {number} is no dead job of `{queue}`: nothing was done");
+            return Err(Failure::new(GENERAL, other));
+        }
+    }
+    let done = queues
+        .reschedule(&args.numbers, Duration::ZERO, false)
+        .await?;
+    changed(&args.numbers, &done, "redriven", format)
+}
+
+async fn schedule(queues: &Queues, args: ScheduleArgs, format: Format) -> Result<(), Failure> {
+    let rule = match (args.cron, args.every) {
+        (Some(line), _) => Rule::cron(line).zone(args.zone),
+        (None, every) => Rule::every(every.unwrap_or_default()),
+    };
+    let rule = if args.run_missed {
+        rule.run_missed()
+    } else {
+        rule
+    };
+    let mut job = with_options(NewJob::new(args.body.into_vec()), &args.job).queue(args.queue);
+    if let Some(key) = args.key {
+        job = job.key(key);
+    }
+    let dates = queues.declare(&args.name, rule, job).await?;
+    let next_ms = Vec::from_iter(dates.into_iter().map(date::ms));
+    Ok(match format {
+        Format::Json => output::json(&json!({ "name": args.name, "next_ms": next_ms })),
+        Format::Table => output::text(&String::from_iter(
+            next_ms.into_iter().map(|it| date::show(it) + "\n"),
+        )),
+    }?)
+}
+
+/// Prints the changed jobs, and names those that could not be changed.
+fn changed(asked: &[u64], done: &[u64], how: &str, format: Format) -> Result<u8, Failure> {
+    match format {
+        Format::Json => output::json(&json!({ "jobs": done }))?,
+        Format::Table => output::text(&format!("{} {how}\n", show::count(done.len() as u64)))?,
+    }
+    let left: Vec<_> = asked.iter().filter(|job| !done.contains(job)).collect();
+    let Some(first) = left.first() else {
+        return Ok(0);
+    };
+    let more = match left.len() {
+        1 => String::new(),
+        more => format!(" and {} more", more - 1),
+    };
+    let why = match how {
+        "cancelled" => "not there, or claimed while the cluster is being upgraded",
+        _ => "not there, claimed, done, or dead while another job has the key",
+    };
+    let text = format!("not {how}: job {first}{more}: {why}");
+    Err(Failure::new(GENERAL, text))
+}
+
+async fn pause(queues: &Queues, queue: &str, is_paused: bool) -> Result<(), Failure> {
+    if queues.queue(queue).await?.is_none() {
+        let text = format!("{}; `conclave queue create` makes it", unknown(queue));
+        return Err(Failure::new(GENERAL, text));
+    }
+    let settings = QueueSettings {
+        paused: Some(is_paused),
+        ..QueueSettings::default()
+    };
+    Ok(queues.configure(queue, settings).await?)
+}
+
+async fn create(queues: &Queues, args: CreateArgs) -> Result<(), Failure> {
+    let ms =
+        |time: Duration| u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
+    let settings = QueueSettings {
+        attempts_max: args.attempts,
+        backoff_ms: args.backoff.map(ms),
+        jobs_max: args.jobs_max,
+        paused: None,
+        bytes_max: args.bytes_max,
+        waiting_ms_max: args.waiting_max.map(ms),
+        dead_ms_max: args.dead_max.map(ms),
+    };
+    let policy = QueuePolicy {
+        backoff_ms_max: args.backoff_max.map(ms),
+        jitter_percent: args.jitter,
+        attempt_timeout_ms: args.job.attempt_timeout.map(ms),
+        result_kept_ms: args.job.keep_result.map(ms),
+        concurrency_max: args.concurrency,
+        rate_max: args.rate.map(|(count, _)| count),
+        rate_period_ms: args.rate.map(|(_, period)| ms(period)),
+        burst_max: args.burst,
+    };
+    let queue = &args.queue.queue;
+    // Without a policy, this also works while the cluster has members of earlier versions.
+    match policy == QueuePolicy::default() {
+        true => Ok(queues.configure(queue, settings).await?),
+        false => Ok(queues.set_policy(queue, policy, settings).await?),
+    }
+}
+
+/// Prints the progress of a long operation every second.
+struct Progress(Cell<Instant>);
+
+impl Default for Progress {
+    fn default() -> Progress {
+        Progress(Cell::new(Instant::now()))
+    }
+}
+
+impl Progress {
+    fn tell(&self, done: u64) {
+        if self.0.get().elapsed() >= Duration::from_secs(1) {
+            self.0.set(Instant::now());
+            output::complain(&format!("{} deleted so far", show::count(done)));
+        }
+    }
+}

@@ -1,0 +1,253 @@
+//! `conclave queue put`.
+
+use std::{
+    ffi::OsString,
+    fs::File,
+    io::{self, IsTerminal as _, Read},
+    os::unix::ffi::OsStringExt as _,
+    time::Duration,
+};
+
+use conclave_client::{Error, NewJob, PutJob, Session};
+use serde_json::json;
+use tokio::io::{Stdin, stdin};
+
+use super::{
+    args::{JobArgs, PutArgs},
+    lines::{BODY_BYTES_MAX, Lines},
+    show, wait,
+};
+use crate::common::{
+    connect::connect,
+    duration,
+    failure::{Failure, GENERAL, HELD, USAGE},
+    global::Global,
+    output::{self, Format},
+    process::Signals,
+    session::{Ended, grant, in_session},
+};
+
+/// The most bytes of tags and lengths around a header.
+const FRAMING_BYTES: usize = 12;
+/// How long `--wait` keeps a result, unless `--keep-result` is given.
+const RESULT_KEPT: Duration = Duration::from_secs(60 * 60);
+/// The most jobs in one call.
+const JOBS_MAX: usize = 1_000;
+
+/// Puts one job, or one for each line.
+pub(super) async fn run(mut args: PutArgs, global: &Global) -> Result<u8, Failure> {
+    let guard = args.is_guarded.then(grant).transpose()?;
+    let queue = args.queue.queue.clone();
+    prepare_wait(&mut args);
+    let mut bodies = match args.lines {
+        true => Bodies::Lines {
+            input: Lines::new(stdin()),
+            next: None,
+        },
+        false => Bodies::One(Some(body(args.body.take(), args.file.as_deref())?)),
+    };
+    let mut signals = Signals::new()?;
+    let purpose = format!("queue {queue}");
+    let mut is_first = true;
+    let mut put = Vec::new();
+    let put_all = async |session: Session| {
+        let queue = session.queue(&queue);
+        let queue = match &guard {
+            Some((lock, token)) => queue.guarded(lock, *token),
+            None => queue,
+        };
+        loop {
+            let bodies = match bodies.next(overhead(&args)).await {
+                Ok(bodies) if bodies.is_empty() => return Ok(Ok(())),
+                Ok(bodies) => bodies,
+                Err(failure) => return Ok(Err(failure)),
+            };
+            is_first = false;
+            let jobs = bodies.into_iter().map(|body| job(body, &args));
+            put.extend(queue.put_all(jobs).await?);
+        }
+    };
+    let ended = in_session(global, &purpose, &mut signals, put_all).await;
+    let (failure, is_known) = match ended? {
+        Ended::Done(Ok(Ok(()))) => {
+            return match args.wait {
+                Some(limit) => results(&put, limit, global).await,
+                None => shown(&put, args.lines, global.output),
+            };
+        }
+        Ended::Done(Ok(Err(failure))) => (failure, true),
+        Ended::Done(Err(error @ Error::QueueFull { .. })) => {
+            (Failure::new(HELD, output::plain(&error.to_string())), true)
+        }
+        Ended::Done(Err(Error::NotHolder { .. })) => {
+            let lock = guard.map_or(String::new(), |(lock, _)| lock);
+            let lost = format!("`{}` is lost", output::plain(&lock));
+            (Failure::new(HELD, lost), true)
+        }
+        Ended::Done(Err(error)) => {
+            let is_known = !matches!(error, Error::SessionLost(_));
+            (error.into(), is_known)
+        }
+        Ended::Stopped(code) => (Failure::new(code, "stopped"), is_first),
+    };
+    let put = match (args.lines, is_known) {
+        (true, true) => format!("; {} put before", show::count(put.len() as u64)),
+        (true, false) => {
+            let put = show::count(put.len() as u64);
+            format!("; {put} put before, and perhaps some more")
+        }
+        (false, true) => String::new(),
+        (false, false) => "; perhaps the job was put".to_owned(),
+    };
+    Err(Failure::new(failure.code, format!("{failure}{put}")))
+}
+
+/// With `--wait`, the job must be kept.
+fn prepare_wait(args: &mut PutArgs) {
+    let Some(limit) = args.wait else { return };
+    if args.job.keep_result.is_none_or(|time| time.is_zero()) {
+        args.job.keep_result = Some(RESULT_KEPT);
+    }
+    let body = args.body.as_ref().and_then(|it| it.to_str()).unwrap_or("");
+    if limit.is_none() && body.ends_with(char::is_alphabetic) && duration::parse(body).is_ok() {
+        output::complain("the body looks like a duration; a time limit is given as --wait=TIME");
+    }
+}
+
+async fn results(put: &[PutJob], limit: Option<Duration>, global: &Global) -> Result<u8, Failure> {
+    if let Some(PutJob { number, .. }) = put.iter().find(|put| !put.is_new) {
+        output::complain(&format!(
+            "nothing was put: job {number} has the key, and a result only if it is kept"
+        ));
+    }
+    let numbers = Vec::from_iter(put.iter().map(|put| put.number));
+    wait::run(&connect(global)?.queues(), &numbers, limit, global.output).await
+}
+
+fn shown(put: &[PutJob], is_many: bool, format: Format) -> Result<u8, Failure> {
+    let known = put.iter().filter(|put| !put.is_new).map(|put| put.number);
+    match format {
+        Format::Json => {
+            let numbers = put.iter().map(|put| put.number);
+            let (numbers, known) = (numbers.collect::<Vec<_>>(), known.collect::<Vec<_>>());
+            output::json(&json!({ "jobs": numbers, "known": known }))?;
+        }
+        Format::Table if is_many => {
+            output::text(&format!("{} put\n", show::count(put.len() as u64)))?;
+        }
+        Format::Table => {
+            for number in known {
+                let text = format!("nothing was put: job {number} has the key");
+                output::complain(&text);
+            }
+            let numbers = put.iter().map(|put| format!("{}\n", put.number));
+            output::text(&numbers.collect::<String>())?;
+        }
+    }
+    Ok(0)
+}
+
+/// The bodies of the jobs to put, which come in batches that fit into a call.
+enum Bodies {
+    One(Option<Vec<u8>>),
+    Lines {
+        input: Lines<Stdin>,
+        /// A line that did not fit into the last batch.
+        next: Option<Vec<u8>>,
+    },
+}
+
+impl Bodies {
+    /// The next batch. It has the lines that have already arrived, and waits only for the first.
+    /// Each job takes `overhead` bytes besides its body.
+    async fn next(&mut self, overhead: usize) -> Result<Vec<Vec<u8>>, Failure> {
+        let (input, next) = match self {
+            Bodies::One(body) => return Ok(body.take().into_iter().collect()),
+            Bodies::Lines { input, next } => (input, next),
+        };
+        let mut bodies: Vec<_> = next.take().into_iter().collect();
+        let mut bytes = bodies.iter().map(|it| it.len() + overhead).sum::<usize>();
+        while bodies.is_empty() || (bodies.len() < JOBS_MAX && input.has_line()) {
+            let Some(line) = input.next().await? else {
+                break;
+            };
+            if line.is_empty() {
+                continue;
+            }
+            bytes += line.len() + overhead;
+            if bytes > BODY_BYTES_MAX && !bodies.is_empty() {
+                *next = Some(line);
+                break;
+            }
+            bodies.push(line);
+        }
+        Ok(bodies)
+    }
+}
+
+/// The most bytes that a job takes in a call besides its body and its numbers.
+fn overhead(args: &PutArgs) -> usize {
+    let headers = args.headers.iter();
+    let headers: usize = headers
+        .map(|(name, value)| name.len() + value.len() + FRAMING_BYTES)
+        .sum();
+    headers + args.queue.queue.len() + args.group.as_ref().map_or(0, String::len)
+}
+
+/// The body from the command line, from a file, or from stdin.
+fn body(given: Option<OsString>, file: Option<&std::path::Path>) -> Result<Vec<u8>, Failure> {
+    let read = |from: &mut dyn Read, what: &str| {
+        let mut body = Vec::new();
+        let read = from.take(BODY_BYTES_MAX as u64 + 1).read_to_end(&mut body);
+        read.map_err(|error| Failure::new(GENERAL, format!("cannot read {what}: {error}")))?;
+        Ok::<_, Failure>(body)
+    };
+    let body = match (given, file) {
+        (Some(body), _) if body != "-" => body.into_vec(),
+        (_, Some(path)) => {
+            let what = format!("`{}`", path.display());
+            let opened = File::open(path);
+            let mut file = opened
+                .map_err(|error| Failure::new(USAGE, format!("cannot read {what}: {error}")))?;
+            read(&mut file, &what)?
+        }
+        _ => {
+            if io::stdin().is_terminal() {
+                output::complain("the body is read from the terminal: Ctrl-D ends it");
+            }
+            read(&mut io::stdin().lock(), "stdin")?
+        }
+    };
+    match body.len() {
+        0..=BODY_BYTES_MAX => Ok(body),
+        _ => Err(Failure::new(USAGE, "the body is longer than 1 MiB")),
+    }
+}
+
+fn job(body: Vec<u8>, args: &PutArgs) -> NewJob {
+    let mut job = with_options(NewJob::new(body), &args.job).priority(args.priority);
+    if let Some(delay) = args.delay {
+        job = job.delay(delay);
+    }
+    if let Some(date) = args.at {
+        job = job.due(date);
+    }
+    if let Some(group) = &args.group {
+        job = job.group(group);
+    }
+    if let Some(key) = &args.key {
+        job = job.key(key);
+    }
+    if let Some(time) = args.keep_key {
+        job = job.keep_key(time);
+    }
+    for (name, value) in &args.headers {
+        job = job.header(name, value);
+    }
+    job
+}
+
+pub(super) fn with_options(job: NewJob, args: &JobArgs) -> NewJob {
+    job.attempt_timeout(args.attempt_timeout.unwrap_or_default())
+        .keep_result(args.keep_result.unwrap_or_default())
+}

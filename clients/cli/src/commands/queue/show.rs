@@ -1,0 +1,417 @@
+//! The output of `conclave queue`.
+
+use std::{collections::HashMap, io};
+
+use conclave_client::{
+    JobInfo, JobStatus, QueueInfo, QueuePolicy, QueueSettings, QueueTotals, ScheduleInfo, TakenJob,
+};
+use serde_json::{Value, json};
+
+use crate::common::{
+    date, duration,
+    output::{self, Format, put_bytes, session_hex, session_value, shown},
+};
+
+/// The most characters of a body in a table.
+const BODY_CHARS_MAX: usize = 60;
+/// How many bytes to read of a body, enough for more than that many characters.
+pub(super) const BODY_BYTES: u32 = 4 * BODY_CHARS_MAX as u32 + 4;
+
+pub(super) fn count(jobs: u64) -> String {
+    match jobs {
+        1 => "1 job".to_owned(),
+        jobs => format!("{jobs} jobs"),
+    }
+}
+
+pub(super) fn list(queues: &[QueueInfo], format: Format) -> io::Result<()> {
+    if format == Format::Json {
+        let queues: Vec<Value> = queues.iter().map(queue).collect();
+        return output::json(&json!({ "queues": queues }));
+    }
+    let row = |queue: &QueueInfo| {
+        let oldest = queue.oldest_ready_ms.map(duration::show);
+        vec![
+            queue.name.clone(),
+            (queue.ready + queue.blocked).to_string(),
+            queue.delayed.to_string(),
+            queue.retrying.to_string(),
+            queue.claimed.to_string(),
+            queue.dead.to_string(),
+            queue.waiting.to_string(),
+            oldest.unwrap_or_else(|| "-".to_owned()),
+            trouble(queue).join(", "),
+        ]
+    };
+    let rows: Vec<Vec<String>> = queues.iter().map(row).collect();
+    let header = [
+        "QUEUE", "READY", "DELAYED", "RETRYING", "CLAIMED", "DEAD", "WAITING", "OLDEST", "TROUBLE",
+    ];
+    output::table(&header, &rows)
+}
+
+/// The number of jobs that are still to run and are not claimed.
+pub(super) fn left(queue: &QueueInfo) -> u64 {
+    queue.ready + queue.blocked + queue.delayed + queue.retrying
+}
+
+/// The problems of a queue, in words.
+pub(super) fn trouble(queue: &QueueInfo) -> Vec<&'static str> {
+    let settings = queue.settings.unwrap_or_default();
+    let jobs = left(queue) + queue.claimed + queue.dead + queue.done;
+    let is_reached = |limit: u64, by: u64| limit > 0 && by >= limit;
+    let is_full =
+        is_reached(settings.jobs_max(), jobs) || is_reached(settings.bytes_max(), queue.bytes);
+    let is_idle = queue.ready > 0 && queue.claimed == 0 && !settings.paused();
+    [
+        (settings.paused(), "paused"),
+        (is_full, "full"),
+        (
+            is_idle && queue.waiting == 0 && !queue.at_rate_limit,
+            "no workers",
+        ),
+        (queue.at_concurrency_limit, "concurrency limit"),
+        (queue.at_rate_limit, "rate limit"),
+        (
+            queue.blocked > 0 && queue.waiting > 0 && !settings.paused(),
+            "groups wait",
+        ),
+        (queue.retrying > 0, "jobs fail"),
+        (queue.dead > 0, "dead jobs"),
+    ]
+    .into_iter()
+    .filter_map(|(is_so, what)| is_so.then_some(what))
+    .collect()
+}
+
+pub(super) fn stats(info: &QueueInfo, format: Format) -> io::Result<()> {
+    if format == Format::Json {
+        return output::json(&queue(info));
+    }
+    let settings = info.settings.unwrap_or_default();
+    let or_never = |ms| match ms {
+        0 => "never".to_owned(),
+        ms => duration::exact(ms),
+    };
+    let bytes_max = match settings.bytes_max() {
+        0 => String::new(),
+        max => format!(" of {max}"),
+    };
+    let mut lines = vec![
+        ("ready", info.ready.to_string()),
+        ("blocked", info.blocked.to_string()),
+        ("delayed", info.delayed.to_string()),
+        ("retrying", info.retrying.to_string()),
+        ("claimed", info.claimed.to_string()),
+        ("dead", info.dead.to_string()),
+        ("workers waiting", info.waiting.to_string()),
+        ("jobs at most", settings.jobs_max().to_string()),
+        ("bytes", format!("{}{bytes_max}", info.bytes)),
+        ("attempts", settings.attempts_max().to_string()),
+        ("backoff", duration::exact(settings.backoff_ms())),
+        ("dead if it waits", or_never(settings.waiting_ms_max())),
+        ("deleted when dead", or_never(settings.dead_ms_max())),
+    ];
+    lines.extend(info.policy.iter().flat_map(policy_lines));
+    if let Some(totals) = info.totals {
+        let QueueTotals {
+            put,
+            done,
+            failed,
+            dead,
+            cancelled,
+        } = totals;
+        let all =
+            format!("{put} put, {done} done, {failed} failed, {dead} dead, {cancelled} cancelled");
+        lines.push(("in total", all));
+    }
+    if let Some(oldest_ms) = info.oldest_ready_ms {
+        lines.insert(1, ("oldest", duration::show(oldest_ms)));
+    }
+    let trouble = trouble(info);
+    if !trouble.is_empty() {
+        lines.insert(0, ("trouble", trouble.join(", ")));
+    }
+    let lines = lines
+        .iter()
+        .map(|(name, value)| format!("{name:<18} {value}\n"));
+    output::text(&lines.collect::<String>())
+}
+
+/// The parts of a policy that are in force.
+fn policy_lines(policy: &QueuePolicy) -> impl Iterator<Item = (&'static str, String)> {
+    let time = |ms| (ms != 0).then(|| duration::exact(ms));
+    let number = |number: u32, unit: &str| (number != 0).then(|| format!("{number}{unit}"));
+    let per = format!("/{}", duration::exact(policy.rate_period_ms()));
+    let lines = [
+        ("backoff at most", time(policy.backoff_ms_max())),
+        ("jitter", number(policy.jitter_percent(), "%")),
+        ("attempt timeout", time(policy.attempt_timeout_ms())),
+        ("results kept", time(policy.result_kept_ms())),
+        ("concurrency", number(policy.concurrency_max(), "")),
+        ("rate", number(policy.rate_max(), &per)),
+        ("burst", number(policy.burst_max(), "")),
+    ];
+    lines
+        .into_iter()
+        .filter_map(|(name, value)| Some((name, value?)))
+}
+
+fn queue(info: &QueueInfo) -> Value {
+    let (policy, totals) = (
+        info.policy.unwrap_or_default(),
+        info.totals.unwrap_or_default(),
+    );
+    json!({
+        "name": info.name,
+        "ready": info.ready,
+        "blocked": info.blocked,
+        "delayed": info.delayed,
+        "claimed": info.claimed,
+        "dead": info.dead,
+        "done": info.done,
+        "retrying": info.retrying,
+        "waiting": info.waiting,
+        "bytes": info.bytes,
+        "oldest_ready_ms": info.oldest_ready_ms,
+        "trouble": trouble(info),
+        "settings": settings(&info.settings.unwrap_or_default()),
+        "policy": {
+            "backoff_ms_max": policy.backoff_ms_max(),
+            "jitter_percent": policy.jitter_percent(),
+            "attempt_timeout_ms": policy.attempt_timeout_ms(),
+            "result_kept_ms": policy.result_kept_ms(),
+            "concurrency_max": policy.concurrency_max(),
+            "rate_max": policy.rate_max(),
+            "rate_period_ms": policy.rate_period_ms(),
+            "burst_max": policy.burst_max(),
+        },
+        "totals": {
+            "put": totals.put,
+            "done": totals.done,
+            "failed": totals.failed,
+            "dead": totals.dead,
+            "cancelled": totals.cancelled,
+        },
+    })
+}
+
+fn settings(settings: &QueueSettings) -> Value {
+    json!({
+        "paused": settings.paused(),
+        "attempts_max": settings.attempts_max(),
+        "backoff_ms": settings.backoff_ms(),
+        "jobs_max": settings.jobs_max(),
+        "bytes_max": settings.bytes_max(),
+        "waiting_ms_max": settings.waiting_ms_max(),
+        "dead_ms_max": settings.dead_ms_max(),
+    })
+}
+
+pub(super) fn jobs(jobs: &[JobInfo], format: Format) -> io::Result<()> {
+    if format == Format::Json {
+        let jobs: Vec<Value> = jobs.iter().map(job_value).collect();
+        return output::json(&json!({ "jobs": jobs }));
+    }
+    let row = |info: &JobInfo| {
+        let job = info.job.clone().unwrap_or_default();
+        vec![
+            info.number.to_string(),
+            status(info),
+            info.attempts.to_string(),
+            duration::show(info.age_ms),
+            job.priority.to_string(),
+            short(&shown(&job.body), info.body_bytes),
+            shown(info.error.as_bytes()),
+        ]
+    };
+    let rows: Vec<Vec<String>> = jobs.iter().map(row).collect();
+    let header = [
+        "JOB", "STATUS", "ATTEMPTS", "AGE", "PRIORITY", "BODY", "ERROR",
+    ];
+    output::table(&header, &rows)
+}
+
+/// Prints all details of a job.
+pub(super) fn job(info: &JobInfo, format: Format) -> io::Result<()> {
+    if format == Format::Json {
+        return output::json(&job_value(info));
+    }
+    let job = info.job.clone().unwrap_or_default();
+    let lines = [
+        ("job", info.number.to_string()),
+        ("queue", job.queue.clone()),
+        ("status", status(info)),
+        ("session", session_hex(info.session_id)),
+        ("attempts", info.attempts.to_string()),
+        ("error", shown(info.error.as_bytes())),
+        ("age", duration::show(info.age_ms)),
+        ("priority", job.priority.to_string()),
+        ("group", job.group.clone()),
+        ("key", job.key.clone()),
+        ("headers", listed(&job.headers)),
+        ("scheduled", if_set(job.scheduled_ms, date::show)),
+        ("timeout", if_set(job.attempt_timeout_ms, duration::exact)),
+        ("body", shown(&job.body)),
+        ("result", shown(&info.result)),
+    ];
+    let known = lines.iter().filter(|(_, value)| !value.is_empty());
+    let lines = known.map(|(name, value)| format!("{name:<9} {}\n", output::plain(value)));
+    output::text(&lines.collect::<String>())
+}
+
+fn if_set(ms: u64, show: fn(u64) -> String) -> String {
+    if ms == 0 { String::new() } else { show(ms) }
+}
+
+fn listed(headers: &HashMap<String, String>) -> String {
+    let mut headers: Vec<_> = headers.iter().collect();
+    headers.sort_unstable();
+    let headers = headers
+        .iter()
+        .map(|(name, value)| format!("{name}={value}"));
+    headers.collect::<Vec<_>>().join(" ")
+}
+
+fn status(info: &JobInfo) -> String {
+    let left = info.left_ms.map(duration::show);
+    match (info.status(), left) {
+        _ if info.cancelled => "cancelled".to_owned(),
+        _ if info.result_dropped => "done, result dropped".to_owned(),
+        (JobStatus::Ready, _) => "ready".to_owned(),
+        (JobStatus::Blocked, _) => "after its group".to_owned(),
+        (JobStatus::Delayed, left) => format!("in {}", left.unwrap_or_default()),
+        (JobStatus::Retrying, left) => format!("again in {}", left.unwrap_or_default()),
+        (JobStatus::Claimed, None) => "claimed".to_owned(),
+        (JobStatus::Claimed, Some(left)) => format!("claimed, {left} left"),
+        (JobStatus::Dead, _) => "dead".to_owned(),
+        (JobStatus::Done, _) => "done".to_owned(),
+        (JobStatus::Unknown, _) => "?".to_owned(),
+    }
+}
+
+fn job_value(info: &JobInfo) -> Value {
+    let job = info.job.clone().unwrap_or_default();
+    let status = match info.status() {
+        _ if info.cancelled => "cancelled",
+        JobStatus::Ready => "ready",
+        JobStatus::Blocked => "blocked",
+        JobStatus::Delayed => "delayed",
+        JobStatus::Retrying => "retrying",
+        JobStatus::Claimed => "claimed",
+        JobStatus::Dead => "dead",
+        JobStatus::Done => "done",
+        JobStatus::Unknown => "unknown",
+    };
+    let mut value = json!({
+        "number": info.number,
+        "queue": job.queue,
+        "status": status,
+        "left_ms": info.left_ms,
+        "session_id": session_value(info.session_id),
+        "attempts": info.attempts,
+        "error": info.error,
+        "age_ms": info.age_ms,
+        "priority": job.priority,
+        "group": job.group,
+        "key": job.key,
+        "headers": job.headers,
+        "scheduled_ms": job.scheduled_ms,
+        "attempt_timeout_ms": job.attempt_timeout_ms,
+        "result_dropped": info.result_dropped,
+    });
+    put_bytes(&mut value, "body", &job.body);
+    if info.status() == JobStatus::Done {
+        put_bytes(&mut value, "result", &info.result);
+    }
+    value
+}
+
+/// Prints a job that was just taken.
+pub(super) fn taken(taken: &TakenJob, format: Format) -> io::Result<()> {
+    let job = taken.job.clone().unwrap_or_default();
+    if format == Format::Json {
+        let mut value = json!({
+            "number": taken.number,
+            "token": taken.token,
+            "attempt": taken.attempt,
+            "queue": job.queue,
+            "headers": job.headers,
+            "scheduled_ms": job.scheduled_ms,
+        });
+        put_bytes(&mut value, "body", &job.body);
+        return output::json(&value);
+    }
+    let headers = listed(&job.headers);
+    let headers = match headers.is_empty() {
+        true => String::new(),
+        false => format!("headers  {}\n", output::plain(&headers)),
+    };
+    output::text(&format!(
+        "job      {}\ntoken    {}\nattempt  {}\n{headers}body     {}\n",
+        taken.number,
+        taken.token,
+        taken.attempt,
+        shown(&job.body)
+    ))
+}
+
+/// Prints how many jobs of a queue a command has changed.
+pub(super) fn count_of(queue: &str, jobs: u64, how: &str, format: Format) -> io::Result<()> {
+    match format {
+        Format::Json => output::json(&json!({ "queue": queue, how: jobs })),
+        Format::Table => output::text(&format!("{} {how}\n", count(jobs))),
+    }
+}
+
+pub(super) fn schedules(schedules: &[ScheduleInfo], format: Format) -> io::Result<()> {
+    let parts = schedules.iter().filter_map(|info| {
+        let schedule = info.schedule.as_ref()?;
+        Some((schedule, schedule.job.clone().unwrap_or_default(), info))
+    });
+    if format == Format::Json {
+        let schedules = parts.map(|(schedule, job, info)| {
+            let mut value = json!({
+                "name": schedule.name,
+                "queue": job.queue,
+                "cron": schedule.cron,
+                "zone": schedule.zone,
+                "every_ms": schedule.every_ms,
+                "run_missed": schedule.run_missed,
+                "key": job.key,
+                "next_ms": info.next_ms,
+                "overflows": info.overflows,
+            });
+            put_bytes(&mut value, "body", &job.body);
+            value
+        });
+        return output::json(&json!({ "schedules": schedules.collect::<Vec<_>>() }));
+    }
+    let rows = parts.map(|(schedule, job, info)| {
+        if info.overflows > 0 {
+            let (name, jobs) = (output::plain(&schedule.name), count(info.overflows));
+            output::complain(&format!("`{name}` has skipped {jobs}: the queue was full"));
+        }
+        let rule = match schedule.every_ms {
+            0 => format!("{} {}", schedule.cron, schedule.zone),
+            every_ms => format!("every {}", duration::exact(every_ms)),
+        };
+        vec![
+            schedule.name.clone(),
+            job.queue,
+            rule,
+            info.next_ms.map_or_else(|| "-".to_owned(), date::show),
+            short(&shown(&job.body), job.body.len() as u64),
+        ]
+    });
+    let rows: Vec<Vec<String>> = rows.collect();
+    output::table(&["SCHEDULE", "QUEUE", "RULE", "NEXT", "BODY"], &rows)
+}
+
+/// The start of a body, with its length if that is not all.
+fn short(text: &str, bytes: u64) -> String {
+    match text.char_indices().nth(BODY_CHARS_MAX) {
+        Some((end, _)) => format!("{}... ({bytes} bytes)", &text[..end]),
+        None => text.to_owned(),
+    }
+}

@@ -1,0 +1,110 @@
+//! `conclave queue wait` and `put --wait`: print the results of jobs.
+
+use std::{collections::VecDeque, time::Duration};
+
+use conclave_client::{Error, JobInfo, JobOutcome, JobStatus, Queues};
+use serde_json::json;
+use tokio::time::{Instant, timeout};
+
+use crate::common::{
+    failure::{DAMAGED, Failure, GENERAL, TIMED_OUT, UNREACHED},
+    output::{self, Format, put_bytes},
+    process::{Signals, signal_code},
+};
+
+/// How many jobs are waited for at a time. One that is not kept must be watched when it finishes.
+const WAITS_MAX: usize = 1_000;
+
+/// Prints the outcomes in order. Returns the exit code for the first job without a result.
+pub(super) async fn run(
+    queues: &Queues,
+    numbers: &[u64],
+    limit: Option<Duration>,
+    format: Format,
+) -> Result<u8, Failure> {
+    let (mut signals, started, mut exit_code) = (Signals::new()?, Instant::now(), 0);
+    let mut spawned = numbers.iter().map(|&number| {
+        let queues = queues.clone();
+        let left = limit
+            .unwrap_or(Duration::MAX)
+            .saturating_sub(started.elapsed());
+        tokio::spawn(async move { outcome(&queues, number, left).await })
+    });
+    let mut waits = VecDeque::from_iter(spawned.by_ref().take(WAITS_MAX));
+    for (at, number) in numbers.iter().enumerate() {
+        let wait = waits.pop_front().expect("each job has one");
+        waits.extend(spawned.next());
+        let unfinished = |code, why: &str| {
+            let left = Vec::from_iter(numbers[at..].iter().map(u64::to_string)).join(" ");
+            Failure::new(code, format!("{why}; to go on: conclave queue wait {left}"))
+        };
+        let outcome = tokio::select! {
+            waited = wait => match waited.expect("it neither panics nor is aborted") {
+                Ok(Some(outcome)) => outcome,
+                Ok(None) => return Err(unfinished(TIMED_OUT, "the job is not finished in time")),
+                Err(error) if error.is_retryable() => return Err(unfinished(UNREACHED, &error.to_string())),
+                Err(error) => return Err(error.into()),
+            },
+            signal = signals.end() => return Err(unfinished(signal_code(signal.as_raw()), "stopped")),
+        };
+        let code = show(*number, &outcome, format)?;
+        if exit_code == 0 {
+            exit_code = code;
+        }
+    }
+    Ok(exit_code)
+}
+
+/// `None` if the job is not finished after this time.
+async fn outcome(
+    queues: &Queues,
+    number: u64,
+    limit: Duration,
+) -> Result<Option<JobOutcome>, Error> {
+    if let Ok(outcome) = timeout(limit, queues.wait(number)).await {
+        return outcome.map(Some);
+    }
+    // The time may have been too short even to ask.
+    let is_finished =
+        |job: JobInfo| job.cancelled || matches!(job.status(), JobStatus::Done | JobStatus::Dead);
+    match queues.job(number).await?.is_none_or(is_finished) {
+        true => queues.wait(number).await.map(Some),
+        false => Ok(None),
+    }
+}
+
+/// Prints an outcome, and returns its exit code.
+fn show(number: u64, outcome: &JobOutcome, format: Format) -> Result<u8, Failure> {
+    let (status, code, problem) = match outcome {
+        JobOutcome::Done(_) => ("done", 0, String::new()),
+        JobOutcome::ResultDropped => {
+            let why = "is done, but its result was dropped: it was longer than 64 KiB, found no room, or is gone";
+            ("done", DAMAGED, why.to_owned())
+        }
+        JobOutcome::Dead(error) => (
+            "dead",
+            GENERAL,
+            format!("is dead: {}", output::plain(error)),
+        ),
+        JobOutcome::Cancelled => ("cancelled", GENERAL, "was cancelled".to_owned()),
+        _ => {
+            let why = "does not exist, or has finished and is not kept (--keep-result)";
+            ("unknown", GENERAL, why.to_owned())
+        }
+    };
+    let mut value =
+        json!({ "number": number, "status": status, "result_dropped": code == DAMAGED });
+    match (outcome, format) {
+        (JobOutcome::Done(result), Format::Table) => output::bytes(result)?,
+        (JobOutcome::Done(result), Format::Json) => put_bytes(&mut value, "result", result),
+        (JobOutcome::Dead(error), _) => value["error"] = error.as_str().into(),
+        _ => {}
+    }
+    if format == Format::Json {
+        output::json(&value)?;
+    }
+    if code != 0 {
+        output::complain(&format!("job {number} {problem}"));
+    }
+    Ok(code)
+}

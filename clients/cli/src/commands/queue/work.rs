@@ -1,0 +1,283 @@
+//! `conclave queue work`: runs a command for each job.
+//!
+//! One loop takes as many jobs as it has room for. Each command runs in the process group of a
+//! watchdog, which later commands reuse. Claims last as long as the session. If the session is lost,
+//! all commands are killed, since others get their jobs.
+
+mod orphans;
+mod pipes;
+mod run;
+
+use std::{cell::Cell, future::IntoFuture as _, pin::Pin, rc::Rc, time::Duration};
+
+use conclave_client::{Claim, Error, Queue, Queues, SessionOptions};
+use rustix::process::{Resource, Signal, getrlimit, setrlimit};
+use tokio::{
+    sync::watch,
+    task::{JoinSet, LocalSet},
+    time::{Instant, interval, timeout},
+};
+
+use self::{
+    orphans::Orphans,
+    run::{Halt, Runner},
+};
+use super::{args::WorkArgs, show};
+use crate::{
+    child::watchdog::Watchdog,
+    common::{
+        connect::{connect, open},
+        failure::{Failure, GENERAL},
+        global::Global,
+        output,
+        process::{Signals, asks_to_end},
+        session::HASTY_GOODBYE,
+    },
+};
+
+/// How often processes that commands have left behind are collected.
+const REAP_EVERY: Duration = Duration::from_millis(200);
+/// How long `--drain` waits for a job that a limit holds back, before it looks at the queue again.
+const LIMITED_WAIT: Duration = Duration::from_secs(1);
+/// How long the worker runs fewer jobs after the system lacked what a command needs.
+const RECOVER_AFTER: Duration = Duration::from_secs(10);
+/// File descriptors for one job with its watchdog, and for everything else.
+const DESCRIPTORS_PER_JOB: u64 = 7;
+const DESCRIPTORS_OTHER: u64 = 64;
+
+/// The requests that signals have made.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Asked {
+    /// Take no more jobs.
+    is_ending: bool,
+    /// The last signal for the commands, and how many there have been, so that a repeated one is
+    /// noticed.
+    signal: Option<(Signal, u32)>,
+}
+
+/// Runs the command for each job until a signal comes, or the queue is drained.
+pub(super) async fn run(args: WorkArgs, global: &Global) -> Result<u8, Failure> {
+    let signals = Signals::new()?;
+    let client = connect(global)?;
+    let name = args.queue.queue.clone();
+    let options = SessionOptions {
+        ttl: args.ttl,
+        name: format!("queue {}", output::plain(&name))
+            .chars()
+            .take(60)
+            .collect(),
+        ..SessionOptions::default()
+    };
+    let queues = client.queues();
+    if let Some(next) = &args.then {
+        // Checks the name of the queue now, before a command has run in vain.
+        queues.queue(next).await?;
+    }
+    allow_descriptors(args.jobs);
+    let session = open(&client, options).await?;
+    let (ask, asked) = watch::channel(Asked::default());
+    let mut worker = Worker {
+        queue: session.queue(&name),
+        queues: queues.clone(),
+        slots: args.jobs.into(),
+        runner: Rc::new(Runner {
+            args,
+            asked,
+            orphans: Orphans::adopt(),
+            failures: Cell::new(0),
+        }),
+        ask,
+        running: JoinSet::new(),
+        idle: Vec::new(),
+        exhausted: None,
+        failure: None,
+    };
+    LocalSet::new().run_until(worker.run(signals)).await;
+    worker.queue.withdrawn().await;
+    timeout(HASTY_GOODBYE, session.close()).await.ok();
+    worker.idle.iter().for_each(|it| it.group().end());
+    for watchdog in worker.idle {
+        watchdog.end().await;
+    }
+    if let Some(failure) = worker.failure {
+        return Err(failure);
+    }
+    if worker.runner.args.drain {
+        drained(&queues, &name, worker.runner.failures.get()).await?;
+    }
+    Ok(0)
+}
+
+/// Raises the soft limit on open files as far as needed and allowed.
+fn allow_descriptors(jobs: u16) {
+    let mut limit = getrlimit(Resource::Nofile);
+    let needed = u64::from(jobs) * DESCRIPTORS_PER_JOB + DESCRIPTORS_OTHER;
+    if limit.current.is_some_and(|current| current < needed) {
+        limit.current = Some(needed.min(limit.maximum.unwrap_or(needed)));
+        setrlimit(Resource::Nofile, limit).ok();
+    }
+}
+
+/// A request for jobs. It gets none only if the queue is drained.
+type Taking = Pin<Box<dyn Future<Output = Result<Vec<Claim>, Error>>>>;
+
+struct Worker {
+    queue: Queue,
+    queues: Queues,
+    runner: Rc<Runner>,
+    ask: watch::Sender<Asked>,
+    /// How many commands may run at a time.
+    slots: usize,
+    /// When the system last lacked what a command needs.
+    exhausted: Option<Instant>,
+    running: JoinSet<(Option<Watchdog>, Result<(), Halt>)>,
+    idle: Vec<Watchdog>,
+    /// Why the worker ends early. Running commands finish first, so that their jobs lose no attempt.
+    failure: Option<Failure>,
+}
+
+impl Worker {
+    async fn run(&mut self, mut signals: Signals) {
+        let mut taking: Option<Taking> = None;
+        let mut reaping = interval(REAP_EVERY);
+        loop {
+            if self
+                .exhausted
+                .is_some_and(|at| at.elapsed() > RECOVER_AFTER)
+            {
+                self.slots = self.runner.args.jobs.into();
+            }
+            if self.ask.borrow().is_ending {
+                taking = None;
+            } else if taking.is_none() && self.running.len() < self.slots {
+                taking = Some(self.take());
+            }
+            if taking.is_none() && self.running.is_empty() {
+                return;
+            }
+            tokio::select! {
+                biased;
+                signal = signals.next() => self.ask.send_modify(|asked| hear(asked, signal)),
+                _ = reaping.tick() => self.runner.orphans.reap(),
+                taken = async { taking.as_mut().expect("it is enabled").await }, if taking.is_some() => {
+                    taking = None;
+                    match taken {
+                        Ok(claims) if claims.is_empty() => return,
+                        Ok(claims) => self.start(claims).await,
+                        Err(error) => self.fail(error.into()),
+                    }
+                }
+                Some(ended) = self.running.join_next() => {
+                    let (watchdog, result) = ended.expect("a job neither panics nor is aborted");
+                    self.idle.extend(watchdog);
+                    result.unwrap_or_else(|halt| self.halt(halt));
+                    if self.runner.args.drain && self.running.is_empty() {
+                        // This request might wait for ever.
+                        taking = None;
+                    }
+                }
+            }
+        }
+    }
+
+    fn take(&self) -> Taking {
+        let free = u32::try_from(self.slots - self.running.len()).unwrap_or(u32::MAX);
+        let take = self.queue.take().max(free);
+        // Running jobs may still put others.
+        if !self.runner.args.drain || !self.running.is_empty() {
+            return take.into_future();
+        }
+        let (queue, queues) = (self.queue.clone(), self.queues.clone());
+        let name = self.runner.args.queue.queue.clone();
+        Box::pin(async move {
+            queue.withdrawn().await;
+            let mut claims = take.clone().try_now().await?;
+            while claims.is_empty() && has_ready(&queues, &name).await? {
+                claims = take.clone().wait(LIMITED_WAIT).await?;
+            }
+            Ok(claims)
+        })
+    }
+
+    async fn start(&mut self, claims: Vec<Claim>) {
+        for claim in claims {
+            if self.running.len() >= self.slots {
+                claim.release().await.ok();
+                continue;
+            }
+            let (runner, idle) = (Rc::clone(&self.runner), self.idle.pop());
+            self.running
+                .spawn_local(async move { runner.run(claim, idle).await });
+        }
+    }
+
+    fn halt(&mut self, halt: Halt) {
+        match halt {
+            Halt::Exhausted(failure) if self.slots > 1 => {
+                if self.exhausted.replace(Instant::now()).is_none() {
+                    output::complain(&format!("{failure}; running fewer jobs at a time"));
+                }
+                self.slots = self.running.len().clamp(1, self.slots - 1);
+                // Its descriptors and its process are needed.
+                if let Some(watchdog) = self.idle.pop() {
+                    self.runner.orphans.ended(watchdog.group().leader());
+                    watchdog.group().end();
+                }
+            }
+            Halt::Exhausted(_) if !self.running.is_empty() => {}
+            Halt::Exhausted(failure) | Halt::Failed(failure) => self.fail(failure),
+        }
+    }
+
+    fn fail(&mut self, failure: Failure) {
+        self.failure.get_or_insert(failure);
+        self.ask.send_modify(|asked| {
+            *asked = Asked {
+                is_ending: true,
+                signal: None,
+            };
+        });
+    }
+}
+
+/// Whether jobs are ready, although none could be taken: a limit holds them back.
+async fn has_ready(queues: &Queues, queue: &str) -> Result<bool, Error> {
+    let found = queues.queue(queue).await?.unwrap_or_default();
+    Ok(found.ready > 0 && !found.settings.unwrap_or_default().paused())
+}
+
+/// Prints which jobs the queue still has. Fails if a command has failed.
+async fn drained(queues: &Queues, queue: &str, failures: u64) -> Result<(), Failure> {
+    let found = queues.queue(queue).await?.unwrap_or_default();
+    let (left, trouble) = (show::left(&found), show::trouble(&found));
+    let queue = output::plain(queue);
+    if left > 0 {
+        let left = show::count(left);
+        let trouble = match trouble.is_empty() {
+            true => "not yet ready".to_owned(),
+            false => trouble.join(", "),
+        };
+        output::complain(&format!("`{queue}` still has {left}: {trouble}"));
+    }
+    match failures {
+        0 => Ok(()),
+        1 => Err(Failure::new(GENERAL, "a job has failed")),
+        failures => Err(Failure::new(
+            GENERAL,
+            format!("jobs have failed {failures} times"),
+        )),
+    }
+}
+
+/// Handles a signal. The first one that asks to end is not passed on to the commands, so that they
+/// can finish their jobs.
+fn hear(asked: &mut Asked, signal: Signal) {
+    let is_first_end = asks_to_end(signal) && !asked.is_ending;
+    if is_first_end {
+        asked.is_ending = true;
+        output::complain("no more jobs are taken; those under way end, or get the next signal");
+    } else {
+        let before = asked.signal.map_or(0, |(_, count)| count);
+        asked.signal = Some((signal, before + 1));
+    }
+}

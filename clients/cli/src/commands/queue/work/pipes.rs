@@ -1,0 +1,133 @@
+//! The pipes of a command: the job's body goes in, and its output comes out.
+
+use std::os::fd::AsFd;
+
+use conclave_client::Bytes;
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _},
+    process::{Child, ChildStderr, ChildStdin, ChildStdout},
+    sync::SetOnce,
+    task::{spawn_blocking, spawn_local},
+};
+
+use crate::common::output;
+
+/// The most output of a command that can become the body of a job.
+pub(super) const OUTPUT_BYTES_MAX: usize = 1 << 20;
+/// How much of the end of a command's stderr is kept.
+const ERRORS_BYTES_MAX: usize = 1_200;
+const CHUNK_BYTES: usize = 8 << 10;
+/// More than a pipe holds.
+const CHUNKS_LEFT_MAX: usize = 256;
+
+/// Copies a command's output to that of this process.
+type Echo = fn(&[u8]);
+
+/// The output of a command.
+#[derive(Debug, Default)]
+pub(super) struct Printed {
+    /// Longer than [`OUTPUT_BYTES_MAX`] if it is not complete.
+    pub(super) output: Vec<u8>,
+    pub(super) errors: Vec<u8>,
+}
+
+/// See the module.
+pub(super) struct Pipes {
+    stdin: Option<ChildStdin>,
+    stdout: Option<ChildStdout>,
+    stderr: Option<ChildStderr>,
+    /// Whether stdout is copied to that of this process. Stderr always is.
+    shows_output: bool,
+}
+
+impl Pipes {
+    pub(super) fn of(child: &mut Child, shows_output: bool) -> Pipes {
+        Pipes {
+            stdin: child.stdin.take(),
+            stdout: child.stdout.take(),
+            stderr: child.stderr.take(),
+            shows_output,
+        }
+    }
+
+    /// Serves the pipes until `finished` resolves. It does not wait for their ends, since a daemon
+    /// that the command started may keep them open.
+    pub(super) async fn carry<T>(
+        self,
+        body: Bytes,
+        finished: impl Future<Output = T>,
+    ) -> (T, Printed) {
+        let (mut printed, is_over) = (Printed::default(), SetOnce::new());
+        let finished = async {
+            let result = finished.await;
+            is_over.set(()).ok();
+            result
+        };
+        let write = async {
+            let Some(mut stdin) = self.stdin else { return };
+            tokio::select! {
+                // The command may close stdin without reading the job.
+                _ = stdin.write_all(&body) => {}
+                () = is_over.wait() => {}
+            }
+        };
+        let echo_output: Echo = |bytes| drop(output::bytes(bytes));
+        let echo_output = self.shows_output.then_some(echo_output);
+        let output = pump(self.stdout, &is_over, echo_output, |bytes| {
+            if printed.output.len() <= OUTPUT_BYTES_MAX {
+                printed.output.extend_from_slice(bytes);
+            }
+        });
+        let errors = pump(self.stderr, &is_over, Some(output::pass_on), |bytes| {
+            let errors = &mut printed.errors;
+            errors.extend_from_slice(bytes);
+            errors.drain(..errors.len().saturating_sub(ERRORS_BYTES_MAX));
+        });
+        let (result, (), (), ()) = tokio::join!(finished, write, output, errors);
+        (result, printed)
+    }
+}
+
+/// Reads a pipe until it ends, or until it is empty after the command is over.
+async fn pump(
+    pipe: Option<impl AsyncRead + AsFd + Unpin + 'static>,
+    is_over: &SetOnce<()>,
+    echo: Option<Echo>,
+    mut keep: impl FnMut(&[u8]),
+) {
+    let Some(mut pipe) = pipe else { return };
+    let (mut chunk, mut chunks_left) = (vec![0; CHUNK_BYTES], CHUNKS_LEFT_MAX);
+    while chunks_left > 0 {
+        let read = tokio::select! {
+            biased;
+            () = is_over.wait() => {
+                chunks_left -= 1;
+                // Tokio has made the pipe non-blocking.
+                rustix::io::read(&pipe, &mut chunk[..]).ok()
+            }
+            read = pipe.read(&mut chunk) => read.ok(),
+        };
+        match read {
+            Some(0) => return,
+            Some(length) => {
+                keep(&chunk[..length]);
+                pass_on(echo, &chunk[..length]).await;
+            }
+            None => break,
+        }
+    }
+    // A daemon has the pipe, and closing it would end that with SIGPIPE.
+    spawn_local(async move {
+        while let Ok(length @ 1..) = pipe.read(&mut chunk).await {
+            pass_on(echo, &chunk[..length]).await;
+        }
+    });
+}
+
+/// Writes on another thread, so that a slow reader holds up the command but not the session.
+async fn pass_on(echo: Option<Echo>, bytes: &[u8]) {
+    if let Some(echo) = echo {
+        let bytes = bytes.to_vec();
+        spawn_blocking(move || echo(&bytes)).await.ok();
+    }
+}

@@ -1,0 +1,316 @@
+//! Runs the command for one job, and reports the result.
+
+use std::{cell::Cell, io, pin::pin, process::Stdio, time::Duration};
+
+use conclave_client::{Claim, ClaimEnd, Error, Job, NewJob};
+use rustix::{
+    io::Errno,
+    process::{Pid, Signal},
+};
+use tokio::{
+    process::Child,
+    sync::watch,
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
+
+use super::{
+    Asked,
+    orphans::Orphans,
+    pipes::{OUTPUT_BYTES_MAX, Pipes, Printed},
+};
+use crate::{
+    child::{
+        group::{self, Group},
+        stat::Stat,
+        watchdog::Watchdog,
+    },
+    commands::queue::args::WorkArgs,
+    common::{
+        date,
+        failure::{Failure, LOST},
+        output,
+        process::{command, exit_code, not_started, pid},
+    },
+};
+
+/// The pause between attempts to put a job into a full queue.
+const FULL_PAUSE: Duration = Duration::from_secs(1);
+/// The pause between two kills of processes that are still there.
+const KILL_PAUSE: Duration = Duration::from_millis(100);
+/// After so many, the processes are probably those of another user.
+const KILLS_MAX: u32 = 20;
+/// How much of a command's stderr output to keep with a failed job; its end is kept.
+const ERROR_CHARS_MAX: usize = 300;
+
+/// With this exit code, a command says that no further attempt can succeed.
+const GIVES_UP: u8 = 100;
+/// With this one and `--snooze`, it asks to run later: `EX_TEMPFAIL` of sysexits.h.
+const SNOOZES: u8 = 75;
+
+/// What all jobs of a worker share.
+pub(super) struct Runner {
+    pub(super) args: WorkArgs,
+    pub(super) asked: watch::Receiver<Asked>,
+    pub(super) orphans: Orphans,
+    pub(super) failures: Cell<u64>,
+}
+
+/// Why a job was not run to its end, and the worker must act.
+pub(super) enum Halt {
+    /// The system lacked descriptors, processes or memory. The job was given back.
+    Exhausted(Failure),
+    Failed(Failure),
+}
+
+impl Runner {
+    /// Runs a job in the group of an idle watchdog, or of a new one. Returns the watchdog unless it
+    /// was killed.
+    pub(super) async fn run(
+        &self,
+        claim: Claim,
+        idle: Option<Watchdog>,
+    ) -> (Option<Watchdog>, Result<(), Halt>) {
+        let mut watchdog = idle;
+        let (group, child) = match self.start(&claim, &mut watchdog).await {
+            Ok(started) => started,
+            Err(error) => {
+                claim.release().await.ok();
+                return (watchdog, Err(self.not_started(&error)));
+            }
+        };
+        let (ended, is_killed) = self.supervise(&claim, group, child).await;
+        if let Some(killed) = watchdog.take_if(|_| is_killed) {
+            killed.end().await;
+            self.orphans.ended(group.leader());
+        }
+        let reported = match ended {
+            Ok(Ok((code, printed))) => self.report(claim, code, printed).await,
+            Ok(Err(error)) => Err(error.into()),
+            Err(ClaimEnd::SessionLost(reason)) => {
+                let text = format!("the session is lost: {reason}; its commands are killed");
+                Err(Failure::new(LOST, text))
+            }
+            // Dropping the claim reports it, which changes nothing any more.
+            Err(_) => Ok(()),
+        };
+        (watchdog, reported.map_err(Halt::Failed))
+    }
+
+    async fn start(
+        &self,
+        job: &Job,
+        watchdog: &mut Option<Watchdog>,
+    ) -> io::Result<(Group, Child)> {
+        let group = match watchdog {
+            Some(idle) => idle.group(),
+            None => {
+                let mut new = Watchdog::spawn()?;
+                self.orphans.started(new.group().leader());
+                new.ready().await?;
+                watchdog.insert(new).group()
+            }
+        };
+        let mut command = command(&self.args.command);
+        group.enrol(&mut command);
+        let headers = serde_json::to_string(job.headers()).unwrap_or_default();
+        let scheduled = job.scheduled_for().map(date::rfc3339).unwrap_or_default();
+        command
+            .env("CONCLAVE_QUEUE", job.queue())
+            .env("CONCLAVE_JOB", job.number().to_string())
+            .env("CONCLAVE_JOB_TOKEN", job.token().to_string())
+            .env("CONCLAVE_JOB_ATTEMPT", job.attempt().to_string())
+            .env("CONCLAVE_JOB_HEADERS", headers)
+            .env("CONCLAVE_JOB_SCHEDULED", scheduled)
+            .stdin(Stdio::piped())
+            .stderr(Stdio::piped());
+        if self.args.then.is_some() || job.keeps_result() {
+            command.stdout(Stdio::piped());
+        }
+        Ok((group, command.spawn()?))
+    }
+
+    fn not_started(&self, error: &io::Error) -> Halt {
+        let failure = not_started(&self.args.command[0], error);
+        match Errno::from_io_error(error) {
+            Some(Errno::MFILE | Errno::NFILE | Errno::AGAIN | Errno::NOMEM) => {
+                Halt::Exhausted(failure)
+            }
+            // A new watchdog has ended at once, probably for the same reason.
+            None if error.kind() == io::ErrorKind::UnexpectedEof => Halt::Exhausted(failure),
+            _ => Halt::Failed(failure),
+        }
+    }
+
+    /// Waits for the command and passes signals on to it. If the claim ends first, it stops the
+    /// command. Also returns whether that took killing the group.
+    async fn supervise(
+        &self,
+        job: &Job,
+        group: Group,
+        mut child: Child,
+    ) -> (Result<io::Result<(u8, Printed)>, ClaimEnd>, bool) {
+        let pipes = Pipes::of(&mut child, self.args.then.is_none());
+        let id = pid(&child).expect("it was not waited for yet");
+        let finished = self.finished(job, group, (id, child));
+        let mut running = pin!(pipes.carry(job.body().clone(), finished));
+        let end = tokio::select! {
+            biased;
+            (code, printed) = &mut running => return (Ok(code.map(|code| (code, printed))), false),
+            end = job.cancelled() => end,
+            never = self.pass_signals(group) => never,
+        };
+        if !matches!(end, ClaimEnd::SessionLost(_)) {
+            self.failures
+                .set(self.failures.get() + u64::from(end == ClaimEnd::TimedOut));
+            output::complain(&format!(
+                "job {}: {end}; stopping its command",
+                job.number()
+            ));
+            // The search for its processes must not hold up the renewals of the session.
+            spawn_blocking(move || group.signal(Signal::TERM))
+                .await
+                .ok();
+            if has_left_session(id, group) {
+                self.orphans.signal(id, Signal::TERM);
+            }
+            tokio::select! {
+                _ = &mut running => return (Err(end), false),
+                () = sleep(self.args.grace) => {}
+                never = self.pass_signals(group) => never,
+            }
+        }
+        group.end();
+        self.orphans.signal(id, Signal::KILL);
+        // A process may have been starting during the kill, so kill again until all have ended.
+        for _ in 0..KILLS_MAX {
+            spawn_blocking(move || group.kill()).await.ok();
+            if timeout(KILL_PAUSE, &mut running).await.is_ok() {
+                return (Err(end), true);
+            }
+        }
+        output::complain(&format!(
+            "job {}: some of its processes may still run",
+            job.number()
+        ));
+        (Err(end), true)
+    }
+
+    /// Resolves with the exit code of the command when all processes that it started have ended.
+    fn finished(
+        &self,
+        job: &Job,
+        group: Group,
+        (id, mut child): (Pid, Child),
+    ) -> impl Future<Output = io::Result<u8>> {
+        self.orphans.started(id);
+        let started = Stat::of(id).map_or(0, |stat| stat.started);
+        async move {
+            let status = group::ended(&mut child).await;
+            self.orphans.ended(id);
+            if self.orphans.any_since(started) {
+                let waiting = format!("job {} is not done before they end", job.number());
+                group.outlasted(&waiting).await;
+            }
+            status.map(exit_code)
+        }
+    }
+
+    /// Never resolves.
+    async fn pass_signals<T>(&self, group: Group) -> T {
+        let mut asked = self.asked.clone();
+        // Earlier signals are not for this command.
+        asked.mark_unchanged();
+        while asked.changed().await.is_ok() {
+            if let Some((signal, _)) = asked.borrow_and_update().signal {
+                group.signal(signal);
+            }
+        }
+        std::future::pending().await
+    }
+
+    async fn report(&self, claim: Claim, code: u8, printed: Printed) -> Result<(), Failure> {
+        let reported = match (code, self.args.snooze) {
+            (0, _) => self.done(claim, printed.output).await,
+            (SNOOZES, Some(delay)) => claim.snooze(delay).await,
+            (GIVES_UP, _) => {
+                self.complain(&claim, &format!("exit code {code}; it is dead"));
+                claim.bury(why(code, &printed.errors)).await
+            }
+            _ => {
+                self.complain(&claim, &format!("exit code {code}"));
+                claim.nack(why(code, &printed.errors)).await
+            }
+        };
+        match reported {
+            Err(error @ Error::ClaimLost { .. }) => {
+                output::complain(&error.to_string());
+                Ok(())
+            }
+            reported => Ok(reported?),
+        }
+    }
+
+    fn complain(&self, job: &Job, what: &str) {
+        self.failures.set(self.failures.get() + 1);
+        let (number, attempt) = (job.number(), job.attempt());
+        output::complain(&format!(
+            "job {number} has failed, attempt {attempt}: {what}"
+        ));
+    }
+
+    /// Reports a job as done, with the command's output as its result. With `--then`, also puts that
+    /// as the next job.
+    async fn done(&self, mut claim: Claim, output: Vec<u8>) -> Result<(), Error> {
+        let Some(next) = &self.args.then else {
+            return claim.ack_with(output).await;
+        };
+        if output.len() > OUTPUT_BYTES_MAX {
+            let long = "it has printed more than 1 MiB";
+            self.complain(&claim, long);
+            return claim.nack(long).await;
+        }
+        let output = conclave_client::Bytes::from(output);
+        let job = NewJob::new(output.clone()).queue(next);
+        let mut asked = self.asked.clone();
+        let mut is_told = false;
+        loop {
+            match claim.complete(output.clone(), [job.clone()]).await {
+                Err(error @ Error::QueueFull { .. }) => {
+                    if !is_told {
+                        let number = claim.number();
+                        output::complain(&format!("{error}: job {number} waits for room"));
+                    }
+                    is_told = true;
+                }
+                finished => return finished.map(drop),
+            }
+            tokio::select! {
+                () = sleep(FULL_PAUSE) => {}
+                _ = asked.wait_for(|asked| asked.is_ending) => {
+                    let number = claim.number();
+                    output::complain(&format!("job {number} is given back, and runs again"));
+                    return claim.release().await;
+                }
+            }
+        }
+    }
+}
+
+/// Whether the command itself has called `setsid`, so that the group no longer counts it.
+fn has_left_session(command: Pid, group: Group) -> bool {
+    let session = |process| Stat::of(process).map(|stat| stat.session);
+    session(command) != session(group.leader())
+}
+
+/// The error text to store with a failed job.
+fn why(code: u8, errors: &[u8]) -> String {
+    let errors = String::from_utf8_lossy(errors);
+    let errors = errors.trim();
+    let start = errors.char_indices().rev().nth(ERROR_CHARS_MAX);
+    let end = &errors[start.map_or(0, |(start, _)| start)..];
+    match end.is_empty() {
+        true => format!("exit code {code}"),
+        false => format!("exit code {code}: {end}"),
+    }
+}

@@ -1,0 +1,72 @@
+//! Why servers do not serve: for `conclave status --check`, and for the errors of other commands.
+
+use conclave_client::{Error, Readiness};
+use serde_json::{Value, json};
+
+use crate::common::{
+    connect,
+    failure::{ENDPOINTS_HINT, Failure, GENERAL},
+    global::Global,
+    output::{self, Format},
+};
+
+/// `conclave status --check`. Container runtimes expect the exit code 1 from a failed check.
+pub(crate) async fn check(global: Global) -> Result<u8, Failure> {
+    let servers = probe(&global).await?;
+    match global.output {
+        Format::Json => {
+            let entry = |it: &Readiness| add_to(json!({ "endpoint": it.endpoint }), it);
+            output::json(&json!({ "servers": Vec::from_iter(servers.iter().map(entry)) }))?;
+        }
+        Format::Table => {
+            for server in servers.iter().filter(|it| it.result.is_ok()) {
+                output::text(&format!("{} is ready\n", server.endpoint))?;
+            }
+        }
+    }
+    let problems = Vec::from_iter(servers.iter().filter_map(problem));
+    match problems.is_empty() {
+        true => Ok(0),
+        false => Err(Failure::new(GENERAL, problems.join("; "))),
+    }
+}
+
+/// Adds to a failure what a server says is wrong. A call that waits for a leader just times out.
+pub(crate) async fn explain(mut failure: Failure, global: &Global) -> Failure {
+    let mut servers = probe(global).await.unwrap_or_default();
+    servers.retain(has_responded);
+    if !servers.is_empty() {
+        failure.message = failure.message.replace(ENDPOINTS_HINT, "");
+    }
+    if let Some(problem) = servers.iter().find_map(problem) {
+        failure.message = format!("{}; {problem}", failure.message);
+    }
+    failure
+}
+
+async fn probe(global: &Global) -> Result<Vec<Readiness>, Failure> {
+    Ok(connect::builder(global)?.connect()?.readiness().await)
+}
+
+pub(crate) fn has_responded(server: &Readiness) -> bool {
+    !matches!(server.result, Err(Error::Unreachable { .. }))
+}
+
+/// `None` if the server is ready.
+pub(crate) fn problem(server: &Readiness) -> Option<String> {
+    let endpoint = &server.endpoint;
+    let text = match server.result.as_ref().err()? {
+        Error::Server { message, .. } => format!("{endpoint} is not ready: {message}"),
+        Error::Unreachable { message } => format!("{endpoint}: {message}"),
+        error => format!("{endpoint}: {error}"),
+    };
+    Some(output::plain(&text))
+}
+
+/// Adds the readiness to the JSON object of a server.
+pub(crate) fn add_to(mut object: Value, server: &Readiness) -> Value {
+    object["ready"] = server.result.is_ok().into();
+    object["problem"] = problem(server).into();
+    object["missing_members"] = server.missing_members.clone().into();
+    object
+}

@@ -1,0 +1,290 @@
+//! `--config-file`: etcd's YAML file, as people have it.
+//!
+//! Keys are the names of flags. Two sections stand for the flags of TLS, and times are numbers of
+//! nanoseconds; etcd has these exceptions. Here every value may also be written as for its flag.
+
+use std::{
+    any::TypeId,
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use clap::Command;
+use conclave_server::storage;
+use serde_json::Value;
+
+use super::{etcd_flags::EtcdFlag, settings::settled_name, yaml};
+use crate::common::failure::{Failure, USAGE};
+
+const FILE_BYTES_MAX: u64 = 1 << 20;
+/// Sections, and what their keys begin with as flags.
+const SECTIONS: [(&str, &str); 4] = [
+    ("client-transport-security", ""),
+    ("peer-transport-security", "peer-"),
+    ("socket-options", "socket-"),
+    ("discovery-config", "discovery-"),
+];
+/// Keys in the sections for TLS that are not simply the name of a flag.
+const RENAMED: [(&str, &str); 5] = [
+    ("allowed-cn", "client-cert-allowed-cn"),
+    ("allowed-hostname", "client-cert-allowed-hostname"),
+    ("crl-file", "client-crl-file"),
+    ("peer-allowed-cn", "peer-cert-allowed-cn"),
+    ("peer-allowed-hostname", "peer-cert-allowed-hostname"),
+];
+/// From here on, a number is no plausible count of seconds.
+const NANOSECONDS_PER_SECOND: f64 = 1e9;
+
+/// The settings of a file as names and values of flags. Keys without a value are left out.
+pub(super) fn read(path: &Path, serve: &Command) -> Result<Vec<(String, String)>, Failure> {
+    let refused = |what: String| {
+        let path = path.display();
+        Failure::new(USAGE, format!("--config-file {path}: {what}"))
+    };
+    let size = fs::metadata(path).map_err(|error| refused(error.to_string()))?;
+    if size.len() > FILE_BYTES_MAX {
+        return Err(refused("it is larger than 1 MiB".to_owned()));
+    }
+    let bytes = fs::read(path).map_err(|error| refused(error.to_string()))?;
+    parse(&bytes, serve).map_err(refused)
+}
+
+fn parse(bytes: &[u8], serve: &Command) -> Result<Vec<(String, String)>, String> {
+    let text = std::str::from_utf8(bytes).map_err(|_| "it is not UTF-8".to_owned())?;
+    let text = text.trim_start_matches('\u{feff}');
+    if text.trim().is_empty() {
+        return Ok(Vec::new());
+    }
+    let (typed, spelled) = yaml::parse(text)?;
+    check_data_dir(&typed, &spelled)?;
+    let mut settings = Vec::new();
+    for ((key, typed), (_, spelled)) in flatten(&typed)?.into_iter().zip(flatten(&spelled)?) {
+        let text = joined(&key, spelled)?;
+        if !text.is_empty() {
+            let value = converted(serve, settled_name(&key), typed, &text);
+            settings.push((key, value.unwrap_or(text)));
+        }
+    }
+    Ok(settings)
+}
+
+/// The values by the names of their flags. Keys are case-insensitive, as in etcd. Those of sections
+/// come first, so that they override top-level keys, which etcd does not read.
+fn flatten(file: &Value) -> Result<Vec<(String, &Value)>, String> {
+    let keys = match file {
+        Value::Null => return Ok(Vec::new()),
+        Value::Object(keys) => keys,
+        _ => return Err("it has no `key: value`".to_owned()),
+    };
+    let (mut nested, mut top) = (Vec::new(), Vec::new());
+    for (key, value) in keys {
+        let key = key.to_ascii_lowercase();
+        match (SECTIONS.iter().find(|(name, _)| *name == key), value) {
+            (Some((_, prefix)), Value::Object(keys)) => {
+                nested.extend(keys.iter().map(|(key, value)| (flag(prefix, key), value)));
+            }
+            (Some(_), Value::Null) => {}
+            (Some(_), _) => return Err(format!("`{key}` must have settings below it")),
+            (None, _) => top.push((key, value)),
+        }
+    }
+    Ok([nested, top].concat())
+}
+
+fn flag(prefix: &str, key: &str) -> String {
+    let key = format!("{prefix}{key}").to_ascii_lowercase();
+    let renamed = RENAMED.iter().find(|(name, _)| *name == key);
+    renamed.map_or(key, |(_, flag)| (*flag).to_owned())
+}
+
+/// A value as it is spelled, with commas between the items of a list.
+fn joined(key: &str, spelled: &Value) -> Result<String, String> {
+    match spelled {
+        Value::Array(list) => {
+            let items: Result<Vec<_>, _> = list.iter().map(|item| joined(key, item)).collect();
+            Ok(items?.join(","))
+        }
+        // Parts of the discovery of etcd have no flags of ours.
+        Value::Object(_) if !key.starts_with("discovery-") => {
+            Err(format!("`{key}` must have a value, not settings"))
+        }
+        scalar => Ok(scalar.as_str().unwrap_or_default().to_owned()),
+    }
+}
+
+/// Converts YAML's forms of switches, numbers and times for a flag of that type.
+fn converted(serve: &Command, name: &str, typed: &Value, text: &str) -> Option<String> {
+    let switch = typed.as_bool().map(|is_on| is_on.to_string());
+    let Some(own) = serve.get_arguments().find(|it| it.get_long() == Some(name)) else {
+        return switch.filter(|_| EtcdFlag::find(name).is_some_and(|flag| flag.is_switch));
+    };
+    // Templates write large integers as `8.589934592e+09`.
+    let number = typed.as_number().and_then(|number| match number.is_f64() {
+        true => number.as_f64().map(|number| number.to_string()),
+        false => Some(number.to_string()),
+    });
+    match own.get_value_parser().type_id() {
+        kind if kind == TypeId::of::<bool>() => switch,
+        kind if kind == TypeId::of::<String>() || kind == TypeId::of::<PathBuf>() => None,
+        kind if kind == TypeId::of::<Duration>() => {
+            // Where etcd has no rule, a small number is in seconds, as on the command line.
+            let is_as_in_etcd = number.is_some() && name != "snapshot-interval";
+            let amount: f64 = number.as_deref().unwrap_or(text).parse().ok()?;
+            (is_as_in_etcd || amount >= NANOSECONDS_PER_SECOND).then(|| format!("{amount}ns"))
+        }
+        _ => number,
+    }
+}
+
+/// Earlier versions read `name: 01` as `1.0`, and kept their data in `1.0.conclave`. A server must
+/// not start empty next to that.
+fn check_data_dir(typed: &Value, spelled: &Value) -> Result<(), String> {
+    let (key, suffix) = match spelled["data-dir"].as_str() {
+        None | Some("") => ("name", ".conclave"),
+        Some(_) => ("data-dir", ""),
+    };
+    let (Value::Number(_) | Value::Bool(_), Some(text)) = (&typed[key], spelled[key].as_str())
+    else {
+        return Ok(());
+    };
+    let (old, new) = (format!("{}{suffix}", typed[key]), format!("{text}{suffix}"));
+    match !storage::is_new(Path::new(&old)) && storage::is_new(Path::new(&new)) {
+        true => Err(format!(
+            "the data for `{key}: {text}` is in {old}; rename that to {new}"
+        )),
+        false => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Args as _;
+
+    use super::*;
+    use crate::commands::serve::ServeArgs;
+
+    fn parse(bytes: &[u8]) -> Result<Vec<(String, String)>, String> {
+        super::parse(bytes, &ServeArgs::augment_args(Command::new("serve")))
+    }
+
+    fn read(text: &str) -> Vec<(String, String)> {
+        parse(text.as_bytes()).unwrap()
+    }
+
+    fn one(text: &str) -> (String, String) {
+        let mut settings = read(text);
+        assert_eq!(settings.len(), 1, "{text}: {settings:?}");
+        settings.remove(0)
+    }
+
+    #[test]
+    fn keys_of_the_file_become_flags() {
+        for (text, flag, value) in [
+            ("name: 'a'", "name", "a"),
+            ("\u{feff}name: a\r\ndata-dir:\r\n", "name", "a"),
+            ("quota-backend-bytes: -1", "quota-backend-bytes", "-1"),
+            ("auto-tls: true", "auto-tls", "true"),
+            (
+                "auto-compaction-retention: \"1\"",
+                "auto-compaction-retention",
+                "1",
+            ),
+            ("log-outputs: [stderr, a]", "log-outputs", "stderr,a"),
+            (
+                "grpc-keepalive-timeout: 20000000000",
+                "grpc-keepalive-timeout",
+                "20000000000ns",
+            ),
+            (
+                "grpc-keepalive-timeout: 20s",
+                "grpc-keepalive-timeout",
+                "20s",
+            ),
+            (
+                "client-transport-security:\n  cert-file: c\n  key-file:",
+                "cert-file",
+                "c",
+            ),
+            (
+                "peer-transport-security:\n  allowed-cn: [a, b]",
+                "peer-cert-allowed-cn",
+                "a,b",
+            ),
+        ] {
+            assert_eq!(one(text), (flag.to_owned(), value.to_owned()), "{text}");
+        }
+        for empty in [
+            "",
+            " \n",
+            "# nothing\n",
+            "---\n",
+            "cors:\npeer-transport-security:\n",
+        ] {
+            assert_eq!(read(empty), [], "{empty:?}");
+        }
+    }
+
+    #[test]
+    fn text_keeps_its_spelling() {
+        for text in [
+            "01", "1.10", "1e3", "0x1f", "no", "y", "True", "1_0", ".inf", "12e34567",
+        ] {
+            for key in ["name", "data-dir", "initial-cluster-token"] {
+                assert_eq!(one(&format!("{key}: {text}")).1, text);
+            }
+            assert_eq!(one(&format!("peer-cert-allowed-cn: [{text}]")).1, text);
+        }
+    }
+
+    #[test]
+    fn the_type_of_the_flag_decides_how_a_value_is_read() {
+        for (text, value) in [
+            (
+                "experimental-watch-progress-notify-interval: 5000000000",
+                "5000000000ns",
+            ),
+            ("grpc-keepalive-timeout: 5e8", "500000000ns"),
+            ("grpc-keepalive-timeout: '5000000000'", "5000000000ns"),
+            ("snapshot-interval: 3600", "3600"),
+            ("snapshot-interval: 60000000000", "60000000000ns"),
+            ("quota-backend-bytes: 8.589934592e+09", "8589934592"),
+            ("max-txn-ops: 0x10", "16"),
+            ("enable-grpc-gateway: no", "false"),
+            ("pre-vote: yes", "true"),
+            ("proxy: off", "off"),
+            ("peer-tls: off", "off"),
+            (r#"{"watch-progress-notify-interval": "1m"}"#, "1m"),
+        ] {
+            assert_eq!(one(text).1, value, "{text}");
+        }
+    }
+
+    #[test]
+    fn sections_may_be_merged_ignore_case_and_override_top_level_keys() {
+        let settings = read(
+            "client-cert-auth: false\n\
+             client-transport-security: &tls {Client-Cert-Auth: true}\n\
+             peer-transport-security: {<<: *tls, skip-client-san-verification: on}",
+        );
+        let settings = Vec::from_iter(settings.iter().map(|(key, it)| format!("{key}={it}")));
+        let expected = [
+            "client-cert-auth=true",
+            "peer-client-cert-auth=true",
+            "peer-skip-client-san-verification=true",
+            "client-cert-auth=false",
+        ];
+        assert_eq!(settings, expected);
+    }
+
+    #[test]
+    fn a_file_that_is_no_configuration_is_refused_with_the_reason() {
+        let refusal = |text: &[u8]| parse(text).unwrap_err();
+        assert!(refusal(b"\xff\xfen\0").contains("UTF-8"));
+        assert!(refusal(b"name").contains("key: value"));
+        assert!(refusal(b"name:\n  a: b").contains("`name`"));
+        assert!(refusal(b"client-transport-security: x").contains("client-transport-security"));
+        assert!(refusal(b"name: a\nname: b").contains("name"));
+        assert!(refusal(b"a: b\n\tc: d").contains("line 1"));
+    }
+}

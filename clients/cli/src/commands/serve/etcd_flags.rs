@@ -1,0 +1,216 @@
+//! The flags of etcd 3.4 to 3.7 that this server does not have. The flags that it has are the
+//! fields of [`ServeArgs`](super::ServeArgs).
+//!
+//! A flag with etcd's default value is accepted silently. A flag that only tunes performance is
+//! ignored with a warning. A flag that affects safety, access or the identity of the cluster is
+//! refused: if the server ignored it, it would not do what its operator believes.
+
+use crate::common::flags::boolean;
+
+/// An etcd flag, which also covers the environment variable of the same name.
+#[derive(Debug)]
+pub(super) struct EtcdFlag {
+    /// The name without the prefix `experimental-`, which some versions of etcd put before newer
+    /// flags.
+    pub(super) name: &'static str,
+    /// Whether the flag is a switch, which takes a value only after `=`.
+    pub(super) is_switch: bool,
+    /// Values that change nothing: the defaults of etcd's versions.
+    idle: &'static [&'static str],
+    /// Why the flag cannot be ignored; `None` if it can.
+    reason: Option<&'static str>,
+}
+
+/// How the server treats a flag with a certain value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Outcome {
+    /// The value changes nothing.
+    Idle,
+    /// The server warns and ignores the flag.
+    Ignored,
+    /// The server does not start, for this reason.
+    Refused(&'static str),
+}
+
+impl EtcdFlag {
+    pub(super) fn find(name: &str) -> Option<&'static EtcdFlag> {
+        ETCD_FLAGS.iter().find(|flag| flag.name == name)
+    }
+
+    pub(super) fn outcome(&self, value: &str) -> Outcome {
+        let value = match boolean(value) {
+            Some(true) if self.is_switch => "true",
+            Some(false) if self.is_switch => "false",
+            _ => value,
+        };
+        match self.reason {
+            _ if value.is_empty() || self.idle.contains(&value) => Outcome::Idle,
+            Some(reason) => Outcome::Refused(reason),
+            None if self.name == FEATURE_GATES && !value.split(',').all(is_harmless_gate) => {
+                Outcome::Refused("only gates of etcd 3.6 and 3.7 are known, as NAME=true|false")
+            }
+            None => Outcome::Ignored,
+        }
+    }
+
+    const fn refused(self, reason: &'static str) -> EtcdFlag {
+        EtcdFlag {
+            reason: Some(reason),
+            ..self
+        }
+    }
+}
+
+const fn value(name: &'static str, idle: &'static [&'static str]) -> EtcdFlag {
+    EtcdFlag {
+        name,
+        is_switch: false,
+        idle,
+        reason: None,
+    }
+}
+
+const fn switch(name: &'static str, default: bool) -> EtcdFlag {
+    EtcdFlag {
+        name,
+        is_switch: true,
+        idle: if default { &["true"] } else { &["false"] },
+        reason: None,
+    }
+}
+
+/// An unknown gate might restrict access. etcd rejects it, too.
+fn is_harmless_gate(entry: &str) -> bool {
+    match entry.split_once('=') {
+        Some((name, value)) => GATES.contains(&name.trim()) && boolean(value.trim()).is_some(),
+        None => entry.trim().is_empty(),
+    }
+}
+
+const FEATURE_GATES: &str = "feature-gates";
+/// None of these restricts access.
+const GATES: &[&str] = &[
+    "AllAlpha",
+    "AllBeta",
+    "CompactHashCheck",
+    "FastLeaseKeepAlive",
+    "InitialCorruptCheck",
+    "LeaseCheckpoint",
+    "LeaseCheckpointPersist",
+    "PriorityRequest",
+    "SetMemberLocalAddr",
+    "StopGRPCServiceOnDefrag",
+    "TxnModeWriteWithSharedBuffer",
+];
+
+const DISCOVERY: &str =
+    "there is no discovery service; use --initial-cluster, --discovery-srv or --join";
+
+const ETCD_FLAGS: &[EtcdFlag] = &[
+    // The identity of the cluster.
+    value("discovery", &[]).refused(DISCOVERY),
+    value("discovery-endpoints", &[]).refused(DISCOVERY),
+    value("discovery-token", &[]).refused(DISCOVERY),
+    value("discovery-proxy", &[]),
+    value("discovery-fallback", &["proxy", "exit"]),
+    value("discovery-dial-timeout", &["2s"]),
+    value("discovery-request-timeout", &["5s"]),
+    value("discovery-keepalive-time", &["2s"]),
+    value("discovery-keepalive-timeout", &["6s"]),
+    switch("discovery-insecure-transport", true),
+    switch("discovery-insecure-skip-tls-verify", false),
+    value("discovery-cert", &[]),
+    value("discovery-key", &[]),
+    value("discovery-cacert", &[]),
+    value("discovery-user", &[]),
+    value("discovery-password", &[]),
+    value("proxy", &["off"]).refused("a server is no proxy; clients name all --endpoints"),
+    value("proxy-failure-wait", &["5000"]),
+    value("proxy-refresh-interval", &["30000"]),
+    value("proxy-dial-timeout", &["1000"]),
+    value("proxy-write-timeout", &["5000"]),
+    value("proxy-read-timeout", &["0"]),
+    // The log and its files. This server always syncs its log.
+    value("wal-dir", &[]),
+    value("max-snapshots", &["5"]),
+    value("max-wals", &["5"]),
+    value("snapshot-catchup-entries", &["5000"]),
+    switch("unsafe-no-fsync", false),
+    // The database, which this server keeps in memory.
+    value("backend-bbolt-freelist-type", &["map"]),
+    value("backend-batch-interval", &["0", "0s"]),
+    value("backend-batch-limit", &["0"]),
+    value("bootstrap-defrag-threshold-megabytes", &["0"]),
+    switch("stop-grpc-service-on-defrag", false),
+    switch("txn-mode-write-with-shared-buffer", true),
+    switch("memory-mlock", false),
+    value("compaction-batch-limit", &["1000"]),
+    value("compaction-sleep-interval", &["0", "0s", "10ms"]),
+    // Members compare their states all the time.
+    switch("initial-corrupt-check", false),
+    value("corrupt-check-time", &["0", "0s"]),
+    switch("compact-hash-check-enabled", false),
+    value("compact-hash-check-time", &["1m", "1m0s"]),
+    // Connections.
+    value("grpc-keepalive-min-time", &["5s"]),
+    switch("socket-reuse-port", false),
+    switch("socket-reuse-address", false),
+    value("raft-read-timeout", &["5s"]),
+    value("raft-write-timeout", &["5s"]),
+    // Members and elections.
+    switch("initial-election-tick-advance", true),
+    switch("pre-vote", true),
+    switch("strict-reconfig-check", true),
+    value("downgrade-check-time", &["5s"]),
+    switch("enable-lease-checkpoint", false),
+    switch("enable-lease-checkpoint-persist", false),
+    value(FEATURE_GATES, &[]),
+    // etcd's own logs and metrics.
+    value("logger", &["zap", "capnslog"]),
+    value("log-outputs", &["default", "stderr"]),
+    value("log-output", &["default", "stderr"]),
+    value("log-package-levels", &[]),
+    switch("debug", false),
+    switch("enable-log-rotation", false),
+    value("log-rotation-config-json", &[]),
+    switch("enable-pprof", false),
+    value("warning-apply-duration", &["100ms"]),
+    value("warning-unary-request-duration", &["300ms"]),
+    switch("enable-distributed-tracing", false),
+    value("distributed-tracing-address", &["localhost:4317"]),
+    value("distributed-tracing-service-name", &["etcd"]),
+    value("distributed-tracing-instance-id", &[]),
+    value("distributed-tracing-sampling-rate", &["0"]),
+    // The API before version 3.
+    switch("enable-v2", false),
+    value("enable-v2v3", &[]),
+    value("v2-deprecation", &["not-yet", "write-only"]),
+];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn outcome(name: &str, value: &str) -> Outcome {
+        EtcdFlag::find(name).unwrap().outcome(value)
+    }
+
+    #[test]
+    fn an_unsupported_switch_is_accepted_if_its_value_means_false() {
+        for off in ["false", "False", "FALSE", "f", "F", "0", ""] {
+            assert_eq!(outcome("enable-v2", off), Outcome::Idle, "{off}");
+        }
+        for on in ["true", "True", "1", "yes"] {
+            assert_eq!(outcome("enable-v2", on), Outcome::Ignored, "{on}");
+        }
+    }
+
+    #[test]
+    fn each_etcd_flag_is_listed_once() {
+        let mut names: Vec<&str> = ETCD_FLAGS.iter().map(|flag| flag.name).collect();
+        names.sort_unstable();
+        let all = names.len();
+        names.dedup();
+        assert_eq!(names.len(), all);
+    }
+}

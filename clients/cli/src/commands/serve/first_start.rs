@@ -1,0 +1,118 @@
+//! Finds the other members for a server with an empty data directory, by `--join` or by the DNS.
+//! Both end in the options that an operator could have given.
+
+use conclave_server::{ClusterState, Options, options::Url};
+
+use crate::{
+    commands::member,
+    common::{
+        connect::connect,
+        discovery::{SrvArgs, address_of, resolve},
+        failure::{Failure, USAGE},
+        global::Global,
+    },
+};
+
+/// Has the cluster at `global`'s endpoints add this member. Safe to repeat: a member that is listed
+/// at its address is not added again. Returns its id if this call has added it.
+pub(super) async fn join(options: &mut Options, global: &Global) -> Result<Option<u64>, Failure> {
+    let own = own_url(options)?.to_string();
+    let members = connect(global)?.members();
+    let all = member::all(&members).await?;
+    let urls = all.iter().flat_map(|member| &member.peer_urls);
+    let is_own = |url: &&String| address_of(url) == address_of(&own);
+    let (listed, others): (Vec<_>, Vec<_>) = urls.partition(is_own);
+    let is_local = |url: &str| {
+        ["localhost:", "127.", "[::1]"]
+            .iter()
+            .any(|it| address_of(url).starts_with(it))
+    };
+    if others.is_empty() || (is_local(&own) && !others.iter().any(|url| is_local(url))) {
+        let message = format!(
+            "--join: the other members cannot reach this one at {own}; give it an address of its \
+             own with --listen-peer-urls"
+        );
+        return Err(Failure::new(USAGE, message));
+    }
+    let has_tls = |url: &str| url.contains("s://");
+    if has_tls(&own) != has_tls(others[0]) && options.peer_tls_mode.is_none() {
+        let message = format!(
+            "--join: this member is at {own}, and another at {}; give it the same settings for \
+             TLS between members",
+            others[0]
+        );
+        return Err(Failure::new(USAGE, message));
+    }
+    let mut added = None;
+    if listed.is_empty() {
+        let id = member::add(&members, &all, &options.name, &own, false)
+            .await?
+            .id;
+        tracing::info!(member = format_args!("{id:x}"), "was added");
+        added = Some(id);
+    }
+    options.initial_cluster = others.iter().map(|url| format!("={url}")).collect();
+    options.initial_advertise_peer_urls = vec![own];
+    options.initial_cluster_state = ClusterState::Existing;
+    Ok(added)
+}
+
+/// Undoes [`join`] for a member that could not start.
+pub(super) async fn leave(id: u64, global: &Global) -> Result<(), Failure> {
+    match connect(global)?.members().remove(id).await {
+        Ok(_) => tracing::info!("removed this member again, since it cannot start"),
+        Err(error) => tracing::warn!(%error, "start again, or run `conclave member remove {id:x}`"),
+    }
+    Ok(())
+}
+
+/// Takes the members from SRV records. This one is the record that leads to its own address.
+pub(super) async fn discover(options: &mut Options, srv: &SrvArgs) -> Result<(), Failure> {
+    if !options.initial_cluster.is_empty() {
+        return Err(Failure::new(
+            USAGE,
+            "--discovery-srv and --initial-cluster both name the members: give one",
+        ));
+    }
+    let own = own_url(options)?.to_string();
+    let places = resolve(address_of(&own)).await;
+    let targets = srv.look_up("etcd-server").await?;
+    let mut is_listed = false;
+    for target in &targets {
+        let is_own = target.address == address_of(&own)
+            || resolve(&target.address)
+                .await
+                .iter()
+                .any(|it| places.contains(it));
+        is_listed |= is_own;
+        // The others say their names when they start.
+        let name = if is_own {
+            &options.name
+        } else {
+            &target.address
+        };
+        let url = match options.initial_cluster_state {
+            // It was added with this address.
+            ClusterState::Existing if is_own => own.clone(),
+            // Ids are made of the addresses, so all founders must spell them alike.
+            _ => format!("{}://{}", target.scheme, target.address),
+        };
+        options.initial_cluster.push(format!("{name}={url}"));
+    }
+    let found = Vec::from_iter(targets.iter().map(|it| &*it.address)).join(", ");
+    if !is_listed {
+        let message = format!(
+            "--discovery-srv: the records name {found}, and none of them is this member at {own}; \
+             check --initial-advertise-peer-urls"
+        );
+        return Err(Failure::new(USAGE, message));
+    }
+    tracing::info!(members = found, "found the members in the DNS");
+    options.initial_advertise_peer_urls.clear();
+    Ok(())
+}
+
+fn own_url(options: &Options) -> Result<Url, Failure> {
+    let url = options.peer_url();
+    url.map_err(|error| Failure::new(USAGE, error.to_string()))
+}

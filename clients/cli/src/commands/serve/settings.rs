@@ -1,0 +1,517 @@
+//! Reads the settings of `conclave serve` from flags and environment variables, with etcd's rules,
+//! and turns them into a command line for clap that has each setting once.
+
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    ffi::{OsStr, OsString},
+    os::unix::ffi::OsStrExt as _,
+    path::PathBuf,
+};
+
+use clap::{Arg, Args as _, Command};
+
+use super::{
+    ServeArgs, config_file,
+    etcd_flags::{EtcdFlag, Outcome},
+};
+use crate::common::{
+    failure::{Failure, USAGE},
+    flags::{self, boolean, entries},
+    output,
+};
+
+/// What the names of variables begin with that are settings. The first one counts if both are set.
+const OWN: &str = "CONCLAVE_";
+const OF_ETCD: &str = "ETCD_";
+const CONFIG_FILE: &str = "config-file";
+/// Flags that only print something. They work whatever the other settings are, and start no server.
+const QUESTIONS: [&str; 4] = ["--help", "-h", "--version", "-V"];
+/// `CONCLAVE_ENDPOINTS` and others are for clients, and no settings of a server.
+const FOR_CLIENTS: [&str; 6] = ["endpoints", "cacert", "cert", "key", "user", "password"];
+
+/// Rewrites the command line of `conclave serve` for clap.
+pub(crate) fn prepare(
+    args: Vec<OsString>,
+    environment: impl IntoIterator<Item = (OsString, OsString)>,
+) -> Result<Vec<OsString>, Failure> {
+    let mut args = args.into_iter();
+    let mut prepared: Vec<OsString> = args.by_ref().take(2).collect();
+    let mut settings = Settings::new();
+    let rest = settings.read_flags(args)?;
+    let is_question = rest.iter().any(|arg| QUESTIONS.iter().any(|it| arg == it));
+    prepared.extend(rest);
+    if !is_question {
+        let variables = variables(environment);
+        settings.read_variables(&variables, OWN);
+        settings.read_file(&variables)?;
+        settings.read_variables(&variables, OF_ETCD);
+        settings.complain_of_unknown();
+        settings.write(&mut prepared)?;
+    }
+    Ok(prepared)
+}
+
+/// Puts clap's message into one line, since operators look at the last line on stderr to see why a
+/// server did not start.
+pub(crate) fn in_one_line(error: &clap::Error) -> Failure {
+    let text = error.render().to_string();
+    let text = text.strip_prefix("error: ").unwrap_or(&text);
+    let is_reason = |line: &&str| {
+        let is_hint = line.starts_with("Usage: ") || line.starts_with("For more information");
+        !line.is_empty() && !is_hint
+    };
+    let reasons: Vec<&str> = text.lines().map(str::trim).filter(is_reason).collect();
+    Failure::new(USAGE, reasons.join("; "))
+}
+
+/// The settings that were given, by name.
+struct Settings {
+    /// The definitions of this server's own flags.
+    serve: Command,
+    given: BTreeMap<String, Given>,
+    /// What was given and is no setting.
+    unknown: Vec<String>,
+}
+
+struct Given {
+    /// The flag or variable as the user wrote it, for messages.
+    origin: String,
+    value: OsString,
+}
+
+impl Settings {
+    fn new() -> Self {
+        Self {
+            serve: ServeArgs::augment_args(Command::new("serve")),
+            given: BTreeMap::new(),
+            unknown: Vec::new(),
+        }
+    }
+
+    fn own(&self, name: &str) -> Option<&Arg> {
+        let mut flags = self.serve.get_arguments();
+        flags.find(|flag| flag.get_long() == Some(name))
+    }
+
+    /// Takes the settings from the command line, and returns the other words.
+    fn read_flags(
+        &mut self,
+        args: impl Iterator<Item = OsString>,
+    ) -> Result<Vec<OsString>, Failure> {
+        let mut rest = Vec::new();
+        let mut args = args.peekable();
+        while let Some(arg) = args.next() {
+            let Some((flag, value)) = split_flag(&arg) else {
+                rest.push(arg);
+                continue;
+            };
+            let name = settled_name(flag);
+            let takes_next = match (self.own(name), EtcdFlag::find(name)) {
+                (Some(own), _) => flags::takes_next(own),
+                (None, Some(theirs)) => !theirs.is_switch,
+                // An experimental flag of an etcd version that is not in our list.
+                (None, None) if flag != name => args.peek().is_some_and(|next| !is_flag(next)),
+                (None, None) => {
+                    rest.push(two_dashes(&arg));
+                    continue;
+                }
+            };
+            let origin = format!("--{flag}");
+            let value = match value {
+                Some(value) => value.to_owned(),
+                None if takes_next => args.next().ok_or_else(|| {
+                    Failure::new(USAGE, format!("{origin} needs a value: {origin}=..."))
+                })?,
+                None => "true".into(),
+            };
+            self.take_flag(name, Given { origin, value });
+        }
+        Ok(rest)
+    }
+
+    /// If a flag is repeated, the last one counts; lists are joined.
+    fn take_flag(&mut self, name: &str, given: Given) {
+        let is_list = self.own(name).is_some_and(is_list);
+        match self.given.entry(name.to_owned()) {
+            Entry::Occupied(before) if is_list => {
+                output::complain(&format!(
+                    "--{name} is given more than once; the lists are joined"
+                ));
+                let list = &mut before.into_mut().value;
+                list.push(",");
+                list.push(given.value);
+            }
+            Entry::Occupied(mut before) => {
+                before.insert(given);
+            }
+            Entry::Vacant(place) => {
+                place.insert(given);
+            }
+        }
+    }
+
+    /// Takes settings from the variables with this prefix that are not given yet.
+    fn read_variables(&mut self, variables: &BTreeMap<OsString, OsString>, prefix: &str) {
+        for (variable, value) in variables {
+            let origin = variable.to_string_lossy();
+            let Some(name) = origin.strip_prefix(prefix) else {
+                continue;
+            };
+            let name = name.to_lowercase().replace('_', "-");
+            if !FOR_CLIENTS.contains(&name.as_str()) {
+                self.take_unless_given(&name, origin.to_string(), value.clone());
+            }
+        }
+    }
+
+    /// Takes settings from the configuration file, if one is named, that are not given yet. Says
+    /// which ones do not count.
+    fn read_file(&mut self, variables: &BTreeMap<OsString, OsString>) -> Result<(), Failure> {
+        if !self.given.contains_key(CONFIG_FILE)
+            && let Some(file) = variables.get(OsStr::new("ETCD_CONFIG_FILE"))
+        {
+            self.take_unless_given(CONFIG_FILE, "ETCD_CONFIG_FILE".to_owned(), file.clone());
+        }
+        let Some(Given { value, .. }) = self.given.get(CONFIG_FILE) else {
+            return Ok(());
+        };
+        let path = PathBuf::from(value);
+        for (key, value) in config_file::read(&path, &self.serve)? {
+            let origin = format!("`{key}` in {}", path.display());
+            if let Some(other) = self.take_unless_given(&key, origin.clone(), value.into()) {
+                output::complain(&format!("{other} overrides {origin}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes a setting, or returns the origin of the one that counts instead.
+    fn take_unless_given(&mut self, name: &str, origin: String, value: OsString) -> Option<String> {
+        let name = settled_name(name);
+        if self.own(name).is_none() && EtcdFlag::find(name).is_none() {
+            // One of them may be a misspelled setting.
+            self.unknown.push(origin);
+            return None;
+        }
+        match self.given.entry(name.to_owned()) {
+            Entry::Occupied(given) => Some(given.get().origin.clone()),
+            Entry::Vacant(place) => {
+                place.insert(Given { origin, value });
+                None
+            }
+        }
+    }
+
+    fn complain_of_unknown(&self) {
+        if !self.unknown.is_empty() {
+            let unknown = self.unknown.join(", ");
+            output::complain(&format!("ignores what is no setting: {unknown}"));
+        }
+    }
+
+    /// Adds this server's own settings to a command line, and handles the settings of etcd that it
+    /// does not have.
+    fn write(&self, line: &mut Vec<OsString>) -> Result<(), Failure> {
+        for (name, given) in &self.given {
+            match self.own(name) {
+                Some(own) => line.extend(given.as_flag(own)?),
+                None => given.check(EtcdFlag::find(name))?,
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Given {
+    fn as_flag(&self, own: &Arg) -> Result<Option<OsString>, Failure> {
+        let mut flag = OsString::from("--");
+        flag.push(own.get_long().unwrap_or_default());
+        if !flags::takes_next(own) {
+            let is_on = self.value.to_str().and_then(boolean).ok_or_else(|| {
+                let message = format!(
+                    "{} is {:?}; it must be true or false",
+                    self.origin, self.value
+                );
+                Failure::new(USAGE, message)
+            })?;
+            if own.is_require_equals_set() {
+                flag.push(format!("={is_on}"));
+                return Ok(Some(flag));
+            }
+            return Ok(is_on.then_some(flag));
+        }
+        flag.push("=");
+        match self.value.to_str() {
+            Some(value) if is_list(own) => {
+                let list = entries(value);
+                flag.push(list.join(","));
+                Ok((!list.is_empty()).then_some(flag))
+            }
+            Some(value) => {
+                flag.push(self.clean(value, own)?);
+                Ok(Some(flag))
+            }
+            None => {
+                flag.push(&self.value);
+                Ok(Some(flag))
+            }
+        }
+    }
+
+    /// Removes spaces around a value. Refuses quotes, which some readers of environment files keep
+    /// although a shell would remove them, and spaces around a path: otherwise, the server would
+    /// start with an empty data directory in another place.
+    fn clean<'a>(&self, value: &'a str, own: &Arg) -> Result<&'a str, Failure> {
+        let trimmed = value.trim();
+        let is_quoted =
+            |quote| trimmed.len() > 1 && trimmed.starts_with(quote) && trimmed.ends_with(quote);
+        let is_path = own.get_long() == Some("data-dir");
+        let what = match trimmed {
+            _ if is_quoted('"') || is_quoted('\'') => "quotes",
+            _ if is_path && trimmed != value => "spaces",
+            _ => return Ok(trimmed),
+        };
+        let message = format!(
+            "{} has {what} around it: `{value}`; leave them out",
+            self.origin
+        );
+        Err(Failure::new(USAGE, message))
+    }
+
+    /// Ignores or refuses a setting of etcd that this server does not have.
+    fn check(&self, flag: Option<&EtcdFlag>) -> Result<(), Failure> {
+        let Self { origin, value } = self;
+        let value = value.to_string_lossy();
+        match flag.map_or(Outcome::Ignored, |flag| flag.outcome(&value)) {
+            Outcome::Idle => {}
+            Outcome::Ignored => {
+                output::complain(&format!("{origin} has no effect here; going on without it"));
+            }
+            Outcome::Refused(reason) => {
+                let message = format!("{origin} is `{value}`, but {reason}");
+                return Err(Failure::new(USAGE, message));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The variables of the environment that are set to something.
+fn variables(
+    environment: impl IntoIterator<Item = (OsString, OsString)>,
+) -> BTreeMap<OsString, OsString> {
+    let variables = environment.into_iter();
+    variables
+        .map(|(variable, value)| (variable, without_carriage_return(&value)))
+        .filter(|(_, value)| !value.is_empty())
+        .collect()
+}
+
+/// Removes the carriage return that environment files from Windows leave at the end of each value.
+fn without_carriage_return(value: &OsStr) -> OsString {
+    let bytes = value.as_bytes();
+    OsStr::from_bytes(bytes.strip_suffix(b"\r").unwrap_or(bytes)).to_owned()
+}
+
+/// Removes the prefix `experimental-`. Newer flags of etcd have it for some versions, and then lose
+/// it.
+pub(super) fn settled_name(flag: &str) -> &str {
+    flag.strip_prefix("experimental-").unwrap_or(flag)
+}
+
+fn is_list(own: &Arg) -> bool {
+    own.get_value_delimiter().is_some()
+}
+
+/// Splits a flag with one or two dashes into its name and the value after `=`, if there is one.
+fn split_flag(arg: &OsStr) -> Option<(&str, Option<&OsStr>)> {
+    let flag = arg.as_bytes().strip_prefix(b"-")?;
+    let flag = flag.strip_prefix(b"-").unwrap_or(flag);
+    let end = flag.iter().position(|byte| *byte == b'=');
+    let (name, value) = match end {
+        Some(end) => (&flag[..end], Some(OsStr::from_bytes(&flag[end + 1..]))),
+        None => (flag, None),
+    };
+    Some((std::str::from_utf8(name).ok()?, value))
+}
+
+fn is_flag(arg: &OsStr) -> bool {
+    arg.as_bytes().starts_with(b"-")
+}
+
+/// Turns `-name` into `--name`; single letters keep one dash.
+fn two_dashes(arg: &OsStr) -> OsString {
+    match arg.to_str().and_then(|arg| arg.strip_prefix('-')) {
+        Some(flag) if flag.len() > 1 && !flag.starts_with('-') => format!("--{flag}").into(),
+        _ => arg.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn prepared(line: &str, environment: &[(&str, &str)]) -> Result<String, Failure> {
+        let args = line.split(' ').map(OsString::from).collect();
+        let environment = environment.iter();
+        let environment = environment.map(|(name, value)| (name.into(), value.into()));
+        let args = prepare(args, environment)?;
+        let args: Vec<&str> = args.iter().map(|arg| arg.to_str().unwrap()).collect();
+        Ok(args.join(" "))
+    }
+
+    fn flags(line: &str) -> String {
+        prepared(&format!("conclave serve {line}"), &[])
+            .unwrap()
+            .replace("conclave serve", "")
+            .trim()
+            .to_owned()
+    }
+
+    fn refusal(line: &str) -> String {
+        let failure = prepared(&format!("conclave serve {line}"), &[]).unwrap_err();
+        assert_eq!(failure.code, USAGE, "{line}");
+        failure.message
+    }
+
+    #[test]
+    fn flags_may_begin_with_one_or_two_dashes() {
+        assert_eq!(flags("-name a -data-dir=/x"), "--data-dir=/x --name=a");
+        assert_eq!(flags("-o json -no-such"), "-o json --no-such");
+    }
+
+    #[test]
+    fn a_value_that_begins_with_a_dash_is_not_taken_for_a_flag() {
+        let line = "--name -force-new-cluster --quota-backend-bytes -1";
+        let read = "--name=-force-new-cluster --quota-backend-bytes=-1";
+        assert_eq!(flags(line), read);
+        assert!(refusal("--name").contains("--name needs a value"));
+        assert!(refusal("--auth-token").contains("--auth-token needs a value"));
+    }
+
+    #[test]
+    fn a_boolean_flag_takes_a_value_only_after_an_equals_sign() {
+        for switch in [
+            "--experimental-initial-corrupt-check",
+            "--experimental-of-some-other-version",
+            "--pre-vote",
+            "--stop-on-stdin-eof=false",
+        ] {
+            let line = format!("{switch} --initial-cluster a=http://h:1");
+            assert_eq!(flags(&line), "--initial-cluster=a=http://h:1", "{switch}");
+        }
+        assert_eq!(flags("--stop-on-stdin-eof --name a").split(' ').count(), 2);
+        assert_eq!(
+            flags("--experimental-corrupt-check-time 5m --name a"),
+            "--name=a"
+        );
+        assert_eq!(flags("--experimental-other 5 --name a"), "--name=a");
+        assert_eq!(flags("--pre-vote true"), "true");
+    }
+
+    #[test]
+    fn a_repeated_flag_overrides_the_earlier_one_and_repeated_lists_are_joined() {
+        assert_eq!(flags("--name a --name=b"), "--name=b");
+        assert_eq!(flags("--force-new-cluster --force-new-cluster=false"), "");
+        let line = "--initial-cluster a=http://h:1 --initial-cluster b=http://i:1";
+        let read = "--initial-cluster=a=http://h:1,b=http://i:1";
+        assert_eq!(flags(line), read);
+    }
+
+    #[test]
+    fn spaces_around_a_value_are_dropped_or_refused_and_quotes_are_refused() {
+        assert_eq!(flags("--name=\ta"), "--name=a");
+        assert!(refusal("--data-dir=/d\t").contains("--data-dir has spaces around it"));
+        for quoted in ["--data-dir='/d'", "--name=\"a\""] {
+            assert!(refusal(quoted).contains("has quotes around it"), "{quoted}");
+        }
+    }
+
+    #[test]
+    fn spaces_and_empty_items_in_lists_are_ignored() {
+        let environment = [
+            ("ETCD_INITIAL_CLUSTER", " a=http://h:1,\n b=http://i:1, ,"),
+            ("ETCD_LISTEN_METRICS_URLS", " , "),
+        ];
+        let read = "conclave serve --initial-cluster=a=http://h:1,b=http://i:1";
+        assert_eq!(prepared("conclave serve", &environment).unwrap(), read);
+    }
+
+    #[test]
+    fn flags_override_conclave_variables_which_override_etcd_variables() {
+        let environment = [
+            ("ETCD_NAME", "etcd"),
+            ("CONCLAVE_NAME", "ours"),
+            ("CONCLAVE_DATA_DIR", ""),
+            ("ETCD_DATA_DIR", "/d\r"),
+            ("ETCD_INITIAL_CLUSTER", ""),
+            ("ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL", "5s"),
+            ("ETCD_CERT_FILE", ""),
+            ("ETCD_ON_K8S", "yes"),
+            ("NAME", "nobody's"),
+        ];
+        let prepared = |line| prepared(line, &environment).unwrap();
+        let rest = "--watch-progress-notify-interval=5s";
+        assert_eq!(
+            prepared("conclave serve"),
+            format!("conclave serve --data-dir=/d --name=ours {rest}")
+        );
+        assert_eq!(
+            prepared("conclave serve --name given"),
+            format!("conclave serve --data-dir=/d --name=given {rest}")
+        );
+    }
+
+    #[test]
+    fn the_configuration_file_ranks_between_the_two_kinds_of_variables() {
+        let name = format!("conclave-settings-{}", std::process::id());
+        let file = std::env::temp_dir().join(name);
+        std::fs::write(
+            &file,
+            "name: file\ndata-dir: /f\nmax-txn-ops: 5\nno-such: 1\n",
+        )
+        .unwrap();
+        let environment = [
+            ("ETCD_CONFIG_FILE", file.to_str().unwrap()),
+            ("ETCD_MAX_TXN_OPS", "7"),
+            ("ETCD_LOG_LEVEL", "debug"),
+            ("CONCLAVE_DATA_DIR", "/ours"),
+        ];
+        let line = prepared("conclave serve --name given", &environment).unwrap();
+        let config = format!("--config-file={}", file.display());
+        let rest = "--data-dir=/ours --log-level=debug --max-txn-ops=5 --name=given";
+        assert_eq!(line, format!("conclave serve {config} {rest}"));
+        std::fs::remove_file(&file).unwrap();
+    }
+
+    #[test]
+    fn unsupported_tuning_flags_are_ignored_and_unsupported_safety_flags_refused() {
+        assert_eq!(
+            flags("--max-wals 5 --pre-vote --name a --wal-dir=/w"),
+            "--name=a"
+        );
+        assert!(refusal("--proxy on").contains("--proxy is `on`"));
+        assert!(refusal("--proxy on").contains("--proxy is `on`"));
+        assert!(refusal("--config-file /none").contains("--config-file /none"));
+        let environment = [("ETCD_DISCOVERY", "/d")];
+        let failure = prepared("conclave serve", &environment).unwrap_err();
+        assert!(failure.message.starts_with("ETCD_DISCOVERY is `/d`"));
+        assert_eq!(flags("--force-new-cluster=false --proxy=off"), "");
+    }
+
+    #[test]
+    fn help_is_shown_even_if_the_environment_has_unsupported_settings() {
+        let environment = [("ETCD_DISCOVERY", "/c"), ("ETCD_NAME", "a")];
+        let line = "conclave serve --help";
+        assert_eq!(prepared(line, &environment).unwrap(), line);
+    }
+
+    #[test]
+    fn no_supported_flag_is_listed_as_an_unsupported_etcd_flag() {
+        let settings = Settings::new();
+        let own = settings.serve.get_arguments().filter_map(Arg::get_long);
+        for name in own {
+            assert!(EtcdFlag::find(name).is_none(), "{name}");
+        }
+    }
+}

@@ -1,0 +1,338 @@
+//! `conclave snapshot`.
+
+use std::{
+    env,
+    error::Error,
+    io::Write as _,
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
+
+use clap::{Args, Subcommand};
+use conclave_server::{
+    Options, inspect,
+    restore::{self, RestoreError, Revisions},
+    snapshot::{Contents, Origin, PartFile, Snapshot},
+};
+use serde_json::{Value, json};
+
+use crate::common::{
+    connect::connect,
+    failure::{Failure, GENERAL, UNREACHED, USAGE, chain},
+    flags::entries,
+    global::Global,
+    output::{self, Format, hex, plain},
+};
+
+pub(crate) const HELP: &str = "\
+A snapshot has all keys, leases, users, roles, queues and counters, in etcd's format: etcd can
+restore it, and all three commands work on etcd and its files, too.
+
+Examples:
+  conclave snapshot save backup.db
+  conclave snapshot status backup.db
+  conclave snapshot restore backup.db --data-dir /var/lib/conclave/default";
+
+const SAVE_HELP: &str = "\
+Examples:
+  conclave snapshot save backup.db
+  conclave snapshot save backup.db --allow-stale --endpoints 10.0.0.1:2379
+  conclave snapshot save backup.db --data-dir /var/lib/conclave/default";
+
+const RESTORE_HELP: &str = "\
+Stop all old servers first. Run this once for each member, with the same file, --initial-cluster
+and token, and then start them all. Keys keep their revisions; new revisions, tokens and timestamps
+are higher than any that the old cluster gave out. Leases go on, and other sessions end.
+
+Example, one of three:
+  conclave snapshot restore backup.db --name a --data-dir /var/lib/conclave/default \\
+    --initial-cluster a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380";
+
+const PROGRESS_EVERY: Duration = Duration::from_secs(2);
+/// With a larger file, each step takes long enough to be named.
+const LARGE_BYTES: u64 = 128 << 20;
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct SnapshotArgs {
+    #[command(subcommand)]
+    command: SnapshotCommand,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum SnapshotCommand {
+    /// Save the state of a cluster.
+    #[command(after_help = SAVE_HELP)]
+    Save(SaveArgs),
+    /// Verify a snapshot, and say what it holds.
+    #[command(after_help = "Example:\n  conclave snapshot status backup.db")]
+    Status(Source),
+    /// Make the data directory of one member of a new cluster.
+    #[command(after_help = RESTORE_HELP)]
+    Restore(RestoreArgs),
+}
+
+#[derive(Clone, Debug, Args)]
+struct SaveArgs {
+    /// Where to; an older file is replaced once the new one is complete.
+    file: PathBuf,
+    /// Without a majority, save what one member has. The file is then marked as possibly stale.
+    #[arg(long)]
+    allow_stale: bool,
+    /// Read the data directory of a stopped member instead. The file is marked as possibly stale.
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+}
+
+#[derive(Clone, Debug, Args)]
+struct Source {
+    /// A snapshot of Conclave, or of etcd 3.4 or later.
+    file: PathBuf,
+    /// Accept a file without the right hash, such as member/snap/db of an etcd that has stopped.
+    #[arg(long)]
+    skip_hash_check: bool,
+}
+
+#[derive(Clone, Debug, Args)]
+struct RestoreArgs {
+    #[command(flatten)]
+    source: Source,
+    /// The member's name, as in --initial-cluster.
+    #[arg(long, default_value = "default")]
+    name: String,
+    /// An empty or new directory; by default as for `serve`: CONCLAVE_DATA_DIR, ETCD_DATA_DIR or
+    /// NAME.conclave.
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// All members of the new cluster; by default this one alone.
+    #[arg(long, value_name = "NAME=URL,...")]
+    initial_cluster: Option<String>,
+    /// What other members dial; by default as in --initial-cluster, or http://localhost:2380.
+    #[arg(long, value_name = "URL")]
+    initial_advertise_peer_urls: Option<String>,
+    /// Keeps apart clusters that are restored from one file with the same members.
+    #[arg(long, default_value = "conclave-cluster", value_name = "TOKEN")]
+    initial_cluster_token: String,
+    /// Continue with revisions of 15 digits. Needed if an earlier release has restored this file or
+    /// a later one of its cluster, and clients have seen such tokens.
+    #[arg(long)]
+    large_revisions: bool,
+    /// For etcd's scripts: every restore raises the revision.
+    #[arg(long = "bump-revision", hide = true)]
+    _bump_revision: Option<u64>,
+    /// For etcd's scripts: the log is always in the data directory.
+    #[arg(long, hide = true)]
+    wal_dir: Option<String>,
+    /// For etcd's scripts: nothing is memory-mapped.
+    #[arg(long = "initial-memory-map-size", hide = true)]
+    _initial_memory_map_size: Option<u64>,
+    /// For etcd's scripts: every restore compacts.
+    #[arg(long = "mark-compacted", hide = true)]
+    _mark_compacted: bool,
+}
+
+pub(crate) async fn run(args: SnapshotArgs, global: Global) -> Result<u8, Failure> {
+    match args.command {
+        SnapshotCommand::Save(args) => save(&args, &global).await?,
+        SnapshotCommand::Status(source) => status(&source, global.output)?,
+        SnapshotCommand::Restore(args) => restore(args, global.output)?,
+    }
+    Ok(0)
+}
+
+async fn save(args: &SaveArgs, global: &Global) -> Result<(), Failure> {
+    let path = &args.file;
+    let mut part = PartFile::create(path).map_err(about(path))?;
+    match &args.data_dir {
+        Some(data_dir) => inspect::save_snapshot(data_dir, &mut part).map_err(failed)?,
+        None => download(args, global, &mut part).await?,
+    }
+    let snapshot = part.finish().map_err(about(path))?;
+    warn_if_stale(&snapshot);
+    let bytes = snapshot.bytes;
+    Ok(match global.output {
+        Format::Json => output::json(&json!({
+            "bytes": bytes,
+            "sha256": snapshot.hash,
+            "possibly_stale": snapshot.is_possibly_stale,
+        })),
+        Format::Table => output::text(&format!("saved {bytes} bytes to {}\n", named(path))),
+    }?)
+}
+
+async fn download(args: &SaveArgs, global: &Global, part: &mut PartFile) -> Result<(), Failure> {
+    let client = connect(global)?;
+    // A member that is cut off from the others would take the call, and then fail.
+    client.find_leader().await;
+    let download = match args.allow_stale {
+        true => client.snapshot_allowing_stale().await,
+        false => client.snapshot().await,
+    };
+    let with_hint = |error| {
+        let mut failure = Failure::from(error);
+        if failure.code == UNREACHED {
+            failure.message +=
+                "; without a majority, use --allow-stale, or --data-dir on a stopped member";
+        }
+        failure
+    };
+    let mut download = download.map_err(with_hint)?;
+    let (mut bytes, mut shown) = (0, Instant::now());
+    while let Some(piece) = download.next().await.map_err(with_hint)? {
+        part.file.write_all(&piece).map_err(about(&args.file))?;
+        bytes += piece.len() as u64;
+        if shown.elapsed() >= PROGRESS_EVERY {
+            shown = Instant::now();
+            let all = bytes + download.remaining();
+            output::complain(&format!("received {} of {} MiB", bytes >> 20, all >> 20));
+        }
+    }
+    Ok(())
+}
+
+fn status(source: &Source, format: Format) -> Result<(), Failure> {
+    let snapshot = source.open()?;
+    let contents = snapshot.contents().map_err(about(&source.file))?;
+    warn_of_losses(&snapshot, &contents);
+    let described = described(&snapshot, &contents);
+    let header = [
+        "ORIGIN", "REVISION", "KEYS", "LEASES", "USERS", "RECORDS", "BYTES",
+    ];
+    let row = header.map(|title| match &described[title.to_lowercase()] {
+        Value::String(text) => text.clone(),
+        number => number.to_string(),
+    });
+    Ok(match format {
+        Format::Json => output::json(&described),
+        Format::Table => output::table(&header, &[row.into()]),
+    }?)
+}
+
+fn restore(args: RestoreArgs, format: Format) -> Result<(), Failure> {
+    let list = |given: Option<String>| {
+        let given = given.unwrap_or_default();
+        entries(&given).into_iter().map(str::to_owned).collect()
+    };
+    let options = Options {
+        name: args.name,
+        data_dir: args.data_dir.or_else(data_dir_of_server),
+        initial_cluster: list(args.initial_cluster),
+        initial_advertise_peer_urls: list(args.initial_advertise_peer_urls),
+        initial_cluster_token: args.initial_cluster_token,
+        ..Options::default()
+    };
+    if args.wal_dir.is_some_and(|it| !it.is_empty()) {
+        output::complain("ignoring --wal-dir: the log is always in the data directory");
+    }
+    let revisions = match args.large_revisions {
+        true => Revisions::Large,
+        false => Revisions::Short,
+    };
+    restore::check(&options).map_err(failed)?;
+    let snapshot = args.source.open()?;
+    let (topology, contents) =
+        restore::from_snapshot_with(&snapshot, &options, revisions).map_err(failed)?;
+    warn_of_losses(&snapshot, &contents);
+    let mut described = described(&snapshot, &contents);
+    described["cluster_id"] = hex(topology.cluster).into();
+    described["member_id"] = hex(topology.own().id.0).into();
+    Ok(match format {
+        Format::Json => output::json(&described),
+        Format::Table => output::text(&format!(
+            "restored revision {} with {} keys to {}, as member {} of cluster {:x}\n",
+            contents.revision,
+            contents.keys,
+            named(&options.data_dir()),
+            topology.own().id,
+            topology.cluster
+        )),
+    }?)
+}
+
+/// The directory that a server with this environment would use, as in the container image.
+fn data_dir_of_server() -> Option<PathBuf> {
+    let set = ["CONCLAVE_DATA_DIR", "ETCD_DATA_DIR"].map(env::var_os);
+    set.into_iter()
+        .flatten()
+        .find(|it| !it.is_empty())
+        .map(PathBuf::from)
+}
+
+fn failed(error: RestoreError) -> Failure {
+    match error {
+        RestoreError::Options(_) => Failure::new(USAGE, chain(&error)),
+        _ => Failure::new(GENERAL, chain(&error)),
+    }
+}
+
+impl Source {
+    fn open(&self) -> Result<Snapshot, Failure> {
+        let bytes = self.file.metadata().map_err(about(&self.file))?.len();
+        let step = |what| {
+            if bytes >= LARGE_BYTES {
+                output::complain(&format!("{what} of {} MiB", bytes >> 20));
+            }
+        };
+        step("checking the hash");
+        let snapshot = Snapshot::open(&self.file).map_err(about(&self.file))?;
+        let problem = match snapshot.is_intact {
+            Some(false) if !self.skip_hash_check => "it is damaged: its hash does not fit",
+            None if !self.skip_hash_check => {
+                "it ends without a hash: it is cut off, or it is etcd's member/snap/db, which needs \
+                 --skip-hash-check"
+            }
+            _ => {
+                step("reading the records");
+                return Ok(snapshot);
+            }
+        };
+        Err(Failure::new(
+            GENERAL,
+            format!("{}: {problem}", named(&self.file)),
+        ))
+    }
+}
+
+fn warn_if_stale(snapshot: &Snapshot) {
+    if snapshot.is_possibly_stale {
+        output::complain(
+            "possibly stale: saved without a majority, so acknowledged writes may be missing",
+        );
+    }
+}
+
+fn warn_of_losses(snapshot: &Snapshot, contents: &Contents) {
+    warn_if_stale(snapshot);
+    if snapshot.is_intact == Some(false) {
+        output::complain(
+            "the hash does not match: the structure is intact, but a name or value may be corrupt",
+        );
+    }
+    if contents.origin == Origin::EtcdAfterConclave {
+        output::complain(
+            "etcd has changed keys since this data left Conclave: the queues, counters and \
+             sequences of that time are left out",
+        );
+    }
+}
+
+fn described(snapshot: &Snapshot, contents: &Contents) -> Value {
+    json!({
+        "origin": if contents.origin == Origin::Conclave { "conclave" } else { "etcd" },
+        "revision": contents.revision,
+        "keys": contents.keys,
+        "leases": contents.leases,
+        "users": contents.users,
+        "records": contents.records,
+        "bytes": snapshot.bytes,
+        "sha256": snapshot.hash,
+        "possibly_stale": snapshot.is_possibly_stale,
+    })
+}
+
+fn about<E: Error>(path: &Path) -> impl Fn(E) -> Failure {
+    move |error| Failure::new(GENERAL, format!("{}: {error}", named(path)))
+}
+
+fn named(path: &Path) -> String {
+    plain(&path.to_string_lossy())
+}

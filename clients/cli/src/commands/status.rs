@@ -1,0 +1,186 @@
+//! `conclave status`.
+
+use crate::{
+    commands::readiness,
+    common::{
+        connect::connect,
+        duration,
+        failure::{Failure, UNREACHED},
+        global::Global,
+        output::{self, Format, hex},
+    },
+};
+use conclave_client::{Clock, Error, Readiness, ServerStatus, StatusResponse};
+use serde_json::{Value, json};
+
+pub(crate) const STATUS_HELP: &str = "\
+Exit code 0 if any server answers, 69 if none does. A server that is not ready says
+why, and which members it misses. --check runs the checks of /readyz.
+
+Examples:
+  conclave status --check
+  conclave status --endpoints 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379
+  conclave status -o json | jq '.servers[] | select(.role == \"leader\") | .endpoint'";
+
+/// From this difference on, servers raise the alarm CLOCK.
+const CLOCK_DIFFERENCE_MS: u64 = 1_000;
+
+/// `conclave status`. Fails only if no server answers.
+pub(crate) async fn run(global: Global) -> Result<u8, Failure> {
+    let client = connect(&global)?;
+    let (servers, probes) = tokio::join!(client.status(), client.readiness());
+    let pairs = servers.iter().zip(&probes);
+    match global.output {
+        Format::Json => {
+            let servers: Vec<Value> = pairs
+                .map(|(status, probe)| readiness::add_to(server(status), probe))
+                .collect();
+            output::json(&json!({ "servers": servers }))?;
+        }
+        Format::Table => {
+            let header = [
+                "ENDPOINT", "MEMBER", "ROLE", "TERM", "APPLIED", "REVISION", "SESSIONS", "KEYS",
+                "ALARMS",
+            ];
+            output::table(&header, &pairs.map(server_row).collect::<Vec<_>>())?;
+            let answered = servers
+                .iter()
+                .filter_map(|server| server.status.as_ref().ok());
+            for status in answered {
+                let wrong = status.clocks.iter().filter(|clock| is_wrong(clock));
+                wrong.for_each(|clock| tell_of(clock, status));
+            }
+        }
+    }
+    if servers.iter().all(|server| server.status.is_err()) {
+        return Err(no_status(&servers, &probes));
+    }
+    for trouble in servers.iter().zip(&probes).filter_map(trouble) {
+        output::complain(&trouble);
+    }
+    Ok(0)
+}
+
+/// What is wrong with a server, if anything.
+fn trouble((server, probe): (&ServerStatus, &Readiness)) -> Option<String> {
+    let endpoint = &server.endpoint;
+    let problem = readiness::problem(probe).filter(|_| readiness::has_responded(probe));
+    problem.or_else(|| match &server.status {
+        Ok(_) if probe.missing_members.is_empty() => None,
+        Ok(_) => {
+            let missing = output::plain(&probe.missing_members.join(", "));
+            Some(format!("{endpoint} has no connection to {missing}"))
+        }
+        Err(Error::Unreachable { message } | Error::OutcomeUnknown { message }) => {
+            Some(format!("{endpoint}: {message}"))
+        }
+        Err(rejection) => Some(format!("{endpoint}: {rejection}")),
+    })
+}
+
+/// Why no server has sent its status. One that runs may still need a leader to verify the user.
+fn no_status(servers: &[ServerStatus], probes: &[Readiness]) -> Failure {
+    let mut errors = servers.iter().filter_map(|it| it.status.as_ref().err());
+    let is_outage =
+        |it: &Error| matches!(it, Error::Unreachable { .. } | Error::OutcomeUnknown { .. });
+    if let Some(rejection) = errors.find(|error| !is_outage(error)) {
+        return rejection.clone().into();
+    }
+    let troubles = Vec::from_iter(servers.iter().zip(probes).filter_map(trouble)).join("; ");
+    Failure::new(UNREACHED, format!("no server sent its status; {troubles}"))
+}
+
+fn is_wrong(clock: &Clock) -> bool {
+    clock.ahead_ms.unsigned_abs() >= CLOCK_DIFFERENCE_MS
+}
+
+/// Prints how far a clock is off, since the alarm does not name the clock.
+fn tell_of(clock: &Clock, status: &StatusResponse) {
+    let member = status
+        .members
+        .iter()
+        .find(|member| member.id == clock.member_id);
+    let name = member.map_or("?", |member| &member.name);
+    let off = duration::show(clock.ahead_ms.unsigned_abs());
+    let side = if clock.ahead_ms < 0 {
+        "behind"
+    } else {
+        "ahead of"
+    };
+    output::complain(&format!(
+        "the clock of {name} is {off} {side} the date of the cluster"
+    ));
+}
+
+fn server(server: &ServerStatus) -> Value {
+    let status = match &server.status {
+        Ok(status) => status,
+        Err(error) => {
+            return json!({ "endpoint": server.endpoint, "ok": false, "error": error.to_string() });
+        }
+    };
+    let header = status.header.unwrap_or_default();
+    let member = |member: &conclave_client::Member| {
+        json!({
+            "member_id": hex(member.id),
+            "name": member.name,
+            "peer_urls": member.peer_urls,
+            "client_urls": member.client_urls,
+        })
+    };
+    let clock =
+        |clock: &Clock| json!({ "member_id": hex(clock.member_id), "ahead_ms": clock.ahead_ms });
+    json!({
+        "endpoint": server.endpoint,
+        "ok": true,
+        "version": status.version,
+        "cluster_id": hex(header.cluster_id),
+        "member_id": hex(header.member_id),
+        "member_name": status.member_name,
+        "role": status.role,
+        "leader_id": hex(header.leader_id),
+        "term": header.term,
+        "revision": header.revision,
+        "applied_index": status.applied_index,
+        "committed_index": status.committed_index,
+        "log_bytes": status.log_bytes,
+        "sessions": status.sessions,
+        "keys": status.keys,
+        "compacted_revision": status.compacted_revision,
+        "state_bytes": status.state_bytes,
+        "alarms": status.alarms,
+        "clocks": status.clocks.iter().map(clock).collect::<Vec<_>>(),
+        "members": status.members.iter().map(member).collect::<Vec<_>>(),
+    })
+}
+
+fn server_row((server, probe): (&ServerStatus, &Readiness)) -> Vec<String> {
+    match &server.status {
+        Ok(status) => {
+            let header = status.header.unwrap_or_default();
+            vec![
+                server.endpoint.clone(),
+                status.member_name.clone(),
+                status.role.clone(),
+                header.term.to_string(),
+                status.applied_index.to_string(),
+                header.revision.to_string(),
+                status.sessions.to_string(),
+                status.keys.to_string(),
+                status.alarms.join(","),
+            ]
+        }
+        Err(error) => {
+            let role = match error {
+                Error::Unreachable { .. } | Error::OutcomeUnknown { .. } => {
+                    match readiness::has_responded(probe) {
+                        true => "unavailable",
+                        false => "unreachable",
+                    }
+                }
+                _ => "refuses",
+            };
+            vec![server.endpoint.clone(), "-".to_owned(), role.to_owned()]
+        }
+    }
+}

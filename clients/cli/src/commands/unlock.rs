@@ -1,0 +1,90 @@
+//! `conclave unlock`.
+
+use crate::{
+    child::hold::in_the_way,
+    commands::list::contender,
+    common::{
+        connect::connect,
+        duration,
+        failure::{Failure, GENERAL},
+        global::Global,
+        output::{self, Format, session_hex},
+    },
+};
+use clap::Args;
+use conclave_client::Error;
+use serde_json::json;
+
+pub(crate) const UNLOCK_HELP: &str = "\
+The holder is told the reason and loses the lock at once; the next in line gets
+it. What the holder does until it notices is stopped only by the fencing token.
+
+Example:
+  conclave unlock deploy --force --reason 'host is being replaced'";
+
+#[derive(Debug, Args)]
+pub(crate) struct UnlockArgs {
+    /// The lock.
+    pub(crate) name: String,
+    /// Confirm that the holder may still be at work.
+    #[arg(long, required = true)]
+    pub(crate) force: bool,
+    /// What the holder is told.
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) reason: String,
+    /// Free the lock at once: no lock-delay follows, and one that runs ends.
+    #[arg(long)]
+    pub(crate) skip_delay: bool,
+}
+
+/// `conclave unlock`. Sends the token of the current holder, so that it cannot take the lock from a
+/// later one.
+pub(crate) async fn run(args: UnlockArgs, global: Global) -> Result<u8, Failure> {
+    let client = connect(&global)?;
+    let not_held = || Failure::new(GENERAL, format!("nobody holds `{}`", args.name));
+    let lock = client.lock_info(&args.name).await?.ok_or_else(not_held)?;
+    let holder = lock.holder.ok_or_else(not_held)?;
+    let token = Some(holder.token);
+    let released = match (args.skip_delay, holder.delay_left_ms) {
+        (true, _) => {
+            client
+                .force_release_at_once(&args.name, &args.reason, token)
+                .await
+        }
+        (false, Some(left_ms)) => return Err(delayed(&args.name, left_ms)),
+        (false, None) => client.force_release(&args.name, &args.reason, token).await,
+    };
+    let released = match released {
+        Err(Error::NotHeld | Error::NotHolder { .. }) => {
+            let lock = client.lock_info(&args.name).await?;
+            let first = lock.and_then(|lock| lock.holder);
+            if first.is_some_and(|first| first.token == holder.token) {
+                let text = in_the_way(&args.name, &holder.key);
+                return Err(Failure::new(GENERAL, text));
+            }
+            // An earlier attempt of this call has taken the lock, or the holder has released it.
+            holder
+        }
+        released => released?,
+    };
+    match global.output {
+        Format::Json => {
+            output::json(&json!({ "lock": args.name, "released": contender(&released) }))?;
+        }
+        Format::Table => output::text(&format!(
+            "`{}` is taken from session {} {}, token {}\n",
+            args.name,
+            session_hex(released.session_id),
+            released.session_name,
+            released.token
+        ))?,
+    }
+    Ok(0)
+}
+
+fn delayed(name: &str, left_ms: u64) -> Failure {
+    let left = duration::show(left_ms);
+    let text =
+        format!("nobody holds `{name}`: its lock-delay ends in {left}; --skip-delay ends it now");
+    Failure::new(GENERAL, text)
+}

@@ -1,0 +1,347 @@
+//! `conclave user`, `role` and `auth`: who may do what.
+
+use std::{
+    ffi::OsString,
+    io::{self, IsTerminal as _},
+    os::unix::ffi::OsStringExt as _,
+};
+
+use clap::{Args, Subcommand, ValueEnum};
+use conclave_client::{Access, KeyRange, Permission, Resource, Users};
+use serde_json::{Value, json};
+
+use crate::common::{
+    connect::connect,
+    failure::{Failure, USAGE},
+    global::Global,
+    output::{self, Format},
+    password::password,
+};
+
+pub(crate) const AUTH_HELP: &str = "\
+Before users count, everybody may do everything. To begin, make the user root, which may
+do everything from then on, and enable auth. Clients that have no user are refused at once:
+give them one first, as --user or CONCLAVE_USER and CONCLAVE_PASSWORD.
+
+Example:
+  conclave user add root
+  conclave user grant root root
+  conclave auth enable";
+
+pub(crate) const USER_HELP: &str = "\
+Passwords are asked for, or read from the first line of stdin.
+
+Examples:
+  conclave user add alice
+  conclave user grant alice mail-workers
+  conclave user list";
+
+pub(crate) const ROLE_HELP: &str = "\
+A role allows to read or write things, and users have roles. Whoever may write a queue may
+put and take jobs. A permission for a lock is also one for locks below it: `a` for `a/b`.
+
+Examples:
+  conclave role add mail-workers
+  conclave role grant mail-workers readwrite --queue mail
+  conclave role grant mail-workers readwrite --lock mail
+  conclave role grant mail-workers read --prefix config/
+  conclave role show mail-workers";
+
+#[derive(Debug, Args)]
+pub(crate) struct AuthArgs {
+    #[command(subcommand)]
+    what: AuthCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum AuthCommand {
+    /// Ask every client who it is, from now on.
+    Enable,
+    /// Let everybody do everything again.
+    Disable,
+    /// Whether clients are asked who they are.
+    Status,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct UserArgs {
+    #[command(subcommand)]
+    what: UserCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum UserCommand {
+    /// Add a user.
+    Add {
+        /// Its name.
+        name: String,
+        /// It proves itself only with a certificate.
+        #[arg(long)]
+        no_password: bool,
+    },
+    /// Delete a user.
+    Delete {
+        /// Its name.
+        name: String,
+    },
+    /// Change a password.
+    Passwd {
+        /// The user.
+        name: String,
+    },
+    /// Give a user a role.
+    Grant {
+        /// The user.
+        name: String,
+        /// The role.
+        role: String,
+    },
+    /// Take a role from a user.
+    Revoke {
+        /// The user.
+        name: String,
+        /// The role.
+        role: String,
+    },
+    /// List users and their roles.
+    List,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RoleArgs {
+    #[command(subcommand)]
+    what: RoleCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum RoleCommand {
+    /// Add a role, which allows nothing yet.
+    Add {
+        /// Its name.
+        role: String,
+    },
+    /// Delete a role, and take it from all users.
+    Delete {
+        /// Its name.
+        role: String,
+    },
+    /// Allow something.
+    Grant {
+        /// The role.
+        role: String,
+        /// What is allowed.
+        access: Kind,
+        #[command(flatten)]
+        to: Thing,
+    },
+    /// Take a permission back.
+    Revoke {
+        /// The role.
+        role: String,
+        #[command(flatten)]
+        to: Thing,
+    },
+    /// Show what a role allows.
+    Show {
+        /// The role.
+        role: String,
+    },
+    /// List roles.
+    List,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Kind {
+    Read,
+    Write,
+    Readwrite,
+}
+
+/// What a permission is for.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+struct Thing {
+    /// A lock, an election or a sequence, and those below it: `a` for `a/b`.
+    #[arg(long, value_name = "NAME")]
+    lock: Option<String>,
+    /// A queue.
+    #[arg(long, value_name = "NAME")]
+    queue: Option<String>,
+    /// A counter.
+    #[arg(long, value_name = "NAME")]
+    counter: Option<String>,
+    /// A schedule, which puts jobs.
+    #[arg(long, value_name = "NAME")]
+    schedule: Option<String>,
+    /// One key.
+    #[arg(long = "only", value_name = "KEY")]
+    one: Option<OsString>,
+    /// All keys that begin with this.
+    #[arg(long, value_name = "PREFIX")]
+    prefix: Option<OsString>,
+    /// Everything.
+    #[arg(long)]
+    everything: bool,
+}
+
+impl Thing {
+    fn resource(self) -> Resource {
+        let bytes = OsString::into_vec;
+        // `a/` would be what is below the lock of that name.
+        let lock = self.lock.map(|name| name.trim_end_matches('/').to_owned());
+        let named = [
+            (lock, Resource::lock as fn(&str) -> Resource),
+            (self.queue, Resource::queue),
+            (self.counter, Resource::counter),
+            (self.schedule, Resource::schedule),
+        ];
+        for (name, resource) in named {
+            if let Some(name) = name {
+                return resource(&name);
+            }
+        }
+        Resource::keys(match (self.one, self.prefix) {
+            (Some(key), _) => KeyRange::key(bytes(key)),
+            (None, Some(prefix)) => KeyRange::prefix(bytes(prefix)),
+            (None, None) => KeyRange::all(),
+        })
+    }
+}
+
+pub(crate) async fn auth(args: AuthArgs, global: Global) -> Result<u8, Failure> {
+    let users = connect(&global)?.users();
+    match args.what {
+        AuthCommand::Enable => users.enable().await?,
+        AuthCommand::Disable => users.disable().await?,
+        AuthCommand::Status => {}
+    }
+    let is_enabled = users.is_enabled().await?;
+    match global.output {
+        Format::Json => output::json(&json!({ "enabled": is_enabled }))?,
+        Format::Table if is_enabled => output::text("clients need a user\n")?,
+        Format::Table => output::text("everybody may do everything\n")?,
+    }
+    Ok(0)
+}
+
+pub(crate) async fn user(args: UserArgs, global: Global) -> Result<u8, Failure> {
+    let users = connect(&global)?.users();
+    match args.what {
+        UserCommand::Add { name, no_password } => {
+            let password = (!no_password).then(|| new_password(&name)).transpose()?;
+            users.add(&name, password.as_deref()).await?;
+        }
+        UserCommand::Delete { name } => users.delete(&name).await?,
+        UserCommand::Passwd { name } => {
+            let password = new_password(&name)?;
+            users.change_password(&name, &password).await?;
+        }
+        UserCommand::Grant { name, role } => users.grant(&name, &role).await?,
+        UserCommand::Revoke { name, role } => users.revoke(&name, &role).await?,
+        UserCommand::List => list_users(&users, global.output).await?,
+    }
+    Ok(0)
+}
+
+async fn list_users(users: &Users, format: Format) -> Result<(), Failure> {
+    let mut rows = Vec::new();
+    for name in users.list().await? {
+        let roles = users.roles_of(&name).await?;
+        rows.push((name, roles));
+    }
+    match format {
+        Format::Json => {
+            let users = rows
+                .iter()
+                .map(|(name, roles)| json!({ "user": name, "roles": roles }));
+            output::json(&json!({ "users": users.collect::<Vec<Value>>() }))?;
+        }
+        Format::Table => {
+            let rows = rows
+                .iter()
+                .map(|(name, roles)| vec![output::plain(name), output::plain(&roles.join(", "))]);
+            output::table(&["USER", "ROLES"], &rows.collect::<Vec<_>>())?;
+        }
+    }
+    Ok(())
+}
+
+pub(crate) async fn role(args: RoleArgs, global: Global) -> Result<u8, Failure> {
+    let users = connect(&global)?.users();
+    match args.what {
+        RoleCommand::Add { role } => users.add_role(&role).await?,
+        RoleCommand::Delete { role } => users.delete_role(&role).await?,
+        RoleCommand::Grant { role, access, to } => {
+            let access = match access {
+                Kind::Read => Access::Read,
+                Kind::Write => Access::Write,
+                Kind::Readwrite => Access::ReadWrite,
+            };
+            users.permit(&role, access, &to.resource()).await?;
+        }
+        RoleCommand::Revoke { role, to } => users.forbid(&role, &to.resource()).await?,
+        RoleCommand::Show { role } => {
+            show_permissions(&users.permissions(&role).await?, global.output)?;
+        }
+        RoleCommand::List => {
+            let roles = users.roles().await?;
+            match global.output {
+                Format::Json => output::json(&json!({ "roles": roles }))?,
+                Format::Table => {
+                    let rows = roles.iter().map(|role| vec![output::plain(role)]);
+                    output::table(&["ROLE"], &rows.collect::<Vec<_>>())?;
+                }
+            }
+        }
+    }
+    Ok(0)
+}
+
+fn show_permissions(permissions: &[Permission], format: Format) -> Result<(), Failure> {
+    let rows = permissions.iter().map(|permission| {
+        let access = match permission.access {
+            Access::Read => "read",
+            Access::Write => "write",
+            Access::ReadWrite => "readwrite",
+        };
+        (access, output::shown(&permission.key), end(permission))
+    });
+    match format {
+        Format::Json => {
+            let rows =
+                rows.map(|(access, key, end)| json!({ "access": access, "key": key, "end": end }));
+            output::json(&json!({ "permissions": rows.collect::<Vec<Value>>() }))?;
+        }
+        Format::Table => {
+            let rows = rows.map(|(access, key, end)| vec![access.to_owned(), key, end]);
+            output::table(&["ACCESS", "FROM KEY", "UP TO"], &rows.collect::<Vec<_>>())?;
+        }
+    }
+    Ok(())
+}
+
+fn end(permission: &Permission) -> String {
+    match &permission.end[..] {
+        [] => "this key".to_owned(),
+        [0] => "the end".to_owned(),
+        end => output::shown(end),
+    }
+}
+
+/// Asks for a password twice, if somebody sits there.
+fn new_password(user: &str) -> Result<String, Failure> {
+    /// bcrypt reads no more.
+    const BYTES_MAX: usize = 72;
+    let password = password(&format!("Password of {user}: "))?;
+    if password.is_empty() {
+        return Err(Failure::new(USAGE, "the password is empty"));
+    }
+    if password.len() > BYTES_MAX {
+        let message = format!("a password has up to {BYTES_MAX} bytes");
+        return Err(Failure::new(USAGE, message));
+    }
+    if io::stdin().is_terminal() && self::password("Once more: ")? != password {
+        return Err(Failure::new(USAGE, "the passwords differ"));
+    }
+    Ok(password)
+}

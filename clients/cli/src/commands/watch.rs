@@ -1,0 +1,182 @@
+//! `conclave watch`: runs a command for each change of a key.
+
+use std::{
+    collections::{HashSet, VecDeque},
+    ffi::OsStr,
+    os::unix::ffi::OsStrExt as _,
+    pin::pin,
+    process::Stdio,
+    time::Duration,
+};
+
+use conclave_client::{Event, Watching};
+use rustix::process::Signal;
+use tokio::{io::AsyncWriteExt as _, process::Child, time::timeout};
+
+use crate::{
+    child::{group::Group, watchdog::Watchdog},
+    commands::kv::{args::WatchArgs, gone, show, watch_of},
+    common::{
+        connect::connect,
+        failure::Failure,
+        global::Global,
+        output::{self, session_hex},
+        process::{Signals, asks_to_end, command, not_started, signal_code},
+    },
+};
+
+/// The longest value to pass in the command's environment; the system refuses much longer ones.
+const VARIABLE_BYTES_MAX: usize = 64 << 10;
+
+/// Runs the command once for each change, one after the other.
+pub(crate) async fn run(args: WatchArgs, global: Global) -> Result<u8, Failure> {
+    let mut signals = Signals::new()?;
+    let client = connect(&global)?;
+    let mut watching = tokio::select! {
+        begun = client.watch(watch_of(&args.watched)) => begun?,
+        signal = signals.end() => return Ok(signal_code(signal.as_raw())),
+    };
+    let watchdog = Watchdog::start().await?;
+    let outcome = serve(&mut watching, &args, watchdog.group(), &mut signals).await;
+    watchdog.end().await;
+    outcome
+}
+
+async fn serve(
+    watching: &mut Watching,
+    args: &WatchArgs,
+    group: Group,
+    signals: &mut Signals,
+) -> Result<u8, Failure> {
+    let mut left = args.watched.events.unwrap_or(u64::MAX);
+    let mut waiting: VecDeque<Event> = VecDeque::new();
+    while left > 0 {
+        if waiting.is_empty() {
+            tokio::select! {
+                events = watching.next() => waiting.extend(events.map_err(gone)?),
+                signal = signals.end() => return Ok(signal_code(signal.as_raw())),
+            }
+        }
+        if args.latest {
+            // Collect all changes that have already arrived, without waiting for more.
+            while let Ok(events) = timeout(Duration::ZERO, watching.next()).await {
+                waiting.extend(events.map_err(gone)?);
+            }
+            waiting = latest(waiting);
+        }
+        let event = waiting.pop_front().expect("there was one");
+        let mut child = start(&event, args, group)?;
+        let (code, ended_by) = finish(&mut child, &event, group, signals).await?;
+        if let Some(signal) = ended_by {
+            return Ok(signal_code(signal.as_raw()));
+        }
+        if code != 0 && args.fail_fast {
+            return Ok(code);
+        }
+        if code != 0 {
+            let (kind, key) = (show::kind(&event), output::shown(&event.kv.key));
+            output::complain(&format!("exit code {code} for the {kind} of `{key}`"));
+        }
+        left -= 1;
+    }
+    Ok(0)
+}
+
+/// Keeps the last change of each key, in order.
+fn latest(events: VecDeque<Event>) -> VecDeque<Event> {
+    let mut seen = HashSet::new();
+    let mut kept = VecDeque::new();
+    for event in events.into_iter().rev() {
+        if seen.insert(event.kv.key.clone()) {
+            kept.push_front(event);
+        }
+    }
+    kept
+}
+
+fn start(event: &Event, args: &WatchArgs, group: Group) -> Result<Child, Failure> {
+    let mut command = command(&args.command);
+    group.enrol(&mut command);
+    command
+        .stdin(Stdio::piped())
+        .env("CONCLAVE_EVENT", show::kind(event))
+        .env("CONCLAVE_REVISION", event.kv.mod_revision.to_string())
+        .env(
+            "CONCLAVE_CREATE_REVISION",
+            event.kv.create_revision.to_string(),
+        )
+        .env("CONCLAVE_VERSION", event.kv.version.to_string());
+    let mut set = |name: &str, bytes: Option<&[u8]>| {
+        let fits = |bytes: &&[u8]| bytes.len() <= VARIABLE_BYTES_MAX && !bytes.contains(&0);
+        match bytes.filter(fits) {
+            Some(bytes) => command.env(name, OsStr::from_bytes(bytes)),
+            None => command.env_remove(name),
+        };
+    };
+    set("CONCLAVE_KEY", Some(&event.kv.key));
+    set("CONCLAVE_VALUE", Some(&event.kv.value));
+    let previous = event.previous.as_ref();
+    set("CONCLAVE_PREV_VALUE", previous.map(|kv| &kv.value[..]));
+    let lease = (event.kv.lease != 0).then(|| session_hex(event.kv.lease));
+    set("CONCLAVE_LEASE", lease.as_deref().map(str::as_bytes));
+    command
+        .spawn()
+        .map_err(|error| not_started(&args.command[0], &error))
+}
+
+/// Waits until the command and all processes that it started have ended. Writes the value to its
+/// stdin, and passes on all signals. Returns the exit code, and the signal if one asked to end.
+async fn finish(
+    child: &mut Child,
+    event: &Event,
+    group: Group,
+    signals: &mut Signals,
+) -> Result<(u8, Option<Signal>), Failure> {
+    let mut stdin = child.stdin.take().expect("its stdin is a pipe");
+    let value = event.kv.value.clone();
+    let feed = tokio::spawn(async move {
+        if let Err(error) = stdin.write_all(&value).await {
+            tracing::debug!(%error, "the command does not read its value");
+        }
+    });
+    let mut end = None;
+    let mut finished = pin!(group.finished(child, "`conclave watch` waits for them"));
+    let code = loop {
+        tokio::select! {
+            code = &mut finished => break code?,
+            signal = signals.next() => {
+                group.signal(signal);
+                if asks_to_end(signal) {
+                    end = Some(signal);
+                }
+            }
+        }
+    };
+    // A process that has left the session may still hold the pipe open.
+    feed.abort();
+    Ok((code, end))
+}
+
+#[cfg(test)]
+mod tests {
+    use conclave_client::{EventKind, KeyValue};
+
+    use super::*;
+
+    #[test]
+    fn only_the_last_change_of_each_key_is_kept_in_order() {
+        let event = |key: &'static str, mod_revision| Event {
+            kind: EventKind::Put,
+            kv: KeyValue {
+                key: key.into(),
+                mod_revision,
+                ..KeyValue::default()
+            },
+            previous: None,
+        };
+        let events = [("a", 1), ("b", 2), ("a", 3), ("c", 4), ("b", 5)];
+        let kept = latest(events.into_iter().map(|(key, at)| event(key, at)).collect());
+        let revisions: Vec<i64> = kept.iter().map(|event| event.kv.mod_revision).collect();
+        assert_eq!(revisions, [3, 4, 5]);
+    }
+}

@@ -1,0 +1,14 @@
+//! What all commands share: connecting, parsing values, output and exit codes.
+
+pub(crate) mod connect;
+pub(crate) mod date;
+pub(crate) mod discovery;
+pub(crate) mod duration;
+pub(crate) mod failure;
+pub(crate) mod flags;
+pub(crate) mod global;
+pub(crate) mod output;
+pub(crate) mod password;
+pub(crate) mod process;
+pub(crate) mod runtime;
+pub(crate) mod session;

@@ -1,0 +1,79 @@
+//! Connects to the cluster that the global flags name.
+
+use crate::common::{
+    failure::{Failure, USAGE},
+    global::{DEFAULT_ENDPOINT, Global},
+    password::password,
+};
+use conclave_client::{Client, ClientBuilder, Error, Session, SessionOptions};
+use std::ffi::OsString;
+
+/// The endpoints that the command line names.
+fn endpoints(global: &Global) -> Result<Vec<String>, Failure> {
+    // An empty environment variable counts as not set.
+    let mut endpoints = global.endpoints.clone();
+    endpoints.retain(|text| !text.is_empty());
+    if endpoints.is_empty() {
+        endpoints.push(DEFAULT_ENDPOINT.to_owned());
+    }
+    if global.access.insecure_transport != Some(false) {
+        return Ok(endpoints);
+    }
+    let with_tls = |endpoint: &String| match endpoint.trim().split_once("://") {
+        None => Ok(format!("https://{}", endpoint.trim())),
+        Some(("https", _)) => Ok(endpoint.clone()),
+        Some(_) => {
+            let message = format!("--insecure-transport=false needs https, not `{endpoint}`");
+            Err(Failure::new(USAGE, message))
+        }
+    };
+    endpoints.iter().map(with_tls).collect()
+}
+
+/// The servers and certificates that the command line names, without its user.
+pub(crate) fn builder(global: &Global) -> Result<ClientBuilder, Failure> {
+    let mut client = Client::builder(endpoints(global)?);
+    let file = |given: &Option<OsString>| given.clone().filter(|file| !file.is_empty());
+    let access = &global.access;
+    if let Some(authorities) = file(&access.cacert) {
+        client = client.authorities(authorities);
+    }
+    match (file(&access.client_cert), file(&access.client_key)) {
+        (Some(cert), Some(key)) => client = client.certificate(cert, key),
+        (None, None) => {}
+        _ => return Err(Failure::new(USAGE, "--cert and --key must both be given")),
+    }
+    if access.insecure_skip_tls_verify {
+        client = client.trust_any_server();
+    }
+    Ok(client)
+}
+
+/// A client of the servers that the command line names.
+pub(crate) fn connect(global: &Global) -> Result<Client, Failure> {
+    let (mut client, access) = (builder(global)?, &global.access);
+    let token = access.auth_jwt_token.as_deref().map(str::trim);
+    if let Some(token) = token.filter(|it| !it.is_empty()) {
+        client = client.token(token)?;
+    } else if let Some(user) = access.login.as_ref().filter(|user| !user.is_empty()) {
+        let given = access.login_password.clone().filter(|it| !it.is_empty());
+        let (name, password) = match (given, user.split_once(':')) {
+            (Some(password), _) => (user.as_str(), password),
+            (None, Some((name, password))) => (name, password.to_owned()),
+            (None, None) => (user.as_str(), password("Password: ")?),
+        };
+        client = client.user(name, password);
+    }
+    Ok(client.connect()?)
+}
+
+/// Opens a session. If no server answers, the session may exist all the same, and then expires
+/// unused.
+pub(crate) async fn open(client: &Client, options: SessionOptions) -> Result<Session, Failure> {
+    let opened = client.session(options).await;
+    let opened = opened.map_err(|error| match error {
+        Error::OutcomeUnknown { message } => Error::Unreachable { message },
+        error => error,
+    });
+    Ok(opened?)
+}

@@ -1,0 +1,97 @@
+//! How a command fails: with a one-line message and an exit code for scripts.
+
+use std::io;
+
+use conclave_client::Error;
+use rustix::io::Errno;
+
+use crate::common::{global::DEFAULT_ENDPOINT, output};
+
+/// An error without a code of its own.
+pub(crate) const GENERAL: u8 = 1;
+/// Something is damaged, but the data can be used without it.
+pub(crate) const DAMAGED: u8 = 2;
+/// The command line or an argument is wrong.
+pub(crate) const USAGE: u8 = 64;
+/// No server could serve the request.
+pub(crate) const UNREACHED: u8 = 69;
+/// The lock is held by another, and `--try` was given.
+pub(crate) const HELD: u8 = 73;
+/// The lock was lost while it was held.
+pub(crate) const LOST: u8 = 75;
+/// The lock was not acquired in time.
+pub(crate) const TIMED_OUT: u8 = 124;
+/// As in a shell: the command was found, but cannot be run.
+pub(crate) const NOT_EXECUTABLE: u8 = 126;
+/// As in a shell: the command was not found.
+pub(crate) const NOT_FOUND: u8 = 127;
+
+/// For users who have named no servers.
+pub(crate) const ENDPOINTS_HINT: &str = "; --endpoints, or CONCLAVE_ENDPOINTS, says where they are";
+
+/// Why the program fails.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub(crate) struct Failure {
+    /// The exit code.
+    pub(crate) code: u8,
+    /// The message for the user.
+    pub(crate) message: String,
+}
+
+impl Failure {
+    pub(crate) fn new(code: u8, message: impl Into<String>) -> Failure {
+        Failure {
+            code,
+            message: message.into(),
+        }
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        let code = match &error {
+            Error::InvalidEndpoint { .. } | Error::InvalidArgument { .. } | Error::Tls { .. } => {
+                USAGE
+            }
+            Error::Unreachable { .. } | Error::OutcomeUnknown { .. } => UNREACHED,
+            Error::LockHeld => HELD,
+            Error::WaitTimedOut => TIMED_OUT,
+            Error::SessionLost(_) | Error::PlaceLost { .. } | Error::ClaimLost { .. } => LOST,
+            _ => GENERAL,
+        };
+        let hint = match &error {
+            // Who has named the servers needs no word of it.
+            Error::Unreachable { message } if message.contains(DEFAULT_ENDPOINT) => ENDPOINTS_HINT,
+            Error::Server { reason, .. } if reason == "LOGIN_NEEDED" => {
+                "; name one with --user, or CONCLAVE_USER"
+            }
+            Error::Server { message, .. } if message.contains("root user does not") => {
+                "; `conclave help auth` shows how to begin"
+            }
+            _ => "",
+        };
+        Failure::new(code, format!("{}{hint}", output::plain(&error.to_string())))
+    }
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Failure {
+        Failure::new(GENERAL, error.to_string())
+    }
+}
+
+/// An error with its causes.
+pub(crate) fn chain(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut cause = error.source();
+    while let Some(error) = cause {
+        text = format!("{text}: {error}");
+        cause = error.source();
+    }
+    // A disk error may have been turned into text before it gets here.
+    if text.contains(&io::Error::from(Errno::FBIG).to_string()) {
+        text.push_str("; raise the limit on it (ulimit -f, LimitFSIZE=) and start again");
+    }
+    text
+}

@@ -1,0 +1,171 @@
+//! The output of all commands: tables or JSON for results, and one line for an error. A reader that
+//! closes the pipe early (`| head`) causes no error. Commands that print forever then end; see
+//! [`unread`].
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use std::{
+    io::{self, Write as _},
+    time::Duration,
+};
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use serde_json::Value;
+use tokio::time::sleep;
+
+/// How often to check whether stdout still has a reader.
+const LOOK: Duration = Duration::from_millis(500);
+
+/// How results are printed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Format {
+    /// A table for people.
+    #[value(alias = "simple")]
+    Table,
+    /// JSON: snake_case, ids as hex strings, times in milliseconds.
+    Json,
+}
+
+/// Writes text to stdout at once.
+pub(crate) fn text(text: &str) -> io::Result<()> {
+    bytes(text.as_bytes())
+}
+
+/// Writes bytes to stdout at once.
+pub(crate) fn bytes(bytes: &[u8]) -> io::Result<()> {
+    let mut stdout = io::stdout().lock();
+    match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        result => result,
+    }
+}
+
+/// Resolves when the pipe on stdout has no reader any more. Never resolves if stdout is no pipe.
+pub(crate) async fn unread() {
+    let at_once = Timespec::default();
+    loop {
+        let stdout = io::stdout();
+        let mut polled = [PollFd::new(&stdout, PollFlags::empty())];
+        if poll(&mut polled, Some(&at_once)).is_ok() && polled[0].revents().contains(PollFlags::ERR)
+        {
+            return;
+        }
+        sleep(LOOK).await;
+    }
+}
+
+/// Writes one line of JSON to stdout.
+pub(crate) fn json(value: &Value) -> io::Result<()> {
+    text(&format!("{value}\n"))
+}
+
+/// Writes a table to stdout, with columns as wide as their longest entry.
+pub(crate) fn table(header: &[&str], rows: &[Vec<String>]) -> io::Result<()> {
+    text(&render(header, rows))
+}
+
+/// Writes a message to stderr. It may quote a name, so control characters are replaced.
+pub(crate) fn complain(message: &str) {
+    let lines = Vec::from_iter(message.split('\n').map(plain));
+    complain_verbatim(&format!("conclave: {}\n", lines.join("\n")));
+}
+
+/// Copies the stderr output of another program to stderr.
+pub(crate) fn pass_on(bytes: &[u8]) {
+    drop(io::stderr().lock().write_all(bytes));
+}
+
+/// Writes to stderr. Ignores a failure, since there is no other way to report it.
+pub(crate) fn complain_verbatim(text: &str) {
+    drop(io::stderr().lock().write_all(text.as_bytes()));
+}
+
+/// An id in hexadecimal, as all output shows it.
+pub(crate) fn hex(id: u64) -> String {
+    format!("{id:x}")
+}
+
+/// A session id in hexadecimal; `-` if a key has no session.
+pub(crate) fn session_hex(id: i64) -> String {
+    if id == 0 {
+        "-".to_owned()
+    } else {
+        format!("{id:x}")
+    }
+}
+
+/// A session id in JSON; null if a key has no session.
+pub(crate) fn session_value(id: i64) -> Value {
+    match id {
+        0 => Value::Null,
+        id => session_hex(id).into(),
+    }
+}
+
+/// Replaces control characters in a name or value, so that a terminal does not obey them.
+pub(crate) fn plain(text: &str) -> String {
+    text.chars()
+        .map(|c| if c.is_control() { '\u{fffd}' } else { c })
+        .collect()
+}
+
+fn render(header: &[&str], rows: &[Vec<String>]) -> String {
+    let mut widths: Vec<usize> = header.iter().map(|title| title.len()).collect();
+    for row in rows {
+        for (width, cell) in widths.iter_mut().zip(row) {
+            *width = (*width).max(cell.chars().count());
+        }
+    }
+    let mut out = String::new();
+    let header: Vec<String> = header.iter().map(|title| (*title).to_owned()).collect();
+    for row in std::iter::once(&header).chain(rows) {
+        let mut line = String::new();
+        for (cell, width) in row.iter().zip(&widths) {
+            let cell = plain(cell);
+            line.push_str(&format!("{cell:<width$}  "));
+        }
+        out.push_str(line.trim_end());
+        out.push('\n');
+    }
+    out
+}
+
+/// Bytes for a terminal: text as it is, other bytes escaped.
+pub(crate) fn shown(bytes: &[u8]) -> String {
+    let mut shown = String::new();
+    for chunk in bytes.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            match c {
+                c if c.is_control() => shown.extend(c.escape_default()),
+                c => shown.push(c),
+            }
+        }
+        for byte in chunk.invalid() {
+            shown.push_str(&format!("\\x{byte:02x}"));
+        }
+    }
+    shown
+}
+
+/// Adds bytes to a JSON object: as text if they are valid text, or else in base64 under
+/// `NAME_base64`.
+pub(crate) fn put_bytes(object: &mut Value, name: &str, bytes: &[u8]) {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => object[name] = text.into(),
+        Err(_) => object[format!("{name}_base64")] = STANDARD.encode(bytes).into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn table_columns_are_aligned_and_control_characters_replaced() {
+        let rows = vec![
+            vec!["deploy".to_owned(), "7".to_owned()],
+            vec!["a\x1b[2J".to_owned(), "12".to_owned()],
+        ];
+        let expected = "LOCK    TOKEN\ndeploy  7\na\u{fffd}[2J   12\n";
+        assert_eq!(render(&["LOCK", "TOKEN"], &rows), expected);
+    }
+}

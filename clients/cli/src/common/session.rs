@@ -1,0 +1,72 @@
+//! A session for a single call, and the lock or leadership that `--guard` refers to.
+
+use std::env;
+use std::time::Duration;
+
+use conclave_client::{Error, Session, SessionOptions};
+use tokio::time::timeout;
+
+use crate::common::{
+    connect::{connect, open},
+    failure::{Failure, USAGE},
+    global::Global,
+    output,
+    process::{Signals, signal_code},
+};
+
+/// The result of a call.
+pub(crate) enum Ended<T> {
+    Done(Result<T, Error>),
+    /// A signal ended the call; this is the exit code.
+    Stopped(u8),
+}
+
+/// Runs `work` in a session of its own, whose name shows its purpose. A signal closes the session,
+/// which also withdraws what waits.
+pub(crate) async fn in_session<T, F>(
+    global: &Global,
+    purpose: &str,
+    signals: &mut Signals,
+    work: impl FnOnce(Session) -> F,
+) -> Result<Ended<T>, Failure>
+where
+    F: Future<Output = Result<T, Error>>,
+{
+    let options = SessionOptions {
+        name: output::plain(purpose).chars().take(60).collect(),
+        ..SessionOptions::default()
+    };
+    let client = connect(global)?;
+    let session = tokio::select! {
+        opened = open(&client, options) => opened?,
+        // The call has not begun, so a signal just ends the command.
+        signal = signals.end() => return Err(Failure::new(signal_code(signal.as_raw()), "stopped")),
+    };
+    let ended = tokio::select! {
+        done = work(session.clone()) => Ended::Done(done),
+        signal = signals.end() => Ended::Stopped(signal_code(signal.as_raw())),
+    };
+    // The call has ended, so do not wait long. If no server answers, the session expires.
+    timeout(HASTY_GOODBYE, session.close()).await.ok();
+    Ok(ended)
+}
+
+/// The name and token of the innermost `conclave lock` or `conclave elect` around this command.
+pub(crate) fn grant() -> Result<(String, u64), Failure> {
+    let token = env::var(GUARD_TOKEN).ok().and_then(|it| it.parse().ok());
+    env::var(GUARD_NAME).ok().zip(token).ok_or_else(|| {
+        Failure::new(
+            USAGE,
+            "--guard is for commands that `conclave lock` or `conclave elect` runs",
+        )
+    })
+}
+
+/// The environment variables that name the innermost lock or election around a command, with its
+/// token.
+pub(crate) const GUARD_NAME: &str = "CONCLAVE_GUARD_NAME";
+
+pub(crate) const GUARD_TOKEN: &str = "CONCLAVE_GUARD_TOKEN";
+
+/// The same after a failure.
+pub(crate) const HASTY_GOODBYE: Duration = Duration::from_millis(500);
