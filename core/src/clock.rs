@@ -9,7 +9,7 @@
 
 use std::mem;
 
-use crate::ids::LogTime;
+use crate::{ids::LogTime, planted};
 
 /// The time, read by the driver at the start of each turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,8 +49,7 @@ impl Clock {
     pub(crate) fn advance(&mut self, now: Now) -> bool {
         let step_us_max = 2 * self.heartbeat_us;
         let step = now.boot_us.saturating_sub(self.last_boot_us);
-        #[cfg(feature = "plants")]
-        if crate::plant::is("clock-over-stall") {
+        if planted!(ClockOverStall) {
             self.elapsed_us += step.saturating_sub(step_us_max);
         }
         self.elapsed_us += step.min(step_us_max);

@@ -38,6 +38,7 @@ use crate::{
     ids::{Index, NodeId, Term},
     limits,
     log::{HardState, LogEntry},
+    planted,
     roster::Roster,
 };
 
@@ -427,11 +428,11 @@ impl Consensus {
             // again, for other entries than its learners got.
             messages.clear();
         }
-        #[cfg(feature = "plants")]
-        let (messages, bound) = match crate::plant::is("ack-before-fsync") {
-            true => ([messages, bound].concat(), Vec::new()),
-            false => (messages, bound),
-        };
+        let (messages, bound) = planted!(
+            AckBeforeFsync,
+            ([messages, bound].concat(), Vec::new()),
+            (messages, bound)
+        );
         let committed = ready.take_committed_entries();
         let reads = ready.take_read_states();
         let prepared = Prepared {

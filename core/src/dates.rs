@@ -10,7 +10,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use conclave_proto::internal::ClockReading;
 
-use crate::{clock::Now, ids::NodeId};
+use crate::{clock::Now, ids::NodeId, planted};
 
 /// The time between two requests for the clocks of others, once one has answered.
 const ASK_EVERY_US: u64 = 1_000_000;
@@ -130,8 +130,7 @@ impl Dates {
         let mut clocks: Vec<i64> = self.fresh(now).map(|(_, ahead_us)| ahead_us).collect();
         clocks.push(ahead_us(now.date_ms, now.boot_us));
         clocks.sort_unstable_by_key(|ahead_us| Reverse(*ahead_us));
-        #[cfg(feature = "plants")]
-        if crate::plant::is("believe-the-clock-that-is-ahead") {
+        if planted!(BelieveTheClockThatIsAhead) {
             return clocks.first().copied();
         }
         clocks.get(members / 2).copied()

@@ -9,6 +9,8 @@
 //! A timestamp is a date in milliseconds since 1970 with a counter after it, so that people can see
 //! its age. The order never depends on clocks.
 
+use crate::planted;
+
 /// Bits of the counter, as in TiDB.
 const COUNTER_BITS: u32 = 18;
 /// How far ahead of the date timestamps are reserved. A leader that ends leaves a gap of up to this
@@ -40,8 +42,7 @@ impl Oracle {
     pub(crate) fn new(end: u64) -> Self {
         // 0 means no timestamp.
         let end = end.max(1);
-        #[cfg(feature = "plants")]
-        if crate::plant::is("give-out-a-window-again") {
+        if planted!(GiveOutAWindowAgain) {
             let next = end.saturating_sub(AHEAD);
             return Self { next, end };
         }

@@ -1,71 +1,114 @@
-//! Bugs planted on purpose, to prove that the simulator finds them. They exist only in builds with
-//! the feature `plants`, and even there only the chosen one is active. Each is a line or two where
-//! a mistake would be easy to make. Other builds contain only the names.
+//! Bugs planted on purpose, to prove that the simulator finds them. Each is a line or two where a
+//! mistake would be easy to make. Without the feature `plants` their conditions are the constant
+//! `false`; with it, only the chosen bug is active.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 #[cfg(feature = "plants")]
-pub use planted::{choose, is};
+pub use active::choose;
 #[cfg(feature = "plants")]
-pub(crate) use planted::{expiry_term, forget_a_lock, note_node_term};
+pub(crate) use active::{expiry_term, forget_a_lock, note_node_term};
 
-/// All planted bugs, each with a seed with which the simulator finds it in a minute.
-pub const PLANTED: &[(&str, u64)] = &[
-    ("ack-before-fsync", 2),
-    ("reuse-read-context", 4),
-    ("renew-without-confirmation", 2),
-    ("clock-over-stall", 1),
-    ("grant-second", 2),
-    ("accept-stale-release", 2),
-    ("observe-last-only", 2),
-    ("accept-stale-term", 2),
-    ("forget-lock-at-recovery", 1),
-    ("compact-locally", 2),
-    ("skip-lock-delay", 5),
-    ("one-release-frees-all", 2),
-    ("acquire-counts-twice", 2),
-    ("cut-behind-unsynced-checkpoint", 1),
-    ("retry-runs-twice", 1),
-    ("requests-left-out-of-checkpoint", 1),
-    ("new-leader-keeps-old-deadlines", 2),
-    ("expiry-against-node-term", 2),
-    ("compare-after-own-writes", 1),
-    ("compare-against-stale-state", 1),
-    ("delete-range-misses-last", 2),
-    ("serializable-as-linearizable", 1),
-    ("resume-one-too-late", 1),
-    ("tell-a-revision-in-halves", 2),
-    ("progress-too-early", 1),
-    ("expiry-leaves-keys", 1),
-    ("time-left-as-granted", 2),
-    ("late-withdrawal-takes-the-lock", 176),
-    ("offer-the-newest-checkpoint-again", 8),
-    ("forget-the-order-of-writes", 1),
-    ("count-one-too-early", 18),
-    ("forget-who-waits-for-a-count", 2),
-    ("put-only-the-first-job", 1),
-    ("accept-a-stale-claim", 1),
-    ("take-the-newest-job", 2),
-    ("pass-over-a-claimed-job", 1),
-    ("halve-the-delay", 2),
-    ("run-a-job-once-more", 3),
-    ("forget-the-keys-of-jobs", 1),
-    ("put-the-next-job-anyway", 1),
-    ("double-the-concurrency", 1),
-    ("ignore-the-rate", 1),
-    ("extend-the-attempt", 1),
-    ("let-a-cancelled-job-run", 1),
-    ("lose-the-result", 1),
-    ("wake-a-snoozed-job", 1),
-    ("put-a-date-twice", 1),
-    ("reset-the-schedule", 1),
-    ("forget-the-newest-number", 3),
-    ("believe-the-clock-that-is-ahead", 1),
-    ("give-out-a-window-again", 5),
-    ("give-timestamps-unconfirmed", 2),
-    ("keep-timestamps-over-terms", 8),
-    ("count-a-removed-voter", 1),
-    ("count-a-learner", 1),
-    ("change-members-before-the-commit", 20),
-];
+/// `planted!(Bug)` is whether that [`Plant`] is active. `planted!(Bug, wrong, right)` evaluates
+/// `wrong` if it is, and `right` otherwise.
+#[macro_export]
+macro_rules! planted {
+    ($bug:ident) => {
+        ($crate::plant::ENABLED && $crate::plant::Plant::$bug.is_chosen())
+    };
+    ($bug:ident, $wrong:expr, $right:expr $(,)?) => {
+        if $crate::planted!($bug) {
+            $wrong
+        } else {
+            $right
+        }
+    };
+}
+
+/// Whether this build can activate a bug.
+pub const ENABLED: bool = cfg!(feature = "plants");
+
+macro_rules! plants {
+    ($($Bug:ident $name:literal $seed:literal,)*) => {
+        /// A planted bug.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Plant {
+            $(#[doc = $name] $Bug,)*
+        }
+
+        /// The name of each [`Plant`], and a seed with which the simulator finds it in a minute.
+        pub const PLANTED: &[(&str, u64)] = &[$(($name, $seed),)*];
+    };
+}
+
+/// The index of the chosen bug.
+static CHOSEN: AtomicUsize = AtomicUsize::new(usize::MAX);
+
+impl Plant {
+    /// Whether the simulator has chosen this bug.
+    pub fn is_chosen(self) -> bool {
+        CHOSEN.load(Ordering::Relaxed) == self as usize
+    }
+}
+
+plants! {
+    AckBeforeFsync "ack-before-fsync" 2,
+    ReuseReadContext "reuse-read-context" 4,
+    RenewWithoutConfirmation "renew-without-confirmation" 2,
+    ClockOverStall "clock-over-stall" 1,
+    GrantSecond "grant-second" 2,
+    AcceptStaleRelease "accept-stale-release" 2,
+    ObserveLastOnly "observe-last-only" 2,
+    AcceptStaleTerm "accept-stale-term" 2,
+    ForgetLockAtRecovery "forget-lock-at-recovery" 1,
+    CompactLocally "compact-locally" 2,
+    SkipLockDelay "skip-lock-delay" 5,
+    OneReleaseFreesAll "one-release-frees-all" 2,
+    AcquireCountsTwice "acquire-counts-twice" 2,
+    CutBehindUnsyncedCheckpoint "cut-behind-unsynced-checkpoint" 1,
+    RetryRunsTwice "retry-runs-twice" 1,
+    RequestsLeftOutOfCheckpoint "requests-left-out-of-checkpoint" 1,
+    NewLeaderKeepsOldDeadlines "new-leader-keeps-old-deadlines" 2,
+    ExpiryAgainstNodeTerm "expiry-against-node-term" 2,
+    CompareAfterOwnWrites "compare-after-own-writes" 1,
+    CompareAgainstStaleState "compare-against-stale-state" 1,
+    DeleteRangeMissesLast "delete-range-misses-last" 2,
+    SerializableAsLinearizable "serializable-as-linearizable" 1,
+    ResumeOneTooLate "resume-one-too-late" 1,
+    TellARevisionInHalves "tell-a-revision-in-halves" 2,
+    ProgressTooEarly "progress-too-early" 1,
+    ExpiryLeavesKeys "expiry-leaves-keys" 1,
+    TimeLeftAsGranted "time-left-as-granted" 2,
+    LateWithdrawalTakesTheLock "late-withdrawal-takes-the-lock" 176,
+    OfferTheNewestCheckpointAgain "offer-the-newest-checkpoint-again" 8,
+    ForgetTheOrderOfWrites "forget-the-order-of-writes" 1,
+    CountOneTooEarly "count-one-too-early" 18,
+    ForgetWhoWaitsForACount "forget-who-waits-for-a-count" 2,
+    PutOnlyTheFirstJob "put-only-the-first-job" 1,
+    AcceptAStaleClaim "accept-a-stale-claim" 1,
+    TakeTheNewestJob "take-the-newest-job" 2,
+    PassOverAClaimedJob "pass-over-a-claimed-job" 1,
+    HalveTheDelay "halve-the-delay" 2,
+    RunAJobOnceMore "run-a-job-once-more" 3,
+    ForgetTheKeysOfJobs "forget-the-keys-of-jobs" 1,
+    PutTheNextJobAnyway "put-the-next-job-anyway" 1,
+    DoubleTheConcurrency "double-the-concurrency" 1,
+    IgnoreTheRate "ignore-the-rate" 1,
+    ExtendTheAttempt "extend-the-attempt" 1,
+    LetACancelledJobRun "let-a-cancelled-job-run" 1,
+    LoseTheResult "lose-the-result" 1,
+    WakeASnoozedJob "wake-a-snoozed-job" 1,
+    PutADateTwice "put-a-date-twice" 1,
+    ResetTheSchedule "reset-the-schedule" 1,
+    ForgetTheNewestNumber "forget-the-newest-number" 3,
+    BelieveTheClockThatIsAhead "believe-the-clock-that-is-ahead" 1,
+    GiveOutAWindowAgain "give-out-a-window-again" 5,
+    GiveTimestampsUnconfirmed "give-timestamps-unconfirmed" 2,
+    KeepTimestampsOverTerms "keep-timestamps-over-terms" 8,
+    CountARemovedVoter "count-a-removed-voter" 1,
+    CountALearner "count-a-learner" 1,
+    ChangeMembersBeforeTheCommit "change-members-before-the-commit" 20,
+}
 
 /// The planted bugs that show only while members change.
 pub const OF_MEMBERS: [&str; 3] = [
@@ -75,36 +118,22 @@ pub const OF_MEMBERS: [&str; 3] = [
 ];
 
 #[cfg(feature = "plants")]
-mod planted {
-    use std::{
-        cell::Cell,
-        sync::atomic::{AtomicUsize, Ordering},
-    };
+mod active {
+    use std::{cell::Cell, sync::atomic::Ordering};
 
     use conclave_proto::internal::{
         Command, Entry, PrimitiveCommand, command::Body, primitive_command::Contention as Primitive,
     };
     use prost::Message as _;
 
-    use super::PLANTED;
+    use super::{CHOSEN, PLANTED};
     use crate::{ids::Term, log::LogEntry};
-
-    /// The chosen bug: its position in the list, counted from 1; 0 for none.
-    static CHOSEN: AtomicUsize = AtomicUsize::new(0);
 
     /// Activates a bug in this process. Returns whether one of that name exists.
     pub fn choose(name: &str) -> bool {
         let place = PLANTED.iter().position(|(known, _)| *known == name);
-        CHOSEN.store(place.map_or(0, |place| place + 1), Ordering::Relaxed);
+        CHOSEN.store(place.unwrap_or(usize::MAX), Ordering::Relaxed);
         place.is_some()
-    }
-
-    /// Whether this bug is the chosen one.
-    pub fn is(name: &str) -> bool {
-        match CHOSEN.load(Ordering::Relaxed) {
-            0 => false,
-            chosen => PLANTED[chosen - 1].0 == name,
-        }
     }
 
     thread_local! {
@@ -119,15 +148,12 @@ mod planted {
 
     /// The term that an expiry is compared with. It should be that of the entry.
     pub(crate) fn expiry_term(of_entry: Term) -> Term {
-        match is("expiry-against-node-term") {
-            true => NODE_TERM.get(),
-            false => of_entry,
-        }
+        planted!(ExpiryAgainstNodeTerm, NODE_TERM.get(), of_entry)
     }
 
     /// Removes the newest acquire from the entries of a log.
     pub(crate) fn forget_a_lock(mut entries: Vec<LogEntry>) -> Vec<LogEntry> {
-        if !is("forget-lock-at-recovery") {
+        if !planted!(ForgetLockAtRecovery) {
             return entries;
         }
         for log_entry in entries.iter_mut().rev() {

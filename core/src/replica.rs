@@ -77,11 +77,12 @@ use self::{
     waiting::Clients,
 };
 pub use self::{
-    api::{Begun, Config, Failure, Finished, Input, Query},
+    api::{Begun, Config, Failure, Finished, Input},
     compaction::Retention,
     install::Fetch,
     status::Status,
 };
+pub use crate::state::query::Query;
 pub use crate::{
     answer::{Answer, AnswerBody, Fatal, SessionEvent, SessionEventBody},
     clock::Now,
@@ -97,6 +98,7 @@ use crate::{
     limits,
     log::{LogEntry, Membership, Recovered},
     machine::Machine,
+    planted,
     state::State,
     watch::{self, Hub, Notice},
 };
@@ -408,8 +410,7 @@ impl<M: Machine> Replica<M> {
     /// has yet to read the renewals that came meanwhile.
     fn note_step(&mut self) {
         let has_stalled = self.clock.advance(self.now);
-        #[cfg(feature = "plants")]
-        let has_stalled = has_stalled && !crate::plant::is("clock-over-stall");
+        let has_stalled = has_stalled && !planted!(ClockOverStall);
         if has_stalled && let Some(leadership) = &mut self.leadership {
             leadership.hold_expiry(self.now.boot_us + self.config.heartbeat_ms * 1_000);
         }
@@ -435,12 +436,11 @@ impl<M: Machine> Replica<M> {
                 let leader = self.consensus.leader();
                 self.fail(number, Failure::NotLeader { leader });
             }
-            #[cfg(feature = "plants")]
             Input::Read {
                 number,
                 query,
                 caller,
-            } if crate::plant::is("serializable-as-linearizable") => {
+            } if planted!(SerializableAsLinearizable) => {
                 self.may_be_read(number, query, caller);
             }
             Input::Read {

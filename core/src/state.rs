@@ -5,8 +5,9 @@
 //! stops the node.
 
 mod access;
+mod dedup;
 mod frozen;
-mod once;
+pub(crate) mod query;
 mod restored;
 mod session_access;
 mod sessions;

@@ -31,7 +31,7 @@ use crate::{
     auth::{Auth, Caller, Denied},
     ids::Revision,
     keyspace::{Event, Interest, KeyRange, Keyspace},
-    limits,
+    limits, planted,
 };
 
 /// Identifies a watcher. Never used again.
@@ -256,9 +256,8 @@ impl Hub {
                 caller,
             } => {
                 let next = start.unwrap_or(self.seen + 1);
-                #[cfg(feature = "plants")]
                 let next = match start {
-                    Some(start) if crate::plant::is("resume-one-too-late") => start + 1,
+                    Some(start) if planted!(ResumeOneTooLate) => start + 1,
                     _ => next,
                 };
                 self.create(stream, watcher, (of, caller), next, out);
@@ -272,8 +271,7 @@ impl Hub {
             Request::Cancel { watcher } => self.cancel(watcher, None, out),
             Request::Progress { stream } => {
                 let all = self.streams.get(&stream);
-                #[cfg(feature = "plants")]
-                if crate::plant::is("progress-too-early") {
+                if planted!(ProgressTooEarly) {
                     let (watcher, revision) = (None, self.seen);
                     return out.push((stream, Notice::Progress { watcher, revision }));
                 }
@@ -495,8 +493,7 @@ impl Hub {
                 false => taken.cloned().collect(),
             };
             self.deliveries_left -= count;
-            #[cfg(feature = "plants")]
-            if crate::plant::is("tell-a-revision-in-halves") && events.len() > 1 {
+            if planted!(TellARevisionInHalves) && events.len() > 1 {
                 let (first, rest) = events.split_at(events.len() / 2);
                 self.notify(id, revision, first.into(), out);
                 self.notify(id, revision, rest.into(), out);

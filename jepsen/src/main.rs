@@ -23,6 +23,7 @@
 //! restores, and processor time. Other tests cover those with real processes.
 
 mod checkers;
+mod output;
 mod plants;
 mod real;
 mod rng;

@@ -10,7 +10,7 @@ use std::{
 
 use conclave_core::plant::{OF_MEMBERS, PLANTED};
 
-use crate::runner::{say, warn};
+use crate::output::{say, warn};
 
 /// How to look for them.
 #[derive(Clone, Debug, clap::Args)]

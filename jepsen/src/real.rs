@@ -55,8 +55,8 @@ use self::{
 };
 use crate::{
     checkers::{STAYS_UP, Verdict, Violation, broken},
+    output::{say, warn},
     rng::Rng,
-    runner::{say, warn},
 };
 
 pub(crate) const HELP: &str = "\

@@ -2,7 +2,6 @@
 
 use std::{
     cell::Cell,
-    io::Write as _,
     process::ExitCode,
     sync::{
         Mutex, PoisonError,
@@ -13,6 +12,7 @@ use std::{
 
 use crate::{
     checkers::STAYS_UP,
+    output::{say, warn},
     plants,
     sim::{Outcome, Tally, World},
 };
@@ -204,14 +204,4 @@ fn conclude(options: &Options, report: &Report, started: Instant) -> ExitCode {
         (0, true) => ExitCode::from(3),
         _ => ExitCode::from(1),
     }
-}
-
-/// Writes to standard output. Errors are ignored, since its reader may have closed it.
-pub(crate) fn say(text: &str) {
-    std::io::stdout().lock().write_all(text.as_bytes()).ok();
-}
-
-/// Writes to standard error.
-pub(crate) fn warn(text: &str) {
-    std::io::stderr().lock().write_all(text.as_bytes()).ok();
 }

@@ -25,6 +25,7 @@ use conclave_core::{
     limits,
     machine::{Cause, Changes, Context, Executed, NamedSessions, Outcome, Settled, View, WaiterId},
     page::Page,
+    planted,
     records::Records,
     session::EndReason,
 };
@@ -325,10 +326,7 @@ impl Primitive for Counters {
 
     fn fire(&self, context: &mut Context<'_>) -> Note {
         if let Some((name, value)) = self.reached.first_key_value() {
-            #[cfg(feature = "plants")]
-            let upto = value + i64::from(conclave_core::plant::is("count-one-too-early"));
-            #[cfg(not(feature = "plants"))]
-            let upto = *value;
+            let upto = value + i64::from(planted!(CountOneTooEarly));
             let waiting = self.waiting.get(name).into_iter().flatten();
             let reached = waiting.take_while(|(at_least, _)| *at_least <= upto);
             for (_, waiter) in reached.take(limits::COUNTER_WAITS_ENDED_MAX) {
@@ -384,8 +382,7 @@ impl Counters {
     /// Checks whether the counter has reached a value that somebody waits for.
     fn note_value(&mut self, name: &Bytes, value: i64) {
         let first = self.waiting.get(name).and_then(BTreeSet::first);
-        #[cfg(feature = "plants")]
-        let first = first.filter(|_| !conclave_core::plant::is("forget-who-waits-for-a-count"));
+        let first = first.filter(|_| !planted!(ForgetWhoWaitsForACount));
         match first.is_some_and(|(at_least, _)| *at_least <= value) {
             true => self.reached.insert(name.clone(), value),
             false => self.reached.remove(name),

@@ -14,6 +14,7 @@ use conclave_core::{
     keyspace::{KeyRange, Keyspace, Record},
     limits,
     machine::{Cause, Changes, Context, Executed, NamedSessions, Outcome, Settled, View, WaiterId},
+    planted,
     records::Records,
     session::EndReason,
 };
@@ -208,11 +209,7 @@ fn put_next(context: &mut Context<'_>, name: &str, next: SequenceNext) -> Result
         None if is_lock(context.view().keyspace, name) => return Err(Rejection::IsLock),
         None => 0,
     };
-    #[cfg(feature = "plants")]
-    let newest = match conclave_core::plant::is("forget-the-newest-number") {
-        true => 0,
-        false => newest,
-    };
+    let newest = planted!(ForgetTheNewestNumber, 0, newest);
     let is_free = |number: &u64| context.overlay.get(&key(name, *number)).is_none();
     let number = (newest + 1..).find(is_free).expect("numbers do not end");
     let value = Sequence { newest: number }.encode_to_vec();

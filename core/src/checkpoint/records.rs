@@ -19,6 +19,7 @@ use crate::{
     APPLY_VERSION, ORDERS_SINCE, RECORDS_SINCE, ROSTER_SINCE,
     ids::{NodeId, Revision, SessionId, WaiterId},
     keyspace::{FrozenKeys, Record, Versions, WriteOrder},
+    planted,
     records::FrozenRecords,
     requests::{Answered, KeptReply, Requests, Slot},
     roster::Roster,
@@ -427,11 +428,7 @@ fn session(id: SessionId, session: Session) -> Body {
         requests,
     } = session;
     let metadata = metadata.into_iter();
-    #[cfg(feature = "plants")]
-    let requests = match crate::plant::is("requests-left-out-of-checkpoint") {
-        true => Requests::default(),
-        false => requests,
-    };
+    let requests = planted!(RequestsLeftOutOfCheckpoint, Requests::default(), requests);
     let Requests {
         attachment,
         nonce,

@@ -1,6 +1,6 @@
 //! Decides when a checkpoint is due, and up to where the log can be compacted.
 
-use crate::{ids::Index, limits};
+use crate::{ids::Index, limits, planted};
 
 /// See the module. One checkpoint is written at a time.
 #[derive(Debug)]
@@ -62,8 +62,7 @@ impl Schedule {
     pub fn begin(&mut self, at: Index, written_bytes: u64) {
         self.is_writing = true;
         self.begun_bytes = written_bytes;
-        #[cfg(feature = "plants")]
-        if crate::plant::is("cut-behind-unsynced-checkpoint") {
+        if planted!(CutBehindUnsyncedCheckpoint) {
             self.older = at;
         }
         debug_assert!(at > self.newest, "checkpoints move on");

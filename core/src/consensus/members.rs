@@ -20,6 +20,7 @@ use raft::{
 use super::Consensus;
 use crate::{
     ids::{Index, NodeId},
+    planted,
     roster::Roster,
 };
 
@@ -76,11 +77,7 @@ impl Consensus {
             self.learn(&Arc::clone(&self.reported));
         }
         let committed = self.committed();
-        #[cfg(feature = "plants")]
-        let committed = match crate::plant::is("change-members-before-the-commit") {
-            true => self.last_index(),
-            false => committed,
-        };
+        let committed = planted!(ChangeMembersBeforeTheCommit, self.last_index(), committed);
         let entry = self.raw.mut_store().take_change(committed);
         // An entry that cannot be read stops the node when it is applied.
         if let Some(roster) = entry.and_then(roster_in) {
@@ -134,10 +131,9 @@ fn steps(from: &Roster, to: &Roster) -> Vec<(ConfChangeType, NodeId)> {
 
 #[cfg(feature = "plants")]
 fn planted(change: ConfChangeType) -> ConfChangeType {
-    use crate::plant::is;
     match change {
-        ConfChangeType::AddLearnerNode if is("count-a-learner") => ConfChangeType::AddNode,
-        ConfChangeType::RemoveNode if is("count-a-removed-voter") => ConfChangeType::AddNode,
+        ConfChangeType::AddLearnerNode if planted!(CountALearner) => ConfChangeType::AddNode,
+        ConfChangeType::RemoveNode if planted!(CountARemovedVoter) => ConfChangeType::AddNode,
         change => change,
     }
 }

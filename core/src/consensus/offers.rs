@@ -7,7 +7,10 @@ use raft::{
 };
 
 use super::Consensus;
-use crate::ids::{Index, NodeId};
+use crate::{
+    ids::{Index, NodeId},
+    planted,
+};
 
 impl Consensus {
     /// Offers a checkpoint from now on, since it is durable. It includes the log up to this entry.
@@ -42,8 +45,7 @@ impl Consensus {
     /// a heartbeat says how far the follower's log is committed, so durable and equal to this
     /// leader's.
     pub(super) fn resume_appends(&mut self, follower: NodeId) {
-        #[cfg(feature = "plants")]
-        if crate::plant::is("offer-the-newest-checkpoint-again") {
+        if planted!(OfferTheNewestCheckpointAgain) {
             return;
         }
         let (cut, last) = (self.before_first(), self.last_index());

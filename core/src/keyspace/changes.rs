@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 
 use super::{Record, chunks::Chunks, order::WriteOrder};
-use crate::ids::Revision;
+use crate::{ids::Revision, planted};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
@@ -85,11 +85,7 @@ impl Changes {
             let by_revision = a.revision.cmp(&b.revision);
             by_revision.then_with(|| a.cmp_by_key(b))
         });
-        #[cfg(feature = "plants")]
-        let orders = match crate::plant::is("forget-the-order-of-writes") {
-            true => &[],
-            false => orders,
-        };
+        let orders = planted!(ForgetTheOrderOfWrites, &[], orders);
         for order in orders {
             let first = entries.partition_point(|entry| entry.revision < order.revision);
             let events = &mut entries[first..];

@@ -3,17 +3,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use conclave_proto::internal::{Compare, PeerMessage, command};
+use conclave_proto::internal::{PeerMessage, command};
 
 use super::{Answer, SessionEvent, compaction::Retention, install::Fetch};
 use crate::{
     auth::Caller,
     ids::{Attachment, Index, NodeId, RequestNumber, Revision, SessionId},
-    keyspace::{Filter, KeyRange},
     log::Batch,
     machine::Machine,
     roster::Roster,
-    state::State,
+    state::{State, query::Query},
     watch,
 };
 
@@ -145,48 +144,6 @@ pub enum Input<M: Machine> {
     Resign,
     /// Hand leadership over to this member, if this node has it.
     HandOver(NodeId),
-}
-
-/// What a client reads.
-#[derive(Debug)]
-pub enum Query<M: Machine> {
-    /// Nothing: the answer only says that the leader is confirmed and this node is up to date.
-    Barrier,
-    /// A session, or why it ended.
-    Session(SessionId),
-    /// Live sessions, in order of id.
-    Sessions {
-        /// Only those after this id; `None`: from the first on.
-        after: Option<SessionId>,
-        /// At most so many.
-        limit: usize,
-    },
-    /// The ids of all live sessions.
-    SessionIds,
-    /// The keys that are bound to a session.
-    KeysOf(SessionId),
-    /// The members that raised the alarm NOSPACE.
-    Alarms,
-    /// All users and roles.
-    Auth,
-    /// Keys, now or at an earlier revision: as many as one turn has time for.
-    Range {
-        /// Which keys.
-        range: KeyRange,
-        /// At which revision; `None` for now.
-        revision: Option<Revision>,
-        /// Which records to return.
-        filter: Filter,
-        /// At most so many, from the first on.
-        limit: usize,
-    },
-    /// Whether all these comparisons hold, as in a transaction.
-    Compare(Vec<Compare>),
-    /// Answered when the versions that compactions up to this revision removed are dropped from
-    /// memory, or when that takes too long.
-    Swept(Revision),
-    /// A query for the machine.
-    Machine(M::Query),
 }
 
 /// Why a request failed.

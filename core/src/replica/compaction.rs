@@ -93,7 +93,7 @@ impl<M: Machine> Replica<M> {
         let keyspace = self.state.keyspace();
         if let Some(revision) = leadership.compactor.due(retention, keyspace, now) {
             #[cfg(feature = "plants")]
-            if crate::plant::is("compact-locally") {
+            if crate::planted!(CompactLocally) {
                 return self.state.compact_locally(revision);
             }
             let body = Some(command::Body::Compact(Compact { revision }));

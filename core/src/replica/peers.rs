@@ -13,6 +13,7 @@ use super::{
 use crate::{
     ids::{Attachment, NodeId, RequestNumber, SessionId},
     machine::Machine,
+    planted,
 };
 
 impl<M: Machine> Replica<M> {
@@ -24,8 +25,7 @@ impl<M: Machine> Replica<M> {
         };
         // A sender that is not known yet may be a new member, whose vote or entries are needed.
         let is_removed = self.roster().removed.contains(&from);
-        #[cfg(feature = "plants")]
-        let is_removed = is_removed && !crate::plant::is("count-a-removed-voter");
+        let is_removed = is_removed && !planted!(CountARemovedVoter);
         match message {
             Message::Roster(roster) => return self.receive_roster(from, roster),
             _ if is_removed => {}

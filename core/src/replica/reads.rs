@@ -11,6 +11,7 @@ use crate::{
     auth::Caller,
     ids::{Attachment, Index, NodeId, RequestNumber, Term},
     machine::Machine,
+    planted,
 };
 
 /// A request to be answered once a quorum has confirmed the leader.
@@ -119,8 +120,7 @@ impl<M: Machine> Reads<M> {
     /// Requests a confirmation for all fresh requests. Returns its number.
     pub(super) fn ask(&mut self, of: (NodeId, Term), retry_us: u64) -> u64 {
         self.sequence += 1;
-        #[cfg(feature = "plants")]
-        if crate::plant::is("reuse-read-context") {
+        if planted!(ReuseReadContext) {
             self.sequence = 1;
         }
         let asks = std::mem::take(&mut self.fresh);

@@ -16,6 +16,7 @@ use crate::{
     ids::{NodeId, RequestNumber, Term},
     liveness::Liveness,
     machine::Machine,
+    planted,
     requests::NotRun,
     state::Life,
 };
@@ -82,8 +83,7 @@ impl<M: Machine> Replica<M> {
                 if !request.only_asks {
                     liveness.renewal_arrived(request.of.session);
                 }
-                #[cfg(feature = "plants")]
-                if crate::plant::is("renew-without-confirmation") {
+                if planted!(RenewWithoutConfirmation) {
                     return self.renew(renewal);
                 }
                 self.reads.add(Ask {
@@ -151,11 +151,7 @@ impl<M: Machine> Replica<M> {
         match self.state.sessions().get(id) {
             Some(session) if only_asks => {
                 let left_us = liveness.left_us(id, self.clock.micros());
-                #[cfg(feature = "plants")]
-                let left_us = match crate::plant::is("time-left-as-granted") {
-                    true => session.ttl_ms * 1_000,
-                    false => left_us,
-                };
+                let left_us = planted!(TimeLeftAsGranted, session.ttl_ms * 1_000, left_us);
                 let reply = lives(session.ttl_ms, left_us / 1_000);
                 self.reply_renewal(from, reply);
             }
@@ -241,9 +237,7 @@ impl<M: Machine> Replica<M> {
         let liveness = Liveness::new(self.state.sessions(), self.clock.micros());
         #[cfg(feature = "plants")]
         let liveness = match self.old.liveness.take() {
-            Some(old) if crate::plant::is("new-leader-keeps-old-deadlines") => {
-                liveness.dated_as(&old)
-            }
+            Some(old) if planted!(NewLeaderKeepsOldDeadlines) => liveness.dated_as(&old),
             _ => liveness,
         };
         let leadership = self.leadership.as_mut().expect("called by a leader");

@@ -20,6 +20,7 @@ use crate::{
     ids::{Index, NodeId, RequestNumber, Term},
     machine::Machine,
     oracle::Oracle,
+    planted,
 };
 
 /// The apply version that introduced timestamps.
@@ -76,7 +77,7 @@ impl Timestamps {
 
     #[cfg(feature = "plants")]
     pub(super) fn go_on_with(&mut self, old: Option<Oracle>) {
-        if crate::plant::is("keep-timestamps-over-terms") && old.is_some() {
+        if planted!(KeepTimestampsOverTerms) && old.is_some() {
             self.oracle = old;
         }
     }
@@ -109,8 +110,7 @@ impl<M: Machine> Replica<M> {
     pub(super) fn confirm_timestamps(&mut self, asks: Vec<TimestampAsk>) {
         let deadline_us = self.request_deadline_us();
         for ask in asks {
-            #[cfg(feature = "plants")]
-            if crate::plant::is("give-timestamps-unconfirmed") {
+            if planted!(GiveTimestampsUnconfirmed) {
                 self.give_timestamps(ask);
                 continue;
             }

@@ -12,8 +12,8 @@ use crate::{
     auth::{Denied, Permit},
     ids::SessionId,
     machine::Machine,
-    replica::Query,
     session::Secret,
+    state::query::Query,
 };
 
 impl<M: Machine> State<M> {

@@ -15,6 +15,7 @@ use crate::{
     ids::{SessionId, Term},
     limits,
     machine::{Cause, Changes, Context, Machine, Written},
+    planted,
     requests::{NotRun, RequestStatus, Requests},
     session::{EndReason, Secret, Session},
     system::Ended,
@@ -313,8 +314,7 @@ impl<M: Machine> State<M> {
         let mut records = self.records.overlay(overlay.revision());
         let now = self.system.log_time();
         for key in self.keyspace.keys_of(id) {
-            #[cfg(feature = "plants")]
-            if reason == EndReason::Expired && crate::plant::is("expiry-leaves-keys") {
+            if reason == EndReason::Expired && planted!(ExpiryLeavesKeys) {
                 break;
             }
             let record = self.keyspace.get(key).expect("keys of sessions are live");

@@ -15,7 +15,7 @@ use super::{
     first_start,
     ledger::Ledger,
 };
-use crate::{checkers::Violation, rng::Rng, runner::say};
+use crate::{checkers::Violation, output::say, rng::Rng};
 
 #[derive(Clone, Copy, Debug)]
 enum Disaster {

@@ -9,8 +9,8 @@ use tokio::time::sleep;
 
 use super::{bank, endpoints::Endpoints, history::monotonic_us};
 use crate::{
+    output::{say, warn},
     rng::Rng,
-    runner::{say, warn},
 };
 
 /// Finishing a job of the first queue puts one into the second.

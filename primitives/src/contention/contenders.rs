@@ -21,6 +21,7 @@ use conclave_core::{
     ids::{LogTime, Revision, SessionId},
     keyspace::{Change, KeyRange, Keyspace, Record},
     machine::WaiterId,
+    planted,
 };
 
 use super::value::{self, ContenderKind};
@@ -210,9 +211,8 @@ impl Contenders {
             };
             let holder = holder.clone();
             self.stop_wait(&holder, wait);
-            #[cfg(feature = "plants")]
             let holder = match self.queue(&lock).nth(1) {
-                Some(second) if conclave_core::plant::is("grant-second") => second.clone(),
+                Some(second) if planted!(GrantSecond) => second.clone(),
                 _ => holder,
             };
             if before.as_ref() != Some(&holder) {

@@ -26,6 +26,7 @@ use conclave_core::{
     limits,
     machine::{Context, View},
     page::Page,
+    planted,
 };
 use conclave_proto::internal::{Campaign, ElectCampaign, ElectProclaim, ElectResign};
 
@@ -208,9 +209,8 @@ fn leading(
     let record = context.overlay.get(key).filter(|record| {
         record.create_revision == token && is_holder(contenders, lock, record) && leads(record)
     });
-    #[cfg(feature = "plants")]
     let record = match context.overlay.get(key) {
-        Some(record) if conclave_core::plant::is("accept-stale-term") => Some(record),
+        Some(record) if planted!(AcceptStaleTerm) => Some(record),
         _ => record,
     };
     record

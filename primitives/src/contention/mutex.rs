@@ -34,6 +34,7 @@ use conclave_core::{
     limits,
     machine::{Context, View},
     page::Page,
+    planted,
     session::EndReason,
     system::ForcedRelease,
 };
@@ -188,8 +189,7 @@ fn join(
         return Err(Rejection::TooManyHolds);
     }
     value.inner.push(hold);
-    #[cfg(feature = "plants")]
-    if conclave_core::plant::is("acquire-counts-twice") {
+    if planted!(AcquireCountsTwice) {
         value.inner.push(hold);
     }
     rewrite(context, record, &value);
@@ -218,9 +218,8 @@ pub(crate) fn release(
             && is_first(contenders, &lock, record)
             && is_undone_by(contenders, context, record, hold)
     });
-    #[cfg(feature = "plants")]
     let grant = match context.overlay.get(&key) {
-        Some(record) if conclave_core::plant::is("accept-stale-release") => Some(record),
+        Some(record) if planted!(AcceptStaleRelease) => Some(record),
         _ => grant,
     };
     let Some(grant) = grant.cloned() else {
@@ -297,8 +296,7 @@ pub(crate) fn outlives(
     reason: EndReason,
     now: LogTime,
 ) -> Option<Bytes> {
-    #[cfg(feature = "plants")]
-    if conclave_core::plant::is("skip-lock-delay") {
+    if planted!(SkipLockDelay) {
         return None;
     }
     match reason {

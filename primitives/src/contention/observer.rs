@@ -7,11 +7,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-#[cfg(feature = "plants")]
-use conclave_core::plant;
 use conclave_core::{
     ids::Revision,
     keyspace::{Event, KeyRange, Record},
+    planted,
 };
 
 use super::{Leader, election::leads};
@@ -66,9 +65,7 @@ impl Observer {
     pub fn take(&mut self, events: &[Event]) -> Vec<Observation> {
         let mut observed = Vec::new();
         let is_same = |one: &Event, next: &Event| one.revision == next.revision;
-        #[cfg(feature = "plants")]
-        let is_same =
-            |one: &Event, next: &Event| plant::is("observe-last-only") || is_same(one, next);
+        let is_same = |one: &Event, next: &Event| planted!(ObserveLastOnly) || is_same(one, next);
         for events in events.chunk_by(is_same) {
             let before = self.leader();
             for event in events {

@@ -14,6 +14,7 @@ use conclave_core::{
     keyspace::{Change, Keyspace, Overlay, Record},
     limits,
     machine::{Cause, Context, Outcome, View, WaiterId},
+    planted,
     requests::RequestStatus,
     session::{EndReason, Sessions},
     system::ForcedRelease,
@@ -509,8 +510,7 @@ pub(crate) fn leave(
     hold: u64,
 ) {
     let shared = value::native_or_lost(record).and_then(|value| value::without(value, hold));
-    #[cfg(feature = "plants")]
-    let shared = shared.filter(|_| !conclave_core::plant::is("one-release-frees-all"));
+    let shared = shared.filter(|_| !planted!(OneReleaseFreesAll));
     match shared {
         Some(value) => {
             context.gives_back();
@@ -589,8 +589,7 @@ pub(crate) fn asked_again(
         let before = value::campaign(context.overlay.get(&companion)?)?;
         (before.request > limits::REQUEST_NUMBER_MAX).then_some((companion, before))
     };
-    #[cfg(feature = "plants")]
-    if conclave_core::plant::is("late-withdrawal-takes-the-lock") {
+    if planted!(LateWithdrawalTakesTheLock) {
         return;
     }
     if let Some((companion, before)) = companions(contenders, &record.key).find_map(noted) {

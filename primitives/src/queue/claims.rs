@@ -113,7 +113,7 @@ impl Commands<'_, '_> {
         #[cfg(feature = "plants")]
         let ready = {
             let mut ready: Vec<_> = ready.collect();
-            if conclave_core::plant::is("take-the-newest-job") {
+            if conclave_core::planted!(TakeTheNewestJob) {
                 ready.reverse();
             }
             ready.into_iter()

@@ -7,6 +7,7 @@ use conclave_core::{
     ids::{LogTime, SessionId},
     limits,
     machine::Context,
+    planted,
 };
 use conclave_proto::internal::{
     FinishedJob, Job, JobNumber as Newest, JobState, NewJob, QueueDelete, QueuePurge, QueuePut,
@@ -141,8 +142,7 @@ impl<'a, 'b> Commands<'a, 'b> {
             let value = Bytes::from(job.encode_to_vec());
             self.make_room(&job.queue, value.len(), growth)?;
             numbers.all.push(newest);
-            #[cfg(feature = "plants")]
-            if numbers.all.len() > 1 && conclave_core::plant::is("put-only-the-first-job") {
+            if numbers.all.len() > 1 && planted!(PutOnlyTheFirstJob) {
                 continue;
             }
             self.context
@@ -165,8 +165,7 @@ impl<'a, 'b> Commands<'a, 'b> {
     }
 
     fn job(&self, new: NewJob, scheduled_ms: u64) -> Job {
-        #[cfg(feature = "plants")]
-        let new = match conclave_core::plant::is("halve-the-delay") {
+        let new = match planted!(HalveTheDelay) {
             true => NewJob {
                 delay_ms: new.delay_ms / 2,
                 ..new
@@ -317,8 +316,7 @@ impl<'a, 'b> Commands<'a, 'b> {
         let Some((_, status)) = found.filter(|(_, status)| claimed || !status.is_claimed()) else {
             return false;
         };
-        #[cfg(feature = "plants")]
-        if status.is_claimed() && conclave_core::plant::is("let-a-cancelled-job-run") {
+        if status.is_claimed() && planted!(LetACancelledJobRun) {
             return true;
         }
         if status.is_live()

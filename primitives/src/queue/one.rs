@@ -9,7 +9,7 @@ use std::{
 
 use conclave_core::{
     ids::{LogTime, Revision},
-    limits,
+    limits, planted,
 };
 use conclave_proto::internal::{Queue, QueuePolicy};
 
@@ -128,10 +128,7 @@ impl QueueIndex {
             self.dead.insert(number);
             return;
         }
-        #[cfg(feature = "plants")]
-        let forgets_keys = conclave_core::plant::is("forget-the-keys-of-jobs");
-        #[cfg(not(feature = "plants"))]
-        let forgets_keys = false;
+        let forgets_keys = planted!(ForgetTheKeysOfJobs);
         if !entry.key().is_empty() && !forgets_keys {
             self.keys.insert(entry.key().to_owned(), number);
         }
@@ -139,8 +136,7 @@ impl QueueIndex {
             return;
         }
         let ready = (entry.status == Status::Ready).then_some(entry.priority);
-        #[cfg(feature = "plants")]
-        if entry.status.is_claimed() && conclave_core::plant::is("pass-over-a-claimed-job") {
+        if entry.status.is_claimed() && planted!(PassOverAClaimedJob) {
             return;
         }
         if !entry.group().is_empty() {
@@ -214,8 +210,7 @@ impl QueueIndex {
     /// How many more claims the concurrency limit allows.
     pub(super) fn free_claims(&self) -> usize {
         let max = self.policy().concurrency_max() as usize;
-        #[cfg(feature = "plants")]
-        let max = max * (1 + usize::from(conclave_core::plant::is("double-the-concurrency")));
+        let max = max * (1 + usize::from(planted!(DoubleTheConcurrency)));
         match max {
             0 => usize::MAX,
             max => max.saturating_sub(self.counts.claimed),

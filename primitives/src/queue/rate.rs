@@ -2,7 +2,7 @@
 //!
 //! Its only state is the time at which it is full again, so nothing has to refill it.
 
-use conclave_core::{ids::LogTime, machine::View};
+use conclave_core::{ids::LogTime, machine::View, planted};
 use conclave_proto::internal::QueuePolicy;
 
 use super::{
@@ -47,8 +47,7 @@ impl Bucket {
 
     /// How many claims may begin now.
     pub(super) fn tokens(self, view: View<'_>, queue: &str) -> usize {
-        #[cfg(feature = "plants")]
-        if conclave_core::plant::is("ignore-the-rate") {
+        if planted!(IgnoreTheRate) {
             return usize::MAX;
         }
         let missing = (full_at_ns(view, queue) - now_ns(view)).div_ceil(self.token_ns);

@@ -1,7 +1,7 @@
 //! The command with which workers report on claimed jobs.
 
 use bytes::Bytes;
-use conclave_core::ids::SessionId;
+use conclave_core::{ids::SessionId, planted};
 use conclave_proto::internal::{
     FinishedJob, Job, JobClaim, JobExtension, JobNack, JobResult, JobSnooze, JobState, QueueFinish,
     job_state::State,
@@ -56,8 +56,7 @@ impl Commands<'_, '_> {
                 .chain(snoozes)
                 .filter_map(|it| self.snooze(it).err()),
         );
-        #[cfg(feature = "plants")]
-        if !stale.is_empty() && conclave_core::plant::is("put-the-next-job-anyway") {
+        if !stale.is_empty() && planted!(PutTheNextJobAnyway) {
             self.put_all(jobs, &mut growth)?;
             return Ok(Reply::Finished(stale));
         }
@@ -126,8 +125,7 @@ impl Commands<'_, '_> {
         let (number, mut state, session) = self.claimed(extension.claim)?;
         if let Some(State::Claimed(claimed)) = &mut state.state {
             claimed.until_ms = after(self.context.now(), extension.timeout_ms);
-            #[cfg(feature = "plants")]
-            if conclave_core::plant::is("extend-the-attempt") {
+            if planted!(ExtendTheAttempt) {
                 claimed.deadline_ms = 0;
             }
         }
@@ -137,11 +135,7 @@ impl Commands<'_, '_> {
 
     fn snooze(&mut self, snooze: JobSnooze) -> Reported {
         let (number, state, _) = self.claimed(snooze.claim)?;
-        #[cfg(feature = "plants")]
-        let snooze = match conclave_core::plant::is("wake-a-snoozed-job") {
-            true => JobSnooze::default(),
-            false => snooze,
-        };
+        let snooze = planted!(WakeASnoozedJob, JobSnooze::default(), snooze);
         let state = JobState {
             attempts: state.attempts.saturating_sub(1),
             state: Some(State::WaitsUntilMs(self.after_or_zero(snooze.delay_ms))),
@@ -164,8 +158,7 @@ impl Commands<'_, '_> {
             Some(State::Claimed(claimed)) if claimed.token == token => {
                 Ok((number, state, record.lease))
             }
-            #[cfg(feature = "plants")]
-            Some(State::Claimed(_)) if conclave_core::plant::is("accept-a-stale-claim") => {
+            Some(State::Claimed(_)) if planted!(AcceptAStaleClaim) => {
                 Ok((number, state, record.lease))
             }
             _ => Err(claim),

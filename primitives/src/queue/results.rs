@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, ops::Bound};
 
-use conclave_core::{ids::Revision, keyspace::Record, limits};
+use conclave_core::{ids::Revision, keyspace::Record, limits, planted};
 use conclave_proto::internal::{FinishedJob, Job};
 use prost::Message as _;
 
@@ -62,8 +62,7 @@ impl Commands<'_, '_> {
             finished.result.clear();
             finished.result_dropped = true;
         }
-        #[cfg(feature = "plants")]
-        if conclave_core::plant::is("lose-the-result") {
+        if planted!(LoseTheResult) {
             finished.result.clear();
         }
         self.turnover.added_bytes += size(&key, finished.encoded_len());

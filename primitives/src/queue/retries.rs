@@ -1,6 +1,6 @@
 //! What becomes of a job after an attempt without success: a retry after its backoff, or death.
 
-use conclave_core::system::System;
+use conclave_core::{planted, system::System};
 use conclave_proto::internal::{
     JobState, Queue,
     job_state::{Dead, State},
@@ -38,8 +38,7 @@ impl<'a> Retries<'a> {
     /// The state after a failed attempt. Without a delay the job waits for its backoff.
     pub(super) fn failed(&self, state: JobState, error: &str, delay_ms: Option<u64>) -> JobState {
         let max = self.settings.attempts_max();
-        #[cfg(feature = "plants")]
-        let max = max + u32::from(conclave_core::plant::is("run-a-job-once-more"));
+        let max = max + u32::from(planted!(RunAJobOnceMore));
         if state.attempts >= max {
             return self.buried(state, error);
         }

@@ -37,8 +37,7 @@ impl Commands<'_, '_> {
                 cron_as_written: String::new(),
                 ..schedule
             },
-            #[cfg(feature = "plants")]
-            _ if conclave_core::plant::is("reset-the-schedule") => begun(schedule, date_ms),
+            _ if conclave_core::planted!(ResetTheSchedule) => begun(schedule, date_ms),
             Some(before) if has_same_rule(&before, &schedule) => {
                 if (&before.job, before.skips_missed) == (&schedule.job, schedule.skips_missed) {
                     return Ok(());
@@ -110,8 +109,7 @@ impl Commands<'_, '_> {
             debug_assert!(put.is_ok(), "the name of its queue is valid");
             return;
         }
-        #[cfg(feature = "plants")]
-        if conclave_core::plant::is("put-a-date-twice") {
+        if conclave_core::planted!(PutADateTwice) {
             self.put_all(job.clone(), &mut Growth::scheduled(date)).ok();
         }
         // A timer cannot be rolled back, so this must fail before it writes. A single job does,

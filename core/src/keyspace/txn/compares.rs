@@ -10,7 +10,10 @@ use super::{
     TxnError,
     visits::{Visits, is_wide},
 };
-use crate::keyspace::{KeyRange, Keyspace, Record, as_signed};
+use crate::{
+    keyspace::{KeyRange, Keyspace, Record, as_signed},
+    planted,
+};
 
 /// Whether all compares hold, with the rules of [`execute`](super::execute).
 pub fn compare(keyspace: &Keyspace, compares: &[Compare]) -> Result<bool, TxnError> {
@@ -36,8 +39,7 @@ fn holds(keyspace: &Keyspace, compare: &Compare, visits: &mut Visits) -> Result<
     let relation =
         Relation::try_from(compare.result).map_err(|_unknown| TxnError::UnknownOperation)?;
     if !is_wide(compare) {
-        #[cfg(feature = "plants")]
-        if crate::plant::is("compare-against-stale-state")
+        if planted!(CompareAgainstStaleState)
             && let stale = keyspace.revision() - 1
             && keyspace.check_readable(stale).is_ok()
         {

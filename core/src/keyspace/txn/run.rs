@@ -7,6 +7,7 @@ use super::{OperationReply, TxnReply};
 use crate::{
     ids::SessionId,
     keyspace::{Found, KeyRange, Overlay, Piece, RESERVED_PREFIX, Record, Selection},
+    planted,
 };
 
 /// Runs the branches that [`branches`](super::chosen::branches) chose.
@@ -36,10 +37,11 @@ impl Run<'_, '_> {
     fn txn(&mut self, txn: Txn) -> TxnReply {
         let succeeded = self.chosen.next().expect("every transaction was looked at");
         #[cfg(feature = "plants")]
-        let succeeded = match crate::plant::is("compare-after-own-writes") {
-            true => self.compare_late(&txn, succeeded),
-            false => succeeded,
-        };
+        let succeeded = planted!(
+            CompareAfterOwnWrites,
+            self.compare_late(&txn, succeeded),
+            succeeded
+        );
         let branch = if succeeded { txn.success } else { txn.failure };
         let operations = branch
             .into_iter()
@@ -126,8 +128,7 @@ pub(super) fn run_delete(
         let there = overlay.range(&range);
         there.filter(is_of_clients).cloned().collect()
     };
-    #[cfg(feature = "plants")]
-    let deleted = match crate::plant::is("delete-range-misses-last") && deleted.len() > 1 {
+    let deleted = match planted!(DeleteRangeMissesLast) && deleted.len() > 1 {
         true => deleted[..deleted.len() - 1].to_vec(),
         false => deleted,
     };

@@ -11,6 +11,7 @@ use crate::{
     auth::Caller,
     ids::{SessionId, Term},
     machine::{Machine, Outcome},
+    planted,
     requests::{Answered, KeptReply, NotRun, RequestStatus, Slot},
 };
 
@@ -106,8 +107,7 @@ impl<M: Machine> State<M> {
         let Some(session) = self.sessions.get(id).filter(|_| number != 0) else {
             return ControlFlow::Continue(number);
         };
-        #[cfg(feature = "plants")]
-        if crate::plant::is("retry-runs-twice") {
+        if planted!(RetryRunsTwice) {
             return ControlFlow::Continue(number);
         }
         match session.requests.status(number) {
