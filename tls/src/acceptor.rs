@@ -10,7 +10,7 @@ use rustls::{
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
-use crate::{Error, Pair, Protocol, Stream, Trust, fresh::Fresh, pem, trust::LoadedTrust};
+use crate::{Error, Pair, Protocol, Stream, Trust, pem, reloading::Reloading, trust::LoadedTrust};
 
 /// The first byte of every TLS connection. No HTTP request begins with it.
 const HANDSHAKE: u8 = 0x16;
@@ -19,7 +19,7 @@ const HANDSHAKE: u8 = 0x16;
 #[derive(Debug)]
 pub struct Acceptor {
     builder: ConfigBuilder<ServerConfig, WantsVerifier>,
-    own: Fresh<CertifiedKey>,
+    own: Reloading<CertifiedKey>,
     clients: Option<LoadedTrust>,
     protocols: Vec<Vec<u8>>,
 }

@@ -12,9 +12,8 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use crate::{
-    Error, Pair, Protocol, Stream, Trust,
-    fresh::Fresh,
-    pem,
+    Error, Pair, Protocol, Stream, Trust, pem,
+    reloading::Reloading,
     trust::{Anyone, LoadedTrust},
 };
 
@@ -22,7 +21,7 @@ use crate::{
 #[derive(Debug)]
 pub struct Connector {
     builder: ConfigBuilder<ClientConfig, WantsVerifier>,
-    own: Option<Fresh<CertifiedKey>>,
+    own: Option<Reloading<CertifiedKey>>,
     /// `None` if any server is accepted.
     servers: Option<LoadedTrust>,
 }

@@ -14,12 +14,12 @@ mod chain;
 mod connector;
 mod constraints;
 mod explain;
-mod fresh;
 #[cfg(feature = "issue")]
 pub mod issue;
 mod names;
 mod pem;
 mod protocol;
+mod reloading;
 mod revocation;
 mod roots;
 mod signature;

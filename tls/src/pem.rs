@@ -16,7 +16,7 @@ use rustls::{
 };
 use x509_parser::prelude::X509Certificate;
 
-use crate::{Error, Pair, certificate::parse, fresh::Fresh, signature::SUPPORTED_KEYS};
+use crate::{Error, Pair, certificate::parse, reloading::Reloading, signature::SUPPORTED_KEYS};
 
 /// More than the bundles of all public authorities have.
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -25,8 +25,8 @@ const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 const DER: u8 = 0x30;
 
 /// Loads a pair now, and again when one of its files changes.
-pub(crate) fn watch(files: Pair) -> Result<Fresh<CertifiedKey>, Error> {
-    Fresh::new(vec![files.cert.clone(), files.key.clone()], move || {
+pub(crate) fn watch(files: Pair) -> Result<Reloading<CertifiedKey>, Error> {
+    Reloading::new(vec![files.cert.clone(), files.key.clone()], move || {
         pair(&files)
     })
 }

@@ -16,8 +16,8 @@ use crate::{
     certificate::{Usage, parse},
     chain::Search,
     explain::{reissue, rejected},
-    fresh::Fresh,
     pem,
+    reloading::Reloading,
     revocation::Revoked,
     roots::Roots,
     signature,
@@ -54,8 +54,8 @@ impl Trust {
 #[derive(Debug)]
 pub(crate) struct LoadedTrust {
     trust: Arc<Trust>,
-    roots: Fresh<Roots>,
-    revoked: Option<Fresh<Revoked>>,
+    roots: Reloading<Roots>,
+    revoked: Option<Reloading<Revoked>>,
 }
 
 impl LoadedTrust {
@@ -67,9 +67,9 @@ impl LoadedTrust {
         let ca_file = trust.authorities.clone();
         let files = Vec::from_iter(ca_file.clone());
         let watch_crl =
-            |path: PathBuf| Fresh::new(vec![path.clone()], move || Revoked::load(&path));
+            |path: PathBuf| Reloading::new(vec![path.clone()], move || Revoked::load(&path));
         Ok(Self {
-            roots: Fresh::new(files, move || Roots::load(ca_file.as_deref()))?,
+            roots: Reloading::new(files, move || Roots::load(ca_file.as_deref()))?,
             revoked: trust.revoked.clone().map(watch_crl).transpose()?,
             trust: Arc::new(trust),
         })
@@ -80,7 +80,11 @@ impl LoadedTrust {
         Arc::new(Verifier {
             trust: Arc::clone(&self.trust),
             roots: self.roots.get(),
-            revoked: self.revoked.as_ref().map(Fresh::get).unwrap_or_default(),
+            revoked: self
+                .revoked
+                .as_ref()
+                .map(Reloading::get)
+                .unwrap_or_default(),
             algorithms,
         })
     }

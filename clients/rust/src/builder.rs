@@ -5,7 +5,9 @@ use std::{path::PathBuf, sync::Arc};
 use conclave_tls::{Connector, Pair, Protocol, Servers, Trust};
 
 use crate::{
-    client::Client, connections::Security, error::Error, login::Login, routes, transport::Transport,
+    client::Client,
+    error::Error,
+    transport::{Transport, connections::Security, login::Login, routes},
 };
 
 /// Prepares a [`Client`]; see [`Client::builder`].

@@ -10,23 +10,19 @@ use conclave_proto::v1::{
 use tokio::{task::JoinSet, time::timeout};
 
 use crate::{
+    admin::{members::Members, snapshot::Snapshot, users::Users},
     builder::ClientBuilder,
-    credentials::Credentials,
-    error::{Error, Failure},
-    events::Events,
-    kv::Kv,
-    lease::{Lease, Leases},
-    members::Members,
-    observe::Observer,
-    pages,
-    queues::Queues,
+    error::{Error, Failure, incomplete},
+    kv::{
+        Kv,
+        lease::{Lease, Leases},
+        watch::{Watch, Watching},
+    },
+    primitives::{observe::Observer, timestamps::Timestamps},
+    queue::admin::Queues,
     resume::{Resumed, resume},
-    session::{Session, SessionOptions},
-    snapshot::Snapshot,
-    timestamps::Timestamps,
-    transport::{ANSWER_BYTES_MAX, ATTEMPT_TIMEOUT, LIST_TIMEOUT, PATIENCE, Transport},
-    users::Users,
-    watch::{Watch, Watching},
+    session::{Session, SessionOptions, credentials::Credentials, events::Events},
+    transport::{ANSWER_BYTES_MAX, ATTEMPT_TIMEOUT, LIST_TIMEOUT, PATIENCE, Transport, pages},
 };
 
 /// A client of one cluster. Cheap to clone: clones share their connections.
@@ -427,13 +423,5 @@ impl Client {
             }
         };
         self.transport.read(PATIENCE, LIST_TIMEOUT, call).await
-    }
-}
-
-/// The error for an answer that lacks a field which every server fills.
-pub(crate) fn incomplete(field: &str) -> Error {
-    Error::Server {
-        reason: "INCOMPLETE_ANSWER".to_owned(),
-        message: format!("the answer lacks `{field}`"),
     }
 }

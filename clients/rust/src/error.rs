@@ -2,10 +2,9 @@
 
 use std::collections::HashMap;
 
-use tonic::{Code, Status};
+use tonic::{Code, Status, metadata::MetadataValue};
 use tonic_types::StatusExt as _;
 
-use crate::login::Trouble;
 use crate::session_state::LossReason;
 
 /// The domain of the error details that our servers send.
@@ -259,10 +258,12 @@ impl Failure {
 
 impl From<Status> for Failure {
     fn from(status: Status) -> Failure {
-        if let Some(trouble @ (Trouble::Again | Trouble::Unreached)) = Trouble::of(&status) {
+        if let Some(trouble @ (AuthFailure::Again | AuthFailure::Unreached)) =
+            AuthFailure::of(&status)
+        {
             return Failure::NotApplied {
                 message: status.message().to_owned(),
-                is_reached: trouble == Trouble::Again,
+                is_reached: trouble == AuthFailure::Again,
                 leader: None,
             };
         }
@@ -450,6 +451,68 @@ pub(crate) fn describe(status: &Status) -> String {
 
 fn causes(status: &Status) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
     std::iter::successors(std::error::Error::source(status), |cause| cause.source())
+}
+
+/// The error for an answer that lacks a field which every server fills.
+pub(crate) fn incomplete(field: &str) -> Error {
+    Error::Server {
+        reason: "INCOMPLETE_ANSWER".to_owned(),
+        message: format!("the answer lacks `{field}`"),
+    }
+}
+
+/// Says in the error of a call what its login had to do with it: see [`AuthFailure`]. No server sends
+/// it.
+pub(crate) const AUTH_FAILURE_HEADER: &str = "conclave-login";
+
+/// Why a call was not carried out, if it was for lack of a login.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AuthFailure {
+    /// Another attempt logs in again.
+    Again,
+    /// The server could not be reached for the login.
+    Unreached,
+    /// The cluster does not let this user in.
+    Refused,
+}
+
+impl AuthFailure {
+    const ALL: [(Self, &str); 3] = [
+        (Self::Again, "again"),
+        (Self::Unreached, "unreached"),
+        (Self::Refused, "refused"),
+    ];
+
+    /// `None` if the error has other causes.
+    pub(crate) fn of(status: &Status) -> Option<Self> {
+        let found = status.metadata().get(AUTH_FAILURE_HEADER)?;
+        let mut all = Self::ALL.iter();
+        all.find(|(_, text)| found == text).map(|(it, _)| *it)
+    }
+
+    pub(crate) fn text(self) -> &'static str {
+        let mut all = Self::ALL.iter();
+        all.find(|(it, _)| *it == self).map_or("", |(_, text)| text)
+    }
+
+    /// The kind of an error with which a login ended.
+    pub(crate) fn of_login(status: &Status) -> Self {
+        match status.code() {
+            Code::InvalidArgument
+            | Code::FailedPrecondition
+            | Code::PermissionDenied
+            | Code::Unauthenticated => Self::Refused,
+            _ if Self::of(status).is_some() || std::error::Error::source(status).is_some() => {
+                Self::Unreached
+            }
+            _ => Self::Again,
+        }
+    }
+
+    pub(crate) fn mark(self, status: &mut Status) {
+        let text = MetadataValue::from_static(self.text());
+        status.metadata_mut().insert(AUTH_FAILURE_HEADER, text);
+    }
 }
 
 #[cfg(test)]

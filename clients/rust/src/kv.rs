@@ -5,6 +5,11 @@
 //! call fails with [`Error::OutcomeUnknown`]. A transaction that compares a revision read before is
 //! safe to repeat.
 
+pub(crate) mod keys;
+pub(crate) mod lease;
+pub(crate) mod watch;
+pub mod watch_state;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -21,12 +26,13 @@ use conclave_proto::{
 use tokio::time::timeout;
 use tonic::Status;
 
+use self::keys::{KeyRange, KeyValue};
 use crate::{
-    client::incomplete,
-    error::Error,
-    keys::{KeyRange, KeyValue},
-    line::{Line, sign_of_life},
-    transport::{ANSWER_BYTES_MAX, PATIENCE, READ_TIMEOUT, Transport, answers},
+    error::{Error, incomplete},
+    transport::{
+        ANSWER_BYTES_MAX, PATIENCE, READ_TIMEOUT, Transport, answers,
+        idle_timeout::{Line, sign_of_life},
+    },
 };
 
 answers! {

@@ -83,49 +83,23 @@
 //! before it learns of the loss. The fencing token does protect data, if the storage behind the
 //! lock refuses every token lower than the highest that it has seen.
 
+mod admin;
 mod builder;
-mod calls;
 mod client;
 mod clock;
-mod connections;
-mod contact;
-mod contention;
-mod counter;
-mod credentials;
-mod election;
 mod error;
-mod events;
-mod grants;
-mod job;
-mod keys;
 mod kv;
-mod lease;
-mod line;
-mod lock;
-mod login;
-mod members;
-mod numbered;
-mod observe;
-mod outcome;
-mod pages;
+mod primitives;
 mod queue;
-mod queues;
-mod readiness;
-mod renewals;
-pub mod requests;
 mod resume;
-mod routes;
-mod sequence;
 mod session;
 pub mod session_state;
-mod snapshot;
-mod timestamps;
 mod transport;
-mod users;
-mod watch;
-pub mod watch_state;
-mod work;
 
+pub use admin::members::{MemberInfo, Members};
+pub use admin::readiness::Readiness;
+pub use admin::snapshot::Snapshot;
+pub use admin::users::{Access, Permission, Resource, Users};
 pub use builder::ClientBuilder;
 pub use bytes::Bytes;
 pub use client::{Client, ServerStatus};
@@ -134,29 +108,27 @@ pub use conclave_proto::v1::{
     Clock, Contender, CounterInfo, ElectionInfo, JobInfo, Leader, LockInfo, Member, QueueInfo,
     QueuePolicy, QueueSettings, QueueTotals, ScheduleInfo, SessionInfo, StatusResponse, TakenJob,
 };
-pub use counter::Counter;
-pub use credentials::Credentials;
-pub use election::{Campaign, Leadership, stand_by};
 pub use error::Error;
-pub use job::{Claim, Job};
-pub use keys::{Event, EventKind, KeyRange, KeyValue};
+pub use kv::keys::{Event, EventKind, KeyRange, KeyValue};
+pub use kv::lease::{Lease, LeaseInfo, Leases};
+pub use kv::watch::{Watch, Watching};
+pub use kv::watch_state;
 pub use kv::{
     Compare, Compared, ComparedValue, Delete, Deleted, Found, Get, Kv, Op, OpResult, Put, SortBy,
     Txn, TxnDone, Written,
 };
-pub use lease::{Lease, LeaseInfo, Leases};
-pub use lock::{LockGuard, LockRequest};
-pub use members::{MemberInfo, Members};
-pub use observe::{Observed, Observer};
-pub use outcome::{ClaimEnd, JobOutcome};
+pub use primitives::counter::Counter;
+pub use primitives::election::{Campaign, Leadership, stand_by};
+pub use primitives::lock::{LockGuard, LockRequest};
+pub use primitives::observe::{Observed, Observer};
+pub use primitives::sequence::{Numbered, Sequence};
+pub use queue::admin::{Queues, Rule};
+pub use queue::job::{Claim, Job};
+pub use queue::outcome::{ClaimEnd, JobOutcome};
+pub use queue::work::{Next, Worker};
 pub use queue::{NewJob, PutJob, Queue, Take};
-pub use queues::{Queues, Rule};
-pub use readiness::Readiness;
 pub use resume::{Candidacy, Resumed, Waiting};
-pub use sequence::{Numbered, Sequence};
+pub use session::credentials::Credentials;
+pub use session::requests;
 pub use session::{Session, SessionOptions};
 pub use session_state::{FAILOVER_TTL_MIN, LossReason, Status};
-pub use snapshot::Snapshot;
-pub use users::{Access, Permission, Resource, Users};
-pub use watch::{Watch, Watching};
-pub use work::{Next, Worker};

@@ -1,5 +1,10 @@
 //! Job queues on behalf of a session: putting jobs and taking them.
 
+pub(crate) mod admin;
+pub(crate) mod job;
+pub(crate) mod outcome;
+pub(crate) mod work;
+
 use std::{
     collections::HashMap,
     future::IntoFuture,
@@ -15,15 +20,21 @@ use conclave_proto::v1::{
 use prost::Message;
 use tokio::time::Instant;
 
-use crate::{
-    calls::{Renamed, named_calls},
-    error::Error,
+use self::{
     job::{Claim, Finish},
-    numbered::{self, ask, ask_patiently, repeat, until_answered, wait_ms},
-    renewals::Renewable as _,
-    session::Session,
-    transport::{Failed, answers},
     work::Worker,
+};
+use crate::{
+    error::Error,
+    session::{
+        Session,
+        numbered::{self, ask, long_poll, repeat, until_answered, wait_ms},
+        renewals::Renewable as _,
+    },
+    transport::{
+        Failed, answers,
+        multiplexer::{Renamed, named_calls},
+    },
 };
 
 named_calls! {
@@ -232,7 +243,7 @@ impl Queue {
                 guard: self.guard.clone(),
             };
             let call = Renamed(method, call);
-            ask_patiently(core.transport(), Some(LONG_CALL), Some(LONG_CALL), call)
+            long_poll(core.transport(), Some(LONG_CALL), Some(LONG_CALL), call)
         };
         let put = ask(core, attempt).await?;
         Ok(PutJob::all(put.numbers, &put.known))
@@ -387,7 +398,7 @@ impl PendingTake {
         // The answer may have many bytes, so allow it more time.
         let at_least = |time: Duration| time.max(LONG_CALL);
         let (wait, left) = (wait.map(at_least), left.map(at_least));
-        async move { ask_patiently(core.transport(), wait, left, call).await }
+        async move { long_poll(core.transport(), wait, left, call).await }
     }
 }
 
@@ -465,7 +476,7 @@ impl Finish {
                     snoozes: self.snoozes.clone(),
                 };
                 let call = Renamed(is_newer.then_some("Queue/Complete"), call);
-                ask_patiently(core.transport(), Some(LONG_CALL), Some(LONG_CALL), call)
+                long_poll(core.transport(), Some(LONG_CALL), Some(LONG_CALL), call)
             };
             ask(core, attempt).await
         });
@@ -508,7 +519,7 @@ pub(crate) fn ms(duration: Duration) -> u64 {
 }
 
 fn no_number() -> Error {
-    crate::client::incomplete("numbers")
+    crate::error::incomplete("numbers")
 }
 
 /// The headers of a job.

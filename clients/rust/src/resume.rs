@@ -11,15 +11,19 @@ use conclave_proto::v1::{
 use tokio::time::Instant;
 
 use crate::{
-    client::{Client, incomplete},
+    client::Client,
     clock,
-    contention::{Contended, Held, Pending},
-    credentials::{Credentials, nonce},
-    election::Leadership,
-    error::Error,
-    lock::LockGuard,
-    requests::{Granted, Requests},
-    session::Session,
+    error::{Error, incomplete},
+    primitives::{
+        contention::{Contended, Held, Pending},
+        election::Leadership,
+        lock::LockGuard,
+    },
+    session::{
+        Session,
+        credentials::{Credentials, nonce},
+        requests::{Granted, Requests},
+    },
     session_state::SessionState,
     transport::{ATTEMPT_TIMEOUT, PATIENCE},
 };

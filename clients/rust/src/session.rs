@@ -2,6 +2,13 @@
 //! handle is dropped. [`crate::session_state`] decides when to renew and when to give up; this
 //! module adds the clock and the network.
 
+pub(crate) mod credentials;
+pub(crate) mod events;
+pub(crate) mod grants;
+pub(crate) mod numbered;
+pub(crate) mod renewals;
+pub mod requests;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
@@ -18,21 +25,22 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use crate::{
-    client::{Client, incomplete},
-    clock,
-    contention::Contended,
-    counter::Counter,
+use self::{
     credentials::{Credentials, Secret},
-    election::Campaign,
-    error::Error,
     events::Events,
     grants::Grants,
-    lock::LockRequest,
-    queue::Queue,
     renewals::{Renewable, keep_alive},
     requests::Requests,
-    sequence::Sequence,
+};
+use crate::{
+    client::Client,
+    clock,
+    error::{Error, incomplete},
+    primitives::{
+        contention::Contended, counter::Counter, election::Campaign, lock::LockRequest,
+        sequence::Sequence,
+    },
+    queue::Queue,
     session_state::{LossReason, SessionState, Status},
     transport::{Failed, PATIENCE, Transport},
 };
@@ -464,7 +472,7 @@ impl Core {
             }
             // Check the clock regularly: after a suspend of the machine, the notification may be
             // late.
-            timeout(clock::LOOK, notified).await.ok();
+            timeout(clock::POLL_INTERVAL, notified).await.ok();
         }
     }
 

@@ -1,5 +1,13 @@
-//! Calls to the servers, with retries. [`crate::connections`] has the connections, and [`Routes`]
+//! Calls to the servers, with retries. [`crate::transport::connections`] has the connections, and [`Routes`]
 //! chooses the server.
+
+pub(crate) mod connections;
+pub(crate) mod contact;
+pub(crate) mod idle_timeout;
+pub(crate) mod login;
+pub(crate) mod multiplexer;
+pub(crate) mod pages;
+pub(crate) mod routes;
 
 use std::{
     mem,
@@ -21,14 +29,16 @@ use tokio::{
 };
 use tonic::{Response, Status};
 
-use crate::{
-    calls::{Call, Calls},
-    clock,
+use self::{
     connections::{Api, Connections, Security},
-    error::{Error, Failure},
-    line::Line,
+    idle_timeout::Line,
     login::Channel,
+    multiplexer::{Call, Calls},
     routes::Routes,
+};
+use crate::{
+    clock,
+    error::{Error, Failure},
 };
 
 /// How long a call outside a session is repeated before it fails. This is longer than the election
@@ -115,7 +125,7 @@ impl From<&etcdserverpb::ResponseHeader> for Sender {
 macro_rules! answers {
     ($api:ident, $package:ident: $($answer:ident),* $(,)?) => {
         $(impl $crate::transport::Answer for $package::$answer {
-            const API: $crate::connections::Api = $crate::connections::Api::$api;
+            const API: $crate::transport::connections::Api = $crate::transport::connections::Api::$api;
 
             fn sender(&self) -> Option<$crate::transport::Sender> {
                 self.header.as_ref().map($crate::transport::Sender::from)
@@ -180,7 +190,7 @@ answers!(
 );
 
 impl Transport {
-    /// Prepares connections to these addresses, which come from [`crate::routes::normalize`]. Sends
+    /// Prepares connections to these addresses, which come from [`crate::transport::routes::normalize`]. Sends
     /// nothing yet. Must be called in a tokio
     /// runtime.
     pub(crate) fn new(addresses: Vec<String>, security: Security) -> Result<Transport, Error> {

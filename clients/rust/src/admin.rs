@@ -1,0 +1,6 @@
+//! Calls for operators: members, users, snapshots and readiness.
+
+pub(crate) mod members;
+pub(crate) mod readiness;
+pub(crate) mod snapshot;
+pub(crate) mod users;

@@ -1,0 +1,87 @@
+//! Asks servers whether they can serve requests, through gRPC's health service.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::timeout;
+use tonic::{Code, Response, Status};
+use tonic_health::pb::{
+    HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus,
+    health_client::HealthClient,
+};
+
+use crate::{
+    client::Client,
+    error::{Error, describe},
+    transport::login::Channel,
+};
+
+/// Longer than a server waits for the read with which it checks itself.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Whether one server can serve requests.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Readiness {
+    /// The address of the server.
+    pub endpoint: String,
+    /// [`Error::Server`] with the reason `NOT_READY` if the server says that it is not ready, and
+    /// [`Error::Unreachable`] if it does not say.
+    pub result: Result<(), Error>,
+    /// The names of the members to which the server has no connection.
+    pub missing_members: Vec<String>,
+}
+
+impl Client {
+    /// Runs the checks of `/readyz` once on every known server, concurrently. Needs no login.
+    pub async fn readiness(&self) -> Vec<Readiness> {
+        let servers = self.transport.all().into_iter();
+        join_all(servers.map(|(endpoint, channel)| probe(endpoint, channel))).await
+    }
+}
+
+async fn probe(endpoint: String, channel: Channel) -> Readiness {
+    // A login would wait for a leader.
+    let checked = timeout(CHECK_TIMEOUT, check(channel.without_login())).await;
+    let unreachable = |message| (Err(Error::Unreachable { message }), Vec::new());
+    let (result, missing_members) = match checked {
+        Ok(Ok(response)) => (verdict(&response), texts(&response, "conclave-missing-bin")),
+        Ok(Err(status)) => unreachable(describe(&status)),
+        Err(_) => unreachable("no answer".to_owned()),
+    };
+    Readiness {
+        endpoint,
+        result,
+        missing_members,
+    }
+}
+
+async fn check(channel: Channel) -> Result<Response<HealthCheckResponse>, Status> {
+    let mut health = HealthClient::new(channel);
+    let service = "readyz".to_owned();
+    match health.check(HealthCheckRequest { service }).await {
+        // An older server, or etcd.
+        Err(status) if status.code() == Code::NotFound => {
+            health.check(HealthCheckRequest::default()).await
+        }
+        checked => checked,
+    }
+}
+
+fn verdict(response: &Response<HealthCheckResponse>) -> Result<(), Error> {
+    if response.get_ref().status() == ServingStatus::Serving {
+        return Ok(());
+    }
+    let problem = texts(response, "conclave-problem-bin").pop();
+    Err(Error::Server {
+        reason: "NOT_READY".to_owned(),
+        message: problem.unwrap_or_else(|| "see its /readyz".to_owned()),
+    })
+}
+
+fn texts(response: &Response<HealthCheckResponse>, key: &str) -> Vec<String> {
+    let values = response.metadata().get_all_bin(key).into_iter();
+    values
+        .filter_map(|value| String::from_utf8(value.to_bytes().ok()?.into()).ok())
+        .collect()
+}

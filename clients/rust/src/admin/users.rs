@@ -1,0 +1,286 @@
+//! Users and roles, for operators.
+
+use std::{fmt::Write as _, sync::Arc};
+
+use bytes::Bytes;
+use conclave_proto::etcd::{
+    authpb::{self, permission::Type},
+    etcdserverpb::{
+        AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest,
+        AuthRoleGetRequest, AuthRoleGrantPermissionRequest, AuthRoleListRequest,
+        AuthRoleRevokePermissionRequest, AuthStatusRequest, AuthUserAddRequest,
+        AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest,
+        AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest,
+        auth_client::AuthClient,
+    },
+};
+
+use crate::{
+    error::Error,
+    kv::keys::KeyRange,
+    transport::{LIST_TIMEOUT, PATIENCE, Transport, idle_timeout::Line},
+};
+
+/// Calls that manage users and roles. They need the role `root` once auth is enabled.
+///
+/// ```no_run
+/// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {
+/// use conclave_client::{Access, Resource};
+///
+/// let users = client.users();
+/// users.add("root", Some("a long password")).await?;
+/// users.grant("root", "root").await?;
+/// users.add("worker", Some("another one")).await?;
+/// users.add_role("mail").await?;
+/// users.permit("mail", Access::ReadWrite, &Resource::queue("mail")).await?;
+/// users.grant("worker", "mail").await?;
+/// users.enable().await?;
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Users {
+    transport: Arc<Transport>,
+}
+
+/// What a permission allows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the names say it")]
+pub enum Access {
+    Read,
+    Write,
+    ReadWrite,
+}
+
+/// What a permission is for. For all kinds it is a range of keys; those below `_conclave/` stand for
+/// what has no keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Resource(KeyRange);
+
+impl Resource {
+    /// These keys.
+    pub fn keys(range: KeyRange) -> Resource {
+        Resource(range)
+    }
+
+    /// The lock, election or sequence with this name, and those whose names continue it after a `/`.
+    pub fn lock(name: &str) -> Resource {
+        Resource(KeyRange::prefix(format!("{name}/")))
+    }
+
+    /// The queue with this name.
+    pub fn queue(name: &str) -> Resource {
+        Resource::encoded("queue", name)
+    }
+
+    /// The counter with this name.
+    pub fn counter(name: &str) -> Resource {
+        Resource::encoded("counter", name)
+    }
+
+    /// The schedule with this name, which puts jobs.
+    pub fn schedule(name: &str) -> Resource {
+        Resource::encoded("schedule", name)
+    }
+
+    fn encoded(kind: &str, name: &str) -> Resource {
+        let mut prefix = format!("_conclave/{kind}/");
+        for byte in name.bytes() {
+            match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+                true => prefix.push(char::from(byte)),
+                false => write!(prefix, "%{byte:02X}").expect("a string takes all"),
+            }
+        }
+        Resource(KeyRange::prefix(prefix + "/"))
+    }
+}
+
+/// A permission of a role.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Permission {
+    /// What it allows.
+    pub access: Access,
+    /// The first key.
+    pub key: Bytes,
+    /// The end of the range: empty for the one key, a zero byte for all keys from the first on.
+    pub end: Bytes,
+}
+
+impl Users {
+    pub(crate) fn new(transport: Arc<Transport>) -> Users {
+        Users { transport }
+    }
+
+    /// From now on, clients need a user, and users need permissions.
+    ///
+    /// # Errors
+    /// [`Error::Server`] unless there is a user `root` with the role `root`.
+    pub async fn enable(&self) -> Result<(), Error> {
+        self.change(async |mut auth| auth.auth_enable(AuthEnableRequest {}).await)
+            .await
+    }
+
+    /// From now on, everybody may do everything.
+    pub async fn disable(&self) -> Result<(), Error> {
+        self.change(async |mut auth| auth.auth_disable(AuthDisableRequest {}).await)
+            .await
+    }
+
+    /// Whether users count.
+    pub async fn is_enabled(&self) -> Result<bool, Error> {
+        let call = |line| async { client(line).auth_status(AuthStatusRequest {}).await };
+        let status = self.transport.read(PATIENCE, LIST_TIMEOUT, call).await?;
+        Ok(status.enabled)
+    }
+
+    /// Adds a user. Without a password, it can prove itself only with a certificate.
+    pub async fn add(&self, name: &str, password: Option<&str>) -> Result<(), Error> {
+        let request = AuthUserAddRequest {
+            name: name.to_owned(),
+            password: password.unwrap_or_default().to_owned(),
+            options: Some(authpb::UserAddOptions {
+                no_password: password.is_none(),
+            }),
+            ..AuthUserAddRequest::default()
+        };
+        self.change(async |mut auth| auth.user_add(request.clone()).await)
+            .await
+    }
+
+    /// Deletes a user, whose logins end with it.
+    pub async fn delete(&self, name: &str) -> Result<(), Error> {
+        let name = name.to_owned();
+        let request = AuthUserDeleteRequest { name };
+        self.change(async |mut auth| auth.user_delete(request.clone()).await)
+            .await
+    }
+
+    /// Changes a password, which ends the logins of the user.
+    pub async fn change_password(&self, name: &str, password: &str) -> Result<(), Error> {
+        let request = AuthUserChangePasswordRequest {
+            name: name.to_owned(),
+            password: password.to_owned(),
+            ..AuthUserChangePasswordRequest::default()
+        };
+        self.change(async |mut auth| auth.user_change_password(request.clone()).await)
+            .await
+    }
+
+    /// The names of all users, in order.
+    pub async fn list(&self) -> Result<Vec<String>, Error> {
+        let call = |line| async { client(line).user_list(AuthUserListRequest {}).await };
+        let listed = self.transport.read(PATIENCE, LIST_TIMEOUT, call).await?;
+        Ok(listed.users)
+    }
+
+    /// The roles of a user, in order.
+    pub async fn roles_of(&self, user: &str) -> Result<Vec<String>, Error> {
+        let call = |line| async {
+            let name = user.to_owned();
+            client(line).user_get(AuthUserGetRequest { name }).await
+        };
+        let found = self.transport.read(PATIENCE, LIST_TIMEOUT, call).await?;
+        Ok(found.roles)
+    }
+
+    /// Gives a user a role.
+    pub async fn grant(&self, user: &str, role: &str) -> Result<(), Error> {
+        let (user, role) = (user.to_owned(), role.to_owned());
+        let request = AuthUserGrantRoleRequest { user, role };
+        self.change(async |mut auth| auth.user_grant_role(request.clone()).await)
+            .await
+    }
+
+    /// Takes a role from a user.
+    pub async fn revoke(&self, user: &str, role: &str) -> Result<(), Error> {
+        let (name, role) = (user.to_owned(), role.to_owned());
+        let request = AuthUserRevokeRoleRequest { name, role };
+        self.change(async |mut auth| auth.user_revoke_role(request.clone()).await)
+            .await
+    }
+
+    /// Adds a role, without permissions.
+    pub async fn add_role(&self, name: &str) -> Result<(), Error> {
+        let name = name.to_owned();
+        let request = AuthRoleAddRequest { name };
+        self.change(async |mut auth| auth.role_add(request.clone()).await)
+            .await
+    }
+
+    /// Deletes a role, and takes it from all users.
+    pub async fn delete_role(&self, name: &str) -> Result<(), Error> {
+        let role = name.to_owned();
+        let request = AuthRoleDeleteRequest { role };
+        self.change(async |mut auth| auth.role_delete(request.clone()).await)
+            .await
+    }
+
+    /// The names of all roles, in order.
+    pub async fn roles(&self) -> Result<Vec<String>, Error> {
+        let call = |line| async { client(line).role_list(AuthRoleListRequest {}).await };
+        let listed = self.transport.read(PATIENCE, LIST_TIMEOUT, call).await?;
+        Ok(listed.roles)
+    }
+
+    /// The permissions of a role.
+    pub async fn permissions(&self, role: &str) -> Result<Vec<Permission>, Error> {
+        let call = |line| async {
+            let role = role.to_owned();
+            client(line).role_get(AuthRoleGetRequest { role }).await
+        };
+        let found = self.transport.read(PATIENCE, LIST_TIMEOUT, call).await?;
+        let permissions = found.perm.into_iter().map(|granted| Permission {
+            access: match granted.perm_type() {
+                Type::Read => Access::Read,
+                Type::Write => Access::Write,
+                Type::Readwrite => Access::ReadWrite,
+            },
+            key: granted.key,
+            end: granted.range_end,
+        });
+        Ok(permissions.collect())
+    }
+
+    /// Lets the users of a role do this. Another permission for the same thing is replaced.
+    pub async fn permit(&self, role: &str, access: Access, to: &Resource) -> Result<(), Error> {
+        let kind = match access {
+            Access::Read => Type::Read,
+            Access::Write => Type::Write,
+            Access::ReadWrite => Type::Readwrite,
+        };
+        let (key, range_end) = (to.0.key.clone(), to.0.end.clone());
+        let request = AuthRoleGrantPermissionRequest {
+            name: role.to_owned(),
+            perm: Some(authpb::Permission {
+                perm_type: kind.into(),
+                key,
+                range_end,
+            }),
+        };
+        self.change(async |mut auth| auth.role_grant_permission(request.clone()).await)
+            .await
+    }
+
+    /// Takes a permission from a role.
+    pub async fn forbid(&self, role: &str, to: &Resource) -> Result<(), Error> {
+        let (key, range_end) = (to.0.key.clone(), to.0.end.clone());
+        let request = AuthRoleRevokePermissionRequest {
+            role: role.to_owned(),
+            key,
+            range_end,
+        };
+        self.change(async |mut auth| auth.role_revoke_permission(request.clone()).await)
+            .await
+    }
+
+    async fn change<T: crate::transport::Answer>(
+        &self,
+        call: impl AsyncFn(AuthClient<Line>) -> Result<tonic::Response<T>, tonic::Status>,
+    ) -> Result<(), Error> {
+        let changed = self.transport.once(PATIENCE, |line| call(client(line)));
+        changed.await.map(drop)
+    }
+}
+
+fn client(line: Line) -> AuthClient<Line> {
+    AuthClient::new(line)
+}

@@ -1,0 +1,381 @@
+//! Leases: a key bound to a lease is deleted when the lease ends. [`crate::session_state`] decides
+//! when to renew a lease and when to give it up, as for sessions.
+
+use std::{
+    fmt,
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use conclave_proto::etcd::etcdserverpb::{
+    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
+    LeaseRevokeRequest, LeaseTimeToLiveRequest, lease_client::LeaseClient,
+};
+use tokio::sync::{Notify, watch};
+use tokio_stream::StreamExt as _;
+use tonic::Response;
+
+use crate::{
+    clock,
+    error::{Error, Failure},
+    session::renewals::{Renewable, keep_alive},
+    session_state::{LossReason, Micros, SessionState, Status},
+    transport::{ANSWER_BYTES_MAX, Failed, PATIENCE, READ_TIMEOUT, Transport, idle_timeout::Line},
+};
+
+/// A lease that is kept alive in the background until it is lost or this value is dropped. The
+/// client gives it up before the cluster can end it: when 85 % of its TTL have passed since it
+/// *sent* the last successful renewal.
+///
+/// If the client granted the lease, dropping the value revokes it, and its keys are deleted at
+/// once. If the lease came from [`Leases::keep`], dropping the value only ends the renewals, and
+/// the lease expires after its TTL.
+///
+/// ```no_run
+/// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {
+/// use std::time::Duration;
+///
+/// use conclave_client::Put;
+///
+/// let lease = client.lease(Duration::from_secs(10)).await?;
+/// client.kv().put(Put::new("online/a", "").lease(lease.id())).await?;
+/// println!("lost: {}", lease.lost().await);
+/// # Ok(()) }
+/// ```
+pub struct Lease {
+    core: Arc<Core>,
+    ends_with_this: bool,
+}
+
+struct Core {
+    id: i64,
+    ttl: Duration,
+    transport: Arc<Transport>,
+    state: Mutex<SessionState>,
+    status: watch::Sender<Status>,
+    /// Wakes the task that renews.
+    changed: Notify,
+}
+
+/// Calls for leases by their ids. Made by [`crate::Client::leases`].
+#[derive(Clone, Debug)]
+pub struct Leases {
+    transport: Arc<Transport>,
+}
+
+/// A lease as the cluster knows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeaseInfo {
+    /// The id of the lease.
+    pub id: i64,
+    /// The time left, in whole seconds.
+    pub left: Duration,
+    /// The TTL that was granted, which each renewal restores.
+    pub ttl: Duration,
+    /// The keys bound to the lease, if the call asked for them.
+    pub keys: Vec<Bytes>,
+}
+
+impl Leases {
+    pub(crate) fn new(transport: Arc<Transport>) -> Leases {
+        Leases { transport }
+    }
+
+    /// Grants a lease without keeping it alive. With `id` 0, the cluster chooses the id. Returns
+    /// the id and the TTL, rounded up to whole seconds and the cluster's minimum.
+    ///
+    /// # Errors
+    /// [`Error::Server`] if the id is in use; [`Error::OutcomeUnknown`] if no server answered.
+    pub async fn grant(&self, ttl: Duration, id: i64) -> Result<(i64, Duration), Error> {
+        let (_, id, ttl) = self.granted(ttl, id).await?;
+        Ok((id, ttl))
+    }
+
+    /// Also returns when the successful attempt was sent. The attempts before it had no effect.
+    async fn granted(&self, ttl: Duration, id: i64) -> Result<(Micros, i64, Duration), Error> {
+        let request = LeaseGrantRequest {
+            ttl: i64::try_from(ttl.as_secs_f64().ceil() as u64).unwrap_or(i64::MAX),
+            id,
+        };
+        let sent = AtomicU64::new(0);
+        let call = |line| {
+            sent.store(clock::now(), Ordering::Relaxed);
+            async move { client(line).lease_grant(request).await }
+        };
+        let granted = self.transport.once(PATIENCE, call).await?;
+        let sent = sent.load(Ordering::Relaxed);
+        Ok((sent, granted.id, seconds(granted.ttl)))
+    }
+
+    /// Keeps an existing lease alive.
+    ///
+    /// # Errors
+    /// [`Error::LeaseNotFound`].
+    pub async fn keep(&self, id: i64) -> Result<Lease, Error> {
+        let (sent, ttl) = self.renewed(id).await?;
+        let state = SessionState::opened(sent, micros(ttl));
+        let transport = Arc::clone(&self.transport);
+        Ok(Lease::start(transport, id, ttl, state, false))
+    }
+
+    /// Renews a lease once, and returns its TTL.
+    ///
+    /// # Errors
+    /// [`Error::LeaseNotFound`].
+    pub async fn renew(&self, id: i64) -> Result<Duration, Error> {
+        Ok(self.renewed(id).await?.1)
+    }
+
+    async fn renewed(&self, id: i64) -> Result<(Micros, Duration), Error> {
+        // When the successful attempt was sent. The new TTL starts when that attempt arrived, which
+        // is later.
+        let sent = AtomicU64::new(0);
+        let call = |line| {
+            sent.store(clock::now(), Ordering::Relaxed);
+            renew_once(line, id)
+        };
+        let renewed = self.transport.repeat(PATIENCE, READ_TIMEOUT, call).await?;
+        match renewed.ttl {
+            ..=0 => Err(Error::LeaseNotFound),
+            ttl => Ok((sent.load(Ordering::Relaxed), seconds(ttl))),
+        }
+    }
+
+    /// Revokes a lease, which deletes the keys bound to it.
+    ///
+    /// # Errors
+    /// [`Error::LeaseNotFound`], unless an earlier attempt of this call may have revoked it.
+    pub async fn revoke(&self, id: i64) -> Result<(), Error> {
+        let call = |line| async move {
+            let request = LeaseRevokeRequest { id };
+            client(line).lease_revoke(request).await
+        };
+        let is_done = |error: &Error| matches!(error, Error::LeaseNotFound);
+        self.transport
+            .complete(PATIENCE, READ_TIMEOUT, is_done, call)
+            .await
+    }
+
+    /// The lease with this id, with its keys if `with_keys` is set; `None` if there is no such
+    /// lease.
+    pub async fn info(&self, id: i64, with_keys: bool) -> Result<Option<LeaseInfo>, Error> {
+        let request = LeaseTimeToLiveRequest {
+            id,
+            keys: with_keys,
+        };
+        let call = |line| async move { client(line).lease_time_to_live(request).await };
+        let answer = self.transport.read(PATIENCE, READ_TIMEOUT, call).await?;
+        Ok((answer.ttl >= 0).then(|| LeaseInfo {
+            id: answer.id,
+            left: seconds(answer.ttl),
+            ttl: seconds(answer.granted_ttl),
+            keys: answer.keys,
+        }))
+    }
+
+    /// The ids of all leases. An etcd server answers from its own state, which may be stale.
+    pub async fn list(&self) -> Result<Vec<i64>, Error> {
+        let call = |line| async move {
+            let request = LeaseLeasesRequest {};
+            client(line).lease_leases(request).await
+        };
+        let answer = self.transport.read(PATIENCE, READ_TIMEOUT, call).await?;
+        Ok(answer.leases.iter().map(|lease| lease.id).collect())
+    }
+}
+
+impl Lease {
+    pub(crate) async fn open(transport: Arc<Transport>, ttl: Duration) -> Result<Lease, Error> {
+        let leases = Leases::new(Arc::clone(&transport));
+        let (sent, id, ttl) = leases.granted(ttl, 0).await?;
+        let state = SessionState::opened(sent, micros(ttl));
+        Ok(Lease::start(transport, id, ttl, state, true))
+    }
+
+    fn start(
+        transport: Arc<Transport>,
+        id: i64,
+        ttl: Duration,
+        state: SessionState,
+        ends_with_this: bool,
+    ) -> Lease {
+        let core = Arc::new(Core {
+            id,
+            ttl,
+            transport,
+            state: Mutex::new(state),
+            status: watch::Sender::new(Status::Active),
+            changed: Notify::new(),
+        });
+        let kept = Arc::clone(&core);
+        let runtime = core.transport.runtime();
+        runtime.spawn(async move { keep_alive(&kept).await });
+        Lease {
+            core,
+            ends_with_this,
+        }
+    }
+
+    /// The id of the lease. Lists and logs show it in hexadecimal.
+    pub fn id(&self) -> i64 {
+        self.core.id
+    }
+
+    /// The TTL, which each renewal restores.
+    pub fn ttl(&self) -> Duration {
+        self.core.ttl
+    }
+
+    /// The current status of the lease.
+    pub fn status(&self) -> Status {
+        self.core.state().status(clock::now())
+    }
+
+    /// Time until the client gives up the lease unless a renewal succeeds first; zero once it is
+    /// lost.
+    pub fn remaining(&self) -> Duration {
+        self.core.state().remaining(clock::now())
+    }
+
+    /// Follows the changes of [`Lease::status`]: active, suspect, lost.
+    pub fn changes(&self) -> watch::Receiver<Status> {
+        self.core.changes()
+    }
+
+    /// Resolves with the reason when the lease is lost.
+    pub async fn lost(&self) -> LossReason {
+        let mut changes = self.changes();
+        loop {
+            if let Some(reason) = self.core.lost_now() {
+                return reason;
+            }
+            let changed = changes.changed().await;
+            changed.expect("the sender is in `self`");
+        }
+    }
+
+    /// Revokes the lease, which deletes the keys bound to it.
+    ///
+    /// # Errors
+    /// [`Error::SessionLost`] if the lease was already lost. If no server answers, the lease
+    /// expires after its TTL.
+    pub async fn revoke(mut self) -> Result<(), Error> {
+        self.ends_with_this = false;
+        if let Some(reason) = self.core.lost_now() {
+            return Err(Error::SessionLost(reason));
+        }
+        self.core.ended(LossReason::Revoked);
+        self.core.revoke().await
+    }
+
+    /// Stops the renewals. The lease expires after its TTL unless somebody else renews it.
+    pub fn leave(mut self) {
+        self.ends_with_this = false;
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        if self.core.lost_now().is_some() {
+            return;
+        }
+        self.core.ended(LossReason::SessionClosed);
+        if !self.ends_with_this {
+            return;
+        }
+        let core = Arc::clone(&self.core);
+        let runtime = core.transport.runtime().clone();
+        runtime.spawn(async move {
+            if let Err(error) = core.revoke().await {
+                tracing::debug!(%error, lease = core.id, "not revoked, will expire");
+            }
+        });
+    }
+}
+
+impl Core {
+    async fn revoke(&self) -> Result<(), Error> {
+        let leases = Leases::new(Arc::clone(&self.transport));
+        match leases.revoke(self.id).await {
+            Err(Error::LeaseNotFound) => Ok(()),
+            result => result,
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, SessionState> {
+        self.state
+            .lock()
+            .expect("no panic while the lease is locked")
+    }
+}
+
+impl Renewable for Core {
+    fn transport(&self) -> &Arc<Transport> {
+        &self.transport
+    }
+
+    fn with_state<T>(&self, look: impl FnOnce(&mut SessionState) -> T) -> T {
+        look(&mut self.state())
+    }
+
+    fn status(&self) -> &watch::Sender<Status> {
+        &self.status
+    }
+
+    fn changed(&self) -> &Notify {
+        &self.changed
+    }
+
+    async fn renew(&self, server: usize, limit: Duration) -> Result<(), Failed> {
+        let call = |line| renew_once(line, self.id);
+        let renewed = self.transport.attempt_at(server, limit, call).await?;
+        match renewed.ttl {
+            ..=0 => Err(Failed {
+                failure: Failure::Refused(Error::SessionLost(LossReason::LeaseGone)),
+                moved: false,
+            }),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl fmt::Debug for Lease {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Lease")
+            .field("id", &format_args!("{:x}", self.core.id))
+            .field("ttl", &self.core.ttl)
+            .field("state", &self.core.state)
+            .finish_non_exhaustive()
+    }
+}
+
+fn client(line: Line) -> LeaseClient<Line> {
+    LeaseClient::new(line).max_decoding_message_size(ANSWER_BYTES_MAX)
+}
+
+/// Renews once, on a stream of its own. This costs no more than a unary call, and each renewal can
+/// go to another server.
+async fn renew_once(
+    line: Line,
+    id: i64,
+) -> Result<Response<LeaseKeepAliveResponse>, tonic::Status> {
+    let once = tokio_stream::once(LeaseKeepAliveRequest { id });
+    let answers = client(line)
+        .lease_keep_alive(once.chain(tokio_stream::pending()))
+        .await?;
+    let answer = answers.into_inner().message().await?;
+    let ended = || tonic::Status::unavailable("the stream ended without an answer");
+    answer.map(Response::new).ok_or_else(ended)
+}
+
+fn seconds(seconds: i64) -> Duration {
+    Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
+}
+
+fn micros(ttl: Duration) -> Micros {
+    u64::try_from(ttl.as_micros()).unwrap_or(u64::MAX)
+}

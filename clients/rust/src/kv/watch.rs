@@ -1,0 +1,361 @@
+//! Watches: changes of keys as they happen. [`crate::kv::watch_state`] tracks which events are new;
+//! this module adds the network.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use conclave_proto::etcd::etcdserverpb::{
+    WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+    watch_client::WatchClient, watch_create_request::FilterType, watch_request::RequestUnion,
+};
+use futures_util::stream::{Stream, try_unfold};
+use tokio::{
+    sync::mpsc,
+    task::JoinSet,
+    time::{Instant, sleep_until, timeout},
+};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Status, Streaming, metadata::MetadataValue};
+
+use crate::{
+    error::{Error, Failure},
+    kv::{
+        keys::{Event, KeyRange},
+        revision_reached,
+        watch_state::{Step, WatchEnd, WatchState},
+    },
+    transport::{
+        ANSWER_BYTES_MAX, ATTEMPT_TIMEOUT, Answer as _, Backoff, PATIENCE, Transport,
+        connections::Api,
+        idle_timeout::{Heard, Line},
+        login::Channel,
+    },
+};
+
+/// Asks the server to end the stream when it loses the leader, so that the client can resume the
+/// watch on another server.
+const REQUIRE_LEADER: &str = "hasleader";
+
+/// After this long without a message, the client asks the server for a sign of life: a server whose
+/// disk hangs keeps its connections open but sends nothing.
+const QUIET: Duration = Duration::from_secs(5);
+/// How long a server may take to answer that question, and to start a watch.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
+
+/// Which keys to watch, from which revision on.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Watch(WatchCreateRequest);
+
+impl Watch {
+    /// Watches one key or a range for future changes.
+    pub fn new(keys: impl Into<KeyRange>) -> Watch {
+        let KeyRange { key, end } = keys.into();
+        Watch(WatchCreateRequest {
+            key,
+            range_end: end,
+            ..WatchCreateRequest::default()
+        })
+    }
+
+    /// Starts at this revision, so that past changes are included. After a read at revision `r`, a
+    /// watch from `r + 1` misses nothing.
+    pub fn from_revision(mut self, revision: i64) -> Watch {
+        self.0.start_revision = revision;
+        self
+    }
+
+    /// Adds to each event the key as it was before.
+    pub fn previous(mut self) -> Watch {
+        self.0.prev_kv = true;
+        self
+    }
+
+    /// Leaves out events of written keys.
+    pub fn no_puts(mut self) -> Watch {
+        self.0.filters.push(FilterType::Noput.into());
+        self
+    }
+
+    /// Leaves out events of deleted keys.
+    pub fn no_deletes(mut self) -> Watch {
+        self.0.filters.push(FilterType::Nodelete.into());
+        self
+    }
+}
+
+/// A live watch. It resumes by itself when its stream breaks, on another server if necessary. No
+/// event is lost or delivered twice, and all events of one revision arrive together. Dropping the
+/// value ends the watch.
+///
+/// The client detects a server that hangs, and moves the watch to another one.
+///
+/// The client does not buffer events ahead of a slow reader; the server holds them back. If the
+/// reader is so slow that they are compacted, the watch ends with [`Error::Compacted`].
+///
+/// ```no_run
+/// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {
+/// use conclave_client::{Error, Get, KeyRange, Watch};
+///
+/// let keys = KeyRange::prefix("config/");
+/// loop {
+/// // Read the current keys, then follow each change.
+///     let found = client.kv().get(Get::new(keys.clone())).await?;
+///     let watch = Watch::new(keys.clone()).from_revision(found.revision + 1);
+///     let mut watching = client.watch(watch).await?;
+///     let error = loop {
+///         match watching.next().await {
+///             Ok(events) => println!("{events:?}"),
+///             Err(error) => break error,
+///         }
+///     };
+/// // The missed history is compacted: start again.
+///     if !matches!(error, Error::Compacted { .. }) {
+///         return Err(error);
+///     }
+/// }
+/// # }
+/// ```
+#[derive(Debug)]
+pub struct Watching {
+    transport: Arc<Transport>,
+    /// The first key of the watched range, which is read to check whether the server is alive.
+    key: Bytes,
+    state: WatchState,
+    stream: Option<Open>,
+    backoff: Backoff,
+    /// Why the last stream broke.
+    broken: Option<String>,
+    ended: Option<Error>,
+}
+
+/// The open stream to a server.
+#[derive(Debug)]
+struct Open {
+    /// The server's index in the transport.
+    index: usize,
+    channel: Channel,
+    heard: Heard,
+    /// Never closed while the watch runs: some servers end the watch when the client ends its side.
+    requests: mpsc::Sender<WatchRequest>,
+    answers: Streaming<WatchResponse>,
+    /// When to check the server, unless it sends something before.
+    deadline: Instant,
+    /// Whether a progress request or a read is unanswered.
+    is_asked: bool,
+    /// Progress requests since the last message on this stream.
+    unanswered: u32,
+    /// The read that checks whether the server is alive, while one is running.
+    read: JoinSet<Result<Option<i64>, Status>>,
+}
+
+impl Open {
+    /// Returns the server's next message. Cancel safe.
+    async fn hear(&mut self, state: &mut WatchState, key: &Bytes) -> Result<WatchResponse, Status> {
+        loop {
+            tokio::select! {
+                biased;
+                heard = self.answers.message() => {
+                    self.read = JoinSet::new();
+                    (self.is_asked, self.unanswered) = (false, 0);
+                    self.deadline = Instant::now() + QUIET;
+                    return heard?.ok_or_else(|| Status::unavailable("the stream has ended"));
+                }
+                Some(Ok(read)) = self.read.join_next() => {
+                    if let Some(revision) = read? {
+                        state.reached(revision);
+                    }
+                    self.is_asked = false;
+                    self.deadline = Instant::now() + QUIET;
+                }
+                () = sleep_until(self.deadline), if self.read.is_empty() => {
+                    self.on_silence(state.unanswered_max(), key)?;
+                }
+            }
+        }
+    }
+
+    /// Nothing arrived before the deadline. Sends a progress request first, then a read, and
+    /// finally fails, so that the watch moves to another server.
+    fn on_silence(&mut self, unanswered_max: u32, key: &Bytes) -> Result<(), Status> {
+        self.deadline = Instant::now() + ANSWERS_WITHIN;
+        if self.heard.silence() < ANSWERS_WITHIN {
+            // A long answer is arriving.
+        } else if unanswered_max == 0 || self.is_asked && self.unanswered >= unanswered_max {
+            return Err(Status::deadline_exceeded("the server is silent"));
+        } else if self.is_asked {
+            let line = Line::new(self.channel.clone());
+            self.read.spawn(revision_reached(line, key.clone()));
+        } else {
+            self.ask();
+        }
+        Ok(())
+    }
+
+    fn ask(&mut self) {
+        let progress = RequestUnion::ProgressRequest(WatchProgressRequest {});
+        let progress = WatchRequest {
+            request_union: Some(progress),
+        };
+        if self.requests.try_send(progress).is_err() {
+            tracing::trace!("the last question was not even sent");
+        }
+        self.is_asked = true;
+        self.unanswered += 1;
+    }
+}
+
+impl Watching {
+    pub(crate) async fn open(transport: Arc<Transport>, watch: Watch) -> Result<Watching, Error> {
+        if watch.0.start_revision < 0 {
+            return Err(Error::InvalidArgument {
+                reason: "INVALID_REVISION".to_owned(),
+                message: "a watch cannot begin at a negative revision".to_owned(),
+            });
+        }
+        let mut watching = Watching {
+            transport,
+            key: watch.0.key.clone(),
+            state: WatchState::new(watch.0),
+            stream: None,
+            backoff: Backoff::default(),
+            broken: None,
+            ended: None,
+        };
+        let live = async {
+            while watching.step().await? != Step::Live {}
+            Ok(())
+        };
+        if let Ok(begun) = timeout(PATIENCE, live).await {
+            return begun.map(|()| watching);
+        }
+        let cause = watching.broken.as_deref().unwrap_or("no answer");
+        let message = format!("no server has begun the watch: {cause}");
+        Err(watching.transport.unreachable(message))
+    }
+
+    /// Returns the next events: at least one, in order, and always all events of a revision
+    /// together. Waits until there are some, even while no server can be reached. Cancel safe: no
+    /// event is lost.
+    ///
+    /// # Errors
+    /// [`Error::Compacted`] if events were compacted before they were delivered, or the error with
+    /// which a server refuses the watch. The watch is then over, and later calls return the same
+    /// error.
+    pub async fn next(&mut self) -> Result<Vec<Event>, Error> {
+        loop {
+            if let Step::Events(events) = self.step().await? {
+                return Ok(events);
+            }
+        }
+    }
+
+    /// The results of [`Watching::next`] as a [`Stream`], which ends after the first error.
+    pub fn into_stream(self) -> impl Stream<Item = Result<Vec<Event>, Error>> + Send + Unpin {
+        Box::pin(try_unfold(self, |mut watch| async move {
+            Ok(Some((watch.next().await?, watch)))
+        }))
+    }
+
+    /// The revision up to which all events have been delivered; a later watch can start at the next
+    /// one. While [`Watching::next`] is awaited, it also advances from time to time without events.
+    pub fn revision(&self) -> i64 {
+        self.state.revision().unwrap_or(0)
+    }
+
+    /// Handles the next message of the server, or connects to one.
+    async fn step(&mut self) -> Result<Step, Error> {
+        if let Some(error) = &self.ended {
+            return Err(error.clone());
+        }
+        let heard = match &mut self.stream {
+            Some(open) => match open.hear(&mut self.state, &self.key).await {
+                Ok(answer) => {
+                    if let (true, Some(sender)) = (answer.created, answer.sender()) {
+                        self.transport.note_sender(open.index, sender);
+                    }
+                    match self.state.received(answer) {
+                        Step::Ended(WatchEnd::Refused { reason }) => {
+                            let mut status = refusal_in(reason);
+                            open.channel.note_refusal(&mut status);
+                            Err((open.index, status))
+                        }
+                        step => Ok(step),
+                    }
+                }
+                Err(status) => Err((open.index, status)),
+            },
+            None => self.connect().await.map(|()| Step::Nothing),
+        };
+        match heard {
+            Ok(Step::Ended(WatchEnd::Compacted { compacted })) => {
+                Err(self.end(Error::Compacted { compacted }))
+            }
+            Ok(step) => {
+                if step != Step::Nothing {
+                    self.backoff = Backoff::default();
+                }
+                Ok(step)
+            }
+            Err((index, status)) => {
+                self.stream = None;
+                let failure = Failure::from(status);
+                let moved = self.transport.note_failure(index, &failure);
+                if let Failure::Refused(error) = failure {
+                    return Err(self.end(error));
+                }
+                tracing::debug!(?failure, "a watch goes on with another stream");
+                self.broken = Some(failure.message());
+                self.backoff.pause(moved).await;
+                Ok(Step::Nothing)
+            }
+        }
+    }
+
+    fn end(&mut self, error: Error) -> Error {
+        self.stream = None;
+        self.ended.insert(error).clone()
+    }
+
+    /// Opens a stream that resumes where the last one broke.
+    async fn connect(&mut self) -> Result<(), (usize, Status)> {
+        let (index, channel) = self.transport.server(Api::Etcd);
+        let (requests, receiver) = mpsc::channel(1);
+        let create = RequestUnion::CreateRequest(self.state.begin());
+        let create = WatchRequest {
+            request_union: Some(create),
+        };
+        let sent = requests.try_send(create);
+        sent.expect("there is room for one");
+        let mut request = Request::new(ReceiverStream::new(receiver));
+        let metadata = request.metadata_mut();
+        metadata.insert(REQUIRE_LEADER, MetadataValue::from_static("true"));
+        let line = Line::new(channel.clone());
+        let heard = line.heard();
+        let mut client = WatchClient::new(line).max_decoding_message_size(ANSWER_BYTES_MAX);
+        let opened = timeout(ATTEMPT_TIMEOUT, client.watch(request)).await;
+        let opened = opened.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")));
+        self.stream = Some(Open {
+            index,
+            channel,
+            heard,
+            requests,
+            answers: opened.map_err(|status| (index, status))?.into_inner(),
+            deadline: Instant::now() + ANSWERS_WITHIN,
+            is_asked: false,
+            unanswered: 0,
+            read: JoinSet::new(),
+        });
+        Ok(())
+    }
+}
+
+/// A watch that a server refuses or ends has the error in its text, as Go prints it.
+fn refusal_in(reason: String) -> Status {
+    let parts = reason.strip_prefix("rpc error: code = ");
+    match parts.and_then(|parts| parts.split_once(" desc = ")) {
+        Some(("InvalidArgument", text)) => Status::invalid_argument(text),
+        Some(("Unauthenticated", text)) => Status::unauthenticated(text),
+        Some(("PermissionDenied", text)) => Status::permission_denied(text),
+        _ => Status::failed_precondition(reason),
+    }
+}

@@ -1,0 +1,9 @@
+//! Locks, elections, counters, sequences and timestamps.
+
+pub(crate) mod contention;
+pub(crate) mod counter;
+pub(crate) mod election;
+pub(crate) mod lock;
+pub(crate) mod observe;
+pub(crate) mod sequence;
+pub(crate) mod timestamps;

@@ -1,0 +1,451 @@
+//! The code that locks and elections share: [`Pending`], a numbered request that waits, and
+//! [`Held`], its grant.
+//!
+//! Dropping either cleans up in the background: it cancels the request or gives up the grant, and
+//! repeats that until the cluster answers or the session is over.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use conclave_proto::v1::{
+    AcquireRequest, AcquireResponse, CampaignRequest, CampaignResponse, CancelRequest,
+    ReleaseRequest, ResignRequest, ResponseHeader,
+};
+use tokio::time::{Instant, timeout};
+
+use crate::{
+    error::Error,
+    session::{
+        Core, Session,
+        numbered::{long_poll, split, until_answered, wait_ms},
+        renewals::Renewable as _,
+        requests::{Acquire, Granted, Next},
+    },
+    session_state::LossReason,
+    transport::{ATTEMPT_TIMEOUT, Backoff, Failed, PATIENCE},
+};
+
+/// The name of a lock or election, and the owner on whose behalf the session contends for it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Contended {
+    pub(crate) name: String,
+    pub(crate) owner: String,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Claim {
+    /// A lock, with these options.
+    Lock(Terms),
+    /// Leadership, with the value to proclaim.
+    Lead(Bytes),
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Terms {
+    pub(crate) lock_delay_ms: u64,
+    pub(crate) is_reentrant: bool,
+}
+
+/// A request with a number. Dropping it before it is answered cancels it.
+#[derive(Debug)]
+pub(crate) struct Pending {
+    core: Arc<Core>,
+    contended: Contended,
+    claim: Claim,
+    acquire: Acquire,
+    is_over: bool,
+}
+
+/// A grant. Dropping it gives it up in the background.
+#[derive(Debug)]
+pub(crate) struct Held {
+    session: Session,
+    contended: Contended,
+    granted: Granted,
+    kind: Kind,
+    is_given_up: bool,
+    /// The number of the request that gives up the grant, once there is one.
+    give_up: Option<u64>,
+    is_over: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    /// `entry`: the request number of the acquire that this guard stands for. Several reentrant
+    /// acquires may share the grant.
+    Lock {
+        entry: u64,
+    },
+    Leader,
+}
+
+impl Contended {
+    pub(crate) fn new(name: String, owner: String) -> Contended {
+        Contended { name, owner }
+    }
+}
+
+/// Sends a request, and waits for the grant for at most `wait`. With zero, it does not wait.
+pub(crate) async fn contend(
+    session: Session,
+    contended: Contended,
+    claim: Claim,
+    wait: Option<Duration>,
+) -> Result<Held, Error> {
+    let core = session.core();
+    let started = Instant::now();
+    let left = core.left(&contended);
+    match wait.filter(|wait| !wait.is_zero()) {
+        Some(wait) => timeout(wait, left).await.map_err(|_| Error::WaitTimedOut)?,
+        None => left.await,
+    }
+    let request = core.begin_request()?;
+    let pending = Pending::new(core, contended, claim, request);
+    pending.granted_within(session, wait, started).await
+}
+
+impl Pending {
+    fn new(core: &Arc<Core>, contended: Contended, claim: Claim, request: u64) -> Pending {
+        Pending {
+            core: Arc::clone(core),
+            contended,
+            claim,
+            acquire: Acquire::new(request),
+            is_over: false,
+        }
+    }
+
+    /// Continues a request that an earlier run of the program sent. The cluster keeps the options
+    /// and the value from then, so those here do not matter.
+    pub(crate) fn resumed(
+        core: &Arc<Core>,
+        contended: Contended,
+        is_candidate: bool,
+        request: u64,
+    ) -> Pending {
+        let claim = match is_candidate {
+            true => Claim::Lead(Bytes::new()),
+            false => Claim::Lock(Terms::default()),
+        };
+        Pending::new(core, contended, claim, request)
+    }
+
+    pub(crate) fn contended(&self) -> &Contended {
+        &self.contended
+    }
+
+    /// Repeats the request until the cluster answers or the wait is over.
+    pub(crate) async fn granted_within(
+        self,
+        session: Session,
+        wait: Option<Duration>,
+        started: Instant,
+    ) -> Result<Held, Error> {
+        let core = session.core();
+        let mut backoff = Backoff::default();
+        loop {
+            let left = wait.map(|wait| wait.saturating_sub(started.elapsed()));
+            let attempted = tokio::select! {
+                biased;
+                attempted = self.ask(wait, left) => attempted,
+                reason = core.lost() => return Err(Error::SessionLost(reason)),
+            };
+            let cause = attempted.as_ref().err().map(|it| it.failure.message());
+            let (outcome, moved) = split(attempted);
+            match self.acquire.acquire_ended(outcome) {
+                Next::Done(Ok(granted)) => return Ok(self.granted(session, granted)),
+                Next::Done(Err(error)) => return Err(self.refused(error)),
+                Next::Repeat => {}
+            }
+            match wait {
+                Some(Duration::ZERO) if started.elapsed() >= PATIENCE => {
+                    let message = cause.unwrap_or_default();
+                    return Err(core.transport().unreachable(message));
+                }
+                Some(wait) if !wait.is_zero() && started.elapsed() >= wait => {
+                    return Err(Error::WaitTimedOut);
+                }
+                _ => {}
+            }
+            backoff.pause(moved).await;
+        }
+    }
+
+    async fn ask(&self, wait: Option<Duration>, left: Option<Duration>) -> Result<Granted, Failed> {
+        let name = self.contended.name.clone();
+        let owner = self.contended.owner.clone();
+        let session_id = self.core.id();
+        let number = Some(self.core.number(self.acquire.request()));
+        let wait_ms = wait_ms(wait, left);
+        match &self.claim {
+            Claim::Lock(terms) => {
+                let request = AcquireRequest {
+                    name,
+                    session_id,
+                    owner,
+                    number,
+                    wait_ms,
+                    lock_delay_ms: terms.lock_delay_ms,
+                    reentrant: terms.is_reentrant,
+                };
+                let answer = long_poll(self.core.transport(), wait, left, request).await?;
+                let AcquireResponse { header, key, token } = answer;
+                Ok(granted(header, key, token))
+            }
+            Claim::Lead(value) => {
+                let request = CampaignRequest {
+                    name,
+                    session_id,
+                    owner,
+                    number,
+                    wait_ms,
+                    value: value.clone(),
+                };
+                let answer = long_poll(self.core.transport(), wait, left, request).await?;
+                let CampaignResponse { header, key, term } = answer;
+                Ok(granted(header, key, term))
+            }
+        }
+    }
+
+    fn granted(mut self, session: Session, granted: Granted) -> Held {
+        self.is_over = true;
+        let Granted {
+            token, revision, ..
+        } = granted;
+        self.core.granted(self.acquire.request(), token, revision);
+        let kind = match &self.claim {
+            Claim::Lead(_) => Kind::Leader,
+            Claim::Lock(_) => Kind::Lock {
+                entry: self.acquire.request(),
+            },
+        };
+        Held::new(session, self.contended.clone(), granted, kind)
+    }
+
+    fn refused(mut self, error: Error) -> Error {
+        self.is_over = true;
+        self.core.end_request(self.acquire.request());
+        self.core.heard(error)
+    }
+}
+
+impl Drop for Pending {
+    fn drop(&mut self) {
+        if self.is_over {
+            return;
+        }
+        let core = Arc::clone(&self.core);
+        let contended = self.contended.clone();
+        let mut acquire = self.acquire.clone();
+        acquire.withdraw();
+        let runtime = core.transport().runtime().clone();
+        core.leaves(&contended);
+        runtime.spawn(async move {
+            cancel(&core, &contended, &acquire).await;
+            core.end_request(acquire.request());
+            core.has_left(&contended);
+        });
+    }
+}
+
+/// Cancels the request until the cluster answers or the session is over.
+async fn cancel(core: &Core, contended: &Contended, acquire: &Acquire) {
+    let mut backoff = Backoff::default();
+    loop {
+        let request = CancelRequest {
+            name: contended.name.clone(),
+            session_id: core.id(),
+            owner: contended.owner.clone(),
+            request: acquire.request(),
+            attachment: core.attachment(),
+        };
+        let call = core.transport().call(ATTEMPT_TIMEOUT, request);
+        let (outcome, moved) = tokio::select! {
+            biased;
+            attempted = call => split(attempted.map(|_| ())),
+            _ = core.lost() => return,
+        };
+        match acquire.cancel_ended(outcome) {
+            Next::Done(Err(error)) => {
+                core.heard(error);
+                return;
+            }
+            Next::Done(Ok(())) => return,
+            Next::Repeat => backoff.pause(moved).await,
+        }
+    }
+}
+
+impl Held {
+    fn new(session: Session, contended: Contended, granted: Granted, kind: Kind) -> Held {
+        Held {
+            session,
+            contended,
+            granted,
+            kind,
+            is_given_up: false,
+            give_up: None,
+            is_over: false,
+        }
+    }
+
+    /// Takes over a grant of an earlier run of this program, which was held at `granted.revision`.
+    /// `entry` is the request number of one of its acquires; `None` for leadership.
+    pub(crate) fn adopted(
+        session: Session,
+        contended: Contended,
+        granted: Granted,
+        entry: Option<u64>,
+    ) -> Held {
+        session.core().adopted(granted.token, granted.revision);
+        let kind = match entry {
+            Some(entry) => Kind::Lock { entry },
+            None => Kind::Leader,
+        };
+        Held::new(session, contended, granted, kind)
+    }
+
+    pub(crate) fn contended(&self) -> &Contended {
+        &self.contended
+    }
+
+    pub(crate) fn token(&self) -> u64 {
+        self.granted.token
+    }
+
+    pub(crate) fn key(&self) -> &Bytes {
+        &self.granted.key
+    }
+
+    pub(crate) fn session(&self) -> &Session {
+        &self.session
+    }
+
+    /// How long the grant is certainly still held, as far as this client knows, unless an operator
+    /// takes it. Zero once it is lost.
+    pub(crate) fn remaining(&self) -> Duration {
+        match self.session.core().loss_of(self.granted.token) {
+            Some(_) => Duration::ZERO,
+            None => self.session.remaining(),
+        }
+    }
+
+    pub(crate) async fn lost(&self) -> LossReason {
+        self.session.core().lost_grant(self.granted.token).await
+    }
+
+    /// Gives up the grant and waits until the cluster confirms it.
+    pub(crate) async fn give_up(mut self) -> Result<(), Error> {
+        self.is_given_up();
+        let give_up = self.begin_to_give_up()?;
+        let core = Arc::clone(self.session.core());
+        let result = give_up.run(&core).await;
+        self.is_over = true;
+        result
+    }
+
+    /// Returns the request that gives up the grant. Repeated calls return the same number, so that
+    /// the cluster carries it out once.
+    fn begin_to_give_up(&mut self) -> Result<GiveUp, Error> {
+        let request = match self.give_up {
+            Some(request) => request,
+            None => self.session.core().begin_request()?,
+        };
+        self.give_up = Some(request);
+        Ok(GiveUp {
+            contended: self.contended.clone(),
+            token: self.granted.token,
+            kind: self.kind,
+            request,
+        })
+    }
+
+    /// Tells the session that this guard gives up the grant, so that its end is not reported as a
+    /// loss.
+    fn is_given_up(&mut self) {
+        if !self.is_given_up {
+            self.is_given_up = true;
+            self.session.core().grant_released(self.granted.token);
+        }
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.is_given_up();
+        if self.is_over {
+            return;
+        }
+        // This fails only if the session is lost, and the grant with it.
+        let Ok(give_up) = self.begin_to_give_up() else {
+            return;
+        };
+        let core = Arc::clone(self.session.core());
+        let session = self.session.clone();
+        core.leaves(&give_up.contended);
+        core.transport().runtime().spawn(async move {
+            let core = session.core();
+            if let Err(error) = give_up.run(core).await {
+                let name = &give_up.contended.name;
+                tracing::debug!(%error, name, "what was dropped was not given up");
+            }
+            core.has_left(&give_up.contended);
+        });
+    }
+}
+
+/// One release or resignation, with its request number.
+struct GiveUp {
+    contended: Contended,
+    token: u64,
+    kind: Kind,
+    request: u64,
+}
+
+impl GiveUp {
+    async fn run(&self, core: &Core) -> Result<(), Error> {
+        until_answered(core, self.request, || self.attempt(core)).await
+    }
+
+    async fn attempt(&self, core: &Core) -> Result<(), Failed> {
+        let name = self.contended.name.clone();
+        let owner = self.contended.owner.clone();
+        let session_id = core.id();
+        let number = Some(core.number(self.request));
+        let transport = core.transport();
+        match self.kind {
+            Kind::Lock { entry } => {
+                let request = ReleaseRequest {
+                    name,
+                    session_id,
+                    owner,
+                    token: self.token,
+                    entry,
+                    number,
+                };
+                transport.call(ATTEMPT_TIMEOUT, request).await.map(drop)
+            }
+            Kind::Leader => {
+                let request = ResignRequest {
+                    name,
+                    session_id,
+                    owner,
+                    term: self.token,
+                    number,
+                };
+                transport.call(ATTEMPT_TIMEOUT, request).await.map(drop)
+            }
+        }
+    }
+}
+
+fn granted(header: Option<ResponseHeader>, key: Bytes, token: u64) -> Granted {
+    // Without a revision, a list of held grants must not mark this one as lost.
+    let revision = header.map_or(u64::MAX, |header| header.revision);
+    Granted {
+        key,
+        token,
+        revision,
+    }
+}

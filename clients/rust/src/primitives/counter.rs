@@ -1,0 +1,308 @@
+//! Counters: numbers that many sessions add to and wait for.
+
+use std::{
+    ops::{Bound, RangeBounds},
+    sync::Arc,
+    time::Duration,
+};
+
+use conclave_proto::v1::{
+    self, AddCounterRequest, CounterInfo, DeleteCounterRequest, Guard, SetCounterRequest,
+    WaitCounterRequest, counter_client::CounterClient,
+};
+use tokio::time::Instant;
+
+use crate::{
+    client::Client,
+    error::Error,
+    session::{
+        Core, Session,
+        numbered::{ask, long_poll, until_answered, wait_ms, withdraw},
+        renewals::Renewable as _,
+    },
+    transport::{
+        ANSWER_BYTES_MAX, ATTEMPT_TIMEOUT, LIST_TIMEOUT, PATIENCE, answers,
+        multiplexer::named_calls, pages,
+    },
+};
+
+named_calls! {
+    "Counter/Add": AddCounterRequest => AddCounterResponse,
+    "Counter/Set": SetCounterRequest => SetCounterResponse,
+    "Counter/Wait": WaitCounterRequest => WaitCounterResponse,
+    "Counter/Delete": DeleteCounterRequest => DeleteCounterResponse,
+}
+
+answers! {
+    Native, v1: AddCounterResponse,
+    SetCounterResponse,
+    WaitCounterResponse,
+    DeleteCounterResponse,
+    GetCounterResponse,
+    ListCountersResponse,
+}
+
+/// A counter on behalf of a session. Made by [`Session::counter`]. A counter that does not exist
+/// counts as 0.
+///
+/// Each call takes effect exactly once, even if answers are lost or servers fail. If a call fails
+/// with [`Error::SessionLost`], it may or may not have taken effect.
+///
+/// ```no_run
+/// # async fn example(session: conclave_client::Session) -> Result<(), conclave_client::Error> {
+/// let done = session.counter("import/done");
+/// // Each worker, when it is done.
+/// done.add(1).await?;
+/// // The task that continues when all ten workers are done.
+/// done.wait(10).await?;
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Counter {
+    session: Session,
+    name: String,
+    is_bound: bool,
+    guard: Option<Guard>,
+}
+
+impl Counter {
+    pub(crate) fn new(session: Session, name: String) -> Counter {
+        Counter {
+            session,
+            name,
+            is_bound: false,
+            guard: None,
+        }
+    }
+
+    /// Deletes the counter with the session, if a call of this value creates it. An existing
+    /// counter stays as it is.
+    pub fn bound(mut self) -> Counter {
+        self.is_bound = true;
+        self
+    }
+
+    /// Changes the counter only while this token holds the lock or election of this name. After its
+    /// loss, calls fail with [`Error::NotHolder`] and change nothing.
+    ///
+    /// ```no_run
+    /// # async fn example(session: conclave_client::Session) -> Result<(), conclave_client::Error> {
+    /// let lock = session.lock("import").await?;
+    /// let done = session.counter("import/done").guarded(lock.name(), lock.token());
+    /// # Ok(()) }
+    /// ```
+    pub fn guarded(mut self, name: impl Into<String>, token: u64) -> Counter {
+        let name = name.into();
+        self.guard = Some(Guard { name, token });
+        self
+    }
+
+    /// Adds an amount, which may be negative, and returns the sum.
+    ///
+    /// # Errors
+    /// [`Error::OutOfBounds`] if the sum does not fit into an `i64`.
+    pub async fn add(&self, amount: i64) -> Result<i64, Error> {
+        self.add_within(amount, ..).await
+    }
+
+    /// Adds an amount if the sum lies within these bounds, and returns the sum.
+    ///
+    /// ```no_run
+    /// # async fn example(session: conclave_client::Session) -> Result<(), conclave_client::Error> {
+    /// // Takes one of three places, if one is free.
+    /// session.counter("places").add_within(1, ..=3).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::OutOfBounds`] with the current value.
+    pub async fn add_within(
+        &self,
+        amount: i64,
+        bounds: impl RangeBounds<i64>,
+    ) -> Result<i64, Error> {
+        let min = match bounds.start_bound() {
+            Bound::Included(min) => Some(*min),
+            Bound::Excluded(below) => Some(below.saturating_add(1)),
+            Bound::Unbounded => None,
+        };
+        let max = match bounds.end_bound() {
+            Bound::Included(max) => Some(*max),
+            Bound::Excluded(above) => Some(above.saturating_sub(1)),
+            Bound::Unbounded => None,
+        };
+        let core = self.session.core();
+        let attempt = |number| {
+            let call = AddCounterRequest {
+                name: self.name.clone(),
+                session_id: core.id(),
+                number: Some(number),
+                amount,
+                min,
+                max,
+                bound: self.is_bound,
+                guard: self.guard.clone(),
+            };
+            core.transport().call(ATTEMPT_TIMEOUT, call)
+        };
+        Ok(ask(core, attempt).await?.value)
+    }
+
+    /// Sets the value unconditionally.
+    pub async fn set(&self, value: i64) -> Result<(), Error> {
+        self.set_if(value, None).await
+    }
+
+    /// Sets the value if the counter has the expected value.
+    ///
+    /// # Errors
+    /// [`Error::NotExpected`] with the current value.
+    pub async fn compare_and_set(&self, expected: i64, value: i64) -> Result<(), Error> {
+        self.set_if(value, Some(expected)).await
+    }
+
+    async fn set_if(&self, value: i64, expected: Option<i64>) -> Result<(), Error> {
+        let core = self.session.core();
+        let attempt = |number| {
+            let call = SetCounterRequest {
+                name: self.name.clone(),
+                session_id: core.id(),
+                number: Some(number),
+                value,
+                expected,
+                bound: self.is_bound,
+                guard: self.guard.clone(),
+            };
+            core.transport().call(ATTEMPT_TIMEOUT, call)
+        };
+        ask(core, attempt).await.map(drop)
+    }
+
+    /// Deletes the counter, which then counts as 0, and returns its last value.
+    pub async fn delete(&self) -> Result<i64, Error> {
+        let core = self.session.core();
+        let attempt = |number| {
+            let call = DeleteCounterRequest {
+                name: self.name.clone(),
+                session_id: core.id(),
+                number: Some(number),
+                guard: self.guard.clone(),
+            };
+            core.transport().call(ATTEMPT_TIMEOUT, call)
+        };
+        Ok(ask(core, attempt).await?.value)
+    }
+
+    /// Waits until the counter reaches at least this value, even if only for a moment, and returns
+    /// the value that ended the wait. Waits as long as the session lives. Dropping the future
+    /// withdraws the wait.
+    pub async fn wait(&self, at_least: i64) -> Result<i64, Error> {
+        self.wait_within(at_least, None).await
+    }
+
+    /// Like [`Counter::wait`], but waits at most this long, by the cluster's clock.
+    ///
+    /// # Errors
+    /// [`Error::WaitTimedOut`].
+    pub async fn wait_for(&self, at_least: i64, limit: Duration) -> Result<i64, Error> {
+        self.wait_within(at_least, Some(limit)).await
+    }
+
+    async fn wait_within(&self, at_least: i64, wait: Option<Duration>) -> Result<i64, Error> {
+        let core = self.session.core();
+        let started = Instant::now();
+        let mut waiting = PendingWait {
+            core: Arc::clone(core),
+            request: core.begin_request()?,
+            is_over: false,
+        };
+        let request = waiting.request;
+        let attempt = || {
+            let left = wait.map(|wait| wait.saturating_sub(started.elapsed()));
+            let call = WaitCounterRequest {
+                name: self.name.clone(),
+                session_id: core.id(),
+                number: Some(core.number(request)),
+                at_least,
+                wait_ms: wait_ms(wait, left),
+            };
+            long_poll(core.transport(), wait, left, call)
+        };
+        let waited = until_answered(core, request, attempt).await;
+        waiting.is_over = true;
+        Ok(waited?.value)
+    }
+}
+
+/// A wait in the cluster. Dropping it before it ends withdraws it in the background.
+struct PendingWait {
+    core: Arc<Core>,
+    request: u64,
+    is_over: bool,
+}
+
+impl Drop for PendingWait {
+    fn drop(&mut self) {
+        if self.is_over {
+            return;
+        }
+        let (core, request) = (Arc::clone(&self.core), self.request);
+        let runtime = core.transport().runtime().clone();
+        runtime.spawn(async move {
+            let attempt = || withdraw(&core, request);
+            if let Err(error) = until_answered(&core, request, attempt).await {
+                tracing::debug!(%error, request, "a wait that was dropped was not withdrawn");
+            }
+        });
+    }
+}
+
+impl Client {
+    /// The value of a counter; `None` if it does not exist, which counts as 0. Linearizable.
+    pub async fn counter_value(&self, name: &str) -> Result<Option<i64>, Error> {
+        let call = |line| {
+            let request = v1::GetCounterRequest {
+                name: name.to_owned(),
+            };
+            async move { CounterClient::new(line).get(request).await }
+        };
+        let answer = self.transport.read(PATIENCE, ATTEMPT_TIMEOUT, call).await?;
+        Ok(answer.value)
+    }
+
+    /// Deletes a counter, which then counts as 0, and returns its last value. Needs no session, so
+    /// it works even when the cluster has reached its storage quota.
+    ///
+    /// # Errors
+    /// [`Error::OutcomeUnknown`] if no server answered. The client does not repeat the call, since
+    /// other clients may have started to count again.
+    pub async fn delete_counter(&self, name: &str) -> Result<i64, Error> {
+        let call = |line| {
+            let request = DeleteCounterRequest {
+                name: name.to_owned(),
+                ..DeleteCounterRequest::default()
+            };
+            async move { CounterClient::new(line).delete(request).await }
+        };
+        Ok(self.transport.once(PATIENCE, call).await?.value)
+    }
+
+    /// All counters in order of name. Linearizable for up to 1,000 counters; longer lists take
+    /// several reads.
+    pub async fn counters(&self) -> Result<Vec<CounterInfo>, Error> {
+        let page = |after| async {
+            let request = v1::ListCountersRequest { after, limit: 0 };
+            let call = |line| {
+                let request = request.clone();
+                async move {
+                    let mut client =
+                        CounterClient::new(line).max_decoding_message_size(ANSWER_BYTES_MAX);
+                    client.list(request).await
+                }
+            };
+            let page = self.transport.read(PATIENCE, LIST_TIMEOUT, call).await?;
+            Ok((page.counters, page.more))
+        };
+        pages::all(|counter: &CounterInfo| counter.name.clone(), page).await
+    }
+}

@@ -1,0 +1,264 @@
+//! Elections: [`Campaign`], which waits for leadership, and [`Leadership`].
+
+use std::{
+    future::IntoFuture,
+    pin::{Pin, pin},
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use conclave_proto::v1::ProclaimRequest;
+use tokio::sync::Mutex;
+
+use crate::{
+    error::Error,
+    primitives::contention::{Claim, Contended, Held, contend},
+    session::{Core, Session, numbered::until_answered, renewals::Renewable as _},
+    session_state::LossReason,
+    transport::{ATTEMPT_TIMEOUT, Failed},
+};
+
+/// A campaign in an election. Await it to become the leader. Made by [`Session::campaign`].
+///
+/// Dropping the campaign withdraws the candidate in the background, and resigns if it was elected
+/// meanwhile.
+///
+/// ```no_run
+/// # async fn example(session: conclave_client::Session) -> Result<(), conclave_client::Error> {
+/// let leadership = session.campaign("primary").value("10.0.0.7:5432").await?;
+/// tokio::select! {
+///     reason = leadership.lost() => eprintln!("stop, somebody else may lead: {reason}"),
+///     () = serve(leadership.term()) => leadership.resign().await?,
+/// }
+/// # Ok(()) }
+/// # async fn serve(_term: u64) {}
+/// ```
+#[derive(Clone, Debug)]
+#[must_use = "nothing is sent until it is awaited"]
+pub struct Campaign {
+    session: Session,
+    election: Contended,
+    wait: Option<Duration>,
+    value: Bytes,
+}
+
+/// Leadership of an election. Dropping it resigns in the background and reports no errors;
+/// [`Leadership::resign`] does.
+#[derive(Debug)]
+#[must_use = "dropped, it is given up"]
+pub struct Leadership {
+    held: Held,
+    /// Held by the running [`Leadership::proclaim`], so that proclamations keep their order.
+    turn: Arc<Mutex<()>>,
+}
+
+impl Campaign {
+    pub(crate) fn new(session: Session, name: String) -> Campaign {
+        Campaign {
+            session,
+            election: Contended::new(name, String::new()),
+            wait: None,
+            value: Bytes::new(),
+        }
+    }
+
+    /// The value that the leader proclaims as soon as it is elected, usually the address at which
+    /// it can be reached. At most 64 KiB.
+    pub fn value(mut self, value: impl Into<Bytes>) -> Campaign {
+        self.value = value.into();
+        self
+    }
+
+    /// Campaigns on behalf of this owner: a session has one candidate for each owner. At most 256
+    /// bytes.
+    pub fn owner(mut self, owner: impl Into<String>) -> Campaign {
+        self.election.owner = owner.into();
+        self
+    }
+
+    /// Waits at most this long, by the cluster's clock. The call may take some seconds longer while
+    /// the cluster has no leader or a server hangs.
+    pub fn wait(mut self, limit: Duration) -> Campaign {
+        self.wait = Some(limit);
+        self
+    }
+
+    /// Does not wait: fails with [`Error::LockHeld`] if someone else leads. If no server answers
+    /// within five seconds, it fails with [`Error::Unreachable`] and withdraws the candidate.
+    pub fn try_now(self) -> Campaign {
+        self.wait(Duration::ZERO)
+    }
+
+    async fn lead(self) -> Result<Leadership, Error> {
+        let Campaign {
+            session,
+            election,
+            wait,
+            value,
+        } = self;
+        let held = contend(session, election, Claim::Lead(value), wait).await?;
+        Ok(Leadership::new(held))
+    }
+}
+
+impl IntoFuture for Campaign {
+    type Output = Result<Leadership, Error>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.lead())
+    }
+}
+
+impl Leadership {
+    pub(crate) fn new(held: Held) -> Leadership {
+        Leadership {
+            held,
+            turn: Arc::default(),
+        }
+    }
+
+    /// The name of the election.
+    pub fn name(&self) -> &str {
+        &self.held.contended().name
+    }
+
+    /// The term, which is also the fencing token: later leaders have higher terms. Pass it to
+    /// whatever the leader writes to, which must refuse lower terms.
+    pub fn term(&self) -> u64 {
+        self.held.token()
+    }
+
+    /// The key that represents the leadership, visible to etcd clients.
+    pub fn key(&self) -> &Bytes {
+        self.held.key()
+    }
+
+    /// The session that the leadership is bound to.
+    pub fn session(&self) -> &Session {
+        self.held.session()
+    }
+
+    /// How long this client certainly still leads, as far as it knows, unless an operator ends its
+    /// leadership. Zero once leadership is lost.
+    pub fn remaining(&self) -> Duration {
+        self.held.remaining()
+    }
+
+    /// Resolves with the reason when leadership is lost: the session ended, an operator ended the
+    /// leadership, or its key was deleted. Work that only a leader may do must then stop. Cancel
+    /// safe.
+    pub async fn lost(&self) -> LossReason {
+        self.held.lost().await
+    }
+
+    /// Publishes a new value to all observers, and waits until the cluster confirms it. At most 64
+    /// KiB. Concurrent calls run one after another. The call repeats until the session is lost; use
+    /// a timeout to wait for less. If the future is dropped after it has been sent, the value is
+    /// published all the same.
+    ///
+    /// # Errors
+    /// [`Error::NotHolder`] or [`Error::SessionLost`] if leadership was lost.
+    pub async fn proclaim(&self, value: impl Into<Bytes>) -> Result<(), Error> {
+        let turn = Arc::clone(&self.turn).lock_owned().await;
+        let core = Arc::clone(self.session().core());
+        let proclamation = Proclamation {
+            election: self.held.contended().clone(),
+            term: self.term(),
+            value: value.into(),
+            request: core.begin_request()?,
+        };
+        let runtime = core.transport().runtime().clone();
+        let proclaimed = runtime.spawn(async move {
+            let attempt = || proclamation.attempt(&core);
+            let proclaimed = until_answered(&core, proclamation.request, attempt).await;
+            drop(turn);
+            proclaimed
+        });
+        proclaimed.await.expect("it neither panics nor is stopped")
+    }
+
+    /// Resigns and waits until the cluster confirms it, for as long as the session lives. If the
+    /// future is dropped, the resignation goes on in the background.
+    ///
+    /// # Errors
+    /// [`Error::NotHolder`] or [`Error::SessionLost`] if leadership was already lost.
+    pub async fn resign(self) -> Result<(), Error> {
+        self.held.give_up().await
+    }
+}
+
+/// One proclamation, with its request number.
+struct Proclamation {
+    election: Contended,
+    term: u64,
+    value: Bytes,
+    request: u64,
+}
+
+impl Proclamation {
+    async fn attempt(&self, core: &Core) -> Result<(), Failed> {
+        let request = ProclaimRequest {
+            name: self.election.name.clone(),
+            session_id: core.id(),
+            owner: self.election.owner.clone(),
+            term: self.term,
+            value: self.value.clone(),
+            number: Some(core.number(self.request)),
+        };
+        let call = core.transport().call(ATTEMPT_TIMEOUT, request);
+        call.await.map(drop)
+    }
+}
+
+/// Runs a service on one of several processes at a time. It campaigns, runs `active` while it
+/// leads, and campaigns again when leadership is lost. When `active` returns, `stand_by` resigns
+/// and returns the result, even if leadership was lost meanwhile.
+///
+/// When leadership is lost, `stand_by` drops the future that `active` returned; tasks that it
+/// spawned must stop by themselves. The future may still run for a moment until the executor drops
+/// it, so writes of an old leader are harmless only if the storage checks the term.
+///
+/// ```no_run
+/// # async fn example(session: conclave_client::Session) -> Result<(), conclave_client::Error> {
+/// use conclave_client::stand_by;
+///
+/// let campaign = session.campaign("primary").value("10.0.0.7:5432");
+/// stand_by(campaign, |leadership| async move {
+///     println!("primary in term {}", leadership.term());
+///     std::future::pending::<()>().await
+/// })
+/// .await
+/// # }
+/// ```
+///
+/// # Errors
+/// The errors of the campaign, most often [`Error::SessionLost`].
+pub async fn stand_by<T, F>(
+    campaign: Campaign,
+    mut active: impl FnMut(Arc<Leadership>) -> F,
+) -> Result<T, Error>
+where
+    F: Future<Output = T>,
+{
+    loop {
+        let leadership = Arc::new(campaign.clone().await?);
+        let mut active = pin!(active(Arc::clone(&leadership)));
+        tokio::select! {
+            biased;
+            reason = leadership.lost() => {
+                tracing::info!(election = leadership.name(), %reason, "leadership lost");
+            }
+            done = &mut active => {
+                // If `active` has kept a clone, leadership ends when the last clone is dropped.
+                if let Some(leadership) = Arc::into_inner(leadership)
+                    && let Err(error) = leadership.resign().await
+                {
+                    tracing::debug!(%error, "leadership went before it was resigned");
+                }
+                return Ok(done);
+            }
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! Follows an election: who leads and what the leader proclaims, even if servers fail.
+
+use std::{sync::Arc, time::Duration};
+
+use conclave_proto::v1::{
+    Leader, LeaderRequest, ObserveRequest, ObserveResponse, election_client::ElectionClient,
+};
+use futures_util::stream::{Stream, try_unfold};
+use tokio::time::{Instant, timeout};
+use tonic::{Status, Streaming};
+
+use crate::{
+    error::{Error, Failure},
+    transport::{
+        ANSWER_BYTES_MAX, ATTEMPT_TIMEOUT, Backoff, PATIENCE, Transport, connections::Api,
+        idle_timeout::sign_of_life, login::Channel,
+    },
+};
+
+/// How often to check whether the rest of the client now uses another server.
+const LOOK_AROUND: Duration = Duration::from_secs(1);
+/// After this long without a message, the client asks the server for a sign of life: a server whose
+/// disk hangs keeps its connections open but sends nothing.
+const QUIET: Duration = Duration::from_secs(5);
+
+/// Follows an election. Made by [`crate::Client::observe`].
+///
+/// ```no_run
+/// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {
+/// let mut observer = client.observe("primary");
+/// loop {
+///     match observer.next().await?.leader {
+///         Some(leader) => println!("{:?} leads in term {}", leader.value, leader.term),
+///         None => println!("nobody leads"),
+///     }
+/// }
+/// # }
+/// ```
+#[derive(Debug)]
+pub struct Observer {
+    transport: Arc<Transport>,
+    name: String,
+    /// The revision of the last reported change; 0 before the first.
+    reported: u64,
+    missed: bool,
+    stream: Option<Open>,
+}
+
+/// The open stream to a server.
+#[derive(Debug)]
+struct Open {
+    /// The server's index in the transport.
+    index: usize,
+    channel: Channel,
+    reported: Streaming<ObserveResponse>,
+    /// When the server last gave a sign of life.
+    heard: Instant,
+}
+
+/// The state of an election after a change.
+#[derive(Clone, Debug)]
+pub struct Observed {
+    /// The revision of the change.
+    pub revision: u64,
+    /// The leader from then on; `None` if nobody leads.
+    pub leader: Option<Leader>,
+    /// Whether changes before this one may be missing. This happens if the observer had no
+    /// connection for so long that they were compacted.
+    pub missed: bool,
+}
+
+impl Observer {
+    pub(crate) fn new(transport: &Arc<Transport>, name: String) -> Observer {
+        Observer {
+            transport: Arc::clone(transport),
+            name,
+            reported: 0,
+            missed: false,
+            stream: None,
+        }
+    }
+
+    /// Returns the current state of the election at the first call, and then every change in order:
+    /// a new leader, no leader, or a new value. No change is skipped, whichever servers fail,
+    /// unless [`Observed::missed`] says so. Cancel safe.
+    ///
+    /// # Errors
+    /// If no server answers for some seconds, or the name is invalid. A later call continues from
+    /// here.
+    pub async fn next(&mut self) -> Result<Observed, Error> {
+        // The time limit starts when the stream breaks, since it may have been quiet for hours
+        // before.
+        let mut give_up: Option<Instant> = None;
+        let mut backoff = Backoff::default();
+        loop {
+            let (index, status) = match self.step().await {
+                Ok(observed) => return Ok(observed),
+                Err(broken) => broken,
+            };
+            if self.stream.take().is_some() {
+                give_up = None;
+            }
+            let Some(status) = status else {
+                continue;
+            };
+            let until = *give_up.get_or_insert_with(|| Instant::now() + PATIENCE);
+            let failure = Failure::from(status);
+            let moved = self.transport.note_failure(index, &failure);
+            match failure.into_error(false) {
+                Error::Server { reason, .. } if reason == "REVISION_COMPACTED" => {
+                    (self.reported, self.missed) = (0, true);
+                }
+                error if !error.is_retryable() || Instant::now() >= until => return Err(error),
+                _ => backoff.pause(moved).await,
+            }
+        }
+    }
+
+    /// The results of [`Observer::next`] as a [`Stream`], which ends after the first error.
+    pub fn into_stream(self) -> impl Stream<Item = Result<Observed, Error>> + Send + Unpin {
+        Box::pin(try_unfold(self, |mut observer| async move {
+            Ok(Some((observer.next().await?, observer)))
+        }))
+    }
+
+    /// Returns the next change from the stream. Fails with the server's index and the reason if the
+    /// stream breaks, and without a reason if the client now uses another server.
+    async fn step(&mut self) -> Result<Observed, (usize, Option<Status>)> {
+        let open = match &mut self.stream {
+            Some(open) => open,
+            None => {
+                let (index, channel) = self.transport.server(Api::Native);
+                let mut client = ElectionClient::new(channel.clone())
+                    .max_decoding_message_size(ANSWER_BYTES_MAX);
+                let opening = client.observe(ObserveRequest {
+                    name: self.name.clone(),
+                    after_revision: self.reported,
+                });
+                let opened = timeout(ATTEMPT_TIMEOUT, opening).await;
+                let opened = opened.unwrap_or_else(|_| Err(Status::unavailable("no answer")));
+                let opened = opened.map_err(|status| (index, Some(status)))?;
+                self.stream.insert(Open {
+                    index,
+                    channel,
+                    reported: opened.into_inner(),
+                    heard: Instant::now(),
+                })
+            }
+        };
+        let index = open.index;
+        loop {
+            match timeout(LOOK_AROUND, open.reported.message()).await {
+                Ok(Ok(Some(reported))) => {
+                    open.heard = Instant::now();
+                    self.reported = reported.revision;
+                    return Ok(Observed {
+                        revision: reported.revision,
+                        leader: reported.leader,
+                        missed: std::mem::take(&mut self.missed),
+                    });
+                }
+                Ok(Ok(None)) => {
+                    let ended = Status::unavailable("the server ended the stream");
+                    return Err((index, Some(ended)));
+                }
+                Ok(Err(status)) => return Err((index, Some(status))),
+                Err(_) if !self.transport.is_current(index) => return Err((index, None)),
+                Err(_) if open.heard.elapsed() < QUIET => {}
+                Err(_) => {
+                    let name = self.name.clone();
+                    let mut client = ElectionClient::new(open.channel.clone());
+                    let sign = sign_of_life(client.leader(LeaderRequest { name })).await;
+                    sign.map_err(|status| (index, Some(status)))?;
+                    open.heard = Instant::now();
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Sequences: keys that end in a number, each given out once.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use conclave_proto::v1::{self, Guard, NextKeyRequest};
+
+use crate::{
+    error::Error,
+    session::{
+        Session,
+        numbered::{ask, long_poll},
+        renewals::Renewable as _,
+    },
+    transport::{answers, multiplexer::named_calls},
+};
+
+named_calls! {
+    long
+    "Keys/Next": NextKeyRequest => NextKeyResponse,
+}
+
+answers! {
+    Native, v1: NextKeyResponse,
+}
+
+/// How long a server may take for a call.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// A sequence of keys on behalf of a session: `NAME/00000000000000000001` and so on. Made by
+/// [`Session::sequence`]. Clients of etcd can read and watch the keys.
+///
+/// Each call takes exactly one number, even if answers are lost or servers fail.
+///
+/// ```no_run
+/// # async fn example(session: conclave_client::Session) -> Result<(), conclave_client::Error> {
+/// // The key is deleted when the session ends.
+/// let place = session.sequence("guests").bound().next("me").await?;
+/// println!("{:?} is number {}", place.key, place.number);
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Sequence {
+    session: Session,
+    name: String,
+    lease: i64,
+    guard: Option<Guard>,
+}
+
+/// A key of a sequence, with its number.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Numbered {
+    /// The key.
+    pub key: Bytes,
+    /// The number in the key.
+    pub number: u64,
+}
+
+impl Sequence {
+    pub(crate) fn new(session: Session, name: String) -> Sequence {
+        Sequence {
+            session,
+            name,
+            lease: 0,
+            guard: None,
+        }
+    }
+
+    /// Deletes the keys when the session ends.
+    pub fn bound(mut self) -> Sequence {
+        self.lease = self.session.id();
+        self
+    }
+
+    /// Deletes the keys when this lease ends.
+    pub fn lease(mut self, id: i64) -> Sequence {
+        self.lease = id;
+        self
+    }
+
+    /// Puts keys only while this token holds the lock or election of this name. After its loss,
+    /// calls fail with [`Error::NotHolder`].
+    pub fn guarded(mut self, name: impl Into<String>, token: u64) -> Sequence {
+        let name = name.into();
+        self.guard = Some(Guard { name, token });
+        self
+    }
+
+    /// Puts a key with the next number and this value.
+    ///
+    /// # Errors
+    /// [`Error::LeaseNotFound`] if the lease does not exist, and [`Error::Server`] with
+    /// `NAME_IN_USE` if a lock or election has this name.
+    pub async fn next(&self, value: impl Into<Bytes>) -> Result<Numbered, Error> {
+        let core = self.session.core();
+        let value = value.into();
+        let attempt = |number| {
+            let call = NextKeyRequest {
+                session_id: core.id(),
+                number: Some(number),
+                name: self.name.clone(),
+                value: value.clone(),
+                lease: self.lease,
+                guard: self.guard.clone(),
+            };
+            long_poll(core.transport(), Some(PATIENCE), Some(PATIENCE), call)
+        };
+        let answer = ask(core, attempt).await?;
+        Ok(Numbered {
+            key: answer.key,
+            number: answer.number,
+        })
+    }
+}

@@ -1,0 +1,154 @@
+//! Timestamps for all tasks of a client, with few requests: tasks that ask while a request is
+//! running share the next one.
+
+use std::{
+    mem,
+    ops::Range,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use conclave_proto::v1::{self, GetTimestampsRequest};
+use tokio::sync::oneshot;
+
+use crate::{
+    client::Client,
+    error::Error,
+    transport::{PATIENCE, Transport, answers, multiplexer::named_calls},
+};
+
+named_calls! {
+    "Oracle/Get": GetTimestampsRequest => GetTimestampsResponse,
+}
+
+answers! {
+    Native, v1: GetTimestampsResponse,
+}
+
+/// The most requests at a time for single timestamps.
+const UNDER_WAY_MAX: usize = 4;
+/// With this many waiting tasks, the client starts another request while one is running.
+const ENOUGH: usize = 256;
+
+/// The most timestamps in one answer.
+const COUNT_MAX: usize = 1_000_000;
+
+type Ask = oneshot::Sender<Result<u64, Error>>;
+
+/// The timestamp requests that all tasks of a client share.
+#[derive(Debug, Default)]
+pub(crate) struct Timestamps(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    waiting: Vec<Ask>,
+    under_way: usize,
+    /// The highest timestamp that this client has received.
+    highest: u64,
+}
+
+impl State {
+    /// Removes the tasks that share the next request from the waiting ones.
+    fn next(&mut self) -> Vec<Ask> {
+        let others = self.waiting.split_off(self.waiting.len().min(COUNT_MAX));
+        mem::replace(&mut self.waiting, others)
+    }
+}
+
+impl Client {
+    /// Returns a timestamp. It is unique forever, and higher than every timestamp that any client
+    /// received from any server before this call. Tasks that ask at the same time share requests.
+    ///
+    /// Shifted right by 18 bits, it is a date in milliseconds since 1970, if the clocks of the
+    /// servers are right. The order of timestamps does not depend on the clocks.
+    pub async fn timestamp(&self) -> Result<u64, Error> {
+        let answered = self.ask_for_one();
+        answered.await.unwrap_or_else(|_| Err(stopped()))
+    }
+
+    /// Queues a task for a single timestamp. Sends a request at once if none is running, or if
+    /// enough tasks wait.
+    fn ask_for_one(&self) -> oneshot::Receiver<Result<u64, Error>> {
+        let (answer, answered) = oneshot::channel();
+        let mut state = self.timestamps.state();
+        state.waiting.push(answer);
+        let is_next = state.under_way == 0
+            || (state.under_way < UNDER_WAY_MAX && state.waiting.len() >= ENOUGH);
+        if is_next {
+            state.under_way += 1;
+            let asks = state.next();
+            let (timestamps, transport) =
+                (Arc::clone(&self.timestamps), Arc::clone(&self.transport));
+            let runtime = self.transport.runtime();
+            runtime.spawn(async move { timestamps.serve(&transport, asks).await });
+        }
+        answered
+    }
+
+    /// Returns this many consecutive timestamps, at most 1,000,000. Otherwise like
+    /// [`Client::timestamp`].
+    pub async fn timestamps(&self, count: u32) -> Result<Range<u64>, Error> {
+        if count == 0 {
+            return Ok(0..0);
+        }
+        self.timestamps.get(&self.transport, count).await
+    }
+}
+
+impl Timestamps {
+    /// Serves these tasks, and then those that have queued meanwhile, until none is left.
+    async fn serve(&self, transport: &Arc<Transport>, mut asks: Vec<Ask>) {
+        while !asks.is_empty() {
+            let count = u32::try_from(asks.len()).unwrap_or(u32::MAX);
+            match self.get(transport, count).await {
+                Ok(got) => {
+                    for (ask, timestamp) in asks.into_iter().zip(got) {
+                        // Sending fails only if the task no longer waits.
+                        ask.send(Ok(timestamp)).ok();
+                    }
+                }
+                Err(error) => {
+                    for ask in asks {
+                        ask.send(Err(error.clone())).ok();
+                    }
+                }
+            }
+            let mut state = self.state();
+            asks = state.next();
+            if asks.is_empty() {
+                state.under_way -= 1;
+            }
+        }
+    }
+
+    async fn get(&self, transport: &Arc<Transport>, count: u32) -> Result<Range<u64>, Error> {
+        let before = self.state().highest;
+        let request = || GetTimestampsRequest { count };
+        let answer = transport.repeat_call(PATIENCE, request).await;
+        let first = match answer {
+            // A lost answer only wastes timestamps, so the call counts as having had no effect.
+            Err(Error::OutcomeUnknown { message }) => return Err(transport.unreachable(message)),
+            answer => answer?.first,
+        };
+        if first <= before {
+            // A server has violated the order. Fail, since the caller's data may depend on it.
+            return Err(Error::Server {
+                reason: "TIMESTAMP_WENT_BACK".to_owned(),
+                message: format!("there was {before} before {first}"),
+            });
+        }
+        let end = first + u64::from(count);
+        let mut state = self.state();
+        state.highest = state.highest.max(end - 1);
+        Ok(first..end)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn stopped() -> Error {
+    Error::Unreachable {
+        message: "the runtime of this client has stopped".to_owned(),
+    }
+}

@@ -1,0 +1,370 @@
+//! Calls for job queues that need no session: inspecting queues, configuring them, repairing them,
+//! and schedules.
+
+mod claims;
+mod schedules;
+
+use std::{sync::Arc, time::Duration};
+
+use conclave_proto::v1::{
+    self, JobInfo, QueueInfo, QueuePolicy, QueueSettings, ShowJobsRequest,
+    queue_client::QueueClient, show_jobs_request::Which,
+};
+
+pub use self::schedules::Rule;
+use crate::{
+    error::{Error, UPGRADE_UNFINISHED},
+    queue::{
+        ms,
+        outcome::{self, JobOutcome},
+    },
+    transport::{
+        ANSWER_BYTES_MAX, ATTEMPT_TIMEOUT, LIST_TIMEOUT, PATIENCE, Transport, answers, pages,
+    },
+};
+
+answers! {
+    Native, v1: ConfigureQueueResponse,
+    RescheduleJobsResponse,
+    RedriveQueueResponse,
+    DeleteJobsResponse,
+    PurgeQueueResponse,
+    ScheduleJobResponse,
+    UnscheduleJobResponse,
+    ListSchedulesResponse,
+    ListQueuesResponse,
+    ShowJobsResponse,
+}
+
+/// The most jobs in one call.
+const JOBS_MAX: usize = 1_000;
+
+/// All job queues of a cluster, for operators and for programs without a session. Made by
+/// [`Client::queues`](crate::Client::queues).
+#[derive(Clone, Debug)]
+pub struct Queues {
+    transport: Arc<Transport>,
+    /// The most bytes to show of each body; 0 for whole bodies.
+    body_bytes_max: u32,
+}
+
+impl Queues {
+    pub(crate) fn new(transport: Arc<Transport>) -> Queues {
+        Queues {
+            transport,
+            body_bytes_max: 0,
+        }
+    }
+
+    /// Shows at most this many bytes of each body, so that one answer has room for more jobs.
+    #[must_use]
+    pub fn with_short_bodies(mut self, bytes: u32) -> Queues {
+        self.body_bytes_max = bytes;
+        self
+    }
+
+    /// One queue; `None` if it has neither jobs nor settings, and no worker waits for jobs.
+    pub async fn queue(&self, name: &str) -> Result<Option<QueueInfo>, Error> {
+        let request = v1::ListQueuesRequest {
+            queue: name.to_owned(),
+            ..v1::ListQueuesRequest::default()
+        };
+        Ok(self.page(request).await?.queues.pop())
+    }
+
+    /// Like [`Queues::queue`], but it also finds a queue of which only the totals are left.
+    pub async fn stats(&self, name: &str) -> Result<Option<QueueInfo>, Error> {
+        let request = v1::ListQueuesRequest {
+            queue: name.to_owned(),
+            with_idle: true,
+            ..v1::ListQueuesRequest::default()
+        };
+        Ok(self.page(request).await?.queues.pop())
+    }
+
+    /// All queues in order of name. Linearizable for up to 1,000 queues; longer lists take several
+    /// reads.
+    pub async fn list(&self) -> Result<Vec<QueueInfo>, Error> {
+        let page = |after| async {
+            let request = v1::ListQueuesRequest {
+                after,
+                ..v1::ListQueuesRequest::default()
+            };
+            let page = self.page(request).await?;
+            Ok((page.queues, page.more))
+        };
+        pages::all(|queue: &QueueInfo| queue.name.clone(), page).await
+    }
+
+    async fn page(&self, request: v1::ListQueuesRequest) -> Result<v1::ListQueuesResponse, Error> {
+        let call = |line| {
+            let request = request.clone();
+            async move {
+                let mut client = QueueClient::new(line).max_decoding_message_size(ANSWER_BYTES_MAX);
+                client.list(request).await
+            }
+        };
+        self.transport.read(PATIENCE, LIST_TIMEOUT, call).await
+    }
+
+    /// Changes the settings of a queue, and creates the queue if necessary. Settings that are
+    /// `None` stay as they are.
+    pub async fn configure(&self, queue: &str, settings: QueueSettings) -> Result<(), Error> {
+        let request = v1::ConfigureQueueRequest {
+            queue: queue.to_owned(),
+            settings: Some(settings),
+        };
+        let call = |line| {
+            let request = request.clone();
+            async move { QueueClient::new(line).configure(request).await }
+        };
+        let configured = self.transport.repeat(PATIENCE, ATTEMPT_TIMEOUT, call).await;
+        configured.map(drop)
+    }
+
+    /// Like [`Queues::configure`], and changes the queue's policy in the same step.
+    ///
+    /// ```no_run
+    /// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {
+    /// use conclave_client::{QueuePolicy, QueueSettings};
+    ///
+    /// // Across all workers: five jobs at a time, and 100 per second.
+    /// let limits = QueuePolicy {
+    ///     concurrency_max: Some(5),
+    ///     rate_max: Some(100),
+    ///     ..QueuePolicy::default()
+    /// };
+    /// client.queues().set_policy("mail", limits, QueueSettings::default()).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn set_policy(
+        &self,
+        queue: &str,
+        policy: QueuePolicy,
+        settings: QueueSettings,
+    ) -> Result<(), Error> {
+        let request = v1::SetQueuePolicyRequest {
+            queue: queue.to_owned(),
+            policy: Some(policy),
+            settings: Some(settings),
+        };
+        let call = |line| {
+            let request = request.clone();
+            async move { QueueClient::new(line).set_policy(request).await }
+        };
+        let set = self.transport.repeat(PATIENCE, ATTEMPT_TIMEOUT, call).await;
+        set.map(drop).map_err(Error::of_newer_call)
+    }
+
+    /// Waits until a job is done, dead or cancelled, however long that takes. To get the result, and
+    /// to learn the outcome after the fact, the job must be [kept](crate::NewJob::keep_result).
+    ///
+    /// # Errors
+    /// [`Error::Unreachable`] only at the start: the wait outlasts a later outage.
+    pub async fn wait(&self, number: u64) -> Result<JobOutcome, Error> {
+        outcome::of_job(&self.transport, number).await
+    }
+
+    /// Deletes all unclaimed jobs of a queue, or only the dead ones. The deletion takes several
+    /// steps; after each, `progress` gets the number of jobs deleted so far. Returns the total.
+    pub async fn purge(
+        &self,
+        queue: &str,
+        dead_only: bool,
+        progress: impl FnMut(u64),
+    ) -> Result<u64, Error> {
+        let request = v1::PurgeQueueRequest {
+            queue: queue.to_owned(),
+            dead_only,
+            ..v1::PurgeQueueRequest::default()
+        };
+        self.purge_all(request, progress).await
+    }
+
+    /// Deletes a queue with its settings and all of its jobs, claimed ones included; later reports
+    /// about those are refused. `progress` and the result are as in [`Queues::purge`].
+    pub async fn delete(&self, queue: &str, progress: impl FnMut(u64)) -> Result<u64, Error> {
+        let request = v1::PurgeQueueRequest {
+            queue: queue.to_owned(),
+            with_settings: true,
+            ..v1::PurgeQueueRequest::default()
+        };
+        self.purge_all(request, progress).await
+    }
+
+    async fn purge_all(
+        &self,
+        mut request: v1::PurgeQueueRequest,
+        mut progress: impl FnMut(u64),
+    ) -> Result<u64, Error> {
+        let mut deleted = 0;
+        loop {
+            let call = |line| {
+                let request = request.clone();
+                async move { QueueClient::new(line).purge(request).await }
+            };
+            let purged = self.transport.repeat(PATIENCE, LIST_TIMEOUT, call).await?;
+            deleted += purged.deleted;
+            progress(deleted);
+            if purged.after >= purged.up_to {
+                return Ok(deleted);
+            }
+            (request.after, request.up_to) = (purged.after, purged.up_to);
+        }
+    }
+
+    /// The jobs that will run next, in that order; at most 1,000, and 1 MiB together.
+    pub async fn next(&self, queue: &str, max: u32) -> Result<Vec<JobInfo>, Error> {
+        self.show(self.some(queue, Which::Next, 0, max)).await
+    }
+
+    /// Like [`Queues::next`], followed by the jobs that wait for their next attempt.
+    pub async fn peek(&self, queue: &str, max: u32) -> Result<Vec<JobInfo>, Error> {
+        let request = ShowJobsRequest {
+            with_retrying: true,
+            ..self.some(queue, Which::Next, 0, max)
+        };
+        self.show(request).await
+    }
+
+    /// The jobs of a queue with numbers above `number`, or only the dead ones, in order of number;
+    /// at most 1,000, and 1 MiB together. To read all, repeat the call with the last number until
+    /// it returns none.
+    pub async fn jobs_after(
+        &self,
+        queue: &str,
+        number: u64,
+        dead_only: bool,
+    ) -> Result<Vec<JobInfo>, Error> {
+        let which = if dead_only { Which::Dead } else { Which::All };
+        self.show(self.some(queue, which, number, 0)).await
+    }
+
+    fn some(&self, queue: &str, which: Which, after: u64, limit: u32) -> ShowJobsRequest {
+        ShowJobsRequest {
+            queue: queue.to_owned(),
+            which: which.into(),
+            after,
+            limit,
+            body_bytes_max: self.body_bytes_max,
+            ..ShowJobsRequest::default()
+        }
+    }
+
+    /// The job with this number; `None` if it does not exist.
+    pub async fn job(&self, number: u64) -> Result<Option<JobInfo>, Error> {
+        let request = ShowJobsRequest {
+            number,
+            ..ShowJobsRequest::default()
+        };
+        Ok(self.show(request).await?.into_iter().next())
+    }
+
+    async fn show(&self, request: ShowJobsRequest) -> Result<Vec<JobInfo>, Error> {
+        let call = |line| {
+            let request = request.clone();
+            async move {
+                let mut client = QueueClient::new(line).max_decoding_message_size(ANSWER_BYTES_MAX);
+                client.show(request).await
+            }
+        };
+        let shown = self.transport.read(PATIENCE, LIST_TIMEOUT, call).await?;
+        Ok(shown.jobs)
+    }
+
+    /// Runs all dead jobs of a queue again, with their attempts counted from zero. Returns how many
+    /// there were.
+    pub async fn redrive(&self, queue: &str) -> Result<u64, Error> {
+        let mut request = v1::RedriveQueueRequest {
+            queue: queue.to_owned(),
+            ..v1::RedriveQueueRequest::default()
+        };
+        let mut redriven = 0;
+        loop {
+            let call = |line| {
+                let request = request.clone();
+                async move { QueueClient::new(line).redrive(request).await }
+            };
+            let step = self.transport.repeat(PATIENCE, LIST_TIMEOUT, call).await?;
+            redriven += step.redriven;
+            if step.after >= step.up_to {
+                return Ok(redriven);
+            }
+            (request.after, request.up_to) = (step.after, step.up_to);
+        }
+    }
+
+    /// Makes jobs run after `delay`; dead ones start again, with their attempts counted from zero.
+    /// With `claimed`, this includes claimed jobs, and later reports of their workers are refused.
+    /// Returns the numbers of the rescheduled jobs.
+    ///
+    /// # Errors
+    /// [`Error::OutcomeUnknown`] if no server answered: some jobs may be rescheduled.
+    pub async fn reschedule(
+        &self,
+        numbers: &[u64],
+        delay: Duration,
+        claimed: bool,
+    ) -> Result<Vec<u64>, Error> {
+        let mut rescheduled = Vec::new();
+        for numbers in numbers.chunks(JOBS_MAX) {
+            let request = v1::RescheduleJobsRequest {
+                numbers: numbers.to_vec(),
+                delay_ms: ms(delay),
+                due_ms: 0,
+                claimed,
+            };
+            let call = |line| {
+                let request = request.clone();
+                async move { QueueClient::new(line).reschedule(request).await }
+            };
+            let done = self.transport.once(PATIENCE, call).await?;
+            rescheduled.extend(done.numbers);
+        }
+        Ok(rescheduled)
+    }
+
+    /// Deletes jobs that are not claimed. Returns the numbers of the deleted jobs.
+    ///
+    /// # Errors
+    /// [`Error::OutcomeUnknown`] if no server answered: some jobs may be deleted.
+    pub async fn delete_jobs(&self, numbers: &[u64]) -> Result<Vec<u64>, Error> {
+        self.remove(numbers, false).await
+    }
+
+    /// Deletes jobs, including claimed ones, whose workers are told to stop. Returns the numbers of
+    /// the deleted jobs. Until all members are upgraded, claimed jobs stay.
+    ///
+    /// # Errors
+    /// As [`Queues::delete_jobs`].
+    pub async fn cancel(&self, numbers: &[u64]) -> Result<Vec<u64>, Error> {
+        match self.remove(numbers, true).await {
+            Err(Error::Server { reason, .. }) if reason == UPGRADE_UNFINISHED => {
+                self.delete_jobs(numbers).await
+            }
+            cancelled => cancelled,
+        }
+    }
+
+    async fn remove(&self, numbers: &[u64], claimed: bool) -> Result<Vec<u64>, Error> {
+        let mut deleted = Vec::new();
+        for numbers in numbers.chunks(JOBS_MAX) {
+            let request = v1::DeleteJobsRequest {
+                numbers: numbers.to_vec(),
+            };
+            let call = |line| {
+                let request = request.clone();
+                async move {
+                    match claimed {
+                        true => QueueClient::new(line).cancel(request).await,
+                        false => QueueClient::new(line).delete(request).await,
+                    }
+                }
+            };
+            let done = self.transport.once(PATIENCE, call).await;
+            let done = done.map_err(Error::of_newer_call)?;
+            deleted.extend(done.numbers);
+        }
+        Ok(deleted)
+    }
+}

@@ -1,0 +1,170 @@
+//! Takes jobs without a session, and reports on them.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use conclave_proto::v1::{
+    self, JobClaim, JobExtension, JobNack, JobSnooze, TakenJob, queue_client::QueueClient,
+};
+
+use super::Queues;
+use crate::{
+    error::Error,
+    queue::{
+        job::{job_result, lost, shortened},
+        ms,
+    },
+    transport::{ANSWER_BYTES_MAX, PATIENCE},
+};
+
+impl Queues {
+    /// Takes up to `max` jobs without a session, and waits for up to `wait`, which is at most a
+    /// minute. Nobody else gets the jobs for `timeout`.
+    ///
+    /// # Errors
+    /// [`Error::OutcomeUnknown`] if no server answered: jobs may be claimed until `timeout` has
+    /// passed.
+    pub async fn take(
+        &self,
+        queue: &str,
+        max: u32,
+        timeout: Duration,
+        wait: Duration,
+    ) -> Result<Vec<TakenJob>, Error> {
+        let request = v1::TakeJobsRequest {
+            queue: queue.to_owned(),
+            max,
+            wait_ms: Some(ms(wait)),
+            timeout_ms: ms(timeout).max(1),
+            ..v1::TakeJobsRequest::default()
+        };
+        let call = |line| {
+            let request = request.clone();
+            async move {
+                let mut client = QueueClient::new(line).max_decoding_message_size(ANSWER_BYTES_MAX);
+                client.take(request).await
+            }
+        };
+        Ok(self.transport.once(wait + PATIENCE, call).await?.jobs)
+    }
+
+    /// Reports a job as done that was taken without a session.
+    ///
+    /// # Errors
+    /// [`Error::ClaimLost`] if the claim had already ended, so that someone else may have the job.
+    pub async fn ack(&self, number: u64, token: u64) -> Result<(), Error> {
+        let request = v1::FinishJobsRequest {
+            acks: vec![JobClaim { number, token }],
+            ..v1::FinishJobsRequest::default()
+        };
+        self.finish(request).await
+    }
+
+    /// Reports such a job as done, with a result; see [`Claim::ack_with`](crate::Claim::ack_with).
+    ///
+    /// # Errors
+    /// As [`Queues::ack`].
+    pub async fn ack_with(
+        &self,
+        number: u64,
+        token: u64,
+        result: impl Into<Bytes>,
+    ) -> Result<(), Error> {
+        let request = v1::FinishJobsRequest {
+            results: vec![job_result(JobClaim { number, token }, result.into())],
+            ..v1::FinishJobsRequest::default()
+        };
+        self.finish(request).await
+    }
+
+    /// Gives such a job back to run again after `delay`. This uses no attempt.
+    ///
+    /// # Errors
+    /// As [`Queues::ack`].
+    pub async fn snooze(&self, number: u64, token: u64, delay: Duration) -> Result<(), Error> {
+        let snooze = JobSnooze {
+            claim: Some(JobClaim { number, token }),
+            delay_ms: ms(delay),
+        };
+        let request = v1::FinishJobsRequest {
+            snoozes: vec![snooze],
+            ..v1::FinishJobsRequest::default()
+        };
+        self.finish(request).await
+    }
+
+    /// Reports such a job as failed for good: it is dead at once.
+    ///
+    /// # Errors
+    /// As [`Queues::ack`].
+    pub async fn bury(&self, number: u64, token: u64, error: &str) -> Result<(), Error> {
+        self.fail(JobClaim { number, token }, error, None, true)
+            .await
+    }
+
+    /// Reports such a job as failed. It may run again after `delay`, or after the backoff of its
+    /// queue.
+    ///
+    /// # Errors
+    /// As [`Queues::ack`].
+    pub async fn nack(
+        &self,
+        number: u64,
+        token: u64,
+        error: &str,
+        delay: Option<Duration>,
+    ) -> Result<(), Error> {
+        self.fail(JobClaim { number, token }, error, delay, false)
+            .await
+    }
+
+    async fn fail(
+        &self,
+        claim: JobClaim,
+        error: &str,
+        delay: Option<Duration>,
+        dead: bool,
+    ) -> Result<(), Error> {
+        let nack = JobNack {
+            claim: Some(claim),
+            error: shortened(error.to_owned()),
+            delay_ms: delay.map(ms),
+            dead,
+        };
+        let request = v1::FinishJobsRequest {
+            nacks: vec![nack],
+            ..v1::FinishJobsRequest::default()
+        };
+        self.finish(request).await
+    }
+
+    /// Sets the claim to end after `timeout`, counted from now, instead of its earlier end.
+    ///
+    /// # Errors
+    /// As [`Queues::ack`].
+    pub async fn extend(&self, number: u64, token: u64, timeout: Duration) -> Result<(), Error> {
+        let extension = JobExtension {
+            claim: Some(JobClaim { number, token }),
+            timeout_ms: ms(timeout),
+        };
+        let request = v1::FinishJobsRequest {
+            extensions: vec![extension],
+            ..v1::FinishJobsRequest::default()
+        };
+        self.finish(request).await
+    }
+
+    async fn finish(&self, request: v1::FinishJobsRequest) -> Result<(), Error> {
+        let call = |line| {
+            let request = request.clone();
+            async move {
+                match request.results.len() + request.snoozes.len() {
+                    0 => QueueClient::new(line).finish(request).await,
+                    _ => QueueClient::new(line).complete(request).await,
+                }
+            }
+        };
+        let finished = self.transport.once(PATIENCE, call).await;
+        lost(&finished.map_err(Error::of_newer_call)?)
+    }
+}

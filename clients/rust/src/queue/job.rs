@@ -1,0 +1,408 @@
+//! A claimed job, and the calls that end or extend its claim.
+
+use std::{
+    fmt,
+    ops::Deref,
+    panic::AssertUnwindSafe,
+    sync::Arc,
+    thread,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use bytes::Bytes;
+use conclave_proto::v1::{self, Guard, JobClaim, JobExtension, JobNack, JobResult, JobSnooze};
+
+use crate::{
+    error::Error,
+    queue::{
+        Headers, NewJob, PutJob, Queue, in_queues, ms,
+        outcome::{self, ClaimEnd},
+    },
+    session::{Core, renewals::Renewable as _},
+    session_state::LossReason,
+};
+
+/// The most bytes that the cluster keeps of an error text.
+const ERROR_BYTES_MAX: usize = 1_024;
+/// The most bytes that the cluster keeps of a result.
+const RESULT_BYTES_MAX: usize = 64 << 10;
+
+/// What was put, with the number, token and attempt of this claim.
+pub struct Job {
+    number: u64,
+    token: u64,
+    attempt: u32,
+    job: v1::Job,
+    /// Not a `Session`, which would stay open as long as the job exists.
+    session: AssertUnwindSafe<Arc<Core>>,
+}
+
+impl fmt::Debug for Job {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Job")
+            .field("number", &self.number)
+            .field("token", &self.token)
+            .field("attempt", &self.attempt)
+            .field("job", &self.job)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Clone for Job {
+    fn clone(&self) -> Job {
+        Job {
+            job: self.job.clone(),
+            session: AssertUnwindSafe(Arc::clone(&self.session)),
+            ..*self
+        }
+    }
+}
+
+/// A claimed job. Nobody else gets it until the claim ends: by one of these methods, with the
+/// session, or after the time set by [`Take::timeout`]. Each method's request reaches the cluster
+/// even if the returned future is dropped after its first poll.
+///
+/// If you drop the claim, the job counts as failed, and runs again after its backoff.
+///
+/// [`Take::timeout`]: crate::Take::timeout
+#[derive(Debug)]
+#[must_use = "dropped, the job counts as failed"]
+pub struct Claim {
+    queue: Queue,
+    job: Job,
+    is_over: bool,
+}
+
+impl Job {
+    /// The job's number, never used again in the cluster.
+    pub fn number(&self) -> u64 {
+        self.number
+    }
+
+    /// The fencing token of the claim, higher than that of earlier claims of the job.
+    pub fn token(&self) -> u64 {
+        self.token
+    }
+
+    /// How many times the job has been claimed, including this one.
+    pub fn attempt(&self) -> u32 {
+        self.attempt
+    }
+
+    /// The body of the job.
+    pub fn body(&self) -> &Bytes {
+        &self.job.body
+    }
+
+    /// The headers of the job.
+    pub fn headers(&self) -> &Headers {
+        &self.job.headers
+    }
+
+    /// The queue that the job is in.
+    pub fn queue(&self) -> &str {
+        &self.job.queue
+    }
+
+    /// The group of the job; empty if it has none.
+    pub fn group(&self) -> &str {
+        &self.job.group
+    }
+
+    /// The date for which a schedule put the job. It may run much later.
+    pub fn scheduled_for(&self) -> Option<SystemTime> {
+        let since_1970 = Some(self.job.scheduled_ms).filter(|ms| *ms != 0)?;
+        UNIX_EPOCH.checked_add(Duration::from_millis(since_1970))
+    }
+
+    /// Whether the job is kept when it is done, so that a result would be stored.
+    pub fn keeps_result(&self) -> bool {
+        self.job.result_kept_ms != 0
+    }
+
+    /// Resolves when this claim has ended: the job was cancelled, its attempt timed out, it was
+    /// taken away, or the session is lost. Work on it should then stop, since no report counts any
+    /// more. An ack does not resolve it. It asks the cluster only once it has been awaited for 100 ms.
+    pub async fn cancelled(&self) -> ClaimEnd {
+        tokio::select! {
+            biased;
+            reason = self.session.lost() => ClaimEnd::SessionLost(reason),
+            end = outcome::of_claim(self.session.transport(), self.claim()) => end,
+        }
+    }
+
+    fn claim(&self) -> JobClaim {
+        JobClaim {
+            number: self.number,
+            token: self.token,
+        }
+    }
+}
+
+impl Deref for Claim {
+    type Target = Job;
+
+    fn deref(&self) -> &Job {
+        &self.job
+    }
+}
+
+impl Claim {
+    pub(crate) fn new(queue: Queue, taken: v1::TakenJob) -> Claim {
+        Claim {
+            job: Job {
+                session: AssertUnwindSafe(Arc::clone(queue.session.core())),
+                number: taken.number,
+                token: taken.token,
+                attempt: taken.attempt,
+                job: taken.job.unwrap_or_default(),
+            },
+            queue,
+            is_over: false,
+        }
+    }
+
+    /// The job that was claimed.
+    pub fn job(&self) -> &Job {
+        &self.job
+    }
+
+    /// Resolves with the reason when the session is lost, and the claim with it. Work on the job
+    /// must then stop. For the end of this claim alone, see [`Job::cancelled`].
+    pub async fn lost(&self) -> LossReason {
+        self.queue.session.lost().await
+    }
+
+    /// Reports the job as done, which deletes it.
+    ///
+    /// # Errors
+    /// [`Error::ClaimLost`] if the claim had already ended, so that someone else may have the job.
+    pub async fn ack(self) -> Result<(), Error> {
+        self.ack_with(Bytes::new()).await
+    }
+
+    /// Reports the job as done, with a result for those who wait for it. The result is stored only
+    /// if [`Job::keeps_result`], and is dropped if it is longer than 64 KiB.
+    ///
+    /// # Errors
+    /// As [`Claim::ack`].
+    pub async fn ack_with(mut self, result: impl Into<Bytes>) -> Result<(), Error> {
+        let finish = self.acked(result.into());
+        self.say(finish).await
+    }
+
+    /// Reports the job as done and puts its follow-up jobs, in one step.
+    ///
+    /// # Errors
+    /// As [`Claim::ack`], and [`Error::QueueFull`]. If the new jobs are refused, the claim stays.
+    pub async fn ack_and_put<J: Into<NewJob>>(
+        &mut self,
+        jobs: impl IntoIterator<Item = J>,
+    ) -> Result<Vec<PutJob>, Error> {
+        self.complete(Bytes::new(), jobs).await
+    }
+
+    /// [`Claim::ack_with`] and [`Claim::ack_and_put`] in one step.
+    ///
+    /// # Errors
+    /// As [`Claim::ack_and_put`].
+    pub async fn complete<J: Into<NewJob>>(
+        &mut self,
+        result: impl Into<Bytes>,
+        jobs: impl IntoIterator<Item = J>,
+    ) -> Result<Vec<PutJob>, Error> {
+        let finish = Finish {
+            jobs: in_queues(jobs.into_iter().map(Into::into), self.job.queue())?,
+            guard: self.queue.guard.clone(),
+            ..self.acked(result.into())
+        };
+        // From here on the request is carried out even if this future is dropped.
+        self.is_over = true;
+        let finished = finish.send(&self.queue.session).await;
+        self.is_over = matches!(
+            finished,
+            Ok(_) | Err(Error::ClaimLost { .. } | Error::SessionLost(_))
+        );
+        let finished = finished?;
+        lost(&finished)?;
+        Ok(PutJob::all(finished.numbers, &finished.known))
+    }
+
+    /// Reports the job as failed, with an error text. The job runs again after the backoff of its
+    /// queue, unless it has reached its limit of attempts.
+    ///
+    /// # Errors
+    /// As [`Claim::ack`].
+    pub async fn nack(mut self, error: impl Into<String>) -> Result<(), Error> {
+        let nack = self.nacked(error.into());
+        self.say(nack.into()).await
+    }
+
+    /// Like [`Claim::nack`], but the job may run again after `delay` instead of the backoff.
+    ///
+    /// # Errors
+    /// As [`Claim::ack`].
+    pub async fn nack_for(
+        mut self,
+        error: impl Into<String>,
+        delay: Duration,
+    ) -> Result<(), Error> {
+        let nack = JobNack {
+            delay_ms: Some(ms(delay)),
+            ..self.nacked(error.into())
+        };
+        self.say(nack.into()).await
+    }
+
+    /// Reports the job as failed for good: it is dead at once, without further attempts.
+    ///
+    /// # Errors
+    /// As [`Claim::ack`].
+    pub async fn bury(mut self, error: impl Into<String>) -> Result<(), Error> {
+        let nack = JobNack {
+            dead: true,
+            ..self.nacked(error.into())
+        };
+        self.say(nack.into()).await
+    }
+
+    /// Gives the job back as if it had never been claimed.
+    ///
+    /// # Errors
+    /// As [`Claim::ack`].
+    pub async fn release(mut self) -> Result<(), Error> {
+        let releases = vec![self.job.claim()];
+        self.say(Finish {
+            releases,
+            ..Finish::default()
+        })
+        .await
+    }
+
+    /// Gives the job back to run again after `delay`. This is no failure, and uses no attempt.
+    ///
+    /// # Errors
+    /// As [`Claim::ack`].
+    pub async fn snooze(mut self, delay: Duration) -> Result<(), Error> {
+        let snooze = JobSnooze {
+            claim: Some(self.job.claim()),
+            delay_ms: ms(delay),
+        };
+        self.say(Finish {
+            snoozes: vec![snooze],
+            ..Finish::default()
+        })
+        .await
+    }
+
+    /// Sets the claim to end after `timeout`, counted from now, instead of its earlier end.
+    ///
+    /// # Errors
+    /// As [`Claim::ack`].
+    pub async fn extend(&self, timeout: Duration) -> Result<(), Error> {
+        let extension = JobExtension {
+            claim: Some(self.job.claim()),
+            timeout_ms: ms(timeout),
+        };
+        let finish = Finish {
+            extensions: vec![extension],
+            ..Finish::default()
+        };
+        lost(&finish.send(&self.queue.session).await?)
+    }
+
+    /// Ends the claim with this report.
+    async fn say(&mut self, finish: Finish) -> Result<(), Error> {
+        self.is_over = true;
+        lost(&finish.send(&self.queue.session).await?)
+    }
+
+    fn acked(&self, result: Bytes) -> Finish {
+        let mut finish = Finish::default();
+        match result.is_empty() || !self.keeps_result() {
+            true => finish.acks.push(self.job.claim()),
+            false => finish.results.push(job_result(self.job.claim(), result)),
+        }
+        finish
+    }
+
+    fn nacked(&self, error: String) -> JobNack {
+        JobNack {
+            claim: Some(self.job.claim()),
+            error: shortened(error),
+            ..JobNack::default()
+        }
+    }
+
+    pub(crate) fn session(&self) -> Arc<Core> {
+        Arc::clone(&self.job.session)
+    }
+
+    /// Returns the claim for a report by the caller, so that dropping `self` reports nothing.
+    pub(crate) fn end(mut self) -> JobClaim {
+        self.is_over = true;
+        self.job.claim()
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        if self.is_over || self.queue.session.core().lost_now().is_some() {
+            return;
+        }
+        let error = match thread::panicking() {
+            true => "its worker panicked",
+            false => "its worker has dropped it",
+        };
+        let finish = Finish::from(self.nacked(error.to_owned()));
+        drop(finish.send(&self.queue.session));
+    }
+}
+
+/// Drops a result that the cluster would drop, since a very long one could not even be sent.
+pub(crate) fn job_result(claim: JobClaim, result: Bytes) -> JobResult {
+    let dropped = result.len() > RESULT_BYTES_MAX;
+    JobResult {
+        claim: Some(claim),
+        result: if dropped { Bytes::new() } else { result },
+        dropped,
+    }
+}
+
+/// Cuts an error text to what the cluster keeps of it.
+pub(crate) fn shortened(mut error: String) -> String {
+    error.truncate(error.floor_char_boundary(ERROR_BYTES_MAX));
+    error
+}
+
+/// Fails if the claim of a job had already ended.
+pub(crate) fn lost(finished: &v1::FinishJobsResponse) -> Result<(), Error> {
+    match finished.stale.is_empty() {
+        true => Ok(()),
+        false => Err(Error::ClaimLost {
+            jobs: finished.stale.iter().map(|claim| claim.number).collect(),
+        }),
+    }
+}
+
+/// A report about claimed jobs, and the jobs to put with it.
+#[derive(Debug, Default)]
+pub(crate) struct Finish {
+    pub(crate) acks: Vec<JobClaim>,
+    pub(crate) nacks: Vec<JobNack>,
+    pub(crate) extensions: Vec<JobExtension>,
+    pub(crate) releases: Vec<JobClaim>,
+    pub(crate) results: Vec<JobResult>,
+    pub(crate) snoozes: Vec<JobSnooze>,
+    pub(crate) jobs: Vec<v1::NewJob>,
+    pub(crate) guard: Option<Guard>,
+}
+
+impl From<JobNack> for Finish {
+    fn from(nack: JobNack) -> Finish {
+        Finish {
+            nacks: vec![nack],
+            ..Finish::default()
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Waits for the end of a job or a claim, with long polls that move to another server if one fails.
+
+use std::{fmt, future, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use conclave_proto::v1::{
+    self, JobClaim, WaitClaimRequest, WaitJobRequest, wait_claim_response::State,
+    wait_job_response::Outcome,
+};
+use tokio::time::sleep;
+
+use crate::{
+    error::{Error, Failure},
+    queue::ms,
+    session::numbered::long_poll,
+    session_state::LossReason,
+    transport::{
+        Answer, Backoff, PATIENCE, Transport, answers,
+        multiplexer::{Call, named_calls},
+    },
+};
+
+named_calls! {
+    long
+    "Queue/Wait": WaitJobRequest => WaitJobResponse,
+    "Queue/WaitClaim": WaitClaimRequest => WaitClaimResponse,
+}
+
+answers! {
+    Native, v1: WaitJobResponse,
+    WaitClaimResponse,
+}
+
+/// How long one call waits. A server that hangs is left after little more.
+const POLL: Duration = Duration::from_secs(20);
+/// Most jobs are done sooner, and then cost no call.
+const WATCH_CLAIM_AFTER: Duration = Duration::from_millis(100);
+
+/// How a job finished. Returned by [`Queues::wait`](crate::Queues::wait).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum JobOutcome {
+    /// It is done, with this result. That is empty unless the job is kept.
+    Done(Bytes),
+    /// It is done, but its result was longer than 64 KiB, found no room, or is gone.
+    ResultDropped,
+    /// It has failed for good, with this last error.
+    Dead(String),
+    /// It was cancelled or purged.
+    Cancelled,
+    /// There is no such job: there never was, or it had finished and is not kept any more.
+    NotFound,
+}
+
+/// Why a claim has ended. Returned by [`Job::cancelled`](crate::Job::cancelled).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ClaimEnd {
+    /// The job was cancelled or deleted.
+    Cancelled,
+    /// The attempt took longer than its timeout.
+    TimedOut,
+    /// The claim has expired, was taken away, or was reported as failed.
+    Ended,
+    /// The session is lost, and all its claims with it.
+    SessionLost(LossReason),
+}
+
+impl fmt::Display for ClaimEnd {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Cancelled => f.write_str("it was cancelled"),
+            Self::TimedOut => f.write_str("the attempt timed out"),
+            Self::Ended => f.write_str("its claim was taken away"),
+            Self::SessionLost(reason) => write!(f, "the session is lost: {reason}"),
+        }
+    }
+}
+
+pub(crate) async fn of_job(transport: &Arc<Transport>, number: u64) -> Result<JobOutcome, Error> {
+    let request = |wait_ms| WaitJobRequest { number, wait_ms };
+    // The first call gives up if there is no cluster. Later ones outlast an outage.
+    let mut response = transport
+        .repeat_call(PATIENCE, || request(0))
+        .await
+        .map_err(|error| match error {
+            Error::OutcomeUnknown { message } => transport.unreachable(message),
+            error => error,
+        })?;
+    loop {
+        return Ok(match response.outcome() {
+            Outcome::Done if response.result_dropped => JobOutcome::ResultDropped,
+            Outcome::Done => JobOutcome::Done(response.result),
+            Outcome::Dead => JobOutcome::Dead(response.error),
+            Outcome::Cancelled => JobOutcome::Cancelled,
+            Outcome::NotFound => JobOutcome::NotFound,
+            Outcome::Pending => {
+                response = poll(transport, request(ms(POLL))).await?;
+                continue;
+            }
+        });
+    }
+}
+
+pub(crate) async fn of_claim(transport: &Arc<Transport>, claim: JobClaim) -> ClaimEnd {
+    let request = WaitClaimRequest {
+        claim: Some(claim),
+        wait_ms: ms(POLL),
+    };
+    sleep(WATCH_CLAIM_AFTER).await;
+    loop {
+        match poll(transport, request).await.map(|it| it.state()) {
+            Ok(State::Live) => {}
+            Ok(State::Cancelled) => return ClaimEnd::Cancelled,
+            Ok(State::TimedOut) => return ClaimEnd::TimedOut,
+            // Its own worker has acknowledged it, and may go on with other work.
+            Ok(State::Done) => return future::pending().await,
+            Ok(State::Ended) => return ClaimEnd::Ended,
+            // An old member, or a revoked permission. Neither ends the claim.
+            Err(error) => {
+                tracing::debug!(%error, "a claim cannot be watched for now");
+                sleep(POLL).await;
+            }
+        }
+    }
+}
+
+/// Retries one long poll until a server answers or rejects it.
+async fn poll<C>(transport: &Arc<Transport>, request: C) -> Result<C::Answer, Error>
+where
+    C: Call<Answer: Answer> + Copy,
+{
+    let mut backoff = Backoff::default();
+    loop {
+        match long_poll(transport, Some(POLL), Some(POLL), request).await {
+            Ok(response) => return Ok(response),
+            Err(failed) => match failed.failure {
+                Failure::Refused(error) => return Err(error),
+                _ => backoff.pause(failed.moved).await,
+            },
+        }
+    }
+}

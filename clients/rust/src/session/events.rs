@@ -1,0 +1,192 @@
+//! The stream of events about the client's sessions, such as the loss of a lock. All sessions of a
+//! client share one stream. When it breaks, the client opens another one, and the server lists the
+//! grants of each session, which shows the losses in between.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    sync::{Arc, Mutex, MutexGuard, Weak},
+    time::Duration,
+};
+
+use conclave_proto::v1::{
+    self, SessionEvent, WatchSessionsRequest, session_client::SessionClient, session_event::Event,
+};
+use tokio::{
+    sync::mpsc,
+    time::{sleep, timeout},
+};
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::Status;
+
+use crate::{
+    error::Failure,
+    session::{Core, renewals::Renewable as _},
+    session_state::LossReason,
+    transport::{ATTEMPT_TIMEOUT, Backoff, Transport, connections::Api, login::Channel},
+};
+
+/// How often to check whether the client now uses another server, so that the stream must move, or
+/// has no session left, so that it must close.
+const LOOK_AROUND: Duration = Duration::from_secs(1);
+
+/// The sessions whose events the client follows.
+#[derive(Debug, Default)]
+pub(crate) struct Events {
+    following: Mutex<Following>,
+}
+
+#[derive(Debug, Default)]
+struct Following {
+    sessions: BTreeMap<i64, Weak<Core>>,
+    /// Sends requests on the open stream.
+    requests: Option<mpsc::UnboundedSender<WatchSessionsRequest>>,
+    is_running: bool,
+}
+
+impl Events {
+    /// Follows a session until it is removed.
+    pub(crate) fn add(self: &Arc<Self>, transport: &Arc<Transport>, core: &Arc<Core>) {
+        let mut following = self.following();
+        following.sessions.insert(core.id(), Arc::downgrade(core));
+        if let Some(requests) = &following.requests
+            && requests.send(core.watch_request()).is_err()
+        {
+            tracing::trace!("the stream has just ended; the next one asks for all");
+        }
+        if !following.is_running {
+            following.is_running = true;
+            let events = Arc::clone(self);
+            transport.runtime().spawn(events.run(Arc::clone(transport)));
+        }
+    }
+
+    /// Stops following this session, unless a later attachment to it has taken its place.
+    pub(crate) fn remove(&self, core: &Arc<Core>) {
+        let mut following = self.following();
+        let sessions = &mut following.sessions;
+        if let Entry::Occupied(followed) = sessions.entry(core.id())
+            && followed.get().as_ptr() == Arc::as_ptr(core)
+        {
+            followed.remove();
+        }
+    }
+
+    async fn run(self: Arc<Self>, transport: Arc<Transport>) {
+        let mut backoff = Backoff::default();
+        while let Some(requests) = self.requests_of_new_stream() {
+            let (index, channel) = transport.server(Api::Native);
+            let client = SessionClient::new(channel);
+            let streamed = self.stream(&transport, index, client, requests, &mut backoff);
+            let Err(status) = streamed.await else {
+                backoff = Backoff::default();
+                continue;
+            };
+            let failure = Failure::from(status);
+            tracing::debug!(?failure, "the stream of session events broke");
+            let moved = transport.note_failure(index, &failure);
+            backoff.pause(moved).await;
+        }
+    }
+
+    /// Reads a stream until it ends. An event resets `backoff`. Returns `Ok` if the client left the
+    /// stream by itself, because it uses another server now or has no session left.
+    async fn stream(
+        &self,
+        transport: &Transport,
+        index: usize,
+        mut client: SessionClient<Channel>,
+        requests: mpsc::UnboundedReceiver<WatchSessionsRequest>,
+        backoff: &mut Backoff,
+    ) -> Result<(), Status> {
+        let opening = client.watch(UnboundedReceiverStream::new(requests));
+        let opened = timeout(ATTEMPT_TIMEOUT, opening).await;
+        let opened = opened.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")));
+        let mut events = opened?.into_inner();
+        loop {
+            tokio::select! {
+                event = events.message() => match event? {
+                    Some(event) => {
+                        *backoff = Backoff::default();
+                        self.deliver(event);
+                    }
+                    None => return Err(Status::unavailable("the server ended the stream")),
+                },
+                () = sleep(LOOK_AROUND) => {
+                    if !transport.is_current(index) || self.following().sessions.is_empty() {
+                        return Ok(());
+                    }
+                }
+            }
+        }
+    }
+
+    /// Creates the request channel of a new stream, with the requests for all sessions in it.
+    /// Returns `None` if there are no sessions; the task must then end.
+    fn requests_of_new_stream(&self) -> Option<mpsc::UnboundedReceiver<WatchSessionsRequest>> {
+        let mut following = self.following();
+        if following.sessions.is_empty() {
+            following.requests = None;
+            following.is_running = false;
+            return None;
+        }
+        let (sender, receiver) = mpsc::unbounded_channel();
+        for core in following.sessions.values().filter_map(Weak::upgrade) {
+            sender
+                .send(core.watch_request())
+                .expect("the receiver is alive: it is returned below");
+        }
+        following.requests = Some(sender);
+        Some(receiver)
+    }
+
+    fn deliver(&self, event: SessionEvent) {
+        let core = self
+            .following()
+            .sessions
+            .get(&event.session_id)
+            .and_then(Weak::upgrade);
+        let (Some(core), Some(what)) = (core, event.event) else {
+            return;
+        };
+        match what {
+            Event::Attached(attached) => {
+                // Deliver these first: they have the reason, and the list of grants has none.
+                for lost in attached.forced {
+                    deliver_loss(&core, lost);
+                }
+                let tokens = attached.grants.iter().map(|grant| grant.token);
+                core.attached(event.revision, tokens.collect::<BTreeSet<u64>>());
+            }
+            // An older attachment ended: `ended.attachment`, no newer than ours, replaced it.
+            Event::Ended(ended) if (1..=core.attachment()).contains(&ended.attachment) => {}
+            Event::Ended(ended) => core.ended(loss_reason(ended.reason(), String::new())),
+            Event::GrantLost(lost) => deliver_loss(&core, lost),
+        }
+    }
+
+    fn following(&self) -> MutexGuard<'_, Following> {
+        self.following
+            .lock()
+            .expect("no panic while the sessions are locked")
+    }
+}
+
+fn deliver_loss(core: &Core, lost: v1::GrantLost) {
+    let reason = loss_reason(lost.reason(), lost.detail);
+    if let Some(grant) = lost.grant {
+        core.grant_lost(grant.token, reason);
+    }
+}
+
+fn loss_reason(reason: v1::LossReason, detail: String) -> LossReason {
+    match reason {
+        v1::LossReason::SessionExpired => LossReason::SessionExpired,
+        v1::LossReason::SessionClosed => LossReason::SessionClosed,
+        v1::LossReason::Revoked => LossReason::Revoked,
+        v1::LossReason::Forced => LossReason::Forced { reason: detail },
+        v1::LossReason::Superseded => LossReason::Superseded,
+        // A newer server may send a reason that this client does not know. In any case, the key was
+        // deleted.
+        v1::LossReason::KeyDeleted | v1::LossReason::Unspecified => LossReason::KeyDeleted,
+    }
+}

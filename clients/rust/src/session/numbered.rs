@@ -1,0 +1,174 @@
+//! Sends numbered requests of a session, and repeats each until the cluster answers. A request that
+//! waits for something moves when the rest of the client moves to another server.
+
+use std::{pin::pin, sync::Arc, time::Duration};
+
+use conclave_proto::v1::{RequestNumber, WithdrawRequest, WithdrawResponse};
+use tokio::time::{sleep, timeout};
+use tonic::Status;
+
+use crate::{
+    error::{Error, Failure},
+    session::{
+        Core,
+        renewals::Renewable as _,
+        requests::{Next, Outcome},
+    },
+    transport::{
+        ATTEMPT_TIMEOUT, Answer, Backoff, Failed, Transport,
+        multiplexer::{Call, named_calls},
+    },
+};
+
+/// How long a waiting call stays with a server that the rest of the client has left, since the
+/// client may soon come back.
+const STAYS_WITHIN: Duration = Duration::from_secs(1);
+/// How long after the end of its time limit a waiting call may still be answered. After that, the
+/// server counts as silent.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
+
+named_calls! {
+    "Session/Withdraw": WithdrawRequest => WithdrawResponse,
+}
+
+/// Tries once to withdraw a numbered request that waits.
+pub(crate) async fn withdraw(core: &Core, request: u64) -> Result<WithdrawResponse, Failed> {
+    let withdraw = WithdrawRequest {
+        session_id: core.id(),
+        number: Some(core.number(request)),
+    };
+    core.transport().call(ATTEMPT_TIMEOUT, withdraw).await
+}
+
+/// Sends a request under a new number, until the cluster answers or the session is over. If the
+/// future is dropped, the request may or may not take effect.
+pub(crate) async fn ask<T, F>(core: &Core, attempt: impl Fn(RequestNumber) -> F) -> Result<T, Error>
+where
+    F: Future<Output = Result<T, Failed>>,
+{
+    let asked = Asked {
+        core,
+        request: core.begin_request()?,
+    };
+    repeat(core, || attempt(core.number(asked.request))).await
+}
+
+/// A request number that ends when this is dropped, since then nobody repeats the request.
+struct Asked<'a> {
+    core: &'a Core,
+    request: u64,
+}
+
+impl Drop for Asked<'_> {
+    fn drop(&mut self) {
+        self.core.end_request(self.request);
+    }
+}
+
+/// Repeats a numbered request until the cluster answers or the session is over, and then ends its
+/// number. If the future is dropped before, the caller must finish the request in another way.
+pub(crate) async fn until_answered<T, F>(
+    core: &Core,
+    request: u64,
+    attempt: impl Fn() -> F,
+) -> Result<T, Error>
+where
+    F: Future<Output = Result<T, Failed>>,
+{
+    let answer = repeat(core, attempt).await;
+    core.end_request(request);
+    answer
+}
+
+/// Like [`until_answered`], but keeps the number, so that the request can be sent again to get the
+/// same answer.
+pub(crate) async fn repeat<T, F>(core: &Core, attempt: impl Fn() -> F) -> Result<T, Error>
+where
+    F: Future<Output = Result<T, Failed>>,
+{
+    let mut backoff = Backoff::default();
+    loop {
+        let (outcome, moved) = tokio::select! {
+            biased;
+            attempted = attempt() => split(attempted),
+            reason = core.lost() => return Err(Error::SessionLost(reason)),
+        };
+        match outcome.next() {
+            Next::Done(result) => return result.map_err(|error| core.heard(error)),
+            Next::Repeat => backoff.pause(moved).await,
+        }
+    }
+}
+
+/// The outcome of an attempt, and whether the next attempt goes to another server.
+pub(crate) fn split<T>(attempted: Result<T, Failed>) -> (Outcome<T, Error>, bool) {
+    match attempted {
+        Ok(answer) => (Outcome::Answered(answer), false),
+        Err(Failed { failure, moved }) => {
+            let outcome = match failure {
+                Failure::Refused(error) => Outcome::Refused(error),
+                Failure::NotApplied { .. } | Failure::Overloaded { .. } => Outcome::NotApplied,
+                Failure::Unknown { .. } => Outcome::Unknown,
+            };
+            (outcome, moved)
+        }
+    }
+}
+
+/// Sends a call that may wait; `left` is what remains of its time limit `wait`. The server ends the
+/// wait in time unless it hangs, so the call allows it a little longer. When the rest of the client
+/// moves to another server, the call fails so that the next attempt goes there.
+pub(crate) async fn long_poll<C: Call<Answer: Answer>>(
+    transport: &Arc<Transport>,
+    wait: Option<Duration>,
+    left: Option<Duration>,
+    request: C,
+) -> Result<C::Answer, Failed> {
+    if wait == Some(Duration::ZERO) {
+        return transport.call(ATTEMPT_TIMEOUT, request).await;
+    }
+    let (index, calls) = transport.calls::<C>();
+    let mut call = pin!(calls.call(request));
+    let limit = left.map(|left| left.saturating_add(ANSWERS_WITHIN));
+    let mut late = pin!(sleep(limit.unwrap_or(Duration::MAX)));
+    loop {
+        tokio::select! {
+            biased;
+            result = &mut call => return transport.settle(index, result),
+            () = transport.left(index) => {}
+            () = &mut late, if limit.is_some() => {
+                let silent = Status::deadline_exceeded("no answer");
+                return transport.settle(index, Err(silent));
+            }
+        }
+        match timeout(STAYS_WITHIN, &mut call).await {
+            Ok(result) => return transport.settle(index, result),
+            Err(_) if transport.is_current(index) => {}
+            Err(_) => {
+                return Err(Failed {
+                    failure: left_behind(),
+                    moved: true,
+                });
+            }
+        }
+    }
+}
+
+/// The time limit to send: what remains of it, or `None` without a limit.
+pub(crate) fn wait_ms(wait: Option<Duration>, left: Option<Duration>) -> Option<u64> {
+    let is_try = wait == Some(Duration::ZERO);
+    left.map(|left| match u64::try_from(left.as_millis()) {
+        // Zero would mean "do not wait", but the last attempt of a wait still has to.
+        Ok(ms) if is_try => ms,
+        Ok(ms) => ms.max(1),
+        Err(_) => u64::MAX,
+    })
+}
+
+/// The failure of a call whose server the rest of the client has left.
+fn left_behind() -> Failure {
+    Failure::Unknown {
+        message: "the server was left".to_owned(),
+        is_reached: true,
+    }
+}

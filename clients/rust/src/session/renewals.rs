@@ -1,0 +1,159 @@
+//! Keeps a session or a lease alive. [`SessionState`] decides when to renew; this module chooses a
+//! server for each renewal, so that a server that hangs does not cost a session its locks.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::{
+    sync::{Notify, watch},
+    task::JoinSet,
+    time::sleep,
+};
+
+use crate::{
+    clock,
+    error::{Error, Failure},
+    session_state::{Attempt, LossReason, SessionState, Status},
+    transport::{Failed, Transport},
+};
+
+/// A session or a lease, which is renewed until it is lost.
+pub(crate) trait Renewable: Send + Sync + 'static {
+    fn transport(&self) -> &Arc<Transport>;
+
+    fn with_state<T>(&self, look: impl FnOnce(&mut SessionState) -> T) -> T;
+
+    /// The status, for tasks that watch it.
+    fn status(&self) -> &watch::Sender<Status>;
+
+    /// Wakes the task that renews.
+    fn changed(&self) -> &Notify;
+
+    /// Renews once, through the server at this index. Fails with [`Error::SessionLost`] if the
+    /// cluster says that the session or lease is over.
+    fn renew(
+        &self,
+        server: usize,
+        limit: Duration,
+    ) -> impl Future<Output = Result<(), Failed>> + Send;
+
+    /// Called once, when the loss is noticed.
+    fn on_loss(&self) {}
+
+    /// Ends the session or lease. An earlier reason is kept.
+    fn ended(&self, reason: LossReason) {
+        self.with_state(|state| state.ended(clock::now(), reason));
+        self.publish();
+        self.changed().notify_one();
+    }
+
+    fn lost_now(&self) -> Option<LossReason> {
+        self.with_state(|state| state.lost_at(clock::now()))
+    }
+
+    fn changes(&self) -> watch::Receiver<Status> {
+        let changes = self.status().subscribe();
+        // Wakes the renewing task, which now has to check the clock more often.
+        self.changed().notify_one();
+        changes
+    }
+
+    /// Updates the status for tasks that watch it, and notifies them of a change.
+    fn publish(&self) {
+        let mut is_lost = false;
+        let is_changed = self.status().send_if_modified(|shown| {
+            // Read the status inside this closure, or an older one could overwrite a newer one.
+            let status = self.with_state(|state| state.status(clock::now()));
+            is_lost = matches!(status, Status::Lost(_));
+            // A change of only the time left notifies nobody.
+            let is_changed = std::mem::discriminant(shown) != std::mem::discriminant(&status);
+            *shown = status;
+            is_changed
+        });
+        if is_lost && is_changed {
+            self.on_loss();
+        }
+    }
+}
+
+/// Unanswered renewals with the server of each, oldest first.
+#[derive(Default)]
+struct Unanswered(Vec<(Attempt, usize)>);
+
+impl Unanswered {
+    /// Chooses the server for another renewal.
+    fn begin(&mut self, attempt: Attempt, transport: &Transport) -> usize {
+        let silent: Vec<usize> = self.0.iter().map(|(_, server)| *server).collect();
+        let server = transport.beside(&silent);
+        self.0.push((attempt, server));
+        server
+    }
+
+    /// Handles the end of a renewal. If its server answered, servers that were asked earlier and
+    /// are still silent probably hang; so the whole client leaves them.
+    fn end(&mut self, attempt: Attempt, is_answered: bool, transport: &Transport) {
+        let position = self.0.iter().position(|(other, _)| *other == attempt);
+        let position = position.expect("each ends once");
+        let (_, answered) = self.0.remove(position);
+        let earlier = self.0[..position].iter().map(|(_, server)| *server);
+        if is_answered {
+            earlier
+                .filter(|silent| *silent != answered)
+                .for_each(|silent| transport.overtaken(silent));
+        }
+    }
+}
+
+pub(crate) async fn keep_alive<R: Renewable>(kept: &Arc<R>) {
+    let mut renewals = JoinSet::new();
+    let mut unanswered = Unanswered::default();
+    loop {
+        let poll = kept.with_state(|state| state.poll(clock::now()));
+        kept.publish();
+        if let Some(attempt) = poll.renew {
+            let server = unanswered.begin(attempt, kept.transport());
+            let limit = kept.with_state(|state| state.answer_timeout());
+            let kept = Arc::clone(kept);
+            renewals.spawn(async move {
+                let renewed = kept.renew(server, Duration::from_micros(limit)).await;
+                (attempt, renewed)
+            });
+        }
+        let Some(wake_at) = poll.wake_at else {
+            return;
+        };
+        let mut pause = Duration::from_micros(wake_at.saturating_sub(clock::now()));
+        if kept.status().receiver_count() > 0 {
+            pause = pause.min(clock::POLL_INTERVAL);
+        }
+        tokio::select! {
+            () = sleep(pause) => {}
+            () = kept.changed().notified() => {}
+            Some(Ok((attempt, renewed))) = renewals.join_next() => {
+                unanswered.end(attempt, is_answered(&renewed), kept.transport());
+                kept.with_state(|state| note(state, attempt, renewed));
+            }
+        }
+    }
+}
+
+fn is_answered(renewed: &Result<(), Failed>) -> bool {
+    match renewed {
+        Ok(()) => true,
+        Err(failed) => failed.failure.is_of_server(),
+    }
+}
+
+fn note(state: &mut SessionState, attempt: Attempt, renewed: Result<(), Failed>) {
+    let now = clock::now();
+    match renewed {
+        Ok(()) => state.renewed(now, attempt),
+        Err(Failed {
+            failure: Failure::Refused(Error::SessionLost(reason)),
+            ..
+        }) => state.ended(now, reason),
+        Err(failed) => {
+            tracing::debug!(failure = ?failed.failure, "not renewed");
+            state.renewal_failed(now, attempt);
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! The connections to one server. Each is made at the first call, and tonic replaces it when it
+//! breaks.
+//!
+//! There are two: one for our own API and one for etcd's. Sessions renew themselves on the first.
+//! It is pinged every 2 s, so that the client notices within seconds that a server is gone, and
+//! large answers of the etcd API cannot delay a renewal there. etcd closes connections that are
+//! pinged so often.
+
+use std::{io, sync::Arc, time::Duration};
+
+use conclave_tls::{Connector, Stream};
+use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioIo};
+use tokio::{runtime::Handle, time::timeout};
+use tonic::transport::{self, Endpoint, Uri};
+use tower::{Service as _, service_fn};
+
+use crate::transport::{
+    contact::{Contact, Watched},
+    login::{Channel, Login},
+    multiplexer::{Call, Calls},
+    routes::TLS,
+};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// While calls wait on a connection, it is pinged after this long without incoming data.
+const NATIVE_PINGS: Duration = Duration::from_secs(2);
+/// The same for the etcd API. By default, etcd accepts a ping every 5 s. Other servers accept one
+/// every 10 s, since the gRPC library for Go never pings more often.
+const ETCD_PINGS: Duration = Duration::from_secs(10);
+/// The connection is closed if a ping is not answered within this time.
+const PING_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How many bytes a server may send on a stream before the caller reads them.
+const STREAM_WINDOW_BYTES: u32 = 256 << 10;
+/// The same for all streams of a connection together. It has room for 4,096 watches that nobody
+/// reads, so that they do not block other calls.
+///
+/// h2 also derives from this window how many small messages may be unread. It counts each as 256
+/// bytes, and closes the connection with all its calls when they reach half of the window. With the
+/// default of 5 MiB, 12,000 answers at once are too many.
+const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Api {
+    /// `conclave.v1`.
+    Native,
+    Etcd,
+}
+
+/// What a client needs to be let in, beside the address.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Security {
+    /// Must be there if an address has TLS.
+    pub(crate) tls: Option<Arc<Connector>>,
+    pub(crate) login: Option<Arc<Login>>,
+}
+
+/// Both connections to one server.
+#[derive(Debug)]
+pub(crate) struct Connections {
+    native: Channel,
+    /// The stream of `native` for the short calls of sessions.
+    calls: Arc<Calls>,
+    /// The stream of `native` for calls that can be long.
+    long_calls: Arc<Calls>,
+    etcd: Channel,
+}
+
+impl Connections {
+    /// Connects lazily to an address from [`crate::transport::routes::normalize`].
+    pub(crate) fn new(address: &str, security: &Security, runtime: &Handle) -> Connections {
+        let channel = |pings| {
+            let contact = Contact::default();
+            let server = connect(address, security.tls.as_ref(), pings, contact.clone());
+            Channel::new(server, contact, security.login.clone())
+        };
+        let native = channel(NATIVE_PINGS);
+        Connections {
+            calls: Arc::new(Calls::new(native.clone(), runtime.clone())),
+            long_calls: Arc::new(Calls::new(native.clone(), runtime.clone())),
+            native,
+            etcd: channel(ETCD_PINGS),
+        }
+    }
+
+    pub(crate) fn channel(&self, api: Api) -> Channel {
+        match api {
+            Api::Native => self.native.clone(),
+            Api::Etcd => self.etcd.clone(),
+        }
+    }
+
+    pub(crate) fn calls<C: Call>(&self) -> Arc<Calls> {
+        Arc::clone(match C::IS_LONG {
+            true => &self.long_calls,
+            false => &self.calls,
+        })
+    }
+}
+
+fn connect(
+    address: &str,
+    tls: Option<&Arc<Connector>>,
+    pings: Duration,
+    contact: Contact,
+) -> transport::Channel {
+    let has_tls = address.starts_with(TLS);
+    let is_path = address.starts_with("unix://");
+    // Also with TLS, or tonic refuses to dial if the program has enabled its own TLS.
+    let url = match address.strip_prefix(TLS).unwrap_or(address) {
+        path if is_path => path.to_owned(),
+        address => format!("http://{address}"),
+    };
+    let mut endpoint = Endpoint::from_shared(url)
+        .expect("a normalized address is a valid authority")
+        .tcp_nodelay(true)
+        .http2_keep_alive_interval(pings)
+        .keep_alive_timeout(PING_TIMEOUT)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
+    if is_path {
+        return endpoint.connect_timeout(CONNECT_TIMEOUT).connect_lazy();
+    }
+    if has_tls {
+        let origin = address.parse();
+        endpoint = endpoint.origin(origin.expect("a normalized address is a valid URL"));
+    }
+    let tls = tls.filter(|_| has_tls).cloned();
+    let mut dial = HttpConnector::new();
+    dial.enforce_http(false);
+    dial.set_nodelay(true);
+    let connect = move |url: Uri| {
+        let (mut dial, tls, contact) = (dial.clone(), tls.clone(), contact.clone());
+        let connecting = async move {
+            let host = url.host().unwrap_or_default().to_owned();
+            let host = host.trim_start_matches('[').trim_end_matches(']');
+            let stream = dial.call(url).await.map_err(io::Error::other)?.into_inner();
+            let stream = match tls {
+                Some(tls) => {
+                    let connected = tls.connect(host, stream, "h2").await;
+                    connected.map_err(|error| match error.kind() {
+                        io::ErrorKind::ConnectionReset | io::ErrorKind::UnexpectedEof => {
+                            io::Error::other("the server ended the TLS handshake: is it http://?")
+                        }
+                        _ => error,
+                    })?
+                }
+                None => Stream::Plain(stream),
+            };
+            Ok::<_, io::Error>(TokioIo::new(Watched::new(stream, contact)))
+        };
+        // tonic's own timeout is no `ConnectError`, so the call would count as possibly applied.
+        async { timeout(CONNECT_TIMEOUT, connecting).await? }
+    };
+    endpoint.connect_with_connector_lazy(service_fn(connect))
+}

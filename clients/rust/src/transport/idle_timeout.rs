@@ -1,0 +1,141 @@
+//! The connection as one call uses it. It records when data arrives, to distinguish a long answer
+//! on a slow network from a silent server.
+
+use std::{
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use tokio::time::timeout;
+use tonic::{
+    Response, Status,
+    body::Body,
+    codegen::{Body as HttpBody, BoxFuture, Service, http},
+    transport::Error,
+};
+
+use crate::{clock, error::Failure, transport::login::Channel};
+
+/// How long a silent server may take to answer a check.
+pub(crate) const SIGN_WITHIN: Duration = Duration::from_secs(3);
+
+/// The connection of one call. See the module.
+#[derive(Clone, Debug)]
+pub(crate) struct Line {
+    channel: Channel,
+    heard: Heard,
+}
+
+/// When data last arrived; at first, when the call began.
+#[derive(Clone, Debug)]
+pub(crate) struct Heard(Arc<AtomicU64>);
+
+/// The body of an answer that is still arriving.
+#[derive(Debug)]
+pub(crate) struct Arriving {
+    body: Body,
+    heard: Heard,
+}
+
+impl Line {
+    pub(crate) fn new(channel: Channel) -> Line {
+        let heard = Heard(Arc::new(AtomicU64::new(clock::now())));
+        Line { channel, heard }
+    }
+
+    /// The record of arrivals, which can be read while the call runs.
+    pub(crate) fn heard(&self) -> Heard {
+        self.heard.clone()
+    }
+}
+
+impl Heard {
+    pub(crate) fn silence(&self) -> Duration {
+        let last = self.0.load(Ordering::Relaxed);
+        Duration::from_micros(clock::now().saturating_sub(last))
+    }
+
+    /// Awaits a call, and fails if the server is silent for longer than `limit`.
+    pub(crate) async fn within<T>(
+        &self,
+        limit: Duration,
+        call: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
+        let mut call = std::pin::pin!(call);
+        loop {
+            let left = limit.saturating_sub(self.silence());
+            match timeout(left, &mut call).await {
+                Ok(result) => return result,
+                Err(_) if self.silence() < limit => {}
+                Err(_) => return Err(Status::deadline_exceeded("no answer")),
+            }
+        }
+    }
+
+    fn note(&self) {
+        self.0.store(clock::now(), Ordering::Relaxed);
+    }
+}
+
+/// Checks whether a silent server is alive, with a small call. Returns its answer, or `None` if it
+/// refused the call, which also shows that it is alive.
+pub(crate) async fn sign_of_life<T>(
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<Option<T>, Status> {
+    let asked = timeout(SIGN_WITHIN, call).await;
+    match asked.unwrap_or_else(|_| Err(Status::deadline_exceeded("the server is silent"))) {
+        Ok(answer) => Ok(Some(answer.into_inner())),
+        Err(status) => match Failure::from(status.clone()) {
+            Failure::Refused(_) | Failure::Overloaded { .. } => Ok(None),
+            Failure::NotApplied { .. } | Failure::Unknown { .. } => Err(status),
+        },
+    }
+}
+
+impl Service<http::Request<Body>> for Line {
+    type Response = http::Response<Arriving>;
+    type Error = Error;
+    type Future = BoxFuture<Self::Response, Error>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        self.channel.poll_ready(cx)
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let answering = self.channel.call(request);
+        let heard = self.heard();
+        Box::pin(async move {
+            let response = answering.await?;
+            heard.note();
+            Ok(response.map(|body| Arriving { body, heard }))
+        })
+    }
+}
+
+impl HttpBody for Arriving {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<http_body::Frame<Bytes>, Status>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
+        self.heard.note();
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> http_body::SizeHint {
+        self.body.size_hint()
+    }
+}

@@ -1,0 +1,290 @@
+//! The connection to a server in the name of a user: each call carries a token.
+//!
+//! The first call logs in. The token is good on all servers of the cluster. When a server no longer
+//! accepts it, because the password or the key of the cluster has changed, the next call logs in
+//! again.
+
+use std::{
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use conclave_proto::etcd::etcdserverpb::{AuthenticateRequest, auth_client::AuthClient};
+use futures_util::future::Either;
+use tokio::{
+    sync::{Mutex, watch},
+    time::{sleep, timeout},
+};
+use tonic::{
+    Code, Status,
+    body::Body,
+    codegen::{BoxFuture, Service, http},
+    transport::{self, Error},
+};
+
+use crate::{
+    error::{AUTH_FAILURE_HEADER, AuthFailure, describe},
+    transport::contact::Contact,
+};
+
+/// Checking a password takes a server some time on purpose.
+const LOGIN_WITHIN: Duration = Duration::from_secs(5);
+/// After this long a call asks another server. The login goes on, or one that is slower than that
+/// would never succeed.
+const CALL_WAITS: Duration = Duration::from_millis(900);
+const TOKEN: http::HeaderName = http::HeaderName::from_static("token");
+/// How etcd refuses a login while it has no users that count.
+const NOT_NEEDED: &str = "etcdserver: authentication is not enabled";
+
+/// A user, and the token that proves it.
+pub(crate) struct Login {
+    /// `None` if a token was given, which cannot be renewed.
+    password: Option<Password>,
+    token: watch::Sender<Token>,
+}
+
+struct Password {
+    user: String,
+    password: String,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+enum Token {
+    Unknown,
+    /// The cluster does not ask who its clients are.
+    NotNeeded,
+    Known(http::HeaderValue),
+}
+
+impl std::fmt::Debug for Login {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let user = self.password.as_ref().map(|it| &it.user);
+        f.debug_struct("Login")
+            .field("user", &user)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Login {
+    pub(crate) fn new(user: String, password: String) -> Arc<Login> {
+        Login::with(Some(Password { user, password }), Token::Unknown)
+    }
+
+    /// For a token that another service has given; `None` if it cannot be one.
+    pub(crate) fn with_token(token: &str) -> Option<Arc<Login>> {
+        Some(Login::with(None, Token::Known(token.parse().ok()?)))
+    }
+
+    fn with(password: Option<Password>, token: Token) -> Arc<Login> {
+        Arc::new(Login {
+            password,
+            token: watch::Sender::new(token),
+        })
+    }
+
+    fn known(&self) -> Token {
+        self.token.borrow().clone()
+    }
+
+    /// The token. If there is none yet, the first that a server gives: this one, or another one that
+    /// is asked by another call.
+    async fn token(self: Arc<Self>, server: Server) -> Result<Token, Status> {
+        let known = self.known();
+        if known != Token::Unknown {
+            return Ok(known);
+        }
+        let failed = |text| Err(Status::unavailable(text));
+        let mut token = self.token.subscribe();
+        let login = Arc::clone(&self);
+        let login = tokio::spawn(async move { login.log_in(server).await });
+        let ended = tokio::select! {
+            _ = token.wait_for(|token| *token != Token::Unknown) => return Ok(self.known()),
+            ended = login => ended.unwrap_or_else(|_| failed("the program is ending")),
+            () = sleep(CALL_WAITS) => failed("no answer to the login"),
+        };
+        ended.map_err(|status| {
+            let trouble = AuthFailure::of_login(&status);
+            let mut status = Status::new(status.code(), describe(&status));
+            trouble.mark(&mut status);
+            status
+        })
+    }
+
+    async fn log_in(&self, server: Server) -> Result<Token, Status> {
+        let _turn = server.login_turn.lock().await;
+        let known = self.known();
+        if known != Token::Unknown {
+            return Ok(known);
+        }
+        let Some(Password { user, password }) = &self.password else {
+            return Err(Status::unauthenticated("the token is not accepted"));
+        };
+        let request = AuthenticateRequest {
+            name: user.clone(),
+            password: password.clone(),
+        };
+        let mut server = AuthClient::new(Channel {
+            server: server.clone(),
+            login: None,
+        });
+        let answered = timeout(LOGIN_WITHIN, server.authenticate(request)).await;
+        let silent = |_| Err(Status::deadline_exceeded("no answer to the login"));
+        let token = match answered.unwrap_or_else(silent) {
+            Ok(answer) => {
+                let value = answer.into_inner().token.parse();
+                Token::Known(value.map_err(|_| Status::internal("the token is no text"))?)
+            }
+            Err(status) if status.message() == NOT_NEEDED => Token::NotNeeded,
+            Err(status) => return Err(status),
+        };
+        self.token.send_replace(token.clone());
+        Ok(token)
+    }
+
+    /// Notes that a server does not accept this token.
+    fn refused(&self, used: &Token) -> AuthFailure {
+        if self.password.is_none() {
+            return AuthFailure::Refused;
+        }
+        self.token.send_if_modified(|token| {
+            let is_current = *token == *used;
+            if is_current {
+                *token = Token::Unknown;
+            }
+            is_current
+        });
+        AuthFailure::Again
+    }
+}
+
+#[derive(Clone, Debug)]
+struct Server {
+    channel: transport::Channel,
+    contact: Contact,
+    /// Held during a login, so that a server checks one at a time.
+    login_turn: Arc<Mutex<()>>,
+}
+
+impl Server {
+    fn call(&mut self, request: http::Request<Body>) -> Answer {
+        Answer {
+            answer: self.channel.call(request),
+            contact: self.contact.clone(),
+        }
+    }
+}
+
+/// The answer to a call. If the server has refused every connection, its error says why.
+pub(crate) struct Answer {
+    answer: transport::channel::ResponseFuture,
+    contact: Contact,
+}
+
+impl Future for Answer {
+    type Output = Result<http::Response<Body>, Error>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let answer = ready!(Pin::new(&mut self.answer).poll(context));
+        Poll::Ready(match self.contact.refusal().filter(|_| answer.is_err()) {
+            Some(reason) => {
+                let mut status = Status::unavailable(reason);
+                AuthFailure::Unreached.mark(&mut status);
+                Ok(status.into_http())
+            }
+            None => answer,
+        })
+    }
+}
+
+/// The connection to a server, perhaps in the name of a user.
+#[derive(Clone, Debug)]
+pub(crate) struct Channel {
+    server: Server,
+    login: Option<Arc<Login>>,
+}
+
+impl Channel {
+    pub(crate) fn new(
+        channel: transport::Channel,
+        contact: Contact,
+        login: Option<Arc<Login>>,
+    ) -> Channel {
+        let login_turn = Arc::default();
+        Channel {
+            server: Server {
+                channel,
+                contact,
+                login_turn,
+            },
+            login,
+        }
+    }
+
+    /// The same connection, for calls that need no user.
+    pub(crate) fn without_login(mut self) -> Channel {
+        self.login = None;
+        self
+    }
+
+    /// Takes the error of a call on a stream that is open. If it says that the login is over, marks
+    /// it, and the next stream logs in again. Returns whether it does.
+    pub(crate) fn note_refusal(&self, status: &mut Status) -> bool {
+        let Some(login) = self.login.as_ref().filter(|_| is_login_needed(status)) else {
+            return false;
+        };
+        let trouble = login.refused(&login.known());
+        trouble.mark(status);
+        trouble == AuthFailure::Again
+    }
+}
+
+impl Service<http::Request<Body>> for Channel {
+    type Response = http::Response<Body>;
+    type Error = Error;
+    type Future = Either<Answer, BoxFuture<Self::Response, Error>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        self.server.channel.poll_ready(context)
+    }
+
+    fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
+        let Some(login) = self.login.clone() else {
+            return Either::Left(self.server.call(request));
+        };
+        // The clone has not been made ready, and this one has.
+        let fresh = self.server.clone();
+        let mut server = std::mem::replace(&mut self.server, fresh);
+        Either::Right(Box::pin(async move {
+            let token = match Arc::clone(&login).token(server.clone()).await {
+                Ok(token) => token,
+                Err(status) => return Ok(status.into_http()),
+            };
+            if let Token::Known(value) = &token {
+                request.headers_mut().insert(TOKEN, value.clone());
+            }
+            let mut response = server.call(request).await?;
+            if is_login_refused(&response) {
+                let trouble = http::HeaderValue::from_static(login.refused(&token).text());
+                response.headers_mut().insert(AUTH_FAILURE_HEADER, trouble);
+            }
+            Ok(response)
+        }))
+    }
+}
+
+/// A call that is refused has its status among the headers.
+fn is_login_refused(response: &http::Response<Body>) -> bool {
+    let status = Status::from_header_map(response.headers());
+    status.is_some_and(|status| is_login_needed(&status))
+}
+
+/// Whether the server refused a call because it does not know who makes it.
+fn is_login_needed(status: &Status) -> bool {
+    match status.code() {
+        Code::Unauthenticated => true,
+        Code::InvalidArgument => status.message() == "etcdserver: user name is empty",
+        _ => false,
+    }
+}

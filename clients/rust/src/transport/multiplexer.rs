@@ -1,0 +1,366 @@
+//! Sends all calls to one server on a shared stream (`Channel.Connect`). Calls that begin together
+//! go into one message. The first call opens the stream; after it breaks, the next call opens
+//! another.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    pin::Pin,
+    sync::{Arc, Mutex, MutexGuard},
+    task::{Context, Poll, Waker},
+};
+
+use conclave_proto::v1::{
+    self, ClientFrame, ServerFrame, call::Request, channel_client::ChannelClient, reply::Outcome,
+};
+use prost::Message as _;
+use tokio::{runtime::Handle, sync::oneshot};
+use tokio_stream::Stream;
+use tonic::{Code, Status};
+
+use crate::{error::AuthFailure, transport::login::Channel};
+
+/// The most calls in one message. A server accepts 2 MiB, and most calls have a few KiB at most.
+const FRAME_CALLS_MAX: usize = 256;
+/// The most bytes in one message, unless a single call is longer.
+const FRAME_BYTES_MAX: usize = 1 << 20;
+
+/// A request that can be sent on the stream.
+pub(crate) trait Call {
+    type Answer;
+
+    /// Whether the request or its answer can be long. Such calls use another stream, so that they
+    /// delay no renewal.
+    const IS_LONG: bool = false;
+
+    fn into_request(self) -> Request;
+
+    /// The answer; `None` if it belongs to another kind of request.
+    fn answer(outcome: Outcome) -> Option<Self::Answer>;
+}
+
+macro_rules! calls {
+    ($($request:ident => $answer:ident as $name:ident),* $(,)?) => {
+        $(impl Call for v1::$request {
+            type Answer = v1::$answer;
+
+            fn into_request(self) -> Request {
+                Request::$name(self)
+            }
+
+            fn answer(outcome: Outcome) -> Option<v1::$answer> {
+                match outcome {
+                    Outcome::$name(answer) => Some(answer),
+                    _ => None,
+                }
+            }
+        })*
+    };
+}
+
+calls!(
+    OpenSessionRequest => OpenSessionResponse as OpenSession,
+    RenewSessionRequest => RenewSessionResponse as RenewSession,
+    CloseSessionRequest => CloseSessionResponse as CloseSession,
+    AcquireRequest => AcquireResponse as AcquireLock,
+    ReleaseRequest => ReleaseResponse as ReleaseLock,
+    CancelRequest => CancelResponse as CancelLock,
+    CampaignRequest => CampaignResponse as Campaign,
+    ProclaimRequest => ProclaimResponse as Proclaim,
+    ResignRequest => ResignResponse as Resign,
+);
+
+/// Implements [`Call`] for requests that are sent with the name of their method. After `long`, it
+/// lists those that can be long.
+macro_rules! named_calls {
+    ($($method:literal: $request:ident => $answer:ident),* $(,)?) => {
+        $crate::transport::multiplexer::named_calls!(false; $($method: $request => $answer,)*);
+    };
+    (long $($method:literal: $request:ident => $answer:ident),* $(,)?) => {
+        $crate::transport::multiplexer::named_calls!(true; $($method: $request => $answer,)*);
+    };
+    ($is_long:literal; $($method:literal: $request:ident => $answer:ident,)*) => {
+        $(impl $crate::transport::multiplexer::Call for conclave_proto::v1::$request {
+            type Answer = conclave_proto::v1::$answer;
+
+            const IS_LONG: bool = $is_long;
+
+            fn into_request(self) -> conclave_proto::v1::call::Request {
+                $crate::transport::multiplexer::named($method, &self)
+            }
+
+            fn answer(outcome: conclave_proto::v1::reply::Outcome) -> Option<Self::Answer> {
+                $crate::transport::multiplexer::answer(outcome)
+            }
+        })*
+    };
+}
+pub(crate) use named_calls;
+
+/// A request that may go under the name of a newer method. Members that would drop some of its
+/// fields reject that name.
+pub(crate) struct Renamed<C>(pub(crate) Option<&'static str>, pub(crate) C);
+
+impl<C: Call + prost::Message> Call for Renamed<C> {
+    type Answer = C::Answer;
+
+    const IS_LONG: bool = C::IS_LONG;
+
+    fn into_request(self) -> Request {
+        match self.0 {
+            Some(method) => named(method, &self.1),
+            None => self.1.into_request(),
+        }
+    }
+
+    fn answer(outcome: Outcome) -> Option<C::Answer> {
+        C::answer(outcome)
+    }
+}
+
+pub(crate) fn named(method: &str, request: &impl prost::Message) -> Request {
+    Request::Method(v1::MethodCall {
+        name: method.to_owned(),
+        request: request.encode_to_vec().into(),
+    })
+}
+
+pub(crate) fn answer<T: prost::Message + Default>(outcome: Outcome) -> Option<T> {
+    match outcome {
+        Outcome::Method(answer) => T::decode(answer).ok(),
+        _ => None,
+    }
+}
+
+/// The calls to one server. See the module.
+pub(crate) struct Calls {
+    channel: Channel,
+    runtime: Handle,
+    line: Mutex<Arc<Line>>,
+}
+
+/// One stream, from its first call to its end.
+#[derive(Default)]
+struct Line(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    phase: Phase,
+    last_tag: u64,
+    /// The callers that wait for an answer, by the tag of their call.
+    waiting: BTreeMap<u64, oneshot::Sender<Result<Outcome, Status>>>,
+    unsent: Vec<v1::Call>,
+    /// Wakes the task that sends, while it waits for calls.
+    sender: Option<Waker>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Phase {
+    #[default]
+    Unused,
+    Open,
+    /// The stream takes no more calls.
+    Ended,
+}
+
+impl Calls {
+    pub(crate) fn new(channel: Channel, runtime: Handle) -> Calls {
+        Calls {
+            channel,
+            runtime,
+            line: Mutex::default(),
+        }
+    }
+
+    /// Sends a request and waits for its answer. If the future is dropped, the request may still
+    /// take effect.
+    pub(crate) async fn call<C: Call>(&self, request: C) -> Result<C::Answer, Status> {
+        let (tag, line, answer) = self.begin(request.into_request());
+        let waiting = Caller { line, tag };
+        let mut outcome = answer.await;
+        if let Ok(Err(status)) = &mut outcome
+            && self.channel.note_refusal(status)
+        {
+            waiting.line.state().end();
+        }
+        drop(waiting);
+        match outcome {
+            Ok(Ok(outcome)) => C::answer(outcome)
+                .ok_or_else(|| Status::internal("the answer belongs to another kind of request")),
+            Ok(Err(status)) => Err(status),
+            Err(_) => Err(Status::unavailable("the stream of calls ended")),
+        }
+    }
+
+    fn begin(
+        &self,
+        request: Request,
+    ) -> (u64, Arc<Line>, oneshot::Receiver<Result<Outcome, Status>>) {
+        let mut line = self.line.lock().expect("no panic while this is locked");
+        if line.state().phase == Phase::Ended {
+            *line = Arc::default();
+        }
+        let mut state = line.state();
+        if state.phase == Phase::Unused {
+            state.phase = Phase::Open;
+            let client = ChannelClient::new(self.channel.clone());
+            self.runtime.spawn(Arc::clone(&line).run(client));
+        }
+        let (sender, answer) = oneshot::channel();
+        let tag = state.begin(request, sender);
+        drop(state);
+        (tag, Arc::clone(&line), answer)
+    }
+}
+
+impl Drop for Calls {
+    fn drop(&mut self) {
+        let line = self.line.get_mut().expect("no panic while this is locked");
+        line.state().end();
+    }
+}
+
+impl Line {
+    /// Runs the stream until it ends, and then fails the calls that still wait.
+    async fn run(self: Arc<Self>, client: ChannelClient<Channel>) {
+        let status = match self.carry(client).await {
+            Ok(()) => Status::unavailable("the server ended the stream of calls"),
+            // No call was sent.
+            Err(status) if AuthFailure::of(&status).is_some() => status,
+            // The status concerns the stream and not its calls, so their error must not look like a
+            // refusal.
+            Err(status) if status.code() != Code::Unavailable => {
+                Status::unavailable(format!("the stream of calls broke: {}", status.message()))
+            }
+            Err(status) => status,
+        };
+        let waiting = {
+            let mut state = self.state();
+            state.end();
+            state.unsent.clear();
+            std::mem::take(&mut state.waiting)
+        };
+        for caller in waiting.into_values() {
+            // Sending fails only if the caller no longer waits.
+            caller.send(Err(status.clone())).ok();
+        }
+    }
+
+    async fn carry(self: &Arc<Self>, mut client: ChannelClient<Channel>) -> Result<(), Status> {
+        let mut frames = client
+            .connect(Sending(Arc::clone(self)))
+            .await?
+            .into_inner();
+        while let Some(frame) = frames.message().await? {
+            self.state().answered(frame);
+        }
+        Ok(())
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().expect("no panic while this is locked")
+    }
+}
+
+impl State {
+    fn begin(&mut self, request: Request, caller: oneshot::Sender<Result<Outcome, Status>>) -> u64 {
+        self.last_tag += 1;
+        let tag = self.last_tag;
+        self.waiting.insert(tag, caller);
+        self.unsent.push(v1::Call {
+            tag,
+            request: Some(request),
+        });
+        self.wake();
+        tag
+    }
+
+    fn answered(&mut self, frame: ServerFrame) {
+        for v1::Reply { tag, outcome } in frame.replies {
+            let Some(caller) = self.waiting.remove(&tag) else {
+                continue;
+            };
+            let result = match outcome {
+                Some(Outcome::Error(error)) => Err(status(error)),
+                Some(outcome) => Ok(outcome),
+                None => Err(Status::internal("an answer of an unknown kind")),
+            };
+            // Sending fails only if the caller no longer waits.
+            caller.send(result).ok();
+        }
+    }
+
+    /// The next message, or `None` if no calls wait to be sent.
+    fn frame(&mut self) -> Option<ClientFrame> {
+        if self.unsent.is_empty() {
+            return None;
+        }
+        let (mut count, mut bytes) = (0, 0);
+        for call in self.unsent.iter().take(FRAME_CALLS_MAX) {
+            bytes += call.encoded_len();
+            if bytes > FRAME_BYTES_MAX && count > 0 {
+                break;
+            }
+            count += 1;
+        }
+        let rest = self.unsent.split_off(count);
+        let calls = std::mem::replace(&mut self.unsent, rest);
+        Some(ClientFrame { calls })
+    }
+
+    fn end(&mut self) {
+        self.phase = Phase::Ended;
+        self.wake();
+    }
+
+    fn wake(&mut self) {
+        if let Some(sender) = self.sender.take() {
+            sender.wake();
+        }
+    }
+}
+
+struct Sending(Arc<Line>);
+
+impl Stream for Sending {
+    type Item = ClientFrame;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<ClientFrame>> {
+        let mut state = self.0.state();
+        match state.frame() {
+            Some(frame) => Poll::Ready(Some(frame)),
+            None if state.phase == Phase::Ended => Poll::Ready(None),
+            None => {
+                state.sender = Some(cx.waker().clone());
+                Poll::Pending
+            }
+        }
+    }
+}
+
+/// A waiting caller. Dropping it removes its call if that was not sent yet.
+struct Caller {
+    line: Arc<Line>,
+    tag: u64,
+}
+
+impl Drop for Caller {
+    fn drop(&mut self) {
+        let mut state = self.line.state();
+        if state.waiting.remove(&self.tag).is_some() {
+            state.unsent.retain(|call| call.tag != self.tag);
+        }
+    }
+}
+
+/// The status that the same call would return outside of the shared stream.
+fn status(error: v1::CallError) -> Status {
+    let code = i32::try_from(error.code).map_or(Code::Unknown, Code::from);
+    Status::with_details(code, error.message, error.details)
+}
+
+impl fmt::Debug for Calls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Calls").finish_non_exhaustive()
+    }
+}
