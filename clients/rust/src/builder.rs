@@ -1,4 +1,4 @@
-//! The settings of a client beyond the addresses of the servers.
+//! Client configuration beyond the server addresses.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -10,7 +10,7 @@ use crate::{
     transport::{Transport, connections::Security, login::Login, routes},
 };
 
-/// Prepares a [`Client`]; see [`Client::builder`].
+/// A builder for a [`Client`]; see [`Client::builder`].
 ///
 /// ```no_run
 /// # fn example() -> Result<(), conclave_client::Error> {
@@ -45,16 +45,16 @@ impl ClientBuilder {
         }
     }
 
-    /// Accepts servers whose certificate one of the authorities in this file has signed, or that are
-    /// themselves in it. By default, the authorities of the system count.
+    /// Trusts server certificates that are signed by a CA in this file, or are themselves in it.
+    /// Defaults to the system's CAs.
     ///
-    /// All files are read again when they change.
+    /// All files are reloaded when they change.
     pub fn authorities(mut self, file: impl Into<PathBuf>) -> Self {
         self.authorities = Some(file.into());
         self
     }
 
-    /// Presents this certificate to servers that ask for one.
+    /// Presents this client certificate to servers that request one.
     pub fn certificate(mut self, cert: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
         self.pair = Some(Pair {
             cert: cert.into(),
@@ -63,24 +63,24 @@ impl ClientBuilder {
         self
     }
 
-    /// Accepts every server. The connection is encrypted, but whoever answers can read and change
-    /// what is sent: only for tests.
+    /// Disables server certificate verification. The connection is encrypted, but a man in the
+    /// middle can read and modify traffic: for tests only.
     pub fn trust_any_server(mut self) -> Self {
         self.trusts_any = true;
         self
     }
 
-    /// Makes all calls in the name of this user. The first one logs in.
+    /// Authenticates all calls as this user. The first call logs in.
     pub fn user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
         self.login = Some(Login::new(name.into(), password.into()));
         self
     }
 
-    /// Makes all calls with this token, such as a JWT of another service that the cluster accepts.
-    /// It cannot be renewed: once it ends, calls fail.
+    /// Authenticates all calls with this token, such as a third-party JWT that the cluster accepts.
+    /// It cannot be refreshed: once it expires, calls fail.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if it has characters that no token has.
+    /// [`Error::InvalidArgument`] if the token contains invalid characters.
     pub fn token(mut self, token: &str) -> Result<Self, Error> {
         let login = Login::with_token(token).ok_or_else(|| Error::InvalidArgument {
             reason: "INVALID_TOKEN".to_owned(),
@@ -90,15 +90,15 @@ impl ClientBuilder {
         Ok(self)
     }
 
-    /// Creates the client, which connects at the first call. Addresses without a scheme have TLS if
-    /// anything about it was set here.
+    /// Creates the client, which connects on the first call. Endpoints without a scheme use TLS if
+    /// any TLS option was set.
     ///
     /// # Errors
-    /// [`Error::InvalidEndpoint`] for an invalid address, or if there is no address, and
-    /// [`Error::Tls`] for a file that cannot be used.
+    /// [`Error::InvalidEndpoint`] if an endpoint is invalid or none is given, and [`Error::Tls`] if
+    /// a file cannot be used.
     ///
     /// # Panics
-    /// Outside of a tokio runtime.
+    /// If called outside a tokio runtime.
     pub fn connect(self) -> Result<Client, Error> {
         let prefers_tls = self.authorities.is_some() || self.pair.is_some() || self.trusts_any;
         let addresses = self.endpoints.iter();

@@ -1,4 +1,4 @@
-//! The client of one cluster, and its calls that need no session.
+//! The cluster client, and the calls that need no session.
 
 use std::{sync::Arc, time::Duration};
 
@@ -25,7 +25,7 @@ use crate::{
     transport::{ANSWER_BYTES_MAX, ATTEMPT_TIMEOUT, LIST_TIMEOUT, PATIENCE, Transport, pages},
 };
 
-/// A client of one cluster. Cheap to clone: clones share their connections.
+/// A client for one cluster. Cheap to clone: clones share their connections.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), conclave_client::Error> {
@@ -45,30 +45,30 @@ pub struct Client {
     pub(crate) timestamps: Arc<Timestamps>,
 }
 
-/// What one server reports about itself and the cluster.
+/// One server's view of itself and the cluster.
 #[derive(Clone, Debug)]
 pub struct ServerStatus {
     /// The address of the server, as `host:port`.
     pub endpoint: String,
-    /// The server's answer, or why there is none.
+    /// The server's response, or the error.
     pub status: Result<StatusResponse, Error>,
 }
 
 impl Client {
-    /// Creates a client of the cluster whose servers are at these addresses: `host:port`, with
-    /// `https://` for TLS, and with port 2379 by default. One address is enough; with several,
-    /// the client survives the loss of some servers. It connects at the first call.
+    /// Creates a client for the cluster at these endpoints: `host:port`, with `https://` for TLS.
+    /// The default port is 2379. One endpoint is enough; with several, the client can fail over
+    /// between servers. It connects on the first call.
     ///
     /// # Errors
-    /// [`Error::InvalidEndpoint`] for an invalid address, or if there is no address.
+    /// [`Error::InvalidEndpoint`] if an endpoint is invalid or none is given.
     ///
     /// # Panics
-    /// Outside of a tokio runtime.
+    /// If called outside a tokio runtime.
     pub fn connect<S: AsRef<str>>(endpoints: impl IntoIterator<Item = S>) -> Result<Client, Error> {
         Client::builder(endpoints).connect()
     }
 
-    /// Prepares a client with more settings than the addresses, such as certificates.
+    /// Returns a builder for configuring further settings, such as certificates.
     pub fn builder<S: AsRef<str>>(endpoints: impl IntoIterator<Item = S>) -> ClientBuilder {
         ClientBuilder::new(endpoints)
     }
@@ -84,28 +84,27 @@ impl Client {
     /// Opens a session, which renews itself until it is closed or dropped.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] for options out of range. For other errors,
-    /// [`Error::is_retryable`] says whether another attempt can succeed.
+    /// [`Error::InvalidArgument`] if an option is out of range. For other errors,
+    /// [`Error::is_retryable`] indicates whether a retry can succeed.
     pub async fn session(&self, options: SessionOptions) -> Result<Session, Error> {
         Session::open(self, options).await
     }
 
-    /// Continues a session that an earlier run of this program opened, identified by its
-    /// [`Session::credentials`]. This works until the session's TTL has passed since the last
-    /// renewal.
+    /// Resumes a session opened by an earlier run of this program, identified by its
+    /// [`Session::credentials`]. This is possible for one TTL after the last renewal.
     ///
-    /// The result has a guard for each lock and leadership that the session holds; if several
-    /// reentrant requests share a lock, each gets its own guard. For each request that still waits,
-    /// `keep` decides by the lock's name and the owner whether to go on waiting; the others are
+    /// The result contains a guard for each lock and leadership the session holds; reentrant
+    /// requests that share a lock each get their own guard. For each pending request, `keep`
+    /// receives the lock name and owner and decides whether to keep waiting; the others are
     /// cancelled.
     ///
-    /// The earlier run must have ended. The cluster refuses all of its requests from now on, but
-    /// until it learns of this it may believe that it holds its locks, for up to its own
+    /// The earlier run must have exited. The cluster rejects all its requests from now on, but
+    /// until it detects this it may believe it holds its locks, for up to its own
     /// [`Session::remaining`]. Fencing tokens do not help, since both runs have the same ones.
     ///
     /// # Errors
-    /// [`Error::SessionLost`] if the session is over, or if yet another run of the program took it
-    /// over meanwhile.
+    /// [`Error::SessionLost`] if the session has ended, or if another run of the program has taken
+    /// it over in the meantime.
     pub async fn resume(
         &self,
         credentials: &Credentials,
@@ -114,7 +113,7 @@ impl Client {
         resume(self, credentials, keep).await
     }
 
-    /// Reads, writes and transactions of keys.
+    /// Returns the key-value API: reads, writes and transactions.
     pub fn kv(&self) -> Kv {
         Kv::new(Arc::clone(&self.transport))
     }
@@ -122,8 +121,8 @@ impl Client {
     /// Watches keys for changes. Returns once the watch is live, so that it misses no later change.
     ///
     /// # Errors
-    /// [`Error::Unreachable`] if no server starts the watch within five seconds, or the error with
-    /// which a server refuses it. [`Watching::next`] reports a start revision that is compacted.
+    /// [`Error::Unreachable`] if no server starts the watch within five seconds, or the server's
+    /// error if it rejects the watch. [`Watching::next`] reports a compacted start revision.
     pub async fn watch(&self, watch: Watch) -> Result<Watching, Error> {
         Watching::open(Arc::clone(&self.transport), watch).await
     }
@@ -132,52 +131,52 @@ impl Client {
     /// [`Leases::keep`].
     ///
     /// # Errors
-    /// [`Error::OutcomeUnknown`] if no server answered. If the lease was granted after all, it
+    /// [`Error::OutcomeUnknown`] if no server responded. If the lease was granted anyway, it
     /// expires unused.
     pub async fn lease(&self, ttl: Duration) -> Result<Lease, Error> {
         Lease::open(Arc::clone(&self.transport), ttl).await
     }
 
-    /// Calls for job queues that need no session.
+    /// Returns the job queue API that needs no session.
     pub fn queues(&self) -> Queues {
         Queues::new(Arc::clone(&self.transport))
     }
 
-    /// Users, roles and their permissions.
+    /// Manages users, roles and permissions.
     pub fn users(&self) -> Users {
         Users::new(Arc::clone(&self.transport))
     }
 
-    /// The members of the cluster.
+    /// Manages cluster membership.
     pub fn members(&self) -> Members {
         Members::new(Arc::clone(&self.transport))
     }
 
-    /// Begins to download a snapshot, which has everything that was acknowledged before this call.
-    /// Needs the role `root` once auth is enabled.
+    /// Starts downloading a snapshot, which contains every write acknowledged before this call.
+    /// Requires the `root` role when authentication is enabled.
     pub async fn snapshot(&self) -> Result<Snapshot, Error> {
         Snapshot::open(&self.transport, false).await
     }
 
-    /// Like [`Client::snapshot`], but a member that reaches no majority sends what it has. That file
+    /// Like [`Client::snapshot`], but a member without a quorum sends its local state. That file
     /// may lack acknowledged writes, and is marked as possibly stale.
     pub async fn snapshot_allowing_stale(&self) -> Result<Snapshot, Error> {
         Snapshot::open(&self.transport, true).await
     }
 
-    /// Calls for leases by their ids.
+    /// Manages leases by ID.
     pub fn leases(&self) -> Leases {
         Leases::new(Arc::clone(&self.transport))
     }
 
-    /// Looks for the leader and sends later calls to it. Returns whether it was found. Calls find
-    /// the leader by themselves in time, but a benchmark should start there.
+    /// Discovers the leader and routes later calls to it. Returns whether it was found. Calls
+    /// discover the leader eventually anyway, but a benchmark should call this first.
     pub async fn find_leader(&self) -> bool {
         self.transport.find_leader().await
     }
 
-    /// All held locks in order of name, with holders and waiters. Linearizable for up to 1,000
-    /// locks; longer lists take several reads.
+    /// Lists all held locks by name, with holders and waiters. Linearizable for up to 1,000 locks;
+    /// longer lists take several reads.
     pub async fn locks(&self) -> Result<Vec<LockInfo>, Error> {
         let page = |after| async {
             let page = self.list_locks(String::new(), after).await?;
@@ -186,14 +185,14 @@ impl Client {
         pages::all(|lock: &LockInfo| lock.name.clone(), page).await
     }
 
-    /// One lock with its holder and waiters; `None` if nobody holds it and no lock-delay is
-    /// running. Linearizable.
+    /// Returns a lock with its holder and waiters, or `None` if it is not held and no lock-delay is
+    /// active. Linearizable.
     pub async fn lock_info(&self, name: &str) -> Result<Option<LockInfo>, Error> {
         let page = self.list_locks(name.to_owned(), String::new()).await?;
         Ok(page.locks.into_iter().find(|lock| lock.holder.is_some()))
     }
 
-    /// The leader of an election, if there is one. Linearizable.
+    /// Returns the leader of an election, if any. Linearizable.
     pub async fn leader(&self, name: &str) -> Result<Option<Leader>, Error> {
         let name = name.to_owned();
         let call = |line| {
@@ -204,14 +203,14 @@ impl Client {
         Ok(answer.leader)
     }
 
-    /// Follows an election: who leads, and which values the leader proclaims. Sends nothing before
-    /// [`Observer::next`].
+    /// Observes an election's leader and the values it proclaims. Sends nothing until
+    /// [`Observer::next`] is called.
     pub fn observe(&self, name: impl Into<String>) -> Observer {
         Observer::new(&self.transport, name.into())
     }
 
-    /// All elections with candidates that use this API (not etcd's), in order of name, with leaders
-    /// and candidates. Each read is linearizable; long lists take several.
+    /// Lists by name all elections with candidates that use this API (not etcd's), with leaders and
+    /// candidates. Each read is linearizable; long lists take several.
     pub async fn elections(&self) -> Result<Vec<ElectionInfo>, Error> {
         let page = |after| async {
             let page = self.list_elections(String::new(), after).await?;
@@ -220,21 +219,20 @@ impl Client {
         pages::all(|election: &ElectionInfo| election.name.clone(), page).await
     }
 
-    /// One election with its leader and candidates, including those that use etcd's API; `None` if
-    /// there are none. Linearizable.
+    /// Returns an election with its leader and candidates, including those that use etcd's API, or
+    /// `None` if there are none. Linearizable.
     pub async fn election_info(&self, name: &str) -> Result<Option<ElectionInfo>, Error> {
         let page = self.list_elections(name.to_owned(), String::new()).await?;
         Ok(page.elections.into_iter().next())
     }
 
-    /// Takes a lock from its holder, or leadership from its leader, and tells the holder the
-    /// reason. With a token, the call ends only the grant with that token, and is safe to repeat.
-    /// If the holder asked for a lock-delay, the delay starts now.
+    /// Forcibly releases a lock or leadership, and notifies the holder of the reason. With a token,
+    /// the call ends only the grant with that token, and is safe to retry. If the holder requested
+    /// a lock-delay, the delay starts now.
     ///
     /// # Errors
-    /// [`Error::NotHeld`] if nobody holds it, [`Error::NotHolder`] if another grant than the
-    /// token's holds it, and [`Error::OutcomeUnknown`] if no token was given and no server
-    /// answered.
+    /// [`Error::NotHeld`] if the lock is not held, [`Error::NotHolder`] if it is held with another
+    /// token, and [`Error::OutcomeUnknown`] if no token was given and no server responded.
     pub async fn force_release(
         &self,
         name: &str,
@@ -244,8 +242,8 @@ impl Client {
         self.take(name, reason, token, false).await
     }
 
-    /// Like [`Client::force_release`], but frees the lock at once: it starts no lock-delay, and
-    /// ends one that is running.
+    /// Like [`Client::force_release`], but frees the lock immediately: it starts no lock-delay, and
+    /// ends an active one.
     ///
     /// # Errors
     /// As [`Client::force_release`].
@@ -299,7 +297,7 @@ impl Client {
         Ok(answer.held)
     }
 
-    /// All live sessions in order of id. Linearizable for up to 1,000 sessions; longer lists take
+    /// Lists all live sessions by ID. Linearizable for up to 1,000 sessions; longer lists take
     /// several reads.
     pub async fn sessions(&self) -> Result<Vec<SessionInfo>, Error> {
         let page = |after| async move {
@@ -315,8 +313,8 @@ impl Client {
         pages::all(|session: &SessionInfo| session.session_id, page).await
     }
 
-    /// Compacts history: later reads below this revision are refused. Current keys stay. Does
-    /// nothing if history is already compacted up to there.
+    /// Compacts history: later reads below this revision are rejected. Current keys are kept. Does
+    /// nothing if history is already compacted to this revision.
     ///
     /// # Errors
     /// [`Error::Server`] with the reason `REVISION_FUTURE` for a revision that the cluster has not
@@ -333,7 +331,7 @@ impl Client {
         }
     }
 
-    /// Clears all alarms. The cluster raises an alarm again at once if its cause persists.
+    /// Clears all alarms. The cluster raises an alarm again immediately if its cause persists.
     pub async fn disarm(&self) -> Result<(), Error> {
         let call = |line| async move {
             let request = v1::DisarmRequest {};
@@ -343,9 +341,9 @@ impl Client {
         disarmed.map(drop)
     }
 
-    /// Sets the cluster's date to what most of its clocks say, even if the date goes back, and
-    /// returns it in milliseconds since 1970. Without this call, a date that is ahead runs at half
-    /// speed until the clocks have caught up.
+    /// Sets the cluster's wall-clock time to that of most of its clocks, even if it moves
+    /// backwards, and returns it in Unix milliseconds. Without this call, a cluster time that is
+    /// ahead runs at half speed until the clocks catch up.
     pub async fn accept_clocks(&self) -> Result<u64, Error> {
         let call = |line| async move {
             let request = v1::AcceptClocksRequest {};
@@ -355,7 +353,7 @@ impl Client {
         accepted.map(|accepted| accepted.date_ms)
     }
 
-    /// Asks every known server once, all at the same time, for its status.
+    /// Queries the status of every known server once, concurrently.
     pub async fn status(&self) -> Vec<ServerStatus> {
         let servers = self.transport.all();
         let mut endpoints: Vec<ServerStatus> = Vec::new();

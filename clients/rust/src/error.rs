@@ -1,4 +1,4 @@
-//! The errors that callers get, and how they are made from the errors of servers and connections.
+//! The client's error type, and conversions from server and connection errors.
 
 use std::collections::HashMap;
 
@@ -12,15 +12,15 @@ const ERROR_DOMAIN: &str = "conclave.dev";
 /// The reason for a call that needs a newer version than some member runs.
 pub(crate) const UPGRADE_UNFINISHED: &str = "UPGRADE_UNFINISHED";
 
-/// Why a call failed.
+/// The error returned by a failed call.
 ///
-/// [`Error::is_retryable`] says whether the same call may succeed later, and
-/// [`Error::may_have_applied`] whether it may have taken effect. Calls on a session need neither:
-/// they repeat until the cluster answers or the session is over.
+/// [`Error::is_retryable`] indicates whether a retry may succeed, and [`Error::may_have_applied`]
+/// whether the call may have taken effect. Calls on a session need neither: they are retried until
+/// the cluster responds or the session has ended.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The address of a server is invalid.
+    /// A server address is invalid.
     #[error("invalid endpoint `{endpoint}`: {problem}")]
     InvalidEndpoint {
         /// The address as it was given.
@@ -28,49 +28,49 @@ pub enum Error {
         /// What is wrong with it.
         problem: &'static str,
     },
-    /// A file for TLS cannot be used.
+    /// A TLS file cannot be used.
     #[error("TLS cannot be used: {message}")]
     Tls {
         /// The file, and what is wrong with it.
         message: String,
     },
-    /// The call breaks a limit or is malformed.
+    /// The request exceeds a limit or is malformed.
     #[error("{message}")]
     InvalidArgument {
-        /// A stable reason for programs, such as `INVALID_NAME`.
+        /// A stable, machine-readable reason, such as `INVALID_NAME`.
         reason: String,
-        /// The reason in words.
+        /// A human-readable message.
         message: String,
     },
-    /// Someone else holds the lock or leads, and the call was not to wait.
+    /// The lock or leadership is already held, and the call was set not to wait.
     #[error("someone else holds it")]
     LockHeld,
-    /// The time limit has passed: the lock was not granted, the election not won, or the counter
-    /// has not reached the value.
+    /// The wait timed out before the lock was granted, the election was won, or the counter reached
+    /// the value.
     #[error("it was not granted in time")]
     WaitTimedOut,
-    /// The request was withdrawn.
+    /// The request was cancelled.
     #[error("the request was cancelled")]
     Cancelled,
-    /// The waiting request lost its place in the queue, for example because its key was deleted.
+    /// The pending request lost its place in the queue, for example because its key was deleted.
     #[error("the place in the queue was lost: {message}")]
     PlaceLost {
         /// How the place was lost.
         message: String,
     },
-    /// This session and owner already holds the lock, leads, or waits for it.
+    /// This session and owner already holds or is waiting for the lock or leadership.
     #[error("this session and owner already have it or wait for it")]
     AlreadyContending,
-    /// The grant with this token is not held, or no longer.
+    /// The grant with this token is not, or is no longer, held.
     #[error("it is not held with this token: {message}")]
     NotHolder {
-        /// More about the grant.
+        /// Details about the grant.
         message: String,
     },
-    /// Nobody holds the lock.
+    /// The lock is not held.
     #[error("nobody holds it")]
     NotHeld,
-    /// The sum would lie outside the bounds; the counter is unchanged.
+    /// The sum would be out of bounds; the counter is unchanged.
     #[error("the counter is at {value}, and the sum would lie beyond a bound")]
     OutOfBounds {
         /// The counter's current value.
@@ -82,29 +82,28 @@ pub enum Error {
         /// The counter's current value.
         value: i64,
     },
-    /// The queue has reached its limit of jobs or bytes; nothing was put.
+    /// The queue has reached its job or byte limit; nothing was enqueued.
     #[error("the queue `{queue}` is full")]
     QueueFull {
         /// The name of the queue.
         queue: String,
     },
-    /// The claims of these jobs had already ended. The jobs are done, deleted, or claimed by
-    /// someone else.
+    /// The claims on these jobs are stale: the jobs were completed, deleted or reassigned.
     #[error("{}: the claim had ended; done, gone, or with somebody else", listed(.jobs))]
     ClaimLost {
-        /// The numbers of the jobs.
+        /// The job numbers.
         jobs: Vec<u64>,
     },
-    /// The session is over, and everything bound to it is lost.
+    /// The session has ended, and everything bound to it is lost.
     #[error("the session is over: {0}")]
     SessionLost(LossReason),
-    /// There is no lease with this id, or no longer.
+    /// The lease does not exist, or has ended.
     #[error("there is no such lease; it was revoked, has expired, or never was")]
     LeaseNotFound,
     /// The requested history has been compacted.
     #[error("{}", given_up(*.compacted))]
     Compacted {
-        /// The lowest revision that can still be read or watched from; 0 if the server did not say.
+        /// The lowest revision that can still be read or watched from; 0 if not reported.
         compacted: i64,
     },
     /// The servers are overloaded; the call had no effect.
@@ -113,7 +112,7 @@ pub enum Error {
         /// Which limit was reached.
         message: String,
     },
-    /// No server could carry out the call; it had no effect.
+    /// No server could execute the call; it had no effect.
     #[error("the cluster is unavailable: {message}")]
     Unreachable {
         /// How the last attempt failed.
@@ -125,12 +124,12 @@ pub enum Error {
         /// How the last attempt failed.
         message: String,
     },
-    /// Any other error of a server.
+    /// Any other server error.
     #[error("{reason}: {message}")]
     Server {
-        /// A stable reason for programs, or the gRPC code.
+        /// A stable, machine-readable reason, or the gRPC code.
         reason: String,
-        /// The reason in words.
+        /// A human-readable message.
         message: String,
     },
 }
@@ -149,7 +148,7 @@ fn given_up(compacted: i64) -> String {
 }
 
 impl Error {
-    /// Whether the same call may succeed later, unchanged.
+    /// Whether retrying the call unchanged may succeed.
     pub fn is_retryable(&self) -> bool {
         match self {
             Error::LockHeld
@@ -202,7 +201,7 @@ impl Error {
 /// How one attempt failed.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// The cluster refused the call; another server would answer the same.
+    /// The cluster rejected the call; another server would do the same.
     Refused(Error),
     /// This server could not carry out the call, and the attempt certainly had no effect. `leader`
     /// is the leader's address if the server gave it. `is_reached` is `true` if the error comes

@@ -1,9 +1,9 @@
-//! Keys and values: reads, writes, and transactions of both.
+//! The key-value API: reads, writes and transactions.
 //!
-//! Reads are repeated until a server answers. A write is repeated only if the earlier attempt
-//! certainly had no effect, since a second put would be a second change. If that is unknown, the
-//! call fails with [`Error::OutcomeUnknown`]. A transaction that compares a revision read before is
-//! safe to repeat.
+//! Reads are retried until a server responds. A write is retried only if the previous attempt
+//! definitely had no effect, since a second put would be a second change. If that is unknown, the
+//! call fails with [`Error::OutcomeUnknown`]. A transaction that compares a previously read
+//! revision is safe to retry.
 
 pub(crate) mod keys;
 pub(crate) mod lease;
@@ -42,7 +42,7 @@ answers! {
 /// A read of more keys than this may take longer than others.
 const KEYS_MANY: i64 = 1_000;
 
-/// Reads and writes the keys of a cluster. Made by [`crate::Client::kv`].
+/// Reads and writes a cluster's keys. Created by [`crate::Client::kv`].
 ///
 /// ```no_run
 /// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {
@@ -92,8 +92,8 @@ pub struct Txn(pb::TxnRequest);
 #[derive(Clone, Debug, PartialEq)]
 pub struct Op(pb::RequestOp);
 
-/// A condition of a transaction. For a missing key, the lease, the version and the revisions count
-/// as 0, and no comparison of its value holds.
+/// A transaction condition. For a missing key, the lease, version and revisions are treated as 0,
+/// and every value comparison is false.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Compare(pb::Compare);
 
@@ -115,12 +115,12 @@ pub enum SortBy {
 /// The result of a [`Get`].
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Found {
-    /// The cluster's newest revision at the time of the read. A watch from the next revision on
-    /// misses nothing.
+    /// The cluster's latest revision at the time of the read. A watch from the next revision misses
+    /// nothing.
     pub revision: i64,
     /// The keys with their values.
     pub kvs: Vec<KeyValue>,
-    /// Whether the limit left out some keys.
+    /// Whether the limit truncated the result.
     pub more: bool,
     /// The number of keys in the range, regardless of the limit.
     pub count: i64,
@@ -131,25 +131,25 @@ pub struct Found {
 pub struct Written {
     /// The revision of this write.
     pub revision: i64,
-    /// The key before this write, if [`Put::previous`] asked for it and the key existed.
+    /// The key before this write, if requested with [`Put::previous`] and the key existed.
     pub previous: Option<KeyValue>,
 }
 
 /// The result of a [`Delete`].
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Deleted {
-    /// The revision of the deletion; the newest one if no key was deleted.
+    /// The revision of the deletion; the latest one if no key was deleted.
     pub revision: i64,
     /// The number of deleted keys.
     pub deleted: i64,
-    /// The deleted keys, if [`Delete::previous`] asked for them.
+    /// The deleted keys, if requested with [`Delete::previous`].
     pub previous: Vec<KeyValue>,
 }
 
 /// The result of a [`Txn`].
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct TxnDone {
-    /// The revision of the changes; the newest one if there were none.
+    /// The revision of the changes; the latest one if there were none.
     pub revision: i64,
     /// Whether all conditions held.
     pub succeeded: bool,
@@ -178,7 +178,7 @@ impl Kv {
         }
     }
 
-    /// Writes only while this token holds the lock or election of this name. After its loss, puts,
+    /// Writes only while this token holds the named lock or election. Once it is lost, puts,
     /// deletes and transactions fail with [`Error::NotHolder`] and change nothing. etcd servers do
     /// not support this.
     ///
@@ -216,8 +216,8 @@ impl Kv {
     /// Reads keys. Linearizable, unless [`Get::serializable`] is set.
     ///
     /// # Errors
-    /// [`Error::Compacted`] for a revision that is compacted; [`Error::Server`] with `OUT_OF_RANGE`
-    /// for a revision that the cluster has not reached.
+    /// [`Error::Compacted`] for a compacted revision; [`Error::Server`] with `OUT_OF_RANGE` for a
+    /// future revision.
     pub async fn get(&self, get: impl Into<Get>) -> Result<Found, Error> {
         let request = get.into().0;
         if is_large(&request) {
@@ -240,8 +240,8 @@ impl Kv {
     /// Writes one key.
     ///
     /// # Errors
-    /// [`Error::LeaseNotFound`] if the lease to bind the key to does not exist;
-    /// [`Error::OutcomeUnknown`] if no server answered.
+    /// [`Error::LeaseNotFound`] if the given lease does not exist; [`Error::OutcomeUnknown`] if no
+    /// server responded.
     pub async fn put(&self, put: Put) -> Result<Written, Error> {
         let request = put.0;
         if let Some(guard) = &self.guard {
@@ -257,10 +257,10 @@ impl Kv {
         Ok(self.transport.once(PATIENCE, call).await?.into())
     }
 
-    /// Deletes keys. It is no error if there are none.
+    /// Deletes keys. Succeeds even if none match.
     ///
     /// # Errors
-    /// [`Error::OutcomeUnknown`] if no server answered.
+    /// [`Error::OutcomeUnknown`] if no server responded.
     pub async fn delete(&self, delete: impl Into<Delete>) -> Result<Deleted, Error> {
         let request = delete.into().0;
         if let Some(guard) = &self.guard {
@@ -281,7 +281,7 @@ impl Kv {
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] for too many operations, or two puts of the same key;
-    /// [`Error::OutcomeUnknown`] if no server answered.
+    /// [`Error::OutcomeUnknown`] if no server responded.
     pub async fn txn(&self, txn: Txn) -> Result<TxnDone, Error> {
         let request = txn.0;
         if let Some(guard) = &self.guard {
@@ -306,12 +306,12 @@ impl Kv {
         Ok(self.transport.once(PATIENCE, call).await?.into())
     }
 
-    /// Compacts history below a revision; current keys stay. With `physical`, the call waits until
-    /// the server that answers has removed the old versions.
+    /// Compacts history below a revision; current keys are kept. With `physical`, the call waits
+    /// until the responding server has removed the old versions.
     ///
     /// # Errors
-    /// [`Error::Compacted`] if history was compacted up to there before this call;
-    /// [`Error::Server`] with `OUT_OF_RANGE` for a revision that the cluster has not reached.
+    /// [`Error::Compacted`] if history was already compacted to that revision; [`Error::Server`]
+    /// with `OUT_OF_RANGE` for a future revision.
     pub async fn compact(&self, revision: i64, physical: bool) -> Result<(), Error> {
         let request = pb::CompactionRequest { revision, physical };
         let call = |line: Line| {
@@ -391,12 +391,12 @@ impl Get {
         self
     }
 
-    /// Sorts the keys by this, ascending.
+    /// Sorts by this field, ascending.
     pub fn ascending(self, by: SortBy) -> Get {
         self.sorted(by, range_request::SortOrder::Ascend)
     }
 
-    /// Sorts the keys by this, descending.
+    /// Sorts by this field, descending.
     pub fn descending(self, by: SortBy) -> Get {
         self.sorted(by, range_request::SortOrder::Descend)
     }
@@ -414,7 +414,7 @@ impl Get {
         self
     }
 
-    /// Leaves out the values.
+    /// Omits the values.
     pub fn keys_only(mut self) -> Get {
         self.0.keys_only = true;
         self
@@ -426,19 +426,19 @@ impl Get {
         self
     }
 
-    /// Reads the server's own state: faster, but perhaps stale.
+    /// Reads the server's local state: faster, but possibly stale.
     pub fn serializable(mut self) -> Get {
         self.0.serializable = true;
         self
     }
 
-    /// Returns only keys last written at these revisions, bounds included; 0 leaves a side open.
+    /// Returns only keys last written in this inclusive revision range; 0 means unbounded.
     pub fn mod_revisions(mut self, min: i64, max: i64) -> Get {
         (self.0.min_mod_revision, self.0.max_mod_revision) = (min, max);
         self
     }
 
-    /// Returns only keys created at these revisions, bounds included; 0 leaves a side open.
+    /// Returns only keys created in this inclusive revision range; 0 means unbounded.
     pub fn create_revisions(mut self, min: i64, max: i64) -> Get {
         (self.0.min_create_revision, self.0.max_create_revision) = (min, max);
         self
@@ -475,7 +475,7 @@ impl Put {
         self
     }
 
-    /// Returns the key as it was before, in [`Written::previous`].
+    /// Returns the previous key-value pair in [`Written::previous`].
     pub fn previous(mut self) -> Put {
         self.0.prev_kv = true;
         self
@@ -547,7 +547,7 @@ impl Compare {
         Compared::new(keys, pb::compare::CompareTarget::Version)
     }
 
-    /// Compares the id of the key's lease; 0 if it has none.
+    /// Compares the key's lease ID; 0 if it has none.
     pub fn lease(keys: impl Into<KeyRange>) -> Compared {
         Compared::new(keys, pb::compare::CompareTarget::Lease)
     }

@@ -1,6 +1,5 @@
-//! The Rust client of Conclave: sessions that renew themselves, locks and elections with fencing
-//! tokens, counters, job queues, keys and values, watches that resume after a disconnect, and
-//! leases.
+//! The Rust client for Conclave: self-renewing sessions, locks and elections with fencing tokens,
+//! counters, job queues, a key-value store, watches that resume after a disconnect, and leases.
 //!
 //! ```no_run
 //! # #[tokio::main(flavor = "current_thread")]
@@ -18,8 +17,8 @@
 //! # async fn work(_token: u64) {}
 //! ```
 //!
-//! Keys, watches and leases use the etcd v3 API. Clients of etcd see the same keys, and this part
-//! of the client also works with an etcd server.
+//! Keys, watches and leases use the etcd v3 API: etcd clients see the same keys, and this part of
+//! the client also works with an etcd server.
 //!
 //! ```no_run
 //! # #[tokio::main(flavor = "current_thread")]
@@ -46,42 +45,42 @@
 //!   settings;
 //! - `session`: [`Session`], kept alive in the background;
 //! - `lock`: [`LockRequest`] and [`LockGuard`]; `election`: [`Campaign`], [`Leadership`] and
-//!   [`stand_by`]; `contention`: the code that both share;
+//!   [`stand_by`]; `contention`: their shared code;
 //! - `observe`: [`Observer`], which follows the leader of an election;
-//! - `counter`: [`Counter`], a number that many sessions add to and wait for;
-//! - `queue`: [`Queue`], which puts and takes jobs; `job`: [`Claim`], a job that was taken; `work`:
-//!   [`Worker`], which runs a function for each job; `queues`: [`Queues`], for operators;
-//! - `sequence`: [`Sequence`], keys that end in a number, each given out once;
-//! - `credentials`, `resume`: [`Resumed`], a session that its program continues after a restart;
-//! - [`session_state`] and [`requests`]: the state machines of a session and of its numbered
-//!   requests. They use no clock and no I/O, so that the simulator runs the same code;
+//! - `counter`: [`Counter`], a distributed counter that sessions add to and wait on;
+//! - `queue`: [`Queue`], which enqueues and claims jobs; `job`: [`Claim`], a claimed job; `work`:
+//!   [`Worker`], which runs a handler for each job; `queues`: [`Queues`], for operators;
+//! - `sequence`: [`Sequence`], keys with unique sequence numbers;
+//! - `credentials`, `resume`: [`Resumed`], a session resumed after a process restart;
+//! - [`session_state`] and [`requests`]: the state machines for a session and its request IDs. They
+//!   use no clock and no I/O, so the simulator runs the same code;
 //! - `keys`, `kv`: [`Kv`], its requests and its results;
 //! - `watch`: [`Watching`]; [`watch_state`]: the revision from which a watch resumes;
-//! - `users`: [`Users`], who may do what;
+//! - `users`: [`Users`], access control;
 //! - `lease`: [`Lease`], kept alive in the background like a session, and [`Leases`];
-//! - `renewals`: the background task that renews sessions and leases, and its choice of a server;
+//! - `renewals`: the background task that renews sessions and leases, and its server selection;
 //! - `grants`, `events`: which locks and leaderships a session holds, and the events that report
 //!   their loss;
-//! - `transport`, `routes`, `connections`, `contact`, `login`: calls with retries, the choice of a
-//!   server, its connections, why it refuses them, and the user;
-//! - `numbered`: numbered requests, repeated until the cluster answers;
-//! - `calls`: many calls that share one stream to a server; `line`: one call, with detection of a
-//!   silent server;
-//! - `members`, `snapshot`: calls of operators;
-//! - `pages`: lists that come page by page; `error`: [`Error`].
+//! - `transport`, `routes`, `connections`, `contact`, `login`: retries, server selection,
+//!   connections, connection failures, and authentication;
+//! - `numbered`: idempotent requests, retried until the cluster responds;
+//! - `calls`: calls multiplexed over one stream to a server; `line`: one call, with detection of an
+//!   unresponsive server;
+//! - `members`, `snapshot`: administrative calls;
+//! - `pages`: pagination; `error`: [`Error`].
 //!
 //! Invariants:
 //!
-//! - The client gives up a session or a lease before the cluster can end it, and never revives one.
-//! - The client repeats a numbered request until it knows the outcome or the session is over.
-//! - The client repeats a write without a number only if the earlier attempt certainly had no
-//!   effect.
-//! - A dropped guard, claim or waiting request leaves nothing behind: the client gives it up in the
-//!   background.
+//! - The client abandons a session or lease before the cluster can expire it, and never revives
+//!   one.
+//! - A request with a request ID is retried until its outcome is known or the session has ended.
+//! - A write without a request ID is retried only if the previous attempt definitely had no effect.
+//! - A dropped guard, claim or pending request leaks nothing: the client releases or cancels it in
+//!   the background.
 //!
 //! A lock alone does not protect data: its holder may be paused, lose the lock, and write again
-//! before it learns of the loss. The fencing token does protect data, if the storage behind the
-//! lock refuses every token lower than the highest that it has seen.
+//! before it detects the loss. The fencing token does protect data, provided the storage behind the
+//! lock rejects every token lower than the highest it has seen.
 
 mod admin;
 mod builder;

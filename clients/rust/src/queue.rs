@@ -1,4 +1,4 @@
-//! Job queues on behalf of a session: putting jobs and taking them.
+//! Job queues used through a session: enqueuing and claiming jobs.
 
 pub(crate) mod admin;
 pub(crate) mod job;
@@ -57,10 +57,10 @@ const JOBS_BYTES_MAX: usize = 5 << 18;
 /// How long a server may take for a call of the greatest length.
 const LONG_CALL: Duration = Duration::from_secs(5);
 
-/// A job queue on behalf of a session. Made by [`Session::queue`]. The queue exists as soon as it
+/// A session's handle to a job queue. Created by [`Session::queue`]. The queue exists as soon as it
 /// has a job.
 ///
-/// Each call takes effect exactly once, even if answers are lost or servers fail. If a call fails
+/// Each call takes effect exactly once, even if responses are lost or servers fail. If a call fails
 /// with [`Error::SessionLost`], it may or may not have taken effect.
 ///
 /// ```no_run
@@ -80,12 +80,12 @@ pub struct Queue {
     pub(crate) guard: Option<Guard>,
 }
 
-/// The result of putting a job: a new job, or an earlier one with the same key.
+/// The result of enqueuing a job: a new job, or an existing one with the same key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PutJob {
-    /// The job's number, never used again in the cluster.
+    /// The job number, never reused in the cluster.
     pub number: u64,
-    /// `false` if there was a job with the same key, so that nothing was put.
+    /// `false` if a job with the same key existed, so nothing was enqueued.
     pub is_new: bool,
 }
 
@@ -101,7 +101,7 @@ impl PutJob {
     }
 }
 
-/// A job to put into a queue.
+/// A job to enqueue.
 ///
 /// ```
 /// use std::time::Duration;
@@ -125,7 +125,7 @@ impl NewJob {
         })
     }
 
-    /// Puts the job into this queue instead of the one on which the call is made.
+    /// Enqueues the job in this queue instead of the one the call is made on.
     pub fn queue(mut self, name: impl Into<String>) -> NewJob {
         self.0.queue = name.into();
         self
@@ -137,54 +137,54 @@ impl NewJob {
         self
     }
 
-    /// Holds the job back for this long, by the cluster's clock.
+    /// Delays the job for this long, by the cluster's clock.
     pub fn delay(mut self, delay: Duration) -> NewJob {
         self.0.delay_ms = ms(delay);
         self
     }
 
-    /// Holds the job back until this date.
+    /// Delays the job until this wall-clock time.
     pub fn due(mut self, date: SystemTime) -> NewJob {
         let since_1970 = date.duration_since(UNIX_EPOCH).unwrap_or_default();
         self.0.due_ms = ms(since_1970);
         self
     }
 
-    /// Jobs of one group run one at a time, in the order in which they were put, whatever their
-    /// priorities. At most 1,024 bytes.
+    /// Jobs in the same group run one at a time, in FIFO order, regardless of priority. At most
+    /// 1,024 bytes.
     pub fn group(mut self, group: impl Into<String>) -> NewJob {
         self.0.group = group.into();
         self
     }
 
-    /// Avoids duplicates: while a job with this key is neither done nor dead, no other is put, and
-    /// the call returns the number of that job. At most 1,024 bytes.
+    /// Sets a deduplication key: while a job with this key is neither completed nor dead, no other
+    /// is enqueued, and the call returns that job's number. At most 1,024 bytes.
     pub fn key(mut self, key: impl Into<String>) -> NewJob {
         self.0.key = key.into();
         self
     }
 
-    /// Keeps the key reserved for this long after the job is done.
+    /// Keeps the key reserved for this long after the job completes.
     pub fn keep_key(mut self, time: Duration) -> NewJob {
         self.0.key_kept_ms = ms(time);
         self
     }
 
-    /// Fails an attempt that takes longer, even if its claim is extended. The worker learns of that
-    /// from [`Job::cancelled`](crate::Job::cancelled). By default the queue's policy says how long.
+    /// Fails an attempt that takes longer, even if its claim is extended. The worker is notified
+    /// through [`Job::cancelled`](crate::Job::cancelled). Defaults to the queue's policy.
     pub fn attempt_timeout(mut self, timeout: Duration) -> NewJob {
         self.0.attempt_timeout_ms = ms(timeout);
         self
     }
 
-    /// Keeps the job and its result for this long after it is done or cancelled, for
-    /// [`Queues::wait`](crate::Queues::wait). By default the queue's policy says how long.
+    /// Retains the job and its result for this long after it is completed or cancelled, for
+    /// [`Queues::wait`](crate::Queues::wait). Defaults to the queue's policy.
     pub fn keep_result(mut self, time: Duration) -> NewJob {
         self.0.result_kept_ms = ms(time);
         self
     }
 
-    /// Adds a header for the worker. All headers of a job together have at most 16 KiB.
+    /// Adds a header for the worker. A job's headers are limited to 16 KiB in total.
     pub fn header(mut self, name: impl Into<String>, value: impl Into<String>) -> NewJob {
         self.0.headers.insert(name.into(), value.into());
         self
@@ -206,15 +206,15 @@ impl Queue {
         }
     }
 
-    /// Puts jobs only while this token holds the lock or election of this name. After its loss,
-    /// calls fail with [`Error::NotHolder`] and put nothing.
+    /// Enqueues jobs only while this token holds the named lock or election. Once it is lost, calls
+    /// fail with [`Error::NotHolder`] and enqueue nothing.
     pub fn guarded(mut self, name: impl Into<String>, token: u64) -> Queue {
         let name = name.into();
         self.guard = Some(Guard { name, token });
         self
     }
 
-    /// Puts a job.
+    /// Enqueues a job.
     ///
     /// # Errors
     /// [`Error::QueueFull`].
@@ -223,11 +223,11 @@ impl Queue {
         put.first().copied().ok_or_else(no_number)
     }
 
-    /// Puts up to 1,000 jobs of 1.25 MiB together, all or none. Returns a result for each job, in
+    /// Atomically enqueues up to 1,000 jobs, 1.25 MiB in total. Returns a result for each job, in
     /// order.
     ///
     /// # Errors
-    /// [`Error::QueueFull`], and [`Error::InvalidArgument`] for more jobs or bytes.
+    /// [`Error::QueueFull`], and [`Error::InvalidArgument`] if a limit is exceeded.
     pub async fn put_all<J: Into<NewJob>>(
         &self,
         jobs: impl IntoIterator<Item = J>,
@@ -249,7 +249,7 @@ impl Queue {
         Ok(PutJob::all(put.numbers, &put.known))
     }
 
-    /// Once awaited, requests a job, and waits for one as long as the session lives.
+    /// Once awaited, claims a job, waiting for one as long as the session lives.
     pub fn take(&self) -> Take {
         Take {
             queue: self.clone(),
@@ -259,8 +259,8 @@ impl Queue {
         }
     }
 
-    /// Acknowledges many jobs in few calls. Returns the numbers of the jobs whose claims had
-    /// already ended, which may run again.
+    /// Acknowledges jobs in batches. Returns the numbers of the jobs whose claims had already
+    /// ended; those may run again.
     pub async fn ack_all(
         &self,
         claims: impl IntoIterator<Item = Claim>,
@@ -280,22 +280,21 @@ impl Queue {
         Ok(stale)
     }
 
-    /// Resolves when the dropped requests for jobs of this session are withdrawn, and what they had
-    /// claimed is given back. It gives up after five seconds.
+    /// Resolves when this session's dropped requests for jobs are cancelled and the jobs they
+    /// claimed are released. Times out after five seconds.
     pub async fn withdrawn(&self) {
         self.session.core().takes_withdrawn().await;
     }
 
-    /// Creates a [`Worker`], which takes jobs and runs a function for each.
+    /// Creates a [`Worker`], which claims jobs and runs a handler for each.
     pub fn worker(&self) -> Worker {
         Worker::new(self.clone())
     }
 }
 
-/// A request for jobs. Await it to get them. Made by [`Queue::take`].
+/// A request for jobs. Await it to claim them. Created by [`Queue::take`].
 ///
-/// Dropping the request withdraws it in the background, and gives back jobs that were claimed
-/// meanwhile.
+/// Dropping the request cancels it in the background, and releases any jobs already claimed.
 ///
 /// ```no_run
 /// # async fn example(queue: conclave_client::Queue) -> Result<(), conclave_client::Error> {
@@ -315,8 +314,8 @@ pub struct Take {
 }
 
 impl Take {
-    /// Takes up to this many jobs: at most 1,000, and 1 MiB together. The request does not wait
-    /// until there are that many.
+    /// Claims up to this many jobs: at most 1,000, and 1 MiB in total. The request does not wait
+    /// for a full batch.
     pub fn max(mut self, max: u32) -> Take {
         self.max = max;
         self
@@ -333,8 +332,8 @@ impl Take {
         self.wait(Duration::ZERO)
     }
 
-    /// Ends the claims after this time even if the session lives on, unless [`Claim::extend`] is
-    /// called.
+    /// Expires the claims after this time even if the session is still alive, unless
+    /// [`Claim::extend`] is called.
     pub fn timeout(mut self, timeout: Duration) -> Take {
         self.timeout = Some(timeout);
         self

@@ -1,5 +1,5 @@
-//! Continues a session after a restart of its program: attaches to it by its credentials, and takes
-//! over what it holds and waits for.
+//! Resumes a session after a process restart: attaches with its credentials, and takes over its
+//! grants and pending requests.
 
 use std::{future::IntoFuture, pin::Pin, time::Duration};
 
@@ -28,11 +28,11 @@ use crate::{
     transport::{ATTEMPT_TIMEOUT, PATIENCE},
 };
 
-/// A session that was continued, with its locks and elections; see [`Client::resume`].
+/// A resumed session, with its locks and elections; see [`Client::resume`].
 #[derive(Debug)]
 #[must_use = "dropped, everything is given up"]
 pub struct Resumed {
-    /// The continued session.
+    /// The resumed session.
     pub session: Session,
     /// The locks that the session held when this program attached. If several reentrant requests
     /// share a lock, each has its own guard.
@@ -45,8 +45,8 @@ pub struct Resumed {
     pub campaigns: Vec<Candidacy>,
 }
 
-/// A request for a lock that an earlier run of this program sent, and which kept its place in the
-/// queue. Await it to get the lock; dropping it withdraws the request.
+/// A lock request from an earlier run of this program, which kept its place in the queue. Await it
+/// to acquire the lock; dropping it cancels the request.
 #[derive(Debug)]
 #[must_use = "dropped, its place is given up"]
 pub struct Waiting {
@@ -60,7 +60,7 @@ impl Waiting {
         &self.pending.contended().name
     }
 
-    /// The owner on whose behalf the request was made; empty by default.
+    /// The owner of the request; empty by default.
     pub fn owner(&self) -> &str {
         &self.pending.contended().owner
     }
@@ -95,7 +95,7 @@ impl Candidacy {
         &self.pending.contended().name
     }
 
-    /// The owner on whose behalf the campaign was begun; empty by default.
+    /// The candidate's owner; empty by default.
     pub fn owner(&self) -> &str {
         &self.pending.contended().owner
     }

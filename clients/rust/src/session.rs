@@ -1,5 +1,5 @@
-//! A session: it renews itself in the background, reports its status, and is closed when its last
-//! handle is dropped. [`crate::session_state`] decides when to renew and when to give up; this
+//! Sessions, which renew in the background, report their status, and close when the last handle is
+//! dropped. [`crate::session_state`] decides when to renew and when the session is lost; this
 //! module adds the clock and the network.
 
 pub(crate) mod credentials;
@@ -45,16 +45,15 @@ use crate::{
     transport::{Failed, PATIENCE, Transport},
 };
 
-/// How to open a session.
+/// Options for opening a session.
 #[derive(Clone, Debug)]
 pub struct SessionOptions {
-    /// How long the session outlives its client: 500 ms to 24 h. With a short TTL, others get its
-    /// locks soon after a crash. With a long one, the session survives longer outages of the
-    /// network or the cluster.
+    /// How long the session outlives its client: 500 ms to 24 h. A short TTL frees its locks soon
+    /// after a crash. A long TTL lets the session survive longer network or cluster outages.
     pub ttl: Duration,
-    /// A name to show in lists; at most 256 bytes.
+    /// A display name for listings; at most 256 bytes.
     pub name: String,
-    /// Any details for people and tools; at most 16 entries, 4 KiB in all.
+    /// Free-form metadata for people and tools; at most 16 entries, 4 KiB in total.
     pub metadata: BTreeMap<String, String>,
 }
 
@@ -138,10 +137,9 @@ impl Default for SessionOptions {
 }
 
 impl Session {
-    /// Opens one session, even if answers are lost: all attempts send the same secret, so the
-    /// cluster recognises them. If no server answers within half the TTL, the session may already
-    /// be close to its end; then the next attempts open another one, and the first expires without
-    /// a renewal.
+    /// Opens one session, even if responses are lost: all attempts send the same secret, so the
+    /// cluster deduplicates them. If no server responds within half the TTL, the session may be
+    /// close to expiry; later attempts then open a new one, and the first expires unrenewed.
     pub(crate) async fn open(client: &Client, options: SessionOptions) -> Result<Session, Error> {
         let give_up = Instant::now() + PATIENCE;
         loop {
@@ -238,13 +236,13 @@ impl Session {
         }
     }
 
-    /// The session's id, which is also an etcd lease id. Lists and logs show it in hexadecimal.
+    /// The session ID, which is also an etcd lease ID. Listings and logs show it in hexadecimal.
     pub fn id(&self) -> i64 {
         self.core().id
     }
 
-    /// What another run of this program needs to continue the session; see [`Client::resume`].
-    /// Whoever has the credentials can act for the session.
+    /// The credentials another run of this program needs to resume the session; see
+    /// [`Client::resume`]. Anyone who has them can act as the session.
     pub fn credentials(&self) -> Credentials {
         self.core().credentials.clone()
     }
@@ -259,13 +257,13 @@ impl Session {
         self.core().life().state.status(clock::now())
     }
 
-    /// Time until the client gives up the session unless a renewal succeeds first; zero once it is
-    /// lost. Correct even if the program was paused for a while.
+    /// Time until the client considers the session lost unless a renewal succeeds first; zero once
+    /// it is lost. Correct even if the process was paused.
     pub fn remaining(&self) -> Duration {
         self.core().life().state.remaining(clock::now())
     }
 
-    /// Follows the changes of [`Session::status`]: active, suspect, lost.
+    /// Subscribes to changes of [`Session::status`]: active, suspect, lost.
     pub fn changes(&self) -> watch::Receiver<Status> {
         self.core().changes()
     }
@@ -285,28 +283,28 @@ impl Session {
         Campaign::new(self.clone(), name.into())
     }
 
-    /// The counter with this name (1 to 1,024 bytes). Nothing is sent yet.
+    /// Returns the counter with this name (1 to 1,024 bytes). Sends no request.
     pub fn counter(&self, name: impl Into<String>) -> Counter {
         Counter::new(self.clone(), name.into())
     }
 
-    /// The job queue with this name (1 to 1,024 bytes). Nothing is sent yet.
+    /// Returns the job queue with this name (1 to 1,024 bytes). Sends no request.
     pub fn queue(&self, name: impl Into<String>) -> Queue {
         Queue::new(self.clone(), name.into())
     }
 
-    /// The sequence of keys under this name (1 to 1,024 bytes). Nothing is sent yet.
+    /// Returns the key sequence with this name (1 to 1,024 bytes). Sends no request.
     pub fn sequence(&self, name: impl Into<String>) -> Sequence {
         Sequence::new(self.clone(), name.into())
     }
 
-    /// Closes the session. The cluster releases everything that is bound to it at once, and its
-    /// guards are lost. Jobs that were claimed for dropped requests are given back first, so that
-    /// they lose no attempt.
+    /// Closes the session. The cluster immediately releases everything bound to it, and its guards
+    /// are lost. Jobs claimed for dropped requests are released first, so that they do not use up
+    /// an attempt.
     ///
     /// # Errors
-    /// If no server answers, the session is over for this client all the same; the cluster ends it
-    /// when its TTL has passed.
+    /// If no server responds, the session still ends for this client; the cluster expires it after
+    /// its TTL.
     pub async fn close(self) -> Result<(), Error> {
         let core = Arc::clone(self.core());
         core.takes_withdrawn().await;

@@ -1,14 +1,14 @@
-//! The life of a session from its client's view, without clock or I/O: when to send a renewal,
-//! until when the session is certainly alive, and why it ended. The client drives it with real
-//! time, the simulator with simulated time.
+//! The client-side session state machine, without clock or I/O: when to send a renewal, how long
+//! the session is guaranteed to be alive, and why it ended. The client drives it with real time,
+//! the simulator with simulated time.
 //!
-//! Guarantee: [`SessionState::deadline`] lies before the earliest moment at which the cluster can
-//! end the session for lack of renewals, if the clocks of client and servers differ in rate by at
-//! most 5 %. This holds because the client counts from the moment at which it *sent* a renewal, and
-//! the servers from the later moment at which it arrived.
+//! Guarantee: [`SessionState::deadline`] precedes the earliest time at which the cluster can expire
+//! the session, provided the client and server clock rates differ by at most 5%. This holds because
+//! the client measures from when it *sent* a renewal, and the servers from the later time at which
+//! it arrived.
 //!
-//! Times are in microseconds of a clock that never jumps and continues during suspend
-//! (`CLOCK_BOOTTIME`). Its starting point does not matter.
+//! Times are in microseconds on a monotonic clock that never jumps and keeps running during suspend
+//! (`CLOCK_BOOTTIME`). Its epoch is arbitrary.
 
 use std::{fmt, time::Duration};
 
@@ -76,13 +76,13 @@ pub struct Poll {
 pub enum Status {
     /// The session is alive, as far as the client knows.
     Active,
-    /// Renewals fail. Unless one succeeds, the client gives up the session in `left`. This is the
-    /// time to bring protected work to a safe point.
+    /// Renewals are failing. Unless one succeeds, the session is considered lost in `left`. Bring
+    /// protected work to a safe point now.
     Suspect {
         /// Time until the client's own deadline.
         left: Duration,
     },
-    /// The session is over for good.
+    /// The session has ended permanently.
     Lost(LossReason),
 }
 
@@ -96,7 +96,7 @@ pub enum LossReason {
     SessionClosed,
     /// The session's lease was revoked through the etcd API.
     Revoked,
-    /// An operator took the lock or leadership away.
+    /// An operator force-released the lock or leadership.
     Forced {
         /// The reason that the operator gave.
         reason: String,
@@ -105,7 +105,7 @@ pub enum LossReason {
     KeyDeleted,
     /// Another process took over the session with its credentials.
     Superseded,
-    /// The lease does not exist any more: it was revoked or has expired.
+    /// The lease no longer exists: it was revoked or has expired.
     LeaseGone,
 }
 
@@ -124,7 +124,7 @@ impl SessionState {
         }
     }
 
-    /// Returns whether to send a renewal now, and when to poll again. Gives up the session if its
+    /// Returns whether to send a renewal now, and when to poll again. Marks the session lost if its
     /// deadline has passed.
     pub fn poll(&mut self, now: Micros) -> Poll {
         self.advance(now);
@@ -160,9 +160,9 @@ impl SessionState {
         }
     }
 
-    /// Handles a renewal that failed without an answer about the session. Schedules another one
-    /// soon, even if later renewals are unanswered: this failure may come from a follower that has
-    /// lost its leader, while the later ones wait for a leader that hangs.
+    /// Handles a renewal that failed without a response about the session. Schedules another soon,
+    /// even if later renewals are in flight: this failure may come from a follower that has lost
+    /// its leader, while the later ones wait on a hung leader.
     pub fn renewal_failed(&mut self, now: Micros, attempt: Attempt) {
         self.advance(now);
         if attempt.sent > self.confirmed && now < attempt.sent + self.answer_timeout() {
@@ -170,8 +170,8 @@ impl SessionState {
         }
     }
 
-    /// Ends the session, because the cluster says that it is over or because the client closes it.
-    /// The first reason is kept.
+    /// Ends the session, because the cluster reports that it has ended or the client closes it. The
+    /// first reason is kept.
     pub fn ended(&mut self, now: Micros, reason: LossReason) {
         self.advance(now);
         self.lost.get_or_insert(reason);
@@ -201,8 +201,8 @@ impl SessionState {
         self.confirmed
     }
 
-    /// When the client gives up the session: 85 % of the TTL after it sent the latest acknowledged
-    /// renewal.
+    /// When the client considers the session lost: 85% of the TTL after it sent the latest
+    /// acknowledged renewal.
     pub fn deadline(&self) -> Micros {
         self.confirmed + self.ttl / 100 * DEADLINE_PERCENT
     }
@@ -216,12 +216,12 @@ impl SessionState {
         Duration::from_micros(left)
     }
 
-    /// The longest wait for an answer before another renewal is sent.
+    /// The longest wait for a response before another renewal is sent.
     pub fn attempt_timeout(&self) -> Micros {
         (self.ttl / 6).min(ATTEMPT_TIMEOUT_MAX)
     }
 
-    /// How long to accept the answer to a renewal. This is longer than the wait before the next
+    /// How long to accept the response to a renewal. This is longer than the wait before the next
     /// one, since a late acknowledgement still extends the session, for example under load.
     pub fn answer_timeout(&self) -> Micros {
         2 * self.attempt_timeout()
@@ -273,7 +273,7 @@ fn interval(ttl: Micros) -> Micros {
 }
 
 impl LossReason {
-    /// A stable name for programs.
+    /// A stable, machine-readable name.
     pub fn code(&self) -> &'static str {
         match self {
             LossReason::SessionExpired => "session_expired",

@@ -1,4 +1,4 @@
-//! The members of the cluster, for operators.
+//! Cluster membership, for operators.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,7 +18,7 @@ const CHANGE_WITHIN: Duration = Duration::from_secs(10);
 answers!(Etcd, etcdserverpb: MemberAddResponse, MemberListResponse, MemberPromoteResponse,
     MemberRemoveResponse, MemberUpdateResponse);
 
-/// Calls that list and change the members. Changes need the role `root` once auth is enabled. After
+/// Lists and changes members. Changes require the `root` role when authentication is enabled. After
 /// [`Error::OutcomeUnknown`], [`Members::list`] shows whether a change took effect.
 #[derive(Clone, Debug)]
 pub struct Members {
@@ -29,7 +29,7 @@ pub struct Members {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MemberInfo {
-    /// Its id, which no other member of this cluster ever has.
+    /// Its ID, never reused in this cluster.
     pub id: u64,
     /// Its name; empty until it has started and caught up.
     pub name: String,
@@ -37,7 +37,7 @@ pub struct MemberInfo {
     pub peer_urls: Vec<String>,
     /// Where clients reach it; empty like the name.
     pub client_urls: Vec<String>,
-    /// Whether it waits for [`Members::promote`].
+    /// Whether it is a learner awaiting [`Members::promote`].
     pub is_learner: bool,
 }
 
@@ -46,7 +46,7 @@ impl Members {
         Self { transport }
     }
 
-    /// All members, in order of id. Linearizable.
+    /// Lists all members by ID. Linearizable.
     pub async fn list(&self) -> Result<Vec<MemberInfo>, Error> {
         let request = MemberListRequest { linearizable: true };
         let call = |line| async move { ClusterClient::new(line).member_list(request).await };
@@ -54,8 +54,8 @@ impl Members {
         Ok(listed.members.into_iter().map(info).collect())
     }
 
-    /// Adds a member that the others will reach at this address. It votes once it has started and
-    /// caught up, so the majority does not depend on it before.
+    /// Adds a member with this peer address. It becomes a voter once it has started and caught up,
+    /// so the quorum does not depend on it until then.
     pub async fn add(&self, peer_url: &str) -> Result<MemberInfo, Error> {
         self.add_as(peer_url, false).await
     }
@@ -78,21 +78,21 @@ impl Members {
         added.member.map(info).ok_or_else(|| incomplete("member"))
     }
 
-    /// Lets a learner vote. Refused until it has caught up.
+    /// Promotes a learner to voter. Rejected until it has caught up.
     pub async fn promote(&self, id: u64) -> Result<(), Error> {
         let request = MemberPromoteRequest { id };
         let call = |line| async move { ClusterClient::new(line).member_promote(request).await };
         self.transport.once(CHANGE_WITHIN, call).await.map(drop)
     }
 
-    /// Removes a member for good. Refused if no majority of the remaining voters is alive.
+    /// Permanently removes a member. Rejected unless a majority of the remaining voters is alive.
     pub async fn remove(&self, id: u64) -> Result<(), Error> {
         let request = MemberRemoveRequest { id };
         let call = |line| async move { ClusterClient::new(line).member_remove(request).await };
         self.transport.once(CHANGE_WITHIN, call).await.map(drop)
     }
 
-    /// Has the other members reach this one at another address.
+    /// Updates a member's peer address.
     pub async fn update(&self, id: u64, peer_url: &str) -> Result<(), Error> {
         let call = |line| async move {
             let peer_ur_ls = vec![peer_url.to_owned()];

@@ -1,4 +1,4 @@
-//! Asks servers whether they can serve requests, through gRPC's health service.
+//! Checks server readiness through the gRPC health service.
 
 use std::time::Duration;
 
@@ -25,8 +25,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Readiness {
     /// The address of the server.
     pub endpoint: String,
-    /// [`Error::Server`] with the reason `NOT_READY` if the server says that it is not ready, and
-    /// [`Error::Unreachable`] if it does not say.
+    /// [`Error::Server`] with the reason `NOT_READY` if the server reports that it is not ready,
+    /// and [`Error::Unreachable`] if it does not respond.
     pub result: Result<(), Error>,
     /// The names of the members to which the server has no connection.
     pub missing_members: Vec<String>,

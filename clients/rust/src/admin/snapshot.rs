@@ -13,7 +13,7 @@ use crate::{
     transport::{Answer, LIST_TIMEOUT, PATIENCE, Sender, Transport, connections::Api},
 };
 
-/// A snapshot file that is arriving; see [`Client::snapshot`](crate::Client::snapshot).
+/// A snapshot download in progress; see [`Client::snapshot`](crate::Client::snapshot).
 #[derive(Debug)]
 pub struct Snapshot {
     pieces: Streaming<SnapshotResponse>,
@@ -49,11 +49,11 @@ impl Snapshot {
         })
     }
 
-    /// The next bytes of the file; `None` after the last. The file ends with the SHA-256 of all
-    /// bytes before.
+    /// Returns the next chunk of the file, or `None` after the last. The file ends with the SHA-256
+    /// of all preceding bytes.
     ///
     /// # Errors
-    /// If the server or the connection fails. The download cannot be continued then.
+    /// If the server or the connection fails. The download cannot be resumed.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
         let piece = self
             .pieces
@@ -68,7 +68,7 @@ impl Snapshot {
         Ok(piece.map(|piece| piece.blob))
     }
 
-    /// About how many bytes are still to come, once the first have arrived.
+    /// The approximate number of bytes remaining, once the first chunk has arrived.
     pub fn remaining(&self) -> u64 {
         self.remaining
     }

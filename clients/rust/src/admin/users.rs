@@ -21,7 +21,7 @@ use crate::{
     transport::{LIST_TIMEOUT, PATIENCE, Transport, idle_timeout::Line},
 };
 
-/// Calls that manage users and roles. They need the role `root` once auth is enabled.
+/// Manages users and roles. Requires the `root` role when authentication is enabled.
 ///
 /// ```no_run
 /// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {
@@ -51,8 +51,8 @@ pub enum Access {
     ReadWrite,
 }
 
-/// What a permission is for. For all kinds it is a range of keys; those below `_conclave/` stand for
-/// what has no keys.
+/// What a permission applies to. Every resource is a key range; ranges under `_conclave/` represent
+/// resources that have no keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resource(KeyRange);
 
@@ -62,7 +62,7 @@ impl Resource {
         Resource(range)
     }
 
-    /// The lock, election or sequence with this name, and those whose names continue it after a `/`.
+    /// The lock, election or sequence with this name, and those nested under it with a `/`.
     pub fn lock(name: &str) -> Resource {
         Resource(KeyRange::prefix(format!("{name}/")))
     }
@@ -77,7 +77,7 @@ impl Resource {
         Resource::encoded("counter", name)
     }
 
-    /// The schedule with this name, which puts jobs.
+    /// The job schedule with this name.
     pub fn schedule(name: &str) -> Resource {
         Resource::encoded("schedule", name)
     }
@@ -101,7 +101,7 @@ pub struct Permission {
     pub access: Access,
     /// The first key.
     pub key: Bytes,
-    /// The end of the range: empty for the one key, a zero byte for all keys from the first on.
+    /// The end of the range: empty for a single key, a zero byte for no upper bound.
     pub end: Bytes,
 }
 
@@ -110,7 +110,7 @@ impl Users {
         Users { transport }
     }
 
-    /// From now on, clients need a user, and users need permissions.
+    /// Enables authentication: clients need a user, and users need permissions.
     ///
     /// # Errors
     /// [`Error::Server`] unless there is a user `root` with the role `root`.
@@ -119,20 +119,20 @@ impl Users {
             .await
     }
 
-    /// From now on, everybody may do everything.
+    /// Disables authentication: all clients have full access.
     pub async fn disable(&self) -> Result<(), Error> {
         self.change(async |mut auth| auth.auth_disable(AuthDisableRequest {}).await)
             .await
     }
 
-    /// Whether users count.
+    /// Whether authentication is enabled.
     pub async fn is_enabled(&self) -> Result<bool, Error> {
         let call = |line| async { client(line).auth_status(AuthStatusRequest {}).await };
         let status = self.transport.read(PATIENCE, LIST_TIMEOUT, call).await?;
         Ok(status.enabled)
     }
 
-    /// Adds a user. Without a password, it can prove itself only with a certificate.
+    /// Adds a user. Without a password, it can authenticate only with a certificate.
     pub async fn add(&self, name: &str, password: Option<&str>) -> Result<(), Error> {
         let request = AuthUserAddRequest {
             name: name.to_owned(),
@@ -146,7 +146,7 @@ impl Users {
             .await
     }
 
-    /// Deletes a user, whose logins end with it.
+    /// Deletes a user and invalidates its logins.
     pub async fn delete(&self, name: &str) -> Result<(), Error> {
         let name = name.to_owned();
         let request = AuthUserDeleteRequest { name };
@@ -154,7 +154,7 @@ impl Users {
             .await
     }
 
-    /// Changes a password, which ends the logins of the user.
+    /// Changes a user's password and invalidates its logins.
     pub async fn change_password(&self, name: &str, password: &str) -> Result<(), Error> {
         let request = AuthUserChangePasswordRequest {
             name: name.to_owned(),
@@ -182,7 +182,7 @@ impl Users {
         Ok(found.roles)
     }
 
-    /// Gives a user a role.
+    /// Grants a role to a user.
     pub async fn grant(&self, user: &str, role: &str) -> Result<(), Error> {
         let (user, role) = (user.to_owned(), role.to_owned());
         let request = AuthUserGrantRoleRequest { user, role };
@@ -190,7 +190,7 @@ impl Users {
             .await
     }
 
-    /// Takes a role from a user.
+    /// Revokes a role from a user.
     pub async fn revoke(&self, user: &str, role: &str) -> Result<(), Error> {
         let (name, role) = (user.to_owned(), role.to_owned());
         let request = AuthUserRevokeRoleRequest { name, role };
@@ -206,7 +206,7 @@ impl Users {
             .await
     }
 
-    /// Deletes a role, and takes it from all users.
+    /// Deletes a role, and revokes it from all users.
     pub async fn delete_role(&self, name: &str) -> Result<(), Error> {
         let role = name.to_owned();
         let request = AuthRoleDeleteRequest { role };
@@ -240,7 +240,7 @@ impl Users {
         Ok(permissions.collect())
     }
 
-    /// Lets the users of a role do this. Another permission for the same thing is replaced.
+    /// Grants a permission to a role, replacing any other for the same resource.
     pub async fn permit(&self, role: &str, access: Access, to: &Resource) -> Result<(), Error> {
         let kind = match access {
             Access::Read => Type::Read,
@@ -260,7 +260,7 @@ impl Users {
             .await
     }
 
-    /// Takes a permission from a role.
+    /// Revokes a permission from a role.
     pub async fn forbid(&self, role: &str, to: &Resource) -> Result<(), Error> {
         let (key, range_end) = (to.0.key.clone(), to.0.end.clone());
         let request = AuthRoleRevokePermissionRequest {

@@ -1,4 +1,4 @@
-//! Keys, ranges of keys, and events of keys.
+//! Keys, key ranges and key events.
 
 use bytes::Bytes;
 use conclave_proto::etcd::mvccpb;
@@ -56,7 +56,7 @@ impl KeyRange {
         }
     }
 
-    /// All keys from `key` on, up to but not including `end`.
+    /// All keys from `key` (inclusive) to `end` (exclusive).
     pub fn between(key: impl Into<Bytes>, end: impl Into<Bytes>) -> KeyRange {
         KeyRange {
             key: key.into(),
@@ -99,7 +99,7 @@ pub struct Event {
     /// The key after the event. For a deletion, only `key` and `mod_revision` are set;
     /// `mod_revision` is the revision of the deletion.
     pub kv: KeyValue,
-    /// The key before the event, if the watch asked for it, the key existed, and that version is
+    /// The key before the event, if the watch requested it, the key existed, and that version is
     /// not compacted.
     pub previous: Option<KeyValue>,
 }

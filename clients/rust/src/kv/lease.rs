@@ -1,5 +1,5 @@
 //! Leases: a key bound to a lease is deleted when the lease ends. [`crate::session_state`] decides
-//! when to renew a lease and when to give it up, as for sessions.
+//! when to renew a lease and when it is lost, as for sessions.
 
 use std::{
     fmt,
@@ -28,12 +28,12 @@ use crate::{
 };
 
 /// A lease that is kept alive in the background until it is lost or this value is dropped. The
-/// client gives it up before the cluster can end it: when 85 % of its TTL have passed since it
-/// *sent* the last successful renewal.
+/// client considers it lost before the cluster can expire it: once 85% of its TTL has elapsed since
+/// it *sent* the last successful renewal.
 ///
-/// If the client granted the lease, dropping the value revokes it, and its keys are deleted at
-/// once. If the lease came from [`Leases::keep`], dropping the value only ends the renewals, and
-/// the lease expires after its TTL.
+/// If the client granted the lease, dropping the value revokes it and deletes its keys immediately.
+/// If the lease came from [`Leases::keep`], dropping the value only stops the renewals, and the
+/// lease expires after its TTL.
 ///
 /// ```no_run
 /// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {
@@ -61,22 +61,22 @@ struct Core {
     changed: Notify,
 }
 
-/// Calls for leases by their ids. Made by [`crate::Client::leases`].
+/// Manages leases by ID. Created by [`crate::Client::leases`].
 #[derive(Clone, Debug)]
 pub struct Leases {
     transport: Arc<Transport>,
 }
 
-/// A lease as the cluster knows it.
+/// The cluster's view of a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseInfo {
-    /// The id of the lease.
+    /// The lease ID.
     pub id: i64,
     /// The time left, in whole seconds.
     pub left: Duration,
     /// The TTL that was granted, which each renewal restores.
     pub ttl: Duration,
-    /// The keys bound to the lease, if the call asked for them.
+    /// The keys bound to the lease, if requested.
     pub keys: Vec<Bytes>,
 }
 
@@ -85,11 +85,11 @@ impl Leases {
         Leases { transport }
     }
 
-    /// Grants a lease without keeping it alive. With `id` 0, the cluster chooses the id. Returns
-    /// the id and the TTL, rounded up to whole seconds and the cluster's minimum.
+    /// Grants a lease without keeping it alive. With `id` 0, the cluster chooses the ID. Returns
+    /// the ID and the TTL, rounded up to whole seconds and the cluster's minimum.
     ///
     /// # Errors
-    /// [`Error::Server`] if the id is in use; [`Error::OutcomeUnknown`] if no server answered.
+    /// [`Error::Server`] if the ID is in use; [`Error::OutcomeUnknown`] if no server responded.
     pub async fn grant(&self, ttl: Duration, id: i64) -> Result<(i64, Duration), Error> {
         let (_, id, ttl) = self.granted(ttl, id).await?;
         Ok((id, ttl))
@@ -160,8 +160,7 @@ impl Leases {
             .await
     }
 
-    /// The lease with this id, with its keys if `with_keys` is set; `None` if there is no such
-    /// lease.
+    /// Returns the lease, with its keys if `with_keys` is set, or `None` if it does not exist.
     pub async fn info(&self, id: i64, with_keys: bool) -> Result<Option<LeaseInfo>, Error> {
         let request = LeaseTimeToLiveRequest {
             id,
@@ -177,7 +176,7 @@ impl Leases {
         }))
     }
 
-    /// The ids of all leases. An etcd server answers from its own state, which may be stale.
+    /// Lists all lease IDs. An etcd server responds from its local state, which may be stale.
     pub async fn list(&self) -> Result<Vec<i64>, Error> {
         let call = |line| async move {
             let request = LeaseLeasesRequest {};
@@ -220,7 +219,7 @@ impl Lease {
         }
     }
 
-    /// The id of the lease. Lists and logs show it in hexadecimal.
+    /// The lease ID. Listings and logs show it in hexadecimal.
     pub fn id(&self) -> i64 {
         self.core.id
     }
@@ -235,13 +234,13 @@ impl Lease {
         self.core.state().status(clock::now())
     }
 
-    /// Time until the client gives up the lease unless a renewal succeeds first; zero once it is
-    /// lost.
+    /// Time until the client considers the lease lost unless a renewal succeeds first; zero once it
+    /// is lost.
     pub fn remaining(&self) -> Duration {
         self.core.state().remaining(clock::now())
     }
 
-    /// Follows the changes of [`Lease::status`]: active, suspect, lost.
+    /// Subscribes to changes of [`Lease::status`]: active, suspect, lost.
     pub fn changes(&self) -> watch::Receiver<Status> {
         self.core.changes()
     }
@@ -261,7 +260,7 @@ impl Lease {
     /// Revokes the lease, which deletes the keys bound to it.
     ///
     /// # Errors
-    /// [`Error::SessionLost`] if the lease was already lost. If no server answers, the lease
+    /// [`Error::SessionLost`] if the lease was already lost. If no server responds, the lease
     /// expires after its TTL.
     pub async fn revoke(mut self) -> Result<(), Error> {
         self.ends_with_this = false;
@@ -272,7 +271,7 @@ impl Lease {
         self.core.revoke().await
     }
 
-    /// Stops the renewals. The lease expires after its TTL unless somebody else renews it.
+    /// Stops renewing. The lease expires after its TTL unless another client renews it.
     pub fn leave(mut self) {
         self.ends_with_this = false;
     }

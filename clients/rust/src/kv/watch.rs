@@ -1,5 +1,5 @@
-//! Watches: changes of keys as they happen. [`crate::kv::watch_state`] tracks which events are new;
-//! this module adds the network.
+//! Watches: streams of key changes. [`crate::watch_state`] tracks which events are new; this module
+//! adds the network.
 
 use std::{sync::Arc, time::Duration};
 
@@ -42,7 +42,7 @@ const QUIET: Duration = Duration::from_secs(5);
 /// How long a server may take to answer that question, and to start a watch.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
 
-/// Which keys to watch, from which revision on.
+/// The keys to watch and the start revision.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Watch(WatchCreateRequest);
 
@@ -64,33 +64,33 @@ impl Watch {
         self
     }
 
-    /// Adds to each event the key as it was before.
+    /// Includes the previous key-value pair in each event.
     pub fn previous(mut self) -> Watch {
         self.0.prev_kv = true;
         self
     }
 
-    /// Leaves out events of written keys.
+    /// Filters out put events.
     pub fn no_puts(mut self) -> Watch {
         self.0.filters.push(FilterType::Noput.into());
         self
     }
 
-    /// Leaves out events of deleted keys.
+    /// Filters out delete events.
     pub fn no_deletes(mut self) -> Watch {
         self.0.filters.push(FilterType::Nodelete.into());
         self
     }
 }
 
-/// A live watch. It resumes by itself when its stream breaks, on another server if necessary. No
-/// event is lost or delivered twice, and all events of one revision arrive together. Dropping the
-/// value ends the watch.
+/// A live watch. It resumes automatically when its stream breaks, on another server if necessary.
+/// No event is lost or delivered twice, and all events of one revision arrive together. Dropping it
+/// cancels the watch.
 ///
-/// The client detects a server that hangs, and moves the watch to another one.
+/// The client detects an unresponsive server and moves the watch to another one.
 ///
-/// The client does not buffer events ahead of a slow reader; the server holds them back. If the
-/// reader is so slow that they are compacted, the watch ends with [`Error::Compacted`].
+/// The client does not buffer events for a slow reader; backpressure holds them on the server. If
+/// they are compacted before they are read, the watch ends with [`Error::Compacted`].
 ///
 /// ```no_run
 /// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {
@@ -233,14 +233,12 @@ impl Watching {
         Err(watching.transport.unreachable(message))
     }
 
-    /// Returns the next events: at least one, in order, and always all events of a revision
-    /// together. Waits until there are some, even while no server can be reached. Cancel safe: no
-    /// event is lost.
+    /// Returns the next events: at least one, in order, and never splitting a revision. Waits for
+    /// events even while no server is reachable. Cancel safe: no event is lost.
     ///
     /// # Errors
-    /// [`Error::Compacted`] if events were compacted before they were delivered, or the error with
-    /// which a server refuses the watch. The watch is then over, and later calls return the same
-    /// error.
+    /// [`Error::Compacted`] if events were compacted before delivery, or the server's error if it
+    /// rejects the watch. The watch has then ended, and later calls return the same error.
     pub async fn next(&mut self) -> Result<Vec<Event>, Error> {
         loop {
             if let Step::Events(events) = self.step().await? {
@@ -257,7 +255,7 @@ impl Watching {
     }
 
     /// The revision up to which all events have been delivered; a later watch can start at the next
-    /// one. While [`Watching::next`] is awaited, it also advances from time to time without events.
+    /// one. While [`Watching::next`] is awaited, it also advances periodically without events.
     pub fn revision(&self) -> i64 {
         self.state.revision().unwrap_or(0)
     }

@@ -64,7 +64,7 @@ pub enum WatchEnd {
         /// The lowest revision that can still be watched.
         compacted: i64,
     },
-    /// The server refused the watch.
+    /// The server rejected the watch.
     Refused {
         /// The server's reason.
         reason: String,
@@ -72,8 +72,8 @@ pub enum WatchEnd {
 }
 
 impl WatchState {
-    /// Creates the state for this request. The watch id, fragments and progress notices are set
-    /// here, whatever the request says.
+    /// Creates the state for this request, overriding its watch ID, fragmentation and progress
+    /// notification settings.
     pub fn new(request: WatchCreateRequest) -> WatchState {
         let next = (request.start_revision != 0).then_some(request.start_revision);
         WatchState {
@@ -91,7 +91,7 @@ impl WatchState {
         }
     }
 
-    /// Returns the request for a new stream, and drops an incomplete message of the last one.
+    /// Returns the request for a new stream, and discards any partial message from the last one.
     pub fn begin(&mut self) -> WatchCreateRequest {
         self.parts.clear();
         self.stage = Stage::Asked;
@@ -106,9 +106,9 @@ impl WatchState {
         self.next.map(|next| next - 1)
     }
 
-    /// How many progress requests in a row the server may leave unanswered before the client
-    /// considers it dead. Before the watch is created, none. Before the server reaches the start
-    /// revision, any number, since etcd does not answer then; [`WatchState::reached`] ends that
+    /// How many consecutive progress requests may get no response before the client considers the
+    /// server dead: none before the watch is created, and unlimited until the server reaches the
+    /// start revision, since etcd does not respond until then; [`WatchState::reached`] ends that
     /// phase.
     pub fn unanswered_max(&self) -> u32 {
         match self.stage {
@@ -119,15 +119,15 @@ impl WatchState {
         }
     }
 
-    /// Notes that the server has answered a read at this revision. Once it has reached the start of
-    /// the watch, it also answers progress requests.
+    /// Records that the server responded to a read at this revision. Once it has reached the
+    /// watch's start revision, it also responds to progress requests.
     pub fn reached(&mut self, revision: i64) {
         if self.stage == Stage::Ahead && self.next.is_some_and(|next| next <= revision) {
             self.stage = Stage::CaughtUp;
         }
     }
 
-    /// Handles a message of the server.
+    /// Handles a message from the server.
     pub fn received(&mut self, answer: WatchResponse) -> Step {
         let revision = answer.header.map_or(0, |header| header.revision);
         if answer.canceled {

@@ -1,8 +1,8 @@
-//! The code that locks and elections share: [`Pending`], a numbered request that waits, and
-//! [`Held`], its grant.
+//! Code shared by locks and elections: [`Pending`], a waiting idempotent request, and [`Held`], its
+//! grant.
 //!
-//! Dropping either cleans up in the background: it cancels the request or gives up the grant, and
-//! repeats that until the cluster answers or the session is over.
+//! Dropping either cleans up in the background: it cancels the request or releases the grant,
+//! retrying until the cluster responds or the session has ended.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Counters: numbers that many sessions add to and wait for.
+//! Distributed counters that sessions add to and wait on.
 
 use std::{
     ops::{Bound, RangeBounds},
@@ -42,10 +42,10 @@ answers! {
     ListCountersResponse,
 }
 
-/// A counter on behalf of a session. Made by [`Session::counter`]. A counter that does not exist
-/// counts as 0.
+/// A session's handle to a counter. Created by [`Session::counter`]. A nonexistent counter is
+/// treated as 0.
 ///
-/// Each call takes effect exactly once, even if answers are lost or servers fail. If a call fails
+/// Each call takes effect exactly once, even if responses are lost or servers fail. If a call fails
 /// with [`Error::SessionLost`], it may or may not have taken effect.
 ///
 /// ```no_run
@@ -75,15 +75,15 @@ impl Counter {
         }
     }
 
-    /// Deletes the counter with the session, if a call of this value creates it. An existing
-    /// counter stays as it is.
+    /// Deletes the counter when the session ends, if a call on this handle creates it. An existing
+    /// counter is unaffected.
     pub fn bound(mut self) -> Counter {
         self.is_bound = true;
         self
     }
 
-    /// Changes the counter only while this token holds the lock or election of this name. After its
-    /// loss, calls fail with [`Error::NotHolder`] and change nothing.
+    /// Changes the counter only while this token holds the named lock or election. Once it is lost,
+    /// calls fail with [`Error::NotHolder`] and change nothing.
     ///
     /// ```no_run
     /// # async fn example(session: conclave_client::Session) -> Result<(), conclave_client::Error> {
@@ -100,7 +100,7 @@ impl Counter {
     /// Adds an amount, which may be negative, and returns the sum.
     ///
     /// # Errors
-    /// [`Error::OutOfBounds`] if the sum does not fit into an `i64`.
+    /// [`Error::OutOfBounds`] if the sum overflows an `i64`.
     pub async fn add(&self, amount: i64) -> Result<i64, Error> {
         self.add_within(amount, ..).await
     }
@@ -178,7 +178,7 @@ impl Counter {
         ask(core, attempt).await.map(drop)
     }
 
-    /// Deletes the counter, which then counts as 0, and returns its last value.
+    /// Deletes the counter, which then reads as 0, and returns its last value.
     pub async fn delete(&self) -> Result<i64, Error> {
         let core = self.session.core();
         let attempt = |number| {
@@ -193,9 +193,9 @@ impl Counter {
         Ok(ask(core, attempt).await?.value)
     }
 
-    /// Waits until the counter reaches at least this value, even if only for a moment, and returns
-    /// the value that ended the wait. Waits as long as the session lives. Dropping the future
-    /// withdraws the wait.
+    /// Waits until the counter reaches at least this value, even momentarily, and returns the value
+    /// that ended the wait. Waits as long as the session lives. Dropping the future cancels the
+    /// wait.
     pub async fn wait(&self, at_least: i64) -> Result<i64, Error> {
         self.wait_within(at_least, None).await
     }
@@ -258,7 +258,7 @@ impl Drop for PendingWait {
 }
 
 impl Client {
-    /// The value of a counter; `None` if it does not exist, which counts as 0. Linearizable.
+    /// Returns a counter's value, or `None` (treated as 0) if it does not exist. Linearizable.
     pub async fn counter_value(&self, name: &str) -> Result<Option<i64>, Error> {
         let call = |line| {
             let request = v1::GetCounterRequest {
@@ -270,12 +270,12 @@ impl Client {
         Ok(answer.value)
     }
 
-    /// Deletes a counter, which then counts as 0, and returns its last value. Needs no session, so
+    /// Deletes a counter, which then reads as 0, and returns its last value. Needs no session, so
     /// it works even when the cluster has reached its storage quota.
     ///
     /// # Errors
-    /// [`Error::OutcomeUnknown`] if no server answered. The client does not repeat the call, since
-    /// other clients may have started to count again.
+    /// [`Error::OutcomeUnknown`] if no server responded. The call is not retried, since other
+    /// clients may have started counting again.
     pub async fn delete_counter(&self, name: &str) -> Result<i64, Error> {
         let call = |line| {
             let request = DeleteCounterRequest {
@@ -287,8 +287,8 @@ impl Client {
         Ok(self.transport.once(PATIENCE, call).await?.value)
     }
 
-    /// All counters in order of name. Linearizable for up to 1,000 counters; longer lists take
-    /// several reads.
+    /// Lists all counters by name. Linearizable for up to 1,000 counters; longer lists take several
+    /// reads.
     pub async fn counters(&self) -> Result<Vec<CounterInfo>, Error> {
         let page = |after| async {
             let request = v1::ListCountersRequest { after, limit: 0 };

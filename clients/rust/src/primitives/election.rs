@@ -19,10 +19,10 @@ use crate::{
     transport::{ATTEMPT_TIMEOUT, Failed},
 };
 
-/// A campaign in an election. Await it to become the leader. Made by [`Session::campaign`].
+/// An election campaign. Await it to become the leader. Created by [`Session::campaign`].
 ///
-/// Dropping the campaign withdraws the candidate in the background, and resigns if it was elected
-/// meanwhile.
+/// Dropping the campaign withdraws the candidate in the background, and resigns if it was already
+/// elected.
 ///
 /// ```no_run
 /// # async fn example(session: conclave_client::Session) -> Result<(), conclave_client::Error> {
@@ -43,8 +43,8 @@ pub struct Campaign {
     value: Bytes,
 }
 
-/// Leadership of an election. Dropping it resigns in the background and reports no errors;
-/// [`Leadership::resign`] does.
+/// Leadership of an election. Dropping it resigns in the background and ignores errors;
+/// [`Leadership::resign`] reports them.
 #[derive(Debug)]
 #[must_use = "dropped, it is given up"]
 pub struct Leadership {
@@ -63,29 +63,27 @@ impl Campaign {
         }
     }
 
-    /// The value that the leader proclaims as soon as it is elected, usually the address at which
-    /// it can be reached. At most 64 KiB.
+    /// Sets the value the leader proclaims when elected, usually its address. At most 64 KiB.
     pub fn value(mut self, value: impl Into<Bytes>) -> Campaign {
         self.value = value.into();
         self
     }
 
-    /// Campaigns on behalf of this owner: a session has one candidate for each owner. At most 256
-    /// bytes.
+    /// Sets the candidate's owner: a session has one candidate per owner. At most 256 bytes.
     pub fn owner(mut self, owner: impl Into<String>) -> Campaign {
         self.election.owner = owner.into();
         self
     }
 
-    /// Waits at most this long, by the cluster's clock. The call may take some seconds longer while
-    /// the cluster has no leader or a server hangs.
+    /// Sets the wait timeout, measured by the cluster's clock. The call may take a few seconds
+    /// longer while the cluster has no leader or a server hangs.
     pub fn wait(mut self, limit: Duration) -> Campaign {
         self.wait = Some(limit);
         self
     }
 
-    /// Does not wait: fails with [`Error::LockHeld`] if someone else leads. If no server answers
-    /// within five seconds, it fails with [`Error::Unreachable`] and withdraws the candidate.
+    /// Does not wait: fails with [`Error::LockHeld`] if there is another leader. If no server
+    /// responds within five seconds, fails with [`Error::Unreachable`] and withdraws the candidate.
     pub fn try_now(self) -> Campaign {
         self.wait(Duration::ZERO)
     }
@@ -124,8 +122,8 @@ impl Leadership {
         &self.held.contended().name
     }
 
-    /// The term, which is also the fencing token: later leaders have higher terms. Pass it to
-    /// whatever the leader writes to, which must refuse lower terms.
+    /// The term, which is also the fencing token: later leaders have higher terms. Pass it to the
+    /// resources the leader writes to, which must reject lower terms.
     pub fn term(&self) -> u64 {
         self.held.token()
     }
@@ -140,23 +138,22 @@ impl Leadership {
         self.held.session()
     }
 
-    /// How long this client certainly still leads, as far as it knows, unless an operator ends its
-    /// leadership. Zero once leadership is lost.
+    /// How long this client is guaranteed to remain leader, as far as it knows, unless an operator
+    /// ends its leadership. Zero once leadership is lost.
     pub fn remaining(&self) -> Duration {
         self.held.remaining()
     }
 
     /// Resolves with the reason when leadership is lost: the session ended, an operator ended the
-    /// leadership, or its key was deleted. Work that only a leader may do must then stop. Cancel
-    /// safe.
+    /// leadership, or its key was deleted. Leader-only work must then stop. Cancel safe.
     pub async fn lost(&self) -> LossReason {
         self.held.lost().await
     }
 
-    /// Publishes a new value to all observers, and waits until the cluster confirms it. At most 64
-    /// KiB. Concurrent calls run one after another. The call repeats until the session is lost; use
-    /// a timeout to wait for less. If the future is dropped after it has been sent, the value is
-    /// published all the same.
+    /// Publishes a new value of at most 64 KiB to all observers, and waits for the cluster to
+    /// confirm. Concurrent calls are serialized. The call retries until the session is lost; use a
+    /// timeout to bound the wait. If the future is dropped after the request is sent, the value is
+    /// still published.
     ///
     /// # Errors
     /// [`Error::NotHolder`] or [`Error::SessionLost`] if leadership was lost.
@@ -179,8 +176,8 @@ impl Leadership {
         proclaimed.await.expect("it neither panics nor is stopped")
     }
 
-    /// Resigns and waits until the cluster confirms it, for as long as the session lives. If the
-    /// future is dropped, the resignation goes on in the background.
+    /// Resigns and waits for the cluster to confirm, for as long as the session lives. If the
+    /// future is dropped, the resignation continues in the background.
     ///
     /// # Errors
     /// [`Error::NotHolder`] or [`Error::SessionLost`] if leadership was already lost.
@@ -212,13 +209,13 @@ impl Proclamation {
     }
 }
 
-/// Runs a service on one of several processes at a time. It campaigns, runs `active` while it
-/// leads, and campaigns again when leadership is lost. When `active` returns, `stand_by` resigns
-/// and returns the result, even if leadership was lost meanwhile.
+/// Runs a service on one of several processes at a time (active/standby). It campaigns, runs
+/// `active` while leader, and campaigns again when leadership is lost. When `active` returns,
+/// `stand_by` resigns and returns the result, even if leadership has since been lost.
 ///
-/// When leadership is lost, `stand_by` drops the future that `active` returned; tasks that it
-/// spawned must stop by themselves. The future may still run for a moment until the executor drops
-/// it, so writes of an old leader are harmless only if the storage checks the term.
+/// When leadership is lost, `stand_by` drops the future that `active` returned; tasks it spawned
+/// must stop on their own. The future may keep running briefly until the executor drops it, so a
+/// stale leader's writes are harmless only if the storage checks the term.
 ///
 /// ```no_run
 /// # async fn example(session: conclave_client::Session) -> Result<(), conclave_client::Error> {
@@ -234,7 +231,7 @@ impl Proclamation {
 /// ```
 ///
 /// # Errors
-/// The errors of the campaign, most often [`Error::SessionLost`].
+/// Any error from the campaign, most often [`Error::SessionLost`].
 pub async fn stand_by<T, F>(
     campaign: Campaign,
     mut active: impl FnMut(Arc<Leadership>) -> F,

@@ -11,10 +11,10 @@ use crate::{
     session_state::LossReason,
 };
 
-/// A request for a lock. Await it to get the lock. Made by [`Session::lock`].
+/// A lock request. Await it to acquire the lock. Created by [`Session::lock`].
 ///
-/// Dropping the request withdraws it in the background, and releases the lock if it was granted
-/// meanwhile.
+/// Dropping the request cancels it in the background, and releases the lock if it was already
+/// granted.
 ///
 /// ```no_run
 /// # async fn example(session: conclave_client::Session) -> Result<(), conclave_client::Error> {
@@ -37,8 +37,8 @@ pub struct LockRequest {
     terms: Terms,
 }
 
-/// A lock that is held. Dropping the guard releases the lock in the background and reports no
-/// errors; [`LockGuard::release`] does.
+/// A held lock. Dropping the guard releases the lock in the background and ignores errors;
+/// [`LockGuard::release`] reports them.
 #[derive(Debug)]
 #[must_use = "dropped, it releases the lock"]
 pub struct LockGuard(pub(crate) Held);
@@ -53,39 +53,39 @@ impl LockRequest {
         }
     }
 
-    /// Makes the request on behalf of this owner: different owners exclude each other even within
-    /// one session. At most 256 bytes.
+    /// Sets the owner of the request: different owners are mutually exclusive, even within one
+    /// session. At most 256 bytes.
     pub fn owner(mut self, owner: impl Into<String>) -> LockRequest {
         self.lock.owner = owner.into();
         self
     }
 
-    /// Waits at most this long, by the cluster's clock. The call may take some seconds longer while
-    /// the cluster has no leader or a server hangs.
+    /// Sets the wait timeout, measured by the cluster's clock. The call may take a few seconds
+    /// longer while the cluster has no leader or a server hangs.
     pub fn wait(mut self, limit: Duration) -> LockRequest {
         self.wait = Some(limit);
         self
     }
 
-    /// Does not wait: fails with [`Error::LockHeld`] if someone else holds the lock. If no server
-    /// answers within five seconds, it fails with [`Error::Unreachable`] and withdraws the request.
+    /// Does not wait: fails with [`Error::LockHeld`] if the lock is already held. If no server
+    /// responds within five seconds, fails with [`Error::Unreachable`] and cancels the request.
     pub fn try_now(self) -> LockRequest {
         self.wait(Duration::ZERO)
     }
 
-    /// Keeps the lock free for this long, by the cluster's clock, if its holder is lost: if the
-    /// session expires or is revoked, or an operator takes the lock. This gives the old holder's
-    /// last writes time to finish, for storage that cannot check tokens. At most a minute.
-    /// Releasing the lock or closing the session starts no delay, and ends a running one.
+    /// Keeps the lock unavailable for this long, by the cluster's clock, if the holder's session
+    /// expires or is revoked, or an operator force-releases the lock. This lets the old holder's
+    /// in-flight writes finish, for storage that cannot check tokens. At most one minute. Releasing
+    /// the lock or closing the session starts no delay, and ends an active one.
     pub fn lock_delay(mut self, delay: Duration) -> LockRequest {
         self.terms.lock_delay_ms = u64::try_from(delay.as_millis()).unwrap_or(u64::MAX);
         self
     }
 
-    /// Shares the lock with other reentrant requests of the same session and owner. While the lock
-    /// is held, they are granted at once, with the same token; the lock is free when all their
-    /// guards are released. At most 64 requests share a lock. A request fails with
-    /// [`Error::AlreadyContending`] while the first one still waits.
+    /// Shares the lock with other reentrant requests from the same session and owner. While the
+    /// lock is held, they are granted immediately with the same token; the lock is free once all
+    /// their guards are released. At most 64 requests can share a lock. A request fails with
+    /// [`Error::AlreadyContending`] while the first is still waiting.
     pub fn reentrant(mut self) -> LockRequest {
         self.terms.is_reentrant = true;
         self
@@ -118,8 +118,8 @@ impl LockGuard {
         &self.0.contended().name
     }
 
-    /// The fencing token, higher than that of every earlier holder. Pass it to whatever the lock
-    /// protects, which must refuse lower tokens.
+    /// The fencing token, higher than that of every earlier holder. Pass it to the protected
+    /// resource, which must reject lower tokens.
     pub fn token(&self) -> u64 {
         self.0.token()
     }
@@ -134,20 +134,20 @@ impl LockGuard {
         self.0.session()
     }
 
-    /// How long the lock is certainly still held, as far as this client knows, unless an operator
-    /// takes it. Zero once the lock is lost.
+    /// How long the lock is guaranteed to remain held, as far as this client knows, unless an
+    /// operator force-releases it. Zero once the lock is lost.
     pub fn remaining(&self) -> Duration {
         self.0.remaining()
     }
 
-    /// Resolves with the reason when the lock is lost: the session ended, an operator took the
-    /// lock, or its key was deleted. Work under the lock must then stop. Cancel safe.
+    /// Resolves with the reason when the lock is lost: the session ended, an operator
+    /// force-released it, or its key was deleted. Work under the lock must then stop. Cancel safe.
     pub async fn lost(&self) -> LossReason {
         self.0.lost().await
     }
 
-    /// Releases the lock and waits until the cluster confirms it, for as long as the session lives.
-    /// If the future is dropped, the release goes on in the background.
+    /// Releases the lock and waits for the cluster to confirm, for as long as the session lives. If
+    /// the future is dropped, the release continues in the background.
     ///
     /// # Errors
     /// [`Error::NotHolder`] or [`Error::SessionLost`] if the lock was already lost.

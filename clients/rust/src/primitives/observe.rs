@@ -1,4 +1,4 @@
-//! Follows an election: who leads and what the leader proclaims, even if servers fail.
+//! Observes an election's leader and proclaimed values, across server failures.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,7 +23,7 @@ const LOOK_AROUND: Duration = Duration::from_secs(1);
 /// disk hangs keeps its connections open but sends nothing.
 const QUIET: Duration = Duration::from_secs(5);
 
-/// Follows an election. Made by [`crate::Client::observe`].
+/// Observes an election. Created by [`crate::Client::observe`].
 ///
 /// ```no_run
 /// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {
@@ -62,10 +62,10 @@ struct Open {
 pub struct Observed {
     /// The revision of the change.
     pub revision: u64,
-    /// The leader from then on; `None` if nobody leads.
+    /// The leader after the change, if any.
     pub leader: Option<Leader>,
-    /// Whether changes before this one may be missing. This happens if the observer had no
-    /// connection for so long that they were compacted.
+    /// Whether earlier changes may be missing. This happens if the observer was disconnected for so
+    /// long that they were compacted.
     pub missed: bool,
 }
 
@@ -80,13 +80,13 @@ impl Observer {
         }
     }
 
-    /// Returns the current state of the election at the first call, and then every change in order:
-    /// a new leader, no leader, or a new value. No change is skipped, whichever servers fail,
-    /// unless [`Observed::missed`] says so. Cancel safe.
+    /// Returns the election's current state on the first call, and then every change in order: a
+    /// new leader, no leader, or a new value. No change is skipped, even if servers fail, unless
+    /// [`Observed::missed`] is set. Cancel safe.
     ///
     /// # Errors
-    /// If no server answers for some seconds, or the name is invalid. A later call continues from
-    /// here.
+    /// If no server responds for a few seconds, or the name is invalid. The next call resumes from
+    /// the same point.
     pub async fn next(&mut self) -> Result<Observed, Error> {
         // The time limit starts when the stream breaks, since it may have been quiet for hours
         // before.

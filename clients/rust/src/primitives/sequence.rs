@@ -1,4 +1,4 @@
-//! Sequences: keys that end in a number, each given out once.
+//! Sequences: keys with unique sequence numbers.
 
 use std::time::Duration;
 
@@ -27,10 +27,10 @@ answers! {
 /// How long a server may take for a call.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// A sequence of keys on behalf of a session: `NAME/00000000000000000001` and so on. Made by
-/// [`Session::sequence`]. Clients of etcd can read and watch the keys.
+/// A session's handle to a key sequence: `NAME/00000000000000000001` and so on. Created by
+/// [`Session::sequence`]. etcd clients can read and watch the keys.
 ///
-/// Each call takes exactly one number, even if answers are lost or servers fail.
+/// Each call allocates exactly one number, even if responses are lost or servers fail.
 ///
 /// ```no_run
 /// # async fn example(session: conclave_client::Session) -> Result<(), conclave_client::Error> {
@@ -78,8 +78,8 @@ impl Sequence {
         self
     }
 
-    /// Puts keys only while this token holds the lock or election of this name. After its loss,
-    /// calls fail with [`Error::NotHolder`].
+    /// Puts keys only while this token holds the named lock or election. Once it is lost, calls
+    /// fail with [`Error::NotHolder`].
     pub fn guarded(mut self, name: impl Into<String>, token: u64) -> Sequence {
         let name = name.into();
         self.guard = Some(Guard { name, token });

@@ -1,5 +1,5 @@
-//! Timestamps for all tasks of a client, with few requests: tasks that ask while a request is
-//! running share the next one.
+//! Batches timestamp requests across a client's tasks: tasks that call while a request is in flight
+//! share the next one.
 
 use std::{
     mem,
@@ -56,10 +56,10 @@ impl State {
 
 impl Client {
     /// Returns a timestamp. It is unique forever, and higher than every timestamp that any client
-    /// received from any server before this call. Tasks that ask at the same time share requests.
+    /// received from any server before this call. Concurrent calls are batched.
     ///
-    /// Shifted right by 18 bits, it is a date in milliseconds since 1970, if the clocks of the
-    /// servers are right. The order of timestamps does not depend on the clocks.
+    /// Shifted right by 18 bits, it is Unix time in milliseconds, if the servers' clocks are
+    /// correct. Timestamp order does not depend on the clocks.
     pub async fn timestamp(&self) -> Result<u64, Error> {
         let answered = self.ask_for_one();
         answered.await.unwrap_or_else(|_| Err(stopped()))

@@ -1,5 +1,4 @@
-//! Calls for job queues that need no session: inspecting queues, configuring them, repairing them,
-//! and schedules.
+//! Job queue calls that need no session: inspection, configuration, repair and schedules.
 
 mod claims;
 mod schedules;
@@ -39,7 +38,7 @@ answers! {
 /// The most jobs in one call.
 const JOBS_MAX: usize = 1_000;
 
-/// All job queues of a cluster, for operators and for programs without a session. Made by
+/// A cluster's job queues, for operators and programs without a session. Created by
 /// [`Client::queues`](crate::Client::queues).
 #[derive(Clone, Debug)]
 pub struct Queues {
@@ -56,14 +55,14 @@ impl Queues {
         }
     }
 
-    /// Shows at most this many bytes of each body, so that one answer has room for more jobs.
+    /// Truncates each body to this many bytes, so that more jobs fit in one response.
     #[must_use]
     pub fn with_short_bodies(mut self, bytes: u32) -> Queues {
         self.body_bytes_max = bytes;
         self
     }
 
-    /// One queue; `None` if it has neither jobs nor settings, and no worker waits for jobs.
+    /// Returns a queue, or `None` if it has no jobs, no settings and no waiting workers.
     pub async fn queue(&self, name: &str) -> Result<Option<QueueInfo>, Error> {
         let request = v1::ListQueuesRequest {
             queue: name.to_owned(),
@@ -72,7 +71,7 @@ impl Queues {
         Ok(self.page(request).await?.queues.pop())
     }
 
-    /// Like [`Queues::queue`], but it also finds a queue of which only the totals are left.
+    /// Like [`Queues::queue`], but also finds a queue of which only the totals remain.
     pub async fn stats(&self, name: &str) -> Result<Option<QueueInfo>, Error> {
         let request = v1::ListQueuesRequest {
             queue: name.to_owned(),
@@ -82,7 +81,7 @@ impl Queues {
         Ok(self.page(request).await?.queues.pop())
     }
 
-    /// All queues in order of name. Linearizable for up to 1,000 queues; longer lists take several
+    /// Lists all queues by name. Linearizable for up to 1,000 queues; longer lists take several
     /// reads.
     pub async fn list(&self) -> Result<Vec<QueueInfo>, Error> {
         let page = |after| async {
@@ -107,8 +106,8 @@ impl Queues {
         self.transport.read(PATIENCE, LIST_TIMEOUT, call).await
     }
 
-    /// Changes the settings of a queue, and creates the queue if necessary. Settings that are
-    /// `None` stay as they are.
+    /// Updates a queue's settings, creating the queue if necessary. Settings that are `None` are
+    /// unchanged.
     pub async fn configure(&self, queue: &str, settings: QueueSettings) -> Result<(), Error> {
         let request = v1::ConfigureQueueRequest {
             queue: queue.to_owned(),
@@ -122,7 +121,7 @@ impl Queues {
         configured.map(drop)
     }
 
-    /// Like [`Queues::configure`], and changes the queue's policy in the same step.
+    /// Like [`Queues::configure`], and atomically updates the queue's policy too.
     ///
     /// ```no_run
     /// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {
@@ -156,17 +155,17 @@ impl Queues {
         set.map(drop).map_err(Error::of_newer_call)
     }
 
-    /// Waits until a job is done, dead or cancelled, however long that takes. To get the result, and
-    /// to learn the outcome after the fact, the job must be [kept](crate::NewJob::keep_result).
+    /// Waits indefinitely until a job is completed, dead or cancelled. To get the result, or the
+    /// outcome of an already finished job, the job must be [kept](crate::NewJob::keep_result).
     ///
     /// # Errors
-    /// [`Error::Unreachable`] only at the start: the wait outlasts a later outage.
+    /// [`Error::Unreachable`] only at the start: the wait survives later outages.
     pub async fn wait(&self, number: u64) -> Result<JobOutcome, Error> {
         outcome::of_job(&self.transport, number).await
     }
 
-    /// Deletes all unclaimed jobs of a queue, or only the dead ones. The deletion takes several
-    /// steps; after each, `progress` gets the number of jobs deleted so far. Returns the total.
+    /// Deletes all unclaimed jobs in a queue, or only the dead ones. Deletion runs in batches;
+    /// after each, `progress` receives the number of jobs deleted so far. Returns the total.
     pub async fn purge(
         &self,
         queue: &str,
@@ -181,8 +180,8 @@ impl Queues {
         self.purge_all(request, progress).await
     }
 
-    /// Deletes a queue with its settings and all of its jobs, claimed ones included; later reports
-    /// about those are refused. `progress` and the result are as in [`Queues::purge`].
+    /// Deletes a queue with its settings and all its jobs, including claimed ones; later reports on
+    /// those are rejected. `progress` and the result are as in [`Queues::purge`].
     pub async fn delete(&self, queue: &str, progress: impl FnMut(u64)) -> Result<u64, Error> {
         let request = v1::PurgeQueueRequest {
             queue: queue.to_owned(),
@@ -213,12 +212,12 @@ impl Queues {
         }
     }
 
-    /// The jobs that will run next, in that order; at most 1,000, and 1 MiB together.
+    /// Lists the jobs that will run next, in order; at most 1,000, and 1 MiB in total.
     pub async fn next(&self, queue: &str, max: u32) -> Result<Vec<JobInfo>, Error> {
         self.show(self.some(queue, Which::Next, 0, max)).await
     }
 
-    /// Like [`Queues::next`], followed by the jobs that wait for their next attempt.
+    /// Like [`Queues::next`], followed by the jobs awaiting a retry.
     pub async fn peek(&self, queue: &str, max: u32) -> Result<Vec<JobInfo>, Error> {
         let request = ShowJobsRequest {
             with_retrying: true,
@@ -227,9 +226,9 @@ impl Queues {
         self.show(request).await
     }
 
-    /// The jobs of a queue with numbers above `number`, or only the dead ones, in order of number;
-    /// at most 1,000, and 1 MiB together. To read all, repeat the call with the last number until
-    /// it returns none.
+    /// Lists a queue's jobs with numbers above `number`, or only the dead ones, by number; at most
+    /// 1,000, and 1 MiB in total. To paginate, call again with the last number until the result is
+    /// empty.
     pub async fn jobs_after(
         &self,
         queue: &str,
@@ -272,8 +271,8 @@ impl Queues {
         Ok(shown.jobs)
     }
 
-    /// Runs all dead jobs of a queue again, with their attempts counted from zero. Returns how many
-    /// there were.
+    /// Requeues all dead jobs in a queue and resets their attempt counts. Returns how many there
+    /// were.
     pub async fn redrive(&self, queue: &str) -> Result<u64, Error> {
         let mut request = v1::RedriveQueueRequest {
             queue: queue.to_owned(),
@@ -294,12 +293,12 @@ impl Queues {
         }
     }
 
-    /// Makes jobs run after `delay`; dead ones start again, with their attempts counted from zero.
-    /// With `claimed`, this includes claimed jobs, and later reports of their workers are refused.
-    /// Returns the numbers of the rescheduled jobs.
+    /// Reschedules jobs to run after `delay`; dead jobs restart with their attempt counts reset.
+    /// With `claimed`, this includes claimed jobs, and later reports from their workers are
+    /// rejected. Returns the numbers of the rescheduled jobs.
     ///
     /// # Errors
-    /// [`Error::OutcomeUnknown`] if no server answered: some jobs may be rescheduled.
+    /// [`Error::OutcomeUnknown`] if no server responded: some jobs may have been rescheduled.
     pub async fn reschedule(
         &self,
         numbers: &[u64],
@@ -327,13 +326,13 @@ impl Queues {
     /// Deletes jobs that are not claimed. Returns the numbers of the deleted jobs.
     ///
     /// # Errors
-    /// [`Error::OutcomeUnknown`] if no server answered: some jobs may be deleted.
+    /// [`Error::OutcomeUnknown`] if no server responded: some jobs may have been deleted.
     pub async fn delete_jobs(&self, numbers: &[u64]) -> Result<Vec<u64>, Error> {
         self.remove(numbers, false).await
     }
 
-    /// Deletes jobs, including claimed ones, whose workers are told to stop. Returns the numbers of
-    /// the deleted jobs. Until all members are upgraded, claimed jobs stay.
+    /// Deletes jobs, including claimed ones, whose workers are notified to stop. Returns the
+    /// numbers of the deleted jobs. Until all members are upgraded, claimed jobs are kept.
     ///
     /// # Errors
     /// As [`Queues::delete_jobs`].

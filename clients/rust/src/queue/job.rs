@@ -27,7 +27,7 @@ const ERROR_BYTES_MAX: usize = 1_024;
 /// The most bytes that the cluster keeps of a result.
 const RESULT_BYTES_MAX: usize = 64 << 10;
 
-/// What was put, with the number, token and attempt of this claim.
+/// A job's contents, with the number, token and attempt of this claim.
 pub struct Job {
     number: u64,
     token: u64,
@@ -58,11 +58,11 @@ impl Clone for Job {
     }
 }
 
-/// A claimed job. Nobody else gets it until the claim ends: by one of these methods, with the
+/// A claimed job. The claim is exclusive until it ends: through one of these methods, with the
 /// session, or after the time set by [`Take::timeout`]. Each method's request reaches the cluster
 /// even if the returned future is dropped after its first poll.
 ///
-/// If you drop the claim, the job counts as failed, and runs again after its backoff.
+/// Dropping the claim fails the job, which is retried after its backoff.
 ///
 /// [`Take::timeout`]: crate::Take::timeout
 #[derive(Debug)]
@@ -74,7 +74,7 @@ pub struct Claim {
 }
 
 impl Job {
-    /// The job's number, never used again in the cluster.
+    /// The job number, never reused in the cluster.
     pub fn number(&self) -> u64 {
         self.number
     }
@@ -109,20 +109,20 @@ impl Job {
         &self.job.group
     }
 
-    /// The date for which a schedule put the job. It may run much later.
+    /// The time for which a schedule enqueued the job. It may run much later.
     pub fn scheduled_for(&self) -> Option<SystemTime> {
         let since_1970 = Some(self.job.scheduled_ms).filter(|ms| *ms != 0)?;
         UNIX_EPOCH.checked_add(Duration::from_millis(since_1970))
     }
 
-    /// Whether the job is kept when it is done, so that a result would be stored.
+    /// Whether the job is retained after completion, so that a result would be stored.
     pub fn keeps_result(&self) -> bool {
         self.job.result_kept_ms != 0
     }
 
-    /// Resolves when this claim has ended: the job was cancelled, its attempt timed out, it was
-    /// taken away, or the session is lost. Work on it should then stop, since no report counts any
-    /// more. An ack does not resolve it. It asks the cluster only once it has been awaited for 100 ms.
+    /// Resolves when this claim has ended: the job was cancelled or reassigned, its attempt timed
+    /// out, or the session is lost. Work should then stop, since reports no longer take effect. An
+    /// ack does not resolve it. It queries the cluster only after being awaited for 100 ms.
     pub async fn cancelled(&self) -> ClaimEnd {
         tokio::select! {
             biased;
@@ -173,16 +173,16 @@ impl Claim {
         self.queue.session.lost().await
     }
 
-    /// Reports the job as done, which deletes it.
+    /// Acknowledges the job, which deletes it.
     ///
     /// # Errors
-    /// [`Error::ClaimLost`] if the claim had already ended, so that someone else may have the job.
+    /// [`Error::ClaimLost`] if the claim had already ended; another worker may have the job.
     pub async fn ack(self) -> Result<(), Error> {
         self.ack_with(Bytes::new()).await
     }
 
-    /// Reports the job as done, with a result for those who wait for it. The result is stored only
-    /// if [`Job::keeps_result`], and is dropped if it is longer than 64 KiB.
+    /// Acknowledges the job with a result for its waiters. The result is stored only if
+    /// [`Job::keeps_result`], and is discarded if it exceeds 64 KiB.
     ///
     /// # Errors
     /// As [`Claim::ack`].
@@ -191,10 +191,10 @@ impl Claim {
         self.say(finish).await
     }
 
-    /// Reports the job as done and puts its follow-up jobs, in one step.
+    /// Atomically acknowledges the job and enqueues its follow-up jobs.
     ///
     /// # Errors
-    /// As [`Claim::ack`], and [`Error::QueueFull`]. If the new jobs are refused, the claim stays.
+    /// As [`Claim::ack`], and [`Error::QueueFull`]. If the new jobs are rejected, the claim stays.
     pub async fn ack_and_put<J: Into<NewJob>>(
         &mut self,
         jobs: impl IntoIterator<Item = J>,
@@ -202,7 +202,7 @@ impl Claim {
         self.complete(Bytes::new(), jobs).await
     }
 
-    /// [`Claim::ack_with`] and [`Claim::ack_and_put`] in one step.
+    /// Combines [`Claim::ack_with`] and [`Claim::ack_and_put`] atomically.
     ///
     /// # Errors
     /// As [`Claim::ack_and_put`].
@@ -228,8 +228,8 @@ impl Claim {
         Ok(PutJob::all(finished.numbers, &finished.known))
     }
 
-    /// Reports the job as failed, with an error text. The job runs again after the backoff of its
-    /// queue, unless it has reached its limit of attempts.
+    /// Fails the job with an error message. The job is retried after its queue's backoff, unless it
+    /// has reached its attempt limit.
     ///
     /// # Errors
     /// As [`Claim::ack`].
@@ -238,7 +238,7 @@ impl Claim {
         self.say(nack.into()).await
     }
 
-    /// Like [`Claim::nack`], but the job may run again after `delay` instead of the backoff.
+    /// Like [`Claim::nack`], but the job may be retried after `delay` instead of the backoff.
     ///
     /// # Errors
     /// As [`Claim::ack`].
@@ -254,7 +254,7 @@ impl Claim {
         self.say(nack.into()).await
     }
 
-    /// Reports the job as failed for good: it is dead at once, without further attempts.
+    /// Fails the job permanently: it is dead-lettered immediately, without retries.
     ///
     /// # Errors
     /// As [`Claim::ack`].
@@ -266,7 +266,7 @@ impl Claim {
         self.say(nack.into()).await
     }
 
-    /// Gives the job back as if it had never been claimed.
+    /// Requeues the job as if it had never been claimed.
     ///
     /// # Errors
     /// As [`Claim::ack`].
@@ -279,7 +279,7 @@ impl Claim {
         .await
     }
 
-    /// Gives the job back to run again after `delay`. This is no failure, and uses no attempt.
+    /// Requeues the job to run after `delay`. This does not count as a failure or an attempt.
     ///
     /// # Errors
     /// As [`Claim::ack`].
@@ -295,7 +295,7 @@ impl Claim {
         .await
     }
 
-    /// Sets the claim to end after `timeout`, counted from now, instead of its earlier end.
+    /// Resets the claim's deadline to `timeout` from now.
     ///
     /// # Errors
     /// As [`Claim::ack`].

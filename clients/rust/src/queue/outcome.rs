@@ -1,4 +1,4 @@
-//! Waits for the end of a job or a claim, with long polls that move to another server if one fails.
+//! Waits for a job or claim to end, using long polls that fail over to another server.
 
 use std::{fmt, future, sync::Arc, time::Duration};
 
@@ -40,15 +40,15 @@ const WATCH_CLAIM_AFTER: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum JobOutcome {
-    /// It is done, with this result. That is empty unless the job is kept.
+    /// The job completed with this result, which is empty unless the job is retained.
     Done(Bytes),
-    /// It is done, but its result was longer than 64 KiB, found no room, or is gone.
+    /// The job completed, but its result exceeded 64 KiB, did not fit in storage, or is gone.
     ResultDropped,
-    /// It has failed for good, with this last error.
+    /// The job failed permanently, with this last error.
     Dead(String),
-    /// It was cancelled or purged.
+    /// The job was cancelled or purged.
     Cancelled,
-    /// There is no such job: there never was, or it had finished and is not kept any more.
+    /// The job never existed, or has finished and is no longer retained.
     NotFound,
 }
 
@@ -58,9 +58,9 @@ pub enum JobOutcome {
 pub enum ClaimEnd {
     /// The job was cancelled or deleted.
     Cancelled,
-    /// The attempt took longer than its timeout.
+    /// The attempt timed out.
     TimedOut,
-    /// The claim has expired, was taken away, or was reported as failed.
+    /// The claim expired, was revoked, or was reported as failed.
     Ended,
     /// The session is lost, and all its claims with it.
     SessionLost(LossReason),

@@ -1,4 +1,4 @@
-//! A worker, which takes jobs from a queue and runs a function for each.
+//! A worker, which claims jobs from a queue and runs a handler for each.
 
 use std::{
     fmt, future,
@@ -34,12 +34,12 @@ const PASSING: [&str; 4] = [
     UPGRADE_UNFINISHED,
 ];
 
-/// Takes jobs from a queue and runs a function for each. Made by [`Queue::worker`].
+/// Claims jobs from a queue and runs a handler for each. Created by [`Queue::worker`].
 ///
 /// A claim lasts as long as the session, unless the job is cancelled or its attempt times out. Then
-/// [`Job::cancelled`] resolves, and the function is dropped after a [grace period](Worker::grace).
-/// If the session is lost, others get the jobs; so the worker drops all running functions at their
-/// next `await`.
+/// [`Job::cancelled`] resolves, and the handler is dropped after a [grace period](Worker::grace).
+/// If the session is lost, the jobs are reassigned, so the worker drops all running handlers at
+/// their next `await`.
 ///
 /// ```no_run
 /// # async fn example(session: conclave_client::Session) -> Result<(), conclave_client::Error> {
@@ -67,8 +67,8 @@ pub struct Worker {
     stop: Pin<Box<dyn Future<Output = ()> + Send>>,
 }
 
-/// What becomes of a job whose function has returned `Ok`. With `()` it is done; with one or more
-/// [`NewJob`]s it is done, and they are put in the same step.
+/// The outcome of a job whose handler returned `Ok`. `()` completes the job; one or more
+/// [`NewJob`]s complete it and are enqueued atomically with it.
 #[derive(Clone, Debug, Default)]
 pub struct Next {
     verdict: Verdict,
@@ -89,18 +89,18 @@ impl Default for Verdict {
 }
 
 impl Next {
-    /// The job is done, with this result; see [`Claim::ack_with`].
+    /// Completes the job with this result; see [`Claim::ack_with`].
     pub fn result(result: impl Into<Bytes>) -> Next {
         Next::result_and_put(result, Vec::new())
     }
 
-    /// The job is done with this result, and these jobs are put in the same step.
+    /// Atomically completes the job with this result and enqueues these jobs.
     pub fn result_and_put(result: impl Into<Bytes>, jobs: Vec<NewJob>) -> Next {
         let verdict = Verdict::Done(result.into());
         Next { verdict, jobs }
     }
 
-    /// The job runs again after `delay`, and uses no attempt.
+    /// Reruns the job after `delay`, without using an attempt.
     pub fn snooze(delay: Duration) -> Next {
         Next {
             verdict: Verdict::Snoozed(delay),
@@ -108,7 +108,7 @@ impl Next {
         }
     }
 
-    /// The job has failed for good: it is dead at once, with this error.
+    /// Fails the job permanently: it is dead-lettered immediately with this error.
     pub fn bury(error: impl Into<String>) -> Next {
         Next {
             verdict: Verdict::Buried(error.into()),
@@ -145,34 +145,34 @@ impl Worker {
         }
     }
 
-    /// Runs up to this many jobs at a time; the default is one.
+    /// Runs up to this many jobs concurrently; the default is one.
     pub fn jobs(mut self, jobs: usize) -> Worker {
         self.jobs = jobs.max(1);
         self
     }
 
-    /// How long a function may go on after its claim has ended, before it is dropped; the default
-    /// is five seconds.
+    /// How long a handler may keep running after its claim has ended, before it is dropped; the
+    /// default is five seconds.
     pub fn grace(mut self, grace: Duration) -> Worker {
         self.grace = grace;
         self
     }
 
-    /// Stops taking jobs when this future resolves. [`Worker::run`] returns when the running jobs
-    /// are done. If a job's follow-up job then finds its queue full, the job is given back and runs
-    /// again.
+    /// Stops claiming jobs when this future resolves. [`Worker::run`] returns once the running jobs
+    /// finish. If a follow-up job's queue is full at that point, the original job is requeued and
+    /// runs again.
     pub fn until(mut self, stop: impl Future<Output = ()> + Send + 'static) -> Worker {
         self.stop = Box::pin(stop);
         self
     }
 
-    /// Runs until it is stopped; if the cluster cannot give jobs, it tries again. A job is
-    /// acknowledged when the function succeeds. If the function fails or panics, the job runs again
-    /// after its backoff.
+    /// Runs until stopped, retrying while the cluster cannot provide jobs. A job is acknowledged
+    /// when the handler succeeds. If the handler fails or panics, the job is retried after its
+    /// backoff.
     ///
     /// # Errors
-    /// [`Error::SessionLost`], and errors that a retry cannot fix, such as an invalid queue name or
-    /// a missing permission. After those, the running jobs are finished first.
+    /// [`Error::SessionLost`], and non-retryable errors such as an invalid queue name or a missing
+    /// permission. For the latter, running jobs finish first.
     pub async fn run<F, W, N, E>(mut self, work: F) -> Result<(), Error>
     where
         F: Fn(Job) -> W,

@@ -1,4 +1,4 @@
-//! What a program stores to continue its session after a restart.
+//! The credentials a program stores to resume its session after a restart.
 
 use std::{fmt, str::FromStr};
 
@@ -8,9 +8,9 @@ use crate::error::Error;
 
 const SECRET_BYTES: usize = 16;
 
-/// A program that stores these can continue its session after a restart; see
-/// [`crate::Client::resume`]. Whoever has them can act for the session, so protect them like a
-/// password. Their text form is `ID:SECRET`, both in hexadecimal.
+/// Credentials for resuming a session after a restart; see [`crate::Client::resume`]. Anyone who
+/// has them can act as the session, so protect them like a password. Their text form is
+/// `ID:SECRET`, both in hexadecimal.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
     pub(crate) session_id: i64,
@@ -22,7 +22,7 @@ pub struct Credentials {
 pub(crate) struct Secret([u8; SECRET_BYTES]);
 
 impl Credentials {
-    /// The id of the session.
+    /// The session ID.
     pub fn session_id(&self) -> i64 {
         self.session_id
     }

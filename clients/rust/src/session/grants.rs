@@ -1,7 +1,7 @@
-//! The grants (locks and leaderships) of a session: which are held, and why others were lost.
-//! Answers and events arrive on different streams, so the loss of a grant can arrive before the
-//! answer that grants it. After a break of the event stream, the server lists the grants that the
-//! session still holds; a missing one was lost meanwhile.
+//! A session's grants (locks and leaderships): which are held, and why others were lost. Responses
+//! and events arrive on different streams, so the loss of a grant can arrive before the response
+//! that grants it. After the event stream reconnects, the server lists the grants the session still
+//! holds; a missing one was lost in the meantime.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Sends numbered requests of a session, and repeats each until the cluster answers. A request that
-//! waits for something moves when the rest of the client moves to another server.
+//! Sends a session's idempotent requests, retrying each until the cluster responds. A waiting
+//! request follows when the rest of the client switches to another server.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 

@@ -1,11 +1,11 @@
-//! Numbered requests of one session, without clock or I/O: which number comes next, which requests
-//! are over, and whether to repeat a request after an attempt. The client drives this over gRPC,
+//! A session's idempotent requests, without clock or I/O: which request ID comes next, which
+//! requests have finished, and whether to retry after an attempt. The client drives this over gRPC,
 //! the simulator over its own network.
 //!
-//! A number lets the cluster recognise a repeated request, and return the first answer again. So a
-//! request is over only when it was answered or refused, or when an acquire was withdrawn and the
-//! cluster has confirmed that. Until then, the client does not acknowledge its number, and the
-//! cluster keeps its answer.
+//! The request ID lets the cluster detect a retry and replay the first response. A request
+//! therefore finishes only when it has succeeded or been rejected, or when the cluster has
+//! confirmed the cancellation of an acquire. Until then, the client does not acknowledge the ID,
+//! and the cluster retains the response.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ const OVER_MAX: usize = 64;
 /// The most unfinished numbers that the cluster accepts in a request.
 const UNFINISHED_MAX: usize = 4_096;
 
-/// The request numbers of one session.
+/// The request IDs of one session.
 #[derive(Clone, Debug)]
 pub struct Requests {
     attachment: u64,
@@ -29,23 +29,23 @@ pub struct Requests {
 /// The outcome of one attempt to call the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome<T, R> {
-    /// The cluster carried out the request.
+    /// The cluster executed the request.
     Answered(T),
-    /// The cluster refused the request; a repetition would get the same answer.
+    /// The cluster rejected the request; a retry would get the same response.
     Refused(R),
-    /// The attempt certainly had no effect: there was no connection, or the server was not the
-    /// leader or overloaded.
+    /// The attempt definitely had no effect: there was no connection, or the server was overloaded
+    /// or not the leader.
     NotApplied,
-    /// The attempt may have had its effect: the connection broke, or there was no answer.
+    /// The attempt may have taken effect: the connection broke, or there was no response.
     Unknown,
 }
 
 /// What to do after an [`Outcome`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Next<T, R> {
-    /// Send the request again, after a pause, perhaps to another server.
+    /// Retry the request after a backoff, possibly on another server.
     Repeat,
-    /// The request is over.
+    /// The request has finished.
     Done(Result<T, R>),
 }
 
@@ -54,7 +54,7 @@ pub enum Next<T, R> {
 pub enum Message {
     /// The acquire.
     Acquire,
-    /// A cancel with the acquire's number.
+    /// A cancel with the acquire's request ID.
     Cancel,
 }
 
@@ -72,7 +72,7 @@ pub struct Granted {
     pub key: Bytes,
     /// The fencing token.
     pub token: u64,
-    /// The revision of the answer. The grant was made then or earlier.
+    /// The revision of the response. The grant was made at or before it.
     pub revision: u64,
 }
 
@@ -84,7 +84,7 @@ impl Default for Requests {
 }
 
 impl Requests {
-    /// The numbers of an attachment to a session that has already used numbers up to `last`.
+    /// Creates the state for an attachment to a session that has already used IDs up to `last`.
     pub fn attached(attachment: u64, last: u64) -> Requests {
         Requests {
             attachment,
@@ -93,35 +93,35 @@ impl Requests {
         }
     }
 
-    /// The attachment to the session that uses these numbers.
+    /// The session attachment that uses these IDs.
     pub fn attachment(&self) -> u64 {
         self.attachment
     }
 
-    /// Takes the next number, which is in flight until [`Requests::end`].
+    /// Allocates the next ID, which is in flight until [`Requests::end`].
     pub fn begin(&mut self) -> u64 {
         self.last += 1;
         self.in_flight.insert(self.last);
         self.last
     }
 
-    /// Puts a number of an earlier attachment in flight again.
+    /// Puts an ID from an earlier attachment back in flight.
     pub fn resume(&mut self, request: u64) {
         self.in_flight.insert(request);
     }
 
-    /// Ends a number. It must never be sent again.
+    /// Retires an ID. It must never be sent again.
     pub fn end(&mut self, request: u64) {
         self.in_flight.remove(&request);
     }
 
-    /// Whether no number is in flight.
+    /// Whether no request is in flight.
     pub fn is_idle(&self) -> bool {
         self.in_flight.is_empty()
     }
 
-    /// The number to send with a request, which also acknowledges the requests that are over. It
-    /// stays small unless a request takes much longer than those after it.
+    /// The ID to send with a request, which also acknowledges finished requests. It stays small
+    /// unless a request takes much longer than those after it.
     pub fn number(&self, request: u64) -> RequestNumber {
         let watermark = self.in_flight.first().map_or(self.last, |first| first - 1);
         let open = self.in_flight.len();
@@ -143,7 +143,7 @@ impl Requests {
 }
 
 impl<T, R> Outcome<T, R> {
-    /// What to do next. A numbered request is always safe to repeat.
+    /// What to do next. A request with an ID is always safe to retry.
     pub fn next(self) -> Next<T, R> {
         match self {
             Outcome::Answered(answer) => Next::Done(Ok(answer)),
@@ -154,7 +154,7 @@ impl<T, R> Outcome<T, R> {
 }
 
 impl Acquire {
-    /// Creates an acquire with a number from [`Requests::begin`].
+    /// Creates an acquire with an ID from [`Requests::begin`].
     pub fn new(request: u64) -> Acquire {
         Acquire {
             request,
@@ -162,7 +162,7 @@ impl Acquire {
         }
     }
 
-    /// The number of the acquire.
+    /// The acquire's request ID.
     pub fn request(&self) -> u64 {
         self.request
     }
@@ -176,13 +176,13 @@ impl Acquire {
         }
     }
 
-    /// Withdraws the acquire: from now on the client sends cancels until the cluster answers one.
-    /// If the lock was already granted, the cancel releases it.
+    /// Withdraws the acquire: the client now sends cancels until the cluster responds to one. If
+    /// the lock was already granted, the cancel releases it.
     pub fn withdraw(&mut self) {
         self.withdrawn = true;
     }
 
-    /// Handles the outcome of an acquire message. After a withdrawal, only the answer to a cancel
+    /// Handles the outcome of an acquire message. After a withdrawal, only the response to a cancel
     /// ends the request.
     pub fn acquire_ended<R>(&self, outcome: Outcome<Granted, R>) -> Next<Granted, R> {
         match outcome {
@@ -191,8 +191,8 @@ impl Acquire {
         }
     }
 
-    /// Handles the outcome of a cancel. A refusal also ends the request, since it means that the
-    /// number or the session is over.
+    /// Handles the outcome of a cancel. A rejection also ends the request, since it means that the
+    /// ID is retired or the session has ended.
     pub fn cancel_ended<R>(&self, outcome: Outcome<(), R>) -> Next<(), R> {
         outcome.next()
     }

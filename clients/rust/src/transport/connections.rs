@@ -1,10 +1,9 @@
-//! The connections to one server. Each is made at the first call, and tonic replaces it when it
+//! The connections to one server. Each is opened on first use, and tonic reconnects it when it
 //! breaks.
 //!
-//! There are two: one for our own API and one for etcd's. Sessions renew themselves on the first.
-//! It is pinged every 2 s, so that the client notices within seconds that a server is gone, and
-//! large answers of the etcd API cannot delay a renewal there. etcd closes connections that are
-//! pinged so often.
+//! There are two: one for the native API and one for etcd's. Session renewals use the first. It is
+//! pinged every 2 s, so the client detects a dead server within seconds, and large etcd API
+//! responses cannot delay a renewal on it. etcd closes connections that are pinged this often.
 
 use std::{io, sync::Arc, time::Duration};
 

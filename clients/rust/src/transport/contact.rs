@@ -1,7 +1,7 @@
-//! Notes why a server ends a connection before it has said anything on it.
+//! Records why a server closed a connection before sending anything on it.
 //!
-//! A client has finished its part of a TLS handshake before the server has seen its certificate. So
-//! calls are on their way when the server refuses that, and hyper fails them without the reason.
+//! A client finishes its side of the TLS handshake before the server has seen its certificate.
+//! Calls are thus in flight when the server rejects it, and hyper fails them without the reason.
 
 use std::{
     io::{self, IoSlice},

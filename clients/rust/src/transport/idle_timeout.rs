@@ -1,5 +1,5 @@
-//! The connection as one call uses it. It records when data arrives, to distinguish a long answer
-//! on a slow network from a silent server.
+//! One call's view of a connection. It records when data arrives, to distinguish a large response
+//! on a slow network from an unresponsive server.
 
 use std::{
     pin::Pin,

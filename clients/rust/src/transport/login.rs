@@ -1,7 +1,7 @@
-//! The connection to a server in the name of a user: each call carries a token.
+//! An authenticated connection to a server: each call carries a token.
 //!
-//! The first call logs in. The token is good on all servers of the cluster. When a server no longer
-//! accepts it, because the password or the key of the cluster has changed, the next call logs in
+//! The first call logs in. The token is valid on all servers in the cluster. When a server no
+//! longer accepts it, because the password or the cluster's key has changed, the next call logs in
 //! again.
 
 use std::{

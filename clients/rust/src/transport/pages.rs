@@ -1,4 +1,4 @@
-//! Lists that servers answer page by page.
+//! Paginated lists.
 
 use crate::error::Error;
 

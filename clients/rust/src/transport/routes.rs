@@ -1,8 +1,8 @@
-//! Chooses the server to talk to, without I/O. Knows the configured addresses and those that the
-//! cluster advertises.
+//! Server selection, without I/O. Tracks the configured addresses and those that the cluster
+//! advertises.
 //!
-//! Any server can answer, but the leader saves a hop. So the client follows a hint about the
-//! leader, unless that address has just failed. After a failure, it moves to the next address.
+//! Any server can respond, but using the leader saves a hop, so the client follows leader hints
+//! unless that address has just failed. After a failure, it moves to the next address.
 
 use std::{collections::BTreeMap, net::Ipv6Addr};
 

@@ -1,4 +1,4 @@
-//! Takes jobs without a session, and reports on them.
+//! Claims jobs without a session, and reports their outcomes.
 
 use std::time::Duration;
 
@@ -18,12 +18,12 @@ use crate::{
 };
 
 impl Queues {
-    /// Takes up to `max` jobs without a session, and waits for up to `wait`, which is at most a
-    /// minute. Nobody else gets the jobs for `timeout`.
+    /// Claims up to `max` jobs without a session, waiting up to `wait` (at most one minute). The
+    /// claims are exclusive for `timeout`.
     ///
     /// # Errors
-    /// [`Error::OutcomeUnknown`] if no server answered: jobs may be claimed until `timeout` has
-    /// passed.
+    /// [`Error::OutcomeUnknown`] if no server responded: jobs may remain claimed until `timeout`
+    /// elapses.
     pub async fn take(
         &self,
         queue: &str,
@@ -48,10 +48,10 @@ impl Queues {
         Ok(self.transport.once(wait + PATIENCE, call).await?.jobs)
     }
 
-    /// Reports a job as done that was taken without a session.
+    /// Acknowledges a job that was claimed without a session.
     ///
     /// # Errors
-    /// [`Error::ClaimLost`] if the claim had already ended, so that someone else may have the job.
+    /// [`Error::ClaimLost`] if the claim had already ended; another worker may have the job.
     pub async fn ack(&self, number: u64, token: u64) -> Result<(), Error> {
         let request = v1::FinishJobsRequest {
             acks: vec![JobClaim { number, token }],
@@ -60,7 +60,7 @@ impl Queues {
         self.finish(request).await
     }
 
-    /// Reports such a job as done, with a result; see [`Claim::ack_with`](crate::Claim::ack_with).
+    /// Acknowledges the job with a result; see [`Claim::ack_with`](crate::Claim::ack_with).
     ///
     /// # Errors
     /// As [`Queues::ack`].
@@ -77,7 +77,7 @@ impl Queues {
         self.finish(request).await
     }
 
-    /// Gives such a job back to run again after `delay`. This uses no attempt.
+    /// Requeues the job to run after `delay`, without using an attempt.
     ///
     /// # Errors
     /// As [`Queues::ack`].
@@ -93,7 +93,7 @@ impl Queues {
         self.finish(request).await
     }
 
-    /// Reports such a job as failed for good: it is dead at once.
+    /// Fails the job permanently: it is dead-lettered immediately.
     ///
     /// # Errors
     /// As [`Queues::ack`].
@@ -102,8 +102,7 @@ impl Queues {
             .await
     }
 
-    /// Reports such a job as failed. It may run again after `delay`, or after the backoff of its
-    /// queue.
+    /// Fails the job. It may be retried after `delay`, or after its queue's backoff.
     ///
     /// # Errors
     /// As [`Queues::ack`].
@@ -138,7 +137,7 @@ impl Queues {
         self.finish(request).await
     }
 
-    /// Sets the claim to end after `timeout`, counted from now, instead of its earlier end.
+    /// Resets the claim's deadline to `timeout` from now.
     ///
     /// # Errors
     /// As [`Queues::ack`].

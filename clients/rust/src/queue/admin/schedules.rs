@@ -1,4 +1,4 @@
-//! Schedules, which put a job again and again.
+//! Schedules for recurring jobs.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -11,12 +11,12 @@ use crate::{
     transport::{ANSWER_BYTES_MAX, ATTEMPT_TIMEOUT, LIST_TIMEOUT, PATIENCE, pages},
 };
 
-/// When a schedule puts its job.
+/// When a schedule enqueues its job.
 #[derive(Clone, Debug)]
 pub struct Rule(v1::ScheduleJobRequest);
 
 impl Rule {
-    /// At the dates of a cron line: five fields, or six with the seconds first. In UTC unless
+    /// Runs on a cron expression: five fields, or six with seconds first. Uses UTC unless
     /// [`Rule::zone`] sets a time zone.
     pub fn cron(line: impl Into<String>) -> Rule {
         Rule(v1::ScheduleJobRequest {
@@ -25,7 +25,7 @@ impl Rule {
         })
     }
 
-    /// At this interval, which is at least a second.
+    /// Runs at this interval, which must be at least one second.
     pub fn every(time: Duration) -> Rule {
         Rule(v1::ScheduleJobRequest {
             every_ms: ms(time),
@@ -33,14 +33,14 @@ impl Rule {
         })
     }
 
-    /// The time zone of a cron line, such as `Europe/Berlin`.
+    /// Sets the time zone of a cron expression, such as `Europe/Berlin`.
     pub fn zone(mut self, name: impl Into<String>) -> Rule {
         self.0.zone = name.into();
         self
     }
 
-    /// After the cluster was down, puts a job for each missed date. By default, it puts one job for
-    /// the last missed date.
+    /// After a cluster outage, enqueues a job for each missed run. By default, only the last missed
+    /// run is enqueued.
     pub fn run_missed(mut self) -> Rule {
         self.0.run_missed = true;
         self
@@ -48,8 +48,8 @@ impl Rule {
 }
 
 impl Queues {
-    /// Puts a job again and again, by this rule. It replaces a schedule of the same name, and keeps
-    /// the dates of that if the rule is the same. So a program can call it at each start.
+    /// Schedules a recurring job. Replaces any schedule with the same name, keeping its run times
+    /// if the rule is unchanged, so it is safe to call at every startup.
     ///
     /// ```no_run
     /// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {
@@ -63,7 +63,7 @@ impl Queues {
     /// ```
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] for an invalid cron line or an unknown time zone.
+    /// [`Error::InvalidArgument`] for an invalid cron expression or an unknown time zone.
     pub async fn schedule(
         &self,
         name: &str,
@@ -73,8 +73,8 @@ impl Queues {
         self.declare(name, rule, job).await.map(drop)
     }
 
-    /// Like [`Queues::schedule`], and returns the next three dates, or as many as there are. A
-    /// member that is not upgraded yet returns none.
+    /// Like [`Queues::schedule`], and returns the next three run times, or as many as remain. A
+    /// member that is not yet upgraded returns none.
     pub async fn declare(
         &self,
         name: &str,
@@ -105,7 +105,7 @@ impl Queues {
             .collect())
     }
 
-    /// Deletes a schedule; jobs that it has put stay.
+    /// Deletes a schedule; jobs it has already enqueued are kept.
     pub async fn unschedule(&self, name: &str) -> Result<(), Error> {
         let call = |line| {
             let request = v1::UnscheduleJobRequest {
@@ -117,7 +117,7 @@ impl Queues {
         ended.map(drop)
     }
 
-    /// All schedules in order of name. Linearizable for up to 1,000 schedules; longer lists take
+    /// Lists all schedules by name. Linearizable for up to 1,000 schedules; longer lists take
     /// several reads.
     pub async fn schedules(&self) -> Result<Vec<ScheduleInfo>, Error> {
         let page = |after| async {
