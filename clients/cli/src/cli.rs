@@ -3,6 +3,8 @@
 
 pub(crate) mod dashes;
 pub(crate) mod etcd_forms;
+#[cfg(test)]
+mod reference;
 
 use clap::{Parser, Subcommand};
 use clap_complete::Shell;
@@ -170,6 +172,7 @@ mod tests {
     use clap::CommandFactory as _;
 
     use super::*;
+    use crate::common::output::Format;
 
     #[test]
     fn the_command_line_is_consistent() {

@@ -139,7 +139,7 @@ impl SessionHub {
 #[derive(Debug)]
 pub(crate) struct Inbox {
     notes: mpsc::Sender<Note>,
-    end: OnceLock<Refusal>,
+    pub(crate) end: OnceLock<Refusal>,
     ended: Notify,
 }
 

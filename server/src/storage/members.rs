@@ -145,7 +145,7 @@ mod tests {
     use std::path::PathBuf;
 
     use super::*;
-    use crate::config::options::Options;
+    use crate::{config::options::Options, random};
 
     fn topology(name: &str) -> Topology {
         let members = ["a=http://h:1", "b=http://h:2", "c\"=http://[::1]:3"];

@@ -373,6 +373,8 @@ impl Follower {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::session_hub::SessionHub;
+    use conclave_core::replica::SessionEvent;
 
     const SESSION: SessionId = SessionId(7);
     const FIRST: Attachment = Attachment {
