@@ -1,8 +1,10 @@
-//! The shape of the workspace: which crate may know which, and what stays out of
-//! the deterministic ones.
+//! The shape of the workspace: which crates and modules may import which, and what stays out of the
+//! deterministic crates.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fs,
+    path::Path,
     process::Command,
 };
 
@@ -47,6 +49,22 @@ const EDGES: [(&str, &[&str]); 8] = [
 /// What would bring threads, clocks or the network into what must be
 /// deterministic.
 const NOT_BELOW_CORE: [&str; 5] = ["tokio", "tonic", "hyper", "async-trait", "futures-util"];
+
+/// The top-level modules of a crate, from the highest layer to the lowest. Each may import only
+/// from its own layer and lower ones. The client's handles make one another, so they share one.
+const LAYERS: [(&str, &str); 3] = [
+    (
+        "server/src",
+        "server > api > node > peers > net > storage > auth > metrics > config \
+         > duration etcd_format methods random throttle",
+    ),
+    ("clients/cli/src", "cli > commands > child > common"),
+    (
+        "clients/rust/src",
+        "admin builder client kv primitives queue resume session > transport > error > clock \
+         > session_state",
+    ),
+];
 
 /// What cargo prints.
 fn cargo(arguments: &[&str]) -> Vec<u8> {
@@ -115,5 +133,62 @@ fn core_and_primitives_depend_on_no_async_crates() {
         for banned in NOT_BELOW_CORE {
             assert!(!names.contains(banned), "{package} depends on {banned}");
         }
+    }
+}
+
+/// The first segment of each `crate::` path in a module and its submodules, outside comments.
+fn imports(module: &Path) -> BTreeSet<String> {
+    let source = fs::read_to_string(module.with_extension("rs")).unwrap_or_default();
+    let is_code = |line: &&str| !line.trim_start().starts_with("//");
+    let code: String = source.lines().filter(is_code).collect();
+    let mut names = BTreeSet::new();
+    for path in code.split("crate::").skip(1) {
+        let (mut depth, mut starts) = (0, vec![0]);
+        for (at, character) in path.char_indices() {
+            depth += i32::from(character == '{') - i32::from(character == '}');
+            match (depth, character) {
+                (0, _) => break,
+                (1, '{' | ',') => starts.push(at + 1),
+                _ => {}
+            }
+        }
+        for start in starts {
+            let rest = path[start..].trim_start().chars();
+            names.insert(
+                rest.take_while(|it| it.is_alphanumeric() || *it == '_')
+                    .collect(),
+            );
+        }
+    }
+    for entry in fs::read_dir(module).into_iter().flatten().flatten() {
+        names.extend(imports(&entry.path().with_extension("")));
+    }
+    names
+}
+
+#[test]
+fn modules_import_only_from_lower_layers() {
+    for (root, layers) in LAYERS {
+        let layer_of = |module: &str| {
+            let has = |layer: &str| layer.split_whitespace().any(|name| name == module);
+            layers.split('>').position(has)
+        };
+        let root = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("../..")
+            .join(root);
+        let mut checked = 0;
+        for entry in fs::read_dir(&root).unwrap() {
+            let path = entry.unwrap().path().with_extension("");
+            let module = path.file_name().unwrap().to_str().unwrap();
+            if matches!(module, "lib" | "main") {
+                continue;
+            }
+            let own = layer_of(module).unwrap_or_else(|| panic!("{path:?} is in no layer"));
+            for import in imports(&path).iter().filter(|name| !name.is_empty()) {
+                assert!(layer_of(import) >= Some(own), "{path:?} imports {import}");
+                checked += 1;
+            }
+        }
+        assert!(checked > 0, "no imports found in {root:?}");
     }
 }
