@@ -1,5 +1,5 @@
 # An image of `conclave`: docker build -t conclave .
-# docs/operating/operations.md says how to run it; contrib/docker/compose.yaml has three members.
+# docs/operating/install.md says how to run it; contrib/docker/compose.yaml has three members.
 
 FROM rust:1-slim-bookworm AS build
 WORKDIR /src
