@@ -1,0 +1,189 @@
+// Generated from docs/guides by `CONCLAVE_GENERATE=1 cargo test`.
+
+pub const ALL: &[super::Example] = &[
+|client| Box::pin(async move {
+use conclave_client::SessionOptions;
+
+let session = client.session(SessionOptions::default()).await?;
+let done = session.counter("export/done");
+
+// Usually, each addition comes from a different process.
+let (total, _, _) = tokio::try_join!(done.wait(2), done.add(1), done.add(1))?;
+println!("{total} parts are done");
+Ok(())
+}),
+|client| Box::pin(async move {
+use conclave_client::{Error, SessionOptions};
+
+let session = client.session(SessionOptions::default()).await?;
+match session.counter("tickets").add_within(1, ..=100).await {
+    Ok(sold) => println!("sold ticket {sold}"),
+    Err(Error::OutOfBounds { value }) => println!("sold out at {value}"),
+    Err(error) => return Err(error.into()),
+}
+Ok(())
+}),
+|client| Box::pin(async move {
+use conclave_client::SessionOptions;
+
+let session = client.session(SessionOptions::default()).await?;
+let invoice = session.sequence("invoices").next("2 apples").await?;
+println!("invoice {} is at {:?}", invoice.number, invoice.key);
+
+// With `bound`, the key is deleted when the session ends.
+let worker = session.sequence("workers").bound().next("10.0.0.7").await?;
+println!("this is worker {}", worker.number);
+Ok(())
+}),
+|client| Box::pin(async move {
+use conclave_client::{Put, SessionOptions, stand_by};
+
+let session = client.session(SessionOptions::default()).await?;
+let campaign = session.campaign("primary").value("10.0.0.7:5432");
+let written = stand_by(campaign, |leadership| {
+    let kv = client.kv().guarded(leadership.name(), leadership.term());
+    async move { kv.put(Put::new("primary-state", "ready")).await }
+})
+.await?;
+println!("wrote revision {}", written?.revision);
+Ok(())
+}),
+|client| Box::pin(async move {
+use conclave_client::SessionOptions;
+
+let mut observer = client.observe("database");
+assert!(observer.next().await?.leader.is_none());
+
+let session = client.session(SessionOptions::default()).await?;
+let leadership = session.campaign("database").value("10.0.0.7:5432").await?;
+leadership.proclaim("10.0.0.7:6432").await?;    // publishes a new value
+leadership.resign().await?;
+
+// Prints both addresses, and ends at the resignation.
+while let Some(leader) = observer.next().await?.leader {
+    println!("term {}: {:?}", leader.term, leader.value);
+}
+Ok(())
+}),
+|client| Box::pin(async move {
+use conclave_client::{Compare, Put, Txn};
+
+let kv = client.kv();
+loop {
+    let found = kv.get("config/hosts").await?;
+    let (mut hosts, revision) = match found.kvs.first() {
+        Some(key) => (key.value.to_vec(), key.mod_revision),
+        None => (Vec::new(), 0),
+    };
+    hosts.extend_from_slice(b"10.0.0.7\n");
+    let unchanged = Compare::mod_revision("config/hosts").equals(revision);
+    let update = Txn::when([unchanged]).then([Put::new("config/hosts", hosts)]);
+    if kv.txn(update).await?.succeeded {
+        break;
+    }
+}
+Ok(())
+}),
+|client| Box::pin(async move {
+use std::time::Duration;
+
+use conclave_client::{EventKind, KeyRange, Put, Watch};
+
+let services = KeyRange::prefix("services/");
+let found = client.kv().get(services.clone()).await?;
+let mut watch = client.watch(Watch::new(services).from_revision(found.revision + 1)).await?;
+
+// A service registers and leaves.
+let lease = client.lease(Duration::from_secs(10)).await?;
+client.kv().put(Put::new("services/web/b", "10.0.0.8:80").lease(lease.id())).await?;
+lease.revoke().await?;
+
+'watching: loop {
+    for event in watch.next().await? {
+        println!("{:?} {:?}", event.kind, event.kv.key);
+        if event.kind == EventKind::Delete {
+            break 'watching;
+        }
+    }
+}
+Ok(())
+}),
+|client| Box::pin(async move {
+use conclave_client::SessionOptions;
+
+async fn deploy(token: u64) {
+    println!("deploying with token {token}");
+}
+
+let session = client.session(SessionOptions::default()).await?;
+let lock = session.lock("deploy").await?;
+tokio::select! {
+    reason = lock.lost() => eprintln!("stopped, the lock is lost: {reason}"),
+    () = deploy(lock.token()) => lock.release().await?,
+}
+Ok(())
+}),
+|client| Box::pin(async move {
+use conclave_client::{Error, Put, SessionOptions};
+
+let session = client.session(SessionOptions::default()).await?;
+let lock = session.lock("deploy").await?;
+let kv = client.kv().guarded(lock.name(), lock.token());
+kv.put(Put::new("shop/version", "2")).await?;
+
+lock.release().await?;
+let late = kv.put(Put::new("shop/version", "1")).await;
+assert!(matches!(late, Err(Error::NotHolder { .. })));
+Ok(())
+}),
+|client| Box::pin(async move {
+use std::time::Duration;
+
+use conclave_client::{JobOutcome, NewJob, Next, QueueSettings, SessionOptions};
+
+let queues = client.queues();
+let retries = QueueSettings {
+    attempts_max: Some(5),
+    backoff_ms: Some(200),
+    ..QueueSettings::default()
+};
+queues.configure("mail", retries).await?;
+
+let session = client.session(SessionOptions::default()).await?;
+let queue = session.queue("mail");
+let mail = NewJob::new("ann@example.com").keep_result(Duration::from_secs(60));
+let number = queue.put(mail).await?.number;
+
+// A service would stop at a signal. This worker stops when the job has finished.
+let finished = async move {
+    let _ = client.queues().wait(number).await;
+};
+queue
+    .worker()
+    .until(finished)
+    .run(|job| async move {
+        if job.attempt() == 1 {
+            return Err("mail server is busy");    // retried after the backoff
+        }
+        println!("sending to {:?}", job.body());
+        Ok(Next::result("sent"))
+    })
+    .await?;
+assert_eq!(queues.wait(number).await?, JobOutcome::Done("sent".into()));
+Ok(())
+}),
+|client| Box::pin(async move {
+use conclave_client::{NewJob, Rule};
+
+let rule = Rule::cron("0 3 * * *").zone("Europe/Berlin");
+let report = NewJob::new("all").queue("reports");
+client.queues().schedule("nightly", rule, report).await?;
+Ok(())
+}),
+|client| Box::pin(async move {
+let first = client.timestamp().await?;    // concurrent tasks share a request
+let second = client.timestamp().await?;
+assert!(first < second);
+Ok(())
+}),
+];
