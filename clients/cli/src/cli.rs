@@ -34,13 +34,13 @@ use crate::{
     common::global::Global,
 };
 
-/// Locks, elections, job queues and timestamps for programs on many machines.
+/// Distributed locks, elections, job queues and timestamps.
 #[derive(Debug, Parser)]
 #[command(
     name = "conclave",
     version,
     args_override_self = true,
-    after_help = "Try it:\n  conclave dev                          a cluster of three servers on this machine\n  conclave lock deploy -- ./deploy.sh   run a command under a lock\n  conclave locks                        who holds what, and who waits\n  conclave elect primary $HOST -- ./serve   run a command while leading"
+    after_help = "Try it:\n  conclave dev                          start a local three-server cluster\n  conclave lock deploy -- ./deploy.sh   run a command under a lock\n  conclave locks                        list holders and waiters\n  conclave elect primary $HOST -- ./serve   run a command while leading"
 )]
 pub(crate) struct Cli {
     #[command(subcommand)]
@@ -53,49 +53,49 @@ pub(crate) struct Cli {
 pub(crate) enum Command {
     /// Run one server of a cluster.
     Serve(Box<ServeArgs>),
-    /// Start a cluster on this machine, for trying things and for tests.
+    /// Start a local cluster for development and testing.
     #[command(after_help = DEV_HELP)]
     Dev(DevArgs),
     /// Run a command while holding a lock.
     #[command(after_help = LOCK_HELP)]
     Lock(LockArgs),
-    /// Take a lock away from its holder.
+    /// Force-release a lock.
     #[command(after_help = UNLOCK_HELP)]
     Unlock(UnlockArgs),
-    /// List locks, who holds them and who waits.
+    /// List locks with their holders and waiters.
     #[command(after_help = LOCKS_HELP)]
     Locks(LocksArgs),
-    /// Run a command while leading, or observe who leads.
+    /// Run a command as leader, or observe an election.
     #[command(after_help = ELECT_HELP)]
     Elect(ElectArgs),
-    /// List elections, who leads and who stands by.
+    /// List elections with their leaders and candidates.
     #[command(after_help = ELECTIONS_HELP)]
     Elections(ElectionsArgs),
-    /// Count together, and wait for a number.
+    /// Manage distributed counters.
     Counter(CounterArgs),
-    /// Get timestamps that say what came first.
+    /// Get unique, increasing timestamps.
     #[command(after_help = tso::HELP)]
     Tso(TsoArgs),
-    /// Put jobs, and run a command for each.
+    /// Enqueue and process jobs.
     #[command(after_help = QUEUE_HELP)]
     Queue(QueueArgs),
     /// List the live sessions.
     #[command(after_help = SESSIONS_HELP)]
     Sessions,
-    /// Ask each server how it is.
+    /// Show server status.
     #[command(after_help = STATUS_HELP)]
     Status {
-        /// For health checks: exit with 0 if every endpoint is ready, else with 1. Needs no user.
+        /// Health check: exit 0 if every endpoint is ready, otherwise 1. Needs no authentication.
         #[arg(long)]
         check: bool,
     },
     /// List, add and remove members.
     #[command(after_help = member::HELP)]
     Member(MemberArgs),
-    /// Save, verify and restore backups, also those of etcd.
+    /// Save, verify and restore Conclave or etcd snapshots.
     #[command(after_help = snapshot::HELP)]
     Snapshot(SnapshotArgs),
-    /// Pass connections at one address on to the servers.
+    /// Run a TCP proxy.
     #[command(after_help = gateway::HELP)]
     Gateway(GatewayArgs),
     /// Compact history, to free space.
@@ -109,27 +109,27 @@ pub(crate) enum Command {
     /// Run a command for each change of a key.
     #[command(after_help = WATCH_HELP)]
     Watch(WatchArgs),
-    /// Grant, renew, list and end leases.
+    /// Grant, renew, list and revoke leases.
     Lease(LeaseArgs),
-    /// Say whether clients are asked who they are.
+    /// Enable or disable authentication.
     #[command(after_help = users::AUTH_HELP)]
     Auth(AuthArgs),
-    /// Add, list and delete users, and give them roles.
+    /// Manage users and their roles.
     #[command(after_help = users::USER_HELP)]
     User(UserArgs),
-    /// Say what the users of a role may do.
+    /// Manage roles and permissions.
     #[command(after_help = users::ROLE_HELP)]
     Role(RoleArgs),
-    /// Make certificates for TLS.
+    /// Generate TLS certificates.
     #[command(after_help = certs::HELP)]
     Certs(CertsArgs),
-    /// Look at the data directory of a server that does not run.
+    /// Verify the data directory of a stopped server.
     #[command(after_help = CHECK_DATA_HELP)]
     CheckData(CheckDataArgs),
-    /// Measure a running cluster.
+    /// Benchmark a running cluster.
     #[command(after_help = "Example:\n  conclave bench lock --clients 16 --seconds 5")]
     Bench(BenchArgs),
-    /// Print completions for a shell.
+    /// Generate shell completions.
     #[command(
         after_help = "Example:\n  conclave completions bash > ~/.local/share/bash-completion/completions/conclave"
     )]

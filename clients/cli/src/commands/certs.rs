@@ -18,10 +18,10 @@ use crate::common::{
 
 pub(crate) const HELP: &str = "\
 One CA signs a certificate for all servers and one for a client. A second CA, in DIR/peer,
-signs the certificate that members show each other, so that no client can pose as a member.
+signs the peer certificate, so that a client cannot impersonate a member.
 Existing CAs are reused: run the command again to add hosts or clients, or to renew
 certificates. Earlier hosts are kept unless you remove server.pem first. Running servers
-and clients pick up new files by themselves.
+and clients reload the files automatically.
 
 Members must connect to each other from one of the hosts. Behind NAT or a proxy, start
 them with --peer-skip-client-san-verification.
@@ -35,16 +35,16 @@ const AUTHORITY_DAYS: u32 = 3_650;
 
 #[derive(Debug, Args)]
 pub(crate) struct CertsArgs {
-    /// Where to write the files.
+    /// Output directory.
     #[arg(value_name = "DIR")]
     dir: PathBuf,
-    /// The names and addresses of the servers, as clients and other servers dial them.
+    /// Server hostnames and addresses, as dialed by clients and peers.
     #[arg(long, value_delimiter = ',', value_name = "A,B,C")]
     hosts: Vec<String>,
-    /// The name of the client; with --client-cert-auth it is the user.
+    /// Client name; used as the username with --client-cert-auth.
     #[arg(long, value_name = "NAME", default_value = "client")]
     client: String,
-    /// How long the certificates are valid.
+    /// Certificate validity period.
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36_500))]
     days: u32,
 }

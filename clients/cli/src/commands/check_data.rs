@@ -17,28 +17,28 @@ use crate::common::{
 };
 
 pub(crate) const CHECK_DATA_HELP: &str = "\
-Says what the directory holds, whether it verifies, and whether a server would
-start from it. Nothing in it is changed. Servers are kept out meanwhile, and one
-that uses it must be stopped first. Each checkpoint is verified in a copy below
-$TMPDIR (default /tmp), one at a time: leave space for the largest.
+Reports the directory's contents and integrity, and whether a server could start
+from it. Nothing is modified. Stop the server first; the directory is locked during
+the check. Each checkpoint is verified in a copy under $TMPDIR (default /tmp), one
+at a time: leave space for the largest.
 
-Damage to the bytes that are shown as not attested cannot be told from a write
-that a crash interrupted; a majority of the members has what they acknowledged.
-Nor can be told that a file is an old copy of itself, with all that follows it.
+Corruption in bytes reported as not attested is indistinguishable from a torn write;
+a majority of members holds the acknowledged data. A file rolled back to an older
+copy, along with all that follows it, is also undetectable.
 
 Example:
   conclave check-data /var/lib/conclave
   conclave check-data /var/lib/conclave -o json | jq .start
 
 Exit codes:
-  0 everything is whole
-  1 a start would be refused, or the directory cannot be looked at
-  2 something is damaged, and a start succeeds all the same
+  0 data is intact
+  1 startup would fail, or the directory is unreadable
+  2 data is corrupt, but startup would succeed
   64 usage";
 
 #[derive(Debug, Args)]
 pub(crate) struct CheckDataArgs {
-    /// What the server was given as --data-dir.
+    /// The server's --data-dir.
     #[arg(value_name = "DIR")]
     pub(crate) data_dir: PathBuf,
 }

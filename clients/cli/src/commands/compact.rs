@@ -11,19 +11,18 @@ use conclave_client::ServerStatus;
 use serde_json::json;
 
 pub(crate) const COMPACT_HELP: &str = "\
-Reads of revisions below this one are refused from then on; what is there now
-stays. Without a revision, all history is given up. The leader compacts by
-itself, too: see --auto-compaction-mode of the server.
+Reads below this revision are then rejected; current data is kept. Without a
+revision, all history is discarded. The leader also compacts automatically: see
+the server's --auto-compaction-mode.
 
 Examples:
   conclave compact
   conclave compact 100000";
 
 pub(crate) const DISARM_HELP: &str = "\
-The alarm NOSPACE is raised when the state has reached its quota, and refuses what
-would let it grow. Make room first (compact, close sessions) or raise the quota:
-while its cause lasts, the alarm is raised again at once. `conclave status` shows
-alarms.
+The NOSPACE alarm is raised when the state reaches its quota, and blocks writes that
+would grow it. Free space (compact, close sessions) or raise the quota first, or the
+alarm is raised again immediately. `conclave status` shows alarms.
 
 Example:
   conclave compact && conclave disarm";

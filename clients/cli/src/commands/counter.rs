@@ -41,26 +41,26 @@ enum CounterCommand {
     /// Wait until a counter has reached a value.
     #[command(after_help = WAIT_HELP)]
     Wait(WaitArgs),
-    /// List counters, and how many wait for each.
+    /// List counters and their waiter counts.
     List,
-    /// Delete a counter, which counts as 0 from then on, and print the value that it had.
+    /// Delete a counter and print its last value; it then reads as 0.
     Delete(OneCounter),
 }
 
 const ADD_HELP: &str = "\
-A counter that is not there counts as 0. However often the cluster loses a server or an
-answer meanwhile, the amount is added once.
+A missing counter reads as 0. The amount is added exactly once, even across server
+failures and lost responses.
 
 Examples:
   conclave counter add import/done
-  conclave counter add places --max 3      take one of three places, until it is given back
-  conclave counter add places -1 --min 0   give it back
+  conclave counter add places --max 3      take one of three slots until released
+  conclave counter add places -1 --min 0   release it
   conclave lock deploy -- sh -c 'conclave counter add deploys --guard'
 
 Exit codes:
-  73 the sum would lie beyond --min or --max, or the lock of --guard is lost: nothing changed
-  64 usage   69 no cluster reached   1 any other failure
-  75 the session was lost, or 128+n, signal n came: stderr says if it may have been added";
+  73 the sum would violate --min or --max, or the --guard lock is lost: nothing changed
+  64 usage   69 cluster unreachable   1 any other failure
+  75 session lost, or 128+n on signal n: stderr says if it may have been added";
 
 const SET_HELP: &str = "\
 Examples:
@@ -68,26 +68,26 @@ Examples:
   conclave counter set limit 200 --if 100
 
 Exit codes:
-  73 the value is not that of --if, or the lock of --guard is lost: nothing changed
-  64 usage   69 no cluster reached   1 any other failure
-  75 the session was lost, or 128+n, signal n came: stderr says if it may have been set";
+  73 the value does not match --if, or the --guard lock is lost: nothing changed
+  64 usage   69 cluster unreachable   1 any other failure
+  75 session lost, or 128+n on signal n: stderr says if it may have been set";
 
 const GET_HELP: &str = "\
-A counter that is not there counts as 0.
+A missing counter reads as 0.
 
 Example:
   conclave counter get import/done";
 
 const WAIT_HELP: &str = "\
-Ends as soon as the counter has reached the value, even if it is lower again by then. Goes
-on while servers fail.
+Exits as soon as the counter reaches the value, even if it has since dropped. Continues
+across server failures.
 
 Examples:
   conclave counter wait import/done 10 && ./next-step.sh
   conclave counter wait import/done 10 --wait 5m
 
 Exit codes:
-  64 usage   69 no cluster reached   124 not reached in time   1 any other failure";
+  64 usage   69 cluster unreachable   124 timed out   1 any other failure";
 
 #[derive(Debug, Args)]
 struct OneCounter {
@@ -98,8 +98,7 @@ struct OneCounter {
 
 #[derive(Debug, Args)]
 struct Guard {
-    /// Change nothing unless the innermost `conclave lock` or `conclave elect` around this command
-    /// still holds.
+    /// Apply only if the innermost enclosing `conclave lock` or `conclave elect` is still held.
     #[arg(long = "guard")]
     is_guarded: bool,
 }
@@ -108,13 +107,13 @@ struct Guard {
 struct AddArgs {
     #[command(flatten)]
     counter: OneCounter,
-    /// How much, also less than 0.
+    /// Amount; may be negative.
     #[arg(default_value_t = 1, allow_negative_numbers = true)]
     amount: i64,
-    /// The lowest sum that is accepted.
+    /// Minimum allowed sum.
     #[arg(long, allow_negative_numbers = true, value_name = "N")]
     min: Option<i64>,
-    /// The highest sum that is accepted.
+    /// Maximum allowed sum.
     #[arg(long, allow_negative_numbers = true, value_name = "N")]
     max: Option<i64>,
     #[command(flatten)]
@@ -142,7 +141,7 @@ struct WaitArgs {
     /// The lowest value to wait for.
     #[arg(allow_negative_numbers = true)]
     at_least: i64,
-    /// Give up if it is not reached in this time.
+    /// Maximum time to wait.
     #[arg(long, value_parser = duration::parse)]
     wait: Option<Duration>,
 }

@@ -37,9 +37,9 @@ use crate::{
 };
 
 pub(crate) const DEV_HELP: &str = "\
-The servers are real processes with real logs on disk; kill them as you like.
-Clients connect to ports PORT, PORT+20000, PORT+30000; one above each is for the
-servers among themselves. Without --data-dir everything is removed at the end.
+Each server is a separate process with its log on disk, and is safe to kill.
+Client ports are PORT, PORT+20000 and PORT+30000; each peer port is one higher.
+Without --data-dir, all data is removed on exit.
 
 Examples:
   conclave dev
@@ -49,19 +49,19 @@ Examples:
 
 #[derive(Debug, Args)]
 pub(crate) struct DevArgs {
-    /// How many servers; at most 6, since there are no ports for more.
+    /// Number of servers; at most 6, limited by the port range.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=6))]
     pub(crate) nodes: u16,
-    /// Keep the data here, and go on with what is there.
+    /// Persistent data directory; existing data is reused.
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
-    /// The first server's port for clients.
+    /// Client port of the first server.
     #[arg(long, default_value_t = 2379, value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) port: u16,
-    /// Talk TLS, with certificates that are made for it.
+    /// Enable TLS with generated certificates.
     #[arg(long)]
     pub(crate) tls: bool,
-    /// Run this with the cluster, then stop and exit with its code.
+    /// Command to run against the cluster; then stop and exit with its code.
     #[arg(last = true, value_name = "COMMAND")]
     pub(crate) command: Vec<OsString>,
 }

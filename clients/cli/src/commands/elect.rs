@@ -22,57 +22,56 @@ use crate::{
 };
 
 pub(crate) const ELECT_HELP: &str = "\
-Of all who run this with one NAME, one leads at a time. The others stand by, and lead
-after it in the order in which they came. VALUE is what everyone sees of the leader:
-mostly where it can be reached.
+One candidate per NAME leads at a time; the others wait in arrival order. VALUE is
+what the leader publishes, typically its address.
 
-The command finds in its environment:
-  CONCLAVE_ELECTION_NAME  the election
-  CONCLAVE_ELECTION_KEY   the key that stands for leadership
-  CONCLAVE_ELECTION_TERM  the term, which is a fencing token: give it to whatever the
-                          leader works on, and let that refuse lower ones
-  CONCLAVE_SESSION        the session, in hexadecimal
+Environment variables set for the command:
+  CONCLAVE_ELECTION_NAME  the election name
+  CONCLAVE_ELECTION_KEY   the key that represents leadership
+  CONCLAVE_ELECTION_TERM  the term, a fencing token: pass it to the protected
+                          resource, which should reject lower terms
+  CONCLAVE_SESSION        the session ID, in hexadecimal
 
-If leadership is lost, the command gets SIGTERM, and SIGKILL in time before another
-can lead; see `conclave lock` for all else that holds here, too. To lead again after
-that, or after the command has ended, run this in a loop.
+If leadership is lost, the command receives SIGTERM, then SIGKILL before another
+candidate can lead; the rules of `conclave lock` also apply. To campaign again after
+that, or after the command exits, run this in a loop.
 Without a command, the key and the term are printed, and this leads until SIGINT or
 SIGTERM. `conclave unlock NAME --force --reason ...` deposes a leader.
 
 Examples:
   conclave elect primary 10.0.0.7:5432 -- ./serve
-  conclave elect nightly $HOSTNAME --try -- ./report.sh     leave at once if another leads
+  conclave elect nightly $HOSTNAME --try -- ./report.sh     exit if there is a leader
   conclave elect --observe primary
   conclave elect --observe primary -o json | jq -r '.leader.value // \"nobody\"'
-  conclave elect -- -name -value -- ./serve       words that begin with a dash
+  conclave elect -- -name -value -- ./serve       arguments that begin with a dash
 
 Exit codes:
-  the command's own, or 128+n if signal n ended it
-  64 usage   69 no cluster reached   73 another leads (--try)   75 lost
-  124 not elected in time (--wait)   126, 127 the command cannot be run, or found";
+  the command's exit code, or 128+n if killed by signal n
+  64 usage   69 cluster unreachable   73 leader exists (--try)   75 leadership lost
+  124 timed out (--wait)   126, 127 command not executable, not found";
 
 #[derive(Debug, Args)]
 pub(crate) struct ElectArgs {
-    /// The election; any name of 1 to 1,024 bytes.
+    /// Election name: 1 to 1,024 bytes.
     #[arg(value_parser = flags::text)]
     pub(crate) name: String,
-    /// What the leader proclaims; at most 64 KiB.
+    /// Value to publish as leader; at most 64 KiB.
     #[arg(required_unless_present = "observe", value_parser = flags::text)]
     pub(crate) value: Option<String>,
-    /// Take no part: print a line for who leads, and for each change.
+    /// Print the leader and each change, without campaigning.
     #[arg(long, conflicts_with_all = ["value", "ttl", "wait", "try_now", "command"])]
     pub(crate) observe: bool,
-    /// How long leadership outlives this program if it dies; from 500ms to 24h; below 3s the
-    /// command may be stopped when a server fails.
+    /// How long leadership outlives this process if it dies: 500ms to 24h. Below 3s, a server
+    /// failure may stop the command.
     #[arg(long, default_value = "10s", value_parser = duration::parse)]
     pub(crate) ttl: Duration,
-    /// Give up if not elected in this time.
+    /// Maximum time to wait for election.
     #[arg(long, value_parser = duration::parse, conflicts_with = "try_now")]
     pub(crate) wait: Option<Duration>,
-    /// Give up at once if another leads.
+    /// Fail immediately if there is a leader.
     #[arg(long = "try")]
     pub(crate) try_now: bool,
-    /// What to run.
+    /// Command to run.
     #[arg(last = true, value_name = "COMMAND")]
     pub(crate) command: Vec<OsString>,
 }

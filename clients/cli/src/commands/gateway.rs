@@ -29,9 +29,9 @@ use crate::common::{
 };
 
 pub(crate) const HELP: &str = "\
-For programs that take one address only. Each connection goes to the next of the --endpoints that
-accepts it. With --discovery-srv they are the records of _etcd-client._tcp and
-_etcd-client-ssl._tcp at the start, and their priorities and weights count.
+For clients that support only one address. Each connection goes to the next of the --endpoints
+that accepts it. With --discovery-srv, endpoints come from the _etcd-client._tcp and
+_etcd-client-ssl._tcp records at startup, honoring priority and weight.
 
 Example:
   conclave gateway --listen-addr 127.0.0.1:23790 --endpoints 10.0.0.1:2379,10.0.0.2:2379";
@@ -46,15 +46,15 @@ pub(crate) struct GatewayArgs {
     /// As in `etcd gateway start`.
     #[arg(value_parser = ["start"], hide = true, value_name = "start")]
     _start: Option<String>,
-    /// Where to listen.
+    /// Listen address.
     #[arg(long, default_value = "127.0.0.1:23790", value_name = "HOST:PORT")]
     listen_addr: String,
-    /// For how long a server that was not reached is tried only after all others.
+    /// How long an unreachable server is tried only as a last resort.
     #[arg(long, default_value = "1m", value_parser = duration::parse, value_name = "TIME")]
     retry_delay: Duration,
     #[command(flatten)]
     srv: SrvArgs,
-    /// With --discovery-srv: use only servers with a certificate of these CAs.
+    /// With --discovery-srv: use only servers certified by these CAs.
     #[arg(long, value_name = "FILE")]
     trusted_ca_file: Option<OsString>,
     /// Use discovered servers without verifying them; the default without --trusted-ca-file.

@@ -15,9 +15,9 @@ use crate::common::{
 };
 
 pub(crate) const LOCKS_HELP: &str = "\
-Place 0 holds the lock, the others wait in this order. The token of a place is the
-one that its grant will have. `delay 4.2s` instead of `holder`: the holder is lost,
-and nobody gets the lock for so long.
+Place 0 holds the lock; the others wait in order. Each token is the one its grant
+will have. `delay 4.2s` instead of `holder` means the holder was lost and the lock
+is unavailable for that long.
 
 Examples:
   conclave locks
@@ -34,9 +34,9 @@ Examples:
   conclave elections -o json | jq -r '.elections[] | [.name, .leader.value] | @tsv'";
 
 pub(crate) const SESSIONS_HELP: &str = "\
-A session ends when it was not renewed for its TTL, and its locks end with it.
-KEYS counts what is bound to it: locks that it holds or waits for, elections, counters,
-and all keys that were put with it as a lease.
+A session expires, releasing its locks, if it is not renewed within its TTL.
+KEYS counts what is attached to it: held or awaited locks, elections, counters,
+and keys that use it as their lease.
 
 Examples:
   conclave sessions

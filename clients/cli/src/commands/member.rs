@@ -13,12 +13,12 @@ use crate::common::{
 };
 
 pub(crate) const HELP: &str = "\
-A new member votes only once it has caught up, so adding one never costs the majority. The
-shortest way needs no `member add`: start it with `conclave serve --join`.
+A new member votes only once it has caught up, so adding one never breaks quorum. To skip
+`member add`, start it with `conclave serve --join`.
 
 Examples:
   conclave member list
-  conclave member remove c                      by its name or id; its server ends
+  conclave member remove c                      by name or ID; its server exits
   conclave member add d --peer-urls http://10.0.0.4:2380 --learner
   conclave member promote d
   conclave member update d --peer-urls http://10.0.0.9:2380";
@@ -39,33 +39,33 @@ enum MemberCommand {
     /// Add a member, and print the settings to start it with.
     #[command(after_help = "Example:\n  conclave member add d --peer-urls http://10.0.0.4:2380")]
     Add {
-        /// The name that it will have.
+        /// Name of the new member.
         name: String,
-        /// Where the other members will reach it.
+        /// Peer URLs of the new member.
         #[arg(long, value_name = "URL")]
         peer_urls: String,
-        /// It gets no vote until it is promoted.
+        /// Add as non-voting until promoted.
         #[arg(long)]
         learner: bool,
     },
-    /// Remove a member for good. A leader hands over first.
+    /// Remove a member permanently. A leader transfers leadership first.
     #[command(after_help = "Example:\n  conclave member remove c")]
     Remove {
-        /// Its name or id.
+        /// Member name or ID.
         member: String,
     },
-    /// Let a learner vote.
+    /// Promote a learner to voter.
     #[command(after_help = "Example:\n  conclave member promote d")]
     Promote {
-        /// Its name or id.
+        /// Member name or ID.
         member: String,
     },
-    /// Have the others reach a member at another address.
+    /// Update a member's peer URLs.
     #[command(after_help = "Example:\n  conclave member update d --peer-urls http://10.0.0.9:2380")]
     Update {
-        /// Its name or id.
+        /// Member name or ID.
         member: String,
-        /// The new address.
+        /// New peer URLs.
         #[arg(long, value_name = "URL")]
         peer_urls: String,
     },

@@ -43,17 +43,17 @@ use crate::common::{
 };
 
 const HELP: &str = "\
-Flags have etcd's names and meanings, with one dash or two. What the command line
-leaves out is taken from the environment: CONCLAVE_DATA_DIR, then from --config-file, then
-from ETCD_DATA_DIR, and so on; empty ones count as none. Other flags of etcd that only tune
-are ignored with a warning; those that would change what is safe are refused.
+Flags have etcd's names and meanings, with one dash or two. Precedence: the command line,
+CONCLAVE_ variables (such as CONCLAVE_DATA_DIR), --config-file, then ETCD_ variables (such as
+ETCD_DATA_DIR); empty variables count as unset. Other etcd flags are ignored with a warning
+if they only tune, and rejected if they affect safety.
 
-Example, one of three:
+Example, one of three members:
   conclave serve --name a --data-dir /var/lib/conclave \\
     --listen-client-urls http://10.0.0.1:2379 --listen-peer-urls http://10.0.0.1:2380 \\
     --initial-cluster a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380
 
-One more, while they run:
+Join a running cluster:
   conclave serve --name d --data-dir /var/lib/conclave --join 10.0.0.1:2379 \\
     --listen-client-urls http://10.0.0.4:2379 --listen-peer-urls http://10.0.0.4:2380";
 
@@ -67,52 +67,52 @@ pub(crate) struct ServeArgs {
     /// This member's name, as in --initial-cluster.
     #[arg(long, default_value = "default")]
     pub(crate) name: String,
-    /// Where this member keeps its data; by default NAME.conclave.
+    /// Data directory; defaults to NAME.conclave.
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
-    /// Where to listen for clients; by default http://localhost:2379.
+    /// URLs to listen on for clients; defaults to `http://localhost:2379`.
     #[arg(long, value_delimiter = ',', value_name = "URLS")]
     pub(crate) listen_client_urls: Vec<String>,
-    /// More addresses to listen on for clients, with gRPC and HTTP as on all.
+    /// Additional client URLs to listen on; all serve both gRPC and HTTP.
     #[arg(long, value_delimiter = ',', value_name = "URLS")]
     pub(crate) listen_client_http_urls: Vec<String>,
-    /// What clients are told to dial; by default where this member listens.
+    /// URLs to advertise to clients; defaults to the listen URLs.
     #[arg(long, value_delimiter = ',', value_name = "URLS")]
     pub(crate) advertise_client_urls: Vec<String>,
-    /// Where to listen for other members; by default http://localhost:2380.
+    /// URLs to listen on for peers; defaults to `http://localhost:2380`.
     #[arg(long, value_delimiter = ',', value_name = "URLS")]
     pub(crate) listen_peer_urls: Vec<String>,
-    /// What other members dial; by default this member's in --initial-cluster.
+    /// URLs to advertise to peers; defaults to this member's in --initial-cluster.
     #[arg(long, value_delimiter = ',', value_name = "URL")]
     pub(crate) initial_advertise_peer_urls: Vec<String>,
-    /// All members; the same on each of them.
+    /// Initial membership; must match on all members.
     #[arg(long, value_delimiter = ',', value_name = "NAME=URL,...")]
     pub(crate) initial_cluster: Vec<String>,
     /// With an empty data directory: start a new cluster, or join one after `member add`.
     #[arg(long, default_value = "new", value_parser = ["new", "existing"], value_name = "STATE")]
     pub(crate) initial_cluster_state: String,
-    /// Keeps apart clusters that have the same members.
+    /// Distinguishes clusters with the same members.
     #[arg(long, default_value = "conclave-cluster", value_name = "TOKEN")]
     pub(crate) initial_cluster_token: String,
-    /// With an empty data directory: join the cluster that serves clients here. Takes --user,
-    /// --cacert, --cert and --key like a client.
+    /// With an empty data directory: join the cluster at this client endpoint. Accepts the client
+    /// flags --user, --cacert, --cert and --key.
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,...")]
     pub(crate) join: Vec<String>,
     #[command(flatten)]
     pub(crate) srv: SrvArgs,
-    /// After a majority is lost for good: make a new cluster of this member alone, with its data.
+    /// After permanent quorum loss: start a single-member cluster from this member's data.
     #[arg(long)]
     pub(crate) force_new_cluster: bool,
-    /// How many members may be added as learners.
+    /// Maximum number of learners.
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub(crate) max_learners: u32,
     /// Save snapshots to this directory, for backups.
     #[arg(long, value_name = "DIR")]
     pub(crate) snapshot_dir: Option<PathBuf>,
-    /// The time between two of them.
+    /// Interval between snapshots.
     #[arg(long, default_value = "1h", value_parser = interval, value_name = "TIME", requires = "snapshot_dir")]
     pub(crate) snapshot_interval: Duration,
-    /// How many of them stay.
+    /// Number of snapshots to keep.
     #[arg(
         long,
         default_value = "24",
@@ -120,27 +120,26 @@ pub(crate) struct ServeArgs {
         requires = "snapshot_dir"
     )]
     pub(crate) snapshot_keep: NonZeroUsize,
-    /// Time between heartbeats of the leader, in milliseconds.
+    /// Leader heartbeat interval, in milliseconds.
     #[arg(long, default_value_t = 100, value_name = "MS")]
     pub(crate) heartbeat_interval: u64,
-    /// Without a heartbeat for this long a member campaigns, in milliseconds; by default
-    /// 500, or five heartbeats if that is more.
+    /// Election timeout, in milliseconds; defaults to 500 or five heartbeats, whichever is greater.
     #[arg(long, value_name = "MS")]
     pub(crate) election_timeout: Option<u64>,
-    /// The largest request of a client; at most 33554432 (32 MiB).
+    /// Maximum client request size; at most 33554432 (32 MiB).
     #[arg(long, default_value_t = 1_572_864, value_name = "BYTES")]
     pub(crate) max_request_bytes: usize,
-    /// Operations that a transaction may have in each of its lists.
+    /// Maximum operations in each list of a transaction.
     #[arg(long, default_value_t = 128, value_name = "N")]
     pub(crate) max_txn_ops: usize,
-    /// What --auto-compaction-retention counts.
+    /// How to interpret --auto-compaction-retention.
     #[arg(long, default_value = "periodic", value_parser = ["periodic", "revision"], value_name = "MODE")]
     pub(crate) auto_compaction_mode: String,
     /// History to keep: a time such as 30m (a bare number is hours), or a number
     /// of revisions; 0 keeps all. By default 1,000,000 revisions and 10 minutes.
     #[arg(long, value_name = "AMOUNT")]
     pub(crate) auto_compaction_retention: Option<String>,
-    /// The largest size of the state; 0: 2 GiB; below 0: no limit.
+    /// Maximum state size; 0: 2 GiB; negative: no limit.
     #[arg(
         long,
         default_value_t = 0,
@@ -148,34 +147,34 @@ pub(crate) struct ServeArgs {
         allow_negative_numbers = true
     )]
     pub(crate) quota_backend_bytes: i64,
-    /// Entries of the log between two checkpoints of the state.
+    /// Number of log entries between checkpoints.
     #[arg(long, default_value_t = 100_000, value_name = "ENTRIES")]
     pub(crate) snapshot_count: u64,
     /// Bytes of log kept for members that are down; a member that needs more gets a checkpoint.
     #[arg(long, default_value_t = 1 << 30, value_name = "BYTES")]
     pub(crate) log_retention_bytes: u64,
-    /// How often an idle watcher of the etcd API gets a progress notice, if it asked for them.
+    /// Progress notification interval for idle etcd API watchers that request it.
     #[arg(long, default_value = "10m", value_parser = duration::parse, value_name = "TIME")]
     pub(crate) watch_progress_notify_interval: Duration,
-    /// Where to serve metrics and health in addition to the client addresses.
+    /// Additional URLs for metrics and health, besides the client URLs.
     #[arg(long, value_delimiter = ',', value_name = "URLS")]
     pub(crate) listen_metrics_urls: Vec<String>,
-    /// With extensive, metrics show how long the calls of etcd's API take.
+    /// Set to extensive to include etcd API latency metrics.
     #[arg(long, default_value = "basic", value_name = "LEVEL")]
     pub(crate) metrics: String,
-    /// How many calls one connection of a client may have open; 0: 131,072, which is the most.
+    /// Maximum concurrent streams per client connection; 0: the limit of 131,072.
     #[arg(long, default_value_t = 0, value_name = "N")]
     pub(crate) max_concurrent_streams: u32,
     /// Ping a gRPC client that has sent nothing for this long; 0: never.
     #[arg(long, default_value = "2h", value_parser = duration::parse, value_name = "TIME")]
     pub(crate) grpc_keepalive_interval: Duration,
-    /// Close its connection if nothing comes for this long after the ping; 0: send no ping.
+    /// Close the connection if idle for this long after a ping; 0: disable pings.
     #[arg(long, default_value = "20s", value_parser = duration::parse, value_name = "TIME")]
     pub(crate) grpc_keepalive_timeout: Duration,
-    /// How slowly passwords are hashed; one more takes twice as long.
+    /// Bcrypt cost for password hashing; each step doubles the time.
     #[arg(long, default_value_t = 10, value_name = "COST")]
     pub(crate) bcrypt_cost: u32,
-    /// What login tokens are: simple, or jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m.
+    /// Auth token type: simple, or jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m.
     #[arg(long, default_value = "simple", value_name = "KIND")]
     pub(crate) auth_token: String,
     /// Keep a downgrade possible: no member writes what the previous version cannot read. Start
@@ -185,10 +184,10 @@ pub(crate) struct ServeArgs {
     /// debug, info, warn or error.
     #[arg(long, default_value = "info", value_name = "LEVEL")]
     pub(crate) log_level: String,
-    /// How to write the log, which goes to stderr.
+    /// Log format; logs go to stderr.
     #[arg(long, value_enum, default_value = "console", value_name = "FORMAT")]
     pub(crate) log_format: LogFormat,
-    /// Stop when stdin ends; for programs that start servers.
+    /// Stop on stdin EOF; for programs that spawn servers.
     #[arg(long, hide = true)]
     pub(crate) stop_on_stdin_eof: bool,
     #[command(flatten)]
@@ -200,7 +199,7 @@ pub(crate) struct ServeArgs {
 /// The format of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum LogFormat {
-    /// Lines of text.
+    /// Plain text.
     Console,
     /// One JSON object per line.
     Json,

@@ -41,10 +41,10 @@ Examples:
 
 const RESTORE_HELP: &str = "\
 Stop all old servers first. Run this once for each member, with the same file, --initial-cluster
-and token, and then start them all. Keys keep their revisions; new revisions, tokens and timestamps
-are higher than any that the old cluster gave out. Leases go on, and other sessions end.
+and token, then start them all. Keys keep their revisions; new revisions, tokens and timestamps
+are higher than any the old cluster issued. Leases are preserved; other sessions end.
 
-Example, one of three:
+Example, one of three members:
   conclave snapshot restore backup.db --name a --data-dir /var/lib/conclave/default \\
     --initial-cluster a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380";
 
@@ -63,19 +63,19 @@ enum SnapshotCommand {
     /// Save the state of a cluster.
     #[command(after_help = SAVE_HELP)]
     Save(SaveArgs),
-    /// Verify a snapshot, and say what it holds.
+    /// Verify a snapshot and summarize its contents.
     #[command(after_help = "Example:\n  conclave snapshot status backup.db")]
     Status(Source),
-    /// Make the data directory of one member of a new cluster.
+    /// Restore the data directory for one member of a new cluster.
     #[command(after_help = RESTORE_HELP)]
     Restore(RestoreArgs),
 }
 
 #[derive(Clone, Debug, Args)]
 struct SaveArgs {
-    /// Where to; an older file is replaced once the new one is complete.
+    /// Output file; an existing file is replaced once the new one is complete.
     file: PathBuf,
-    /// Without a majority, save what one member has. The file is then marked as possibly stale.
+    /// Without a quorum, save one member's state. The file is marked as possibly stale.
     #[arg(long)]
     allow_stale: bool,
     /// Read the data directory of a stopped member instead. The file is marked as possibly stale.
@@ -87,7 +87,7 @@ struct SaveArgs {
 struct Source {
     /// A snapshot of Conclave, or of etcd 3.4 or later.
     file: PathBuf,
-    /// Accept a file without the right hash, such as member/snap/db of an etcd that has stopped.
+    /// Accept a file without a valid hash, such as member/snap/db of a stopped etcd.
     #[arg(long)]
     skip_hash_check: bool,
 }
@@ -106,26 +106,26 @@ struct RestoreArgs {
     /// All members of the new cluster; by default this one alone.
     #[arg(long, value_name = "NAME=URL,...")]
     initial_cluster: Option<String>,
-    /// What other members dial; by default as in --initial-cluster, or http://localhost:2380.
+    /// URLs to advertise to peers; by default as in --initial-cluster, or `http://localhost:2380`.
     #[arg(long, value_name = "URL")]
     initial_advertise_peer_urls: Option<String>,
-    /// Keeps apart clusters that are restored from one file with the same members.
+    /// Distinguishes clusters restored from the same file with the same members.
     #[arg(long, default_value = "conclave-cluster", value_name = "TOKEN")]
     initial_cluster_token: String,
     /// Continue with revisions of 15 digits. Needed if an earlier release has restored this file or
     /// a later one of its cluster, and clients have seen such tokens.
     #[arg(long)]
     large_revisions: bool,
-    /// For etcd's scripts: every restore raises the revision.
+    /// For etcd compatibility: a restore always bumps the revision.
     #[arg(long = "bump-revision", hide = true)]
     _bump_revision: Option<u64>,
-    /// For etcd's scripts: the log is always in the data directory.
+    /// For etcd compatibility: the log is always in the data directory.
     #[arg(long, hide = true)]
     wal_dir: Option<String>,
-    /// For etcd's scripts: nothing is memory-mapped.
+    /// For etcd compatibility: nothing is memory-mapped.
     #[arg(long = "initial-memory-map-size", hide = true)]
     _initial_memory_map_size: Option<u64>,
-    /// For etcd's scripts: every restore compacts.
+    /// For etcd compatibility: a restore always compacts.
     #[arg(long = "mark-compacted", hide = true)]
     _mark_compacted: bool,
 }

@@ -14,8 +14,8 @@ use conclave_client::{Clock, Error, Readiness, ServerStatus, StatusResponse};
 use serde_json::{Value, json};
 
 pub(crate) const STATUS_HELP: &str = "\
-Exit code 0 if any server answers, 69 if none does. A server that is not ready says
-why, and which members it misses. --check runs the checks of /readyz.
+Exit code 0 if any server responds, 69 if none does. A server that is not ready reports
+why, and which members are missing. --check runs the /readyz checks.
 
 Examples:
   conclave status --check

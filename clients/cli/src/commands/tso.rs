@@ -12,23 +12,23 @@ use crate::common::{
 };
 
 pub(crate) const HELP: &str = "\
-A timestamp is unique for ever, and higher than all that anybody had got before, whatever
-happens to servers and clocks. Without its lowest 18 bits it is a date in milliseconds.
+Each timestamp is unique and higher than all issued before, despite server or clock
+failures. Without its lowest 18 bits it is wall-clock time in milliseconds.
 
 Examples:
   conclave tso
   conclave tso -n 1000
-  date -d @$((($(conclave tso) >> 18) / 1000))     when it was given out
+  date -d @$((($(conclave tso) >> 18) / 1000))     when it was issued
   conclave tso accept-clock                        after clocks were wrong by days";
 
 const ACCEPT_CLOCK_HELP: &str = "\
-The cluster has a date of its own: for jobs that are due, for schedules, and in timestamps. It
-follows the clocks of most members, and never goes back by itself: if most clocks were ahead and
-are right again, it goes on at half speed until they have caught up. After a mistake of two days
-that takes four. This command has the date go back at once. Timestamps keep growing all the same.
+The cluster keeps its own wall-clock time for due jobs, schedules and timestamps. It follows
+the majority of member clocks and never moves back on its own: if they were ahead and are
+corrected, it runs at half speed until they catch up, so a two-day error takes four days.
+This command sets it back immediately. Timestamps still keep increasing.
 
-Set the clocks right first: the command takes whatever most of them say. `conclave status` shows
-the alarm CLOCK while a clock is a second or more from the date, and names the member.
+Correct the clocks first: the command trusts the majority. `conclave status` shows the CLOCK
+alarm, naming the member, while a clock is a second or more off cluster time.
 
 Example:
   conclave tso accept-clock";
@@ -38,14 +38,14 @@ Example:
 pub(crate) struct TsoArgs {
     #[command(subcommand)]
     command: Option<TsoCommand>,
-    /// How many.
+    /// Number of timestamps.
     #[arg(short, long = "number", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     number: u32,
 }
 
 #[derive(Clone, Debug, Subcommand)]
 enum TsoCommand {
-    /// Set the date of the cluster to what the clocks of most members say, even if it goes back.
+    /// Set cluster time from the majority of member clocks, even if it moves back.
     #[command(after_help = ACCEPT_CLOCK_HELP)]
     AcceptClock,
 }

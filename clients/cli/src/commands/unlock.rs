@@ -16,8 +16,8 @@ use conclave_client::Error;
 use serde_json::json;
 
 pub(crate) const UNLOCK_HELP: &str = "\
-The holder is told the reason and loses the lock at once; the next in line gets
-it. What the holder does until it notices is stopped only by the fencing token.
+The holder is notified of the reason and loses the lock immediately; the next waiter
+acquires it. Until the holder notices, only the fencing token stops it.
 
 Example:
   conclave unlock deploy --force --reason 'host is being replaced'";
@@ -26,13 +26,13 @@ Example:
 pub(crate) struct UnlockArgs {
     /// The lock.
     pub(crate) name: String,
-    /// Confirm that the holder may still be at work.
+    /// Confirm that the holder may still be running.
     #[arg(long, required = true)]
     pub(crate) force: bool,
-    /// What the holder is told.
+    /// Reason sent to the holder.
     #[arg(long, value_name = "TEXT")]
     pub(crate) reason: String,
-    /// Free the lock at once: no lock-delay follows, and one that runs ends.
+    /// Release immediately, skipping or ending any lock-delay.
     #[arg(long)]
     pub(crate) skip_delay: bool,
 }

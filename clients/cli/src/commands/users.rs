@@ -19,9 +19,9 @@ use crate::common::{
 };
 
 pub(crate) const AUTH_HELP: &str = "\
-Before users count, everybody may do everything. To begin, make the user root, which may
-do everything from then on, and enable auth. Clients that have no user are refused at once:
-give them one first, as --user or CONCLAVE_USER and CONCLAVE_PASSWORD.
+While authentication is disabled, access is unrestricted. Create the root user, which has
+full access, then enable it. Clients without credentials are rejected immediately, so
+configure them first with --user, or CONCLAVE_USER and CONCLAVE_PASSWORD.
 
 Example:
   conclave user add root
@@ -29,7 +29,7 @@ Example:
   conclave auth enable";
 
 pub(crate) const USER_HELP: &str = "\
-Passwords are asked for, or read from the first line of stdin.
+Passwords are prompted for, or read from the first line of stdin.
 
 Examples:
   conclave user add alice
@@ -37,8 +37,8 @@ Examples:
   conclave user list";
 
 pub(crate) const ROLE_HELP: &str = "\
-A role allows to read or write things, and users have roles. Whoever may write a queue may
-put and take jobs. A permission for a lock is also one for locks below it: `a` for `a/b`.
+A role grants its users read or write permissions. Write permission on a queue allows
+enqueuing and claiming jobs. A lock permission also covers nested locks: `a` covers `a/b`.
 
 Examples:
   conclave role add mail-workers
@@ -55,11 +55,11 @@ pub(crate) struct AuthArgs {
 
 #[derive(Debug, Subcommand)]
 enum AuthCommand {
-    /// Ask every client who it is, from now on.
+    /// Enable authentication.
     Enable,
-    /// Let everybody do everything again.
+    /// Disable authentication.
     Disable,
-    /// Whether clients are asked who they are.
+    /// Show authentication status.
     Status,
 }
 
@@ -73,15 +73,15 @@ pub(crate) struct UserArgs {
 enum UserCommand {
     /// Add a user.
     Add {
-        /// Its name.
+        /// Username.
         name: String,
-        /// It proves itself only with a certificate.
+        /// Authenticate by certificate only.
         #[arg(long)]
         no_password: bool,
     },
     /// Delete a user.
     Delete {
-        /// Its name.
+        /// Username.
         name: String,
     },
     /// Change a password.
@@ -89,14 +89,14 @@ enum UserCommand {
         /// The user.
         name: String,
     },
-    /// Give a user a role.
+    /// Grant a role to a user.
     Grant {
         /// The user.
         name: String,
         /// The role.
         role: String,
     },
-    /// Take a role from a user.
+    /// Revoke a role from a user.
     Revoke {
         /// The user.
         name: String,
@@ -115,33 +115,33 @@ pub(crate) struct RoleArgs {
 
 #[derive(Debug, Subcommand)]
 enum RoleCommand {
-    /// Add a role, which allows nothing yet.
+    /// Add a role with no permissions.
     Add {
-        /// Its name.
+        /// Role name.
         role: String,
     },
-    /// Delete a role, and take it from all users.
+    /// Delete a role and revoke it from all users.
     Delete {
-        /// Its name.
+        /// Role name.
         role: String,
     },
-    /// Allow something.
+    /// Grant a permission.
     Grant {
         /// The role.
         role: String,
-        /// What is allowed.
+        /// Permission type.
         access: Kind,
         #[command(flatten)]
         to: Thing,
     },
-    /// Take a permission back.
+    /// Revoke a permission.
     Revoke {
         /// The role.
         role: String,
         #[command(flatten)]
         to: Thing,
     },
-    /// Show what a role allows.
+    /// Show a role's permissions.
     Show {
         /// The role.
         role: String,
@@ -161,7 +161,7 @@ enum Kind {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 struct Thing {
-    /// A lock, an election or a sequence, and those below it: `a` for `a/b`.
+    /// A lock, election or sequence, including nested ones: `a` covers `a/b`.
     #[arg(long, value_name = "NAME")]
     lock: Option<String>,
     /// A queue.
@@ -170,13 +170,13 @@ struct Thing {
     /// A counter.
     #[arg(long, value_name = "NAME")]
     counter: Option<String>,
-    /// A schedule, which puts jobs.
+    /// A job schedule.
     #[arg(long, value_name = "NAME")]
     schedule: Option<String>,
     /// One key.
     #[arg(long = "only", value_name = "KEY")]
     one: Option<OsString>,
-    /// All keys that begin with this.
+    /// All keys with this prefix.
     #[arg(long, value_name = "PREFIX")]
     prefix: Option<OsString>,
     /// Everything.

@@ -15,13 +15,13 @@ use crate::common::failure::{Failure, UNREACHED};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SrvArgs {
-    /// Find the members by the SRV records of this domain.
+    /// Discover members from this domain's SRV records.
     #[arg(long, value_name = "DOMAIN")]
     discovery_srv: Option<String>,
-    /// Tells apart clusters in one domain: the names of the services end with -NAME.
+    /// Service name suffix (-NAME) that distinguishes clusters in one domain.
     #[arg(long, value_name = "NAME")]
     discovery_srv_name: Option<String>,
-    /// The DNS server to ask for these records; by default those of the system.
+    /// DNS server for SRV lookups; defaults to the system resolvers.
     #[arg(long, value_name = "IP:PORT")]
     discovery_dns: Option<SocketAddr>,
 }

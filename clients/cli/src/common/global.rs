@@ -12,8 +12,7 @@ pub(crate) const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 /// What every client command takes.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Global {
-    /// Servers of the cluster, as host:port; one is enough, several survive
-    /// the loss of some.
+    /// Cluster endpoints, as host:port; one is enough, several allow failover.
     #[arg(
         long,
         global = true,
@@ -25,7 +24,7 @@ pub(crate) struct Global {
     pub(crate) endpoints: Vec<String>,
     #[command(flatten)]
     pub(crate) access: Access,
-    /// How to print results.
+    /// Output format.
     #[arg(
         short,
         long,
@@ -35,8 +34,8 @@ pub(crate) struct Global {
         value_name = "FORMAT"
     )]
     pub(crate) output: Format,
-    /// Give up after this time. Not for commands that can wait: lock, elect, counter, queue,
-    /// watches and keep-alive.
+    /// Command timeout. Does not apply to blocking commands: lock, elect, counter, queue, watches
+    /// and keep-alive.
     #[arg(long, global = true, value_parser = duration::parse, value_name = "TIME", hide_short_help = true)]
     pub(crate) command_timeout: Option<Duration>,
 }
@@ -44,22 +43,22 @@ pub(crate) struct Global {
 /// What servers may ask for: certificates, and a user. An empty variable counts as not set.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Access {
-    /// For https: the authorities of the servers; by default those of the system.
+    /// CA bundle for verifying https servers; defaults to the system CAs.
     #[arg(long, global = true, env = "CONCLAVE_CACERT", value_name = "FILE", value_parser = OsStringValueParser::new(), hide_short_help = true, hide_env_values = true)]
     pub(crate) cacert: Option<OsString>,
-    /// For https: the certificate that this client presents.
+    /// Client certificate for https.
     #[arg(long = "cert", global = true, env = "CONCLAVE_CERT", value_name = "FILE", value_parser = OsStringValueParser::new(), hide_short_help = true, hide_env_values = true)]
     pub(crate) client_cert: Option<OsString>,
-    /// Its key.
+    /// Client private key.
     #[arg(long = "key", global = true, env = "CONCLAVE_KEY", value_name = "FILE", value_parser = OsStringValueParser::new(), hide_short_help = true, hide_env_values = true)]
     pub(crate) client_key: Option<OsString>,
-    /// For https: accept every server, which is not safe.
+    /// Skip server certificate verification (insecure).
     #[arg(long, global = true, hide_short_help = true)]
     pub(crate) insecure_skip_tls_verify: bool,
-    /// With false: use TLS for all endpoints, as in etcdctl.
+    /// Set to false to use TLS for all endpoints, as in etcdctl.
     #[arg(long, global = true, require_equals = true, num_args = 0..=1, default_missing_value = "true", value_parser = flags::switch, hide = true)]
     pub(crate) insecure_transport: Option<bool>,
-    /// The user, if the cluster asks for one: NAME or NAME:PASSWORD.
+    /// User to authenticate as: NAME or NAME:PASSWORD.
     #[arg(
         long = "user",
         global = true,
@@ -69,7 +68,7 @@ pub(crate) struct Access {
         hide_env_values = true
     )]
     pub(crate) login: Option<String>,
-    /// Its password; by default it is asked for.
+    /// Password; prompted for if omitted.
     #[arg(
         long = "password",
         global = true,
@@ -79,7 +78,7 @@ pub(crate) struct Access {
         hide_env_values = true
     )]
     pub(crate) login_password: Option<String>,
-    /// In place of a user: a JWT that the cluster accepts.
+    /// Authenticate with a JWT instead of a user.
     #[arg(
         long,
         global = true,

@@ -18,7 +18,7 @@ const LOOK: Duration = Duration::from_millis(500);
 /// How results are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Format {
-    /// A table for people.
+    /// Human-readable table.
     #[value(alias = "simple")]
     Table,
     /// JSON: snake_case, ids as hex strings, times in milliseconds.

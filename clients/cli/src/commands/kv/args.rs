@@ -23,13 +23,13 @@ pub(crate) enum KvCommand {
     /// Delete keys.
     #[command(after_help = DEL_HELP)]
     Del(DelArgs),
-    /// Run several operations at once, depending on conditions.
+    /// Run a conditional transaction.
     #[command(after_help = TXN_HELP)]
     Txn(TxnArgs),
-    /// Print the changes of keys as they happen.
+    /// Stream changes to keys.
     #[command(after_help = KV_WATCH_HELP)]
     Watch(KvWatchArgs),
-    /// Put a key with the next number.
+    /// Put a key with the next sequence number.
     #[command(after_help = NEXT_HELP)]
     Next(NextArgs),
     /// Compact history below a revision.
@@ -38,23 +38,23 @@ pub(crate) enum KvCommand {
 }
 
 const PUT_HELP: &str = "\
-Without a VALUE, or with `-`, the value is read from stdin, to its end, byte for byte.
+Without a VALUE, or with `-`, the value is read from stdin, until EOF, byte for byte.
 
 Examples:
   conclave kv put config/color green
   conclave kv put config/site - < site.json
-  conclave kv put online/a 10.0.0.7 --lease 3a91bc   it goes when the lease does
-  conclave kv put --prev -- -key -value              words that begin with a dash";
+  conclave kv put online/a 10.0.0.7 --lease 3a91bc   deleted with the lease
+  conclave kv put --prev -- -key -value              arguments that begin with a dash";
 
 const GET_HELP: &str = "\
-Exit code 1 if a single key is asked for and is not there.
-In tables bytes that are no text are shown as \\xff; in JSON, a key or value that is no
-text is in base64 and called key_base64, value_base64.
+Exit code 1 if a single requested key does not exist.
+Tables escape non-text bytes as \\xff; JSON encodes a non-text key or value in base64,
+as key_base64 or value_base64.
 
 Examples:
   conclave kv get config/color
   conclave kv get config/ --prefix --keys-only
-  conclave kv get a m                          all keys from a on, before m
+  conclave kv get a m                          keys from a to m, exclusive
   conclave kv get config/color --rev 17        as it was at revision 17
   conclave kv get jobs/ --prefix --sort mod --descend --limit 10
   color=$(conclave kv get config/color --value-only)
@@ -62,23 +62,23 @@ Examples:
   conclave kv get --prefix -- -key             a key that begins with a dash";
 
 const DEL_HELP: &str = "\
-That there was nothing to delete is no error.
+Deleting a missing key is not an error.
 
 Examples:
   conclave kv del config/color
-  conclave kv del config/ --prefix --prev      and show what was there";
+  conclave kv del config/ --prefix --prev      show previous values";
 
 const TXN_HELP: &str = "\
 Conditions: WHAT(KEY) OP VALUE, where WHAT is value, version, create, mod (the
 revisions of its creation and last write) or lease, and OP is =, !=, < or >.
-Of a key that is not there, all numbers are 0. All conditions must hold.
+For a missing key, all numbers are 0. All conditions must hold.
 Operations: put KEY VALUE, get KEY [END], del KEY [END], with the options of these
-commands. They are done in order, at one revision, all or none.
-Words with spaces go in quotes; in double quotes \\n, \\t, \\\", \\\\ and \\xff are bytes.
+commands. They are applied atomically, in order, at one revision.
+Quote words with spaces; in double quotes \\n, \\t, \\\", \\\\ and \\xff are bytes.
 Without --if, --then and --else, lines are read from stdin: conditions, an empty
-line, operations, an empty line, operations else.
+line, operations, an empty line, else operations.
 
-Exit code 0 also if the conditions did not hold: the output says so.
+Exit code 0 even if the conditions fail; the output reports it.
 
 Examples:
   conclave kv txn --if 'create(leader) = 0' --then 'put leader me' --else 'get leader'
@@ -86,33 +86,33 @@ Examples:
   printf 'value(\"color\") = \"green\"\\n\\nput color blue\\n\\nget color\\n' | conclave kv txn";
 
 const KV_WATCH_HELP: &str = "\
-Goes on until it is interrupted, also while servers fail: no change is missed or told
-twice. If it was away for so long that history was given up, it ends with exit code 1
-and says so. To run a command for each change: conclave watch KEY -- COMMAND.
+Runs until interrupted, even across server failures: no change is missed or repeated.
+If the history it needs was compacted while disconnected, it reports that and exits
+with 1. To run a command for each change: conclave watch KEY -- COMMAND.
 
 Examples:
   conclave kv watch config/ --prefix
-  conclave kv watch config/color --rev 17      also what happened since revision 17
-  conclave kv watch jobs/ --prefix --events 1  leave after one
+  conclave kv watch config/color --rev 17      include changes since revision 17
+  conclave kv watch jobs/ --prefix --events 1  exit after one
   conclave kv watch config/ --prefix -o json | jq -c '[.type, .key]'";
 
 const NEXT_HELP: &str = "\
-The first key of the sequence `jobs` is jobs/00000000000000000001. Each number is given out
-once, however often the cluster loses a server or an answer meanwhile, also if its key is
-deleted. There can be no lock or election of the same name.
+The first key of the sequence `jobs` is jobs/00000000000000000001. Each number is issued
+once, even across server failures, lost responses and key deletion. A sequence cannot
+share its name with a lock or election.
 
 Examples:
   key=$(conclave kv next jobs 'resize cat.jpg')
-  conclave kv next guests me --lease 3a91bc      it goes when the lease does
+  conclave kv next guests me --lease 3a91bc      deleted with the lease
 
 Exit codes:
-  73 the lock of --guard is lost: nothing was put
-  64 usage   69 no cluster reached   1 any other failure
-  75 the session was lost, or 128+n, signal n came: the key may be there";
+  73 the --guard lock is lost: nothing was written
+  64 usage   69 cluster unreachable   1 any other failure
+  75 session lost, or 128+n on signal n: the key may exist";
 
 const KV_COMPACT_HELP: &str = "\
-Reads of revisions below this one are refused from then on; what is there now stays.
-`conclave compact` does the same without knowing a revision.
+Reads below this revision are then rejected; current data is kept.
+`conclave compact` does the same without requiring a revision.
 
 Example:
   conclave kv compact 100000";
@@ -123,7 +123,7 @@ pub(crate) struct Keys {
     /// The key, or the first of a range.
     #[arg(value_parser = flags::bytes())]
     pub(crate) key: OsString,
-    /// All keys before this one.
+    /// End of the range, exclusive.
     #[arg(conflicts_with_all = ["prefix", "from"], value_parser = flags::bytes())]
     pub(crate) end: Option<OsString>,
     /// All keys with this prefix.
@@ -141,16 +141,16 @@ pub(crate) struct PutArgs {
     /// The value; `-` for stdin.
     #[arg(allow_hyphen_values = true)]
     pub(crate) value: Option<OsString>,
-    /// Bind the key to this lease, in hexadecimal.
+    /// Attach the key to this lease (hex ID).
     #[arg(long, value_name = "ID", value_parser = lease_id, conflicts_with = "keep_lease")]
     pub(crate) lease: Option<i64>,
-    /// Keep the lease that the key has.
+    /// Keep the key's current lease.
     #[arg(long)]
     pub(crate) keep_lease: bool,
-    /// Keep the value that the key has, to change its lease alone.
+    /// Keep the current value and change only the lease.
     #[arg(long, conflicts_with = "value")]
     pub(crate) keep_value: bool,
-    /// Show what was there before.
+    /// Show the previous value.
     #[arg(long)]
     pub(crate) prev: bool,
     #[command(flatten)]
@@ -160,8 +160,7 @@ pub(crate) struct PutArgs {
 /// The option for writes that need a lock or leadership.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct Guard {
-    /// Write nothing unless the innermost `conclave lock` or `conclave elect` around this command
-    /// still holds.
+    /// Write only if the innermost enclosing `conclave lock` or `conclave elect` is still held.
     #[arg(long = "guard")]
     pub(crate) is_guarded: bool,
 }
@@ -174,7 +173,7 @@ pub(crate) struct NextArgs {
     /// The value of the key; `-` for stdin.
     #[arg(value_parser = flags::bytes(), default_value = "")]
     pub(crate) value: OsString,
-    /// Bind the key to this lease, in hexadecimal.
+    /// Attach the key to this lease (hex ID).
     #[arg(long, value_name = "ID", value_parser = lease_id)]
     pub(crate) lease: Option<i64>,
     #[command(flatten)]
@@ -188,25 +187,25 @@ pub(crate) struct GetArgs {
     /// As of this revision.
     #[arg(long, value_name = "REVISION")]
     pub(crate) rev: Option<i64>,
-    /// At most so many keys.
+    /// Maximum number of keys.
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     pub(crate) limit: i64,
-    /// The order.
+    /// Sort field.
     #[arg(long, value_enum, value_name = "BY")]
     pub(crate) sort: Option<Sort>,
     /// Reverse the order.
     #[arg(long)]
     pub(crate) descend: bool,
-    /// Without values.
+    /// Omit values.
     #[arg(long)]
     pub(crate) keys_only: bool,
-    /// Only how many there are.
+    /// Print only the count.
     #[arg(long, conflicts_with_all = ["keys_only", "value_only"])]
     pub(crate) count_only: bool,
-    /// Only the values, byte for byte, with newlines between them.
+    /// Print only the raw values, separated by newlines.
     #[arg(long, conflicts_with = "keys_only")]
     pub(crate) value_only: bool,
-    /// Read the server's own state, which may be stale.
+    /// Read the server's local state, which may be stale.
     #[arg(long)]
     pub(crate) serializable: bool,
 }
@@ -230,7 +229,7 @@ pub(crate) enum Sort {
 pub(crate) struct DelArgs {
     #[command(flatten)]
     pub(crate) keys: Keys,
-    /// Show what was there.
+    /// Show the deleted values.
     #[arg(long)]
     pub(crate) prev: bool,
     #[command(flatten)]
@@ -239,13 +238,13 @@ pub(crate) struct DelArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct TxnArgs {
-    /// A condition; may be given several times.
+    /// A condition; repeatable.
     #[arg(long = "if", value_name = "CONDITION")]
     pub(crate) conditions: Vec<OsString>,
-    /// An operation if all conditions hold; may be given several times.
+    /// Operation to run if all conditions hold; repeatable.
     #[arg(long, value_name = "OPERATION")]
     pub(crate) then: Vec<OsString>,
-    /// An operation if not; may be given several times.
+    /// Operation to run otherwise; repeatable.
     #[arg(long = "else", value_name = "OPERATION")]
     pub(crate) otherwise: Vec<OsString>,
     #[command(flatten)]
@@ -257,10 +256,10 @@ pub(crate) struct TxnArgs {
 pub(crate) struct Watched {
     #[command(flatten)]
     pub(crate) keys: Keys,
-    /// Begin at this revision; default: with what is to come.
+    /// Start at this revision; default: new changes only.
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
     pub(crate) rev: Option<i64>,
-    /// With what was there before each change.
+    /// Include the previous value with each change.
     #[arg(long)]
     pub(crate) prev: bool,
     /// Only writes.
@@ -269,7 +268,7 @@ pub(crate) struct Watched {
     /// Only deletions.
     #[arg(long)]
     pub(crate) deletes_only: bool,
-    /// Leave after so many changes.
+    /// Exit after this many changes.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) events: Option<u64>,
 }
@@ -290,24 +289,23 @@ pub(crate) struct CompactKvArgs {
 }
 
 pub(crate) const WATCH_HELP: &str = "\
-The command runs once for each change, one after the other, in order. Changes that
-happen while it runs wait for their turn; none is left out, however long it takes, as
-long as the servers have the history (else: exit code 1). With --latest, only the last
-change of each key that happened meanwhile gets its turn: right for commands that
-bring something up to date.
-The value is on the command's stdin, byte for byte. In its environment are:
+The command runs once per change, sequentially and in order. Changes that arrive
+while it runs are queued; none is skipped, however long it takes, unless the history
+is compacted (exit code 1). With --latest, only the last queued change of each key is
+processed, which suits commands that synchronize state.
+The raw value is passed on stdin. Environment variables set for the command:
   CONCLAVE_EVENT       put or delete
   CONCLAVE_KEY, CONCLAVE_VALUE
-                       not set if they have zero bytes or more than 64 KiB
+                       not set if they contain NUL bytes or exceed 64 KiB
   CONCLAVE_REVISION    of the change
   CONCLAVE_CREATE_REVISION, CONCLAVE_VERSION
                        of the key; 0 if it was deleted
-  CONCLAVE_LEASE       that the key is bound to, in hexadecimal; not set if to none
-  CONCLAVE_PREV_VALUE  what was there before, with --prev
-A command that fails is told of on stderr, and the next change gets its turn; with
---fail-fast it ends all. It has a process group of its own, gets the signals that
-`conclave watch` gets, and is killed with it. It has ended when all processes that it has
-started have ended, also those in the background: start a daemon with `setsid`.
+  CONCLAVE_LEASE       of the key, in hexadecimal; not set if it has none
+  CONCLAVE_PREV_VALUE  the previous value, with --prev
+A failed command is reported on stderr and the watch continues, unless --fail-fast is
+set. The command runs in its own process group, receives the signals sent to
+`conclave watch`, and is killed with it. It is finished once all its descendants exit,
+including background processes: start daemons with `setsid`.
 
 Examples:
   conclave watch config/site -- ./reload.sh
@@ -316,21 +314,21 @@ Examples:
   conclave watch --latest -- -key -- ./reload.sh      a key that begins with a dash
 
 Exit codes:
-  1 history is given up, or another error   64 usage   69 no cluster reached
-  with --fail-fast the command's own, or 128+n if signal n ended it
-  126, 127 the command cannot be run, or found";
+  1 history compacted, or another error   64 usage   69 cluster unreachable
+  with --fail-fast, the command's exit code, or 128+n if killed by signal n
+  126, 127 command not executable, not found";
 
 #[derive(Debug, Args)]
 pub(crate) struct WatchArgs {
     #[command(flatten)]
     pub(crate) watched: Watched,
-    /// Of the changes while the command runs, keep only the last one of each key.
+    /// Keep only the last change of each key while the command runs.
     #[arg(long)]
     pub(crate) latest: bool,
-    /// End when the command fails, with its exit code.
+    /// Exit with the command's exit code if it fails.
     #[arg(long)]
     pub(crate) fail_fast: bool,
-    /// What to run for each change.
+    /// Command to run for each change.
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub(crate) command: Vec<OsString>,
 }
@@ -343,12 +341,12 @@ pub(crate) struct LeaseArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LeaseCommand {
-    /// Get a new lease.
+    /// Create a lease.
     #[command(
-        after_help = "Its id is printed in hexadecimal, as all commands take it. Keys are bound to it with\n`conclave kv put KEY VALUE --lease ID`. It ends when it was not renewed for its TTL,\nand its keys with it.\n\nExample:\n  id=$(conclave lease grant 60s -o json | jq -r .lease_id)"
+        after_help = "Prints the lease ID in hexadecimal, as all commands expect it. Attach keys with\n`conclave kv put KEY VALUE --lease ID`. If not renewed within its TTL, the lease\nexpires and its keys are deleted.\n\nExample:\n  id=$(conclave lease grant 60s -o json | jq -r .lease_id)"
     )]
     Grant(GrantArgs),
-    /// End a lease, and delete its keys.
+    /// Revoke a lease and delete its keys.
     #[command(after_help = "Example:\n  conclave lease revoke 3a91bc")]
     Revoke(LeaseId),
     /// Renew a lease until interrupted.
@@ -356,32 +354,31 @@ pub(crate) enum LeaseCommand {
         after_help = "A line is printed for each change: active, suspect (renewals fail), lost.\nExit code 75 if the lease is lost.\n\nExamples:\n  conclave lease keep-alive 3a91bc\n  conclave lease keep-alive 3a91bc --once"
     )]
     KeepAlive(KeepAliveArgs),
-    /// How long a lease still has.
+    /// Show a lease's remaining TTL.
     #[command(
         after_help = "Exit code 1 if there is no such lease.\n\nExample:\n  conclave lease ttl 3a91bc --keys"
     )]
     Ttl(TtlArgs),
     /// List all leases.
     #[command(
-        after_help = "Sessions are leases, too; `conclave sessions` says more of them.\n\nExample:\n  conclave lease list -o json | jq -r '.leases[].lease_id'"
+        after_help = "Sessions are leases, too; `conclave sessions` shows details.\n\nExample:\n  conclave lease list -o json | jq -r '.leases[].lease_id'"
     )]
     List,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct GrantArgs {
-    /// How long it lasts without renewal; whole seconds, and at least what the
-    /// cluster allows.
+    /// Time to live, in whole seconds; at least the cluster's minimum.
     #[arg(value_parser = duration::parse)]
     pub(crate) ttl: Duration,
-    /// Its id, in hexadecimal; default: one is chosen.
+    /// Lease ID, in hexadecimal; generated by default.
     #[arg(long, value_name = "ID", value_parser = lease_id)]
     pub(crate) id: Option<i64>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct LeaseId {
-    /// The lease, in hexadecimal.
+    /// Lease ID, in hexadecimal.
     #[arg(value_parser = lease_id)]
     pub(crate) id: i64,
 }
@@ -390,7 +387,7 @@ pub(crate) struct LeaseId {
 pub(crate) struct KeepAliveArgs {
     #[command(flatten)]
     pub(crate) lease: LeaseId,
-    /// Renew it once, and leave.
+    /// Renew once and exit.
     #[arg(long)]
     pub(crate) once: bool,
 }
@@ -399,7 +396,7 @@ pub(crate) struct KeepAliveArgs {
 pub(crate) struct TtlArgs {
     #[command(flatten)]
     pub(crate) lease: LeaseId,
-    /// With the keys that are bound to it.
+    /// Also list attached keys.
     #[arg(long)]
     pub(crate) keys: bool,
 }

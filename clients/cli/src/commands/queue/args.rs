@@ -12,7 +12,7 @@ use super::help;
 use crate::common::{date, duration, flags};
 
 pub(crate) const QUEUE_HELP: &str = "\
-Each job goes to one worker at a time, and stays until one is done with it.
+Each job goes to one worker at a time and is kept until completed.
 
 Examples:
   conclave queue put thumbnails cat.jpg
@@ -27,63 +27,63 @@ pub(crate) struct QueueArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum QueueCommand {
-    /// List queues, and what is wrong with them; the same as no command.
+    /// List queues and their problems (the default).
     #[command(after_help = help::LIST)]
     List,
-    /// Put jobs.
+    /// Enqueue jobs.
     #[command(after_help = help::PUT)]
     Put(PutArgs),
     /// Run a command for each job.
     #[command(after_help = help::WORK)]
     Work(WorkArgs),
-    /// Take a job, for scripts that report its result themselves.
+    /// Claim a job, for scripts that report the result themselves.
     #[command(after_help = help::TAKE)]
     Take(TakeArgs),
-    /// Report a job as done.
+    /// Acknowledge a job as done.
     #[command(after_help = help::CLAIM)]
     Ack(AckArgs),
     /// Report a job as failed.
     #[command(after_help = help::CLAIM)]
     Nack(NackArgs),
-    /// Give a job back to run later, without using an attempt.
+    /// Requeue a job to run later, without using an attempt.
     #[command(after_help = help::CLAIM)]
     Snooze(SnoozeArgs),
     /// Wait until jobs are finished, and print their results.
     #[command(after_help = help::WAIT)]
     Wait(WaitArgs),
-    /// Keep a job for longer.
+    /// Extend the claim on a job.
     #[command(after_help = help::CLAIM)]
     Extend(ExtendArgs),
-    /// Show how a queue is set up, and what it has.
+    /// Show a queue's settings and statistics.
     Stats(OneQueue),
-    /// Show the jobs that go next, and those that wait for a retry.
+    /// Show the next jobs and those awaiting retry.
     Peek(PeekArgs),
     /// Show one job.
     Show(OneJob),
-    /// List the dead jobs of a queue, and why they died.
+    /// List dead-letter jobs and why they failed.
     Dead(OneQueue),
-    /// Have dead jobs run again.
+    /// Requeue dead-letter jobs.
     #[command(after_help = help::REDRIVE)]
     Redrive(RedriveArgs),
-    /// Have jobs run at another time.
+    /// Change when jobs run.
     Reschedule(RescheduleArgs),
-    /// Put a job again and again.
+    /// Schedule a recurring job.
     #[command(after_help = help::SCHEDULE)]
     Schedule(ScheduleArgs),
-    /// List schedules, and when they put their next jobs.
+    /// List schedules and their next run times.
     Schedules,
-    /// End a schedule.
+    /// Delete a schedule.
     Unschedule(UnscheduleArgs),
     /// Delete jobs, and stop those that are running.
     Cancel(SomeJobs),
-    /// Stop giving out jobs of a queue.
+    /// Pause job delivery for a queue.
     Pause(OneQueue),
-    /// Give out jobs of a queue again.
+    /// Resume job delivery for a queue.
     Resume(OneQueue),
-    /// Make a queue, or change how it is set up.
+    /// Create a queue or update its settings.
     #[command(after_help = help::CREATE)]
     Create(CreateArgs),
-    /// Delete the jobs of a queue that nobody has claimed.
+    /// Delete a queue's unclaimed jobs.
     Purge(PurgeArgs),
     /// Delete a queue with all of its jobs, claimed ones included.
     Delete(OneQueue),
@@ -98,13 +98,13 @@ pub(crate) struct OneQueue {
 
 #[derive(Debug, Args)]
 pub(crate) struct OneJob {
-    /// The number of the job.
+    /// Job number.
     pub(crate) number: u64,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct SomeJobs {
-    /// The numbers of the jobs.
+    /// Job numbers.
     #[arg(required = true)]
     pub(crate) numbers: Vec<u64>,
 }
@@ -113,16 +113,16 @@ pub(crate) struct SomeJobs {
 pub(crate) struct PutArgs {
     #[command(flatten)]
     pub(crate) queue: OneQueue,
-    /// What there is to do: any bytes, at most 1 MiB.
+    /// Job body: any bytes, at most 1 MiB.
     #[arg(value_parser = flags::bytes(), conflicts_with_all = ["file", "lines"])]
     pub(crate) body: Option<OsString>,
     /// Read the body from a file.
     #[arg(long, conflicts_with = "lines")]
     pub(crate) file: Option<PathBuf>,
-    /// Put one job for each line of stdin that is not empty. UTF-16 is converted to UTF-8.
+    /// Enqueue one job per non-empty line of stdin. UTF-16 is converted to UTF-8.
     #[arg(long)]
     pub(crate) lines: bool,
-    /// Jobs with a higher priority go first; may be less than 0.
+    /// Higher-priority jobs run first; may be negative.
     #[arg(
         long,
         default_value_t = 0,
@@ -130,17 +130,17 @@ pub(crate) struct PutArgs {
         allow_negative_numbers = true
     )]
     pub(crate) priority: i32,
-    /// Hold the job back for this long.
+    /// Delay the job by this long.
     #[arg(long, value_parser = duration::parse)]
     pub(crate) delay: Option<Duration>,
-    /// Hold the job back until this date: `2026-12-24 18:00` in the time zone of this machine,
-    /// `2026-12-24T18:00Z`, or `2026-12-24 18:00 Asia/Tokyo`.
+    /// Delay the job until this time: `2026-12-24 18:00` (local time), `2026-12-24T18:00Z`, or
+    /// `2026-12-24 18:00 Asia/Tokyo`.
     #[arg(long, value_name = "DATE", conflicts_with = "delay", value_parser = date::parse)]
     pub(crate) at: Option<SystemTime>,
-    /// Jobs of one group run one after the other, in the order in which they were put.
+    /// Jobs in a group run one at a time, in FIFO order.
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     pub(crate) group: Option<String>,
-    /// While a job with this key is not done, no other one is put: its number is printed.
+    /// Deduplication key: if an unfinished job has it, print that job's number instead.
     #[arg(long = "unique", value_name = "KEY", conflicts_with = "lines", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) key: Option<String>,
     /// Keep the key reserved for this long after the job is done.
@@ -149,13 +149,12 @@ pub(crate) struct PutArgs {
     /// A header for the worker.
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = header)]
     pub(crate) headers: Vec<(String, String)>,
-    /// Put nothing unless the innermost `conclave lock` or `conclave elect` around this command
-    /// still holds.
+    /// Enqueue only if the innermost enclosing `conclave lock` or `conclave elect` is still held.
     #[arg(long = "guard")]
     pub(crate) is_guarded: bool,
     #[command(flatten)]
     pub(crate) job: JobArgs,
-    /// Wait until the job is finished, and print its result; with `--wait=TIME` for so long at most.
+    /// Wait for the job to finish and print its result; `--wait=TIME` sets a timeout.
     #[arg(long, value_name = "TIME", require_equals = true, value_parser = duration::parse)]
     pub(crate) wait: Option<Option<Duration>>,
 }
@@ -163,7 +162,7 @@ pub(crate) struct PutArgs {
 /// What a job can set for itself, and a queue for all its jobs.
 #[derive(Debug, Args)]
 pub(crate) struct JobArgs {
-    /// An attempt fails after this time, and its worker is told to stop.
+    /// Timeout per attempt; the attempt fails and its worker is told to stop.
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) attempt_timeout: Option<Duration>,
     /// Keep a job and its result for this long after it is done or cancelled.
@@ -175,7 +174,7 @@ pub(crate) struct JobArgs {
 pub(crate) struct WaitArgs {
     #[command(flatten)]
     pub(crate) jobs: SomeJobs,
-    /// Wait for this long at most.
+    /// Maximum time to wait.
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) timeout: Option<Duration>,
 }
@@ -184,16 +183,16 @@ pub(crate) struct WaitArgs {
 pub(crate) struct WorkArgs {
     #[command(flatten)]
     pub(crate) queue: OneQueue,
-    /// How many commands run at a time.
+    /// Number of concurrent commands.
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1_000))]
     pub(crate) jobs: u16,
-    /// Put what the command prints into this queue.
+    /// Enqueue the command's output in this queue.
     #[arg(long, value_name = "QUEUE")]
     pub(crate) then: Option<String>,
-    /// Leave when no job is ready, and those under way are done.
+    /// Exit once no job is ready or in progress.
     #[arg(long)]
     pub(crate) drain: bool,
-    /// How long the jobs stay claimed when this machine is gone: 500ms to 24h.
+    /// How long jobs stay claimed if this machine fails: 500ms to 24h.
     #[arg(long, default_value = "10s", value_parser = duration::parse)]
     pub(crate) ttl: Duration,
     /// The time between SIGTERM and SIGKILL for a job that is cancelled or has timed out.
@@ -211,7 +210,7 @@ pub(crate) struct WorkArgs {
 pub(crate) struct TakeArgs {
     #[command(flatten)]
     pub(crate) queue: OneQueue,
-    /// For how long nobody else gets the job.
+    /// How long the job stays claimed.
     #[arg(long, default_value = "1m", value_parser = duration::parse)]
     pub(crate) timeout: Duration,
     /// Wait for a job.
@@ -221,9 +220,9 @@ pub(crate) struct TakeArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct ClaimArgs {
-    /// The number of the job.
+    /// Job number.
     pub(crate) number: u64,
-    /// Its token, as `conclave queue take` has printed it.
+    /// Claim token printed by `conclave queue take`.
     pub(crate) token: u64,
 }
 
@@ -231,7 +230,7 @@ pub(crate) struct ClaimArgs {
 pub(crate) struct AckArgs {
     #[command(flatten)]
     pub(crate) claim: ClaimArgs,
-    /// The result, for a job that is kept: at most 64 KiB.
+    /// Result to store if the job is retained; at most 64 KiB.
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     pub(crate) result: Option<OsString>,
 }
@@ -240,7 +239,7 @@ pub(crate) struct AckArgs {
 pub(crate) struct SnoozeArgs {
     #[command(flatten)]
     pub(crate) claim: ClaimArgs,
-    /// After how long it runs again.
+    /// Delay before the job runs again.
     #[arg(value_parser = duration::parse)]
     pub(crate) delay: Duration,
 }
@@ -249,13 +248,13 @@ pub(crate) struct SnoozeArgs {
 pub(crate) struct NackArgs {
     #[command(flatten)]
     pub(crate) claim: ClaimArgs,
-    /// What went wrong, for people.
+    /// Human-readable error message.
     #[arg(long, default_value = "", value_name = "TEXT")]
     pub(crate) error: String,
-    /// When it may run again; by default as the queue is set up.
+    /// Retry delay; defaults to the queue's backoff.
     #[arg(long, value_parser = duration::parse)]
     pub(crate) delay: Option<Duration>,
-    /// No retry can succeed: the job is dead at once.
+    /// Dead-letter the job without retrying.
     #[arg(long, conflicts_with = "delay")]
     pub(crate) dead: bool,
 }
@@ -264,7 +263,7 @@ pub(crate) struct NackArgs {
 pub(crate) struct ExtendArgs {
     #[command(flatten)]
     pub(crate) claim: ClaimArgs,
-    /// For how long from now nobody else gets the job.
+    /// New claim timeout, measured from now.
     #[arg(value_parser = duration::parse)]
     pub(crate) timeout: Duration,
 }
@@ -273,10 +272,10 @@ pub(crate) struct ExtendArgs {
 pub(crate) struct PeekArgs {
     #[command(flatten)]
     pub(crate) queue: OneQueue,
-    /// How many.
+    /// Number of jobs.
     #[arg(short, long, default_value_t = 10, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub(crate) number: u32,
-    /// Also those that nobody can take now, in the order in which they were put.
+    /// Include jobs that cannot be claimed now, in enqueue order.
     #[arg(long)]
     pub(crate) all: bool,
 }
@@ -285,7 +284,7 @@ pub(crate) struct PeekArgs {
 pub(crate) struct RedriveArgs {
     #[command(flatten)]
     pub(crate) queue: OneQueue,
-    /// Only these.
+    /// Only these jobs.
     pub(crate) numbers: Vec<u64>,
 }
 
@@ -293,10 +292,10 @@ pub(crate) struct RedriveArgs {
 pub(crate) struct RescheduleArgs {
     #[command(flatten)]
     pub(crate) jobs: SomeJobs,
-    /// How long from now.
+    /// Delay from now.
     #[arg(long, default_value = "0", value_parser = duration::parse)]
     pub(crate) delay: Duration,
-    /// Also claimed jobs; later reports of their workers are refused.
+    /// Include claimed jobs; later reports from their workers are rejected.
     #[arg(long)]
     pub(crate) force: bool,
 }
@@ -313,10 +312,10 @@ pub(crate) struct ScheduleArgs {
     /// The body of each job.
     #[arg(value_parser = flags::bytes(), default_value = "")]
     pub(crate) body: OsString,
-    /// Put the job at the dates of this cron line.
+    /// Enqueue the job on this cron schedule.
     #[arg(long, value_name = "LINE")]
     pub(crate) cron: Option<String>,
-    /// The time zone of the line.
+    /// Time zone for --cron.
     #[arg(
         long,
         value_name = "NAME",
@@ -324,13 +323,13 @@ pub(crate) struct ScheduleArgs {
         conflicts_with = "every"
     )]
     pub(crate) zone: String,
-    /// Put the job at this interval.
+    /// Enqueue the job at this interval.
     #[arg(long, value_parser = duration::parse)]
     pub(crate) every: Option<Duration>,
-    /// While a job with this key is not done, no other one is put.
+    /// Deduplication key: skip while an unfinished job has it.
     #[arg(long = "unique", value_name = "KEY", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) key: Option<String>,
-    /// Put a job for each date that was missed while the cluster was off.
+    /// Enqueue a job for each run missed while the cluster was down.
     #[arg(long)]
     pub(crate) run_missed: bool,
     #[command(flatten)]
@@ -348,43 +347,40 @@ pub(crate) struct UnscheduleArgs {
 pub(crate) struct CreateArgs {
     #[command(flatten)]
     pub(crate) queue: OneQueue,
-    /// How often a job runs before it is dead; by default 25 times.
+    /// Maximum attempts before a job is dead-lettered; by default 25.
     #[arg(long, value_name = "N")]
     pub(crate) attempts: Option<u32>,
-    /// How long a job waits after it has failed once, twice as long after each further time; by
-    /// default 1s.
+    /// Initial retry delay, doubled after each further failure; by default 1s.
     #[arg(long, value_parser = duration::parse)]
     pub(crate) backoff: Option<Duration>,
-    /// The longest wait after a failure; by default 1h, or --backoff if that is more.
+    /// Maximum retry delay; by default 1h, or --backoff if greater.
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) backoff_max: Option<Duration>,
-    /// Shorten each of these waits by a random part of up to so many percent; by default 0.
+    /// Randomly shorten each retry delay by up to this percentage; by default 0.
     #[arg(long, value_name = "PERCENT", value_parser = percent)]
     pub(crate) jitter: Option<u32>,
-    /// How many jobs run at a time, across all workers; by default any number.
+    /// Maximum concurrent jobs across all workers; by default unlimited.
     #[arg(long, value_name = "N")]
     pub(crate) concurrency: Option<u32>,
-    /// How many jobs start per time, across all workers: `100/s`, `5/m`, `1/10s`; by default any
-    /// number.
+    /// Rate limit on job starts across all workers: `100/s`, `5/m`, `1/10s`; by default unlimited.
     #[arg(long, value_name = "N/TIME", value_parser = rate)]
     pub(crate) rate: Option<(u32, Duration)>,
-    /// How many jobs may start at once within --rate; by default one, and from 10/s on also those
-    /// of 10 ms.
+    /// Burst size for --rate; by default one, plus 10 ms worth of jobs at 10/s and above.
     #[arg(long, value_name = "N")]
     pub(crate) burst: Option<u32>,
     #[command(flatten)]
     pub(crate) job: JobArgs,
-    /// How many jobs the queue takes; by default 1,000,000.
+    /// Maximum number of jobs; by default 1,000,000.
     #[arg(long, value_name = "N")]
     pub(crate) jobs_max: Option<u64>,
-    /// How many bytes its jobs may have, with their names and headers: 2097152 at least; by default
-    /// any number.
+    /// Maximum total bytes of jobs, including names and headers; at least 2097152, by default
+    /// unlimited.
     #[arg(long, value_name = "BYTES")]
     pub(crate) bytes_max: Option<u64>,
-    /// A job that is put from now on is dead if it still waits after this time; by default never.
+    /// Dead-letter newly enqueued jobs still waiting after this long; by default never.
     #[arg(long, value_parser = duration::parse)]
     pub(crate) waiting_max: Option<Duration>,
-    /// A job that dies from now on is deleted after this time; by default never.
+    /// Delete newly dead-lettered jobs after this long; by default never.
     #[arg(long, value_parser = duration::parse)]
     pub(crate) dead_max: Option<Duration>,
 }
@@ -393,7 +389,7 @@ pub(crate) struct CreateArgs {
 pub(crate) struct PurgeArgs {
     #[command(flatten)]
     pub(crate) queue: OneQueue,
-    /// Only the dead ones.
+    /// Only dead-letter jobs.
     #[arg(long)]
     pub(crate) dead: bool,
 }

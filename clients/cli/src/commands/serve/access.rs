@@ -11,11 +11,11 @@ const TOKEN_TTL_OF_ETCD: Duration = Duration::from_secs(300);
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Access")]
 pub(crate) struct AccessArgs {
-    /// Origins of web pages that may send requests, such as `https://ui.example`; by default none.
+    /// Allowed CORS origins, such as `https://ui.example`; by default none.
     #[arg(long, value_delimiter = ',', value_name = "ORIGINS")]
     cors: Vec<String>,
-    /// Hosts that HTTP requests without TLS may name in their Host header; by default all. This
-    /// does not filter the addresses of clients.
+    /// Allowed Host header values for HTTP requests without TLS; by default all. Does not filter
+    /// client addresses.
     #[arg(long, value_delimiter = ',', value_name = "HOSTS")]
     host_whitelist: Vec<String>,
     /// Serve the etcd API over HTTP and JSON.
@@ -24,10 +24,10 @@ pub(crate) struct AccessArgs {
     /// Accept only clients whose certificate has one of these common names.
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     client_cert_allowed_cn: Vec<String>,
-    /// Reject a simple login token that was not used for this long; by default never.
+    /// Idle timeout for simple auth tokens; by default none.
     #[arg(long, value_name = "SECONDS")]
     auth_token_ttl: Option<u64>,
-    /// Show the names of queues in /metrics, which needs no login; auto: while authentication is
+    /// Expose queue names in /metrics, which is unauthenticated; auto: only while authentication is
     /// disabled.
     #[arg(long, default_value = "auto", value_name = "auto|always|never")]
     metrics_queue_names: QueueNames,

@@ -10,50 +10,50 @@ use conclave_tls::{Protocol, Version};
 #[derive(Debug, Args)]
 #[command(next_help_heading = "TLS")]
 pub(crate) struct TlsArgs {
-    /// The certificate for clients, with those that lead to its authority.
+    /// Server certificate chain for client connections.
     #[arg(long, value_name = "FILE")]
     cert_file: Option<PathBuf>,
-    /// Its key.
+    /// Private key for --cert-file.
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// Accept only clients with a certificate of these authorities.
+    /// Require client certificates signed by these CAs.
     #[arg(long, value_name = "FILE")]
     trusted_ca_file: Option<PathBuf>,
-    /// Accept only clients with a certificate; its common name is the user.
+    /// Require a client certificate; its common name is the username.
     #[arg(long)]
     client_cert_auth: bool,
-    /// Revoked certificates of clients.
+    /// Revocation list for client certificates.
     #[arg(long, value_name = "FILE")]
     client_crl_file: Option<PathBuf>,
     /// Accept only clients whose certificate is valid for one of these hosts.
     #[arg(long, value_delimiter = ',', value_name = "HOSTS")]
     client_cert_allowed_hostname: Vec<String>,
-    /// What this server presents when it is a client; by default --cert-file.
+    /// Certificate this server presents as a client; defaults to --cert-file.
     #[arg(long, value_name = "FILE")]
     client_cert_file: Option<PathBuf>,
-    /// Its key.
+    /// Private key for --client-cert-file.
     #[arg(long, value_name = "FILE")]
     client_key_file: Option<PathBuf>,
-    /// Make a certificate for clients if none is given.
+    /// Generate a certificate for client connections if none is given.
     #[arg(long)]
     auto_tls: bool,
-    /// How members talk to each other: off (plain text), only (TLS), or both while a cluster
-    /// changes over; by default as --listen-peer-urls begin.
+    /// Peer TLS mode: off (plaintext), only (TLS), or both (during migration); defaults to the
+    /// scheme of --listen-peer-urls.
     #[arg(long, value_name = "off|both|only")]
     peer_tls: Option<PeerTls>,
-    /// The certificate for other members, presented when dialling, too.
+    /// Certificate for inbound and outbound peer connections.
     #[arg(long, value_name = "FILE")]
     peer_cert_file: Option<PathBuf>,
-    /// Its key.
+    /// Private key for --peer-cert-file.
     #[arg(long, value_name = "FILE")]
     peer_key_file: Option<PathBuf>,
-    /// Accept only members with a certificate of these authorities.
+    /// Require peer certificates signed by these CAs.
     #[arg(long, value_name = "FILE")]
     peer_trusted_ca_file: Option<PathBuf>,
-    /// Accept only members with a certificate.
+    /// Require a certificate from peers.
     #[arg(long)]
     peer_client_cert_auth: bool,
-    /// Revoked certificates of members.
+    /// Revocation list for peer certificates.
     #[arg(long, value_name = "FILE")]
     peer_crl_file: Option<PathBuf>,
     /// Accept only members whose certificate has one of these common names.
@@ -62,28 +62,28 @@ pub(crate) struct TlsArgs {
     /// Accept only members whose certificate is valid for one of these hosts.
     #[arg(long, value_delimiter = ',', value_name = "HOSTS")]
     peer_cert_allowed_hostname: Vec<String>,
-    /// Accept a member whose certificate does not name the address that it connects from.
+    /// Do not verify a peer's source address against its certificate.
     #[arg(long)]
     pub(super) peer_skip_client_san_verification: bool,
-    /// What this member presents when it dials; by default --peer-cert-file.
+    /// Certificate for outbound peer connections; defaults to --peer-cert-file.
     #[arg(long, value_name = "FILE")]
     peer_client_cert_file: Option<PathBuf>,
-    /// Its key.
+    /// Private key for --peer-client-cert-file.
     #[arg(long, value_name = "FILE")]
     peer_client_key_file: Option<PathBuf>,
-    /// Make a certificate for other members, and accept any of theirs.
+    /// Generate a peer certificate, and accept any from peers.
     #[arg(long)]
     peer_auto_tls: bool,
-    /// How long certificates are valid that this server makes, in years.
+    /// Validity of generated certificates, in years.
     #[arg(long, default_value_t = 1, value_name = "YEARS", value_parser = clap::value_parser!(u32).range(1..=100))]
     pub(super) self_signed_cert_validity: u32,
-    /// The oldest version of TLS: TLS1.2 or TLS1.3.
+    /// Minimum TLS version: TLS1.2 or TLS1.3.
     #[arg(long, default_value = "TLS1.2", value_name = "VERSION")]
     tls_min_version: Version,
-    /// The newest version of TLS.
+    /// Maximum TLS version.
     #[arg(long, value_name = "VERSION")]
     tls_max_version: Option<Version>,
-    /// Suites of TLS 1.2; by default all that are safe.
+    /// TLS 1.2 cipher suites; defaults to all secure ones.
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     cipher_suites: Vec<String>,
 }
