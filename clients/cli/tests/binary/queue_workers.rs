@@ -34,6 +34,24 @@ fn shell(cluster: &Cluster, script: &str) -> Process {
 }
 
 #[tokio::test]
+async fn a_graceful_stop_does_not_repeat_an_earlier_signal() {
+    let cluster = started("work-signal-once", 1).await;
+    put(&cluster, 1, "x").await;
+    let job = "trap 'echo signalled' USR1; echo started; until [ -e go ]; do sleep 0.1; done; \
+               sleep 0.5; true";
+    let worker = shell(
+        &cluster,
+        &format!(r#"exec "$0" queue work q -- sh -c "{job}""#),
+    );
+    worker.printed("started").await;
+    worker.signal(Signal::USR1);
+    worker.printed("signalled").await;
+    worker.signal(Signal::TERM);
+    fs::write(cluster.directory().join("go"), "").unwrap();
+    assert_eq!(worker.ended().await.stdout, "started\nsignalled\n");
+}
+
+#[tokio::test]
 async fn a_graceful_stop_uses_no_attempt_of_a_job_that_never_ran() {
     let cluster = started("work-stop", 1).await;
     ok(&cluster, "create q --attempts 1").await;

@@ -274,7 +274,8 @@ async fn drained(queues: &Queues, queue: &str, failures: u64) -> Result<(), Fail
 fn hear(asked: &mut Asked, signal: Signal) {
     let is_first_end = asks_to_end(signal) && !asked.is_ending;
     if is_first_end {
-        asked.is_ending = true;
+        // Commands wake at every change, and must not get the previous signal again.
+        (asked.is_ending, asked.signal) = (true, None);
         output::complain("no more jobs are taken; those under way end, or get the next signal");
     } else {
         let before = asked.signal.map_or(0, |(_, count)| count);
