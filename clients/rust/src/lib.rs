@@ -41,33 +41,17 @@
 //!
 //! The modules, in reading order:
 //!
-//! - `client`: [`Client`], the calls that need no session; `builder`: [`ClientBuilder`], its
-//!   settings;
-//! - `session`: [`Session`], kept alive in the background;
-//! - `lock`: [`LockRequest`] and [`LockGuard`]; `election`: [`Campaign`], [`Leadership`] and
-//!   [`stand_by`]; `contention`: their shared code;
-//! - `observe`: [`Observer`], which follows the leader of an election;
-//! - `counter`: [`Counter`], a distributed counter that sessions add to and wait on;
-//! - `queue`: [`Queue`], which enqueues and claims jobs; `job`: [`Claim`], a claimed job; `work`:
-//!   [`Worker`], which runs a handler for each job; `queues`: [`Queues`], for operators;
-//! - `sequence`: [`Sequence`], keys with unique sequence numbers;
-//! - `credentials`, `resume`: [`Resumed`], a session resumed after a process restart;
-//! - [`session_state`] and [`requests`]: the state machines for a session and its request IDs. They
-//!   use no clock and no I/O, so the simulator runs the same code;
-//! - `keys`, `kv`: [`Kv`], its requests and its results;
-//! - `watch`: [`Watching`]; [`watch_state`]: the revision from which a watch resumes;
-//! - `users`: [`Users`], access control;
-//! - `lease`: [`Lease`], kept alive in the background like a session, and [`Leases`];
-//! - `renewals`: the background task that renews sessions and leases, and its server selection;
-//! - `grants`, `events`: which locks and leaderships a session holds, and the events that report
-//!   their loss;
-//! - `transport`, `routes`, `connections`, `contact`, `login`: retries, server selection,
-//!   connections, connection failures, and authentication;
-//! - `numbered`: idempotent requests, retried until the cluster responds;
-//! - `calls`: calls multiplexed over one stream to a server; `line`: one call, with detection of an
-//!   unresponsive server;
-//! - `members`, `snapshot`: administrative calls;
-//! - `pages`: pagination; `error`: [`Error`].
+//! - `client`: [`Client`], the calls that need no session; `builder`: [`ClientBuilder`];
+//! - `session`: [`Session`], with its renewals, events and idempotent requests; `resume`:
+//!   [`Resumed`], a session resumed after a process restart;
+//! - `primitives`: [`LockGuard`], [`Leadership`], [`Observer`], [`Counter`], [`Sequence`] and
+//!   timestamps;
+//! - `queue`: [`Queue`], [`Claim`] and [`Worker`], and [`Queues`] for operators;
+//! - `kv`: [`Kv`], [`Watching`] and [`Lease`];
+//! - `admin`: [`Members`], [`Users`], [`Snapshot`] and [`Readiness`];
+//! - `transport`: connections, authentication, retries and failover; `error`: [`Error`];
+//! - [`session_state`], [`requests`] and [`watch_state`]: state machines without a clock or I/O,
+//!   so that the simulator runs the same code.
 //!
 //! Invariants:
 //!

@@ -8,7 +8,7 @@
 //! it arrived.
 //!
 //! Times are in microseconds on a monotonic clock that never jumps and keeps running during suspend
-//! (`CLOCK_BOOTTIME`). Its epoch is arbitrary.
+//! (`CLOCK_BOOTTIME` on Linux). Its epoch is arbitrary.
 
 use std::{fmt, time::Duration};
 

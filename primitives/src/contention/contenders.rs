@@ -211,10 +211,8 @@ impl Contenders {
             };
             let holder = holder.clone();
             self.stop_wait(&holder, wait);
-            let holder = match self.queue(&lock).nth(1) {
-                Some(second) if planted!(GrantSecond) => second.clone(),
-                _ => holder,
-            };
+            let second = planted!(GrantSecond, self.queue(&lock).nth(1).cloned(), None);
+            let holder = second.unwrap_or(holder);
             if before.as_ref() != Some(&holder) {
                 shift.granted.push(holder);
             }

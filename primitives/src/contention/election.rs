@@ -209,11 +209,7 @@ fn leading(
     let record = context.overlay.get(key).filter(|record| {
         record.create_revision == token && is_holder(contenders, lock, record) && leads(record)
     });
-    let record = match context.overlay.get(key) {
-        Some(record) if planted!(AcceptStaleTerm) => Some(record),
-        _ => record,
-    };
-    record
+    planted!(AcceptStaleTerm, context.overlay.get(key), record)
         .cloned()
         .ok_or_else(|| not_holder(context, lock, token))
 }

@@ -218,10 +218,7 @@ pub(crate) fn release(
             && is_first(contenders, &lock, record)
             && is_undone_by(contenders, context, record, hold)
     });
-    let grant = match context.overlay.get(&key) {
-        Some(record) if planted!(AcceptStaleRelease) => Some(record),
-        _ => grant,
-    };
+    let grant = planted!(AcceptStaleRelease, context.overlay.get(&key), grant);
     let Some(grant) = grant.cloned() else {
         return Err(not_holder(context, &lock, token));
     };

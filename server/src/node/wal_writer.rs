@@ -41,7 +41,7 @@ impl WalWriter {
         let (saved, from) = mpsc::channel();
         let save_all = move || {
             for save in saves {
-                // An error means that the `Saver` was dropped.
+                // An error means that the `WalWriter` was dropped.
                 saved.send(timed(save, &metrics)).ok();
                 done.notify_one();
             }
