@@ -1695,11 +1695,13 @@ fn above_the_quota_writes_are_refused_until_space_is_freed_and_the_alarm_is_disa
     }
     cluster.run_ms(200);
     let open = || command::Body::OpenSession(OpenSession::default());
-    for body in [command::Body::Machine(Bytes::from_static(b"a")), open()] {
-        let number = cluster.send(follower, body);
-        cluster.settle();
-        assert_eq!(cluster.outcome(follower, number), "Ok(NoSpace)");
-    }
+    let number = cluster.send(follower, command::Body::Machine(Bytes::from_static(b"a")));
+    cluster.settle();
+    assert_eq!(cluster.outcome(follower, number), "Ok(NoSpace)");
+    // Workers need sessions to drain the queues that fill the quota.
+    let number = cluster.send(follower, open());
+    cluster.settle();
+    assert!(cluster.outcome(follower, number).contains("SessionOpened"));
     let session_id = session.0;
     let close = command::Body::CloseSession(CloseSession {
         session_id,
@@ -1725,9 +1727,10 @@ fn above_the_quota_writes_are_refused_until_space_is_freed_and_the_alarm_is_disa
     cluster.send(follower, disarm());
     cluster.run_ms(200);
     assert!(!is_raised(&cluster));
-    let number = cluster.send(follower, open());
+    let number = cluster.send(follower, command::Body::Machine(Bytes::from_static(b"a")));
     cluster.settle();
-    assert!(cluster.outcome(follower, number).contains("SessionOpened"));
+    let outcome = cluster.outcome(follower, number);
+    assert!(outcome.starts_with("Ok(Machine"), "{outcome}");
     cluster.run_ms(200);
     cluster.assert_equal_states();
 }

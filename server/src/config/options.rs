@@ -844,7 +844,7 @@ mod tests {
         assert_eq!(refused(|o| o.max_txn_ops = 0), "TxnOperations");
         assert_eq!(refused(|o| o.max_txn_ops = 5_000), "TxnOperations");
         assert_eq!(refused(|o| o.io_threads = Some(65)), "IoThreads");
-        let retention = Some("1d".to_owned());
+        let retention = Some("1w".to_owned());
         assert_eq!(
             refused(|o| o.auto_compaction_retention = retention),
             "CompactionRetention"

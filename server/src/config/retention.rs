@@ -80,7 +80,8 @@ mod tests {
         assert_eq!(by(periodic, Some("0")), Ok(None));
         assert_eq!(by(revision, Some("0")), Ok(None));
         assert!(by(revision, Some("1h")).is_err());
-        assert!(by(periodic, Some("1d")).is_err());
+        assert_eq!(by(periodic, Some("1d")), Ok(Some((0, 24 * HOUR_MS))));
+        assert!(by(periodic, Some("1w")).is_err());
     }
 
     #[test]
