@@ -361,7 +361,12 @@ impl Take {
         };
         let taken = until_answered(core, pending.request, attempt).await;
         pending.is_over = true;
-        Ok(claims(&self.queue, taken?))
+        let taken = taken?;
+        // A process that was suspended may read a response whose jobs others have by now.
+        match core.lost_now() {
+            Some(reason) => Err(Error::SessionLost(reason)),
+            None => Ok(claims(&self.queue, taken)),
+        }
     }
 }
 

@@ -265,7 +265,10 @@ impl World {
 
     /// A client knew that it held a lock for a while.
     pub(crate) fn believed(&self, belief: Belief) {
-        self.evidence().beliefs.push(belief);
+        // A client that was stopped before it read the clock was never sure, and its time is late.
+        if belief.until_us > belief.since_us {
+            self.evidence().beliefs.push(belief);
+        }
     }
 
     /// A session was opened.

@@ -34,6 +34,22 @@ fn shell(cluster: &Cluster, script: &str) -> Process {
 }
 
 #[tokio::test]
+async fn a_take_returns_no_job_after_its_session_was_lost_during_a_pause() {
+    let cluster = started("take-paused", 1).await;
+    let ttl = Duration::from_secs(3);
+    let session = cluster.session(&cluster.client(), ttl).await;
+    let mut take = session.queue("q").take().into_future();
+    let waited = tokio::time::timeout(Duration::from_millis(300), &mut take).await;
+    assert!(waited.is_err());
+    // Both block the client's only thread, while the response arrives.
+    let put = cluster.conclave(["queue", "put", "q", "x"]).output();
+    assert!(put.unwrap().status.success());
+    std::thread::sleep(ttl);
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    assert!(matches!(take.await, Err(Error::SessionLost(_))));
+}
+
+#[tokio::test]
 async fn a_graceful_stop_does_not_repeat_an_earlier_signal() {
     let cluster = started("work-signal-once", 1).await;
     put(&cluster, 1, "x").await;
