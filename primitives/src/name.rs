@@ -16,6 +16,7 @@ use conclave_core::{
     ids::SessionId,
     limits::{ELECTION_VALUE_BYTES_MAX, NAME_BYTES_MAX, OWNER_BYTES_MAX, REASON_BYTES_MAX},
 };
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::described::{Described, Kind};
 
@@ -221,13 +222,12 @@ fn suffix(key: &[u8]) -> &[u8] {
 /// Appends `text`, with all but RFC 3986's unreserved characters as `%` and two uppercase hex
 /// digits. So the result has no `/`.
 pub(crate) fn percent_encode(text: &str, to: &mut String) {
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            to.push(char::from(byte));
-        } else {
-            write!(to, "%{byte:02X}").expect("a string takes all that is written");
-        }
-    }
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~');
+    to.extend(utf8_percent_encode(text, RESERVED));
 }
 
 /// The decoded text; `None` if this is no valid encoding of UTF-8.

@@ -9,10 +9,7 @@
 use std::{
     fs,
     path::{Path, PathBuf},
-    sync::{
-        Arc,
-        atomic::{AtomicU32, Ordering},
-    },
+    sync::Arc,
 };
 
 use conclave_tls::{Acceptor, Connector, Pair, Protocol, Servers, Stream, Trust, Version, explain};
@@ -44,16 +41,11 @@ Ug==
 ";
 
 /// A directory with the files of one test.
-struct Files(PathBuf);
+struct Files(conclave_testkit::Scratch);
 
 impl Files {
     fn new() -> Self {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
-        let count = COUNT.fetch_add(1, Ordering::Relaxed);
-        let name = format!("conclave-tls-{}-{count}", std::process::id());
-        let path = std::env::temp_dir().join(name);
-        fs::create_dir_all(&path).unwrap();
-        Self(path)
+        Self(conclave_testkit::Scratch::new("tls"))
     }
 
     fn write(&self, name: &str, text: &str) -> PathBuf {
@@ -77,12 +69,6 @@ impl Files {
             cert: self.write(&format!("{name}.pem"), &certificate.pem()),
             key: self.write(&format!("{name}-key.pem"), &key.serialize_pem()),
         }
-    }
-}
-
-impl Drop for Files {
-    fn drop(&mut self) {
-        fs::remove_dir_all(&self.0).ok();
     }
 }
 

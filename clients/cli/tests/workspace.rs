@@ -11,7 +11,8 @@ use std::{
 use serde_json::Value;
 
 /// Every edge between crates of the workspace that may be.
-const EDGES: [(&str, &[&str]); 8] = [
+const EDGES: [(&str, &[&str]); 9] = [
+    ("conclave-testkit", &[]),
     ("conclave-proto", &[]),
     ("conclave-core", &["conclave-proto"]),
     ("conclave-primitives", &["conclave-core", "conclave-proto"]),
@@ -103,6 +104,7 @@ fn crates_depend_only_on_allowed_crates() {
             .iter()
             .filter(|dependency| dependency["path"].is_string())
             .map(|dependency| dependency["name"].as_str().unwrap())
+            .filter(|name| *name != "conclave-testkit")
             .collect::<BTreeSet<_>>();
         let may = &allowed[name];
         assert!(

@@ -278,33 +278,32 @@ mod tests {
     const RECORDS: u32 = 20_000;
 
     /// A store in a directory that is removed when this is dropped.
-    struct Scratch(FjallCheckpoints);
+    struct Store {
+        checkpoints: FjallCheckpoints,
+        _directory: conclave_testkit::Scratch,
+    }
 
-    impl Scratch {
+    impl Store {
         fn new(name: &str) -> Self {
-            let name = format!("conclave-{name}-{}", std::process::id());
-            let path = std::env::temp_dir().join(name);
-            fs::remove_dir_all(&path).ok();
-            Self(FjallCheckpoints::open(path).unwrap())
+            let directory = conclave_testkit::Scratch::new(name);
+            let checkpoints = FjallCheckpoints::open(directory.join("store")).unwrap();
+            Self {
+                checkpoints,
+                _directory: directory,
+            }
         }
 
         fn write(&mut self, at: Index) {
-            self.0.write(at.into(), &mut records()).unwrap();
+            self.checkpoints.write(at.into(), &mut records()).unwrap();
         }
 
         fn read(&self, at: Index) -> io::Result<Vec<Bytes>> {
             let mut read = Vec::new();
-            self.0.read(at.into(), &mut |record| {
+            self.checkpoints.read(at.into(), &mut |record| {
                 read.push(Bytes::copy_from_slice(record));
                 true
             })?;
             Ok(read)
-        }
-    }
-
-    impl Drop for Scratch {
-        fn drop(&mut self) {
-            fs::remove_dir_all(&self.0.path).ok();
         }
     }
 
@@ -314,52 +313,55 @@ mod tests {
 
     #[test]
     fn records_are_read_back_in_order() {
-        let mut store = Scratch::new("order");
+        let mut store = Store::new("order");
         store.write(7);
         store.write(12);
-        assert_eq!(store.0.list().unwrap(), [7, 12]);
+        assert_eq!(store.checkpoints.list().unwrap(), [7, 12]);
         assert_eq!(store.read(7).unwrap(), records().collect::<Vec<_>>());
         let mut taken = 0;
         store
-            .0
+            .checkpoints
             .read(12.into(), &mut |_| {
                 taken += 1;
                 taken < 3
             })
             .unwrap();
         assert_eq!(taken, 3);
-        store.0.remove(7.into()).unwrap();
-        store.0.remove(7.into()).unwrap();
-        assert_eq!(store.0.list().unwrap(), [12]);
+        store.checkpoints.remove(7.into()).unwrap();
+        store.checkpoints.remove(7.into()).unwrap();
+        assert_eq!(store.checkpoints.list().unwrap(), [12]);
         assert_eq!(store.read(7).unwrap_err().kind(), io::ErrorKind::NotFound);
-        assert_eq!(store.0.list().unwrap(), [12]);
+        assert_eq!(store.checkpoints.list().unwrap(), [12]);
     }
 
     #[test]
     fn a_new_checkpoint_replaces_an_incomplete_one_at_the_same_index() {
-        let mut store = Scratch::new("again");
-        store.0.write(7.into(), &mut records().take(5)).unwrap();
+        let mut store = Store::new("again");
+        store
+            .checkpoints
+            .write(7.into(), &mut records().take(5))
+            .unwrap();
         store.write(7);
         assert_eq!(store.read(7).unwrap().len(), RECORDS as usize);
     }
 
     #[test]
     fn an_interrupted_checkpoint_is_not_listed() {
-        let mut store = Scratch::new("interrupted");
+        let mut store = Store::new("interrupted");
         let mut rows = records().chain(std::iter::once_with(|| panic!("interrupted")));
-        let write = std::panic::AssertUnwindSafe(|| store.0.write(7.into(), &mut rows));
+        let write = std::panic::AssertUnwindSafe(|| store.checkpoints.write(7.into(), &mut rows));
         std::panic::catch_unwind(write).unwrap_err();
-        assert_eq!(store.0.list().unwrap(), []);
-        assert!(store.0.path.join(UNFINISHED).exists());
+        assert_eq!(store.checkpoints.list().unwrap(), []);
+        assert!(store.checkpoints.path.join(UNFINISHED).exists());
         store.write(8);
-        assert_eq!(store.0.list().unwrap(), [8]);
-        assert!(!store.0.path.join(UNFINISHED).exists());
+        assert_eq!(store.checkpoints.list().unwrap(), [8]);
+        assert!(!store.checkpoints.path.join(UNFINISHED).exists());
         assert_eq!(store.read(8).unwrap().len(), RECORDS as usize);
     }
 
     #[test]
     fn a_checkpoint_can_be_read_by_several_readers_at_once() {
-        let mut store = Scratch::new("shared");
+        let mut store = Store::new("shared");
         store.write(7);
         let mut whole = 0;
         let read = |_: &[u8]| {
@@ -370,43 +372,49 @@ mod tests {
             );
             whole < 2
         };
-        store.0.read(7.into(), &mut { read }).unwrap();
+        store.checkpoints.read(7.into(), &mut { read }).unwrap();
         assert_eq!(whole, 2);
         assert_eq!(store.read(7).unwrap().len(), RECORDS as usize);
-        assert!(store.0.being_read().is_empty());
-        store.0.remove(7.into()).unwrap();
-        assert_eq!(store.0.list().unwrap(), []);
+        assert!(store.checkpoints.being_read().is_empty());
+        store.checkpoints.remove(7.into()).unwrap();
+        assert_eq!(store.checkpoints.list().unwrap(), []);
     }
 
     #[test]
     fn a_record_of_several_megabytes_is_read_back() {
-        let mut store = Scratch::new("long");
+        let mut store = Store::new("long");
         let long = Bytes::from(vec![7; 3 << 20]);
         let mut row = [long.clone()].into_iter();
-        store.0.write(1.into(), &mut row).unwrap();
+        store.checkpoints.write(1.into(), &mut row).unwrap();
         assert_eq!(store.read(1).unwrap(), [long]);
     }
 
     #[test]
     fn an_adopted_incoming_checkpoint_replaces_the_existing_one() {
-        let mut store = Scratch::new("incoming");
-        store.0.write(7.into(), &mut records().take(5)).unwrap();
-        store.0.write(Slot::Incoming, &mut records()).unwrap();
-        assert_eq!(store.0.list().unwrap(), [7]);
-        store.0.adopt(7).unwrap();
-        assert_eq!(store.0.list().unwrap(), [7]);
+        let mut store = Store::new("incoming");
+        store
+            .checkpoints
+            .write(7.into(), &mut records().take(5))
+            .unwrap();
+        store
+            .checkpoints
+            .write(Slot::Incoming, &mut records())
+            .unwrap();
+        assert_eq!(store.checkpoints.list().unwrap(), [7]);
+        store.checkpoints.adopt(7).unwrap();
+        assert_eq!(store.checkpoints.list().unwrap(), [7]);
         assert_eq!(store.read(7).unwrap().len(), RECORDS as usize);
-        store.0.adopt(8).unwrap_err();
+        store.checkpoints.adopt(8).unwrap_err();
     }
 
     #[test]
     fn a_checkpoint_is_not_removed_while_it_is_read() {
-        let mut store = Scratch::new("read");
+        let mut store = Store::new("read");
         store.write(7);
-        let mut handle = store.0.clone();
+        let mut handle = store.checkpoints.clone();
         let mut taken = 0;
         store
-            .0
+            .checkpoints
             .read(7.into(), &mut |_| {
                 if taken == 0 {
                     handle.remove(7.into()).unwrap();
@@ -415,9 +423,12 @@ mod tests {
                 true
             })
             .unwrap();
-        assert_eq!((taken, store.0.list().unwrap()), (RECORDS, vec![7]));
+        assert_eq!(
+            (taken, store.checkpoints.list().unwrap()),
+            (RECORDS, vec![7])
+        );
         handle.remove(7.into()).unwrap();
-        assert_eq!(store.0.list().unwrap(), [0; 0]);
+        assert_eq!(store.checkpoints.list().unwrap(), [0; 0]);
     }
 
     fn frozen() -> FrozenState {
@@ -448,24 +459,24 @@ mod tests {
     /// Reading returns an error or what was written, and never panics.
     #[test]
     fn reading_a_damaged_checkpoint_never_panics_or_returns_wrong_data() {
-        let mut store = Scratch::new("damage");
+        let mut store = Store::new("damage");
         store
-            .0
+            .checkpoints
             .write(7.into(), &mut frozen().into_records())
             .unwrap();
         let written = format!("{:?}", frozen());
         let mut files = Vec::new();
-        files_below(&store.0.directory(7.into()), &mut files);
+        files_below(&store.checkpoints.directory(7.into()), &mut files);
         assert!(files.len() > 4, "{files:?}");
         let whole: Vec<_> = files.iter().map(content).collect();
         for (file, bytes) in files.iter().zip(&whole) {
             for damaged in damages(bytes) {
-                restore(&store.0.directory(7.into()), &files, &whole);
+                restore(&store.checkpoints.directory(7.into()), &files, &whole);
                 match &damaged {
                     Some(damaged) => fs::write(file, damaged).unwrap(),
                     None => fs::remove_file(file).unwrap(),
                 }
-                if let Ok(read) = checkpoint::read(&store.0, 7) {
+                if let Ok(read) = checkpoint::read(&store.checkpoints, 7) {
                     assert!(format!("{read:?}") == written, "{}", file.display());
                 }
             }
@@ -515,18 +526,17 @@ mod tests {
 
     #[test]
     #[cfg(target_os = "linux")]
-    #[expect(clippy::print_stderr, reason = "a skipped test says so")]
     fn a_lookup_reads_little_more_than_its_record() {
         let bytes_read = || -> Option<u64> {
             let counts = fs::read_to_string("/proc/thread-self/io").ok()?;
             counts.split_whitespace().nth(1)?.parse().ok()
         };
-        let mut scratch = Scratch::new("lookups");
+        let mut scratch = Store::new("lookups");
         let mut rows = std::iter::repeat_n(Bytes::from(vec![7; 1_000]), 150_000);
-        scratch.0.write(Slot::At(1), &mut rows).unwrap();
-        let checkpoint = scratch.0.reading(Slot::At(1)).unwrap();
+        scratch.checkpoints.write(Slot::At(1), &mut rows).unwrap();
+        let checkpoint = scratch.checkpoints.reading(Slot::At(1)).unwrap();
         let Some(before) = bytes_read() else {
-            return eprintln!("skipped: this kernel does not count what a thread reads");
+            return conclave_testkit::skip("a kernel with I/O accounting");
         };
         for position in (0..150_000).step_by(1_500) {
             assert_eq!(checkpoint.record(position).unwrap().as_ref(), [7; 1_000]);

@@ -183,30 +183,15 @@ mod tests {
 
     use proptest::prelude::*;
 
+    use conclave_testkit::Scratch;
+
     use super::*;
-
-    /// A directory for a test, which is removed when this is dropped.
-    struct Scratch(PathBuf);
-
-    impl Scratch {
-        fn new(name: &str) -> Self {
-            let path =
-                std::env::temp_dir().join(format!("conclave-disk-{}-{name}", std::process::id()));
-            drop(fs::remove_dir_all(&path));
-            Self(path)
-        }
-    }
-
-    impl Drop for Scratch {
-        fn drop(&mut self) {
-            drop(fs::remove_dir_all(&self.0));
-        }
-    }
 
     #[test]
     fn writes_are_read_back_and_files_grow() {
         let scratch = Scratch::new("write");
-        let mut disk = FileDisk::open(scratch.0.join("a/b")).unwrap();
+        let data = scratch.join("data");
+        let mut disk = FileDisk::open(data.join("a/b")).unwrap();
         disk.write("one", 0, b"hello").unwrap();
         disk.write("two", 2, b"x").unwrap();
         disk.write("one", 8, b"!").unwrap();
@@ -234,7 +219,8 @@ mod tests {
             ),
         ) {
             let scratch = Scratch::new("blocks");
-            let mut disk = FileDisk::open(&scratch.0).unwrap();
+            let data = scratch.join("data");
+            let mut disk = FileDisk::open(&data).unwrap();
             let mut written = [vec![], vec![]];
             for (file, offset, length, byte, then) in steps {
                 let (name, content) = (["a", "b"][file], &mut written[file]);
@@ -244,7 +230,7 @@ mod tests {
                 prop_assert_eq!(&disk.read(name).unwrap(), &*content);
                 if then < 4 {
                     disk.sync(name).unwrap();
-                    prop_assert_eq!(&fs::read(scratch.0.join(name)).unwrap(), &*content);
+                    prop_assert_eq!(&fs::read(data.join(name)).unwrap(), &*content);
                 }
                 if then == 0 {
                     disk.current = None;
@@ -256,43 +242,46 @@ mod tests {
     #[test]
     fn the_directory_is_private_and_locked_by_one_process() {
         let scratch = Scratch::new("lock");
-        let first = FileDisk::open(&scratch.0).unwrap();
-        let mode = fs::metadata(&scratch.0).unwrap().permissions().mode();
+        let data = scratch.join("data");
+        let first = FileDisk::open(&data).unwrap();
+        let mode = fs::metadata(&data).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o700);
-        let refused = FileDisk::open(&scratch.0).unwrap_err();
+        let refused = FileDisk::open(&data).unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::ResourceBusy);
         assert!(refused.to_string().contains("in use by another process"));
         drop(first);
-        FileDisk::open(&scratch.0).unwrap();
+        FileDisk::open(&data).unwrap();
     }
 
     #[test]
     fn readers_share_the_directory_change_nothing_and_exclude_writers() {
         let scratch = Scratch::new("look");
-        let missing = FileDisk::open_to_read(&scratch.0).unwrap_err();
+        let data = scratch.join("data");
+        let missing = FileDisk::open_to_read(&data).unwrap_err();
         assert_eq!(missing.kind(), io::ErrorKind::NotFound);
-        let mut writing = FileDisk::open(&scratch.0).unwrap();
+        let mut writing = FileDisk::open(&data).unwrap();
         writing.write("a", 0, b"x").unwrap();
         writing.sync("a").unwrap();
-        let refused = FileDisk::open_to_read(&scratch.0).unwrap_err();
+        let refused = FileDisk::open_to_read(&data).unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::ResourceBusy);
         drop(writing);
-        let looking = FileDisk::open_to_read(&scratch.0).unwrap();
-        let beside = FileDisk::open_to_read(&scratch.0).unwrap();
+        let looking = FileDisk::open_to_read(&data).unwrap();
+        let beside = FileDisk::open_to_read(&data).unwrap();
         assert_eq!(beside.read("a").unwrap(), b"x");
-        FileDisk::open(&scratch.0).unwrap_err();
+        FileDisk::open(&data).unwrap_err();
         drop((looking, beside));
-        fs::remove_file(scratch.0.join(LOCK)).unwrap();
-        let looking = FileDisk::open_to_read(&scratch.0).unwrap();
+        fs::remove_file(data.join(LOCK)).unwrap();
+        let looking = FileDisk::open_to_read(&data).unwrap();
         assert_eq!(looking.list().unwrap(), ["a"]);
-        assert!(!scratch.0.join(LOCK).exists());
+        assert!(!data.join(LOCK).exists());
     }
 
     #[test]
     fn the_listing_leaves_out_directories_and_the_lock_file() {
         let scratch = Scratch::new("list");
-        let mut disk = FileDisk::open(&scratch.0).unwrap();
-        fs::create_dir(scratch.0.join("checkpoint")).unwrap();
+        let data = scratch.join("data");
+        let mut disk = FileDisk::open(&data).unwrap();
+        fs::create_dir(data.join("checkpoint")).unwrap();
         disk.write("b", 0, b"").unwrap();
         disk.write("a", 0, b"").unwrap();
         assert_eq!(disk.list().unwrap(), ["a", "b"]);

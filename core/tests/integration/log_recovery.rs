@@ -11,6 +11,7 @@ use conclave_core::{
         Recovered,
     },
 };
+use conclave_testkit::Scratch;
 
 const TINY: Layout = Layout {
     segment_bytes: 1_024,
@@ -316,8 +317,8 @@ fn a_batch_with_an_index_gap_is_refused_and_changes_nothing() {
 
 #[test]
 fn a_log_in_a_real_directory_can_be_reopened() {
-    let path = std::env::temp_dir().join(format!("conclave-log-{}", std::process::id()));
-    drop(std::fs::remove_dir_all(&path));
+    let scratch = Scratch::new("log");
+    let path = scratch.join("data");
     let disk = || FileDisk::open(&path).unwrap();
     assert!(Log::open_with(disk(), TINY).unwrap().is_none());
     let mut log = Log::create_with(disk(), TINY, identity(), membership()).unwrap();
@@ -332,7 +333,6 @@ fn a_log_in_a_real_directory_can_be_reopened() {
     drop(log);
     let (_, recovered) = Log::open_with(disk(), TINY).unwrap().unwrap();
     assert_eq!(recovered.entries.len(), 30);
-    std::fs::remove_dir_all(&path).unwrap();
 }
 
 #[test]

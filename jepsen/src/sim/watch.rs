@@ -230,7 +230,7 @@ impl WatchClient {
                 self.cancelled(stream, watcher, compacted, context)
             }
             Notice::Denied { .. } => Err(Violation {
-                checker: "watch",
+                checker: "watched",
                 what: "a watch was refused, and nobody needs a permission here".to_owned(),
             }),
             Notice::Refused { .. } => {

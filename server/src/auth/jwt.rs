@@ -242,9 +242,7 @@ mod tests {
 
     #[test]
     fn a_token_is_read_by_whoever_has_the_public_key() {
-        let name = format!("conclave-jwt-{:x}", crate::random::random());
-        let directory = std::env::temp_dir().join(name);
-        fs::create_dir(&directory).unwrap();
+        let directory = conclave_testkit::Scratch::new("jwt");
         let file = |name: &str| directory.join(name).display().to_string();
         for (method, make) in [
             ("HS256", "rand -out key 32"),
@@ -262,10 +260,7 @@ mod tests {
             ("EdDSA", "genpkey -algorithm ed25519 -out key"),
         ] {
             if !openssl(&directory, make) {
-                #[expect(clippy::print_stderr, reason = "a test says that it is skipped")]
-                {
-                    eprintln!("skipped: no openssl that makes keys for {method}");
-                }
+                conclave_testkit::skip(&format!("an openssl that makes keys for {method}"));
                 continue;
             }
             let (key, public) = (file("key"), file("public"));
@@ -297,6 +292,5 @@ mod tests {
                 "{refused}"
             );
         }
-        fs::remove_dir_all(&directory).unwrap();
     }
 }

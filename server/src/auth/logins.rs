@@ -13,14 +13,13 @@ use std::{
     time::Duration,
 };
 
+use aws_lc_rs::hmac;
 use bcrypt::{BcryptError, Version};
 use conclave_core::auth::{Auth, Caller, Login};
 use futures_util::{
     FutureExt as _,
     future::{BoxFuture, Shared},
 };
-use hmac::{Hmac, Mac as _};
-use sha2::Sha256;
 use tokio::{sync::Semaphore, task};
 
 use crate::{
@@ -174,8 +173,8 @@ impl Logins {
         if is_empty(&password) {
             return false;
         }
-        let fast = signature(&self.salt, password.as_bytes()).finalize();
-        let fast = fast.into_bytes().to_vec();
+        let fast = hmac::sign(&hmac_key(&self.salt), password.as_bytes());
+        let fast = fast.as_ref().to_vec();
         if self.known(user, hash, &fast) {
             return true;
         }
@@ -226,17 +225,15 @@ fn token(auth: &Auth, user: &str, issued_ms: Option<u64>) -> String {
     let mut token = hex(user.as_bytes());
     write!(token, ".{NOT_EMPTY}{}", auth.revision()).expect("a string takes all that is written");
     token.extend(issued_ms.map(|ms| format!(".{ms}")));
-    let signature = signature(auth.key(), token.as_bytes()).finalize();
-    format!("{token}.{}", hex(&signature.into_bytes()))
+    let signature = hmac::sign(&hmac_key(auth.key()), token.as_bytes());
+    format!("{token}.{}", hex(signature.as_ref()))
 }
 
 /// The login and its time; `None` if this cluster has not given the token.
 fn login(auth: &Auth, token: &str) -> Option<(Login, Option<u64>)> {
     let (signed, given) = token.rsplit_once('.')?;
     let given = bytes(given)?;
-    signature(auth.key(), signed.as_bytes())
-        .verify_slice(&given)
-        .ok()?;
+    hmac::verify(&hmac_key(auth.key()), signed.as_bytes(), &given).ok()?;
     let mut parts = signed.split('.');
     let (user, revision) = (parts.next()?, parts.next()?);
     let login = Login {
@@ -246,10 +243,8 @@ fn login(auth: &Auth, token: &str) -> Option<(Login, Option<u64>)> {
     Some((login, parts.next().and_then(|ms| ms.parse().ok())))
 }
 
-fn signature(key: &[u8], text: &[u8]) -> Hmac<Sha256> {
-    let mut signature = Hmac::<Sha256>::new_from_slice(key).expect("a key may have any length");
-    signature.update(text);
-    signature
+fn hmac_key(key: &[u8]) -> hmac::Key {
+    hmac::Key::new(hmac::HMAC_SHA256, key)
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -308,8 +303,8 @@ mod tests {
     async fn a_token_of_an_earlier_release_is_accepted_unless_the_password_is_empty() {
         let logins = Arc::new(Logins::new(4, None));
         let signed = format!("{}.3", hex(b"root"));
-        let signature = signature(b"key", signed.as_bytes()).finalize();
-        let token = format!("{signed}.{}", hex(&signature.into_bytes()));
+        let token =
+            format!("{signed}.e001c93ad6ecf13234ba92094150cc79edf01fb0b3579a248d251c2bb9cb3647");
         assert!(
             logins
                 .login(&with_root_password("pw"), &token, 4)

@@ -311,31 +311,18 @@ impl Row {
 
 #[cfg(test)]
 mod tests {
-    use std::{fs, path::PathBuf};
+
+    use conclave_testkit::Scratch;
 
     use super::*;
 
     const AT: Index = 7;
 
-    /// A directory that is removed when this is dropped. Its checkpoint has more chunks than may
-    /// wait for the network.
-    struct Scratch(PathBuf, FjallCheckpoints);
-
-    impl Scratch {
-        fn new(name: &str) -> Self {
-            let name = format!("conclave-{name}-{}", std::process::id());
-            let path = std::env::temp_dir().join(name);
-            fs::remove_dir_all(&path).ok();
-            let mut store = FjallCheckpoints::open(path.clone()).unwrap();
-            store.write(AT.into(), &mut records()).unwrap();
-            Self(path, store)
-        }
-    }
-
-    impl Drop for Scratch {
-        fn drop(&mut self) {
-            fs::remove_dir_all(&self.0).ok();
-        }
+    /// A store whose checkpoint has more chunks than may wait for the network.
+    fn store(directory: &Scratch) -> FjallCheckpoints {
+        let mut store = FjallCheckpoints::open(directory.to_path_buf()).unwrap();
+        store.write(AT.into(), &mut records()).unwrap();
+        store
     }
 
     fn records() -> impl Iterator<Item = Bytes> {
@@ -354,7 +341,7 @@ mod tests {
             }
             all
         };
-        let read = read(scratch.1.clone(), AT, "b", chunks, STALLED_AFTER);
+        let read = read(store(&scratch), AT, "b", chunks, STALLED_AFTER);
         let (is_sent, taken) = tokio::join!(read, take);
         assert!(is_sent);
         assert_eq!(taken, records().collect::<Vec<_>>());
@@ -362,15 +349,16 @@ mod tests {
 
     #[tokio::test]
     async fn sending_a_checkpoint_to_a_stalled_member_is_abandoned() {
-        let mut scratch = Scratch::new("stalled");
+        let scratch = Scratch::new("stalled");
+        let mut store = store(&scratch);
         let (chunks, stalled) = mpsc::channel(QUEUED_MAX);
         let patience = Duration::from_millis(50);
-        let read = read(scratch.1.clone(), AT, "b", chunks, patience);
+        let read = read(store.clone(), AT, "b", chunks, patience);
         let read = time::timeout(STALLED_AFTER, read).await;
         assert_eq!(read, Ok(false), "it is given up");
         assert_eq!(stalled.len(), QUEUED_MAX);
         // A checkpoint that is being read cannot be removed.
-        scratch.1.remove(AT.into()).unwrap();
-        assert!(scratch.1.list().unwrap().is_empty());
+        store.remove(AT.into()).unwrap();
+        assert!(store.list().unwrap().is_empty());
     }
 }

@@ -5,11 +5,12 @@
 //! Opening a checkpoint's database may write as well, so each checkpoint is verified in a copy.
 
 use std::{
-    env,
-    fs::{self, DirBuilder},
+    fs::Permissions,
+    fs::{self},
     io::{self, Write as _},
-    os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
-    path::{Path, PathBuf},
+    os::unix::fs::MetadataExt as _,
+    os::unix::fs::PermissionsExt as _,
+    path::Path,
 };
 
 use conclave_core::{
@@ -22,13 +23,11 @@ use conclave_core::{
 };
 
 pub use conclave_core::log;
+use tempfile::TempDir;
 
-use crate::{
-    random::random,
-    storage::{
-        self, CHECKPOINTS, StorageError, members, restore,
-        snapshot::{Export, PartFile},
-    },
+use crate::storage::{
+    self, CHECKPOINTS, StorageError, members, restore,
+    snapshot::{Export, PartFile},
 };
 
 /// The contents of a data directory.
@@ -179,8 +178,8 @@ pub fn save_snapshot(data_dir: &Path, to: &mut PartFile) -> Result<(), restore::
     let state = chosen.map_or_else(|| State::new(log.identity.cluster), State::restore);
     let mut state = restore::replay(data_dir, state, &log.entries)?;
     let mut export = || {
-        let (scratch, at) = (Scratch::new()?, state.applied());
-        let mut store = FjallCheckpoints::open(scratch.0.clone())?;
+        let (scratch, at) = (scratch()?, state.applied());
+        let mut store = FjallCheckpoints::open(scratch.path().to_owned())?;
         store.write(at.into(), &mut restore::records(&mut state))?;
         let hash = Export::prepare(&store, at, true)?.write(|pages| to.file.write_all(pages))?;
         to.file.write_all(&hash)
@@ -234,28 +233,16 @@ impl Content {
 }
 
 fn verify(directory: &Path, at: Index) -> Result<FrozenState, ReadError> {
-    let scratch = Scratch::new()?;
-    copy(&directory.join(name(at)), &scratch.0.join(name(at)))?;
-    checkpoint::read(&FjallCheckpoints::open(scratch.0.clone())?, at)
+    let scratch = scratch()?;
+    copy(&directory.join(name(at)), &scratch.path().join(name(at)))?;
+    checkpoint::read(&FjallCheckpoints::open(scratch.path().to_owned())?, at)
 }
 
-/// A directory that is removed when this is dropped.
-#[derive(Debug)]
-struct Scratch(PathBuf);
-
-impl Scratch {
-    fn new() -> io::Result<Self> {
-        let path = env::temp_dir().join(format!("conclave-check-{:x}", random()));
-        DirBuilder::new().mode(0o700).create(&path)?;
-        Ok(Self(path))
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        // If this fails, a temporary directory is left over, which does no harm.
-        fs::remove_dir_all(&self.0).ok();
-    }
+/// A temporary directory that only this user can read.
+fn scratch() -> io::Result<TempDir> {
+    let mut builder = tempfile::Builder::new();
+    builder.permissions(Permissions::from_mode(0o700));
+    builder.prefix("conclave-check-").tempdir()
 }
 
 fn name(at: Index) -> String {

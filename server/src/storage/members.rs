@@ -142,10 +142,11 @@ fn parse(file: &Value) -> Option<Topology> {
 
 #[cfg(test)]
 mod tests {
-    use std::path::PathBuf;
+
+    use conclave_testkit::Scratch;
 
     use super::*;
-    use crate::{config::options::Options, random};
+    use crate::config::options::Options;
 
     fn topology(name: &str) -> Topology {
         let members = ["a=http://h:1", "b=http://h:2", "c\"=http://[::1]:3"];
@@ -157,15 +158,9 @@ mod tests {
         options.validate().unwrap().topology
     }
 
-    fn directory() -> PathBuf {
-        let path = std::env::temp_dir().join(format!("conclave-members-{:x}", random::random()));
-        fs::create_dir(&path).unwrap();
-        path
-    }
-
     #[test]
     fn members_are_the_same_when_read_again() {
-        let path = directory();
+        let path = Scratch::new("members");
         assert_eq!(read(&path, "a").unwrap(), None);
         write(&path, &topology("a")).unwrap();
         assert_eq!(read(&path, "a").unwrap(), Some(topology("a")));
@@ -177,12 +172,11 @@ mod tests {
             read(&path, "b"),
             Err(StorageError::OtherMember { .. })
         ));
-        fs::remove_dir_all(&path).unwrap();
     }
 
     #[test]
     fn a_damaged_list_of_members_is_refused() {
-        let path = directory();
+        let path = Scratch::new("members");
         let refused = |text: &str| {
             fs::write(path.join(FILE), text).unwrap();
             matches!(read(&path, "a"), Err(StorageError::Members { .. }))
@@ -198,6 +192,5 @@ mod tests {
         write(&path, &topology("a")).unwrap();
         let text = fs::read_to_string(path.join(FILE)).unwrap();
         assert!(!refused(&text) && refused(&text.replace("h:2", "h:3")));
-        fs::remove_dir_all(&path).unwrap();
     }
 }

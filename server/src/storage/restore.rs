@@ -340,13 +340,16 @@ pub enum RestoreError {
 
 #[cfg(test)]
 mod tests {
+    use conclave_testkit::Scratch;
+
     use super::*;
 
     #[test]
     fn a_start_finishes_a_move_that_was_cut_off_at_any_step() {
         let names = [members::FILE, CHECKPOINTS, LOG];
         for done in 0..=2 * names.len() {
-            let path = std::env::temp_dir().join(format!("conclave-move-{:x}", random::random()));
+            let scratch = Scratch::new("move");
+            let path = scratch.join("data");
             let (ready, before) = (path.join(READY), path.join(BEFORE));
             fs::create_dir_all(&ready).unwrap();
             fs::create_dir_all(&before).unwrap();
@@ -363,7 +366,6 @@ mod tests {
                 assert_eq!(fs::read(path.join(name)).unwrap(), b"new");
                 assert_eq!(fs::read(before.join(name)).unwrap(), b"old");
             }
-            fs::remove_dir_all(path).unwrap();
         }
     }
 }

@@ -14,14 +14,14 @@ mod schema;
 
 use std::{
     fs::{self, File},
-    io::{self, BufReader, Read as _},
+    io::{self, BufRead as _, BufReader, Read as _},
     os::unix::fs::{FileExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
 };
 
+use aws_lc_rs::digest::{Context, SHA256};
 use conclave_core::{ids::Revision, keyspace::RESERVED_PREFIX};
 use conclave_proto::internal::checkpoint_record::Record;
-use sha2::{Digest as _, Sha256};
 
 pub(crate) use self::export::Export;
 pub use crate::config::backups::Backups;
@@ -91,18 +91,26 @@ impl Snapshot {
             !first_format::is_one(&file) && is_marked_stale(&bolt::Reader::open(&file)?)?;
         let has_hash = bytes % BLOCK_BYTES == HASH_BYTES;
         let covered = bytes - if has_hash { HASH_BYTES } else { 0 };
-        let mut sum = Sha256::new();
+        let mut sum = Context::new(&SHA256);
         let mut reader = BufReader::with_capacity(BUFFER_BYTES, (&file).take(covered));
-        io::copy(&mut reader, &mut sum)?;
-        let (sum, mut given) = (sum.finalize(), [0; HASH_BYTES as usize]);
+        while let chunk @ [_, ..] = reader.fill_buf()? {
+            sum.update(chunk);
+            let length = chunk.len();
+            reader.consume(length);
+        }
+        let (sum, mut given) = (sum.finish(), [0; HASH_BYTES as usize]);
         if has_hash {
             file.read_exact_at(&mut given, covered)?;
         }
         Ok(Self {
             file,
             bytes,
-            hash: format!("{sum:x}"),
-            is_intact: has_hash.then(|| sum[..] == given),
+            hash: sum
+                .as_ref()
+                .iter()
+                .map(|byte| format!("{byte:02x}"))
+                .collect(),
+            is_intact: has_hash.then(|| sum.as_ref() == given),
             is_possibly_stale,
         })
     }

@@ -2,12 +2,13 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use crate::harness::{Client, Directory, Node, PATIENCE, acquire, get, reason};
+use crate::harness::{Client, Node, PATIENCE, acquire, get, reason};
 use conclave_core::limits;
 use conclave_proto::{
     etcd::etcdserverpb::{WatchRequest, watch_client::WatchClient},
     v1::{self, call::Request, channel_client::ChannelClient, reply::Outcome},
 };
+use conclave_testkit::Scratch;
 use tokio::{
     sync::mpsc,
     time::{sleep, timeout},
@@ -107,7 +108,7 @@ fn release(session_id: i64, token: u64) -> v1::ReleaseRequest {
 
 #[tokio::test]
 async fn calls_on_one_stream_run_concurrently_and_are_answered_by_tag() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let mut stream = Stream::open(&client).await;
@@ -142,7 +143,7 @@ async fn calls_on_one_stream_run_concurrently_and_are_answered_by_tag() {
 
 #[tokio::test]
 async fn a_refused_call_reports_the_unary_error_and_keeps_the_stream_open() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let mut stream = Stream::open(&client).await;
@@ -173,7 +174,7 @@ async fn a_refused_call_reports_the_unary_error_and_keeps_the_stream_open() {
 
 #[tokio::test]
 async fn pending_calls_are_answered_after_the_client_closes_its_request_stream() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let mut stream = Stream::open(&client).await;
@@ -191,7 +192,7 @@ async fn pending_calls_are_answered_after_the_client_closes_its_request_stream()
 
 #[tokio::test]
 async fn a_broken_stream_cancels_its_unnumbered_calls() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let mut stream = Stream::open(&client).await;
@@ -234,7 +235,7 @@ async fn a_broken_stream_cancels_its_unnumbered_calls() {
 
 #[tokio::test]
 async fn a_stopping_server_answers_pending_calls_and_ends_the_stream() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let mut stream = Stream::open(&client).await;
@@ -261,7 +262,7 @@ async fn a_stopping_server_answers_pending_calls_and_ends_the_stream() {
 async fn a_client_that_reads_no_answers_is_throttled_and_later_gets_each_answer_once() {
     const FRAMES: u64 = 4_000;
     const CALLS: u64 = 256;
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let mut stream = Stream::open(&client).await;
@@ -294,7 +295,7 @@ async fn a_client_that_sends_faster_than_it_reads_is_throttled() {
     const CALLS: u64 = 256;
     // What the server takes, and what windows and buffers hold.
     const UNREAD_MAX: u64 = 600_000;
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let mut stream = Stream::open(&client).await;
@@ -319,7 +320,7 @@ async fn every_call_of_a_burst_is_answered_exactly_once() {
     // More than the 65,536 that may wait for the replica. Whether it keeps up is open.
     const CALLS: u64 = 20_000;
     const FRAMES: u64 = 8;
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let mut stream = Stream::open(&client).await;
@@ -393,7 +394,7 @@ async fn answer_among_many(stream: &mut Stream, tag: u64, request: Request) -> O
 async fn calls_above_the_limit_of_waiting_commands_are_refused_as_overload() {
     const EACH: usize = limits::SESSION_LOCKS_MAX;
     const SESSIONS: usize = limits::PENDING_COMMANDS_MAX / EACH + 1;
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let mut stream = Stream::open(&client).await;
@@ -471,7 +472,7 @@ fn counts(node: &Node, open: u64, ended: u64) -> bool {
 
 #[tokio::test]
 async fn streams_of_every_service_count_in_metrics_until_they_end() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let channel = Stream::open(&client).await;

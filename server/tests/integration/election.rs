@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use crate::harness::{Client, Directory, Node, PATIENCE, acquire, reason};
+use crate::harness::{Client, Node, PATIENCE, acquire, reason};
 use conclave_proto::v1::{
     self, CampaignRequest, ProclaimRequest, RequestNumber, ResignRequest, session_event::Event,
 };
+use conclave_testkit::Scratch;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
@@ -85,7 +86,7 @@ async fn until_candidates(client: &Client, count: u64) {
 
 #[tokio::test]
 async fn only_the_elected_leader_can_proclaim_a_value() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let (a, b) = (client.open("a").await, client.open("b").await);
@@ -125,7 +126,7 @@ async fn only_the_elected_leader_can_proclaim_a_value() {
 
 #[tokio::test]
 async fn a_campaign_that_times_out_or_is_cancelled_leaves_no_candidate() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let (a, b) = (client.open("a").await, client.open("b").await);
@@ -157,7 +158,7 @@ async fn a_campaign_that_times_out_or_is_cancelled_leaves_no_candidate() {
 
 #[tokio::test]
 async fn numbered_election_calls_can_be_repeated_safely() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let a = client.open("a").await;
@@ -218,7 +219,7 @@ async fn numbered_election_calls_can_be_repeated_safely() {
 
 #[tokio::test]
 async fn a_deposed_leader_is_told_the_reason() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let a = client.open("a").await;

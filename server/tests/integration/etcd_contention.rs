@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::harness::{Client, Directory, Node, PATIENCE, acquire};
+use crate::harness::{Client, Node, PATIENCE, acquire};
 use bytes::Bytes;
 use conclave_proto::{
     etcd::{
@@ -20,6 +20,7 @@ use conclave_proto::{
     },
     v1,
 };
+use conclave_testkit::Scratch;
 use tokio::{
     task::JoinHandle,
     time::{sleep, timeout},
@@ -110,7 +111,7 @@ fn unknown(text: &str) -> (Code, String) {
 
 #[tokio::test]
 async fn an_etcd_lock_is_an_empty_key_and_is_shared_by_calls_with_the_same_lease() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let (a, b) = (client.open("a").await, client.open("b").await);
@@ -147,7 +148,7 @@ async fn an_etcd_lock_is_an_empty_key_and_is_shared_by_calls_with_the_same_lease
 
 #[tokio::test]
 async fn native_etcd_and_plain_key_waiters_get_the_lock_in_order_of_arrival() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let mut sessions = Vec::new();
@@ -197,7 +198,7 @@ async fn native_etcd_and_plain_key_waiters_get_the_lock_in_order_of_arrival() {
 
 #[tokio::test]
 async fn cancelled_lock_calls_leave_no_key_and_dead_leases_get_no_lock() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let (a, b) = (client.open("a").await, client.open("b").await);
@@ -241,7 +242,7 @@ async fn cancelled_lock_calls_leave_no_key_and_dead_leases_get_no_lock() {
 
 #[tokio::test]
 async fn a_stopping_member_removes_the_keys_of_its_waiting_lock_calls() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let holder = client.open("a").await;
@@ -305,7 +306,7 @@ async fn next(stream: &mut Streaming<LeaderResponse>) -> (Bytes, Bytes) {
 
 #[tokio::test]
 async fn the_election_service_answers_as_etcd_does() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let (a, b) = (client.open("a").await, client.open("b").await);
@@ -360,7 +361,7 @@ async fn the_election_service_answers_as_etcd_does() {
 
 #[tokio::test]
 async fn native_and_etcd_candidates_take_part_in_the_same_election() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let (a, b) = (client.open("a").await, client.open("b").await);
@@ -442,7 +443,7 @@ async fn observed(stream: &mut Streaming<v1::ObserveResponse>) -> (u64, Option<(
 
 #[tokio::test]
 async fn oversized_keys_and_values_that_look_like_a_native_lock_are_refused() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let key = Bytes::from(vec![b'k'; 1_572_864]);
@@ -476,7 +477,7 @@ async fn oversized_keys_and_values_that_look_like_a_native_lock_are_refused() {
 
 #[tokio::test]
 async fn a_proclaim_without_a_lease_keeps_the_lease_of_the_key() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let a = client.open("a").await;
@@ -495,7 +496,7 @@ async fn a_proclaim_without_a_lease_keeps_the_lease_of_the_key() {
 
 #[tokio::test]
 async fn the_keys_of_a_lease_include_those_of_waiting_lock_calls() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let (a, b) = (client.open("a").await, client.open("b").await);

@@ -2,7 +2,8 @@
 
 use std::net::SocketAddr;
 
-use crate::harness::{Directory, Node, exchange, get};
+use crate::harness::{Node, exchange, get};
+use conclave_testkit::Scratch;
 
 /// HTTP code and body. The server closes the connection behind it.
 fn post(address: SocketAddr, path: &str, body: &str) -> (u16, String) {
@@ -23,7 +24,7 @@ fn post_with(address: SocketAddr, path: &str, headers: &str, body: &str) -> (u16
 
 #[test]
 fn keys_can_be_written_and_read_as_json() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     node.await_ready();
     let address = node.client();
@@ -55,7 +56,7 @@ fn keys_can_be_written_and_read_as_json() {
 
 #[test]
 fn json_lock_and_watch_calls_end_with_an_error_at_their_deadline() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let address = node.client();
     let (code, body) = post(address, "/v3/lock/lock", r#"{"name":"bA=="}"#);
@@ -89,7 +90,7 @@ fn json_lock_and_watch_calls_end_with_an_error_at_their_deadline() {
 
 #[test]
 fn leases_locks_elections_and_watches_are_served_as_json() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let address = node.client();
     let says = |path: &str, headers: &str, body: &str, parts: &[&str]| {

@@ -1,6 +1,6 @@
 //! `etcdserverpb.KV` over real sockets.
 
-use crate::harness::{Client, Directory, Node, PATIENCE, acquire, alone, three};
+use crate::harness::{Client, Node, PATIENCE, acquire, alone, three};
 use conclave_proto::{
     etcd::etcdserverpb::{
         CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse,
@@ -12,6 +12,7 @@ use conclave_proto::{
     },
     v1,
 };
+use conclave_testkit::Scratch;
 use tokio::time::timeout;
 use tonic::{
     Code, Status, client::Grpc, codec::CompressionEncoding, codegen::http::uri::PathAndQuery,
@@ -36,7 +37,7 @@ fn reported(status: &Status) -> (Code, &str) {
 
 #[tokio::test]
 async fn a_key_that_was_put_can_be_read() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let first = kv(&client).put(put("a", "1")).await.unwrap().into_inner();
@@ -57,7 +58,7 @@ async fn a_key_that_was_put_can_be_read() {
 
 #[tokio::test]
 async fn oversized_requests_are_refused_with_the_errors_of_etcd() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let large = |bytes| put("a", &"x".repeat(bytes));
@@ -77,7 +78,7 @@ async fn oversized_requests_are_refused_with_the_errors_of_etcd() {
 
 #[tokio::test]
 async fn compressed_requests_get_compressed_answers() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let encoding = async |mut kv: KvClient<Channel>| {
@@ -103,7 +104,7 @@ async fn compressed_requests_get_compressed_answers() {
 
 #[tokio::test]
 async fn an_unknown_method_is_named_in_the_error() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let mut grpc = Grpc::new(client.channel.clone());
@@ -172,7 +173,7 @@ fn revisions(response: &TxnResponse) -> Vec<i64> {
 
 #[tokio::test]
 async fn without_a_sort_order_the_limit_applies_before_sorting() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     for (key, value) in [("a", "3"), ("b", "2"), ("c", "1")] {
@@ -195,7 +196,7 @@ async fn without_a_sort_order_the_limit_applies_before_sorting() {
 
 #[tokio::test]
 async fn ranges_support_filters_sorting_limits_counts_and_past_revisions() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     for (key, value) in [("a", "3"), ("b", "2"), ("c", "1"), ("a", "4")] {
@@ -267,7 +268,7 @@ async fn ranges_support_filters_sorting_limits_counts_and_past_revisions() {
 
 #[tokio::test]
 async fn invalid_ranges_are_refused_with_the_errors_of_etcd() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let range = async |request: RangeRequest| kv(&client).range(request).await;
@@ -299,7 +300,7 @@ async fn invalid_ranges_are_refused_with_the_errors_of_etcd() {
 
 #[tokio::test]
 async fn a_range_of_ten_thousand_keys_is_returned_completely() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let count = 10_000;
@@ -348,7 +349,7 @@ async fn a_range_of_ten_thousand_keys_is_returned_completely() {
 
 #[tokio::test]
 async fn a_range_stream_returns_all_keys_in_order() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let ask = async |request| kv(&client).range_stream(request).await;
@@ -379,7 +380,7 @@ async fn a_range_stream_returns_all_keys_in_order() {
 
 #[tokio::test]
 async fn puts_and_deletes_return_the_previous_value_on_request() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let with_previous = |value: &str| PutRequest {
@@ -428,7 +429,7 @@ async fn puts_and_deletes_return_the_previous_value_on_request() {
 
 #[tokio::test]
 async fn invalid_puts_are_refused_with_the_errors_of_etcd() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let refused = async |request| kv(&client).put(request).await.unwrap_err();
@@ -482,7 +483,7 @@ async fn invalid_puts_are_refused_with_the_errors_of_etcd() {
 
 #[tokio::test]
 async fn transactions_return_the_revision_that_each_operation_saw() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let inner = success(vec![
@@ -536,7 +537,7 @@ async fn transactions_return_the_revision_that_each_operation_saw() {
 
 #[tokio::test]
 async fn invalid_transactions_are_refused_with_the_errors_of_etcd() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let future = RangeRequest {
@@ -600,7 +601,7 @@ async fn invalid_transactions_are_refused_with_the_errors_of_etcd() {
 
 #[tokio::test]
 async fn compacted_revisions_can_no_longer_be_read() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let compact = async |revision| {
@@ -639,7 +640,7 @@ async fn compacted_revisions_can_no_longer_be_read() {
 
 #[tokio::test]
 async fn above_the_quota_puts_are_refused_and_deletes_succeed() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let options = conclave_server::Options {
         quota_backend_bytes: 10_000,
         ..alone(&directory)
@@ -674,7 +675,7 @@ async fn above_the_quota_puts_are_refused_and_deletes_succeed() {
 
 #[tokio::test]
 async fn deleting_the_key_of_a_lock_holder_passes_the_lock_to_the_next_waiter() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let (one, two) = (client.open("one").await, client.open("two").await);
@@ -704,7 +705,7 @@ async fn deleting_the_key_of_a_lock_holder_passes_the_lock_to_the_next_waiter() 
 
 #[tokio::test]
 async fn without_a_leader_serializable_reads_work_unless_the_client_requires_a_leader() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let mut nodes: Vec<Node> = three(&directory)
         .iter()
         .map(|options| Node::start(options).unwrap())
@@ -752,7 +753,7 @@ async fn without_a_leader_serializable_reads_work_unless_the_client_requires_a_l
 
 #[tokio::test]
 async fn requests_wait_until_a_leader_is_elected() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let members = three(&directory);
     let first = Node::start(&members[0]).unwrap();
     let client = first.connect().await;
@@ -787,7 +788,7 @@ async fn requests_wait_until_a_leader_is_elected() {
 
 #[tokio::test]
 async fn a_stopping_server_refuses_no_request_of_connected_clients() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let mut writers = Vec::new();
     for number in 0..32 {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::harness::{Client, Directory, Node, PATIENCE, acquire, eventually, reason, three};
+use crate::harness::{Client, Node, PATIENCE, acquire, eventually, reason, three};
 use conclave_proto::{
     etcd::etcdserverpb::{
         LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
@@ -11,6 +11,7 @@ use conclave_proto::{
     },
     v1,
 };
+use conclave_testkit::Scratch;
 use tokio::{sync::mpsc, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Status, Streaming, transport::Channel};
@@ -92,7 +93,7 @@ impl KeepAlive {
 
 #[tokio::test]
 async fn leases_get_generated_or_chosen_ids_and_invalid_grants_fail_as_in_etcd() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let made = grant(&client, 0, 60).await.unwrap();
@@ -124,7 +125,7 @@ async fn leases_get_generated_or_chosen_ids_and_invalid_grants_fail_as_in_etcd()
 
 #[tokio::test]
 async fn revoking_a_lease_deletes_its_keys() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let id = grant(&client, 0, 60).await.unwrap().id;
@@ -148,7 +149,7 @@ async fn revoking_a_lease_deletes_its_keys() {
 
 #[tokio::test]
 async fn a_keepalive_stream_answers_in_order_and_reports_ended_leases_with_ttl_zero() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let long = grant(&client, 0, 60).await.unwrap().id;
@@ -180,7 +181,7 @@ async fn a_keepalive_stream_answers_in_order_and_reports_ended_leases_with_ttl_z
 
 #[tokio::test]
 async fn a_lease_can_be_renewed_on_any_member_and_expires_without_renewals() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let nodes: Vec<Node> = three(&directory)
         .iter()
         .map(|member| Node::start(member).unwrap())
@@ -214,7 +215,7 @@ async fn a_lease_can_be_renewed_on_any_member_and_expires_without_renewals() {
 
 #[tokio::test]
 async fn native_sessions_can_be_used_as_leases() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let request = v1::OpenSessionRequest {
@@ -247,7 +248,7 @@ async fn native_sessions_can_be_used_as_leases() {
 
 #[tokio::test]
 async fn a_keepalive_stream_that_requires_a_leader_ends_when_there_is_none() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let mut nodes: Vec<Node> = three(&directory)
         .iter()
         .map(|member| Node::start(member).unwrap())
@@ -283,7 +284,7 @@ async fn a_keepalive_stream_that_requires_a_leader_ends_when_there_is_none() {
 #[tokio::test]
 async fn many_pending_renewals_without_a_leader_do_not_close_the_connection() {
     const MANY: i64 = 40_000;
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let alone = Node::start(&three(&directory)[0]).unwrap();
     let client = alone.connect().await;
     let mut stream = KeepAlive::open(&client).await;
@@ -301,7 +302,7 @@ async fn many_pending_renewals_without_a_leader_do_not_close_the_connection() {
 
 #[tokio::test]
 async fn a_stopping_server_ends_keepalive_streams() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let lease = grant(&client, 0, 60).await.unwrap().id;

@@ -2,14 +2,15 @@
 
 use std::{fs, time::Duration};
 
-use crate::harness::{Client, Directory, Node, alone, eventually, get, three};
+use crate::harness::{Client, Node, alone, eventually, get, three};
+use aws_lc_rs::digest::{SHA256, digest};
 use conclave_proto::etcd::etcdserverpb::*;
 use conclave_proto::etcd::etcdserverpb::{
     auth_client::AuthClient, cluster_client::ClusterClient, kv_client::KvClient,
     lease_client::LeaseClient, maintenance_client::MaintenanceClient,
 };
 use conclave_server::snapshot::Snapshot;
-use sha2::{Digest as _, Sha256};
+use conclave_testkit::Scratch;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Response, Status, transport::Channel};
 
@@ -51,7 +52,7 @@ fn refused<T: std::fmt::Debug>(answer: Result<Response<T>, Status>, code: Code, 
     assert_eq!(status.message(), format!("etcdserver: {text}"));
 }
 
-async fn cluster(directory: &Directory) -> (Vec<Node>, Vec<Client>) {
+async fn cluster(directory: &Scratch) -> (Vec<Node>, Vec<Client>) {
     let nodes: Vec<Node> = three(directory)
         .iter()
         .map(|member| Node::start(member).unwrap())
@@ -66,7 +67,7 @@ async fn cluster(directory: &Directory) -> (Vec<Node>, Vec<Client>) {
 
 #[tokio::test]
 async fn members_can_be_listed_but_not_changed() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let (_nodes, clients) = cluster(&directory).await;
     let list = |client: Client| async move {
         let linearizable = true;
@@ -125,11 +126,11 @@ async fn members_can_be_listed_but_not_changed() {
 
 #[tokio::test]
 async fn a_learner_that_never_starts_is_listed_and_removed_but_not_promoted() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let mut members = members(&node.connect().await);
     let add = |name: &str| MemberAddRequest {
-        peer_ur_ls: vec![format!("unix://{}", directory.0.join(name).display())],
+        peer_ur_ls: vec![format!("unix://{}", directory.join(name).display())],
         is_learner: true,
     };
     let added = members.member_add(add("one")).await.unwrap().into_inner();
@@ -161,7 +162,7 @@ async fn a_learner_that_never_starts_is_listed_and_removed_but_not_promoted() {
 
 #[tokio::test]
 async fn all_members_return_the_same_hash_at_the_same_revision() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let (_nodes, clients) = cluster(&directory).await;
     let fresh = hash_kv(&clients[0], 0).await.unwrap();
     assert_eq!(fresh.compact_revision, -1);
@@ -227,7 +228,7 @@ async fn all_members_return_the_same_hash_at_the_same_revision() {
 #[tokio::test]
 #[expect(clippy::too_many_lines, reason = "one table")]
 async fn status_reports_leader_sizes_and_alarms() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     // Also if nothing is there: etcdctl divides by it.
@@ -314,7 +315,7 @@ async fn status_reports_leader_sizes_and_alarms() {
 
 #[tokio::test]
 async fn only_the_leader_can_move_the_leadership() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let (_nodes, clients) = cluster(&directory).await;
     let mut ids = vec![];
     for client in &clients {
@@ -339,7 +340,7 @@ async fn only_the_leader_can_move_the_leadership() {
 
 #[tokio::test]
 async fn a_snapshot_has_all_keys_and_etcds_padding_and_checksum() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let large = "x".repeat(100_000);
@@ -356,13 +357,13 @@ async fn a_snapshot_has_all_keys_and_etcds_padding_and_checksum() {
     }
     let sum = file.split_off(file.len() - 32);
     assert_eq!(file.len() % 512, 0);
-    assert_eq!(Sha256::digest(&file)[..], sum[..]);
+    assert_eq!(digest(&SHA256, &file).as_ref(), &sum[..]);
     for (sent, left) in &left[..left.len() - 1] {
         assert_eq!(sent + usize::try_from(*left).unwrap(), file.len());
     }
     assert_eq!(left.last().unwrap().1, 0);
 
-    let path = directory.0.join("saved");
+    let path = directory.join("saved");
     fs::write(&path, [file, sum].concat()).unwrap();
     let contents = Snapshot::open(&path).unwrap().contents().unwrap();
     assert_eq!((contents.keys, contents.revision), (20, 21));
@@ -370,7 +371,7 @@ async fn a_snapshot_has_all_keys_and_etcds_padding_and_checksum() {
 
 #[tokio::test]
 async fn defragmenting_writes_a_new_checkpoint() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     put(&client, "k", "v").await.unwrap();
@@ -378,14 +379,14 @@ async fn defragmenting_writes_a_new_checkpoint() {
         let answer = maintenance(&client).defragment(DefragmentRequest {}).await;
         assert!(answer.unwrap().into_inner().header.is_none());
     }
-    let checkpoints = directory.0.join("alone").join("checkpoints");
+    let checkpoints = directory.join("alone").join("checkpoints");
     assert!(checkpoints.read_dir().unwrap().count() > 0);
     put(&client, "k", "w").await.unwrap();
 }
 
 #[tokio::test]
 async fn downgrades_are_refused_with_the_errors_of_etcd() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let ask = |action, version: &str| DowngradeRequest {
@@ -421,8 +422,8 @@ async fn downgrades_are_refused_with_the_errors_of_etcd() {
 
 #[tokio::test]
 async fn tokens_can_be_made_by_whoever_has_the_key() {
-    let directory = Directory::new();
-    let key = directory.0.join("key");
+    let directory = Scratch::new("server");
+    let key = directory.join("key");
     fs::write(&key, "a secret that two services share").unwrap();
     let mut options = alone(&directory);
     options.bcrypt_cost = 4;
@@ -469,7 +470,7 @@ async fn tokens_can_be_made_by_whoever_has_the_key() {
 
 #[tokio::test]
 async fn a_new_cluster_has_no_users_and_does_not_ask_for_one() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let mut auth = AuthClient::new(client.channel.clone());

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::harness::{Client, Directory, Node, PATIENCE, acquire, alone, get};
+use crate::harness::{Client, Node, PATIENCE, acquire, alone, get};
 use conclave_proto::{
     etcd::etcdserverpb::{
         PutRequest, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
@@ -11,6 +11,7 @@ use conclave_proto::{
     },
     v1::{CompactRequest, ReleaseRequest},
 };
+use conclave_testkit::Scratch;
 use tokio::{sync::mpsc, time};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Status, Streaming};
@@ -140,8 +141,8 @@ async fn make_and_delete(client: &Client) -> i64 {
     token.cast_signed()
 }
 
-async fn started() -> (Directory, Node, Client) {
-    let directory = Directory::new();
+async fn started() -> (Scratch, Node, Client) {
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     (directory, node, client)
@@ -368,7 +369,7 @@ async fn progress_is_reported_only_when_all_watchers_of_the_stream_are_up_to_dat
 
 #[tokio::test]
 async fn an_idle_watcher_receives_periodic_progress_notifications() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let mut options = alone(&directory);
     options.watch_progress_notify_interval_ms = 100;
     let node = Node::start(&options).unwrap();
@@ -491,7 +492,7 @@ async fn a_stopping_server_ends_watches_with_an_error() {
 
 #[tokio::test]
 async fn a_watch_that_requires_a_leader_is_refused_when_there_is_none() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let options = crate::harness::three(&directory).remove(0);
     let node = Node::start(&options).unwrap();
     let client = node.connect().await;

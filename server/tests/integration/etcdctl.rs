@@ -3,14 +3,14 @@
 
 use std::{
     fs,
-    io::ErrorKind,
     path::Path,
     process::{Command, Output, Stdio},
     thread,
     time::{Duration, Instant},
 };
 
-use crate::harness::{Directory, Node, PATIENCE, eventually, get, three};
+use crate::harness::{Node, PATIENCE, eventually, get, three};
+use conclave_testkit::Scratch;
 use serde_json::Value;
 
 /// The tool with the endpoints that it talks to.
@@ -20,14 +20,9 @@ struct Tool {
 
 impl Tool {
     /// `None`, and a word about it, where it is not installed.
-    #[expect(clippy::print_stderr, reason = "a test says that it is skipped")]
     fn for_nodes<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Option<Self> {
-        match Command::new("etcdctl").arg("version").output() {
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                eprintln!("SKIPPED: etcdctl is not installed");
-                return None;
-            }
-            found => assert!(found.unwrap().status.success()),
+        if conclave_testkit::lacks("etcdctl") {
+            return None;
         }
         let endpoints = nodes.into_iter().map(|node| node.client().to_string());
         let endpoints = endpoints.collect::<Vec<_>>().join(",");
@@ -78,7 +73,7 @@ impl Tool {
     }
 }
 
-fn start(directory: &Directory) -> Vec<Node> {
+fn start(directory: &Scratch) -> Vec<Node> {
     let nodes: Vec<Node> = three(directory)
         .iter()
         .map(|member| Node::start(member).unwrap())
@@ -103,7 +98,7 @@ fn number(value: &Value, path: &str) -> u64 {
 
 #[test]
 fn etcdctl_shows_members_and_healthy_endpoints() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let nodes = start(&directory);
     let Some(tool) = Tool::for_nodes(&nodes) else {
         return;
@@ -143,7 +138,7 @@ fn etcdctl_shows_members_and_healthy_endpoints() {
 
 #[test]
 fn etcdctl_moves_the_leader() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let nodes = start(&directory);
     let Some(tool) = Tool::for_nodes(&nodes) else {
         return;
@@ -162,7 +157,7 @@ fn etcdctl_moves_the_leader() {
 
 #[test]
 fn etcdctl_grants_renews_and_revokes_leases() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let nodes = start(&directory);
     let Some(tool) = Tool::for_nodes(&nodes) else {
         return;
@@ -200,7 +195,7 @@ fn etcdctl_grants_renews_and_revokes_leases() {
 
 #[test]
 fn etcdctl_runs_maintenance_commands() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let Some(tool) = Tool::for_nodes([&node]) else {
         return;
@@ -213,7 +208,7 @@ fn etcdctl_runs_maintenance_commands() {
         defragmented.contains("Finished defragmenting"),
         "{defragmented}"
     );
-    let path = directory.0.join("snapshot");
+    let path = directory.join("snapshot");
     tool.run("snapshot save", &[path.to_str().unwrap()]);
     assert_is_snapshot(&path);
     assert!(

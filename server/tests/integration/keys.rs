@@ -7,7 +7,8 @@ use conclave_proto::{
 };
 use tonic::{Code, Status};
 
-use crate::harness::{Client, Directory, Node, acquire, reason};
+use crate::harness::{Client, Node, acquire, reason};
+use conclave_testkit::Scratch;
 
 fn put(value: &'static [u8]) -> Write {
     Write::Put(etcdserverpb::PutRequest {
@@ -32,7 +33,7 @@ async fn write(client: &Client, token: u64, write: Write) -> Result<Written, Sta
 
 #[tokio::test]
 async fn a_guarded_write_succeeds_only_while_its_lock_is_held() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let session = client.open("writer").await;
@@ -73,7 +74,7 @@ async fn a_guarded_write_succeeds_only_while_its_lock_is_held() {
 
 #[tokio::test]
 async fn sequence_numbers_are_unique_and_skip_existing_keys() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let session_id = client.open("guest").await;

@@ -2,14 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use crate::harness::{
-    Client, Directory, Node, PATIENCE, acquire, alone, eventually, exchange, get, reason,
-};
+use crate::harness::{Client, Node, PATIENCE, acquire, alone, eventually, exchange, get, reason};
 use bytes::Bytes;
 use conclave_proto::v1::{self, LossReason, session_event::Event};
 use conclave_server::{
     Options, ServerError, net::BindError, options::OptionsError, storage::StorageError,
 };
+use conclave_testkit::Scratch;
 use tokio::{sync::mpsc, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
@@ -98,7 +97,7 @@ impl Watch {
 
 #[tokio::test]
 async fn a_lock_is_granted_listed_checked_and_released() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let session = client.open("worker").await;
@@ -136,7 +135,7 @@ async fn a_lock_is_granted_listed_checked_and_released() {
 
 #[tokio::test]
 async fn waiters_get_the_lock_in_order_and_time_out_as_requested() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let (one, two) = (client.open("one").await, client.open("two").await);
@@ -170,7 +169,7 @@ async fn waiters_get_the_lock_in_order_and_time_out_as_requested() {
 
 #[tokio::test]
 async fn a_numbered_call_is_safe_to_repeat_and_can_be_cancelled() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let session = client.open("").await;
@@ -220,7 +219,7 @@ async fn a_numbered_call_is_safe_to_repeat_and_can_be_cancelled() {
 
 #[tokio::test]
 async fn opening_a_session_twice_with_one_secret_returns_the_same_session() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let mut sessions = client.sessions();
@@ -249,7 +248,7 @@ fn open_with(secret: &'static [u8]) -> v1::OpenSessionRequest {
 
 #[tokio::test]
 async fn a_restarted_client_takes_over_its_session_and_the_old_process_is_fenced() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let mut sessions = client.sessions();
@@ -362,7 +361,7 @@ fn number(request: u64) -> Option<v1::RequestNumber> {
 
 #[tokio::test]
 async fn a_dropped_unnumbered_call_leaves_the_queue() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let (one, two) = (client.open("").await, client.open("").await);
@@ -384,7 +383,7 @@ async fn a_dropped_unnumbered_call_leaves_the_queue() {
 
 #[tokio::test]
 async fn a_session_watch_reports_grants_losses_and_the_end_of_the_session() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let session = client.open("").await;
@@ -459,7 +458,7 @@ async fn a_session_watch_reports_grants_losses_and_the_end_of_the_session() {
 
 #[tokio::test]
 async fn watching_an_ended_session_leaves_no_watch_behind() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let session = client.open("").await;
@@ -479,7 +478,7 @@ async fn watching_an_ended_session_leaves_no_watch_behind() {
 
 #[tokio::test]
 async fn only_sessions_that_are_not_renewed_expire() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let open = v1::OpenSessionRequest {
@@ -541,7 +540,7 @@ async fn only_sessions_that_are_not_renewed_expire() {
 
 #[tokio::test]
 async fn sessions_are_listed_in_pages() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let mut opened = Vec::new();
@@ -564,7 +563,7 @@ async fn sessions_are_listed_in_pages() {
 
 #[tokio::test]
 async fn invalid_requests_are_refused_with_their_reason() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let session = client.open("").await;
@@ -636,7 +635,7 @@ async fn invalid_requests_are_refused_with_their_reason() {
 
 #[tokio::test]
 async fn the_server_still_works_after_garbage_on_both_ports() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     let zeros = vec![0; 100_000];
@@ -667,7 +666,7 @@ async fn the_server_still_works_after_garbage_on_both_ports() {
 
 #[test]
 fn health_version_and_metrics_are_served_over_http_1() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     for address in [node.client(), node.addresses.metrics[0]] {
         assert_eq!(
@@ -692,7 +691,7 @@ fn health_version_and_metrics_are_served_over_http_1() {
 
 #[test]
 fn livez_and_readyz_run_the_checks_of_etcd() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let ask = |path| get(node.client(), path);
     let ok = |body: &str| (200, body.to_owned());
@@ -723,7 +722,7 @@ fn livez_and_readyz_run_the_checks_of_etcd() {
 
 #[tokio::test]
 async fn health_watches_report_each_change_once_and_unknown_services() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let mut health = HealthClient::new(client.channel.clone());
@@ -770,7 +769,7 @@ async fn health_watches_report_each_change_once_and_unknown_services() {
 
 #[tokio::test]
 async fn grpc_health_and_reflection_are_served() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let service = "conclave.v1.Lock".to_owned();
@@ -815,7 +814,7 @@ async fn grpc_health_and_reflection_are_served() {
 
 #[tokio::test]
 async fn a_granted_lock_survives_a_restart() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let session = client.open("worker").await;
@@ -841,7 +840,7 @@ async fn a_granted_lock_survives_a_restart() {
 
 #[tokio::test]
 async fn a_restart_uses_the_newest_intact_checkpoint() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let options = Options {
         snapshot_count: 5,
         ..alone(&directory)
@@ -855,7 +854,7 @@ async fn a_restart_uses_the_newest_intact_checkpoint() {
     let client = node.connect().await;
     let session = client.open("worker").await;
     let token = client.acquire(acquire("l", session, None)).await.unwrap();
-    let checkpoints = directory.0.join("alone/checkpoints");
+    let checkpoints = directory.join("alone/checkpoints");
     let stored = || {
         let mut stored: Vec<_> = std::fs::read_dir(&checkpoints)
             .unwrap()
@@ -886,7 +885,7 @@ async fn a_restart_uses_the_newest_intact_checkpoint() {
 
 #[tokio::test]
 async fn a_stopping_server_answers_waiters() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let (one, two) = (client.open("").await, client.open("").await);
@@ -918,10 +917,10 @@ async fn a_stopping_server_answers_waiters() {
 
 #[test]
 fn each_startup_failure_has_its_own_error() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let start = |options: &Options| Node::start(options).map(|_| ()).unwrap_err();
-    let elsewhere = Directory::new();
+    let elsewhere = Scratch::new("server");
     let taken = Options {
         listen_client_urls: vec![format!("http://{}", node.client())],
         ..alone(&elsewhere)
@@ -956,7 +955,7 @@ fn each_startup_failure_has_its_own_error() {
 
 #[tokio::test]
 async fn compacting_the_same_revision_twice_is_refused() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let session = client.open("s").await;
@@ -977,7 +976,7 @@ async fn compacting_the_same_revision_twice_is_refused() {
 
 #[tokio::test]
 async fn above_the_quota_new_locks_are_refused_until_the_alarm_is_cleared() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::start(&Options {
         quota_backend_bytes: 2_000,
         ..alone(&directory)

@@ -7,7 +7,8 @@ use tokio::{sync::mpsc, task::spawn_blocking, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use crate::harness::{Directory, Node, PATIENCE};
+use crate::harness::{Node, PATIENCE};
+use conclave_testkit::Scratch;
 
 async fn next(
     answers: &mut Streaming<GetTimestampsResponse>,
@@ -17,7 +18,7 @@ async fn next(
 
 #[tokio::test]
 async fn a_timestamp_stream_answers_in_order_until_the_client_or_server_ends_it() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     client.open("ready").await;

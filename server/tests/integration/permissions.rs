@@ -36,7 +36,8 @@ use tonic::{
 use tonic_prost::ProstCodec;
 
 use self::Outcome::{Denied, Login, Served};
-use crate::harness::{Client, Directory, Node, PATIENCE, alone, reason};
+use crate::harness::{Client, Node, PATIENCE, alone, reason};
+use conclave_testkit::Scratch;
 
 /// What becomes of a call, as far as permissions are concerned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -565,7 +566,7 @@ async fn grant_lease(client: &Client) -> i64 {
 
 #[tokio::test]
 async fn every_call_is_open_to_those_who_may_make_it() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let mut options = alone(&directory);
     options.bcrypt_cost = 4;
     let node = Node::start(&options).unwrap();

@@ -13,7 +13,8 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, transport::Channel};
 
-use crate::harness::{Client, Directory, Node, PATIENCE, get, reason};
+use crate::harness::{Client, Node, PATIENCE, get, reason};
+use conclave_testkit::Scratch;
 
 /// Longer than a test takes.
 const LONG_MS: u64 = 600_000;
@@ -117,7 +118,7 @@ async fn list(client: &Client) -> Vec<v1::QueueInfo> {
 
 #[tokio::test]
 async fn a_job_goes_to_a_waiting_worker_and_finishing_it_can_add_the_next_job() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let (mut producer, mut worker) = (Worker::new(&client).await, Worker::new(&client).await);
@@ -151,7 +152,7 @@ async fn a_job_goes_to_a_waiting_worker_and_finishing_it_can_add_the_next_job() 
 
 #[tokio::test]
 async fn a_job_that_fails_too_often_stays_dead_until_it_is_rescheduled() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let mut worker = Worker::new(&client).await;
@@ -204,7 +205,7 @@ async fn a_job_that_fails_too_often_stays_dead_until_it_is_rescheduled() {
 
 #[tokio::test]
 async fn a_claim_without_a_session_ends_after_its_timeout() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let mut producer = Worker::new(&client).await;
@@ -228,7 +229,7 @@ async fn a_claim_without_a_session_ends_after_its_timeout() {
 
 #[tokio::test]
 async fn a_job_taken_for_a_disconnected_client_does_not_count_as_an_attempt() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let take = v1::TakeJobsRequest {
@@ -259,7 +260,7 @@ async fn a_job_taken_for_a_disconnected_client_does_not_count_as_an_attempt() {
 
 #[tokio::test]
 async fn a_purge_runs_in_steps_and_keeps_claimed_jobs() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let mut worker = Worker::new(&client).await;
@@ -291,7 +292,7 @@ async fn a_purge_runs_in_steps_and_keeps_claimed_jobs() {
 
 #[tokio::test]
 async fn invalid_jobs_are_refused_and_nothing_is_added() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let mut worker = Worker::new(&client).await;
@@ -384,7 +385,7 @@ impl Streaming {
 
 #[tokio::test]
 async fn a_worker_stream_delivers_jobs_and_extends_their_claims() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let mut producer = Worker::new(&client).await;
@@ -445,7 +446,7 @@ async fn a_worker_stream_delivers_jobs_and_extends_their_claims() {
 
 #[tokio::test]
 async fn jobs_of_a_broken_worker_stream_go_to_other_workers() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let start = v1::WorkStart {
@@ -471,7 +472,7 @@ async fn jobs_of_a_broken_worker_stream_go_to_other_workers() {
 
 #[tokio::test]
 async fn a_cancelled_take_stops_waiting() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let take = v1::TakeJobsRequest {
@@ -496,7 +497,7 @@ async fn a_cancelled_take_stops_waiting() {
 
 #[tokio::test]
 async fn a_report_is_accepted_with_a_long_error_or_result() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     let mut worker = Worker::new(&client).await;
@@ -546,7 +547,7 @@ async fn a_report_is_accepted_with_a_long_error_or_result() {
 
 #[tokio::test]
 async fn pages_of_large_schedules_fit_into_a_default_grpc_message() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
     for name in ["a", "b", "c", "d", "e"] {

@@ -3,13 +3,14 @@
 
 use std::fs;
 
-use crate::harness::{Directory, Node, PATIENCE, acquire, eventually, get, reason, three};
+use crate::harness::{Node, PATIENCE, acquire, eventually, get, reason, three};
 use conclave_core::replica::Fatal;
 use conclave_proto::{
     internal::{PeerFrame, PeerGreeting},
     v1,
 };
 use conclave_server::{Options, ServerError};
+use conclave_testkit::Scratch;
 use prost::Message as _;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -35,7 +36,7 @@ fn leads(node: &Node) -> bool {
 
 #[tokio::test]
 async fn any_member_grants_locks_to_clients_of_any_other_member() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let nodes = start_all(&three(&directory));
     let mut clients = vec![];
     for node in &nodes {
@@ -84,7 +85,7 @@ async fn any_member_grants_locks_to_clients_of_any_other_member() {
 
 #[tokio::test]
 async fn the_cluster_survives_the_loss_of_its_leader_which_catches_up_later() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let options = three(&directory);
     let mut nodes = start_all(&options);
     let leader = nodes.iter().position(leads).unwrap();
@@ -113,7 +114,7 @@ async fn the_cluster_survives_the_loss_of_its_leader_which_catches_up_later() {
 
 #[tokio::test]
 async fn a_member_without_a_majority_refuses_requests_instead_of_hanging() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let options = three(&directory);
     let mut nodes = start_all(&options);
     let left = nodes.pop().unwrap();
@@ -152,7 +153,7 @@ async fn a_member_without_a_majority_refuses_requests_instead_of_hanging() {
 
 #[tokio::test]
 async fn a_member_without_a_leader_ends_election_observer_streams() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let options = three(&directory);
     let mut nodes = start_all(&options);
     let left = nodes.pop().unwrap();
@@ -179,7 +180,7 @@ async fn a_member_without_a_leader_ends_election_observer_streams() {
 
 #[tokio::test]
 async fn a_known_member_with_an_emptied_data_directory_is_refused() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let options = three(&directory);
     let mut nodes = start_all(&options);
     let session = nodes[0].connect().await.open("").await;
@@ -201,7 +202,7 @@ async fn a_known_member_with_an_emptied_data_directory_is_refused() {
 
 #[tokio::test]
 async fn a_peer_with_a_wrong_greeting_is_refused_with_the_reason() {
-    let directory = Directory::new();
+    let directory = Scratch::new("server");
     let options = three(&directory);
     let nodes = start_all(&options);
     let topology = options[0].validate().unwrap().topology;

@@ -5,7 +5,6 @@
 
 pub(crate) mod args;
 mod contention;
-mod histogram;
 mod kv;
 mod queue;
 mod sessions;

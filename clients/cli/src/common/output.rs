@@ -11,6 +11,7 @@ use std::{
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::Value;
 use tokio::time::sleep;
+use unicode_width::UnicodeWidthStr as _;
 
 /// How often to check whether stdout still has a reader.
 const LOOK: Duration = Duration::from_millis(500);
@@ -112,7 +113,7 @@ fn render(header: &[&str], rows: &[Vec<String>]) -> String {
     let mut widths: Vec<usize> = header.iter().map(|title| title.len()).collect();
     for row in rows {
         for (width, cell) in widths.iter_mut().zip(row) {
-            *width = (*width).max(cell.chars().count());
+            *width = (*width).max(plain(cell).width());
         }
     }
     let mut out = String::new();
@@ -121,7 +122,8 @@ fn render(header: &[&str], rows: &[Vec<String>]) -> String {
         let mut line = String::new();
         for (cell, width) in row.iter().zip(&widths) {
             let cell = plain(cell);
-            line.push_str(&format!("{cell:<width$}  "));
+            line.push_str(&cell);
+            line.push_str(&" ".repeat(width - cell.width() + 2));
         }
         out.push_str(line.trim_end());
         out.push('\n');
@@ -164,8 +166,9 @@ mod tests {
         let rows = vec![
             vec!["deploy".to_owned(), "7".to_owned()],
             vec!["a\x1b[2J".to_owned(), "12".to_owned()],
+            vec!["配置".to_owned(), "3".to_owned()],
         ];
-        let expected = "LOCK    TOKEN\ndeploy  7\na\u{fffd}[2J   12\n";
+        let expected = "LOCK    TOKEN\ndeploy  7\na\u{fffd}[2J   12\n配置    3\n";
         assert_eq!(render(&["LOCK", "TOKEN"], &rows), expected);
     }
 }

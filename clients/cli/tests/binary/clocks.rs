@@ -80,10 +80,7 @@ async fn timestamps_grow_and_wrong_clocks_are_reported_to_operators() {
     let library = match shim::compile(directory.path()) {
         Ok(library) => library,
         Err(why) => {
-            #[expect(clippy::print_stderr, reason = "a test says that it is skipped")]
-            {
-                eprintln!("skipped: {why}");
-            }
+            conclave_testkit::skip(&format!("a C compiler: {why}"));
             return;
         }
     };

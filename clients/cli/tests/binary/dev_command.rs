@@ -2,11 +2,10 @@
 
 use std::{env, fs, net::TcpListener, path::Path};
 
+use conclave_testkit::{free_ports, is_free};
 use rustix::process::Signal;
 
-use crate::support::{
-    Directory, Ended, Process, conclave, eventually, free_ports, is_free, running,
-};
+use crate::support::{Directory, Ended, Process, conclave, eventually, running};
 
 /// The first port of three servers: those that go with it are free, too, and not
 /// given to another test.

@@ -2,7 +2,9 @@
 
 use std::process::Command;
 
-use crate::support::{Directory, Process, eventually, free_ports, lacks, ready};
+use conclave_testkit::{free_ports, lacks};
+
+use crate::support::{Directory, Process, eventually, ready};
 
 /// A DNS server with a record for each service and port.
 async fn dns(

@@ -89,15 +89,10 @@ fn compile(directory: &Path) -> Option<PathBuf> {
             Some(shim)
         }
         Err(error) => {
-            skipped(&format!("no C compiler: {error}"));
+            conclave_testkit::skip(&format!("a C compiler: {error}"));
             None
         }
     }
-}
-
-#[expect(clippy::print_stderr, reason = "who runs the tests must see it")]
-fn skipped(why: &str) {
-    eprintln!("SKIPPED: {why}");
 }
 
 /// What was acknowledged to a client.

@@ -1,57 +1,13 @@
 //! `conclave kv`, `watch` and `lease`: against a cluster, and against etcd, where the
 //! `etcd` command is installed.
 
-use std::{
-    fs,
-    io::Write as _,
-    path::Path,
-    process::{Child, Command, Stdio},
-};
+use std::{fs, io::Write as _, path::Path, process::Command};
 
+use conclave_testkit::Etcd;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::support::{Cluster, Directory, Ended, Process, conclave, eventually, free_ports};
-
-/// An etcd that ends with this value.
-struct Etcd {
-    child: Child,
-    directory: Directory,
-    endpoint: String,
-}
-
-impl Etcd {
-    fn start() -> Option<Etcd> {
-        let directory = Directory::new("etcd");
-        let ports = free_ports(2);
-        let [client, peer] = [ports[0], ports[1]].map(|port| format!("http://127.0.0.1:{port}"));
-        let child = Command::new("etcd")
-            .env_clear()
-            .env("PATH", std::env::var_os("PATH").unwrap_or_default())
-            .args(["--log-level", "error", "--name", "a", "--data-dir"])
-            .arg(directory.path().join("data"))
-            .args(["--listen-client-urls", &client])
-            .args(["--advertise-client-urls", &client])
-            .args(["--listen-peer-urls", &peer])
-            .args(["--initial-advertise-peer-urls", &peer])
-            .args(["--initial-cluster", &format!("a={peer}")])
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn();
-        Some(Etcd {
-            child: child.ok()?,
-            directory,
-            endpoint: client,
-        })
-    }
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        self.child.kill().ok();
-        self.child.wait().ok();
-    }
-}
+use crate::support::{Cluster, Directory, Ended, Process, conclave, eventually};
 
 /// The binary as a client of some servers.
 struct Shell<'a> {
@@ -93,18 +49,15 @@ impl Shell<'_> {
 }
 
 /// Runs a scenario on etcd, if it is installed, and on a cluster of ours.
-#[expect(clippy::print_stderr, reason = "a test says that it is skipped")]
 async fn on_both(name: &str, scenario: impl AsyncFn(Shell<'_>)) {
-    match Etcd::start() {
-        Some(etcd) => {
-            let shell = Shell {
-                endpoints: etcd.endpoint.clone(),
-                directory: etcd.directory.path(),
-            };
-            serves(&shell).await;
-            scenario(shell).await;
-        }
-        None => eprintln!("SKIPPED: for etcd, which is not installed"),
+    if let Some(etcd) = Etcd::single(name) {
+        let directory = Directory::new(name);
+        let shell = Shell {
+            endpoints: format!("http://{}", etcd.endpoints()[0]),
+            directory: directory.path(),
+        };
+        serves(&shell).await;
+        scenario(shell).await;
     }
     let cluster = Cluster::start(name, 3);
     let shell = Shell {

@@ -51,8 +51,9 @@ async fn a_value_of_32_mib_is_restored_fetched_forwarded_and_replayed() {
 }
 
 #[tokio::test]
+#[ignore = "needs .ci/released; .ci/soak runs it"]
 async fn large_requests_wait_for_the_end_of_an_upgrade() {
-    let Some(released) = released() else { return };
+    let released = released();
     let current = Path::new(env!("CARGO_BIN_EXE_conclave"));
     let mut cluster = Cluster::start_programs(
         Directory::new("large-mixed"),

@@ -7,11 +7,10 @@ use std::{
     process::Command,
 };
 
+use conclave_testkit::free_ports;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{
-    Cluster, Directory, Process, conclave, eventually, free_ports, running, runs,
-};
+use crate::support::{Cluster, Directory, Process, conclave, eventually, running, runs};
 
 /// The head of a loop that is longer than any test, but ends when nobody ends it.
 /// Counts without another process, which a signal to the group could end.

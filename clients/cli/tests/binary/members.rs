@@ -4,11 +4,12 @@ use std::fs;
 
 use conclave_client::Client;
 use conclave_proto::etcd::etcdserverpb::{AuthRoleAddRequest, auth_client::AuthClient};
+use conclave_testkit::free_ports;
 use tonic::transport::Channel;
 
 use crate::{
     cluster::Load,
-    support::{Cluster, Directory, Process, eventually, free_ports, ready},
+    support::{Cluster, Directory, Process, eventually, ready},
 };
 
 async fn remove(cluster: &Cluster, node: usize) {

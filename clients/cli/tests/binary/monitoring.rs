@@ -2,9 +2,10 @@
 
 use std::{fs, process::Command};
 
+use conclave_testkit::{free_ports, lacks};
 use serde_json::{Value, json};
 
-use crate::support::{Cluster, Directory, Process, eventually, free_ports, http_get, lacks};
+use crate::support::{Cluster, Directory, Process, eventually, http_get};
 
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/monitoring");
 

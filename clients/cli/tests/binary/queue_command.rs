@@ -314,10 +314,7 @@ async fn the_python_example_works_with_code_generated_from_the_schemas() {
         .args(["-c", "import grpc_tools"])
         .output();
     if !imported.is_ok_and(|output| output.status.success()) {
-        #[expect(clippy::print_stderr, reason = "a test says that it is skipped")]
-        {
-            eprintln!("skipped: there are no grpcio-tools in target/tools/grpcio");
-        }
+        conclave_testkit::skip("grpcio-tools in target/tools/grpcio (.ci/tools)");
         return;
     }
     let cluster = Cluster::start("example-python", 1);

@@ -7,9 +7,10 @@ use std::{
     process::Command,
 };
 
+use conclave_testkit::free_ports;
 use serde_json::Value;
 
-use crate::support::{Directory, Ended, Process, conclave, eventually, free_ports};
+use crate::support::{Directory, Ended, Process, conclave, eventually};
 
 /// One fixture per release.
 pub fn fixtures() -> Vec<PathBuf> {

@@ -2,9 +2,10 @@
 
 use std::{fs, process::Command, time::Duration};
 
+use conclave_testkit::{free_ports, lacks};
 use serde_json::Value;
 
-use crate::support::{Cluster, Directory, eventually, free_ports, http_get, lacks, ready};
+use crate::support::{Cluster, Directory, eventually, http_get, ready};
 
 const PUT: &str = r#"/v3/kv/put -d {"key":"aw=="}"#;
 

@@ -10,10 +10,11 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use conclave_testkit::free_ports;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::{Cluster, Directory, Ended, Process, conclave, eventually, free_ports};
+use crate::support::{Cluster, Directory, Ended, Process, conclave, eventually};
 
 /// Everything below a directory.
 fn contents(directory: &Path) -> BTreeMap<String, Vec<u8>> {

@@ -5,18 +5,19 @@ use std::{
     ffi::OsStr,
     fs::{self, File},
     io::{Read as _, Write as _},
-    net::{TcpListener, TcpStream},
+    net::TcpStream,
     os::unix::process::ExitStatusExt as _,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     sync::{
         Once,
-        atomic::{AtomicU16, AtomicU32, Ordering},
+        atomic::{AtomicU32, Ordering},
     },
     time::{Duration, Instant},
 };
 
 use conclave_client::{Client, Session, SessionOptions};
+use conclave_testkit::{Scratch, free_ports};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::{
@@ -30,16 +31,11 @@ pub const PATIENCE: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// A new directory that goes with this value, unless the test failed.
-pub struct Directory(PathBuf);
+pub struct Directory(Scratch);
 
 impl Directory {
     pub fn new(name: &str) -> Self {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
-        let count = COUNT.fetch_add(1, Ordering::Relaxed);
-        let unique = format!("conclave-{name}-{}-{count}", std::process::id());
-        let path = env::temp_dir().join(unique);
-        fs::create_dir_all(&path).unwrap();
-        Self(path)
+        Self(Scratch::new(name))
     }
 
     pub fn path(&self) -> &Path {
@@ -51,7 +47,7 @@ impl Directory {
         Process::start(
             &self.0,
             conclave()
-                .current_dir(&self.0)
+                .current_dir(self.path())
                 .args(line.split_whitespace()),
         )
     }
@@ -59,14 +55,6 @@ impl Directory {
     /// The same from its start to its end.
     pub async fn run(&self, line: &str) -> Ended {
         self.begin(line).ended().await
-    }
-}
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        if !std::thread::panicking() {
-            fs::remove_dir_all(&self.0).ok();
-        }
     }
 }
 
@@ -558,28 +546,6 @@ impl Drop for Cluster {
     }
 }
 
-/// Ports that nobody uses now, and that are given out once. They lie below those
-/// that the system takes for outgoing connections.
-pub fn free_ports(count: usize) -> Vec<u16> {
-    const FIRST: u16 = 10_000;
-    const COUNT: u16 = 20_000;
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    // Test runs beside this one begin elsewhere.
-    let start = std::process::id().wrapping_mul(97) % u32::from(COUNT);
-    let candidates = std::iter::from_fn(|| {
-        let next = u32::from(NEXT.fetch_add(1, Ordering::Relaxed));
-        Some(FIRST + u16::try_from((start + next) % u32::from(COUNT)).unwrap())
-    });
-    candidates
-        .filter(|port| is_free(*port))
-        .take(count)
-        .collect()
-}
-
-pub fn is_free(port: u16) -> bool {
-    TcpListener::bind(("127.0.0.1", port)).is_ok()
-}
-
 /// The body of a successful answer over HTTP.
 pub fn http_get(port: u16, path: &str) -> Option<String> {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
@@ -597,22 +563,6 @@ pub fn http_get(port: u16, path: &str) -> Option<String> {
 pub async fn ready(port: u16) {
     let ask = || tokio::task::spawn_blocking(move || http_get(port, "/readyz"));
     eventually("a server that is ready", || async { ask().await.unwrap() }).await;
-}
-
-/// Whether a program is on the path.
-pub fn has_program(name: &str) -> bool {
-    env::split_paths(&env::var_os("PATH").unwrap_or_default()).any(|it| it.join(name).is_file())
-}
-
-/// Whether a test must be skipped for lack of a program; says so then. Fails in CI.
-#[expect(clippy::print_stderr, reason = "a test says that it is skipped")]
-pub fn lacks(name: &str) -> bool {
-    let lacks = !has_program(name);
-    if lacks {
-        assert!(env::var_os("CI").is_none(), "CI needs {name}");
-        eprintln!("skipped: no {name}");
-    }
-    lacks
 }
 
 /// Tries until there is something.

@@ -8,13 +8,13 @@ use std::{
     time::Duration,
 };
 
+use conclave_testkit::free_ports;
+
 use crate::{
     certificates::{certs, secure, with_certificates},
     cluster::Load,
-    support::{
-        Cluster, Directory, Ended, Process, conclave, eventually, free_ports, http_get, ready,
-    },
-    upgrade::{released, replace},
+    support::{Cluster, Directory, Ended, Process, conclave, eventually, http_get, ready},
+    upgrade::replace,
 };
 
 const CURRENT: &str = env!("CARGO_BIN_EXE_conclave");
@@ -145,16 +145,13 @@ async fn members_change_to_tls_without_a_pause() {
         })
     };
     let current = Path::new(CURRENT);
-    let first = released().unwrap_or(current);
-    let programs = [first, current, current];
-    let mut cluster = Cluster::start_programs(directory, &programs, environment);
+    let mut cluster = Cluster::start_in(directory, 3, environment);
     cluster.leader().await;
     let load = Load::start(&cluster);
     for mode in ["both", "only"] {
         let mut line = with_certificates(&files, "peer-");
         line.extend(["--peer-tls".to_owned(), mode.to_owned()]);
         *flags.lock().unwrap() = line;
-        // The released one last, so that it meets others that speak both.
         for node in [1, 2, 0] {
             replace(&mut cluster, node, current).await;
             load.goes_on(30).await;

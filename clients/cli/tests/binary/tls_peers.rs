@@ -93,8 +93,9 @@ fn flags(others: &[&str], ca_file: &str) -> String {
 
 /// Follows docs/operating/tls.md.
 #[tokio::test]
+#[ignore = "needs .ci/released; .ci/soak runs it"]
 async fn a_cluster_with_one_ca_is_upgraded_behind_nat_and_moves_to_a_peer_ca() {
-    let Some(first) = released() else { return };
+    let first = released();
     let mut nat = BehindNat::start(first, flags(&[SERVER], "ca.pem"));
     nat.cluster.leader().await;
     let load = Load::start(&nat.cluster);

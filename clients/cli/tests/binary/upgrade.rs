@@ -38,20 +38,14 @@ const CURRENT: &str = env!("CARGO_BIN_EXE_conclave");
 const FLAGS: [&str; 2] = ["--snapshot-count", "200"];
 const WRITERS: usize = 4;
 
-pub fn released() -> Option<&'static Path> {
+pub fn released() -> &'static Path {
     built(LAST_RELEASE)
 }
 
-fn built(binary: &'static str) -> Option<&'static Path> {
+fn built(binary: &'static str) -> &'static Path {
     let path = Path::new(binary);
-    if path.exists() {
-        return Some(path);
-    }
-    #[expect(clippy::print_stderr, reason = "a test says that it is skipped")]
-    {
-        eprintln!("skipped: no {binary} (.ci/released makes it)");
-    }
-    None
+    assert!(path.exists(), "no {binary}: run .ci/released");
+    path
 }
 
 /// Clients that write keys and take locks until they are stopped.
@@ -199,8 +193,9 @@ fn is_complaint(line: &str) -> bool {
 }
 
 #[tokio::test]
+#[ignore = "needs .ci/released; .ci/soak runs it"]
 async fn released_and_current_servers_in_one_cluster_have_equal_states() {
-    for released in [FIRST_RELEASE, LAST_RELEASE].into_iter().filter_map(built) {
+    for released in [FIRST_RELEASE, LAST_RELEASE].map(built) {
         run_mixed(released).await;
     }
 }
@@ -234,9 +229,9 @@ async fn run_mixed(released: &Path) {
 const HOLDS: usize = 1;
 
 #[tokio::test]
-#[ignore = ".ci/soak runs it"]
+#[ignore = "needs .ci/released; .ci/soak runs it"]
 async fn a_rolling_upgrade_loses_no_data_and_can_be_undone() {
-    let Some(released) = released() else { return };
+    let released = released();
     let current = Path::new(CURRENT);
     let holds = Arc::new(AtomicBool::new(false));
     let flags = {
@@ -293,10 +288,9 @@ pub async fn replace(cluster: &mut Cluster, node: usize, program: &Path) {
 }
 
 #[tokio::test]
+#[ignore = "needs .ci/released; .ci/soak runs it"]
 async fn a_lost_member_of_the_release_is_replaced_once_the_others_are_upgraded() {
-    let Some(released) = built(FIRST_RELEASE) else {
-        return;
-    };
+    let released = built(FIRST_RELEASE);
     let directory = Directory::new("upgrade-lost");
     let mut cluster = Cluster::start_programs(directory, &[released; 3], Box::new(|_, _| ()));
     let id = eventually("three members that have served", || async {
@@ -322,11 +316,12 @@ async fn a_lost_member_of_the_release_is_replaced_once_the_others_are_upgraded()
 }
 
 #[tokio::test]
+#[ignore = "needs .ci/released; .ci/soak runs it"]
 async fn a_member_that_never_started_does_not_hold_the_upgrade_back() {
-    let Some(released) = released() else { return };
+    let released = released();
     let directory = Directory::new("upgrade-vacant");
     let mut cluster = Cluster::start_programs(directory, &[released], Box::new(|_, _| ()));
-    let url = format!("http://127.0.0.1:{}", crate::support::free_ports(1)[0]);
+    let url = format!("http://127.0.0.1:{}", conclave_testkit::free_ports(1)[0]);
     eventually("a vacant seat", || async {
         let add = ["member", "add", "late", "--peer-urls", &url];
         (cluster.run(add).await.code == 0).then_some(())

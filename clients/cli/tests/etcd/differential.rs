@@ -17,12 +17,13 @@ use std::{
 };
 
 use conclave_proto::etcd::etcdserverpb::request_op::Request;
+use conclave_testkit::Etcd;
 
 use crate::{
     certificates::{certs, secure_with, with_tls},
     differences::{After, Known, Seen, beside},
     generate,
-    reference::{Reference, installed, serving, version},
+    reference::{installed, serving, version},
     rights::{self, ROOT, USER},
     side::{Answer, Side},
     step::{Step, script},
@@ -324,10 +325,7 @@ async fn two_etcd_servers_give_equal_answers_and_planted_bugs_are_found() {
     if !installed() {
         return;
     }
-    let servers = [
-        Reference::start("etcd-one", 1),
-        Reference::start("etcd-other", 1),
-    ];
+    let servers = [Etcd::start("etcd-one", 1), Etcd::start("etcd-other", 1)];
     let [one, other] = servers.each_ref().map(|server| &server.endpoints()[0]);
     let (one, other) = (serving(one).await, serving(other).await);
     let mut pair = Pair::new(Side::new(one), Side::new(other), Vec::new()).await;
@@ -430,7 +428,7 @@ const PLANTS: &[(&str, Plant)] = &[
 #[tokio::test]
 async fn conclave_equals_etcd_in_every_answer_but_known_differences() {
     let Some(version) = version() else { return };
-    let reference = Reference::start("etcd-reference", 1);
+    let reference = Etcd::start("etcd-reference", 1);
     let cluster = Cluster::start("etcd-differential", 1);
     let theirs = Side::new(serving(&reference.endpoints()[0]).await);
     let ours = Side::new(serving(&cluster.endpoints()[0]).await);
@@ -473,7 +471,7 @@ async fn conclave_equals_etcd_with_tls_and_users() {
         command.args(FLAGS);
         command
     };
-    let reference = Reference::start_changed("etcd-reference-users", 1, by_name);
+    let reference = Etcd::start_changed("etcd-reference-users", 1, by_name);
     let side = async |endpoint: &str| {
         let root = rights::connection(endpoint, &files, ROOT);
         rights::enable(&root).await;

@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use conclave_testkit::Etcd;
 use rustix::{
     fs::{CWD, Mode, mkfifoat},
     process::Signal,
@@ -15,7 +16,7 @@ use rustix::{
 use tokio::time::sleep;
 
 use crate::{
-    reference::{Reference, installed, serving},
+    reference::{installed, serving},
     support::{Cluster, Directory, Process},
 };
 
@@ -559,7 +560,7 @@ async fn scripts(size: usize) {
     }
     let mut found = Vec::new();
     for script in SCRIPTS {
-        let reference = Reference::start("etcdctl-reference", size);
+        let reference = Etcd::start("etcdctl-reference", size);
         let cluster = Cluster::start("etcdctl", size);
         let ours = cluster.endpoints();
         found.extend(differences(script, reference.endpoints(), &ours).await);
@@ -574,14 +575,14 @@ async fn etcdctl_sees_no_difference_between_two_etcd_servers() {
         return;
     }
     for script in SCRIPTS {
-        let one = Reference::start("etcdctl-one", 1);
-        let other = Reference::start("etcdctl-other", 1);
+        let one = Etcd::start("etcdctl-one", 1);
+        let other = Etcd::start("etcdctl-other", 1);
         let found = differences(script, one.endpoints(), other.endpoints()).await;
         assert!(found.is_empty(), "{}", found.join("\n"));
     }
     // A server that has another past is found out.
-    let one = Reference::start("etcdctl-one", 1);
-    let other = Reference::start("etcdctl-other", 1);
+    let one = Etcd::start("etcdctl-one", 1);
+    let other = Etcd::start("etcdctl-other", 1);
     let past: (&str, &[Line]) = ("past", &[Run("put a 1", "")]);
     let [one, other] = [one.endpoints(), other.endpoints()];
     let mut shell = Shell::new("etcdctl-past", other);

@@ -6,9 +6,11 @@ use std::{
     process::{Command, Stdio},
 };
 
+use conclave_testkit::Etcd;
+
 use crate::{
     etcdctl::Variables,
-    reference::{Reference, installed, serving},
+    reference::{installed, serving},
     support::{Cluster, Directory, Process},
 };
 
@@ -21,10 +23,7 @@ const PROGRAM: &str = concat!(
 pub fn is_here() -> bool {
     let is_here = Path::new(PROGRAM).exists();
     if !is_here {
-        #[expect(clippy::print_stderr, reason = "a test says that it is skipped")]
-        {
-            eprintln!("skipped: no {PROGRAM} (.ci/etcd makes it)");
-        }
+        conclave_testkit::skip("the Go client (.ci/etcd builds it)");
     }
     is_here
 }
@@ -56,7 +55,7 @@ async fn the_go_client_sees_no_difference_between_etcd_and_conclave() {
         return;
     }
     for size in [1, 3] {
-        let reference = Reference::start("go-reference", size);
+        let reference = Etcd::start("go-reference", size);
         let cluster = Cluster::start("go", size);
         let theirs = printed(reference.endpoints()).await;
         let ours = printed(&cluster.endpoints()).await;

@@ -6,9 +6,11 @@ use std::{
     process::{Command, Stdio},
 };
 
+use conclave_testkit::Etcd;
+
 use crate::{
     etcdctl::Variables,
-    reference::{Reference, installed, serving},
+    reference::{installed, serving},
     support::{Cluster, Directory, Process},
 };
 
@@ -72,11 +74,7 @@ impl Package {
         let imported = self.command().args(self.import).output();
         let is_here = imported.is_ok_and(|output| output.status.success());
         if !is_here {
-            #[expect(clippy::print_stderr, reason = "a test says that it is skipped")]
-            {
-                let [_, import] = self.import;
-                eprintln!("skipped: {} fails at {import} ({})", self.runs, self.source);
-            }
+            conclave_testkit::skip(self.source);
         }
         is_here
     }
@@ -108,7 +106,7 @@ impl Package {
         if !installed() || !self.is_here() {
             return;
         }
-        let reference = Reference::start("package-reference", size);
+        let reference = Etcd::start("package-reference", size);
         let directory = Directory::new("package-reference-client");
         self.run(directory.path(), reference.endpoints()).await;
     }

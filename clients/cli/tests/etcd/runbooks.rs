@@ -5,13 +5,12 @@
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
 use conclave_client::{Access, Client, Delete, Get, KeyRange, KeyValue, Put, Resource, Txn};
+use conclave_testkit::{free_ports, has_program, lacks};
 use rustix::process::Signal;
 
 use crate::{
     reference,
-    support::{
-        Directory, Process, conclave_at, eventually, free_ports, has_program, http_get, lacks,
-    },
+    support::{Directory, Process, conclave_at, eventually, http_get},
 };
 
 const PAGES: [&str; 2] = [

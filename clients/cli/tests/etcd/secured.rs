@@ -2,12 +2,14 @@
 
 use std::{path::Path, process::Command};
 
+use conclave_testkit::Etcd;
+
 use crate::{
     certificates::{certs, secure, with_tls},
     etcdctl::{Line, SCRIPTS, Shell, Variables, compare},
     go_client,
     packages::{ETCD3, GRPCIO, NODE, PATRONI, Package},
-    reference::{Reference, version},
+    reference::version,
     support::{Cluster, Directory, eventually},
 };
 
@@ -57,7 +59,7 @@ async fn etcdctl_sees_no_difference_with_tls_and_users() {
         let directory = Directory::new("secured-reference");
         let files = certs(directory.path(), &["--hosts", "127.0.0.1"]).await;
         let change = |command: Command| with_tls(&command, &files);
-        let reference = Reference::start_changed("secured-etcd", 1, change);
+        let reference = Etcd::start_changed("secured-etcd", 1, change);
         let urls = reference.endpoints().iter();
         let urls: Vec<_> = urls.map(|it| format!("https://{it}")).collect();
         let mut theirs = Shell::with("secured-theirs", &urls, variables(&files));

@@ -3,9 +3,11 @@
 
 use std::{fs, path::Path, process::Command};
 
+use conclave_testkit::{free_ports, lacks};
+
 use crate::{
     certificate_shapes::{CA, chains, generate},
-    support::{Directory, Process, conclave, conclave_at, free_ports, lacks, ready},
+    support::{Directory, Process, conclave, conclave_at, ready},
 };
 
 /// Older versions are built with a Go that has other rules.

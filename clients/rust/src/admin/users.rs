@@ -1,6 +1,6 @@
 //! Users and roles, for operators.
 
-use std::{fmt::Write as _, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use conclave_proto::etcd::{
@@ -14,6 +14,7 @@ use conclave_proto::etcd::{
         auth_client::AuthClient,
     },
 };
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::{
     error::Error,
@@ -83,14 +84,13 @@ impl Resource {
     }
 
     fn encoded(kind: &str, name: &str) -> Resource {
-        let mut prefix = format!("_conclave/{kind}/");
-        for byte in name.bytes() {
-            match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-                true => prefix.push(char::from(byte)),
-                false => write!(prefix, "%{byte:02X}").expect("a string takes all"),
-            }
-        }
-        Resource(KeyRange::prefix(prefix + "/"))
+        const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+            .remove(b'-')
+            .remove(b'.')
+            .remove(b'_')
+            .remove(b'~');
+        let name = utf8_percent_encode(name, RESERVED);
+        Resource(KeyRange::prefix(format!("_conclave/{kind}/{name}/")))
     }
 }
 

@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeMap, io};
 
+use aws_lc_rs::digest::{Context, SHA256};
 use conclave_core::{
     checkpoint::{self, FjallCheckpoints, OpenCheckpoint, Verifier},
     ids::{Index, Revision},
@@ -13,7 +14,6 @@ use conclave_core::{
 use conclave_primitives::contention::is_lock_delay;
 use conclave_proto::internal::{CheckpointVersion, checkpoint_record::Record};
 use prost::Message as _;
-use sha2::{Digest as _, Sha256};
 
 use super::{
     bolt::{Item, Layout},
@@ -71,14 +71,14 @@ impl<'a> Export<'a> {
         &self,
         mut put: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> io::Result<Vec<u8>> {
-        let (mut sum, mut pace) = (Sha256::new(), Pace::new());
+        let (mut sum, mut pace) = (Context::new(&SHA256), Pace::new());
         let hashing = |pages: &[u8]| {
             sum.update(pages);
             pace.wait_for(pages.len() as u64);
             put(pages)
         };
         self.layout.write(|value| self.fetch(value), hashing)?;
-        Ok(sum.finalize().to_vec())
+        Ok(sum.finish().as_ref().to_vec())
     }
 
     fn fetch(&self, value: &Value) -> io::Result<Vec<u8>> {

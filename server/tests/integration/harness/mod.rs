@@ -4,10 +4,8 @@
 #![allow(dead_code, reason = "each test file uses a part of it")]
 
 use std::{
-    fs,
     io::{Read as _, Write as _},
     net::{SocketAddr, TcpListener, TcpStream},
-    path::PathBuf,
     sync::atomic::{AtomicU32, Ordering},
     thread::{self, JoinHandle},
     time::{Duration, Instant},
@@ -19,31 +17,12 @@ use conclave_proto::v1::{
     queue_client::QueueClient, session_client::SessionClient,
 };
 use conclave_server::{Options, Server, ServerError, Shutdown, Stopper, server::Addresses};
+use conclave_testkit::Scratch;
 use tonic::{Status, transport::Channel};
 use tonic_types::StatusExt as _;
 
 /// Everything here takes milliseconds; only a defect takes this long.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
-
-/// A directory that is removed with this.
-pub(crate) struct Directory(pub(crate) PathBuf);
-
-impl Directory {
-    pub(crate) fn new() -> Self {
-        static NUMBER: AtomicU32 = AtomicU32::new(0);
-        let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let name = format!("conclave-test-{}-{number}", std::process::id());
-        let path = std::env::temp_dir().join(name);
-        fs::create_dir_all(&path).unwrap();
-        Self(path)
-    }
-}
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        fs::remove_dir_all(&self.0).ok();
-    }
-}
 
 /// A server that runs.
 pub(crate) struct Node {
@@ -66,7 +45,7 @@ impl Node {
     }
 
     /// A cluster of one, ready to serve.
-    pub(crate) fn alone(directory: &Directory) -> Self {
+    pub(crate) fn alone(directory: &Scratch) -> Self {
         let node = Self::start(&alone(directory)).unwrap();
         node.await_ready();
         node
@@ -120,10 +99,10 @@ impl Drop for Node {
 }
 
 /// Options of a cluster of one.
-pub(crate) fn alone(directory: &Directory) -> Options {
+pub(crate) fn alone(directory: &Scratch) -> Options {
     let anywhere = || vec!["http://127.0.0.1:0".to_owned()];
     Options {
-        data_dir: Some(directory.0.join("alone")),
+        data_dir: Some(directory.join("alone")),
         listen_client_urls: anywhere(),
         listen_peer_urls: anywhere(),
         listen_metrics_urls: anywhere(),
@@ -136,7 +115,7 @@ pub(crate) fn alone(directory: &Directory) -> Options {
 }
 
 /// Options of the members of a cluster of three.
-pub(crate) fn three(directory: &Directory) -> Vec<Options> {
+pub(crate) fn three(directory: &Scratch) -> Vec<Options> {
     let ports: Vec<(u16, u16)> = (0..3).map(|_| (free_port(), free_port())).collect();
     let url = |port: u16| format!("http://127.0.0.1:{port}");
     let initial_cluster: Vec<String> = ports
@@ -146,7 +125,7 @@ pub(crate) fn three(directory: &Directory) -> Vec<Options> {
         .collect();
     let member = |((client, peer), name): (&(u16, u16), char)| Options {
         name: name.to_string(),
-        data_dir: Some(directory.0.join(name.to_string())),
+        data_dir: Some(directory.join(name.to_string())),
         listen_client_urls: vec![url(*client)],
         listen_peer_urls: vec![url(*peer)],
         initial_cluster: initial_cluster.clone(),

@@ -19,7 +19,8 @@ use tonic::{
 use tonic_prost::ProstEncoder;
 
 use super::{Caller, find};
-use crate::harness::{Directory, Node, PATIENCE, alone};
+use crate::harness::{Node, PATIENCE, alone};
+use conclave_testkit::Scratch;
 
 pub(super) static SCHEMAS: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(DESCRIPTORS).unwrap());
@@ -40,7 +41,7 @@ pub(super) fn bytes(text: impl AsRef<[u8]>) -> String {
 pub(super) struct Teams {
     pub(super) nobody: Caller,
     _node: Node,
-    _directory: Directory,
+    _directory: Scratch,
 }
 
 impl Teams {
@@ -48,8 +49,8 @@ impl Teams {
         Self::with(|_, _| ()).await
     }
 
-    pub(super) async fn with(configure: impl Fn(&Directory, &mut Options)) -> Self {
-        let directory = Directory::new();
+    pub(super) async fn with(configure: impl Fn(&Scratch, &mut Options)) -> Self {
+        let directory = Scratch::new("server");
         let mut options = alone(&directory);
         options.bcrypt_cost = 4;
         configure(&directory, &mut options);

@@ -60,7 +60,7 @@ async fn the_empty_password_never_logs_in() {
 
 async fn with_jwt() -> Teams {
     Teams::with(|directory, options| {
-        let key = directory.0.join("key");
+        let key = directory.join("key");
         fs::write(&key, KEY).unwrap();
         options.auth_token = format!("jwt,sign-method=HS256,priv-key={}", key.display());
     })

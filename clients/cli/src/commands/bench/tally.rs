@@ -6,15 +6,13 @@ use std::{
 };
 
 use conclave_client::Error;
+use hdrhistogram::Histogram;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::{
-    commands::bench::histogram::Histogram,
-    common::{
-        failure::{Failure, GENERAL},
-        output::{self, Format},
-    },
+use crate::common::{
+    failure::{Failure, GENERAL},
+    output::{self, Format},
 };
 
 /// The figures of a run, shared by all of its clients.
@@ -24,7 +22,7 @@ pub(super) struct Tally {
     start: Instant,
     /// The end of the run. Operations that end later do not count.
     end: Instant,
-    latencies: RefCell<Histogram>,
+    latencies: RefCell<Histogram<u64>>,
     /// The number of operations in each whole second.
     seconds: RefCell<Vec<u64>>,
     errors: Cell<u64>,
@@ -38,7 +36,7 @@ pub(super) struct Observed {
     is_held: Cell<bool>,
     given_up_at: Cell<Instant>,
     /// The times from when a holder begins to release the lock until the next one has it.
-    hand_offs: RefCell<Histogram>,
+    hand_offs: RefCell<Histogram<u64>>,
 }
 
 /// The results of a run.
@@ -59,7 +57,7 @@ impl Tally {
         Tally {
             start,
             end: start + time,
-            latencies: RefCell::new(Histogram::new()),
+            latencies: histogram(),
             seconds: RefCell::new(vec![0; seconds]),
             errors: Cell::new(0),
             violations: Cell::new(0),
@@ -81,7 +79,9 @@ impl Tally {
             return;
         }
         let latency = now.duration_since(began.max(self.start));
-        self.latencies.borrow_mut().record(micros(latency));
+        self.latencies
+            .borrow_mut()
+            .saturating_record(micros(latency));
         let second = usize::try_from(now.duration_since(self.start).as_secs());
         let mut seconds = self.seconds.borrow_mut();
         if let Some(count) = second.ok().and_then(|second| seconds.get_mut(second)) {
@@ -144,13 +144,13 @@ impl Tally {
     fn figures(&self) -> Figures {
         let latencies = self.latencies.borrow();
         let seconds = self.end.duration_since(self.start).as_secs_f64();
-        let ops = latencies.total();
+        let ops = latencies.len();
         Figures {
             ops,
             ops_s: (ops as f64 / seconds).round(),
             ops_s_min: self.seconds.borrow().iter().copied().min().unwrap_or(ops),
-            p50_us: latencies.percentile(50),
-            p99_us: latencies.percentile(99),
+            p50_us: latencies.value_at_percentile(50.0),
+            p99_us: latencies.value_at_percentile(99.0),
             max_us: latencies.max(),
         }
     }
@@ -162,7 +162,7 @@ impl Observed {
             last_token: Cell::new(0),
             is_held: Cell::new(false),
             given_up_at: Cell::new(Instant::now()),
-            hand_offs: RefCell::new(Histogram::new()),
+            hand_offs: histogram(),
         }
     }
 
@@ -170,7 +170,7 @@ impl Observed {
     /// higher than the last.
     pub(super) fn granted(&self, token: u64) -> bool {
         let waited = micros(self.given_up_at.get().elapsed());
-        self.hand_offs.borrow_mut().record(waited);
+        self.hand_offs.borrow_mut().saturating_record(waited);
         let is_alone = !self.is_held.replace(true);
         let grows = token > self.last_token.replace(token);
         is_alone && grows
@@ -185,12 +185,20 @@ impl Observed {
     /// The percentiles 50 and 99 of hand-offs, in microseconds.
     pub(super) fn hand_offs(&self) -> (u64, u64) {
         let hand_offs = self.hand_offs.borrow();
-        (hand_offs.percentile(50), hand_offs.percentile(99))
+        (
+            hand_offs.value_at_percentile(50.0),
+            hand_offs.value_at_percentile(99.0),
+        )
     }
 }
 
 fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}
+
+/// Microseconds up to a day, to three significant digits.
+fn histogram() -> RefCell<Histogram<u64>> {
+    RefCell::new(Histogram::new_with_max(86_400_000_000, 3).expect("the bounds are valid"))
 }
 
 #[cfg(test)]

@@ -464,8 +464,8 @@ mod tests {
 
     #[test]
     fn the_configuration_file_ranks_between_the_two_kinds_of_variables() {
-        let name = format!("conclave-settings-{}", std::process::id());
-        let file = std::env::temp_dir().join(name);
+        let directory = conclave_testkit::Scratch::new("settings");
+        let file = directory.join("etcd.yml");
         std::fs::write(
             &file,
             "name: file\ndata-dir: /f\nmax-txn-ops: 5\nno-such: 1\n",
@@ -481,7 +481,6 @@ mod tests {
         let config = format!("--config-file={}", file.display());
         let rest = "--data-dir=/ours --log-level=debug --max-txn-ops=5 --name=given";
         assert_eq!(line, format!("conclave serve {config} {rest}"));
-        std::fs::remove_file(&file).unwrap();
     }
 
     #[test]

@@ -1,12 +1,9 @@
 //! Compares this gateway with etcd's own, each with an etcd behind it. Without the `etcd` command
 //! the test reports that it is skipped.
 
-use std::{
-    path::PathBuf,
-    process::{Child, Command, Stdio},
-    time::Duration,
-};
+use std::time::Duration;
 
+use conclave_testkit::Etcd;
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -20,78 +17,22 @@ use super::*;
 
 const LONG: Duration = Duration::from_secs(30);
 
-/// An etcd that is stopped when this is dropped.
-struct Etcd {
-    child: Child,
-    directory: PathBuf,
-    address: String,
-}
-
-impl Etcd {
-    async fn start() -> Option<Etcd> {
-        let version = Command::new("etcd")
-            .arg("--version")
-            .stdout(Stdio::null())
-            .status();
-        if !version.is_ok_and(|status| status.success()) {
-            return None;
+/// Starts an etcd and waits until it serves; `None` if it is not installed.
+async fn etcd() -> Option<Etcd> {
+    let etcd = Etcd::single("json")?;
+    let address = &etcd.endpoints()[0];
+    let range = || post(address, "/v3/kv/range", r#"{"key":"YQ=="}"#, 1);
+    let serving = async {
+        while TcpStream::connect(address).await.is_err() || range().await.0 != 200 {
+            sleep(Duration::from_millis(50)).await;
         }
-        let (client, peer) = (free_address().await, free_address().await);
-        let unique = format!("conclave-json-{}-{client}", std::process::id());
-        let directory = std::env::temp_dir().join(unique);
-        let (client_url, peer_url) = (format!("http://{client}"), format!("http://{peer}"));
-        let child = Command::new("etcd")
-            .env_clear()
-            .env("PATH", std::env::var_os("PATH").unwrap_or_default())
-            .args(["--log-level", "error", "--name", "a", "--data-dir"])
-            .arg(&directory)
-            .args(["--listen-client-urls", &client_url])
-            .args(["--advertise-client-urls", &client_url])
-            .args(["--listen-peer-urls", &peer_url])
-            .args(["--initial-advertise-peer-urls", &peer_url])
-            .args(["--initial-cluster", &format!("a={peer_url}")])
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap();
-        let etcd = Etcd {
-            child,
-            directory,
-            address: client,
-        };
-        let serving = async {
-            while !etcd.serves().await {
-                sleep(Duration::from_millis(50)).await;
-            }
-        };
-        timeout(LONG, serving).await.expect("etcd serves in time");
-        Some(etcd)
-    }
-
-    async fn serves(&self) -> bool {
-        TcpStream::connect(&self.address).await.is_ok()
-            && post(&self.address, "/v3/kv/range", r#"{"key":"YQ=="}"#, 1)
-                .await
-                .0
-                == 200
-    }
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        self.child.kill().ok();
-        self.child.wait().ok();
-        std::fs::remove_dir_all(&self.directory).ok();
-    }
-}
-
-async fn free_address() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    listener.local_addr().unwrap().to_string()
+    };
+    timeout(LONG, serving).await.expect("etcd serves in time");
+    Some(etcd)
 }
 
 /// Starts this gateway in front of the gRPC services at an address. It ends with the test.
-async fn context(services: &str) -> String {
+async fn gateway(services: &str) -> String {
     let channel = Endpoint::from_shared(format!("http://{services}")).unwrap();
     let router = routes(&channel.connect_lazy(), 1 << 20);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -240,11 +181,6 @@ const REQUESTS: [(&str, &str, usize); 33] = [
     ("maintenance/status", "{}", 1),
 ];
 
-#[expect(clippy::print_stderr, reason = "a test says that it is skipped")]
-fn skipped() {
-    eprintln!("SKIPPED: there is no `etcd`");
-}
-
 /// Newer versions of grpc-gateway answer FAILED_PRECONDITION with 400.
 fn newer(code: u16) -> u16 {
     if code == 412 { 400 } else { code }
@@ -252,15 +188,14 @@ fn newer(code: u16) -> u16 {
 
 #[tokio::test]
 async fn json_answers_equal_those_of_etcds_own_gateway() {
-    let (Some(theirs), Some(behind_ours)) = (Etcd::start().await, Etcd::start().await) else {
-        skipped();
+    let (Some(theirs), Some(behind_ours)) = (etcd().await, etcd().await) else {
         return;
     };
-    let ours = context(&behind_ours.address).await;
+    let ours = gateway(&behind_ours.endpoints()[0]).await;
     for version in VERSIONS {
         for (path, body, count) in REQUESTS {
             let path = format!("/{version}/{path}");
-            let (code, mut expected) = post(&theirs.address, &path, body, count).await;
+            let (code, mut expected) = post(&theirs.endpoints()[0], &path, body, count).await;
             let (our_code, mut answered) = post(&ours, &path, body, count).await;
             expected.iter_mut().for_each(normalized);
             answered.iter_mut().for_each(normalized);
@@ -281,11 +216,10 @@ async fn json_answers_equal_those_of_etcds_own_gateway() {
 
 #[tokio::test]
 async fn a_json_watch_stream_stays_open_and_accepts_further_requests() {
-    let Some(etcd) = Etcd::start().await else {
-        skipped();
+    let Some(etcd) = etcd().await else {
         return;
     };
-    let ours = context(&etcd.address).await;
+    let ours = gateway(&etcd.endpoints()[0]).await;
     let mut stream = TcpStream::connect(&ours).await.unwrap();
     let head = "POST /v3/watch HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n";
     let create = |key: &str| {
@@ -315,8 +249,8 @@ async fn a_json_watch_stream_stays_open_and_accepts_further_requests() {
 
 #[tokio::test]
 async fn errors_before_the_first_message_of_a_stream_have_an_http_code() {
-    let nobody = free_address().await;
-    let ours = context(&nobody).await;
+    let nobody = format!("127.0.0.1:{}", conclave_testkit::free_ports(1)[0]);
+    let ours = gateway(&nobody).await;
     let (code, body) = post(&ours, "/v3/election/observe", r#"{"name":"YQ=="}"#, 1).await;
     assert_eq!((code, &body[0]["error"]["grpc_code"]), (503, &json!(14)));
     let (code, body) = post(&ours, "/v3/watch", r#"{"create_request":1}"#, 1).await;

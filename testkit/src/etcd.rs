@@ -1,0 +1,78 @@
+//! Runs the `etcd` that is on the `PATH`.
+
+use std::{
+    env,
+    fs::File,
+    process::{Child, Command, Stdio},
+};
+
+use crate::{Scratch, free_ports, lacks};
+
+/// An etcd cluster with members named n0, n1, ... They are killed when this is dropped.
+#[derive(Debug)]
+pub struct Etcd {
+    endpoints: Vec<String>,
+    members: Vec<Child>,
+    _directory: Scratch,
+}
+
+impl Etcd {
+    /// Starts one member and does not wait for it. Skips the test if etcd is not installed.
+    pub fn single(name: &str) -> Option<Self> {
+        (!lacks("etcd")).then(|| Self::start(name, 1))
+    }
+
+    /// Starts a cluster and does not wait for it.
+    pub fn start(name: &str, size: usize) -> Self {
+        Self::start_changed(name, size, |command| command)
+    }
+
+    /// Like [`Etcd::start`], with a change to the command of each member.
+    pub fn start_changed(name: &str, size: usize, change: impl Fn(Command) -> Command) -> Self {
+        let directory = Scratch::new(name);
+        let addresses = || -> Vec<String> {
+            let ports = free_ports(size).into_iter();
+            ports.map(|port| format!("127.0.0.1:{port}")).collect()
+        };
+        let (endpoints, peers) = (addresses(), addresses());
+        let cluster = Vec::from_iter((0..size).map(|n| format!("n{n}=http://{}", peers[n])));
+        let start = |n: usize| {
+            let [client, peer] = [&endpoints, &peers].map(|it| format!("http://{}", it[n]));
+            let mut command = Command::new("etcd");
+            command
+                .env_clear()
+                .env("PATH", env::var_os("PATH").unwrap_or_default())
+                .arg("--data-dir")
+                .arg(directory.join(format!("n{n}.etcd")))
+                .args(["--name", &format!("n{n}"), "--log-level", "error"])
+                .args(["--listen-client-urls", &client])
+                .args(["--advertise-client-urls", &client])
+                .args(["--listen-peer-urls", &peer])
+                .args(["--initial-advertise-peer-urls", &peer])
+                .args(["--initial-cluster", &cluster.join(",")]);
+            let log = File::create(directory.join(format!("n{n}.log"))).expect("a log file");
+            let mut command = change(command);
+            command.stdin(Stdio::null()).stdout(Stdio::null());
+            command.stderr(log).spawn().expect("etcd starts")
+        };
+        Self {
+            members: (0..size).map(start).collect(),
+            endpoints,
+            _directory: directory,
+        }
+    }
+
+    /// The client addresses, as `HOST:PORT`.
+    pub fn endpoints(&self) -> &[String] {
+        &self.endpoints
+    }
+}
+
+impl Drop for Etcd {
+    fn drop(&mut self) {
+        for member in &mut self.members {
+            member.kill().ok();
+            member.wait().ok();
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! What the tests of several crates share. Functions panic where a test cannot continue.
+
+mod etcd;
+
+use std::{
+    env,
+    io::{self, Write as _},
+    net::TcpListener,
+    ops::Deref,
+    path::Path,
+    sync::atomic::{AtomicU32, Ordering},
+    thread,
+};
+
+pub use etcd::Etcd;
+use tempfile::TempDir;
+
+/// A temporary directory. It is removed when dropped, unless the test has failed.
+#[derive(Debug)]
+pub struct Scratch(TempDir);
+
+impl Scratch {
+    /// Creates a directory with `name` in its name.
+    pub fn new(name: &str) -> Self {
+        Self(TempDir::with_prefix(format!("conclave-{name}-")).expect("a temporary directory"))
+    }
+}
+
+impl Deref for Scratch {
+    type Target = Path;
+
+    fn deref(&self) -> &Path {
+        self.0.path()
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        self.0.disable_cleanup(thread::panicking());
+    }
+}
+
+/// Reports that the current test is skipped for lack of `what`. Fails instead if `CI` is set.
+pub fn skip(what: &str) {
+    assert!(env::var_os("CI").is_none(), "CI needs {what}");
+    let test = thread::current();
+    // Unlike `eprintln!`, this is not captured by the test harness.
+    let line = format!(
+        "SKIPPED {}: needs {what}\n",
+        test.name().unwrap_or("a test")
+    );
+    io::stderr().write_all(line.as_bytes()).ok();
+}
+
+/// Whether a program is on the `PATH`.
+pub fn has_program(name: &str) -> bool {
+    env::split_paths(&env::var_os("PATH").unwrap_or_default()).any(|it| it.join(name).is_file())
+}
+
+/// Whether a program is missing. If so, calls [`skip`].
+pub fn lacks(name: &str) -> bool {
+    let lacks = !has_program(name);
+    if lacks {
+        skip(name);
+    }
+    lacks
+}
+
+/// Unused ports below the ephemeral range. A process gets each of them once.
+pub fn free_ports(count: usize) -> Vec<u16> {
+    const FIRST: u32 = 10_000;
+    const COUNT: u32 = 20_000;
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    // Concurrent test processes start far apart, also if their ids are close.
+    let start = std::process::id() % COUNT * 7_639;
+    let next =
+        || u16::try_from(FIRST + (start + NEXT.fetch_add(1, Ordering::Relaxed)) % COUNT).ok();
+    std::iter::from_fn(next)
+        .filter(|port| is_free(*port))
+        .take(count)
+        .collect()
+}
+
+/// Whether a port of the loopback interface can be bound.
+pub fn is_free(port: u16) -> bool {
+    TcpListener::bind(("127.0.0.1", port)).is_ok()
+}
