@@ -7,6 +7,7 @@ pub(crate) mod idle_timeout;
 pub(crate) mod login;
 pub(crate) mod multiplexer;
 pub(crate) mod pages;
+pub(crate) mod polled;
 pub(crate) mod routes;
 
 use std::{
@@ -405,7 +406,8 @@ impl Transport {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let give_up = Instant::now() + patience;
+        let began = Instant::now();
+        let give_up = began + patience;
         let mut backoff = Backoff::default();
         loop {
             let left = give_up.saturating_duration_since(Instant::now());
@@ -417,7 +419,7 @@ impl Transport {
                 failed.failure,
                 Failure::Refused(_) | Failure::Unknown { .. }
             );
-            if is_final || Instant::now() >= give_up {
+            if is_final || Instant::now() >= give_up || self.all_rejected_since(began) {
                 return Err(self.given_up(failed.failure, false));
             }
             backoff.pause(failed.moved).await;
@@ -432,7 +434,8 @@ impl Transport {
     where
         F: Future<Output = Result<T, Failed>>,
     {
-        let give_up = Instant::now() + patience;
+        let began = Instant::now();
+        let give_up = began + patience;
         let mut backoff = Backoff::default();
         let mut may_have_applied = false;
         let mut is_first = true;
@@ -446,12 +449,19 @@ impl Transport {
             // A server that hangs may use up all of `patience` in the first attempt. Then another
             // one is asked, too.
             let is_over = Instant::now() >= give_up && !(is_first && failed.moved);
-            if is_final || is_over {
+            if is_final || is_over || self.all_rejected_since(began) {
                 return Err(self.given_up(failed.failure, may_have_applied));
             }
             is_first = false;
             backoff.pause(failed.moved).await;
         }
+    }
+
+    /// Whether the TLS handshake with every server was rejected at or after this time. Retrying
+    /// cannot help then: a certificate or CA is wrong.
+    pub(crate) fn all_rejected_since(&self, since: Instant) -> bool {
+        let connections = &self.servers().connections;
+        connections.iter().all(|it| it.is_rejected_since(since))
     }
 
     fn given_up(&self, last: Failure, may_have_applied: bool) -> Error {
@@ -618,7 +628,9 @@ impl Backoff {
             self.immediate += 1;
             return;
         }
-        sleep(self.next_pause()).await;
+        // Jitter keeps the clients of a failed server from retrying in step.
+        let jitter = getrandom::u32().unwrap_or(0) % 256;
+        sleep(self.next_pause() * (1024 - jitter) / 1024).await;
     }
 
     fn next_pause(&mut self) -> Duration {

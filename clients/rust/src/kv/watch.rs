@@ -1,14 +1,19 @@
 //! Watches: streams of key changes. [`crate::watch_state`] tracks which events are new; this module
 //! adds the network.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use conclave_proto::etcd::etcdserverpb::{
     WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
     watch_client::WatchClient, watch_create_request::FilterType, watch_request::RequestUnion,
 };
-use futures_util::stream::{Stream, try_unfold};
+use futures_util::Stream;
 use tokio::{
     sync::mpsc,
     task::JoinSet,
@@ -29,6 +34,7 @@ use crate::{
         connections::Api,
         idle_timeout::{Heard, Line},
         login::Channel,
+        polled::{Polled, Source},
     },
 };
 
@@ -117,6 +123,13 @@ impl Watch {
 /// ```
 #[derive(Debug)]
 pub struct Watching {
+    watcher: Polled<Watcher>,
+    /// The revision before the pending poll, if there is one.
+    revision: i64,
+}
+
+#[derive(Debug)]
+struct Watcher {
     transport: Arc<Transport>,
     /// The first key of the watched range, which is read to check whether the server is alive.
     key: Bytes,
@@ -212,7 +225,8 @@ impl Watching {
                 message: "a watch cannot begin at a negative revision".to_owned(),
             });
         }
-        let mut watching = Watching {
+        let began = Instant::now();
+        let mut watcher = Watcher {
             transport,
             key: watch.0.key.clone(),
             state: WatchState::new(watch.0),
@@ -222,15 +236,23 @@ impl Watching {
             ended: None,
         };
         let live = async {
-            while watching.step().await? != Step::Live {}
-            Ok(())
+            while !watcher.transport.all_rejected_since(began) {
+                if watcher.step().await? == Step::Live {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
         };
-        if let Ok(begun) = timeout(PATIENCE, live).await {
-            return begun.map(|()| watching);
+        if timeout(PATIENCE, live).await.unwrap_or(Ok(false))? {
+            let watcher = Polled::new(watcher);
+            return Ok(Watching {
+                watcher,
+                revision: 0,
+            });
         }
-        let cause = watching.broken.as_deref().unwrap_or("no answer");
+        let cause = watcher.broken.as_deref().unwrap_or("no answer");
         let message = format!("no server has begun the watch: {cause}");
-        Err(watching.transport.unreachable(message))
+        Err(watcher.transport.unreachable(message))
     }
 
     /// Returns the next events: at least one, in order, and never splitting a revision. Waits for
@@ -240,26 +262,40 @@ impl Watching {
     /// [`Error::Compacted`] if events were compacted before delivery, or the server's error if it
     /// rejects the watch. The watch has then ended, and later calls return the same error.
     pub async fn next(&mut self) -> Result<Vec<Event>, Error> {
+        self.watcher.next().await
+    }
+
+    /// The revision up to which all events have been delivered; a later watch can start at the next
+    /// one. While [`Watching::next`] is awaited, it also advances periodically without events.
+    pub fn revision(&self) -> i64 {
+        let watcher = self.watcher.source();
+        watcher.map_or(self.revision, |it| it.state.revision().unwrap_or(0))
+    }
+}
+
+/// Yields the results of [`Watching::next`], and ends after the first error.
+impl Stream for Watching {
+    type Item = Result<Vec<Event>, Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.revision = self.revision();
+        self.watcher.poll_next(context)
+    }
+}
+
+impl Source for Watcher {
+    type Item = Vec<Event>;
+
+    async fn next(&mut self) -> Result<Vec<Event>, Error> {
         loop {
             if let Step::Events(events) = self.step().await? {
                 return Ok(events);
             }
         }
     }
+}
 
-    /// The results of [`Watching::next`] as a [`Stream`], which ends after the first error.
-    pub fn into_stream(self) -> impl Stream<Item = Result<Vec<Event>, Error>> + Send + Unpin {
-        Box::pin(try_unfold(self, |mut watch| async move {
-            Ok(Some((watch.next().await?, watch)))
-        }))
-    }
-
-    /// The revision up to which all events have been delivered; a later watch can start at the next
-    /// one. While [`Watching::next`] is awaited, it also advances periodically without events.
-    pub fn revision(&self) -> i64 {
-        self.state.revision().unwrap_or(0)
-    }
-
+impl Watcher {
     /// Handles the next message of the server, or connects to one.
     async fn step(&mut self) -> Result<Step, Error> {
         if let Some(error) = &self.ended {

@@ -1,19 +1,27 @@
 //! Observes an election's leader and proclaimed values, across server failures.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use conclave_proto::v1::{
     Leader, LeaderRequest, ObserveRequest, ObserveResponse, election_client::ElectionClient,
 };
-use futures_util::stream::{Stream, try_unfold};
+use futures_util::Stream;
 use tokio::time::{Instant, timeout};
 use tonic::{Status, Streaming};
 
 use crate::{
     error::{Error, Failure},
     transport::{
-        ANSWER_BYTES_MAX, ATTEMPT_TIMEOUT, Backoff, PATIENCE, Transport, connections::Api,
-        idle_timeout::sign_of_life, login::Channel,
+        ANSWER_BYTES_MAX, ATTEMPT_TIMEOUT, Backoff, PATIENCE, Transport,
+        connections::Api,
+        idle_timeout::sign_of_life,
+        login::Channel,
+        polled::{Polled, Source},
     },
 };
 
@@ -37,7 +45,10 @@ const QUIET: Duration = Duration::from_secs(5);
 /// # }
 /// ```
 #[derive(Debug)]
-pub struct Observer {
+pub struct Observer(Polled<Follower>);
+
+#[derive(Debug)]
+struct Follower {
     transport: Arc<Transport>,
     name: String,
     /// The revision of the last reported change; 0 before the first.
@@ -71,13 +82,13 @@ pub struct Observed {
 
 impl Observer {
     pub(crate) fn new(transport: &Arc<Transport>, name: String) -> Observer {
-        Observer {
+        Observer(Polled::new(Follower {
             transport: Arc::clone(transport),
             name,
             reported: 0,
             missed: false,
             stream: None,
-        }
+        }))
     }
 
     /// Returns the election's current state on the first call, and then every change in order: a
@@ -88,6 +99,24 @@ impl Observer {
     /// If no server responds for a few seconds, or the name is invalid. The next call resumes from
     /// the same point.
     pub async fn next(&mut self) -> Result<Observed, Error> {
+        self.0.next().await
+    }
+}
+
+/// Yields the results of [`Observer::next`], and ends after the first error.
+impl Stream for Observer {
+    type Item = Result<Observed, Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.0.poll_next(context)
+    }
+}
+
+impl Source for Follower {
+    type Item = Observed;
+
+    async fn next(&mut self) -> Result<Observed, Error> {
+        let began = Instant::now();
         // The time limit starts when the stream breaks, since it may have been quiet for hours
         // before.
         let mut give_up: Option<Instant> = None;
@@ -111,18 +140,14 @@ impl Observer {
                     (self.reported, self.missed) = (0, true);
                 }
                 error if !error.is_retryable() || Instant::now() >= until => return Err(error),
+                error if self.transport.all_rejected_since(began) => return Err(error),
                 _ => backoff.pause(moved).await,
             }
         }
     }
+}
 
-    /// The results of [`Observer::next`] as a [`Stream`], which ends after the first error.
-    pub fn into_stream(self) -> impl Stream<Item = Result<Observed, Error>> + Send + Unpin {
-        Box::pin(try_unfold(self, |mut observer| async move {
-            Ok(Some((observer.next().await?, observer)))
-        }))
-    }
-
+impl Follower {
     /// Returns the next change from the stream. Fails with the server's index and the reason if the
     /// stream breaks, and without a reason if the client now uses another server.
     async fn step(&mut self) -> Result<Observed, (usize, Option<Status>)> {

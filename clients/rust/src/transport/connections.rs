@@ -9,7 +9,10 @@ use std::{io, sync::Arc, time::Duration};
 
 use conclave_tls::{Connector, Stream};
 use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioIo};
-use tokio::{runtime::Handle, time::timeout};
+use tokio::{
+    runtime::Handle,
+    time::{Instant, timeout},
+};
 use tonic::transport::{self, Endpoint, Uri};
 use tower::{Service as _, service_fn};
 
@@ -63,23 +66,29 @@ pub(crate) struct Connections {
     /// The stream of `native` for calls that can be long.
     long_calls: Arc<Calls>,
     etcd: Channel,
+    contacts: [Contact; 2],
 }
 
 impl Connections {
     /// Connects lazily to an address from [`crate::transport::routes::normalize`].
     pub(crate) fn new(address: &str, security: &Security, runtime: &Handle) -> Connections {
-        let channel = |pings| {
-            let contact = Contact::default();
+        let contacts: [Contact; 2] = Default::default();
+        let channel = |pings, contact: &Contact| {
             let server = connect(address, security.tls.as_ref(), pings, contact.clone());
-            Channel::new(server, contact, security.login.clone())
+            Channel::new(server, contact.clone(), security.login.clone())
         };
-        let native = channel(NATIVE_PINGS);
+        let native = channel(NATIVE_PINGS, &contacts[0]);
         Connections {
             calls: Arc::new(Calls::new(native.clone(), runtime.clone())),
             long_calls: Arc::new(Calls::new(native.clone(), runtime.clone())),
             native,
-            etcd: channel(ETCD_PINGS),
+            etcd: channel(ETCD_PINGS, &contacts[1]),
+            contacts,
         }
+    }
+
+    pub(crate) fn is_rejected_since(&self, since: Instant) -> bool {
+        self.contacts.iter().any(|it| it.is_rejected_since(since))
     }
 
     pub(crate) fn channel(&self, api: Api) -> Channel {
@@ -137,6 +146,8 @@ fn connect(
             let stream = match tls {
                 Some(tls) => {
                     let connected = tls.connect(host, stream, "h2").await;
+                    let connected =
+                        connected.inspect_err(|error| drop(contact.note_rejection(error)));
                     connected.map_err(|error| match error.kind() {
                         io::ErrorKind::ConnectionReset | io::ErrorKind::UnexpectedEof => {
                             io::Error::other("the server ended the TLS handshake: is it http://?")

@@ -6,11 +6,14 @@
 use std::{
     io::{self, IoSlice},
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     task::{Context, Poll, ready},
 };
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    time::Instant,
+};
 
 /// Where the type of a frame stands in HTTP/2, and that of the first frame of a server.
 const FRAME_TYPE: usize = 3;
@@ -20,7 +23,14 @@ const ALERT: u8 = 21;
 
 /// What is known of all connections to one server.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Contact(Arc<Mutex<Known>>);
+pub(crate) struct Contact(Arc<Mutex<History>>);
+
+#[derive(Debug, Default)]
+struct History {
+    known: Known,
+    /// When a TLS handshake was last rejected, by either side.
+    rejected_at: Option<Instant>,
+}
 
 #[derive(Clone, Debug, Default)]
 enum Known {
@@ -35,17 +45,33 @@ enum Known {
 impl Contact {
     /// Why the server has never answered. Then it has carried out no call, either.
     pub(crate) fn refusal(&self) -> Option<String> {
-        match &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
+        match &self.history().known {
             Known::Refused(reason) => Some(reason.clone()),
             Known::Nothing | Known::Answered => None,
         }
     }
 
+    /// Whether a TLS handshake was rejected at or after this time.
+    pub(crate) fn is_rejected_since(&self, since: Instant) -> bool {
+        self.history().rejected_at >= Some(since)
+    }
+
+    /// Records the error if it is a rejected handshake, and returns the reason.
+    pub(crate) fn note_rejection(&self, error: &io::Error) -> Option<String> {
+        let reason = conclave_tls::explain(error)?;
+        self.history().rejected_at = Some(Instant::now());
+        Some(reason)
+    }
+
     fn note(&self, news: Known) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if !matches!(*known, Known::Answered) {
+        let known = &mut self.history().known;
+        if !matches!(known, Known::Answered) {
             *known = news;
         }
+    }
+
+    fn history(&self) -> MutexGuard<'_, History> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -81,7 +107,9 @@ impl<S: AsyncRead + Unpin> Watched<S> {
     }
 
     fn note_end(&mut self, error: &io::Error) {
-        if let Some(reason) = conclave_tls::explain(error).filter(|_| self.is_new) {
+        if self.is_new
+            && let Some(reason) = self.contact.note_rejection(error)
+        {
             self.is_new = false;
             self.contact.note(Known::Refused(reason));
         }
