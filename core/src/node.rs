@@ -513,7 +513,11 @@ fn unpoisoned<T>(result: Result<T, PoisonError<T>>) -> T {
     reason = "the driver reads the clock for the replica"
 )]
 fn now() -> Now {
+    #[cfg(target_os = "linux")]
     let boot = clock_gettime(ClockId::Boottime);
+    // On macOS this clock includes sleep.
+    #[cfg(not(target_os = "linux"))]
+    let boot = clock_gettime(ClockId::Monotonic);
     let seconds = u64::try_from(boot.tv_sec).unwrap_or_default();
     let nanos = u64::try_from(boot.tv_nsec).unwrap_or_default();
     let date = SystemTime::now()

@@ -19,7 +19,8 @@ use std::{
 };
 
 use rustix::{
-    net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, socket_with, sockopt},
+    io::{FdFlags, fcntl_setfd, ioctl_fionbio},
+    net::{AddressFamily, SocketAddrUnix, SocketType, socket, sockopt},
     process::{Resource, Rlimit, getrlimit, setrlimit},
 };
 use tokio::{
@@ -117,8 +118,9 @@ pub fn bind_tcp(address: SocketAddr) -> io::Result<TcpSocket> {
 /// Returns a Unix socket in a type for TCP. That type takes any stream socket, so both kinds of
 /// connections can be served by the same code.
 fn bind_unix(path: &Path) -> io::Result<TcpSocket> {
-    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    let socket = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
+    let socket = socket(AddressFamily::UNIX, SocketType::STREAM, None)?;
+    fcntl_setfd(&socket, FdFlags::CLOEXEC)?;
+    ioctl_fionbio(&socket, true)?;
     rustix::net::bind(&socket, &SocketAddrUnix::new(path)?)?;
     Ok(TcpSocket::from_std_stream(socket.into()))
 }
@@ -308,6 +310,8 @@ impl BindError {
 mod tests {
     use tokio::io::AsyncReadExt as _;
 
+    use conclave_testkit::Scratch;
+
     use super::*;
     use crate::config::options::Options;
 
@@ -345,7 +349,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_stale_unix_socket_is_replaced() {
-        let path = std::env::temp_dir().join(format!("conclave-net-{}", std::process::id()));
+        let scratch = Scratch::new("net");
+        let path = scratch.join("data");
         let file = address(&format!("unix://{}", path.display()));
         let first = listen(&file).unwrap();
         assert!(matches!(listen(&file), Err(BindError::InUse { .. })));
@@ -362,7 +367,6 @@ mod tests {
         fs::write(&path, "no socket").unwrap();
         assert!(listen(&file).is_err());
         assert_eq!(fs::read_to_string(&path).unwrap(), "no socket");
-        fs::remove_file(&path).unwrap();
     }
 
     #[tokio::test]

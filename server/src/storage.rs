@@ -34,7 +34,7 @@ use conclave_core::{
     state::State,
 };
 use conclave_primitives::Primitives;
-use rustix::{fs::syncfs, io::Errno};
+use rustix::io::Errno;
 
 pub(crate) use self::start_checks::{
     check_kind, check_neighbours, check_not_replaced, mark_replaced,
@@ -293,7 +293,9 @@ pub(crate) fn make_durable(path: &Path) -> io::Result<()> {
         Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => Err(error),
         // The parent cannot be read by this user, or cannot be synced on its own. Syncing the whole
         // file system delays everybody who uses it, so do that only for a new directory.
-        Err(_) if is_new => Ok(syncfs(File::open(path)?)?),
+        #[cfg(target_os = "linux")]
+        Err(_) if is_new => Ok(rustix::fs::syncfs(File::open(path)?)?),
+        Err(error) if is_new && cfg!(not(target_os = "linux")) => Err(error),
         _ => Ok(()),
     }
 }
@@ -367,6 +369,8 @@ pub enum StorageError {
 
 #[cfg(test)]
 mod tests {
+    use conclave_testkit::Scratch;
+
     use super::*;
     use crate::config::options::Options;
 
@@ -410,7 +414,8 @@ mod tests {
 
     #[test]
     fn a_data_directory_is_locked_and_refused_with_another_cluster_token() {
-        let path = std::env::temp_dir().join(format!("conclave-storage-{:x}", random()));
+        let scratch = Scratch::new("storage");
+        let path = scratch.join("data");
         let options = Options {
             data_dir: Some(path.join("deep/down")),
             ..Options::default()
@@ -437,12 +442,12 @@ mod tests {
             Storage::open(&other),
             Err(StorageError::OtherCluster { .. })
         ));
-        fs::remove_dir_all(&path).unwrap();
     }
 
     #[test]
     fn a_data_directory_without_its_log_is_refused() {
-        let path = std::env::temp_dir().join(format!("conclave-storage-{:x}", random()));
+        let scratch = Scratch::new("storage");
+        let path = scratch.join("data");
         let options = Options {
             data_dir: Some(path.clone()),
             ..Options::default()
@@ -452,12 +457,12 @@ mod tests {
         fs::remove_dir_all(path.join(LOG)).unwrap();
         let opened = Storage::open(&settings);
         assert!(matches!(opened, Err(StorageError::LogGone { .. })));
-        fs::remove_dir_all(&path).unwrap();
     }
 
     #[test]
     fn an_empty_log_segment_is_accepted_only_before_the_first_successful_start() {
-        let path = std::env::temp_dir().join(format!("conclave-storage-{:x}", random()));
+        let scratch = Scratch::new("storage");
+        let path = scratch.join("data");
         let options = Options {
             data_dir: Some(path.clone()),
             ..Options::default()
@@ -470,12 +475,12 @@ mod tests {
         fs::write(&segment, "").unwrap();
         let opened = Storage::open(&settings);
         assert!(matches!(opened, Err(StorageError::LogGone { .. })));
-        fs::remove_dir_all(&path).unwrap();
     }
 
     #[test]
     fn an_empty_data_directory_cannot_join_an_existing_cluster() {
-        let path = std::env::temp_dir().join(format!("conclave-storage-{:x}", random()));
+        let scratch = Scratch::new("storage");
+        let path = scratch.join("data");
         let options = Options {
             data_dir: Some(path.clone()),
             initial_cluster_state: ClusterState::Existing,
@@ -488,7 +493,8 @@ mod tests {
 
     #[test]
     fn a_data_directory_of_etcd_is_refused_and_not_changed() {
-        let path = std::env::temp_dir().join(format!("conclave-of-etcd-{}", std::process::id()));
+        let scratch = Scratch::new("storage");
+        let path = scratch.join("data");
         fs::create_dir_all(path.join("member/wal")).unwrap();
         let options = Options {
             data_dir: Some(path.clone()),
@@ -497,7 +503,6 @@ mod tests {
         let opened = Storage::open(&options.validate().unwrap());
         assert!(matches!(opened, Err(StorageError::OfEtcd { .. })));
         assert_eq!(fs::read_dir(&path).unwrap().count(), 1);
-        fs::remove_dir_all(&path).unwrap();
     }
 
     #[test]

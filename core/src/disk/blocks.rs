@@ -18,6 +18,10 @@ use rustix::fs::OFlags;
 const BLOCK: usize = 4096;
 /// How many bytes of an existing file are loaded at a time.
 const AHEAD: u64 = 1 << 20;
+#[cfg(target_os = "linux")]
+const DIRECT: OFlags = OFlags::DIRECT;
+#[cfg(not(target_os = "linux"))]
+const DIRECT: OFlags = OFlags::empty();
 
 /// See the module. [`BlockFile::sync`] writes the data to the disk. Before that, data is written
 /// only if another part of the file has to be loaded.
@@ -48,11 +52,11 @@ struct Part {
 impl BlockFile {
     /// Opens a file. Creates it if it is missing, with mode 0600.
     pub(super) fn open(path: PathBuf) -> io::Result<Self> {
-        let (file, is_direct) = match open(&path, OFlags::DIRECT) {
+        let (file, is_direct) = match open(&path, DIRECT) {
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
                 (open(&path, OFlags::empty())?, false)
             }
-            file => (file?, true),
+            file => (file?, !DIRECT.is_empty()),
         };
         Ok(Self {
             length: file.metadata()?.len(),

@@ -6,7 +6,7 @@
 //! SIGTERM while there is still time for it to end, and SIGKILL shortly before the client's own
 //! deadline, which lies before the cluster's.
 
-use std::{ffi::OsString, fs, io, pin::pin, time::Duration};
+use std::{ffi::OsString, io, pin::pin, time::Duration};
 
 use conclave_client::{Client, Error, Leadership, LockGuard, LossReason, Session, SessionOptions};
 use rustix::process::Signal;
@@ -212,8 +212,12 @@ async fn explain(client: &Client, name: &str, error: &Error) {
 }
 
 async fn open_for(client: &Client, ttl: Duration) -> Result<Session, Failure> {
-    let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let name = format!("{}/{}", host.trim(), std::process::id());
+    let system = rustix::system::uname();
+    let name = format!(
+        "{}/{}",
+        system.nodename().to_string_lossy(),
+        std::process::id()
+    );
     let options = SessionOptions {
         ttl,
         name,

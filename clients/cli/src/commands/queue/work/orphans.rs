@@ -6,9 +6,7 @@
 
 use std::{cell::RefCell, collections::HashSet, fs};
 
-use rustix::process::{
-    Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, waitpid,
-};
+use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, waitpid};
 
 use crate::child::stat::Stat;
 
@@ -26,7 +24,7 @@ impl Orphans {
         let own = fs::read_link("/proc/self").unwrap_or_default();
         let has_proc = own.as_os_str() == getpid().to_string().as_str();
         Orphans {
-            adopts: has_proc && children().is_some() && set_child_subreaper(Some(getpid())).is_ok(),
+            adopts: has_proc && children().is_some() && become_subreaper(),
             own: RefCell::default(),
         }
     }
@@ -68,6 +66,13 @@ impl Orphans {
             .filter_map(|id| Pid::from_raw(id.parse().ok()?));
         Some(all.filter(|child| !own.contains(child)).collect())
     }
+}
+
+fn become_subreaper() -> bool {
+    #[cfg(target_os = "linux")]
+    return rustix::process::set_child_subreaper(Some(getpid())).is_ok();
+    #[cfg(not(target_os = "linux"))]
+    false
 }
 
 /// Not every kernel has this file.
