@@ -1,8 +1,7 @@
-//! What the state counts for is about what it takes: the quota is on the one, and the
-//! machine has the other.
+//! Tests that the reported state size, which the quota limits, is close to the memory really used.
 //!
-//! A process with one test, so that all that is allocated is the state's. Allocators
-//! round up, by some percent.
+//! This binary has a single test, so that all allocations belong to the state. Allocators add a few
+//! percent by rounding up.
 
 #![expect(
     clippy::unwrap_used,
@@ -29,12 +28,12 @@ use prost::Message as _;
 #[global_allocator]
 static ALLOCATOR: Cap<System> = Cap::new(System, usize::MAX);
 
-/// How much more it may take than it counts for.
+/// How far the reported size may be below the allocated memory.
 const OVER_PERCENT_MAX: u64 = 25;
-/// How much less: that fills the quota early, and no machine. The most it is for many
-/// versions of few keys, which take little more than half of what they count for.
+/// How far it may be above. Overestimating only fills the quota early. The worst case is many
+/// versions of few keys, which use little more than half their reported size.
 const UNDER_PERCENT_MAX: u64 = 65;
-/// Commands in one entry.
+/// Commands per entry.
 const LOT: usize = 256;
 
 type Done = Answer<Primitives>;
@@ -50,7 +49,7 @@ impl Made {
         }
     }
 
-    /// Applies commands, many an entry, as they come from a log; what each came to.
+    /// Applies commands in batches, as from a log, and returns their outcomes.
     fn run(&mut self, commands: impl IntoIterator<Item = Body>) -> Vec<Outcome<Done>> {
         let mut commands = commands.into_iter().peekable();
         let mut outcomes = Vec::new();
@@ -93,7 +92,6 @@ impl Made {
     }
 }
 
-/// A secret like no other.
 fn secret(number: u64) -> Vec<u8> {
     let spread = u128::from(number + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835);
     spread.to_le_bytes().to_vec()
@@ -105,7 +103,7 @@ fn acquire(name: String, session_id: i64, number: u64) -> Body {
         session_id,
         request: Some(Request {
             number,
-            // Its client has heard of the ones before.
+            // The client has received all earlier responses.
             acknowledged: number - 1,
             ..Request::default()
         }),
@@ -195,7 +193,7 @@ fn released_locks() -> Made {
         let name = |at: usize| format!("bench-{at}");
         let at = sessions.iter().enumerate();
         let held = made.run(at.map(|(at, id)| acquire(name(at), *id, number + 1)));
-        // Granted in the same entry, at the place where it would wait.
+        // The lock is granted in the same entry, with the waiter's revision as its token.
         let tokens = held.into_iter().map(|outcome| match outcome {
             Outcome::Waiting(place) => place.revision,
             other => panic!("{other:?}"),

@@ -1,6 +1,6 @@
-//! A frozen view shows the state at which it was begun, whatever is applied while it is read, and
-//! reading it changes nothing. The machine only writes records, but its commands are numbered, so
-//! that sessions change, too.
+//! Property test of frozen views: a view shows the state at the time of freezing, whatever is
+//! applied meanwhile, and reading it changes nothing. The test machine only writes records, but its
+//! commands have request IDs, so sessions change too.
 
 use bytes::Bytes;
 use conclave_core::{
@@ -26,7 +26,7 @@ const TERM: u64 = 1;
 struct Notes;
 
 impl Machine for Notes {
-    /// A numbered request of a session. Even numbers acknowledge all earlier ones.
+    /// A session's request. Even request IDs acknowledge all earlier ones.
     type Command = (SessionId, Request);
     type Reply = ();
     type Rejection = ();
@@ -137,7 +137,7 @@ enum Step {
     Note(usize, u64),
     Put(&'static str, Option<usize>),
     Delete(&'static str, &'static str),
-    /// Compacts so many revisions below the newest.
+    /// Compacts this many revisions below the newest.
     Compact(u64),
 }
 
@@ -159,7 +159,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Steps before the view is frozen, and steps while it is read, each with how much is read then.
+/// Steps before freezing, and steps during the read, each with the amount to read after it.
 fn steps() -> impl Strategy<Value = (Vec<Step>, Vec<(Step, usize)>)> {
     (
         prop::collection::vec(step(), 0..40),
@@ -246,7 +246,7 @@ fn entry(state: &State<Notes>, step: &Step) -> Bytes {
     entry.encode_to_vec().into()
 }
 
-/// All events from a revision on; those of one revision in order of key.
+/// All events since `from`, ordered by revision and key.
 fn events(keyspace: &Keyspace, from: u64) -> Vec<Event> {
     let all = Interest {
         range: KeyRange::prefix(b""),
@@ -271,7 +271,7 @@ proptest! {
     #[test]
     fn a_frozen_view_shows_the_state_at_the_time_of_freezing((before, meanwhile) in steps()) {
         let mut state = State::<Notes>::new(7);
-        // The state when the view is frozen, and the state if none is.
+        // The state at the time of freezing, and a copy that is never frozen.
         let (mut then, mut undisturbed) = (State::<Notes>::new(7), State::<Notes>::new(7));
         for step in &before {
             let entry = entry(&state, step);

@@ -1,4 +1,4 @@
-//! The keyspace against a naive model: a list of all events, from which every read is computed.
+//! Tests the keyspace against a naive model that computes every read from a list of all events.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ enum Write {
     },
 }
 
-/// The writes of one command, and whether they are kept.
+/// The writes of one command, and whether they are committed.
 #[derive(Clone, Debug)]
 struct Command {
     writes: Vec<Write>,
@@ -94,8 +94,7 @@ impl Model {
         touched
     }
 
-    /// The size of the versions that existed at some revision from `compacted` on, and no longer
-    /// do.
+    /// The size of the superseded versions that existed at or after revision `compacted`.
     fn history_bytes(&self, compacted: Revision) -> u64 {
         let newest = self.state_at(self.revision());
         let mut past = BTreeMap::new();
@@ -109,7 +108,7 @@ impl Model {
         past.values().sum()
     }
 
-    /// What a revision did to each key, in the order of their last writes.
+    /// The events of a revision, ordered by the last write to each key.
     fn reported(&self, revision: Revision) -> Vec<Reported> {
         let (before, after) = (self.state_at(revision - 1), self.state_at(revision));
         let written = self.events.iter().filter(|e| e.revision == revision);
@@ -141,8 +140,7 @@ impl Model {
         reported
     }
 
-    /// The events that a selection wants from a revision on, with previous versions as far as these
-    /// can be read.
+    /// The matching events since `from`, with previous versions unless those are compacted.
     fn reported_since(&self, of: &Interest, from: Revision, compacted: Revision) -> Vec<Reported> {
         let all = (from..=self.revision()).flat_map(|revision| self.reported(revision));
         let mut reported: Vec<Reported> = all
@@ -173,7 +171,7 @@ impl Model {
     }
 }
 
-/// The rule for ranges in the protocol, written out.
+/// The protocol's definition of a key range.
 fn in_range(at: &Bytes, key: &Bytes, end: &Bytes) -> bool {
     if end.is_empty() {
         at == key
@@ -208,7 +206,7 @@ fn run(keyspace: &mut Keyspace, command: &Command) -> (Vec<usize>, Vec<Change>) 
         return (touched, Vec::new());
     }
     let changes = keyspace.keep(writes);
-    // The overlay showed what the keyspace contains once the writes are kept.
+    // The overlay showed exactly what the keyspace contains after the commit.
     assert!(keyspace.range(&KeyRange::prefix(b""), None).eq(&everything));
     (touched, changes)
 }
@@ -267,7 +265,7 @@ fn selection() -> impl Strategy<Value = Interest> {
     })
 }
 
-/// Reads all events from a revision on, a few at a time.
+/// Reads all events since `from` in small batches.
 fn follow(keyspace: &Keyspace, of: &Interest, from: Revision, max: usize) -> Vec<Reported> {
     let (mut next, mut reported) = (from, Vec::new());
     while next <= keyspace.revision() {
@@ -285,7 +283,7 @@ fn follow(keyspace: &Keyspace, of: &Interest, from: Revision, max: usize) -> Vec
     reported
 }
 
-/// Checks that revisions from the compaction on can be read, and earlier ones are refused.
+/// Checks that revisions from `compacted` on are readable and earlier ones are rejected.
 fn check_compacted(keyspace: &Keyspace, model: &Model, compacted: Revision) {
     check_present(keyspace, model);
     assert_eq!(keyspace.compacted(), compacted);
@@ -436,7 +434,7 @@ proptest! {
                     prop_assert_eq!(follow(&keyspace, of, from, *max), expected, "{:?} {}", of, from);
                 }
                 for from in 1..compacted {
-                    // If the keyspace says that no event is missing, none may be.
+                    // If the keyspace claims a complete history, it must match the model.
                     if keyspace.knows_all(of, from) {
                         let expected = model.reported_since(of, from, compacted);
                         prop_assert_eq!(follow(&keyspace, of, from, *max), expected);

@@ -1,7 +1,7 @@
-//! The log against a naive model: whatever crashes, failures and damage its disk suffers, nothing
-//! that was synced is lost, changed or silently missing.
+//! Tests the log against a naive model: despite crashes, disk failures and corruption, synced data
+//! is never lost, changed or silently missing.
 //!
-//! `PROPTEST_CASES` sets the number of cases of each property.
+//! `PROPTEST_CASES` sets the number of cases per property.
 
 use std::collections::VecDeque;
 
@@ -20,8 +20,8 @@ use proptest::{
     test_runner::{Config, TestRunner},
 };
 
-/// Enough to find a log that does not zero torn records, the rarest of the mistakes that were tried
-/// on this test. Takes a few seconds.
+/// Enough to catch a log that does not zero torn records, the hardest to detect of the bugs that
+/// were injected into it. Takes a few seconds.
 const CASES: u32 = 10_000;
 
 fn config() -> Config {
@@ -33,10 +33,10 @@ fn config() -> Config {
     }
 }
 
-/// The shape of a batch. The rest depends on what is in the log by then.
+/// A template for a batch. The details depend on the log's contents at the time.
 #[derive(Clone, Debug)]
 struct Shape {
-    /// How many entries are replaced, unless they are committed.
+    /// How many entries to overwrite, unless they are committed.
     back: u64,
     /// The lengths of the entries.
     entries: Vec<usize>,
@@ -75,7 +75,7 @@ enum Step {
     Repeat,
     Sync,
     Mark,
-    /// The process restarts, but the machine does not.
+    /// Restarts the process, but not the machine.
     Restart,
     Crash(Keep),
     /// The power fails during a later operation.
@@ -87,7 +87,7 @@ enum Step {
     FailSync {
         machine_crashes: Option<Keep>,
     },
-    /// Only so many bytes are free.
+    /// Limits the free disk space.
     Fill {
         left: u64,
     },
@@ -128,7 +128,7 @@ fn steps() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Segments small enough that most cases roll a few times.
+/// Segments small enough that most cases roll over a few times.
 fn layouts() -> impl Strategy<Value = Layout> {
     (300..4_000_u64, 1..2_000_u64).prop_map(|(segment_bytes, step_bytes)| Layout {
         segment_bytes,
@@ -136,8 +136,7 @@ fn layouts() -> impl Strategy<Value = Layout> {
     })
 }
 
-/// A new directory, with which the model starts. Its membership record is long, so that a crash can
-/// tear a header.
+/// The model's initial state. The membership record is long so that a crash can tear a header.
 fn founded() -> Recovered {
     Recovered {
         identity: Identity {
@@ -157,7 +156,7 @@ fn founded() -> Recovered {
     }
 }
 
-/// The naive model: what a log holds after a batch.
+/// The naive model: the log's contents after a batch.
 fn apply(state: &Recovered, batch: &Batch) -> Recovered {
     let mut state = state.clone();
     if let Some(last_included) = batch.last_included {
@@ -178,7 +177,7 @@ fn apply(state: &Recovered, batch: &Batch) -> Recovered {
     state
 }
 
-/// A batch of that shape that continues `state`. No two stamps give the same batch.
+/// Builds a batch that continues `state`. Different stamps give different batches.
 fn batch(shape: &Shape, state: &Recovered, stamp: u64) -> Batch {
     let mut next = state.first + state.entries.len() as u64;
     let lowest = state.first.max(state.hard_state.commit + 1);
@@ -218,20 +217,20 @@ fn batch(shape: &Shape, state: &Recovered, stamp: u64) -> Batch {
     }
 }
 
-/// A log on a disk that fails, and its expected content.
+/// A log on a faulty disk, and its expected contents.
 struct World {
     disk: SimDisk,
     layout: Layout,
     log: Option<Log<SimDisk>>,
     is_created: bool,
-    /// The states that a start may find: that of the last sync, and one for each batch since.
+    /// The states that recovery may find: that of the last sync, and one per later batch.
     states: Vec<Recovered>,
     /// The batches between these states.
     batches: VecDeque<Batch>,
-    /// Batches that the last restart did not find.
+    /// Batches that the last restart lost.
     lost: VecDeque<Batch>,
     stamp: u64,
-    /// Whether a fault is planned, so that the disk may fail.
+    /// Whether a fault has been injected, so that disk errors are expected.
     is_faulty: bool,
     /// What survives if the machine then crashes.
     crash: Option<Keep>,
@@ -330,7 +329,7 @@ impl World {
         self.states.last().expect("there is at least one state")
     }
 
-    /// Notes that everything written so far is durable.
+    /// Records that everything written so far is durable.
     fn settle(&mut self) {
         self.states.drain(..self.states.len() - 1);
         self.batches.clear();
@@ -346,7 +345,7 @@ impl World {
         self.restart()
     }
 
-    /// Checks that the disk was meant to fail, and that the error is one of the disk.
+    /// Checks that a fault was injected and that the error is a disk error.
     fn fail(&mut self, error: &LogError) -> Result<(), TestCaseError> {
         prop_assert!(self.is_faulty, "failed without a reason: {error}");
         prop_assert!(
@@ -410,7 +409,7 @@ impl World {
             self.lost = lost.collect();
         }
         if !self.is_faulty {
-            // The content is durable, so every further recovery finds the same.
+            // The contents are durable, so further recoveries give the same result.
             let mut disk = self.disk.fork();
             disk.crash(&mut NOTHING.answers());
             for _ in 0..2 {
@@ -450,7 +449,7 @@ proptest! {
     }
 
     #[test]
-    fn damage_to_synced_records_is_refused(
+    fn corruption_of_synced_records_is_detected(
         shapes in vec(shapes(), 1..15),
         layout in layouts(),
         damages in vec(damages(), 1..3),
@@ -471,8 +470,7 @@ proptest! {
                 let mut expected = states.last().cloned();
                 let oldest = &whole.files[0].0;
                 if damaged.iter().all(|(name, _)| name != oldest) {
-                    // Without its oldest segment, the log looks compacted: it demands a checkpoint
-                    // with the missing entries.
+                    // Without its oldest segment, the log looks compacted and needs a checkpoint.
                     let first = recovered.as_ref().map_or(1, |recovered| recovered.first);
                     expected.iter_mut().for_each(|expected| {
                         expected.first = first;
@@ -493,7 +491,7 @@ proptest! {
     }
 
     #[test]
-    fn damage_to_the_newest_batch_drops_it_or_is_refused(
+    fn a_corrupt_newest_batch_is_dropped_or_rejected(
         shapes in vec(shapes(), 1..15),
         layout in layouts(),
         at in any::<prop::sample::Index>(),
@@ -518,7 +516,6 @@ proptest! {
     }
 }
 
-/// Shows that the model notices a disk that does not sync.
 #[test]
 fn the_model_notices_a_disk_that_does_not_sync() {
     let mut runner = TestRunner::new(Config {
@@ -538,7 +535,7 @@ fn is_refusal(error: &LogError) -> bool {
     matches!(error, LogError::Damaged { .. } | LogError::Corrupt { .. })
 }
 
-/// A log of such batches, each synced, and the state after each.
+/// Writes and syncs the batches. Returns the disk and the state after each batch.
 fn written(shapes: &[Shape], layout: Layout) -> (SimDisk, Vec<Recovered>) {
     let disk = SimDisk::new();
     let mut states = vec![founded()];
@@ -577,8 +574,8 @@ fn on_disk(files: &Files) -> SimDisk {
     disk
 }
 
-/// An undamaged log, and the position of its newest record in the newest segment. Everything before
-/// that record is attested.
+/// An intact log, and the position of the newest record in its newest segment. That record attests
+/// everything before it.
 struct Attested {
     files: Files,
     newest: std::ops::Range<usize>,
@@ -591,7 +588,7 @@ impl Attested {
         Self { files, newest }
     }
 
-    /// Undoes damage to the newest record, since only that attests the rest.
+    /// Restores the newest record, since only that record attests the rest.
     fn keep_newest_record(&self, damaged: &mut Files) {
         let (name, whole) = &self.files[self.files.len() - 1];
         let at = damaged.iter().position(|(damaged, _)| damaged == name);
@@ -601,7 +598,7 @@ impl Attested {
         damaged.push((name.clone(), bytes));
     }
 
-    /// Whether the newest segment was cut after its records.
+    /// Whether the newest segment was truncated after its records.
     fn is_longer(&self, damaged: &Files) -> bool {
         let newest = [&self.files, damaged].map(|files| files.last().map(|(_, b)| b.len()));
         newest[0] > newest[1]
@@ -621,8 +618,8 @@ impl Attested {
     }
 }
 
-/// The position of the last record of a segment, found by the lengths of records alone. The closing
-/// record does not count, since the next segment repeats it.
+/// Finds the last record of a segment from the record lengths alone. Ignores the closing record,
+/// since the next segment repeats it.
 fn last_record(segment: &[u8]) -> std::ops::Range<usize> {
     let mut last = 0..0;
     let word = |at: usize| u64::from_le_bytes(segment[at..at + 8].try_into().unwrap());
@@ -635,7 +632,7 @@ fn last_record(segment: &[u8]) -> std::ops::Range<usize> {
     last
 }
 
-/// Damage to a disk. The numbers select what is damaged.
+/// Disk corruption. The numbers select what is corrupted.
 #[derive(Clone, Debug)]
 enum Damage {
     Flip { at: usize, bit: u8 },

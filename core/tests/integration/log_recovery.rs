@@ -1,4 +1,4 @@
-//! What a start finds in a directory, one situation for each test.
+//! Tests of log recovery at startup, one scenario per test.
 
 use std::error::Error;
 
@@ -60,7 +60,6 @@ fn batch(index: u64, length: usize) -> Batch {
     }
 }
 
-/// Appends and syncs a batch for each index.
 fn write(log: &mut Log<SimDisk>, indexes: std::ops::RangeInclusive<u64>) {
     for index in indexes {
         log.append(&batch(index, 100)).unwrap();
@@ -95,7 +94,7 @@ fn an_incompletely_created_log_is_replaced() {
 }
 
 #[test]
-fn creating_a_log_over_an_existing_one_is_refused() {
+fn creating_a_log_over_an_existing_one_is_rejected() {
     let disk = SimDisk::new();
     create(&disk);
     let again = Log::create(disk.clone(), identity(), membership());
@@ -104,7 +103,7 @@ fn creating_a_log_over_an_existing_one_is_refused() {
 }
 
 #[test]
-fn damage_to_a_new_log_is_detected_at_once() {
+fn corruption_of_a_new_log_is_detected_immediately() {
     let mut disk = SimDisk::new();
     let log = create(&disk);
     assert!(!log.wants_mark());
@@ -175,7 +174,7 @@ fn a_mark_is_due_once_after_each_batch() {
 }
 
 #[test]
-fn a_mark_syncs_appended_batches_and_makes_their_damage_detectable() {
+fn a_mark_syncs_appended_batches_and_makes_their_corruption_detectable() {
     let mut disk = SimDisk::new();
     let mut log = create(&disk);
     log.append(&batch(1, 100)).unwrap();
@@ -210,7 +209,7 @@ fn a_torn_batch_is_dropped_and_cleared() {
 }
 
 #[test]
-fn a_missing_segment_is_refused() {
+fn a_missing_segment_is_rejected() {
     let mut disk = SimDisk::new();
     let mut log = create(&disk);
     write(&mut log, 1..=20);
@@ -219,8 +218,7 @@ fn a_missing_segment_is_refused() {
     let message = refusal(&gap);
     assert!(message.contains(&segment(2)), "{message}");
     assert!(message.contains("missing"), "{message}");
-    // Without its first segment, the log looks compacted: it demands a checkpoint with the missing
-    // entries.
+    // Without its first segment, the log looks compacted and requires a covering checkpoint.
     let mut cut = disk.fork();
     cut.remove(&segment(1)).unwrap();
     assert!(open(&cut).1.first > 1);
@@ -232,7 +230,7 @@ fn a_missing_segment_is_refused() {
 }
 
 #[test]
-fn files_with_malformed_segment_names_are_refused() {
+fn files_with_malformed_segment_names_are_rejected() {
     for name in [
         "log-1",
         "log-",
@@ -292,7 +290,7 @@ fn a_full_disk_is_reported_and_loses_no_entries() {
     assert!(error.source().is_some());
     assert!(matches!(log.sync(), Err(LogError::Poisoned)));
     drop(log);
-    // A start needs no space.
+    // Recovery needs no free space.
     let (mut log, recovered) = open(&disk);
     assert_eq!(recovered.entries.len(), 3);
     disk.limit(None);
@@ -300,7 +298,7 @@ fn a_full_disk_is_reported_and_loses_no_entries() {
 }
 
 #[test]
-fn a_batch_with_an_index_gap_is_refused_and_changes_nothing() {
+fn a_batch_with_an_index_gap_is_rejected_and_changes_nothing() {
     let disk = SimDisk::new();
     let mut log = create(&disk);
     write(&mut log, 1..=1);
@@ -400,7 +398,7 @@ fn entries_that_replaced_compacted_ones_are_kept() {
 }
 
 #[test]
-fn a_missing_or_damaged_newest_segment_is_refused() {
+fn a_missing_or_corrupt_newest_segment_is_rejected() {
     let whole = SimDisk::new();
     write(&mut create(&whole), 1..=10);
     let newest = whole.list().unwrap().pop().unwrap();
@@ -421,10 +419,9 @@ fn a_missing_or_damaged_newest_segment_is_refused() {
     }
 }
 
-/// A cut near the end of a step is accepted, since a crash while a record crosses it leaves the
-/// same.
+/// Truncation near a step boundary is accepted: a crash while a record crosses it looks the same.
 #[test]
-fn a_segment_truncated_inside_a_step_is_refused() {
+fn a_segment_truncated_inside_a_step_is_rejected() {
     const STEPS: Layout = Layout {
         segment_bytes: 1 << 20,
         step_bytes: 2_048,
@@ -440,7 +437,7 @@ fn a_segment_truncated_inside_a_step_is_refused() {
     for cut in 1..length {
         let mut damaged = whole.fork();
         damaged.damage(&segment(1), |bytes| bytes.truncate(cut as usize));
-        // A file without its first mark is no log. Callers must notice that themselves.
+        // A file without its first mark is not a log. Callers must detect that themselves.
         let opened = Log::open(damaged);
         let refused = matches!(opened, Ok(None) | Err(LogError::Damaged { .. }));
         assert!(
@@ -451,7 +448,7 @@ fn a_segment_truncated_inside_a_step_is_refused() {
 }
 
 #[test]
-fn a_damaged_closing_record_of_a_segment_is_rewritten() {
+fn a_corrupt_closing_record_of_a_segment_is_rewritten() {
     let mut disk = SimDisk::new();
     write(&mut create(&disk), 1..=10);
     let files = disk.list().unwrap();
@@ -470,7 +467,7 @@ fn a_damaged_closing_record_of_a_segment_is_rewritten() {
 }
 
 #[test]
-fn a_log_with_only_a_header_is_replaced_if_new_and_refused_if_compacted() {
+fn a_log_with_only_a_header_is_replaced_if_new_and_rejected_if_compacted() {
     let mut disk = SimDisk::new();
     drop(create(&disk));
     let header = disk.read(&segment(1)).unwrap();

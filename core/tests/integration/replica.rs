@@ -1,5 +1,5 @@
-//! Replicas in one process, without network, disk or clock, driven turn by turn. The machine is a
-//! register whose only command appends a letter.
+//! Tests of replicas in one process, without network, disk or clock, driven one event loop
+//! iteration (turn) at a time. The state machine is a register whose only command appends a letter.
 
 mod install;
 mod leases;
@@ -49,9 +49,9 @@ use prost::Message as _;
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, MessageType};
 
-/// Appends letters to the key `register`. `?` waits until somebody appends `.`; all such requests
-/// share one place. `~` sets a timer that is never due. On purpose, member 3 mistakes `#` for
-/// another letter. A letter may be followed by a session's id and a request number.
+/// Appends letters to the key `register`. `?` waits until `.` is appended; all such requests share
+/// one waiter ID. `~` sets a timer that is never due. Member 3 deliberately applies `#` as a
+/// different letter. A letter may be followed by a session ID and a request ID.
 #[derive(Debug, PartialEq)]
 struct Register {
     is_timed: bool,
@@ -212,7 +212,7 @@ const PLACE: WaiterId = WaiterId {
 };
 
 thread_local! {
-    /// The node whose turn it is, for the defect of [`Register`].
+    /// The node that is currently running, for the deliberate bug in [`Register`].
     static TURN_OF: Cell<NodeId> = const { Cell::new(NodeId(0)) };
 }
 
@@ -222,16 +222,16 @@ type Outcomes = BTreeMap<RequestNumber, Result<AnswerBody<Register>, Failure>>;
 struct Node {
     replica: Replica<Register>,
     log: Recovered,
-    /// How many batches it returned to be saved.
+    /// The number of batches that the replica has returned for saving.
     batches: u64,
-    /// No save ends, while turns go on.
+    /// If set, saves never complete, but the event loop keeps running.
     is_slow: bool,
     inbox: VecDeque<Input<Register>>,
     outcomes: Outcomes,
     events: Vec<(SessionId, SessionEventBody<()>)>,
     /// The checkpoint that it wants to fetch.
     fetch: Option<Fetch>,
-    /// The last entry of the newest checkpoint that it installed.
+    /// The last index of the newest checkpoint that it installed.
     installed: Option<Index>,
     fatal: Option<Fatal>,
     notices: Vec<Notice>,
@@ -241,16 +241,16 @@ struct Node {
 struct Cluster {
     nodes: BTreeMap<NodeId, Node>,
     boot_us: u64,
-    /// Members without a connection to any other.
+    /// Members that are partitioned from all others.
     cut: Vec<NodeId>,
-    /// Messages from the first to the second are lost.
+    /// Links (sender, receiver) that drop all messages.
     mute: Vec<(NodeId, NodeId)>,
-    /// By sender and receiver: the number of messages, and the bytes of the longest.
+    /// Message count and largest message size, by sender and receiver.
     traffic: BTreeMap<(NodeId, NodeId), (usize, usize)>,
     last_number: RequestNumber,
 }
 
-/// Large enough for tests of other things.
+/// Large enough not to affect tests that are not about the quota.
 const QUOTA_BYTES: u64 = 8 << 20;
 const HEARTBEAT_MS: u64 = 100;
 const ELECTION_MS: u64 = 500;
@@ -359,7 +359,7 @@ impl Cluster {
         }
     }
 
-    /// Runs turns until nothing more happens at this instant.
+    /// Runs all nodes until they are idle, without advancing the clock.
     fn settle(&mut self) {
         for _ in 0..1_000 {
             let mut moved = false;
@@ -411,7 +411,7 @@ impl Cluster {
         self.send_for(node, None, body)
     }
 
-    /// Sends a command in the name of a session.
+    /// Sends a command on behalf of a session.
     fn send_for(
         &mut self,
         node: NodeId,
@@ -437,7 +437,7 @@ impl Cluster {
         )
     }
 
-    /// Appends a letter as a numbered request of a session.
+    /// Appends a letter with a session and a request ID.
     fn append_once(
         &mut self,
         node: NodeId,
@@ -449,7 +449,6 @@ impl Cluster {
         self.send(node, command::Body::Machine(command.into()))
     }
 
-    /// Puts a value of this size.
     fn put(&mut self, node: NodeId, bytes: usize) -> RequestNumber {
         let put = Operation {
             operation: Some(operation::Operation::Put(Put {
@@ -471,7 +470,7 @@ impl Cluster {
         self.input(to, Input::Peer { from, message });
     }
 
-    /// A Raft message of the current term, for tests to change.
+    /// A Raft message of the current term, for tests to modify.
     fn raft(&self, from: NodeId, to: NodeId, msg_type: MessageType) -> raft::eraftpb::Message {
         raft::eraftpb::Message {
             msg_type,
@@ -492,7 +491,6 @@ impl Cluster {
         self.nodes[&self.leader()].replica.status().term
     }
 
-    /// The forwarded commands in a node's inbox.
     fn forwards(&self, node: NodeId) -> Vec<PeerMessage> {
         let forward = |input: &Input<Register>| match input {
             Input::Peer { message, .. } => match message.message {
@@ -562,13 +560,12 @@ impl Cluster {
         }
     }
 
-    /// Restarts a node from its log.
     fn restart(&mut self, id: NodeId, boot: u64) {
         let log = self.nodes[&id].log.clone();
         self.nodes.insert(id, Node::new(log, boot, self.boot_us));
     }
 
-    /// Restarts a node from a checkpoint made now, and a log with only the `left` newest entries.
+    /// Restarts a node from a fresh checkpoint and a log with only the `left` newest entries.
     fn restart_from_checkpoint(&mut self, id: NodeId, boot: u64, left: u64) {
         let node = self.nodes.get_mut(&id).unwrap();
         node.replica.freeze();
@@ -680,7 +677,7 @@ impl Node {
 }
 
 #[test]
-fn a_sole_member_serves_at_once() {
+fn a_sole_member_serves_immediately() {
     let mut cluster = Cluster::new(1);
     cluster.run_ms(200);
     let number = cluster.append(NodeId(1), "a");
@@ -705,7 +702,7 @@ fn an_entry_is_committed_only_after_a_quorum_has_saved_it() {
     cluster.run_ms(300);
     assert!(!cluster.nodes[&leader].outcomes.contains_key(&first));
 
-    // The followers suffice for a commit. The leader answers once it has saved the entry, too.
+    // The followers suffice for a commit. The leader responds once it has saved the entry, too.
     slow(&mut cluster, &|id| id == leader);
     let second = cluster.append(leader, "b");
     cluster.run_ms(500);
@@ -721,7 +718,7 @@ fn an_entry_is_committed_only_after_a_quorum_has_saved_it() {
 }
 
 #[test]
-fn a_follower_answers_clients_before_it_has_saved_but_acknowledges_entries_only_after() {
+fn a_follower_responds_before_saving_but_acknowledges_entries_only_after() {
     let mut cluster = Cluster::ready(3);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let slow = |cluster: &mut Cluster, is_slow| {
@@ -736,7 +733,7 @@ fn a_follower_answers_clients_before_it_has_saved_but_acknowledges_entries_only_
     );
     let replica = &mut cluster.nodes.get_mut(&follower).unwrap().replica;
     let applied = replica.state().applied();
-    // A start needs the log that continues a checkpoint, so a checkpoint waits for it.
+    // Recovery needs the log that continues a checkpoint, so the checkpoint waits for the save.
     replica.freeze();
     assert!(!replica.can_read_frozen() && replica.read_frozen_part(1_000).is_none());
     assert!(cluster.nodes[&leader].replica.min_matched() < applied);
@@ -749,7 +746,7 @@ fn a_follower_answers_clients_before_it_has_saved_but_acknowledges_entries_only_
 }
 
 #[test]
-fn a_follower_syncs_at_once_only_if_the_leader_needs_it_for_a_quorum() {
+fn a_follower_syncs_immediately_only_if_the_leader_needs_it_for_a_quorum() {
     let mut cluster = Cluster::ready(3);
     let leader = cluster.leader();
     let followers = [1, 2, 3].map(NodeId).into_iter().filter(|id| *id != leader);
@@ -770,7 +767,7 @@ fn a_follower_syncs_at_once_only_if_the_leader_needs_it_for_a_quorum() {
     let number = cluster.append(leader, "b");
     cluster.settle();
     assert_eq!(saving_at_once(&cluster), 1);
-    // That follower's disk is slow, so the leader has the other one sync at once, too.
+    // That follower's disk is slow, so the leader makes the other one sync immediately, too.
     cluster.boot_us += 3_000;
     cluster.settle();
     assert_eq!(saving_at_once(&cluster), 2);
@@ -830,15 +827,15 @@ fn commands_are_batched_while_others_are_uncommitted() {
     // A single uncommitted command delays no others.
     assert_eq!(arrive(&mut cluster, 1).0, 1);
     assert_eq!(arrive(&mut cluster, 3).0, 2);
-    // Four are uncommitted, so six go together.
+    // Four commands are uncommitted, so the next six share an entry.
     assert_eq!(arrive(&mut cluster, 5).0, 2);
     assert_eq!(arrive(&mut cluster, 1).0, 3);
-    // They wait for a moment at most.
+    // The batching delay is bounded.
     assert_eq!(arrive(&mut cluster, 2).0, 3);
     cluster.boot_us += limits::BATCHED_WITHIN_US;
     cluster.turn(leader);
     assert_eq!(last(&cluster), before + 4);
-    // They do not wait either once the earlier ones are committed.
+    // The batch is also proposed as soon as the earlier commands are committed.
     let (entries, numbers) = arrive(&mut cluster, 2);
     assert_eq!(entries, 4);
     cluster.settle();
@@ -849,7 +846,7 @@ fn commands_are_batched_while_others_are_uncommitted() {
 }
 
 #[test]
-fn a_batched_command_is_refused_as_not_applied_when_its_leader_resigns() {
+fn a_batched_command_is_rejected_as_not_applied_when_its_leader_resigns() {
     let mut cluster = Cluster::ready(3);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let (here, there) = (cluster.append(leader, "z"), cluster.append(follower, "z"));
@@ -860,7 +857,7 @@ fn a_batched_command_is_refused_as_not_applied_when_its_leader_resigns() {
     cluster.settle();
     let outcome = cluster.outcome(leader, here);
     assert!(outcome.starts_with("Err(NotLeader"), "{outcome}");
-    // The follower may have heard of the next leader first.
+    // The follower may have learned of the next leader first.
     let outcome = cluster.outcome(follower, there);
     assert!(outcome.starts_with("Err"), "{outcome}");
     cluster.run_ms(500);
@@ -911,7 +908,7 @@ fn a_read_on_any_member_sees_acknowledged_writes() {
 }
 
 #[test]
-fn a_partitioned_leader_refuses_reads_and_reports_writes_as_unknown() {
+fn a_partitioned_leader_rejects_reads_and_reports_writes_as_unknown() {
     let mut cluster = Cluster::ready(3);
     let old = cluster.leader();
     cluster.cut.push(old);
@@ -932,7 +929,7 @@ fn a_partitioned_leader_refuses_reads_and_reports_writes_as_unknown() {
 }
 
 #[test]
-fn without_a_leader_a_command_is_refused_as_not_applied() {
+fn without_a_leader_a_command_is_rejected_as_not_applied() {
     let mut cluster = Cluster::new(3);
     let number = cluster.append(NodeId(1), "a");
     cluster.settle();
@@ -1009,7 +1006,7 @@ fn a_command_sent_for_a_session_renews_it() {
     }
     cluster.run_ms(900);
     assert!(lives(&cluster));
-    // A command without a session renews none.
+    // A command without a session renews nothing.
     cluster.send(leader, letter());
     cluster.run_ms(300);
     assert!(!lives(&cluster));
@@ -1138,8 +1135,8 @@ fn a_stall_of_the_leader_expires_no_session() {
     );
 }
 
-/// The shortest TTL, with stalls of almost that length. The client renews in time, but the leader
-/// reads the renewal only after the stall.
+/// Uses the shortest TTL and stalls of almost that length. The client renews in time, but the
+/// leader reads the renewal only after the stall.
 #[test]
 fn a_session_renewed_during_a_stall_of_the_leader_does_not_expire() {
     let (one, ttl_ms) = (NodeId(1), limits::SESSION_TTL_MS_MIN);
@@ -1148,7 +1145,7 @@ fn a_session_renewed_during_a_stall_of_the_leader_does_not_expire() {
         let session = cluster.open(one, ttl_ms);
         cluster.run_ms(ttl_ms / 3);
         cluster.boot_us += stall_ms * 1_000;
-        // Turns after the stall, before the renewal arrives.
+        // The leader runs again before the renewal arrives.
         cluster.settle();
         cluster.run_ms(30);
         let number = cluster.renew(one, session);
@@ -1161,9 +1158,9 @@ fn a_session_renewed_during_a_stall_of_the_leader_does_not_expire() {
     }
 }
 
-/// With a slow disk every turn is late, and sessions must still expire.
+/// With a slow disk every iteration is late, but sessions must still expire.
 #[test]
-fn sessions_expire_while_every_turn_takes_long() {
+fn sessions_expire_even_if_every_iteration_is_slow() {
     let mut cluster = Cluster::ready(1);
     cluster.open(NodeId(1), 1_000);
     for _ in 0..20 {
@@ -1239,7 +1236,7 @@ fn a_new_cluster_waits_for_all_three_members_only_once() {
 }
 
 #[test]
-fn a_known_member_with_an_emptied_data_directory_is_refused() {
+fn a_known_member_with_an_emptied_data_directory_is_rejected() {
     let mut cluster = Cluster::ready(3);
     let victim = cluster.follower();
     let emptied = fresh(victim, 3, 999);
@@ -1268,7 +1265,7 @@ fn malformed_peer_messages_change_nothing() {
         None,
         Some(raft(b"")),
         Some(raft(b"garbage")),
-        // MsgPropose without entries; it names no sender.
+        // MsgPropose without entries or a sender.
         Some(raft(&[0x08, 0x02])),
         Some(peer_message::Message::Hello(Hello {
             incarnation: 0,
@@ -1359,7 +1356,7 @@ fn an_entry_with_an_unknown_field_stops_the_node() {
 }
 
 #[test]
-fn a_proposed_command_is_not_refused_when_a_late_copy_arrives() {
+fn a_proposed_command_is_not_rejected_when_a_late_copy_arrives() {
     let mut cluster = Cluster::ready(3);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let number = cluster.append(follower, "a");
@@ -1367,7 +1364,7 @@ fn a_proposed_command_is_not_refused_when_a_late_copy_arrives() {
     let copies = cluster.forwards(leader);
     assert_eq!(copies.len(), 1);
     cluster.turn(leader);
-    // The command is proposed. Then the leader hears of a higher term, and gets the command again.
+    // The command is proposed. Then the leader sees a higher term and receives the command again.
     let mut news = cluster.raft(follower, leader, MessageType::MsgHeartbeatResponse);
     news.term += 1;
     cluster.say_raft(&news);
@@ -1387,7 +1384,7 @@ fn a_proposed_command_is_not_refused_when_a_late_copy_arrives() {
 }
 
 #[test]
-fn a_command_that_reaches_a_deposed_leader_is_refused_as_not_applied() {
+fn a_command_that_reaches_a_deposed_leader_is_rejected_as_not_applied() {
     let mut cluster = Cluster::ready(3);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let number = cluster.append(follower, "a");
@@ -1423,8 +1420,7 @@ fn duplicates_from_before_a_restart_of_their_sender_are_ignored() {
 #[test]
 fn log_time_does_not_jump_to_the_clock_of_a_new_leader() {
     let mut cluster = Cluster::ready(3);
-    // The last member, which will lead, runs on while the others restart and lose the time in
-    // between.
+    // The future leader keeps running, while the others restart and lose the elapsed time.
     let third = NodeId(3);
     cluster.cut.push(third);
     cluster.run_ms(60_000);
@@ -1539,7 +1535,7 @@ fn messages_that_raft_would_panic_on_are_dropped() {
 }
 
 #[test]
-fn the_renewals_of_one_turn_are_answered_in_one_message() {
+fn renewals_of_one_iteration_share_a_response_message() {
     let mut cluster = Cluster::ready(3);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let session = cluster.open(follower, 60_000);
@@ -1557,7 +1553,7 @@ fn the_renewals_of_one_turn_are_answered_in_one_message() {
 }
 
 #[test]
-fn a_resigning_leader_refuses_new_commands() {
+fn a_resigning_leader_rejects_new_commands() {
     let mut cluster = Cluster::ready(3);
     let old = cluster.leader();
     cluster.input(old, Input::Resign);
@@ -1570,7 +1566,7 @@ fn a_resigning_leader_refuses_new_commands() {
 }
 
 #[test]
-fn a_timer_at_the_maximum_time_does_not_cause_busy_turns() {
+fn a_timer_at_the_maximum_time_does_not_cause_a_busy_loop() {
     let mut cluster = Cluster::ready(1);
     cluster.restart(NodeId(1), 2);
     cluster.run_ms(200);
@@ -1598,7 +1594,7 @@ fn only_the_newest_copies_of_a_waiting_request_keep_waiting() {
 }
 
 #[test]
-fn the_limit_on_waiting_copies_does_not_apply_to_unnumbered_requests() {
+fn the_limit_on_waiting_copies_ignores_requests_without_an_id() {
     let mut cluster = Cluster::ready(1);
     let node = NodeId(1);
     let all: Vec<_> = (0..3 * limits::REQUESTS_PER_PLACE_MAX)
@@ -1617,7 +1613,7 @@ fn clusters_of_any_size_form_although_members_restart() {
     for size in [1, 2, 3, 4, 5] {
         let mut cluster = Cluster::new(size);
         for (boot, id) in (2..).zip((1..=size).cycle().take(20)) {
-            // One turn of each member, so that restarts interrupt admission.
+            // Only one iteration per member, so that restarts interrupt admission.
             cluster.boot_us += 10_000;
             for node in (1..=size).map(NodeId) {
                 cluster.turn(node);
@@ -1685,7 +1681,7 @@ fn a_compaction_requested_on_a_follower_applies_to_every_member() {
 }
 
 #[test]
-fn above_the_quota_writes_are_refused_until_space_is_freed_and_the_alarm_is_disarmed() {
+fn above_the_quota_writes_are_rejected_until_space_is_freed_and_the_alarm_is_disarmed() {
     let mut cluster = Cluster::ready(3);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let session = cluster.open(follower, 60_000);
@@ -1791,7 +1787,7 @@ fn the_minimum_match_index_never_exceeds_the_last_entry() {
 #[test]
 fn the_apply_version_is_raised_only_once_every_member_supports_it() {
     let mut cluster = Cluster::new(3);
-    // All must know each other before any may vote.
+    // All members must know each other before any may vote.
     cluster.run_ms(100);
     cluster.cut.push(NodeId(2));
     cluster.run_ms(3_000);
@@ -1838,7 +1834,7 @@ fn one_member_that_holds_the_upgrade_keeps_the_apply_version_of_the_cluster() {
         state.system().apply_version()
     };
     assert_eq!(version(&cluster), 1);
-    // The new command enters no log, whichever node is asked. Others do.
+    // The new command is never logged, whichever node receives it. Older commands are.
     for node in [cluster.leader(), cluster.follower()] {
         let (new, old) = (cluster.append(node, "*"), cluster.append(node, "a"));
         cluster.run_ms(100);
@@ -1855,7 +1851,7 @@ fn one_member_that_holds_the_upgrade_keeps_the_apply_version_of_the_cluster() {
     cluster.cut.push(late);
     cluster.run_ms(4_000);
     assert_eq!(version(&cluster), APPLY_VERSION);
-    // A member that has not heard of the new version must not call the upgrade unfinished.
+    // A member that has not seen the new version must not report the upgrade as unfinished.
     let new = cluster.append(late, "*");
     cluster.run_ms(20_000);
     let outcome = &cluster.nodes[&late].outcomes[&new];
@@ -1873,18 +1869,17 @@ fn one_member_that_holds_the_upgrade_keeps_the_apply_version_of_the_cluster() {
     cluster.assert_equal_states();
 }
 
-/// A member as in a process, with disk and inbox but without a thread, so that tests control the
-/// order. Also has what it sent.
+/// A full node with disk, inbox and captured output, but no thread, so tests control the order.
 struct Member {
     handle: node::Handle<Register>,
     node: node::Node<Register, SimDisk>,
     sent: mpsc::Receiver<(NodeId, PeerMessage)>,
-    /// Whether it has no connection to others.
+    /// Whether it is partitioned from the others.
     is_cut: Arc<AtomicBool>,
     is_stopped: bool,
 }
 
-/// Makes responders, and collects the answers that they get. No request may fail.
+/// Returns a responder factory and a receiver of the responses. No request may fail.
 fn responders() -> (
     impl Fn() -> Responder<Register>,
     mpsc::Receiver<AnswerBody<Register>>,
@@ -1898,7 +1893,7 @@ fn responders() -> (
 }
 
 impl Member {
-    /// A sole member that leads and serves.
+    /// A single-member cluster that is ready to serve.
     fn leading() -> Self {
         let mut member = Self::open(NodeId(1), 1, ELECTION_MS);
         while !(member.serves() && member.handle.status().role == Role::Leader) {
@@ -1980,7 +1975,7 @@ fn letter(letter: &'static [u8]) -> command::Body {
     command::Body::Machine(letter.into())
 }
 
-/// Runs one turn of each member, and delivers their messages.
+/// Runs one iteration on each member and delivers their messages.
 fn turn(members: &mut [Member]) {
     for from in 0..members.len() {
         members[from].turn();
@@ -1993,7 +1988,7 @@ fn turn(members: &mut [Member]) {
     thread::yield_now();
 }
 
-/// Three members that serve, and the position of a follower.
+/// Returns three ready members and the index of a follower.
 fn three_members() -> (Vec<Member>, usize) {
     let open = |id| Member::open(NodeId(id), 3, 2_000);
     let mut members: Vec<Member> = (1..=3).map(open).collect();
@@ -2006,7 +2001,7 @@ fn three_members() -> (Vec<Member>, usize) {
 }
 
 #[test]
-fn a_request_that_a_follower_could_not_send_is_refused_as_not_applied() {
+fn a_request_that_a_follower_could_not_send_is_rejected_as_not_applied() {
     let (mut members, follower) = three_members();
     members[follower].is_cut.store(true, Ordering::Relaxed);
     let (reported, answers) = mpsc::channel();
@@ -2027,7 +2022,7 @@ fn a_request_that_a_follower_could_not_send_is_refused_as_not_applied() {
 }
 
 #[test]
-fn a_stopping_follower_answers_its_pending_requests() {
+fn a_stopping_follower_responds_to_pending_requests() {
     let (mut members, follower) = three_members();
     let handle = members[follower].handle.clone();
     let (reported, answers) = mpsc::channel();
@@ -2041,7 +2036,7 @@ fn a_stopping_follower_answers_its_pending_requests() {
     handle
         .ask(node::Request::Read(Query::Barrier), respond())
         .unwrap();
-    // This one waits in a queue, so stopping does not wait for it.
+    // This command waits in a queue, so shutdown does not wait for it.
     handle
         .ask(node::Request::Command(letter(b"?").into()), respond())
         .unwrap();
@@ -2082,12 +2077,12 @@ fn priority_commands_run_before_other_commands() {
 }
 
 #[test]
-fn a_waiter_on_an_idle_follower_is_answered_before_the_next_heartbeat() {
+fn a_waiter_on_an_idle_follower_wakes_before_the_next_heartbeat() {
     let mut cluster = Cluster::ready(3);
     let leader = cluster.leader();
     let others = || (1..=3).map(NodeId).filter(|id| *id != leader);
     let waiting: Vec<_> = others().map(|id| cluster.append(id, "?")).collect();
-    // Long enough for both to be idle, and then until right after a heartbeat.
+    // Wait until both followers are idle, and then until just after a heartbeat.
     cluster.run_ms(500);
     let said = |cluster: &Cluster| cluster.traffic[&(leader, cluster.follower())].0;
     let before = said(&cluster);
@@ -2099,7 +2094,7 @@ fn a_waiter_on_an_idle_follower_is_answered_before_the_next_heartbeat() {
     let is_told = |cluster: &Cluster, id: &NodeId| !cluster.nodes[id].inbox.is_empty();
     let late = others().find(|id| !is_told(&cluster, id)).unwrap();
     let fast = others().find(|id| *id != late).unwrap();
-    // The deferred append leaves before the entry is committed. The commit is announced before the
+    // The deferred append is sent before the entry is committed. The commit is announced before the
     // late follower has acknowledged the entry.
     cluster.boot_us += 2_000;
     cluster.turn(leader);
@@ -2146,7 +2141,7 @@ fn members_restart_from_checkpoints() {
         cluster.run_ms(3_000);
         let leader = cluster.leader();
         cluster.append_some(leader, 2);
-        // Let all catch up, so that none needs entries that the next one drops.
+        // Let all members catch up, so that none needs entries that the next restart drops.
         cluster.run_ms(300);
     }
     cluster.assert_equal_states();
@@ -2203,7 +2198,7 @@ fn a_follower_behind_the_compacted_log_does_not_disturb_the_others() {
 }
 
 #[test]
-fn a_turn_takes_a_limited_number_of_requests_and_the_next_follows_at_once() {
+fn requests_per_iteration_are_limited_and_the_rest_follow_immediately() {
     let mut member = Member::leading();
     let handle = member.handle.clone();
     let asked = 2 * limits::REQUESTS_PER_TURN_MAX + 1;
@@ -2235,7 +2230,7 @@ fn a_turn_takes_a_limited_number_of_requests_and_the_next_follows_at_once() {
 }
 
 #[test]
-fn a_turn_applies_a_limited_number_of_changes_and_the_next_follows_at_once() {
+fn changes_per_iteration_are_limited_and_the_rest_follow_immediately() {
     let mut member = Member::leading();
     let handle = member.handle.clone();
     let (respond, answers) = responders();
@@ -2255,7 +2250,7 @@ fn a_turn_applies_a_limited_number_of_changes_and_the_next_follows_at_once() {
             }
         }
     }
-    // Two sessions have more keys than one turn may delete.
+    // Two sessions together have more keys than one iteration may delete.
     let keys = limits::CHANGES_PER_TURN_MAX * 3 / 4;
     for session in &sessions {
         let put = |number: usize| Operation {
@@ -2321,7 +2316,7 @@ fn puts_of_many(keys: usize) -> [command::Body; 2] {
 }
 
 #[test]
-fn commands_that_read_many_keys_are_applied_in_separate_turns() {
+fn commands_that_read_many_keys_are_applied_in_separate_iterations() {
     let mut member = Member::leading();
     let handle = member.handle.clone();
     let (respond, answers) = responders();
@@ -2335,7 +2330,7 @@ fn commands_that_read_many_keys_are_applied_in_separate_turns() {
         member.turn();
         are_there += answers.try_iter().count();
     }
-    // The one that compares a single key shares its entry with the one before it.
+    // The transaction that compares a single key shares an entry with the previous one.
     for end in ["l", "l", "", "l"] {
         let there = Compare {
             key: "k".into(),

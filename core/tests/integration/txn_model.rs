@@ -1,4 +1,4 @@
-//! Transactions and ranges against a naive model, which keeps the whole keyspace of every revision.
+//! Tests transactions and ranges against a naive model that stores the keyspace of every revision.
 
 use std::{cmp::Ordering, collections::BTreeMap};
 
@@ -63,8 +63,7 @@ impl Model {
         Ok(reply)
     }
 
-    /// Whether the chosen operations can run, judged by the state before: all puts, then all
-    /// ranges.
+    /// Validates the chosen operations against the initial state: first all puts, then all ranges.
     fn possible(&self, txn: &Txn) -> Result<(), TxnError> {
         let (newest, keys) = self.now();
         let mut running = Vec::new();
@@ -113,7 +112,7 @@ fn chosen<'a>(keys: &Keys, txn: &'a Txn) -> &'a [Operation] {
     }
 }
 
-/// The chosen operations, with those of nested transactions in place.
+/// Collects the chosen operations, flattening nested transactions.
 fn leaves<'a>(keys: &Keys, txn: &'a Txn, running: &mut Vec<&'a Kind>) {
     for operation in chosen(keys, txn) {
         match operation.operation.as_ref().unwrap() {
@@ -192,7 +191,7 @@ impl Run<'_> {
     }
 }
 
-/// The rule for ranges in the protocol, written out.
+/// The protocol's definition of a key range.
 fn covers(key: &[u8], start: &[u8], end: &[u8]) -> bool {
     match end {
         [] => key == start,
@@ -300,7 +299,7 @@ fn holds_for(record: &Record, compare: &Compare) -> bool {
     }
 }
 
-/// Counts the operations, and checks each on its own.
+/// Checks the number of operations, and each operation individually.
 fn shape(txn: &Txn, max: usize) -> Result<(), TxnError> {
     let longest = [txn.compares.len(), txn.success.len(), txn.failure.len()];
     let longest = longest.into_iter().max().unwrap();
@@ -330,9 +329,9 @@ fn shape(txn: &Txn, max: usize) -> Result<(), TxnError> {
     Ok(())
 }
 
-/// A write in an operation of a list, or nested in it.
+/// A write in a list of operations, possibly nested.
 struct Write<'a> {
-    /// The operation's position in the list, and whether the write is that operation itself.
+    /// The index of the enclosing operation, and whether the write is that operation itself.
     place: (usize, bool),
     kind: &'a Kind,
 }
@@ -359,9 +358,8 @@ fn writes(list: &[Operation]) -> Vec<Write<'_>> {
     all
 }
 
-/// Compares all pairs of writes in different operations of a list. As in etcd, a put inside a
-/// transaction does not conflict with a delete inside a later one, and no put conflicts with a
-/// delete of all keys from one on.
+/// Checks writes of different operations pairwise. As in etcd, a put in a nested transaction never
+/// conflicts with a delete in a later one, and no put conflicts with an open-ended delete.
 fn conflicts(list: &[Operation]) -> Result<(), TxnError> {
     for operation in list {
         if let Some(Kind::Txn(txn)) = &operation.operation {
@@ -496,7 +494,7 @@ enum Step {
     Put(Put),
     Delete(DeleteRange),
     Compact(Revision),
-    /// Begins a read that looks at so many keys after each later step.
+    /// Starts a read that scans this many keys after each later step.
     Read(Range, usize),
 }
 
@@ -510,7 +508,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A read in pieces.
+/// A chunked read in progress.
 struct Reading {
     selection: Selection,
     rest: Option<KeyRange>,
@@ -586,7 +584,7 @@ proptest! {
                     let expected = model.txn(&txn);
                     let mut unseen = keyspace.clone();
                     prop_assert_eq!(execute(&mut keyspace, txn.clone(), true), expected.clone());
-                    // If no client needs the reply, it is left out, but the effect is the same.
+                    // If no client needs the reply, it is omitted, but the effect is the same.
                     let unseen_reply = execute(&mut unseen, txn, false);
                     prop_assert_eq!(unseen_reply.is_ok(), expected.is_ok());
                     prop_assert_eq!(&unseen, &keyspace);

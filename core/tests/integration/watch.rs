@@ -1,5 +1,5 @@
-//! The watchers of a node against a naive model. Whatever is written, compacted and read slowly,
-//! each watcher gets exactly the events that it asked for, or learns that they are compacted.
+//! Tests a node's watchers against a naive model. Under any mix of writes, compactions and slow
+//! reads, each watcher receives exactly the requested events or is notified of their compaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,12 +25,11 @@ enum Write {
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Entries with one command each, in one turn.
+    /// Applies entries of one command each, in one iteration.
     Write(Vec<Vec<Write>>),
-    /// Compacts so far below the newest revision, and drops up to so many versions.
+    /// Compacts this many revisions below the newest, and drops at most this many versions.
     Compact(u64, usize),
-    /// Creates a watcher that starts so far below the next revision. A negative number means a
-    /// future revision.
+    /// Creates a watcher that starts this far below the next revision (negative: in the future).
     Create(u64, Interest, Option<i64>),
     Cancel(prop::sample::Index),
     Progress(u64),
@@ -87,13 +86,13 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What a reader knows of one of its watchers.
+/// A client's view of one of its watchers.
 #[derive(Debug)]
 struct Reader {
     stream: StreamId,
     of: Interest,
     start: Option<Revision>,
-    /// The watcher has got all events up to here. Set once it is created.
+    /// The watcher has received all events up to this revision. Set on creation.
     upto: Option<Revision>,
 }
 
@@ -116,10 +115,10 @@ fn delete_range(overlay: &mut Overlay<'_>, range: &KeyRange) {
 struct World {
     keyspace: Keyspace,
     hub: Hub,
-    /// Every event that ever was.
+    /// All events so far.
     history: Vec<Event>,
     readers: BTreeMap<WatcherId, Reader>,
-    /// Unread notices of each stream, in bytes.
+    /// The sizes in bytes of each stream's unread notices.
     unread: BTreeMap<StreamId, Vec<u64>>,
     /// The current ids of the streams.
     streams: [StreamId; STREAMS as usize],
@@ -174,7 +173,7 @@ impl World {
         match step {
             Step::Write(entries) => {
                 for writes in entries {
-                    // Each entry does this, too.
+                    // Applying an entry also sweeps.
                     self.keyspace.sweep(3);
                     self.write(writes);
                     self.hub.advance(&self.keyspace, &mut out);
@@ -252,7 +251,7 @@ impl World {
         self.take(create, out);
         let at_once = start.is_some_and(|start| start + 1 >= next && start <= next);
         if start.is_none() || at_once && !self.is_full(stream) {
-            // The watcher misses nothing, so it is live at once.
+            // The watcher has missed nothing, so it is live immediately.
             let before = out.len();
             self.take(Request::ProgressOf { watcher }, out);
             assert_eq!(out.len(), before + 1, "{start:?} at {next}");
@@ -280,7 +279,7 @@ impl World {
         self.take(Request::Consumed { stream, bytes }, out);
     }
 
-    /// The events that a reader must get of these revisions.
+    /// The events that a reader must receive for these revisions.
     fn expected(&self, reader: &Reader, from: Revision, upto: Revision) -> Vec<Event> {
         let events = self.history.iter();
         let events = events.filter(|event| (from..=upto).contains(&event.revision));
@@ -347,7 +346,7 @@ impl World {
         }
     }
 
-    /// Checks the events up to a revision that a watcher got.
+    /// Checks the events that a watcher received up to `revision`.
     fn reported(&mut self, watcher: WatcherId, revision: Revision, events: &[Event]) {
         let reader = &self.readers[&watcher];
         let upto = reader
@@ -364,7 +363,7 @@ impl World {
         self.readers.get_mut(&watcher).expect("found above").upto = Some(revision);
     }
 
-    /// Checks that every watcher gets everything once all streams are read.
+    /// Checks that every watcher receives all its events once all streams are drained.
     fn finish(&mut self) {
         let mut out = Notices::new();
         loop {
@@ -406,7 +405,7 @@ proptest! {
     })]
 
     #[test]
-    fn every_watcher_receives_exactly_the_events_it_asked_for(steps in prop::collection::vec(step(), 1..80)) {
+    fn every_watcher_receives_exactly_the_requested_events(steps in prop::collection::vec(step(), 1..80)) {
         let mut world = World::new();
         for step in &steps {
             world.step(step);
@@ -415,7 +414,7 @@ proptest! {
     }
 }
 
-/// So many keys, created by one revision.
+/// A keyspace whose keys were all created in one revision.
 fn of_one_revision(keys: usize) -> Keyspace {
     let mut keyspace = Keyspace::new();
     let mut overlay = keyspace.overlay();
@@ -428,7 +427,7 @@ fn of_one_revision(keys: usize) -> Keyspace {
 }
 
 #[test]
-fn a_large_revision_is_sent_to_many_watchers_over_several_turns() {
+fn a_large_revision_is_sent_to_many_watchers_over_several_iterations() {
     const WATCHERS: u64 = 2_000;
     const KEYS: usize = 1_000;
     let mut keyspace = of_one_revision(KEYS);
@@ -480,7 +479,7 @@ fn a_large_revision_is_sent_to_many_watchers_over_several_turns() {
 }
 
 #[test]
-fn watchers_that_start_at_a_large_revision_catch_up_over_several_turns() {
+fn watchers_that_start_at_a_large_revision_catch_up_over_several_iterations() {
     const KEYS: usize = 10_000;
     let keyspace = of_one_revision(KEYS);
     let from = keyspace.revision();

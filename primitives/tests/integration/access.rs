@@ -1,5 +1,5 @@
-//! Permissions for sessions and guards depend on the apply version: logs of version 4 must apply as
-//! they did when they were written.
+//! Tests of permissions for sessions and guards. They depend on the apply version, because logs of
+//! version 4 must still apply as they did when they were written.
 
 use bytes::Bytes;
 use conclave_core::{machine::Outcome, replica::AnswerBody};
@@ -17,11 +17,11 @@ use crate::harness::Driver;
 
 const SECRET: Bytes = Bytes::from_static(&[7; 16]);
 
-/// A session that is not for the user `a`.
+/// Kinds of session that the user `a` may not use.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Foreign {
     Owned,
-    /// It has no secret, and a key.
+    /// Has a key but no secret.
     Lease,
     // These were opened before auth was enabled.
     WithKey,
@@ -129,7 +129,7 @@ fn cluster(version: u32, kind: Foreign) -> (Driver, i64) {
     (driver, session_id)
 }
 
-/// Commands that name a session, each with the kinds for which version 4 denies it.
+/// Commands that name a session, each with the kinds of session for which version 4 denies it.
 fn commands(session_id: i64) -> Vec<(Body, &'static [Foreign])> {
     use Foreign::{Lease, Owned};
     let next = SequenceCommand {
@@ -189,7 +189,7 @@ fn version_5_denies_every_use_of_a_foreign_session_and_version_4_only_some() {
 }
 
 #[test]
-fn guards_and_repeated_openings_are_checked_from_version_5_on() {
+fn guards_and_retried_opens_are_checked_since_version_5() {
     let guard = || {
         Some(Guard {
             name: "b".into(),

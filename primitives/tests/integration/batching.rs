@@ -1,4 +1,4 @@
-//! Which requests can wait for the next, and at which places any may wait at all.
+//! Tests of which requests may be delayed for batching, and which keys can have waiters.
 
 use conclave_core::{
     ids::SessionId,

@@ -1,5 +1,4 @@
-//! What one session can have is bounded, since it is listed, handed over and ended in
-//! one go.
+//! Tests of per-session limits, which exist because listing, takeover and cleanup take one step.
 
 use conclave_core::{
     ids::SessionId,
@@ -46,7 +45,7 @@ fn open(state: &mut State<Primitives>) -> i64 {
     }
 }
 
-/// The places of those that are let in.
+/// Requests the given locks. Returns the create revisions of the accepted contenders.
 fn acquire(
     state: &mut State<Primitives>,
     session_id: i64,
@@ -62,7 +61,7 @@ fn acquire(
     places(run(state, numbers.map(acquire)))
 }
 
-/// The same for elections.
+/// Like `acquire`, for elections.
 fn campaign(
     state: &mut State<Primitives>,
     session_id: i64,
@@ -117,7 +116,7 @@ fn elections_count_towards_the_lock_limit_of_a_session() {
     assert_eq!(acquire(&mut state, session, 0..1).len(), 1);
     assert_eq!(campaign(&mut state, session, 0..max).len(), max - 1);
     assert_eq!(acquire(&mut state, session, 1..2), [0; 0]);
-    // An etcd client takes one away.
+    // An etcd client deletes one contender.
     let delete = DeleteRange {
         key: "e0/".into(),
         end: "e00".into(),
@@ -134,7 +133,7 @@ fn plain_keys_do_not_count_towards_the_lock_limit_of_their_session() {
     let max = limits::SESSION_LOCKS_MAX;
     let put = |number| {
         Body::Put(Put {
-            // Also what has the form of a contender, but of another session.
+            // Includes keys that look like contenders of another session.
             key: match number % 2 {
                 0 => format!("services/web/{number}"),
                 _ => format!("l{number}/{}", SessionId(other)),

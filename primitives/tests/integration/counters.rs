@@ -1,4 +1,4 @@
-//! Counters against a naive model: a map of numbers, and a list of who waits.
+//! Tests counters against a naive model: a map of values and a list of waiters.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ enum Action {
     Set(i64, Option<i64>),
     Delete,
     Wait(i64, Option<u64>),
-    /// Of the wait that was begun so many before the last one.
+    /// Withdraws the nth most recent wait.
     Withdraw(usize),
     End(EndReason),
     Pass(u64),
@@ -50,7 +50,7 @@ struct World {
     driver: Driver,
     sessions: Vec<SessionId>,
     number: u64,
-    /// With the session that they are bound to.
+    /// Each counter's value and the session that it is bound to.
     values: BTreeMap<&'static str, (i64, Option<SessionId>)>,
     waits: Vec<Wait>,
 }
@@ -72,7 +72,7 @@ impl World {
         self.values.get(name).map_or(0, |(value, _)| *value)
     }
 
-    /// Takes out the waits that end, and says what they are told.
+    /// Removes the matching waits and returns their expected responses.
     fn end(&mut self, ends: impl Fn(&Wait) -> bool, why: &Reported) -> Vec<(WaiterId, Reported)> {
         let (ended, rest) = self.waits.drain(..).partition(ends);
         self.waits = rest;
@@ -83,7 +83,7 @@ impl World {
             .collect()
     }
 
-    /// Who has waited for what a counter is at now.
+    /// Ends the waits whose threshold the counter has reached.
     fn reached(&mut self, name: &str) -> Vec<(WaiterId, Reported)> {
         let value = self.value(name);
         self.end(
@@ -196,7 +196,7 @@ impl World {
                     place,
                     name,
                     at_least,
-                    // Never early: one more than asked.
+                    // One extra millisecond, so that a wait never times out early.
                     until: wait_ms.map(|ms| self.driver.now + ms + 1),
                     session: id,
                     number: self.number,
@@ -221,7 +221,7 @@ impl World {
             &Err(Rejection::SessionEnded(reason)),
         );
         self.values.retain(|_, (_, of)| *of != Some(id));
-        // A value below 0 that is gone is higher now.
+        // Deleting a negative counter raises its value to 0.
         for name in NAMES {
             ended.extend(self.reached(name));
         }
@@ -241,7 +241,7 @@ impl World {
             session_id: id.0,
             request: Some(Request {
                 number: self.number,
-                // All that do not wait; what waits is not over, whatever is said.
+                // Acknowledges all earlier requests, except that waiting ones stay open.
                 acknowledged: self.number - 1,
                 ..Request::default()
             }),
@@ -267,7 +267,7 @@ fn of_counter(answer: Result<primitives::Reply, primitives::Rejection>) -> Repor
     }
 }
 
-/// The model has no order among the waits that end together.
+/// Ignores the order of waits that end together, which the model does not define.
 fn assert_same(applied: Applied<Primitives>, mut expected: Vec<(WaiterId, Reported)>) {
     let resolved = applied.resolved.into_iter();
     let mut resolved: Vec<_> = resolved

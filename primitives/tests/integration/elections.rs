@@ -1,8 +1,7 @@
-//! Elections against a naive model: a list of contenders, sorted for every question.
+//! Tests elections against a naive model: a list of contenders that is sorted for every query.
 //!
-//! Beside what the model says, it is checked that terms of an election grow, and that
-//! observers that begin at any revision are told what the model saw: every leader, every
-//! word of it, in order.
+//! Also checks that terms increase, and that an observer starting at any revision sees the model's
+//! history: every leader and every proclaimed value, in order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +29,7 @@ use conclave_proto::internal::{
 use proptest::prelude::*;
 
 const SESSIONS: usize = 3;
-/// Keys of the second one are among those below the first.
+/// The keys of the second election are under the prefix of the first.
 const NAMES: [&str; 2] = ["e", "e/f"];
 const OWNERS: [&str; 2] = ["", "o"];
 
@@ -49,7 +48,7 @@ enum Action {
         value: u8,
         plain: bool,
     },
-    /// In the term of the own key, or one that is off.
+    /// Uses the contender's own term plus `off`.
     Proclaim {
         who: Who,
         off: u64,
@@ -59,7 +58,7 @@ enum Action {
         who: Who,
         off: u64,
     },
-    /// Of the newest request, or the one before.
+    /// Cancels the newest request or the one before it.
     Cancel {
         who: Who,
         back: u64,
@@ -74,7 +73,7 @@ enum Action {
     Force {
         name: usize,
     },
-    /// As an etcd client, with or without a lease, maybe several in one transaction.
+    /// Puts keys in one transaction as an etcd client would, with or without a lease.
     Put {
         who: Vec<Who>,
         value: u8,
@@ -98,7 +97,7 @@ enum Role {
         until: u64,
     },
     Lock,
-    /// Of an etcd client, or of its lock service.
+    /// Created by an etcd client or by etcd's lock service.
     Plain,
 }
 
@@ -111,14 +110,13 @@ struct Waiter {
     value: Bytes,
     proclaimed: Revision,
     role: Role,
-    /// By which it can be withdrawn.
+    /// Identifies the request for cancellation.
     tag: u64,
 }
 
-/// A term, the key that leads in it, what it said and when. One transaction may make
-/// several keys of a term.
+/// A leader's term, key, value and proclaim revision. Keys of one transaction share a term.
 type Reign = (Revision, Bytes, Bytes, Revision);
-/// Who led from a revision on.
+/// Leader changes, each with its revision.
 type Reigns = Vec<(Revision, Option<Reign>)>;
 type Reported = (WaiterId, Result<Reply, Rejection>);
 
@@ -127,17 +125,16 @@ struct World {
     sessions: Vec<SessionId>,
     places: Vec<Waiter>,
     last_tag: u64,
-    /// By name.
+    /// By election.
     history: BTreeMap<usize, Reigns>,
     opened: usize,
 }
 
-/// What the model expects of one command.
 #[derive(Debug, Default)]
 struct Expected {
     answer: Option<Result<Reply, Rejection>>,
     waits_at: Option<WaiterId>,
-    /// Keys that go, and why waiters and holders lose them.
+    /// The deleted keys. The next two fields are the reasons reported to waiters and holders.
     gone: Vec<String>,
     refusal: Option<Rejection>,
     loss: Option<LossReason>,
@@ -398,12 +395,12 @@ impl World {
                     mine.proclaimed = revision;
                 }
                 if holds {
-                    // Told again, so no call before this one takes it away.
+                    // The grant is reported again, so cancelling an earlier call must not undo it.
                     mine.tag = 0;
                     let (key, token) = (place.key.clone().into(), place.token);
                     expected.answer = Some(Ok(Reply::Granted { key, token }));
                 } else {
-                    // What an etcd client has made itself bears no note.
+                    // A key that an etcd client created itself has no tag.
                     if matches!(mine.role, Role::Candidate { .. }) || mine.tag != 0 {
                         mine.tag = tag;
                     }
@@ -473,7 +470,7 @@ impl World {
         )
     }
 
-    /// What operators did is taken from the state.
+    /// Forced releases are read from the real state.
     fn not_holder(&self, who: Who, token: Revision) -> Rejection {
         let forced = self.driver.state.system().forced_release(token);
         let forced = forced.filter(|forced| forced.lock == NAMES[who.name]);
@@ -596,7 +593,7 @@ impl World {
     }
 
     fn force(&mut self, name: usize) -> (Step, Expected) {
-        // A key that is bound to nobody may be anything.
+        // A key without a session may not be a lock at all.
         let holder = self.holder(name).filter(|holder| holder.session.is_some());
         let holder = holder.map(|holder| holder.key.clone());
         let step = self.command(Command::LockForceRelease(LockForceRelease {
@@ -643,7 +640,7 @@ impl World {
         place.value = value_of(value);
         place.proclaimed = revision;
         if place.session != session || place.role == Role::Lock {
-            // Nobody's request any more.
+            // The key no longer belongs to a request.
             place.role = Role::Plain;
             place.tag = 0;
         }
@@ -702,7 +699,6 @@ impl World {
         (Step { outcome, applied }, expected)
     }
 
-    /// Writes down who leads.
     fn note(&mut self) {
         let revision = self.revision();
         for name in 0..NAMES.len() {
@@ -763,7 +759,7 @@ impl World {
         }
     }
 
-    /// Terms grow, and observers see this history from wherever they begin.
+    /// Checks that terms increase and that observers see this history from any start revision.
     fn check_history(&self) {
         for (name, history) in &self.history {
             let terms = history.iter().filter_map(|(_, said)| said.as_ref());
@@ -804,7 +800,7 @@ fn who() -> impl Strategy<Value = Who> {
     })
 }
 
-/// One or more, each another.
+/// One or more distinct contenders.
 fn whos() -> impl Strategy<Value = Vec<Who>> {
     prop::collection::vec(who(), 1..4).prop_map(|mut whos| {
         let mut keys = BTreeSet::new();

@@ -1,4 +1,4 @@
-//! The rules of the primitives, from outside. One binary: that links once.
+//! Tests of the primitives through their public API, in one binary to link only once.
 
 #![expect(
     clippy::unwrap_used,

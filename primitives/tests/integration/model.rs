@@ -1,9 +1,8 @@
-//! The mutex against a naive model: a list of contenders, searched from end to end
-//! for every question, whose states before and after a command are compared.
+//! Tests the mutex against a naive model: a list of contenders that is scanned for every query. The
+//! expected effects of a command come from comparing the model before and after it.
 //!
-//! Beside what the model says, each step checks what a mutex promises: whoever is
-//! first in a queue has been told so, and the grants of one lock grow. The harness
-//! checks that the index follows from the keys alone.
+//! Each step also checks the mutex's guarantees: the first contender has been notified, and a
+//! lock's grants increase. The harness checks that the index can be rebuilt from the keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,15 +36,15 @@ use prost::Message as _;
 
 const SESSIONS: usize = 4;
 const LOCKS: [&str; 3] = ["a", "a/b", "c"];
-/// Each as it is in a request and in a key.
+/// Each owner as written in a request and as encoded in a key.
 const OWNERS: [(&str, &str); 2] = [("", ""), ("o/1", ":o%2F1")];
-/// Contenders without a session in their name, and keys that contend for nothing.
+/// Contender keys without a session ID, and keys that belong to no lock.
 const OTHER_KEYS: [&str; 4] = ["a/etcd", "a/b/x", "c/", "plain"];
-/// In the values of native contenders.
+/// Marks the values of native contenders.
 const MARK: u32 = 0xC09C_1A7E;
 const REASON: &str = "because";
 
-/// Who contends for what, by number.
+/// A contender, as indexes of its session, lock and owner.
 #[derive(Clone, Copy, Debug)]
 struct Who {
     session: usize,
@@ -60,20 +59,19 @@ enum Action {
         number: Number,
         how: How,
     },
-    /// With the token of the contender's key, or one that is off; of the newest of the
-    /// session's acquires that share it, or one from `back` numbers ago.
+    /// Uses the contender's token plus `off`, and the newest hold or the one `back` before it.
     Release {
         who: Who,
         number: Number,
         off: u64,
         back: Option<u64>,
     },
-    /// Of the acquire from so many numbers ago, which may not have been used.
+    /// Cancels the request ID `back` before the newest, which may never have been used.
     Cancel {
         who: Who,
         back: u64,
     },
-    /// Of all that waits, only the request from so many numbers ago is wanted.
+    /// Keeps only the waiting request whose ID is `back` before the newest.
     Attach {
         session: usize,
         back: u64,
@@ -93,15 +91,15 @@ enum Action {
     },
 }
 
-/// What makes a request safe to repeat.
+/// How to build a request's ID, which makes the request safe to retry.
 #[derive(Clone, Copy, Debug)]
 struct Number {
     which: Which,
-    /// How far behind the newest number the acknowledged one is, if any is.
+    /// How far the acknowledged ID lags behind the newest. `None` acknowledges nothing.
     lag: Option<u64>,
-    /// Whether the one before that is unfinished.
+    /// Whether the request before the acknowledged one is unfinished.
     leaves_one: bool,
-    /// It comes from the attachment before.
+    /// Whether the request comes from the previous attachment.
     is_old: bool,
 }
 
@@ -109,11 +107,11 @@ struct Number {
 enum Which {
     None,
     Fresh,
-    /// The one from so many numbers ago.
+    /// Reuses the ID this far before the newest.
     Again(u64),
 }
 
-/// How a request stands, that of a session by its number.
+/// The deduplication state of a request.
 #[derive(Clone, Debug, PartialEq)]
 enum Slot {
     Waiting(WaiterId),
@@ -121,7 +119,7 @@ enum Slot {
     Over,
 }
 
-/// What a request comes to.
+/// The outcome of a request.
 #[derive(Debug, PartialEq)]
 enum Comes {
     Waiting(WaiterId),
@@ -129,7 +127,6 @@ enum Comes {
     NotRun(NotRun),
 }
 
-/// What an acquire wants.
 #[derive(Clone, Copy, Debug)]
 struct How {
     wait_ms: Option<u64>,
@@ -137,21 +134,20 @@ struct How {
     reentrant: bool,
 }
 
-/// A key that a transaction puts or deletes.
 #[derive(Clone, Debug)]
 enum Key {
     Native(Who),
     Other(usize),
 }
 
-/// What a transaction puts: maybe what a native contender would.
+/// A put in a transaction. The value may imitate a native contender.
 #[derive(Clone, Debug)]
 struct Write {
     value: Option<LockContender>,
     session: Option<usize>,
 }
 
-/// A contender, or what a lost one left, as the model knows it.
+/// A contender, or the lock delay left by a lost holder.
 #[derive(Clone, Debug, PartialEq)]
 struct Waiter {
     lock: String,
@@ -159,15 +155,15 @@ struct Waiter {
     owner: &'static str,
     session: Option<SessionId>,
     token: Revision,
-    /// As in a native value; one 0 if it has none.
+    /// The request IDs in a native value, or a single 0.
     requests: Vec<u64>,
     is_native: bool,
     wait_until: u64,
     delay_ms: u64,
     reentrant: bool,
-    /// If not 0, it is only a delay.
+    /// Nonzero if this is a lock delay, not a contender.
     delay_until: u64,
-    /// Whose delay.
+    /// The session that left the lock delay.
     lost: Option<SessionId>,
 }
 
@@ -177,15 +173,15 @@ struct Model {
     revision: Revision,
     sessions: Vec<SessionId>,
     places: Vec<Waiter>,
-    /// Keys that contend for nothing.
+    /// Keys that belong to no lock.
     others: BTreeMap<String, Option<SessionId>>,
     slots: BTreeMap<(SessionId, u64), Slot>,
-    /// The newest number and the attachment of a session.
+    /// Each session's newest request ID and attachment.
     used: BTreeMap<SessionId, (u64, u64)>,
     forced: BTreeMap<Revision, ForcedRelease>,
 }
 
-/// What a command led to, or should lead to.
+/// The resolved waits and session events of a command.
 type Seen = (
     Vec<(WaiterId, Result<Reply, Rejection>)>,
     Vec<(SessionId, Event)>,
@@ -203,7 +199,7 @@ impl Waiter {
         self.delay_until != 0
     }
 
-    /// Whether it is more than a key with a `/` in it.
+    /// Whether this is a lock delay or names its session, rather than just a key with a `/`.
     fn is_of_name(&self) -> bool {
         let bears = |session: SessionId| {
             let id = self
@@ -218,7 +214,7 @@ impl Waiter {
         self.wait_until.max(self.delay_until)
     }
 
-    /// A native contender becomes what it leaves.
+    /// Turns a native contender into a lock delay.
     fn lose(&mut self, now: u64) {
         self.lost = self.session.take();
         self.delay_until = now + self.delay_ms + 1;
@@ -269,7 +265,7 @@ impl Model {
             session: Some(self.sessions[who.session]),
             token: self.revision + 1,
             requests: [&[value.request][..], &value.inner].concat(),
-            // An empty value says nothing.
+            // An empty value has no mark.
             is_native: value.mark == MARK,
             wait_until: value.wait_until_ms,
             delay_ms: value.delay_ms,
@@ -279,7 +275,7 @@ impl Model {
         }
     }
 
-    /// A command of the mutex takes a key away.
+    /// Deletes a key in a new revision, as a mutex command does.
     fn remove(&mut self, key: &str) -> Waiter {
         let at = self
             .places
@@ -291,7 +287,6 @@ impl Model {
         place
     }
 
-    /// The request that a number stands for.
     fn request(&mut self, who: Who, number: Number) -> Request {
         let (newest, attachment) = self
             .used
@@ -315,7 +310,7 @@ impl Model {
         }
     }
 
-    /// Takes a request in: what it comes to if it does not run.
+    /// Deduplicates a request. Returns its outcome if it must not run.
     fn admit(&mut self, id: SessionId, request: &Request) -> Option<Comes> {
         if request.attachment.max(1) < self.used[&id].1 {
             return Some(Comes::NotRun(NotRun::Superseded));
@@ -333,7 +328,7 @@ impl Model {
         })
     }
 
-    /// Runs a request once.
+    /// Runs a request at most once.
     fn once(&mut self, who: Who, request: &Request, run: impl FnOnce(&mut Self) -> Comes) -> Comes {
         let id = self.sessions[who.session];
         if let Some(known) = self.admit(id, request) {
@@ -351,7 +346,7 @@ impl Model {
         comes
     }
 
-    /// Waits have ended.
+    /// Stores the responses of waits that have ended.
     fn resolve(&mut self, resolved: &[(WaiterId, Result<Reply, Rejection>)]) {
         for (at, answer) in resolved {
             for slot in self.slots.values_mut() {
@@ -376,7 +371,7 @@ impl Model {
         self.used.entry(id).or_insert((0, 1)).1 += 1;
     }
 
-    /// One of the acquires that share a place is undone.
+    /// Undoes one of the acquires that share a key.
     fn leave(&mut self, key: &str, entry: u64) {
         let place = self.places.iter_mut().find(|place| place.key == key);
         let place = place.expect("it is there");
@@ -464,7 +459,7 @@ impl Model {
         }
     }
 
-    /// The victim, in the place of the reply.
+    /// Force-releases a lock. Returns the evicted holder instead of the reply.
     fn force(
         &mut self,
         lock: &str,
@@ -553,7 +548,7 @@ impl Model {
         }
         match self.places.iter_mut().find(|there| there.key == place.key) {
             Some(there) => {
-                // What contends in the place of a delay is another.
+                // A contender that overwrites a lock delay gets a new token.
                 let token = match there.is_delay() && !place.is_delay() {
                     true => place.token,
                     false => there.token,
@@ -619,7 +614,7 @@ impl Model {
         }
     }
 
-    /// What follows from a change, found by comparing with what was before.
+    /// Derives the effects of a change by comparing with the previous model.
     fn since(&self, before: &Self, refusal: &Rejection, loss: Option<&LossReason>) -> Seen {
         let (mut resolved, mut events) = (Vec::new(), Vec::new());
         let is =
@@ -668,12 +663,11 @@ fn granted(place: &Waiter) -> Reply {
     }
 }
 
-/// The real machine beside the model.
 struct World {
     driver: Driver,
     model: Model,
     secrets: BTreeMap<SessionId, Bytes>,
-    /// The newest grant of each lock that was told to anyone.
+    /// The newest reported grant of each lock.
     reported: BTreeMap<Bytes, (Revision, Bytes)>,
 }
 
@@ -695,7 +689,6 @@ impl World {
         world
     }
 
-    /// Runs one action on both, and compares.
     fn step(&mut self, action: &Action) {
         if let Action::Pass { ms } = action {
             self.model.now += ms;
@@ -719,8 +712,7 @@ impl World {
         }
     }
 
-    /// Runs an action on both. Says what waiters and holders are told whose keys it
-    /// took away.
+    /// Runs an action on both. Returns the reasons for waiters and holders whose keys it deleted.
     fn act(&mut self, action: &Action) -> (Rejection, Option<LossReason>, Applied<Primitives>) {
         let deleted = (
             Rejection::PlaceLost(LossReason::KeyDeleted),
@@ -781,7 +773,7 @@ impl World {
         (refusal, loss, applied)
     }
 
-    /// Opens a session with a secret of its own.
+    /// Opens a session with a unique secret.
     fn open(&mut self) -> SessionId {
         let mut secret = vec![0; limits::SECRET_BYTES];
         secret[..8].copy_from_slice(&self.driver.state.applied().to_le_bytes());
@@ -952,7 +944,7 @@ impl World {
             .map_or(1, |place| place.token)
     }
 
-    /// Grants of one lock grow: by token, and by key where one transaction made both.
+    /// Checks that a lock's grants increase: by token, then by key within one transaction.
     fn note_grants(&mut self, applied: &Applied<Primitives>) {
         for resolved in &applied.resolved {
             if let Ok(Reply::Granted { key, token }) = &of_locks(resolved.result.clone()) {
@@ -979,7 +971,7 @@ impl World {
             for (at, (contender, place)) in shown.into_iter().zip(&queue).enumerate() {
                 self.shows(contender, place, at);
             }
-            // No wake-up is lost: whoever is first has been told.
+            // No wake-up is lost: the first contender has been notified.
             let first = (info.holder.token, info.holder.key.clone());
             let is_held = !queue[0].is_delay();
             assert!(!is_held || self.reported[lock.as_bytes()] == first);
@@ -1131,7 +1123,7 @@ fn seen(applied: Applied<Primitives>) -> Seen {
     (resolved, events.collect())
 }
 
-/// The model has no order among what one command led to.
+/// Ignores the order of a command's effects, which the model does not define.
 fn assert_same((resolved, events): Seen, (mut resolved_expected, mut events_expected): Seen) {
     let (mut resolved, mut events) = (resolved, events);
     for list in [&mut resolved, &mut resolved_expected] {
@@ -1155,7 +1147,7 @@ fn who() -> impl Strategy<Value = Who> {
     })
 }
 
-/// The writes of one transaction, each to a key of its own.
+/// The writes of one transaction, each to a different key.
 fn writes() -> impl Strategy<Value = Vec<(Key, Option<Write>)>> {
     let key = prop_oneof![
         2 => who().prop_map(Key::Native),

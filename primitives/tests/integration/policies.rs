@@ -1,4 +1,4 @@
-//! Backoff, results and totals at their limits. The model in `queues` has the usual cases.
+//! Tests of edge cases of backoff, results and totals. The model in `queues` covers the usual ones.
 
 use std::collections::BTreeSet;
 
@@ -66,7 +66,7 @@ fn claimed(driver: &mut Driver, job: NewJob) -> JobClaim {
     take(driver, &queue)
 }
 
-/// Fails a claim, and returns how long its job then waits.
+/// Fails a claim and returns the job's backoff.
 fn backoff(driver: &mut Driver, claim: JobClaim) -> u64 {
     let nack = JobNack {
         claim: Some(claim),
@@ -96,7 +96,7 @@ fn ack(driver: &mut Driver, claims: &[JobClaim], bytes: usize) {
     );
 }
 
-/// The length of a kept result; `Some(None)` if it was dropped.
+/// The length of a stored result; `Some(None)` if it was dropped.
 fn result(driver: &Driver, claim: JobClaim) -> Option<Option<usize>> {
     let finished = driver.job(claim.number)?.finished?;
     Some((!finished.result_dropped).then_some(finished.result.len()))

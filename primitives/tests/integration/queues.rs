@@ -1,5 +1,5 @@
-//! Queues against a naive model: one list of jobs, and one of who waits. The second queue has a
-//! policy, if the apply version allows that.
+//! Tests queues against a naive model: a list of jobs and a list of waiters. The second queue has a
+//! policy if the apply version supports it.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -34,7 +34,7 @@ const WAITING_MS_MAX: u64 = 60;
 const DEAD_MS_MAX: u64 = 25;
 const KEY_KEPT_MS: u64 = 9;
 const CONCURRENCY_MAX: usize = 3;
-/// The time in which the bucket gains a token.
+/// The refill time of one token in the token bucket.
 const TOKEN_MS: u64 = 4;
 const BURST_MAX: u64 = 2;
 const ATTEMPT_TIMEOUT_MS: u64 = 16;
@@ -48,7 +48,7 @@ enum Action {
         wait_ms: Option<u64>,
         timeout_ms: u64,
     },
-    /// Says something of a claim that was made so many before the last one.
+    /// Reports on the claim `back` before the newest.
     Finish {
         back: usize,
         end: End,
@@ -61,7 +61,7 @@ enum Action {
         claimed: bool,
     },
     Redrive,
-    /// Whether a claimed job goes, too.
+    /// The flag says whether a claimed job is deleted too.
     Delete(JobNumber, bool),
     Purge {
         dead_only: bool,
@@ -75,14 +75,14 @@ enum Action {
 enum End {
     Done,
     Failed(Option<u64>),
-    /// No further attempt is of use.
+    /// Failed permanently; not retried.
     Hopeless,
     Extended(u64),
     Released,
     Snoozed(u64),
 }
 
-/// A job to be put; 0: no group, no key.
+/// A job to enqueue. A group or key of 0 means none.
 #[derive(Clone, Copy, Debug)]
 struct New {
     priority: i32,
@@ -90,15 +90,15 @@ struct New {
     group: u8,
     key: u8,
     keeps_key: bool,
-    /// It waits for a date, and not for a time.
+    /// Whether the job is due at a wall-clock time rather than after a delay.
     is_dated: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Status {
-    /// From this time on.
+    /// Ready from this log time on.
     Waits(u64),
-    /// From a date on, that of this time.
+    /// Due at the wall-clock time that corresponds to this log time.
     Due(u64),
     Claimed {
         token: u64,
@@ -106,9 +106,9 @@ enum Status {
         deadline: Option<u64>,
         session: SessionId,
     },
-    /// Until it is deleted.
+    /// Dead until it is deleted at this time.
     Dead(u64),
-    /// Only its key is left, until it is deleted.
+    /// Only its key is retained, until this time.
     Done(u64),
 }
 
@@ -119,15 +119,14 @@ struct Job {
     new: New,
     attempts: u32,
     status: Status,
-    /// Dead if it still waits then.
+    /// The job becomes dead if it is still waiting at this time.
     expires: u64,
 }
 
-/// What has become of jobs.
 #[derive(Clone, Debug, Default)]
 struct History {
     totals: BTreeMap<&'static str, Totals>,
-    /// Finished jobs with when they go, and their results; `None` if they were cancelled.
+    /// The expiry and result of each finished job. Cancelled jobs have no result.
     kept: BTreeMap<JobNumber, (u64, Option<Bytes>)>,
 }
 
@@ -141,7 +140,7 @@ struct Wait {
     session: SessionId,
 }
 
-/// The numbers that somebody got, or why nothing.
+/// The job numbers in a response, or the rejection.
 type Reported = Result<Vec<JobNumber>, Rejection>;
 type Ended = Vec<(WaiterId, Reported)>;
 
@@ -153,13 +152,13 @@ struct World {
     jobs: Vec<Job>,
     waits: Vec<Wait>,
     paused: BTreeMap<&'static str, bool>,
-    /// Every claim that there ever was.
+    /// All claims so far.
     claims: Vec<JobClaim>,
     has_policies: bool,
     history: History,
-    /// What the bucket holds, in milliseconds of refill.
+    /// The token bucket's level, in milliseconds of refill.
     bucket_ms: u64,
-    /// Until when the limited queue hands over nothing.
+    /// The rate-limited queue delivers no jobs until this time.
     rests: Option<u64>,
 }
 
@@ -188,7 +187,7 @@ impl World {
     }
 
     fn step(&mut self, queue: &'static str, session: usize, action: &Action) {
-        // A job may have come back that should not wait any more.
+        // A requeued job may already have expired.
         self.pass(0);
         match action {
             Action::Put(new) => {
@@ -279,7 +278,7 @@ impl World {
         deleted.iter().map(|job| job.number).collect()
     }
 
-    /// How many jobs may be claimed, by the number of claims and by the rate.
+    /// How many more jobs the concurrency limit and the rate limit each allow.
     fn allowed(&self, queue: &str) -> (usize, usize) {
         if !self.is_limited(queue) {
             return (usize::MAX, usize::MAX);
@@ -294,7 +293,7 @@ impl World {
         )
     }
 
-    /// A claim has ended without a word.
+    /// Handles a claim that ended without a report.
     fn lose(&mut self, at: usize) {
         let Job {
             number, attempts, ..
@@ -381,7 +380,7 @@ impl World {
         self.assert_handed_over(applied, Vec::new());
     }
 
-    /// Whether a job waits again by this.
+    /// Requeues a job. Returns whether that was possible.
     fn run_again(&mut self, at: usize, delay_ms: u64) -> bool {
         let (from, expires) = (self.after(delay_ms), self.after(delay_ms + WAITING_MS_MAX));
         let Job { queue, new, .. } = self.jobs[at];
@@ -396,7 +395,7 @@ impl World {
         true
     }
 
-    /// So long from now; 0: at once.
+    /// The time `ms` from now, or 0 for immediately.
     fn after(&self, ms: u64) -> u64 {
         if ms == 0 { 0 } else { self.driver.now + ms + 1 }
     }
@@ -409,7 +408,7 @@ impl World {
         self.jobs.iter().find(has_it).map(|job| job.number)
     }
 
-    /// All or nothing. The numbers of all, and then again those that were there before.
+    /// Enqueues all jobs or none. Returns all job numbers, followed by those of the duplicates.
     fn put(&mut self, queue: &'static str, new: &[New]) -> Reported {
         let before = (self.jobs.clone(), self.newest);
         let (mut numbers, mut known) = (Vec::new(), Vec::new());
@@ -691,12 +690,12 @@ impl World {
         let ended = self.waits.extract_if(.., |wait| wait.session == id);
         let ended = ended.map(|wait| (wait.place, why.clone())).collect();
         self.assert_handed_over(step.applied, ended);
-        // What is due by now is no concern of the next session.
+        // Fire due timers now, so that they do not fire while the next session opens.
         self.pass(0);
         self.sessions[session] = self.driver.open("s", Bytes::new()).unwrap();
     }
 
-    /// Whatever has a time, in order of time.
+    /// Advances time and fires the due timers in order.
     fn pass(&mut self, ms: u64) {
         let applied = self.driver.pass(ms);
         self.bucket_ms = (self.bucket_ms + ms).min(BURST_MAX * TOKEN_MS);
@@ -726,7 +725,7 @@ impl World {
                 });
             let waits = self.waits.iter().enumerate();
             let waits = waits.filter_map(|(at, it)| Some((0, it.until?, 1, it.place.revision, at)));
-            // What waits for a time goes before what waits for a date.
+            // Log-time timers fire before wall-clock timers.
             let all = times
                 .chain(waits)
                 .chain(dated)
@@ -761,7 +760,7 @@ impl World {
         }
     }
 
-    /// Who waits gets what is ready; with the tokens that the machine gave.
+    /// Delivers ready jobs to waiters, using the claim tokens that the real machine chose.
     fn hand_over(&mut self, tokens: &BTreeMap<WaiterId, u64>) -> Ended {
         let mut ended = Vec::new();
         for queue in QUEUES {

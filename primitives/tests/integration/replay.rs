@@ -1,15 +1,12 @@
-//! The logs of earlier versions lead to the state that they led to then.
+//! Tests that replaying the log of an earlier version still gives the same state.
 //!
-//! A fixture is what a member of that version had in its log: for each entry its
-//! term (8 bytes), the length of its data (4 bytes), both little-endian, and the
-//! data. Beside it is the digest of the state in the end, which covers every
-//! change of a key and what each entry led to.
+//! A fixture is the log of a member of that version. Each entry consists of its term (8 bytes) and
+//! data length (4 bytes), both little-endian, and the data. A second file holds the digest of the
+//! final state, which covers every key change and the effects of each entry.
 //!
-//! `log-v1` is made by [`history`], with `UPDATE_FIXTURES=1`. Once a version is
-//! released its fixture never changes again: what would make this test fail needs
-//! a higher apply version, and a fixture of its own. Before the first release it was
-//! renewed when the size of the state, which is part of the digest, came to count what
-//! memory takes.
+//! [`history`] generates `log-v1` when run with `UPDATE_FIXTURES=1`. The fixture of a released
+//! version never changes: a change that would fail this test needs a higher apply version and its
+//! own fixture.
 
 use std::{env, fs, path::PathBuf};
 
@@ -26,7 +23,7 @@ use prost::Message as _;
 
 const CLUSTER: u64 = 7;
 
-/// Applies entries and notes them.
+/// Applies and records entries.
 struct Recorder {
     state: State<Primitives>,
     term: u64,
@@ -72,7 +69,7 @@ impl Recorder {
         self.entry(&entry.encode_to_vec().into())
     }
 
-    /// What a leader proposes when its term begins.
+    /// Applies the empty entry that a leader proposes at the start of its term.
     fn begin_term(&mut self) {
         self.term += 1;
         self.entry(&Bytes::new());
@@ -164,7 +161,7 @@ fn range(revision: i64) -> Kind {
     })
 }
 
-/// Every command of version 1, most of them both taken and refused.
+/// Records every command of version 1, most of them both accepted and rejected.
 fn history() -> Recorder {
     let mut recorder = Recorder {
         state: State::new(CLUSTER),
@@ -189,7 +186,7 @@ fn history() -> Recorder {
     record_keys(r, sessions);
     record_requests(r, sessions);
     r.begin_term();
-    // Of another term than that of its entry, then of the same.
+    // First with a term that differs from the entry's, then with the same term.
     for term in [1, 2] {
         let live = r.state.sessions().get(SessionId(sessions[1]));
         r.run(command::Body::ExpireSessions(ExpireSessions {
@@ -216,7 +213,7 @@ fn record_locks(r: &mut Recorder, [one, two, three]: [i64; 3]) {
     r.acquire(three, "x", 1, None);
     r.acquire(one, "", 1, None);
     r.acquire(one, "", 2, None);
-    // The wait of `two` ends by its deadline.
+    // The wait of `two` times out.
     r.acquire(two, "", 3, None);
     r.release(one, token + 9);
     r.release(one, token);
@@ -241,8 +238,7 @@ fn record_locks(r: &mut Recorder, [one, two, three]: [i64; 3]) {
     r.acquire(three, "y", 0, None);
 }
 
-/// The delay of a lost holder: begun by force, not begun again, cut short, and begun
-/// by the expiry at the end.
+/// Lock delays: started by force, not restarted, skipped, and started by the final expiry.
 fn record_delays(r: &mut Recorder, [one, two, three]: [i64; 3]) {
     let acquire = |session_id, number, delay_ms| {
         Primitive::LockAcquire(LockAcquire {
@@ -268,14 +264,14 @@ fn record_delays(r: &mut Recorder, [one, two, three]: [i64; 3]) {
         r.lock(force(skip_delay));
     }
     r.lock(acquire(one, 41, 0));
-    // By now the delay is over, and `three` holds.
+    // By now the delay has expired, and `three` holds the lock.
     for skip_delay in [false, true] {
         r.lock(force(skip_delay));
     }
-    // `two` holds until it expires.
+    // `two` holds the lock until its session expires.
 }
 
-/// Acquires that share one grant.
+/// Reentrant acquires that share one grant.
 fn record_shared(r: &mut Recorder, [one, two, _]: [i64; 3]) {
     let acquire = |session_id, number, reentrant| {
         Primitive::LockAcquire(LockAcquire {
@@ -312,7 +308,6 @@ fn record_shared(r: &mut Recorder, [one, two, _]: [i64; 3]) {
     }
 }
 
-/// A number alone.
 fn numbered(number: u64) -> Option<Request> {
     Some(Request {
         number,
@@ -320,7 +315,7 @@ fn numbered(number: u64) -> Option<Request> {
     })
 }
 
-/// Attachments, and numbered requests that are repeated, over, superseded or forestalled.
+/// Attachments, and requests that are retried, stale, superseded or cancelled in advance.
 fn record_requests(r: &mut Recorder, [one, two, _]: [i64; 3]) {
     let secret = secret_of("one");
     for (replaces, nonce, secret) in [

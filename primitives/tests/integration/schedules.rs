@@ -1,4 +1,4 @@
-//! Schedules that get their dates as the leader's server gives them.
+//! Tests of schedules, with due times supplied as the leader's server would supply them.
 
 use conclave_primitives::queue::{Interval, Query, QueryResult, Which, more_dates};
 use conclave_proto::internal::{
@@ -15,7 +15,7 @@ const YEAR_MS: u64 = 365 * 24 * 60 * MINUTE_MS;
 struct World(Driver);
 
 impl World {
-    /// With a schedule for every minute.
+    /// Creates a schedule that fires every minute.
     fn new(version: u32, skips_missed: bool) -> Self {
         let mut world = Self(Driver::at_version(version));
         world.0.epoch_ms = START_MS;
@@ -51,7 +51,7 @@ impl World {
         }
     }
 
-    /// Lets time pass in one step, and then gives dates for a few rounds.
+    /// Advances time in one step, then supplies due times for a few rounds.
     fn pass(&mut self, ms: u64) {
         self.0.pass(ms);
         let version = self.0.state.system().apply_version();
@@ -87,7 +87,7 @@ impl World {
         self.pass(0);
     }
 
-    /// Takes away the jobs, and returns the minutes for which they were put.
+    /// Purges the jobs and returns the minutes for which they were scheduled.
     fn minutes(&mut self) -> Vec<u64> {
         let all = Query::Jobs {
             queue: "q".into(),
@@ -109,7 +109,7 @@ impl World {
 }
 
 #[test]
-fn declaring_the_same_rule_again_keeps_the_dates_since_version_5() {
+fn redeclaring_a_rule_keeps_its_due_times_since_version_5() {
     for (version, expected) in [(4, &[][..]), (5, &[1, 2])] {
         let mut world = World::new(version, true);
         for body in ["", "", "changed", "changed"] {
@@ -121,7 +121,7 @@ fn declaring_the_same_rule_again_keeps_the_dates_since_version_5() {
 }
 
 #[test]
-fn an_outage_of_any_length_puts_one_job_for_the_last_date() {
+fn an_outage_of_any_length_enqueues_one_job_for_the_last_due_time() {
     for minutes in [2, 31, 32, 33, 34, 1_000] {
         let mut world = World::new(5, true);
         world.pass(minutes * MINUTE_MS + 1);
@@ -133,7 +133,7 @@ fn an_outage_of_any_length_puts_one_job_for_the_last_date() {
 }
 
 #[test]
-fn a_schedule_goes_on_after_clocks_were_a_year_ahead() {
+fn a_schedule_continues_after_clocks_were_a_year_ahead() {
     for skips_missed in [true, false] {
         let mut world = World::new(5, skips_missed);
         world.pass(MINUTE_MS);
@@ -146,7 +146,7 @@ fn a_schedule_goes_on_after_clocks_were_a_year_ahead() {
 }
 
 #[test]
-fn a_date_that_came_early_puts_no_second_job() {
+fn a_due_time_that_fired_early_does_not_fire_again() {
     let mut world = World::new(5, true);
     world.set_clocks_ahead(3 * MINUTE_MS);
     world.pass(MINUTE_MS);
@@ -183,7 +183,7 @@ fn a_full_queue_or_state_gets_no_jobs() {
 }
 
 #[test]
-fn a_schedule_whose_dates_end_puts_the_last_one_and_asks_for_no_more() {
+fn a_finite_schedule_enqueues_its_last_job_and_needs_no_more_due_times() {
     let mut world = World::new(5, true);
     let last = QueueDates {
         name: "s".into(),

@@ -1,9 +1,8 @@
-//! Golden scripts: `scripts/<behaviour>.txt` says what happens, step by step.
+//! Golden-script tests: `scripts/<behaviour>.txt` lists commands and their expected output.
 //!
-//! A line `> COMMAND` is applied as one entry; the lines under it are what came
-//! of it: the outcome, then `PLACE: ...` for each wait that ended, then
-//! `to SESSION: ...` for what sessions are told. `<NAME>` stands for the id of the
-//! session of that name. Run with `UPDATE_SCRIPTS=1` to write what is true now.
+//! A line `> COMMAND` is applied as one entry. The lines below it are its output: the outcome, then
+//! `PLACE: ...` for each wait that ended, then `to SESSION: ...` for each session event. `<NAME>`
+//! stands for the ID of the named session. Run with `UPDATE_SCRIPTS=1` to regenerate the output.
 //!
 //! ```text
 //! withdraw SESSION number=N [attachment=N]
@@ -24,7 +23,7 @@
 //! keys
 //! ```
 //!
-//! The commands of other primitives are in the files below this one.
+//! The submodules document the commands of the other primitives.
 
 mod counter;
 mod queue;
@@ -57,7 +56,7 @@ use conclave_proto::internal::{
     WithdrawRequest, command::Body, operation, primitive_command::Contention as Command,
 };
 
-/// Too long for a script: more waiters than one answer shows.
+/// Too long for a script: needs more waiters than one response lists.
 #[test]
 fn a_lock_list_shows_a_limited_number_of_waiters_and_counts_the_rest() {
     let mut driver = Driver::new();
@@ -96,7 +95,7 @@ fn a_lock_list_shows_a_limited_number_of_waiters_and_counts_the_rest() {
     );
 }
 
-/// Too long for a script: a session with as many unfinished requests as it may have.
+/// Too long for a script: needs a session at its limit of unfinished requests.
 #[test]
 fn a_waiter_can_be_cancelled_when_its_session_has_no_room_for_more_requests() {
     let mut driver = Driver::new();
@@ -148,7 +147,7 @@ fn a_waiter_can_be_cancelled_when_its_session_has_no_room_for_more_requests() {
     assert!(matches!(again.outcome, Outcome::Waiting(_)), "it is free");
 }
 
-/// Not in a script, since no command of the mutex raises the alarm.
+/// Not a script, since no mutex command raises the alarm.
 #[test]
 fn above_the_quota_a_reentrant_lock_can_still_be_released_and_force_released() {
     let mut driver = Driver::new();
@@ -231,7 +230,7 @@ struct Script {
     sessions: BTreeMap<String, SessionId>,
 }
 
-/// The words of a command: plain ones, and `name=value`.
+/// The arguments of a command: positional and `name=value`.
 struct Words<'a> {
     plain: Vec<&'a str>,
     named: BTreeMap<&'a str, &'a str>,
@@ -286,7 +285,7 @@ impl Script {
         }
     }
 
-    /// The script with the outputs that its commands have.
+    /// Runs a script and returns it with the actual output of its commands.
     fn run(&mut self, script: &str) -> String {
         let mut out = String::new();
         let mut in_output = false;
@@ -512,7 +511,7 @@ impl Script {
         self.found(ask(&self.driver.state, query))
     }
 
-    /// Every key with its value, but for those that locks wrote.
+    /// Lists every key with its session and value.
     fn keys(&self) -> String {
         let mut out = String::new();
         let everything = KeyRange::prefix(b"");
@@ -804,7 +803,7 @@ fn not_run(why: NotRun) -> String {
     }
 }
 
-/// The text, filled up to the length of a secret; none is none.
+/// Pads the `secret` argument to the required length, unless it is empty.
 fn secret(words: &Words<'_>) -> Bytes {
     let mut secret = words.text("secret").into_bytes();
     if !secret.is_empty() {

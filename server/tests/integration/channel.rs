@@ -1,4 +1,4 @@
-//! Many calls on one stream, against a real server.
+//! Tests of the `Channel` service, which multiplexes calls on one stream, against a real server.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -16,7 +16,6 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-/// One stream of calls.
 struct Stream {
     frames: Option<mpsc::Sender<v1::ClientFrame>>,
     replies: Streaming<v1::ServerFrame>,
@@ -47,7 +46,7 @@ impl Stream {
         frames.send(v1::ClientFrame { calls }).await.unwrap();
     }
 
-    /// The next answer, or `None` at the end of the stream.
+    /// The next response, or `None` at the end of the stream.
     async fn next(&mut self) -> Option<(u64, Outcome)> {
         while self.read.is_empty() {
             let frame = timeout(PATIENCE, self.replies.message()).await;
@@ -107,7 +106,7 @@ fn release(session_id: i64, token: u64) -> v1::ReleaseRequest {
 }
 
 #[tokio::test]
-async fn calls_on_one_stream_run_concurrently_and_are_answered_by_tag() {
+async fn calls_on_one_stream_run_concurrently_and_are_matched_by_tag() {
     let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
@@ -120,7 +119,7 @@ async fn calls_on_one_stream_run_concurrently_and_are_answered_by_tag() {
     let renewed = stream.call(5, Request::RenewSession(renewal)).await;
     assert!(matches!(renewed, Outcome::RenewSession(renewed) if renewed.ttl_ms == 60_000));
     let first = granted(stream.call(6, lock(one).unwrap()).await);
-    // In one frame, and the first has to wait for what the second does.
+    // Both calls are in one frame, and the first has to wait for the second.
     let give_up = Request::ReleaseLock(release(one, first));
     stream.send([(7, lock(two)), (8, Some(give_up))]).await;
     let mut second = None;
@@ -142,7 +141,7 @@ async fn calls_on_one_stream_run_concurrently_and_are_answered_by_tag() {
 }
 
 #[tokio::test]
-async fn a_refused_call_reports_the_unary_error_and_keeps_the_stream_open() {
+async fn a_rejected_call_reports_the_unary_error_and_keeps_the_stream_open() {
     let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
@@ -173,7 +172,7 @@ async fn a_refused_call_reports_the_unary_error_and_keeps_the_stream_open() {
 }
 
 #[tokio::test]
-async fn pending_calls_are_answered_after_the_client_closes_its_request_stream() {
+async fn pending_calls_complete_after_the_client_closes_its_request_stream() {
     let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
@@ -191,7 +190,7 @@ async fn pending_calls_are_answered_after_the_client_closes_its_request_stream()
 }
 
 #[tokio::test]
-async fn a_broken_stream_cancels_its_unnumbered_calls() {
+async fn a_broken_stream_cancels_calls_without_a_request_id() {
     let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
@@ -234,7 +233,7 @@ async fn a_broken_stream_cancels_its_unnumbered_calls() {
 }
 
 #[tokio::test]
-async fn a_stopping_server_answers_pending_calls_and_ends_the_stream() {
+async fn a_stopping_server_responds_to_pending_calls_and_ends_the_stream() {
     let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
@@ -259,7 +258,7 @@ async fn a_stopping_server_answers_pending_calls_and_ends_the_stream() {
 }
 
 #[tokio::test]
-async fn a_client_that_reads_no_answers_is_throttled_and_later_gets_each_answer_once() {
+async fn a_client_that_stops_reading_is_throttled_and_gets_each_response_once() {
     const FRAMES: u64 = 4_000;
     const CALLS: u64 = 256;
     let directory = Scratch::new("server");
@@ -275,7 +274,7 @@ async fn a_client_that_reads_no_answers_is_throttled_and_later_gets_each_answer_
             sent += CALLS;
         }
     };
-    // Long enough that only a window that is full can stop it.
+    // Long enough that only a full flow-control window can stop the sender.
     let stopped = timeout(Duration::from_secs(5), sending).await;
     assert!(stopped.is_err(), "{sent} calls were taken unread");
     stream.frames = None;
@@ -284,7 +283,7 @@ async fn a_client_that_reads_no_answers_is_throttled_and_later_gets_each_answer_
         assert_eq!(refused(outcome).0, Code::InvalidArgument);
         assert!(answered.insert(tag), "{tag} was answered twice");
     }
-    // The frame at which the sending stopped may have left or not.
+    // The frame that blocked may or may not have been sent.
     let count = answered.len() as u64;
     assert!(count == sent || count == sent + CALLS, "{count} of {sent}");
     node.stop().unwrap();
@@ -293,7 +292,7 @@ async fn a_client_that_reads_no_answers_is_throttled_and_later_gets_each_answer_
 #[tokio::test]
 async fn a_client_that_sends_faster_than_it_reads_is_throttled() {
     const CALLS: u64 = 256;
-    // What the server takes, and what windows and buffers hold.
+    // What the server accepts, plus what flow-control windows and buffers hold.
     const UNREAD_MAX: u64 = 600_000;
     let directory = Scratch::new("server");
     let node = Node::alone(&directory);
@@ -301,7 +300,7 @@ async fn a_client_that_sends_faster_than_it_reads_is_throttled() {
     let mut stream = Stream::open(&client).await;
     let (mut sent, mut read) = (0, 0);
     for _ in 0..20 {
-        // As much as is taken, and then a few answers.
+        // Send until blocked, then read a few responses.
         let frame = |from| (from..from + CALLS).map(|tag| (tag, None));
         while let Ok(()) = timeout(Duration::from_millis(200), stream.send(frame(sent))).await {
             sent += CALLS;
@@ -316,8 +315,8 @@ async fn a_client_that_sends_faster_than_it_reads_is_throttled() {
 }
 
 #[tokio::test]
-async fn every_call_of_a_burst_is_answered_exactly_once() {
-    // More than the 65,536 that may wait for the replica. Whether it keeps up is open.
+async fn every_call_of_a_burst_gets_exactly_one_response() {
+    // More than the 65,536 calls that may wait for the replica, which may or may not keep up.
     const CALLS: u64 = 20_000;
     const FRAMES: u64 = 8;
     let directory = Scratch::new("server");
@@ -359,7 +358,7 @@ async fn every_call_of_a_burst_is_answered_exactly_once() {
     node.stop().unwrap();
 }
 
-/// Asks for as many locks as a session may hold or wait for.
+/// Requests as many locks as a session may hold or wait for.
 fn many_locks(session_id: i64, first_tag: u64) -> v1::ClientFrame {
     let calls = (0..limits::SESSION_LOCKS_MAX as u64).map(|lock| v1::Call {
         tag: first_tag + lock,
@@ -378,7 +377,7 @@ fn is_overloaded(outcome: Outcome) -> bool {
     refused(outcome) == (Code::ResourceExhausted, "OVERLOADED".to_owned())
 }
 
-/// The answer to one call, past those to others, which wait or were too many.
+/// Makes a call and returns its response, skipping other calls' grants and overload errors.
 async fn answer_among_many(stream: &mut Stream, tag: u64, request: Request) -> Outcome {
     stream.send([(tag, Some(request))]).await;
     loop {
@@ -391,7 +390,7 @@ async fn answer_among_many(stream: &mut Stream, tag: u64, request: Request) -> O
 }
 
 #[tokio::test]
-async fn calls_above_the_limit_of_waiting_commands_are_refused_as_overload() {
+async fn calls_above_the_limit_of_waiting_commands_are_rejected_as_overload() {
     const EACH: usize = limits::SESSION_LOCKS_MAX;
     const SESSIONS: usize = limits::PENDING_COMMANDS_MAX / EACH + 1;
     let directory = Scratch::new("server");
@@ -428,7 +427,7 @@ async fn calls_above_the_limit_of_waiting_commands_are_refused_as_overload() {
         }
     };
     tokio::join!(send, hear);
-    // Who gives something up is heard all the same; and then there is room for one more.
+    // A release is accepted despite the overload, and makes room for one more call.
     let given_up = v1::ReleaseRequest {
         name: "0".to_owned(),
         ..release(holder, first_token)
@@ -450,7 +449,7 @@ async fn calls_above_the_limit_of_waiting_commands_are_refused_as_overload() {
     node.stop().unwrap();
 }
 
-/// Streams, of every service that has some.
+/// One streaming method each of four services.
 const STREAMS: [&str; 4] = [
     "Channel/Connect",
     "Session/Watch",
@@ -458,7 +457,7 @@ const STREAMS: [&str; 4] = [
     "etcdserverpb.Watch/Watch",
 ];
 
-/// Whether so many of each kind are open, and so many have ended, in whatever way.
+/// Whether the metrics show `open` open and `ended` ended streams (any status) for each method.
 fn counts(node: &Node, open: u64, ended: u64) -> bool {
     let page = get(node.client(), "/metrics").1;
     STREAMS.iter().all(|method| {

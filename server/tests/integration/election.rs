@@ -1,4 +1,4 @@
-//! Elections, against a real server.
+//! Tests of native elections against a real server.
 
 use std::time::Duration;
 
@@ -62,7 +62,6 @@ async fn leader(client: &Client) -> Option<v1::Leader> {
     answer.into_inner().leader
 }
 
-/// How many contend for the election.
 async fn candidates(client: &Client) -> u64 {
     let request = v1::ListElectionsRequest {
         name: "db".to_owned(),
@@ -139,7 +138,7 @@ async fn a_campaign_that_times_out_or_is_cancelled_leaves_no_candidate() {
         let refused = lead(&client, request).await.unwrap_err();
         assert_eq!(reason(&refused), expected);
     }
-    // Dropped, a call without a number is withdrawn.
+    // Dropping a call without a request ID withdraws it.
     let abandoned = timeout(Duration::from_millis(100), lead(&client, campaign(b, "b"))).await;
     assert!(abandoned.is_err());
     until_candidates(&client, 1).await;
@@ -157,7 +156,7 @@ async fn a_campaign_that_times_out_or_is_cancelled_leaves_no_candidate() {
 }
 
 #[tokio::test]
-async fn numbered_election_calls_can_be_repeated_safely() {
+async fn election_calls_with_a_request_id_are_safe_to_retry() {
     let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
@@ -181,7 +180,7 @@ async fn numbered_election_calls_can_be_repeated_safely() {
         "the answer is that of then"
     );
     assert_eq!(leader(&client).await, None);
-    // A number that was that of something else.
+    // Reusing the request ID of a different call fails.
     let another = CampaignRequest {
         number: numbered(2),
         ..campaign(a, "a")
@@ -201,7 +200,7 @@ async fn numbered_election_calls_can_be_repeated_safely() {
         lead(&client, another).await.unwrap_err().code(),
         Code::InvalidArgument
     );
-    // Cancelled, it leads no more.
+    // Cancelling the campaign ends the leadership.
     let again = CampaignRequest {
         number: numbered(4),
         ..campaign(a, "a")
@@ -218,7 +217,7 @@ async fn numbered_election_calls_can_be_repeated_safely() {
 }
 
 #[tokio::test]
-async fn a_deposed_leader_is_told_the_reason() {
+async fn a_deposed_leader_learns_the_reason() {
     let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
@@ -229,7 +228,7 @@ async fn a_deposed_leader_is_told_the_reason() {
         attachment: 0,
     };
     let requests = tokio_stream::iter([watch]);
-    // The stream of requests stays open.
+    // Keep the request stream open.
     let requests = tokio_stream::StreamExt::chain(requests, tokio_stream::pending());
     let mut events = client
         .sessions()

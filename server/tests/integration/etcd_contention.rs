@@ -1,5 +1,4 @@
-//! etcd's services for locks and elections, against a real server, and together with
-//! native clients and those that write keys themselves.
+//! Tests of etcd's lock and election services, also mixed with native clients and plain key writes.
 
 use std::time::Duration;
 
@@ -56,7 +55,7 @@ async fn unlock(client: &Client, key: Bytes) -> Result<(), Status> {
     locks(client).unlock(UnlockRequest { key }).await.map(drop)
 }
 
-/// The keys of the queue of a name, in the order in which they came.
+/// The contender keys of a name, in order of creation.
 async fn queue(client: &Client, name: &str) -> Vec<KeyValue> {
     let request = RangeRequest {
         key: format!("{name}/").into(),
@@ -157,7 +156,7 @@ async fn native_etcd_and_plain_key_waiters_get_the_lock_in_order_of_arrival() {
     }
     let native = client.clone();
     let [a, b, c, d] = sessions[..] else { panic!() };
-    // By the native API, by a client that writes its key, by the lock service.
+    // Contend through the native API, a plain put, and the lock service.
     let first = client.acquire(acquire("l", a, None)).await.unwrap();
     put(&client, &format!("l/{b:x}"), "", b).await;
     let third = waiting_lock(&client, c);
@@ -203,14 +202,14 @@ async fn cancelled_lock_calls_leave_no_key_and_dead_leases_get_no_lock() {
     let client = node.connect().await;
     let (a, b) = (client.open("a").await, client.open("b").await);
     let key = lock(&client, "l", a).await.unwrap();
-    // With a lease, and with one of its own.
+    // Once with the caller's lease, once with a lease that the call creates.
     for lease in [b, 0] {
         let waiting = waiting_lock(&client, lease);
         until_queued(&client, "l", 2).await;
         waiting.abort();
         until_queued(&client, "l", 1).await;
     }
-    // The lease of the call went with it.
+    // The lease that the call created is gone too.
     let until = async {
         loop {
             let listed = client
@@ -305,7 +304,7 @@ async fn next(stream: &mut Streaming<LeaderResponse>) -> (Bytes, Bytes) {
 }
 
 #[tokio::test]
-async fn the_election_service_answers_as_etcd_does() {
+async fn the_election_service_behaves_like_etcd() {
     let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
@@ -323,7 +322,7 @@ async fn the_election_service_answers_as_etcd_does() {
     let first = campaign(&client, a, "1").await.unwrap();
     assert_eq!((&first.name[..], first.lease), (&b"e"[..], a));
     assert_eq!(first.key, format!("e/{a:x}"));
-    // The same lease is the same candidate, who says something else.
+    // Campaigning again with the same lease only changes the value.
     assert_eq!(campaign(&client, a, "2").await.unwrap(), first);
     let now = leader(&client).await.unwrap();
     assert_eq!(
@@ -388,7 +387,7 @@ async fn native_and_etcd_candidates_take_part_in_the_same_election() {
     resign(&client, first.clone()).await;
     let term = waiting.await.unwrap().unwrap().into_inner().term;
     assert_eq!(leader(&client).await.unwrap().value, "native");
-    // A lease that is given has one role in a name.
+    // A lease cannot contend for the same name as both candidate and lock.
     let lock = LockRequest {
         name: "e".into(),
         lease: b,
@@ -416,7 +415,7 @@ async fn native_and_etcd_candidates_take_part_in_the_same_election() {
             None
         ]
     );
-    // One that goes on behind the first is told the rest.
+    // An observer that resumes after the first change receives the rest.
     let observe = v1::ObserveRequest {
         name: "e".to_owned(),
         after_revision: reported[0].0,
@@ -432,8 +431,7 @@ async fn native_and_etcd_candidates_take_part_in_the_same_election() {
     }
 }
 
-/// The next revision that an observer is told of, with the term and the word of the
-/// leader.
+/// The next observed revision, with the leader's term and value.
 async fn observed(stream: &mut Streaming<v1::ObserveResponse>) -> (u64, Option<(u64, Bytes)>) {
     let message = timeout(PATIENCE, stream.message()).await;
     let reported = message.expect("nothing is told").unwrap().unwrap();
@@ -442,7 +440,7 @@ async fn observed(stream: &mut Streaming<v1::ObserveResponse>) -> (u64, Option<(
 }
 
 #[tokio::test]
-async fn oversized_keys_and_values_that_look_like_a_native_lock_are_refused() {
+async fn oversized_keys_and_values_that_look_like_a_native_lock_are_rejected() {
     let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;

@@ -1,16 +1,15 @@
-//! The etcd API over HTTP and JSON, with the services of this server behind it.
+//! Tests of the HTTP/JSON gateway to the etcd API, against a real server.
 
 use std::net::SocketAddr;
 
 use crate::harness::{Node, exchange, get};
 use conclave_testkit::Scratch;
 
-/// HTTP code and body. The server closes the connection behind it.
+/// Returns the HTTP status and body. The server closes the connection afterwards.
 fn post(address: SocketAddr, path: &str, body: &str) -> (u16, String) {
     post_with(address, path, "", body)
 }
 
-/// With more lines for the head.
 fn post_with(address: SocketAddr, path: &str, headers: &str, body: &str) -> (u16, String) {
     let length = body.len();
     let request = format!(
@@ -73,7 +72,7 @@ fn json_lock_and_watch_calls_end_with_an_error_at_their_deadline() {
     assert!(body.contains(r#""created":true"#), "{body}");
     assert!(body.contains(r#"{"error":{"code":4,"#), "{body}");
 
-    // gRPC over HTTP/1.1, by a client that does not keep the deadline itself.
+    // gRPC over HTTP/1.1, from a client that does not enforce the deadline itself.
     let message = "\0\0\0\0\u{3}\n\u{1}l";
     let request = format!(
         "POST /v3lockpb.Lock/Lock HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\

@@ -1,4 +1,4 @@
-//! `etcdserverpb.KV` over real sockets.
+//! Tests of `etcdserverpb.KV` over real sockets.
 
 use crate::harness::{Client, Node, PATIENCE, acquire, alone, three};
 use conclave_proto::{
@@ -57,7 +57,7 @@ async fn a_key_that_was_put_can_be_read() {
 }
 
 #[tokio::test]
-async fn oversized_requests_are_refused_with_the_errors_of_etcd() {
+async fn oversized_requests_are_rejected_with_etcd_errors() {
     let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
@@ -77,7 +77,7 @@ async fn oversized_requests_are_refused_with_the_errors_of_etcd() {
 }
 
 #[tokio::test]
-async fn compressed_requests_get_compressed_answers() {
+async fn compressed_requests_get_compressed_responses() {
     let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
@@ -156,7 +156,7 @@ fn success(operations: Vec<Op>) -> TxnRequest {
     }
 }
 
-/// The revision that each operation tells.
+/// The header revision of each operation's response.
 fn revisions(response: &TxnResponse) -> Vec<i64> {
     let each = response.responses.iter();
     each.map(|response| {
@@ -267,7 +267,7 @@ async fn ranges_support_filters_sorting_limits_counts_and_past_revisions() {
 }
 
 #[tokio::test]
-async fn invalid_ranges_are_refused_with_the_errors_of_etcd() {
+async fn invalid_ranges_are_rejected_with_etcd_errors() {
     let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
@@ -359,7 +359,7 @@ async fn a_range_stream_returns_all_keys_in_order() {
         sort_target,
         ..all.clone()
     };
-    // A target without an order is none.
+    // A sort target without an order is ignored.
     for (order, target) in [(0, 0), (0, 1), (0, 4), (1, 0)] {
         let streamed = ask(sorted(order, target)).await;
         assert!(streamed.is_ok(), "{order} {target}");
@@ -428,7 +428,7 @@ async fn puts_and_deletes_return_the_previous_value_on_request() {
 }
 
 #[tokio::test]
-async fn invalid_puts_are_refused_with_the_errors_of_etcd() {
+async fn invalid_puts_are_rejected_with_etcd_errors() {
     let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
@@ -536,7 +536,7 @@ async fn transactions_return_the_revision_that_each_operation_saw() {
 }
 
 #[tokio::test]
-async fn invalid_transactions_are_refused_with_the_errors_of_etcd() {
+async fn invalid_transactions_are_rejected_with_etcd_errors() {
     let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
@@ -639,7 +639,7 @@ async fn compacted_revisions_can_no_longer_be_read() {
 }
 
 #[tokio::test]
-async fn above_the_quota_puts_are_refused_and_deletes_succeed() {
+async fn above_the_quota_puts_are_rejected_and_deletes_succeed() {
     let directory = Scratch::new("server");
     let options = conclave_server::Options {
         quota_backend_bytes: 10_000,
@@ -743,7 +743,7 @@ async fn without_a_leader_serializable_reads_work_unless_the_client_requires_a_l
     };
     let found = kv(&client).range(local).await.unwrap().into_inner();
     assert_eq!(found.kvs[0].value, "1");
-    // Others wait for one, for as long as they do with etcd.
+    // Other requests wait for a leader for as long as they do in etcd.
     let (mut one, mut other) = (kv(&client), kv(&client));
     let (read, written) = tokio::join!(one.range(from("a", "")), other.put(put("a", "2")));
     let timed_out = (Code::Unavailable, "etcdserver: request timed out");
@@ -774,7 +774,7 @@ async fn requests_wait_until_a_leader_is_elected() {
         ..RangeRequest::default()
     };
     let read = tokio::spawn(async move { kv(&to_read).range(request).await });
-    // Longer than a request that is refused takes.
+    // Longer than a rejection would take.
     tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     assert!(!written.is_finished() && !read.is_finished());
     let others: Vec<Node> = members[1..]
@@ -787,7 +787,7 @@ async fn requests_wait_until_a_leader_is_elected() {
 }
 
 #[tokio::test]
-async fn a_stopping_server_refuses_no_request_of_connected_clients() {
+async fn a_stopping_server_rejects_no_request_of_connected_clients() {
     let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let mut writers = Vec::new();
@@ -805,7 +805,7 @@ async fn a_stopping_server_refuses_no_request_of_connected_clients() {
     }
     node.request_stop();
     for writer in writers {
-        // Its next request finds no server; none was refused by this one.
+        // The next request finds no server; the stopping server rejected none.
         let ended = timeout(PATIENCE, writer).await.unwrap().unwrap();
         assert!(!ended.message().starts_with("etcdserver"), "{ended:?}");
     }

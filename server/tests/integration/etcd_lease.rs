@@ -1,4 +1,4 @@
-//! `etcdserverpb.Lease` over real sockets.
+//! Tests of `etcdserverpb.Lease` over real sockets.
 
 use std::time::Duration;
 
@@ -79,7 +79,7 @@ impl KeepAlive {
         next.await.unwrap().transpose()
     }
 
-    /// Id and TTL of the next answer.
+    /// The lease ID and TTL of the next response.
     async fn reported(&mut self) -> (i64, i64) {
         let answer = self.next().await.unwrap().unwrap();
         assert!(answer.header.unwrap().revision > 0);
@@ -148,7 +148,7 @@ async fn revoking_a_lease_deletes_its_keys() {
 }
 
 #[tokio::test]
-async fn a_keepalive_stream_answers_in_order_and_reports_ended_leases_with_ttl_zero() {
+async fn a_keepalive_stream_responds_in_order_and_reports_ended_leases_with_ttl_zero() {
     let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
@@ -167,7 +167,7 @@ async fn a_keepalive_stream_answers_in_order_and_reports_ended_leases_with_ttl_z
     revoke(&client, other).await.unwrap();
     stream.ask(other);
     assert_eq!(stream.reported().await, (other, 0));
-    // A client that has no more requests gets the answers that are due, and the end.
+    // After half-closing, the client receives the pending responses and then the end of the stream.
     stream.ask(long);
     let KeepAlive { ask, answers } = stream;
     drop(ask);
@@ -234,7 +234,7 @@ async fn native_sessions_can_be_used_as_leases() {
     revoke(&client, session).await.unwrap();
     let refused = client.acquire(acquire("l", session, None)).await;
     assert_eq!(reason(&refused.unwrap_err()), "SESSION_REVOKED");
-    // And the other way round, with an id that only an etcd client would have.
+    // A lease also works as a session, even with an ID that only an etcd client would choose.
     let lease = grant(&client, -3, 60).await.unwrap().id;
     client.acquire(acquire("l", lease, None)).await.unwrap();
     assert_eq!(life(&client, lease).await.keys.len(), 1);
@@ -292,7 +292,7 @@ async fn many_pending_renewals_without_a_leader_do_not_close_the_connection() {
     tokio::spawn(async move {
         for id in 1..=MANY {
             ask.send(LeaseKeepAliveRequest { id }).await.unwrap();
-            // In a frame of its own, as clients in Go send it.
+            // Send each request in its own frame, as Go clients do.
             tokio::task::yield_now().await;
         }
     });

@@ -1,4 +1,4 @@
-//! `etcdserverpb.Cluster`, `.Maintenance` and `.Auth` over real sockets.
+//! Tests of `etcdserverpb.Cluster`, `.Maintenance` and `.Auth` over real sockets.
 
 use std::{fs, time::Duration};
 
@@ -77,7 +77,7 @@ async fn members_can_be_listed_but_not_changed() {
     };
     let mut listed = list(clients[0].clone()).await;
     while listed.members.iter().any(|member| member.name.is_empty()) {
-        // Each tells its name and addresses when it first serves.
+        // Each member publishes its name and addresses when it starts serving.
         sleep(Duration::from_millis(20)).await;
         listed = list(clients[0].clone()).await;
     }
@@ -166,7 +166,7 @@ async fn all_members_return_the_same_hash_at_the_same_revision() {
     let (_nodes, clients) = cluster(&directory).await;
     let fresh = hash_kv(&clients[0], 0).await.unwrap();
     assert_eq!(fresh.compact_revision, -1);
-    // Members agree on how to hash soon after the start. Then no keys have a hash, too.
+    // Members agree on the hash method soon after startup. Then an empty keyspace has a hash too.
     let agree = async {
         for client in &clients {
             while hash_kv(client, 0).await.unwrap().hash == 0 {
@@ -183,7 +183,7 @@ async fn all_members_return_the_same_hash_at_the_same_revision() {
     }
     let mut hashes = vec![];
     for client in &clients {
-        // Up to date from here on.
+        // A linearizable read brings the member up to date.
         let linearizable = true;
         let request = MemberListRequest { linearizable };
         members(client).member_list(request).await.unwrap();
@@ -231,7 +231,7 @@ async fn status_reports_leader_sizes_and_alarms() {
     let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
-    // Also if nothing is there: etcdctl divides by it.
+    // Nonzero even when empty, because etcdctl divides by it.
     assert!(status(&client).await.db_size > 0);
     put(&client, "k", "v").await.unwrap();
     let reported = status(&client).await;
@@ -263,7 +263,7 @@ async fn status_reports_leader_sizes_and_alarms() {
         alarm: no_space,
     };
     assert_eq!(ask(alarm(0, 0, 0)).await, []);
-    // Each of these ends etcd 3.4, or changes nothing.
+    // Each of these either crashes etcd 3.4 or changes nothing.
     for nothing in [
         alarm(1, 0, 0),
         alarm(1, own, 7),
@@ -385,7 +385,7 @@ async fn defragmenting_writes_a_new_checkpoint() {
 }
 
 #[tokio::test]
-async fn downgrades_are_refused_with_the_errors_of_etcd() {
+async fn downgrades_are_rejected_with_etcd_errors() {
     let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
@@ -421,7 +421,7 @@ async fn downgrades_are_refused_with_the_errors_of_etcd() {
 }
 
 #[tokio::test]
-async fn tokens_can_be_made_by_whoever_has_the_key() {
+async fn externally_signed_jwts_are_accepted() {
     let directory = Scratch::new("server");
     let key = directory.join("key");
     fs::write(&key, "a secret that two services share").unwrap();
@@ -469,7 +469,7 @@ async fn tokens_can_be_made_by_whoever_has_the_key() {
 }
 
 #[tokio::test]
-async fn a_new_cluster_has_no_users_and_does_not_ask_for_one() {
+async fn a_new_cluster_has_no_users_and_auth_disabled() {
     let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
@@ -508,7 +508,7 @@ async fn a_new_cluster_has_no_users_and_does_not_ask_for_one() {
     refused(auth.user_add(user).await, wrong, "user name is empty");
     let role = AuthRoleAddRequest::default();
     refused(auth.role_add(role).await, wrong, "role name is empty");
-    // This one ends etcd 3.4.
+    // This request crashes etcd 3.4.
     let grant = AuthRoleGrantPermissionRequest::default();
     let answer = auth.role_grant_permission(grant).await;
     refused(answer, wrong, "permission not given");

@@ -1,4 +1,4 @@
-//! `etcdserverpb.Watch` over real sockets.
+//! Tests of `etcdserverpb.Watch` over real sockets.
 
 use std::time::Duration;
 
@@ -85,7 +85,7 @@ impl Watcher {
         self.outcome().await.unwrap().unwrap()
     }
 
-    /// Begins a watcher; its name, and the revision of the header.
+    /// Creates a watcher. Returns its ID and the header revision.
     async fn begin(&mut self, create: WatchCreateRequest) -> (i64, i64) {
         self.create(create).await;
         let begun = self.next().await;
@@ -93,8 +93,7 @@ impl Watcher {
         (begun.watch_id, revision(&begun))
     }
 
-    /// Revisions of the events of the next response, with a minus where a key was
-    /// deleted.
+    /// The revisions of the next response's events, negated for deletes.
     async fn revisions(&mut self) -> Vec<i64> {
         let response = self.next().await;
         let events = response.events.iter();
@@ -127,7 +126,7 @@ async fn compact(client: &Client, revision: i64) {
     client.cluster().compact(compact).await.unwrap();
 }
 
-/// Takes a lock, and gives it back: a key under `l/` is made and deleted.
+/// Acquires and releases a lock, which creates and deletes a key under `l/`.
 async fn make_and_delete(client: &Client) -> i64 {
     let session = client.open("s").await;
     let token = client.acquire(acquire("l", session, None)).await.unwrap();
@@ -253,7 +252,7 @@ async fn watch_ids_are_generated_or_chosen_and_reusable_after_a_cancel() {
 }
 
 #[tokio::test]
-async fn invalid_watches_are_refused_in_the_order_of_the_requests() {
+async fn invalid_watches_are_rejected_in_the_order_of_the_requests() {
     let (_directory, _node, client) = started().await;
     let mut watcher = Watcher::open(&client).await;
     let empty = WatchCreateRequest {
@@ -299,11 +298,11 @@ async fn a_watch_from_a_past_revision_continues_without_a_gap() {
     watcher.begin(since("a", 2)).await;
     let past = watcher.next().await;
     assert_eq!((past.events.len(), revision(&past)), (3, 4));
-    // From the newest revision on, and from the next: at once.
+    // Watches from the newest and from the next revision are live immediately.
     watcher.begin(since("a", 4)).await;
     assert_eq!(watcher.revisions().await, [4]);
     watcher.begin(since("a", 5)).await;
-    // Later: silent until then.
+    // A watch from a later revision stays silent until then.
     watcher.begin(since("a", 6)).await;
     put(&client, "a", "1").await;
     let mut reported = vec![];
@@ -337,10 +336,10 @@ async fn a_watch_from_a_compacted_revision_is_cancelled() {
     assert!(canceled.canceled && !canceled.created);
     assert_eq!((canceled.watch_id, canceled.compact_revision), (0, 5));
     assert_eq!((revision(&canceled), &canceled.cancel_reason[..]), (0, ""));
-    // From the compacted revision on, nothing is missing.
+    // A watch from the compacted revision itself misses nothing.
     watcher.begin(since("a", 5)).await;
     assert_eq!(watcher.revisions().await, [5, 6]);
-    // Nor of a key that has not changed since.
+    // Neither does an earlier watch on a key that has not changed since.
     watcher.begin(since("still", 3)).await;
     let changed = put(&client, "still", "2").await;
     assert_eq!(watcher.revisions().await, [changed]);
@@ -350,7 +349,7 @@ async fn a_watch_from_a_compacted_revision_is_cancelled() {
 async fn progress_is_reported_only_when_all_watchers_of_the_stream_are_up_to_date() {
     let (_directory, _node, client) = started().await;
     let mut watcher = Watcher::open(&client).await;
-    // Without a watcher there is nothing to say.
+    // Without a watcher, a progress request gets no response.
     watcher.ask_progress().await;
     watcher.begin(key("a")).await;
     put(&client, "b", "1").await;
@@ -358,7 +357,7 @@ async fn progress_is_reported_only_when_all_watchers_of_the_stream_are_up_to_dat
     let reported = watcher.next().await;
     assert_eq!((reported.watch_id, revision(&reported)), (-1, 2));
     assert!(reported.events.is_empty() && !reported.created && !reported.canceled);
-    // One that begins later knows nothing yet.
+    // A watcher that starts in the future suppresses progress responses.
     let (later, _) = watcher.begin(since("a", 9)).await;
     watcher.ask_progress().await;
     watcher.cancel(later).await;
@@ -434,7 +433,7 @@ async fn a_slow_watcher_receives_every_event() {
     let (_directory, node, client) = started().await;
     let mut watcher = Watcher::open(&client).await;
     watcher.begin(key("a")).await;
-    // Another connection: this one is full before long.
+    // Write on another connection, because this one soon fills up.
     let writer = node.connect().await;
     let value = "x".repeat(400_000);
     let mut last = 0;
@@ -468,7 +467,7 @@ async fn closed_streams_leave_no_watchers_behind() {
     };
     assert!(watchers(3));
     drop(watcher);
-    // The connection of this client is served by this thread, too.
+    // Wait asynchronously: this thread also drives the client's connection.
     let gone = async {
         while !watchers(0) {
             time::sleep(Duration::from_millis(20)).await;
@@ -491,7 +490,7 @@ async fn a_stopping_server_ends_watches_with_an_error() {
 }
 
 #[tokio::test]
-async fn a_watch_that_requires_a_leader_is_refused_when_there_is_none() {
+async fn a_watch_that_requires_a_leader_is_rejected_when_there_is_none() {
     let directory = Scratch::new("server");
     let options = crate::harness::three(&directory).remove(0);
     let node = Node::start(&options).unwrap();

@@ -1,5 +1,4 @@
-//! `etcdctl` against real servers, for what operators do with it. Says that it is
-//! skipped where `etcdctl` is not installed.
+//! Tests of operator tasks with `etcdctl` against real servers. Skipped if it is not installed.
 
 use std::{
     fs,
@@ -13,13 +12,13 @@ use crate::harness::{Node, PATIENCE, eventually, get, three};
 use conclave_testkit::Scratch;
 use serde_json::Value;
 
-/// The tool with the endpoints that it talks to.
+/// Runs `etcdctl` with fixed endpoints.
 struct Tool {
     endpoints: String,
 }
 
 impl Tool {
-    /// `None`, and a word about it, where it is not installed.
+    /// Prints a notice and returns `None` if `etcdctl` is not installed.
     fn for_nodes<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Option<Self> {
         if conclave_testkit::lacks("etcdctl") {
             return None;
@@ -54,7 +53,7 @@ impl Tool {
         child.wait_with_output().unwrap()
     }
 
-    /// What it prints when it succeeds.
+    /// Runs a command that must succeed and returns its stdout.
     fn run(&self, command: &str, args: &[&str]) -> String {
         let output = self.output(command, args);
         assert!(output.status.success(), "{command}: {output:?}");
@@ -65,7 +64,7 @@ impl Tool {
         serde_json::from_str(&self.run(command, &["--write-out=json"])).unwrap()
     }
 
-    /// What it complains of.
+    /// Runs a command that must fail and returns its stderr.
     fn fails(&self, command: &str) -> String {
         let output = self.output(command, &[]);
         assert!(!output.status.success(), "{command}: {output:?}");

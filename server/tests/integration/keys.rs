@@ -1,4 +1,4 @@
-//! Guarded writes of keys, and sequences, over gRPC.
+//! Tests of guarded writes and sequences over gRPC.
 
 use bytes::Bytes;
 use conclave_proto::{

@@ -1,4 +1,4 @@
-//! A server, or three, over real sockets. One binary: that links once.
+//! Tests of one or three servers over real sockets, in one binary to link only once.
 
 #![expect(
     clippy::unwrap_used,

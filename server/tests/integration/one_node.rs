@@ -1,4 +1,4 @@
-//! One real server and the native API, over real sockets and a real disk.
+//! Tests of the native API on a single server, with real sockets and a real disk.
 
 use std::time::{Duration, Instant};
 
@@ -58,7 +58,7 @@ async fn check(client: &Client, name: &str, token: u64) -> bool {
         .held
 }
 
-/// Follows sessions.
+/// A stream of session events.
 struct Watch {
     asks: mpsc::Sender<v1::WatchSessionsRequest>,
     events: Streaming<v1::SessionEvent>,
@@ -168,7 +168,7 @@ async fn waiters_get_the_lock_in_order_and_time_out_as_requested() {
 }
 
 #[tokio::test]
-async fn a_numbered_call_is_safe_to_repeat_and_can_be_cancelled() {
+async fn a_call_with_a_request_id_can_be_retried_and_cancelled() {
     let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
@@ -328,7 +328,7 @@ fn attach(session: i64, secret: &'static [u8], replaces: u64) -> v1::AttachSessi
     }
 }
 
-/// Renews, asks for a lock, and closes the session, each for an older attachment first.
+/// Checks that renew, acquire and close are rejected for an older attachment.
 async fn only_the_second_attachment_is_served(client: &Client, session: i64) {
     let mut sessions = client.sessions();
     let renew = |attachment| v1::RenewSessionRequest {
@@ -360,7 +360,7 @@ fn number(request: u64) -> Option<v1::RequestNumber> {
 }
 
 #[tokio::test]
-async fn a_dropped_unnumbered_call_leaves_the_queue() {
+async fn a_dropped_call_without_a_request_id_leaves_the_queue() {
     let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
@@ -562,7 +562,7 @@ async fn sessions_are_listed_in_pages() {
 }
 
 #[tokio::test]
-async fn invalid_requests_are_refused_with_their_reason() {
+async fn invalid_requests_are_rejected_with_their_reason() {
     let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
@@ -745,14 +745,14 @@ async fn health_watches_report_each_change_once_and_unknown_services() {
         while let Some(change) = watch.message().await.unwrap() {
             reported.push(change.status());
             if reported.ends_with(&[ServingStatus::Serving]) {
-                // The server looks at itself some times more.
+                // Let the server run a few more health checks.
                 tokio::time::sleep(Duration::from_millis(2_500)).await;
                 node.request_stop();
             }
         }
     };
     timeout(PATIENCE, changes).await.expect("the stream ends");
-    // Not yet, if it has only just begun.
+    // Ignore statuses from before the server was ready.
     reported.retain({
         let mut has_served = false;
         move |status| {
@@ -871,7 +871,7 @@ async fn a_restart_uses_the_newest_intact_checkpoint() {
     }
     node.stop().unwrap();
 
-    // The newest one loses its records; then all are gone, and the log is whole.
+    // First corrupt the newest checkpoint, then delete all of them. The log is still complete.
     let newest = stored().pop().unwrap();
     std::fs::remove_dir_all(newest.join("keyspaces")).unwrap();
     for _ in 0..2 {
@@ -884,7 +884,7 @@ async fn a_restart_uses_the_newest_intact_checkpoint() {
 }
 
 #[tokio::test]
-async fn a_stopping_server_answers_waiters() {
+async fn a_stopping_server_responds_to_waiters() {
     let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
@@ -954,7 +954,7 @@ fn each_startup_failure_has_its_own_error() {
 }
 
 #[tokio::test]
-async fn compacting_the_same_revision_twice_is_refused() {
+async fn compacting_the_same_revision_twice_is_rejected() {
     let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
@@ -975,7 +975,7 @@ async fn compacting_the_same_revision_twice_is_refused() {
 }
 
 #[tokio::test]
-async fn above_the_quota_new_locks_are_refused_until_the_alarm_is_cleared() {
+async fn above_the_quota_new_locks_are_rejected_until_the_alarm_is_cleared() {
     let directory = Scratch::new("server");
     let node = Node::start(&Options {
         quota_backend_bytes: 2_000,

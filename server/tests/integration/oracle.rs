@@ -1,4 +1,4 @@
-//! Timestamps over gRPC.
+//! Tests of the timestamp oracle over gRPC.
 
 use conclave_proto::v1::{
     GetTimestampsRequest, GetTimestampsResponse, oracle_client::OracleClient,
@@ -17,7 +17,7 @@ async fn next(
 }
 
 #[tokio::test]
-async fn a_timestamp_stream_answers_in_order_until_the_client_or_server_ends_it() {
+async fn a_timestamp_stream_responds_in_order_until_either_side_ends_it() {
     let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;

@@ -1,4 +1,4 @@
-//! Who may make which call. Every call of every API has a row here.
+//! Tests of who may make which call. Every method of every API has a row here.
 
 mod cluster;
 mod fields;
@@ -39,30 +39,30 @@ use self::Outcome::{Denied, Login, Served};
 use crate::harness::{Client, Node, PATIENCE, alone, reason};
 use conclave_testkit::Scratch;
 
-/// What becomes of a call, as far as permissions are concerned.
+/// The authorization outcome of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outcome {
-    /// The caller must say who it is.
+    /// Authentication is required.
     Login,
     Denied,
-    /// It is done, or refused for another reason.
+    /// The call succeeded, or failed for an unrelated reason.
     Served,
 }
 
-/// For: nobody; a user without a role; one who may read and write all that is called `a`, with `a`
-/// and then with `b`; root.
+/// The outcomes for: an anonymous caller; a user without a role; a user with read and write access
+/// to `a`, using the name `a` and then `b`; root.
 type Outcomes = [Outcome; 5];
 
 const EVERYBODY: Outcomes = [Served; 5];
 const ANY_USER: Outcomes = [Login, Served, Served, Served, Served];
 const BY_NAME: Outcomes = [Login, Denied, Served, Denied, Served];
-/// What the call concerns belongs to the second user, whatever the name.
+/// The target of the call belongs to the second user, whatever the name.
 const OWNER: Outcomes = [Login, Denied, Served, Served, Served];
 const ROOT: Outcomes = [Login, Denied, Denied, Denied, Served];
 
-/// In the requests, `NAME` stands for `a` or `b`, `BYTES` for the same as JSON has bytes, `OWN` for
-/// a session of the caller, `THEIRS` for one of the second user, `LEASE` for a lease with the key
-/// `a`, `JOB` and `SPARE` for jobs in the queue `a`, `NTH` for a new number.
+/// Placeholders in the requests: `NAME` is `a` or `b`, `BYTES` the same in base64, `OWN` the
+/// caller's session, `THEIRS` the second user's session, `LEASE` a lease with the key `a`, `JOB`
+/// and `SPARE` jobs in the queue `a`, and `NTH` a fresh request ID.
 const CALLS: &[(&str, &str, Outcomes)] = &[
     ("etcdserverpb.Lease/LeaseGrant", r#"{"TTL":"9"}"#, ANY_USER),
     (
@@ -264,7 +264,7 @@ const CALLS: &[(&str, &str, Outcomes)] = &[
     ("conclave.v1.Cluster/Compact", r#"{"revision":"1"}"#, ROOT),
     ("conclave.v1.Cluster/Disarm", "{}", ROOT),
     ("conclave.v1.Cluster/AcceptClocks", "{}", ROOT),
-    // Each call on it needs what it needs alone.
+    // Each call on the channel is authorized separately.
     ("conclave.v1.Channel/Connect", "{}", EVERYBODY),
     ("etcdserverpb.KV/Range", r#"{"key":"BYTES"}"#, BY_NAME),
     ("etcdserverpb.KV/RangeStream", r#"{"key":"BYTES"}"#, BY_NAME),
@@ -385,7 +385,7 @@ const CALLS: &[(&str, &str, Outcomes)] = &[
     ("etcdserverpb.Auth/AuthDisable", "{}", ROOT),
 ];
 
-/// A client that calls in the name of a user, or of nobody.
+/// A client that calls as a user, or anonymously.
 struct Caller {
     client: Client,
     token: Option<MetadataValue<Ascii>>,
@@ -426,7 +426,7 @@ impl Caller {
 
     async fn call(&self, method: &MethodDescriptor, json: &str, expected: Outcome) -> Outcome {
         let request = request(method, json);
-        // Only this one refuses within an answer.
+        // Only this method reports a rejection inside a response.
         let is_watch = method.full_name() == "etcdserverpb.Watch.Watch";
         let answer = async {
             match is_watch {
@@ -441,7 +441,7 @@ impl Caller {
                 false => self.first::<()>(method, request).await.map(drop),
             }
         };
-        // A call that is served can wait for something, such as a job.
+        // An authorized call may block, for example waiting for a job.
         let patience = match expected {
             Served => Duration::from_millis(300),
             Login | Denied => PATIENCE,
@@ -452,7 +452,7 @@ impl Caller {
         }
     }
 
-    /// Makes the call on a channel. `None` if it cannot be made there.
+    /// Makes the call on a channel. Returns `None` if channels do not support it.
     async fn call_on_channel(&self, method: &MethodDescriptor, json: &str) -> Option<Outcome> {
         let name = format!("{}/{}", method.parent_service().name(), method.name());
         let request = request(method, json).encode_to_vec().into();
@@ -476,7 +476,7 @@ impl Caller {
         }
     }
 
-    /// The first message of the answer.
+    /// Makes the call and returns the first response message.
     async fn first<A: Message + Default + 'static>(
         &self,
         method: &MethodDescriptor,
@@ -488,7 +488,7 @@ impl Caller {
         grpc.ready().await.unwrap();
         let codec = ProstCodec::<DynamicMessage, A>::default();
         let answers = match method.is_client_streaming() {
-            // The stream stays open, as that of a client does.
+            // Keep the stream open, as a real client does.
             true => {
                 let requests = once(request).chain(pending());
                 grpc.streaming(self.sign(requests), path, codec).await
@@ -512,7 +512,7 @@ fn outcome(status: &Status) -> Outcome {
     }
 }
 
-/// Two users beside root, of whom one has a role.
+/// Adds root and two other users, one of them with a role.
 async fn add_users(client: &Client) {
     let mut auth = AuthClient::new(client.channel.clone());
     for name in ["root", "stranger", "helper"] {
@@ -549,7 +549,6 @@ async fn add_users(client: &Client) {
     }
 }
 
-/// A lease with the key `a`.
 async fn grant_lease(client: &Client) -> i64 {
     let mut leases = LeaseClient::new(client.channel.clone());
     let grant = LeaseGrantRequest { ttl: 600, id: 0 };
@@ -565,7 +564,7 @@ async fn grant_lease(client: &Client) -> i64 {
 }
 
 #[tokio::test]
-async fn every_call_is_open_to_those_who_may_make_it() {
+async fn every_call_enforces_its_permissions() {
     let directory = Scratch::new("server");
     let mut options = alone(&directory);
     options.bcrypt_cost = 4;
@@ -640,7 +639,7 @@ fn every_call_of_the_schemas_has_its_row() {
     let schemas = DescriptorPool::decode(DESCRIPTORS).unwrap();
     let methods = schemas
         .services()
-        // Members ask each other on their own port.
+        // Peer services use a separate port.
         .filter(|service| service.package_name() != "conclave.internal")
         .flat_map(|service| {
             let name = service.full_name().to_owned();

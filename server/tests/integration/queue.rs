@@ -1,4 +1,4 @@
-//! Job queues over gRPC.
+//! Tests of job queues over gRPC.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use conclave_testkit::Scratch;
 /// Longer than a test takes.
 const LONG_MS: u64 = 600_000;
 
-/// Somebody with a session, who numbers what they ask.
+/// A client that has a session and sends request IDs.
 struct Worker {
     queues: QueueClient<Channel>,
     session_id: i64,
@@ -100,7 +100,7 @@ fn job(queue: &str, body: &'static [u8]) -> v1::NewJob {
     }
 }
 
-/// As its worker sees it.
+/// The job as its worker receives it.
 fn put_as(job: &v1::NewJob) -> v1::Job {
     v1::Job {
         queue: job.queue.clone(),
@@ -134,7 +134,7 @@ async fn a_job_goes_to_a_waiting_worker_and_finishing_it_can_add_the_next_job() 
     assert_eq!(taken.len(), 1);
     assert_eq!((taken[0].number, taken[0].attempt), (put[0], 1));
     assert_eq!(taken[0].job, Some(put_as(&job("fetch", b"page"))));
-    // Whoever has not heard the answer asks again, and gets the same.
+    // A retry after a lost response gets the same response.
     assert_eq!(worker.taken(again.clone()).await, taken);
 
     let next = vec![job("parse", b"text")];
@@ -291,7 +291,7 @@ async fn a_purge_runs_in_steps_and_keeps_claimed_jobs() {
 }
 
 #[tokio::test]
-async fn invalid_jobs_are_refused_and_nothing_is_added() {
+async fn invalid_jobs_are_rejected_and_nothing_is_added() {
     let directory = Scratch::new("server");
     let node = Node::alone(&directory);
     let client = node.connect().await;
@@ -331,7 +331,7 @@ async fn invalid_jobs_are_refused_and_nothing_is_added() {
     assert_eq!(list(&client).await, []);
 }
 
-/// A worker that has no session.
+/// A streaming worker, which has no session.
 struct Streaming {
     requests: mpsc::Sender<v1::WorkRequest>,
     responses: tonic::Streaming<v1::WorkResponse>,
@@ -349,7 +349,7 @@ impl Streaming {
         })
     }
 
-    /// Says again and again that it is there.
+    /// Sends heartbeats for the given duration.
     async fn stay(&self, time: Duration) {
         for _ in 0..time.as_millis() / 100 {
             let nothing = v1::WorkRequest { request: None };
@@ -423,7 +423,7 @@ async fn a_worker_stream_delivers_jobs_and_extends_their_claims() {
     let expected = vec![claim(&first[1])];
     assert!(matches!(lost, Response::Lost(lost) if lost.claims == expected));
 
-    // The stream breaks, and another one goes on with its claims.
+    // The stream breaks, and a new stream takes over its claims.
     drop(worker);
     let start = v1::WorkStart {
         claims: vec![claim(&third[0]), claim(&first[1])],
@@ -465,7 +465,7 @@ async fn jobs_of_a_broken_worker_stream_go_to_other_workers() {
     let ended = timeout(PATIENCE, silent.responses.message()).await.unwrap();
     assert_eq!(ended.unwrap_err().code(), Code::DeadlineExceeded);
     let mut other = Streaming::start(&client, start).await.unwrap();
-    // A job that was lost twice waits for a while.
+    // A job whose claim was lost twice has a backoff.
     other.stay(Duration::from_millis(3_500)).await;
     assert_eq!(other.jobs().await[0].attempt, 3);
 }

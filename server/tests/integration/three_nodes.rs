@@ -1,5 +1,4 @@
-//! Three real servers in one process: what peers say to each other, and what
-//! clients of any of them see.
+//! Tests of three real servers in one process: the peer protocol, and clients of any member.
 
 use std::fs;
 
@@ -113,13 +112,13 @@ async fn the_cluster_survives_the_loss_of_its_leader_which_catches_up_later() {
 }
 
 #[tokio::test]
-async fn a_member_without_a_majority_refuses_requests_instead_of_hanging() {
+async fn a_member_without_a_majority_rejects_requests_instead_of_hanging() {
     let directory = Scratch::new("server");
     let options = three(&directory);
     let mut nodes = start_all(&options);
     let left = nodes.pop().unwrap();
     let client = left.connect().await;
-    // Patiently: one that is dropped may go on for a moment.
+    // Stop gracefully: a dropped server may keep running for a moment.
     for node in nodes {
         node.stop().unwrap();
     }
@@ -179,7 +178,7 @@ async fn a_member_without_a_leader_ends_election_observer_streams() {
 }
 
 #[tokio::test]
-async fn a_known_member_with_an_emptied_data_directory_is_refused() {
+async fn a_known_member_with_an_emptied_data_directory_is_rejected() {
     let directory = Scratch::new("server");
     let options = three(&directory);
     let mut nodes = start_all(&options);
@@ -201,7 +200,7 @@ async fn a_known_member_with_an_emptied_data_directory_is_refused() {
 }
 
 #[tokio::test]
-async fn a_peer_with_a_wrong_greeting_is_refused_with_the_reason() {
+async fn a_peer_with_a_wrong_greeting_is_rejected_with_the_reason() {
     let directory = Scratch::new("server");
     let options = three(&directory);
     let nodes = start_all(&options);

@@ -1,5 +1,4 @@
-//! Checkpoints of other members: who fetches one, when, and what happens to clients that wait at
-//! the member that installs it.
+//! Tests of checkpoint installation: when a member fetches one, and how that affects its waiters.
 
 use conclave_core::ids::{Index, NodeId};
 use raft::eraftpb::{MessageType, Snapshot};
@@ -7,7 +6,7 @@ use raft::eraftpb::{MessageType, Snapshot};
 use super::*;
 
 impl Cluster {
-    /// Three members that have the same entries. Returns the leader, and a follower to cut off.
+    /// Three members with identical logs. Also returns the leader and a follower to partition.
     fn with_one_away() -> (Self, NodeId, NodeId) {
         let mut cluster = Self::ready(3);
         let (leader, away) = (cluster.leader(), cluster.follower());
@@ -21,9 +20,9 @@ impl Cluster {
         self.run_ms(100);
     }
 
-    /// The connected members make a checkpoint and compact their logs up to it.
+    /// Checkpoints the connected members and compacts their logs up to the checkpoint.
     fn cut_logs(&mut self) {
-        // Let deferred appends leave now, so that none reaches a member that is cut off.
+        // Flush deferred appends now, so that none reaches a partitioned member.
         self.run_ms(100);
         for (id, node) in &mut self.nodes {
             if !self.cut.contains(id) {
@@ -43,7 +42,7 @@ impl Cluster {
         self.nodes[&node].fetch
     }
 
-    /// The state of a checkpoint made now.
+    /// Takes a checkpoint and returns its state.
     fn checkpoint(&mut self, node: NodeId) -> State<Register> {
         let replica = &mut self.nodes.get_mut(&node).unwrap().replica;
         replica.freeze();
@@ -55,7 +54,7 @@ impl Cluster {
         )
     }
 
-    /// Delivers a checkpoint, made now by the member that was asked.
+    /// Completes a pending fetch with a fresh checkpoint from the requested member.
     fn fetched(&mut self, node: NodeId) {
         let fetch = self.nodes.get_mut(&node).unwrap().fetch.take().unwrap();
         let state = self.checkpoint(fetch.from);
@@ -117,7 +116,7 @@ fn a_follower_that_installs_an_older_checkpoint_gets_the_rest_from_the_log() {
     cluster.come_back();
     assert!(cluster.nodes.get_mut(&away).unwrap().fetch.take().is_some());
     let old = cluster.checkpoint(leader);
-    // Meanwhile the leader makes newer checkpoints, and keeps its log.
+    // Meanwhile the leader takes newer checkpoints but retains its log.
     for _ in 0..3 {
         cluster.append_some(leader, 5);
         let at = cluster.applied(leader);
@@ -154,7 +153,7 @@ fn a_member_restarts_from_its_installed_checkpoint() {
 }
 
 #[test]
-fn a_failed_checkpoint_fetch_is_repeated_and_a_late_checkpoint_is_ignored() {
+fn a_failed_checkpoint_fetch_is_retried_and_a_late_checkpoint_is_ignored() {
     let (mut cluster, leader, away) = Cluster::with_one_away();
     cluster.leave(away);
     cluster.append_some(leader, 10);
@@ -180,7 +179,7 @@ fn a_failed_checkpoint_fetch_is_repeated_and_a_late_checkpoint_is_ignored() {
 }
 
 #[test]
-fn after_an_install_numbered_waiters_keep_waiting_and_others_get_an_unknown_outcome() {
+fn after_an_install_only_waiters_with_a_request_id_keep_waiting() {
     let (mut cluster, leader, away) = Cluster::with_one_away();
     let session = cluster.open(leader, 60_000);
     let install_while = |cluster: &mut Cluster, waits| {
@@ -206,7 +205,7 @@ fn after_an_install_numbered_waiters_keep_waiting_and_others_get_an_unknown_outc
 }
 
 #[test]
-fn after_an_install_a_numbered_waiter_gets_its_stored_answer() {
+fn after_an_install_a_waiter_with_a_request_id_gets_its_stored_response() {
     let (mut cluster, leader, away) = Cluster::with_one_away();
     let session = cluster.open(leader, 60_000);
     let waits = cluster.append_once(away, "?", (session, 1));
@@ -227,14 +226,14 @@ fn after_an_install_a_numbered_waiter_gets_its_stored_answer() {
 }
 
 #[test]
-fn a_follower_awaiting_a_checkpoint_refuses_requests_and_reports_sent_ones_as_unknown() {
+fn a_follower_awaiting_a_checkpoint_rejects_requests_and_reports_sent_ones_as_unknown() {
     let (mut cluster, leader, away) = Cluster::with_one_away();
     let other = *cluster
         .nodes
         .keys()
         .find(|id| **id != leader && **id != away)
         .unwrap();
-    // The command arrives, but no answer comes back, and the follower does not notice.
+    // The command arrives, but no response comes back, and the follower does not notice.
     cluster.mute.extend([(leader, away), (other, away)]);
     let number = cluster.append(away, "x");
     cluster.settle();
@@ -278,7 +277,7 @@ fn a_member_without_its_checkpoints_votes_but_does_not_campaign() {
     cluster.run_ms(100);
     assert!(cluster.outcome(next, number).starts_with("Ok("));
     assert_eq!(cluster.asks(follower).map(|fetch| fetch.from), Some(next));
-    // It does not campaign either when it is asked to lead.
+    // It does not campaign on a leadership transfer either.
     let message = cluster.raft(next, follower, MessageType::MsgTimeoutNow);
     cluster.say_raft(&message);
     cluster.cut.push(next);
@@ -344,7 +343,7 @@ fn invalid_snapshot_offers_are_ignored() {
         offer(last + 5, term + 1, &[1, 2, 3], b""),
         offer(last + 5, term, &[1, 2, 3], b"data"),
         offer(last, term + 7, &[1, 2, 3], b""),
-        // The follower has these entries.
+        // The follower already has these entries.
         offer(last, term, &[1, 2, 3], b""),
         offer(2, term, &[1, 2, 3], b""),
     ];

@@ -1,5 +1,5 @@
-//! Leases: sessions with ids that clients choose, revoked by anyone, with a time left that only the
-//! leader knows. Also other needs of the etcd API.
+//! Tests of leases and other features that the etcd API needs. A lease is a session that can have a
+//! client-chosen ID and be revoked by anyone. Only the leader knows its remaining TTL.
 
 use conclave_core::{ids::Revision, keyspace::Hashed};
 use conclave_proto::internal::{GrantLease, RevokeLease};
@@ -134,7 +134,7 @@ fn revoking_a_session_deletes_its_keys_in_one_revision() {
         cluster.ask(leader, Query::KeysOf(native)),
         "Ok(SessionEnded(Revoked))"
     );
-    // Without keys to delete, no revision is made.
+    // Revoking a session without keys creates no revision.
     let bare = cluster.open(follower, 60_000);
     assert_eq!(cluster.run(leader, revoke(bare)), "Ok(Done)");
     assert_eq!(cluster.revision(follower), before + 1);
@@ -193,8 +193,7 @@ fn a_lease_that_reuses_an_id_gets_its_own_full_ttl() {
     let (leader, follower) = (cluster.leader(), cluster.follower());
     cluster.run(leader, grant(CHOSEN, 3_000));
     cluster.run_ms(2_500);
-    // Both are in one entry. The new lease must not get the deadline of the old one, nor end with
-    // it.
+    // Both share an entry. The new lease must not inherit the old one's deadline or its end.
     let numbers = [revoke(CHOSEN), grant(CHOSEN, 4_000)].map(|body| cluster.send(follower, body));
     cluster.settle();
     assert_eq!(cluster.outcome(follower, numbers[0]), "Ok(Done)");
@@ -204,7 +203,7 @@ fn a_lease_that_reuses_an_id_gets_its_own_full_ttl() {
     assert!(cluster.lives(leader, CHOSEN));
     cluster.run_ms(1_000);
     assert!(!cluster.lives(leader, CHOSEN));
-    // Only the newest reason for an id is on record.
+    // Only the newest end reason of an ID is stored.
     let number = cluster.renew(follower, CHOSEN);
     cluster.settle();
     assert_eq!(
@@ -315,7 +314,7 @@ fn leases_survive_a_checkpoint() {
     };
     assert_eq!(cluster.run(follower, clear(2)), "Ok(Alarms([]))");
     assert_eq!(cluster.run(follower, clear(3)), "Ok(Alarms([NodeId(3)]))");
-    // No client waits at the third member, so it may hear of the commit later.
+    // No client waits at the third member, so it may learn of the commit later.
     cluster.run_ms(10);
     cluster.assert_equal_states();
 }
@@ -374,7 +373,7 @@ fn leadership_moves_to_the_named_member() {
 }
 
 #[test]
-fn expensive_queries_are_answered_over_several_turns() {
+fn expensive_queries_are_spread_over_several_iterations() {
     let mut cluster = Cluster::ready(1);
     let one = NodeId(1);
     for _ in 0..100 {
@@ -435,7 +434,7 @@ fn a_hash_that_takes_too_long_fails_and_later_ones_succeed() {
         })
         .collect();
     cluster.turn(one);
-    // The first hash has begun when this node stalls.
+    // The node stalls after the first hash has started.
     cluster.boot_us += limits::HASHING_US_MAX;
     cluster.settle();
     for number in hashes {

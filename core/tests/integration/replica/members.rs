@@ -1,4 +1,4 @@
-//! Changes of members at moments that the simulator meets rarely.
+//! Tests of membership changes with timings that the simulator rarely hits.
 
 use conclave_core::roster::{Seat, Suffrage};
 use conclave_proto::internal::{ChangeMembers, change_members::Change};
@@ -25,7 +25,7 @@ impl Cluster {
 }
 
 #[test]
-fn of_two_changes_in_one_turn_only_the_first_is_made() {
+fn only_the_first_of_two_concurrent_changes_is_applied() {
     let mut cluster = Cluster::ready(5);
     let leader = cluster.leader();
     let others: Vec<_> = cluster.nodes[&leader]
@@ -88,7 +88,7 @@ fn a_sole_voter_sends_its_learner_no_entries_before_its_term_is_durable() {
 }
 
 #[test]
-fn a_deposed_leader_takes_a_reported_roster_once_it_has_stepped_down() {
+fn a_deposed_leader_adopts_a_reported_configuration_after_stepping_down() {
     let mut cluster = Cluster::ready(5);
     let old = cluster.leader();
     let mut roster = Roster::clone(cluster.nodes[&old].replica.roster());

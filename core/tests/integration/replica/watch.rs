@@ -1,5 +1,5 @@
-//! Watchers on a member get what it has applied, and nothing else, whatever happens to its leader,
-//! its log and its state. `../watch.rs` tests that they get all of it.
+//! Tests that watchers receive only changes that their member has applied, whatever happens to its
+//! leader, log and state. `../watch.rs` tests that they receive all of them.
 
 use conclave_core::{
     ids::Revision,
@@ -48,8 +48,8 @@ impl Cluster {
         (heard, end)
     }
 
-    /// A member that was away during two writes, after which the logs were compacted. Also its
-    /// revision when it left.
+    /// A cluster with a member that missed two writes, after which the logs were compacted. Also
+    /// returns that member and its revision when it was partitioned.
     fn with_one_behind(compacts: bool) -> (Self, NodeId, Revision) {
         let mut cluster = Self::ready(3);
         let (leader, away) = (cluster.leader(), cluster.follower());
@@ -156,7 +156,7 @@ fn watchers_are_cancelled_if_the_installed_checkpoint_lacks_their_events() {
 }
 
 #[test]
-fn a_member_that_needs_a_checkpoint_refuses_new_watchers() {
+fn a_member_that_needs_a_checkpoint_rejects_new_watchers() {
     let (mut cluster, away, _) = Cluster::with_one_behind(false);
     cluster.nodes.get_mut(&away).unwrap().notices.clear();
     cluster.watch(away, None);

@@ -1,4 +1,4 @@
-//! The machine under test as core runs it: one state, one command an entry.
+//! Runs the state machine under test as core does, on one state with one command per entry.
 
 use bytes::Bytes;
 use conclave_core::{
@@ -19,22 +19,21 @@ use conclave_proto::internal::{
 };
 use prost::Message as _;
 
-/// When log time was 0.
+/// The wall-clock time at log time 0.
 pub(crate) const DATE_MS: u64 = 1_000_000;
 const TERM: u64 = 1;
 
-/// Applies commands. After each one the index must equal the one made from the
-/// keys alone, and the state the one read back from a checkpoint, with which it
-/// goes on.
+/// Applies commands. After each one, checks that the index equals one rebuilt from keys and records
+/// and that the state survives a checkpoint round trip, then continues from that checkpoint.
 pub(crate) struct Driver {
     pub(crate) state: State<Primitives>,
     pub(crate) now: LogTime,
-    /// The date at log time 0, by the clocks of the members.
+    /// The members' wall-clock time at log time 0.
     pub(crate) epoch_ms: u64,
     pub(crate) quota_bytes: u64,
 }
 
-/// What one command led to.
+/// The effects of one command.
 pub(crate) struct Step {
     pub(crate) outcome: Outcome<Answer<Primitives>>,
     pub(crate) applied: Applied<Primitives>,
@@ -58,7 +57,7 @@ impl Driver {
         driver
     }
 
-    /// Runs a command of queues without a session.
+    /// Runs a queue command without a session.
     pub(crate) fn queue(
         &mut self,
         command: queue_command::Command,
@@ -120,13 +119,12 @@ impl Driver {
         Step { outcome, applied }
     }
 
-    /// Lets log time pass.
+    /// Advances log time.
     pub(crate) fn pass(&mut self, ms: u64) -> Applied<Primitives> {
         self.now += ms;
         self.apply(Vec::new())
     }
 
-    /// Opens a session, and says which.
     pub(crate) fn open(&mut self, name: &str, secret: Bytes) -> Option<SessionId> {
         match self.open_with(name, secret).outcome {
             Outcome::Done(Answer {
@@ -188,7 +186,7 @@ impl Driver {
         applied
     }
 
-    /// Goes on from a checkpoint of the state.
+    /// Replaces the state with one restored from a checkpoint.
     fn restart(&mut self) {
         let mut reader = Reader::default();
         self.state.freeze();
@@ -203,7 +201,7 @@ impl Driver {
     }
 }
 
-/// An answer of locks and elections.
+/// Unwraps a lock or election response.
 pub(crate) fn of_locks(
     answer: Result<primitives::Reply, primitives::Rejection>,
 ) -> Result<Reply, Rejection> {
@@ -214,7 +212,7 @@ pub(crate) fn of_locks(
     }
 }
 
-/// What locks and elections tell a session.
+/// Unwraps a lock or election event.
 pub(crate) fn reported_by_locks(event: primitives::Event) -> Event {
     match event {
         primitives::Event::Contention(event) => event,
@@ -222,7 +220,7 @@ pub(crate) fn reported_by_locks(event: primitives::Event) -> Event {
     }
 }
 
-/// Asks locks and elections.
+/// Runs a lock or election query.
 pub(crate) fn ask(state: &State<Primitives>, question: Query) -> Found {
     let question = primitives::Query::Contention(question);
     match state.machine().query(state.view(), question) {

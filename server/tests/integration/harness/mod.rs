@@ -1,5 +1,4 @@
-//! Real servers inside the test process, on ports that the system chooses, with
-//! data directories that go away.
+//! Runs real servers in the test process, on free ports and with temporary data directories.
 
 #![allow(dead_code, reason = "each test file uses a part of it")]
 
@@ -21,10 +20,9 @@ use conclave_testkit::Scratch;
 use tonic::{Status, transport::Channel};
 use tonic_types::StatusExt as _;
 
-/// Everything here takes milliseconds; only a defect takes this long.
+/// Operations take milliseconds, so reaching this timeout indicates a bug.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A server that runs.
 pub(crate) struct Node {
     pub(crate) addresses: Addresses,
     stopper: Stopper,
@@ -44,7 +42,7 @@ impl Node {
         })
     }
 
-    /// A cluster of one, ready to serve.
+    /// Starts a single-member cluster and waits until it is ready.
     pub(crate) fn alone(directory: &Scratch) -> Self {
         let node = Self::start(&alone(directory)).unwrap();
         node.await_ready();
@@ -68,17 +66,17 @@ impl Node {
         }
     }
 
-    /// Waits until it ends by itself.
+    /// Waits until the server exits on its own.
     pub(crate) fn ended(mut self) -> Result<(), ServerError> {
         self.thread.take().unwrap().join().unwrap()
     }
 
-    /// Asks it to stop, once.
+    /// Sends one stop request without waiting.
     pub(crate) fn request_stop(&self) {
         self.stopper.stop();
     }
 
-    /// Stops it gracefully.
+    /// Stops the server gracefully.
     pub(crate) fn stop(mut self) -> Result<(), ServerError> {
         self.stopper.stop();
         self.thread.take().unwrap().join().unwrap()
@@ -98,7 +96,7 @@ impl Drop for Node {
     }
 }
 
-/// Options of a cluster of one.
+/// Options for a single-member cluster.
 pub(crate) fn alone(directory: &Scratch) -> Options {
     let anywhere = || vec!["http://127.0.0.1:0".to_owned()];
     Options {
@@ -114,7 +112,7 @@ pub(crate) fn alone(directory: &Scratch) -> Options {
     }
 }
 
-/// Options of the members of a cluster of three.
+/// Options for each member of a three-member cluster.
 pub(crate) fn three(directory: &Scratch) -> Vec<Options> {
     let ports: Vec<(u16, u16)> = (0..3).map(|_| (free_port(), free_port())).collect();
     let url = |port: u16| format!("http://127.0.0.1:{port}");
@@ -131,15 +129,14 @@ pub(crate) fn three(directory: &Scratch) -> Vec<Options> {
         initial_cluster: initial_cluster.clone(),
         heartbeat_interval_ms: 50,
         election_timeout_ms: 250,
-        // Each way of serving clients: on the thread of the node, and beside it.
+        // Cover both ways of serving clients: on the node's thread and on an I/O thread.
         io_threads: Some(usize::from(name == 'b')),
         ..Options::default()
     };
     ports.iter().zip("abc".chars()).map(member).collect()
 }
 
-/// A port that neither another test nor an outgoing connection takes meanwhile:
-/// below the range from which the system chooses.
+/// Picks a port below the ephemeral range, so that no other test or outgoing connection takes it.
 fn free_port() -> u16 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let first = std::process::id() * 61;
@@ -152,7 +149,7 @@ fn free_port() -> u16 {
     }
 }
 
-/// Clients over one connection.
+/// Creates service clients that share one connection.
 #[derive(Clone)]
 pub(crate) struct Client {
     pub(crate) channel: Channel,
@@ -183,7 +180,7 @@ impl Client {
         ClusterClient::new(self.channel.clone())
     }
 
-    /// A session that outlives the test.
+    /// Opens a session whose TTL outlasts the test.
     pub(crate) async fn open(&self, name: &str) -> i64 {
         let request = OpenSessionRequest {
             ttl_ms: 60_000,
@@ -198,13 +195,13 @@ impl Client {
             .session_id
     }
 
-    /// The token of a grant.
+    /// Acquires a lock and returns its token.
     pub(crate) async fn acquire(&self, request: AcquireRequest) -> Result<u64, Status> {
         Ok(self.locks().acquire(request).await?.into_inner().token)
     }
 }
 
-/// Asks for a lock without a number.
+/// An acquire request without a request ID.
 pub(crate) fn acquire(name: &str, session_id: i64, wait_ms: Option<u64>) -> AcquireRequest {
     AcquireRequest {
         name: name.to_owned(),
@@ -214,7 +211,7 @@ pub(crate) fn acquire(name: &str, session_id: i64, wait_ms: Option<u64>) -> Acqu
     }
 }
 
-/// The reason of a status.
+/// The reason in the `ErrorInfo` of a status.
 pub(crate) fn reason(status: &Status) -> String {
     status
         .get_details_error_info()
@@ -222,7 +219,7 @@ pub(crate) fn reason(status: &Status) -> String {
         .unwrap_or_default()
 }
 
-/// Status and body of a GET over HTTP/1.
+/// Sends an HTTP/1 GET and returns the status and body.
 pub(crate) fn get(address: SocketAddr, path: &str) -> (u16, String) {
     let request = format!("GET {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n");
     let answer = exchange(address, request.as_bytes());
@@ -236,7 +233,7 @@ pub(crate) fn get(address: SocketAddr, path: &str) -> (u16, String) {
     (status, body.to_owned())
 }
 
-/// Sends bytes and returns what comes until the server closes or falls silent.
+/// Sends bytes, then reads until the server closes the connection or the read times out.
 pub(crate) fn exchange(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(address).unwrap();
     stream
@@ -249,7 +246,7 @@ pub(crate) fn exchange(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     answer
 }
 
-/// Waits for something that happens by itself.
+/// Polls until the condition holds. Panics on timeout.
 pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let until = Instant::now() + PATIENCE;
     while !holds() {

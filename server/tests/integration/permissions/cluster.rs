@@ -1,4 +1,4 @@
-//! A server with two teams, called with JSON requests.
+//! Test fixture: a server with two teams, called with JSON requests.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Buf as _;
@@ -25,7 +25,7 @@ use conclave_testkit::Scratch;
 pub(super) static SCHEMAS: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(DESCRIPTORS).unwrap());
 
-/// Finds `Service/Method`; a name without a package is native or in etcd's main package.
+/// Finds `Service/Method`. An unqualified name is looked up in the native and etcd packages.
 pub(super) fn method(name: &str) -> MethodDescriptor {
     let mut packages = ["", "conclave.v1.", "etcdserverpb."].into_iter();
     packages
@@ -37,7 +37,7 @@ pub(super) fn bytes(text: impl AsRef<[u8]>) -> String {
     STANDARD.encode(text)
 }
 
-/// The users `a` and `b` may use everything whose name begins with theirs. Auth is disabled.
+/// Users `a` and `b` may access all names that start with their own. Auth is initially disabled.
 pub(super) struct Teams {
     pub(super) nobody: Caller,
     _node: Node,
@@ -103,7 +103,7 @@ impl Teams {
     }
 }
 
-/// A call whose response has begun.
+/// A call whose response stream has started.
 pub(super) struct Open {
     input: MessageDescriptor,
     requests: Option<mpsc::UnboundedSender<DynamicMessage>>,
@@ -113,7 +113,7 @@ pub(super) struct Open {
 impl Open {
     pub(super) fn send(&self, request: Value) {
         let request = DynamicMessage::deserialize(self.input.clone(), request).unwrap();
-        // If the call has ended, `next` says why.
+        // If the call has ended, `next` returns the reason.
         self.requests.as_ref().unwrap().send(request).ok();
     }
 

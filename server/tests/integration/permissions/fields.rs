@@ -1,4 +1,4 @@
-//! Every request field that names a lease, a session or a guard has a row here.
+//! Tests of permissions for every request field that names a lease, a session or a guard.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -176,7 +176,7 @@ const GUARDS: &[(&str, &str)] = &[
     ("Queue/Work", r#"{"finish":{"guard":"@"}}"#),
 ];
 
-/// Fields that name a lease without using it. As in etcd, they take any id.
+/// Fields that name a lease without using it. As in etcd, they accept any ID.
 const EXEMPT: &[&str] = &[
     "etcdserverpb.Compare.lease",
     "etcdserverpb.LeaseGrantRequest.ID",
@@ -247,7 +247,7 @@ fn every_field_that_names_a_session_or_a_guard_has_its_row() {
         }
     }
     assert!(missing.is_empty(), "{missing:#?}");
-    // Only the row of the nested transaction is beyond the search.
+    // The search finds every row except that of the nested transaction.
     assert_eq!(found + 1, SESSIONS.len() + GUARDS.len());
 }
 
@@ -289,7 +289,7 @@ async fn attempt(
     found
 }
 
-/// What can tie a session or lease to a team.
+/// Calls that tie a session or lease to a team.
 const HOLDINGS: &[(&str, &str)] = &[
     ("KV/Put", r#"{"key":"BYTES","lease":"@"}"#),
     ("Lock/Acquire", r#"{"name":"NAME","session_id":"@"}"#),
@@ -308,7 +308,7 @@ async fn session(caller: &Caller, secret: &str) -> Value {
     caller.ok("Session/Open", open).await["session_id"].take()
 }
 
-/// A lease and a session for each kind of holding, under names that begin with `prefix`.
+/// Creates a lease and a session for each row of `HOLDINGS`, with names that start with `prefix`.
 async fn holders(caller: &Caller, prefix: &str) -> Vec<Value> {
     let mut ids = Vec::new();
     for (at, holding) in HOLDINGS.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Lists show what the caller may read.
+//! Tests that lists show only what the caller may read.
 
 use conclave_core::limits::LIST_NAMES_MAX;
 use futures_util::{StreamExt as _, stream};
@@ -9,7 +9,7 @@ use super::{
     cluster::{Teams, bytes},
 };
 
-/// Makes an election, a counter, a queue and a schedule of this name, and a session for them.
+/// Creates an election, a counter, a queue and a schedule with this name. Returns their session.
 async fn create(caller: &Caller, name: &str) -> Value {
     let id = caller.ok("Session/Open", json!({"ttl_ms": 600_000})).await["session_id"].take();
     for call in ["Election/Campaign", "Counter/Add"] {

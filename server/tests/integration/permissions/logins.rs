@@ -1,4 +1,4 @@
-//! Which passwords log in, and what becomes of open calls when a login ends.
+//! Tests of which passwords are accepted, and what happens to open calls when a login ends.
 
 use std::{fs, time::Duration};
 
@@ -67,7 +67,7 @@ async fn with_jwt() -> Teams {
     .await
 }
 
-/// The user `a`, with a JWT that expires in so many seconds.
+/// The user `a`, with a JWT that expires after `seconds`.
 fn expiring(teams: &Teams, seconds: u64) -> Caller {
     let claims = json!({"username": "a", "exp": get_current_timestamp() + seconds});
     let token = encode(
@@ -97,7 +97,7 @@ async fn until(caller: &Caller, call: &str, request: Value, pointer: &str, expec
     timeout(PATIENCE, wait).await.expect(call);
 }
 
-/// One stream of each kind, with the request to send if it delivers only on request.
+/// Opens one stream of each kind, paired with a request to send if it only responds to requests.
 async fn open_streams(
     user: &Caller,
     holder: &Value,
@@ -132,7 +132,7 @@ async fn open_streams(
     streams
 }
 
-/// Makes each kind of call that waits, and returns their errors.
+/// Makes each kind of blocking call and returns their errors.
 async fn rejected_waits(user: &Caller, waiter: &Value) -> Vec<Status> {
     let number = json!({"request": 1});
     let waits = [
@@ -162,8 +162,8 @@ async fn rejected_waits(user: &Caller, waiter: &Value) -> Vec<Status> {
     join_all(waits).await
 }
 
-/// Opens each kind of stream and waiting call as `user`, and lets `end` end its login and return
-/// root. None of them may deliver anything after that.
+/// Opens each kind of stream and blocking call as `user`, then awaits `end`, which ends the login
+/// and returns root. None of the calls may deliver anything after that.
 async fn nothing_outlives_the_login(
     root: &Caller,
     user: &Caller,
