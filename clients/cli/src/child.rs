@@ -1,4 +1,4 @@
-//! Runs the user's commands, and makes sure that they end with the lock, leadership or job.
+//! Runs user commands and ensures that they do not outlive their lock, leadership or job.
 
 pub(crate) mod group;
 pub(crate) mod hold;

@@ -1,5 +1,4 @@
-//! The command line. Each command's help says what the command is for, shows examples, and lists
-//! exit codes where scripts need them.
+//! The command-line definition. Help texts give the purpose, examples and relevant exit codes.
 
 pub(crate) mod dashes;
 pub(crate) mod etcd_forms;
@@ -143,8 +142,8 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    /// Whether `--command-timeout` applies: the command holds nothing that it must give back, and
-    /// waits only for the cluster.
+    /// Whether `--command-timeout` applies: the command waits only for the cluster and holds
+    /// nothing that it must release.
     pub(crate) fn is_short(&self) -> bool {
         match self {
             Self::Kv(args) => !matches!(args.what, KvCommand::Watch(_)),
@@ -266,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_command_lines_are_refused() {
+    fn invalid_command_lines_are_rejected() {
         for line in [
             "",
             "lock",
@@ -312,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_are_split_at_commas_and_arguments_after_two_dashes_are_the_command() {
+    fn endpoints_and_trailing_command_are_parsed() {
         let line = "conclave lock x --endpoints a,b -o json -- c -o d";
         let cli = Cli::try_parse_from(line.split(' ')).unwrap();
         assert_eq!(cli.global.endpoints, ["a", "b"]);

@@ -1,4 +1,4 @@
-//! What all commands share: connecting, parsing values, output and exit codes.
+//! Code shared by all commands: connections, value parsing, output and exit codes.
 
 pub(crate) mod connect;
 pub(crate) mod date;

@@ -1,11 +1,11 @@
-//! The `conclave` binary: servers, and the commands that use them from a shell.
+//! The `conclave` binary: the server and its command-line client.
 //!
-//! Each folder imports only from those listed after it:
+//! Each module imports only from those listed after it:
 //!
 //! - `cli`: parses the command line.
-//! - `commands`: the arguments, help and code of each subcommand.
-//! - `child`: runs and supervises the user's commands.
-//! - `common`: connecting, parsing values, output and exit codes.
+//! - `commands`: the arguments, help and implementation of each subcommand.
+//! - `child`: runs and supervises user commands.
+//! - `common`: connections, value parsing, output and exit codes.
 
 mod child;
 mod cli;
@@ -105,14 +105,14 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
     }
 }
 
-/// How a command that calls the cluster is run.
+/// Settings for running a client command.
 struct Call {
     limit: Option<Duration>,
     global: Global,
 }
 
 impl Call {
-    /// Runs the command, and asks the servers for the reason if the cluster is unavailable.
+    /// Runs the command. If the cluster is unavailable, queries the servers for the reason.
     fn run(&self, work: impl Future<Output = Result<u8, Failure>>) -> Result<u8, Failure> {
         let work = Box::pin(work);
         run(within(self.limit, async {
@@ -135,7 +135,7 @@ async fn within(
     result.unwrap_or_else(|_| Err(Failure::new(UNREACHED, late)))
 }
 
-/// Prints help to stdout, and errors in the command line to stderr with exit code 64.
+/// Prints help to stdout, and usage errors to stderr with exit code 64.
 fn explain(error: &clap::Error) -> Result<u8, Failure> {
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {

@@ -1,10 +1,9 @@
-//! The processes of a command: the command itself, and all that it has started.
+//! Tracks a command and all its descendants.
 //!
-//! A shell may end long before its children, so a command has ended only when none of its processes
-//! run. They belong to the process group that the command joins at its start. Some programs, such
-//! as `timeout` or a shell with job control, move processes to another group; those are found by a
-//! variable in their environment. A process that also leaves the session, as with `setsid`, is not
-//! tracked.
+//! A shell may exit long before its children, so a command is finished only when all its processes
+//! have exited. They share the process group that the command joins at startup. Processes moved to
+//! another group (by `timeout`, or a shell with job control) are found by an environment variable.
+//! A process that also leaves the session, as with `setsid`, is not tracked.
 
 use std::{fs, io, pin::pin, process::ExitStatus, thread, time::Duration};
 
@@ -22,32 +21,29 @@ use crate::{
     },
 };
 
-/// The environment variable with the id of the group's leader, to find processes that have left the
+/// Environment variable that holds the group leader's PID; identifies processes that left the
 /// group.
 pub(crate) const VARIABLE: &str = "CONCLAVE_WATCHDOG";
-/// The first pause between two checks for processes. Each pause is twice as long as the last.
+/// Initial poll interval; doubles after each poll.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
-/// The longest pause between two checks.
 const PAUSE_MAX: Duration = Duration::from_millis(250);
-/// After this many consecutive checks without a process, all count as ended, even if other
-/// processes keep starting on the machine.
+/// Consecutive empty scans after which the group counts as empty, even if processes keep starting.
 const EMPTY_LOOKS: u32 = 20;
-/// How many times to check whether all processes have stopped before sending SIGSTOP.
+/// Number of polls before escalating from SIGTSTP to SIGSTOP.
 const STOP_LOOKS: u32 = 50;
-/// The pause between two of these checks.
 const STOP_PAUSE: Duration = Duration::from_millis(10);
-/// How long processes may outlive the command before a message names them.
+/// How long descendants may outlive the command before they are reported.
 const MOMENT: Duration = Duration::from_secs(1);
-/// How many processes that message names.
+/// Maximum number of processes listed in that report.
 const SHOWN: usize = 5;
 
-/// A process group, with the processes that have left it.
+/// A process group, including the processes that have left it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Group {
     leader: Pid,
-    /// The session of the leader, which is that of this process.
+    /// The leader's session, which is also this process's.
     session: i32,
-    /// When the leader started. Older processes do not belong to the group.
+    /// The leader's start time. Older processes cannot belong to the group.
     started: u64,
 }
 
@@ -76,8 +72,7 @@ impl Group {
     /// Sends a signal to all processes, including the leader.
     pub(crate) fn signal(self, signal: Signal) {
         let moved = self.moved();
-        // A stopped process, for example one that tried to read from a terminal, would not receive
-        // the signal.
+        // A stopped process (one that tried to read from a terminal, say) needs SIGCONT to exit.
         for signal in [signal]
             .into_iter()
             .chain(asks_to_end(signal).then_some(Signal::CONT))
@@ -94,8 +89,8 @@ impl Group {
         }
     }
 
-    /// Stops all processes but the leader. Sends SIGTSTP first, so that another `conclave` among
-    /// them can stop its own command.
+    /// Suspends all processes except the leader. Sends SIGTSTP first, so that a nested `conclave`
+    /// can suspend its own command.
     pub(crate) fn stop(self) {
         self.signal(Signal::TSTP);
         for look in 0..2 * STOP_LOOKS {
@@ -113,7 +108,7 @@ impl Group {
     /// Kills all processes, and the leader last.
     pub(crate) fn kill(self) {
         let mut killed = Vec::new();
-        // Processes may start others during the search, so repeat it until it finds no new one.
+        // Processes may fork during the scan, so repeat until it finds no new ones.
         loop {
             let mut found = self.moved();
             found.retain(|process| !killed.contains(process));
@@ -126,21 +121,20 @@ impl Group {
         self.end();
     }
 
-    /// Kills the leader, after all others have ended.
+    /// Kills the leader once all other processes have exited.
     pub(crate) fn end(self) {
         self.send_near(Signal::KILL);
     }
 
-    /// Resolves with the exit code of the command when all processes that it started have ended,
-    /// too. If they take longer than the command, prints a message that names them and says what
-    /// `waiting` for them means.
+    /// Returns the command's exit code once all its descendants have exited too. Any that outlive
+    /// the command are reported, followed by the `waiting` text.
     pub(crate) async fn finished(self, command: &mut Child, waiting: &str) -> io::Result<u8> {
         let code = exit_code(ended(command).await?);
         self.outlasted(waiting).await;
         Ok(code)
     }
 
-    /// Resolves when the processes that an ended command has left behind have ended, too.
+    /// Waits for the remaining descendants of a command that has exited.
     pub(crate) async fn outlasted(self, waiting: &str) {
         let mut emptied = pin!(self.emptied());
         if timeout(MOMENT, &mut emptied).await.is_err() {
@@ -154,13 +148,13 @@ impl Group {
         }
     }
 
-    /// Resolves when only the leader still runs.
+    /// Waits until only the leader is running.
     async fn emptied(self) {
         let mut pause = PAUSE_MIN;
         let mut empty_looks = 0;
         while empty_looks < EMPTY_LOOKS {
             let newest = newest_process();
-            // While this process runs, there is no need to search for others.
+            // No need to rescan while this process is running.
             if let Some(process) = self.members().first() {
                 empty_looks = 0;
                 while self.member(*process).is_some() {
@@ -170,16 +164,15 @@ impl Group {
             } else if newest_process() == newest {
                 return;
             } else {
-                // Another process has started during the search. It may belong to the group and
-                // have been missed, since its parent may have ended before it was checked; daemons
-                // start like that.
+                // A process started during the scan. It may be a member that was missed because its
+                // parent exited before being checked, as when a daemon forks.
                 empty_looks += 1;
                 sleep(PAUSE_MIN).await;
             }
         }
     }
 
-    /// The running processes but the leader, for messages: `4711 (make), 4712 (cc)`.
+    /// Lists the running members for messages: `4711 (make), 4712 (cc)`.
     fn described(self) -> Option<String> {
         let members = self.members();
         let shown = members.iter().take(SHOWN).map(|process| {
@@ -194,8 +187,8 @@ impl Group {
         }
     }
 
-    /// All running processes but the leader. Finds none without `/proc`, or with the `/proc` of an
-    /// outer container. The processes left in the group are then killed together with the watchdog.
+    /// All running processes except the leader. Empty if `/proc` is missing or belongs to an outer
+    /// container; processes left in the group are then killed along with the watchdog.
     fn members(self) -> Vec<Pid> {
         self.running(|_| true)
     }
@@ -222,7 +215,7 @@ impl Group {
             .collect()
     }
 
-    /// The process, if it runs and belongs to the group.
+    /// Returns the process's state if it is running and belongs to the group.
     fn member(self, process: Pid) -> Option<Stat> {
         let stat = Stat::of(process).filter(|stat| !stat.has_ended())?;
         let may_be_marked = stat.session == self.session && stat.started >= self.started;
@@ -242,13 +235,13 @@ impl Group {
     }
 }
 
-/// The id that the system gave out last, to a process or a thread.
+/// The most recently allocated process or thread ID.
 fn newest_process() -> Option<String> {
     let load = fs::read_to_string("/proc/loadavg").ok()?;
     load.split_whitespace().last().map(str::to_owned)
 }
 
-/// Waits for the command itself. Prints a message if it is stopped, since it would seem to hang.
+/// Waits for the command itself. Reports if it is suspended, since it would appear to hang.
 pub(crate) async fn ended(command: &mut Child) -> io::Result<ExitStatus> {
     let id = pid(command);
     let is_stopped = || id.and_then(Stat::of).is_some_and(|stat| stat.is_stopped());

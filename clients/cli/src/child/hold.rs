@@ -1,10 +1,8 @@
-//! Runs a command while holding a lock or leading: the code that `conclave lock` and `conclave
-//! elect` share.
+//! Runs a command under a lock or leadership, for `conclave lock` and `conclave elect`.
 //!
-//! The command, with all processes that it has started, must end before anyone else can hold the
-//! lock. As long as renewals succeed, the lock is kept until then. If they fail, the command gets
-//! SIGTERM while there is still time for it to end, and SIGKILL shortly before the client's own
-//! deadline, which lies before the cluster's.
+//! The command and its descendants must exit before another client can acquire the lock. While
+//! renewals succeed, the lock is held until they do. If renewals fail, they get SIGTERM in time to
+//! exit cleanly, and SIGKILL shortly before the client's deadline, which precedes the cluster's.
 
 use std::{ffi::OsString, io, pin::pin, time::Duration};
 
@@ -28,14 +26,13 @@ use crate::{
     },
 };
 
-/// The longest time between SIGTERM and SIGKILL.
+/// Maximum time between SIGTERM and SIGKILL.
 const GRACE_MAX: Duration = Duration::from_secs(5);
-/// The longest time between SIGKILL and the deadline.
+/// Maximum time between SIGKILL and the deadline.
 const MARGIN_MAX: Duration = Duration::from_millis(250);
-/// How often to check the deadline. Timers stop while the machine is suspended, but the deadline
-/// does not.
+/// Deadline poll interval. Timers stop during system suspend, but the deadline does not.
 const LOOK: Duration = Duration::from_millis(500);
-/// How long to try to release the lock and close the session. After that, they expire with the TTL.
+/// Timeout for releasing the lock and closing the session; after it, they expire with the TTL.
 const GOODBYE: Duration = Duration::from_secs(3);
 
 const LOCK: [&str; 3] = [
@@ -49,7 +46,7 @@ const ELECTION: [&str; 3] = [
     "CONCLAVE_ELECTION_TERM",
 ];
 
-/// A lock or leadership that is held.
+/// A held lock or leadership.
 pub(crate) enum Held {
     /// A lock.
     Lock(LockGuard),
@@ -130,7 +127,6 @@ impl Held {
         Ok(())
     }
 
-    /// The environment variables for the command.
     fn environment(&self) -> [(&'static str, String); 6] {
         let (variables, name, key, token) = match self {
             Self::Lock(guard) => (LOCK, guard.name(), guard.key(), guard.token()),
@@ -148,8 +144,7 @@ impl Held {
     }
 }
 
-/// Opens a session, requests the lock or leadership, and runs the command while it is held. Without
-/// a command, just holds it.
+/// Opens a session, acquires the lock or leadership, and holds it while the command (if any) runs.
 pub(crate) async fn run<F>(
     global: &Global,
     ttl: Duration,
@@ -194,10 +189,10 @@ where
     outcome
 }
 
-/// How long a command that fails may take to find out why.
+/// Timeout for diagnosing a failed acquisition.
 const EXPLAIN_WITHIN: Duration = Duration::from_secs(1);
 
-/// If a key that no session owns blocks the lock, says so: it may be there for ever.
+/// Reports if the lock is blocked by a key without a session, which may never go away.
 async fn explain(client: &Client, name: &str, error: &Error) {
     if !matches!(error, Error::LockHeld | Error::WaitTimedOut) {
         return;
@@ -226,7 +221,7 @@ async fn open_for(client: &Client, ttl: Duration) -> Result<Session, Failure> {
     open(client, options).await
 }
 
-/// Holds the lock until the command has ended, a signal asks to end, or the lock is lost.
+/// Holds the lock until the command exits, a termination signal arrives, or the lock is lost.
 async fn hold(
     held: Held,
     args: &[OsString],
@@ -243,8 +238,7 @@ async fn hold(
     }
 }
 
-/// Turns a refusal into a timeout unless `--try` was given: a request with a time limit of zero is
-/// refused at once, but its caller asked to wait.
+/// Maps `LockHeld` to a timeout unless `--try` was given, since `--wait 0` also fails with it.
 pub(crate) fn in_time(try_now: bool, error: Error) -> Error {
     match error {
         Error::LockHeld if !try_now => Error::WaitTimedOut,
@@ -263,7 +257,7 @@ fn not_acquired(name: &str, error: Error) -> Failure {
     }
 }
 
-/// Runs the command, and ends it if the lock is lost or about to be.
+/// Runs the command, and terminates it if the lock is lost or about to be.
 async fn supervise(held: Held, args: &[OsString], signals: &mut Signals) -> Result<u8, Failure> {
     signals.hear(Signal::TSTP)?;
     let watchdog = Watchdog::start().await?;
@@ -295,7 +289,7 @@ async fn supervise(held: Held, args: &[OsString], signals: &mut Signals) -> Resu
     };
     let failure = match &danger {
         Some(reason) => lost(&held, reason),
-        // The lock is not lost yet, but would be if the command ran on.
+        // The lock is not lost yet, but would be if the command kept running.
         None => Failure::new(
             LOST,
             format!("{} lost: no server renews it", held.described()),
@@ -307,14 +301,14 @@ async fn supervise(held: Held, args: &[OsString], signals: &mut Signals) -> Resu
     let patience = || {
         let grace = grace.saturating_sub(began.elapsed());
         match danger {
-            // The lock is lost already, so the time left does not matter.
+            // The lock is already lost, so the deadline does not matter.
             Some(_) => grace,
             None => held.remaining().saturating_sub(margin).min(grace),
         }
     };
     if !ends_within(&mut finished, patience).await {
         group.kill();
-        // A process may have been starting during the kill, so kill again until all have ended.
+        // A process may have forked during the kill, so repeat until all have exited.
         while timeout(LOOK, &mut finished).await.is_err() {
             group.kill();
         }
@@ -335,8 +329,7 @@ fn start(held: &Held, args: &[OsString], group: Group) -> Result<Child, Failure>
         .map_err(|error| not_started(&args[0], &error))
 }
 
-/// Resolves with the reason when the lock is lost, or with `None` when only `lead` is left until
-/// the deadline.
+/// Returns the reason once the lock is lost, or `None` once the deadline is only `lead` away.
 async fn danger(held: &Held, lead: Duration) -> Option<LossReason> {
     loop {
         let left = held.remaining();
@@ -352,8 +345,7 @@ async fn danger(held: &Held, lead: Duration) -> Option<LossReason> {
     }
 }
 
-/// Whether the command ends before `patience` runs out. Checks the clock regularly, like
-/// [`danger`].
+/// Returns whether the command exits before the timeout. Polls the clock, like [`danger`].
 async fn ends_within(
     mut end: impl Future<Output = io::Result<u8>> + Unpin,
     patience: impl Fn() -> Duration,
@@ -369,7 +361,7 @@ async fn ends_within(
     }
 }
 
-/// Releases the lock after the command has ended with `code`.
+/// Releases the lock after the command has exited with `code`.
 async fn give_up(held: Held, code: u8) -> Result<u8, Failure> {
     let described = held.described();
     match timeout(GOODBYE, held.give_up()).await {
@@ -391,7 +383,7 @@ fn lost(held: &Held, reason: &LossReason) -> Failure {
     Failure::new(LOST, format!("{} lost: {reason}", held.described()))
 }
 
-/// How long the command has to end by itself.
+/// Time allowed for the command to exit after SIGTERM.
 fn grace(ttl: Duration) -> Duration {
     GRACE_MAX.min(ttl / 4)
 }
@@ -400,8 +392,7 @@ fn margin(ttl: Duration) -> Duration {
     MARGIN_MAX.min(ttl / 20)
 }
 
-/// The key of some client blocks the lock. It may hold data, so it is only reported and not
-/// deleted.
+/// The message for an unrelated key that blocks the lock. It may hold data, so it is not deleted.
 pub(crate) fn in_the_way(name: &str, key: &[u8]) -> String {
     let key = String::from_utf8_lossy(key);
     format!(
@@ -415,7 +406,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_held_lock_gives_different_exit_codes_for_try_and_for_a_wait_of_zero() {
+    fn try_and_zero_wait_have_different_exit_codes() {
         let code = |try_now| Failure::from(in_time(try_now, Error::LockHeld)).code;
         assert_eq!((code(true), code(false)), (73, 124));
     }

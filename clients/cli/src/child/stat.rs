@@ -4,7 +4,7 @@ use std::{fs::File, io::Read as _};
 
 use rustix::process::Pid;
 
-/// The state of a process. Ids of processes in an outer container are 0.
+/// The state of a process. IDs of processes in an outer container are 0.
 #[derive(Debug)]
 pub(crate) struct Stat {
     pub(crate) name: String,
@@ -13,14 +13,14 @@ pub(crate) struct Stat {
     pub(crate) group: i32,
     pub(crate) session: i32,
     threads: u32,
-    /// When the process started, in clock ticks since the system started.
+    /// Start time, in clock ticks since boot.
     pub(crate) started: u64,
 }
 
 impl Stat {
     /// Reads the state; `None` if the process does not exist.
     pub(crate) fn of(process: Pid) -> Option<Stat> {
-        // Read the file in one call, since there may be thousands of processes to check.
+        // Use a single read, since there may be thousands of processes to check.
         let mut stat = [0; 1024];
         let mut file = File::open(format!("/proc/{process}/stat")).ok()?;
         let length = file.read(&mut stat).ok()?;
@@ -48,9 +48,8 @@ impl Stat {
         self.state == 'T'
     }
 
-    /// Whether the process has ended. A zombie has ended, and only waits for its parent to collect
-    /// its exit code. But a process whose first thread has ended also looks like a zombie while its
-    /// other threads run.
+    /// Whether the process has exited. Zombies count, except that a process whose main thread has
+    /// exited also appears as a zombie while its other threads run.
     pub(crate) fn has_ended(&self) -> bool {
         matches!(self.state, 'Z' | 'X') && self.threads <= 1
     }
@@ -61,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_zombie_process_counts_as_ended_only_when_its_last_thread_has_ended() {
+    fn a_zombie_with_running_threads_has_not_exited() {
         let read = |name: &str, state: char, threads: u32| {
             let line =
                 format!("7 ({name}) {state} 1 2 3 0 -1 4 0 0 0 0 0 0 0 0 20 0 {threads} 0 89 0");

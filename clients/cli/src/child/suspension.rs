@@ -1,14 +1,13 @@
-//! Ctrl-Z: suspends and resumes a command together with the `conclave` that runs it.
+//! Handles Ctrl-Z by suspending and resuming a command together with its parent `conclave`.
 //!
-//! A suspended `conclave` does not renew its session, so others may get the lock. Its command must
-//! not work meanwhile.
+//! While suspended, the session is not renewed and the lock may be lost, so the command must stop.
 
 use rustix::process::{Pid, Signal, getpid, kill_process};
 
 use crate::child::{group::Group, stat::Stat};
 
-/// Stops the command and this process. When this process is continued, the command continues if
-/// `may_go_on` allows it; otherwise it is killed.
+/// Suspends the command and this process. On resume, continues the command if `may_go_on` returns
+/// true, and kills it otherwise.
 pub(crate) fn suspend(command: Group, may_go_on: impl FnOnce() -> bool) {
     if !is_job() {
         return;
@@ -23,8 +22,8 @@ pub(crate) fn suspend(command: Group, may_go_on: impl FnOnce() -> bool) {
     }
 }
 
-/// Whether a shell can continue this process: it needs an ancestor in the same session but in
-/// another process group. Without one, the system ignores Ctrl-Z, too.
+/// Whether a shell can resume this process, which requires an ancestor in the same session but in
+/// another process group. Without one, the kernel ignores Ctrl-Z too.
 fn is_job() -> bool {
     let Some(own) = Stat::of(getpid()) else {
         return false;

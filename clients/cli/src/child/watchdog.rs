@@ -1,9 +1,8 @@
-//! Kills a command when the `conclave` that runs it has ended, for whatever reason.
+//! Kills a command when its parent `conclave` exits for any reason.
 //!
-//! The watchdog is another process of this binary, started before the command. It leads the process
-//! group that the command joins, so the command never runs without it. It holds the read end of a
-//! pipe, and only its parent has the write end. When the pipe closes, the parent has ended, and the
-//! watchdog kills the whole group, including itself.
+//! The watchdog is a second process of this binary. It starts first and leads the process group
+//! that the command joins, so the command never runs unsupervised. It reads from a pipe whose write
+//! end only the parent holds. On EOF, it kills the whole group, including itself.
 
 use std::{
     env, fs,
@@ -27,15 +26,13 @@ use crate::{
     },
 };
 
-/// The watchdog's process name. It differs from the parent's, or `killall -9 conclave` would end
-/// both and leave the command running.
+/// A distinct process name, or `killall -9 conclave` would kill both and leave the command running.
 const NAME: &str = "watchdog";
-/// Sent by the watchdog when only SIGKILL can end it.
+/// Sent by the watchdog once only SIGKILL can terminate it.
 const READY: &[u8] = b"+";
-/// The highest number of a signal.
 const SIGNAL_MAX: i32 = 64;
 
-/// A running watchdog. It kills its group when this process ends.
+/// A running watchdog. It kills its group when this process exits.
 #[derive(Debug)]
 pub(crate) struct Watchdog {
     child: Child,
@@ -62,8 +59,7 @@ impl Watchdog {
         let child = Command::new(binary)
             .arg0(NAME)
             .arg("watchdog")
-            // This `conclave` may itself run under another watchdog. Its own watchdog must outlive
-            // that one.
+            // If this `conclave` runs under another watchdog, the new one must outlive it.
             .env_remove(group::VARIABLE)
             .process_group(0)
             .current_dir("/")
@@ -88,7 +84,7 @@ impl Watchdog {
         self.group
     }
 
-    /// Ends the watchdog after the command has ended.
+    /// Stops the watchdog after the command has exited.
     pub(crate) async fn end(mut self) {
         self.group.end();
         if let Err(error) = self.child.wait().await {
@@ -97,14 +93,13 @@ impl Watchdog {
     }
 }
 
-/// The program of the watchdog process.
+/// Entry point of the watchdog process.
 pub(crate) fn run() -> Result<u8, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     let _within = runtime.enter();
-    // Signals for the command reach this process, too. Catch and ignore them, so that they do not
-    // end it. A few of the numbers cannot be caught.
+    // Signals for the command also reach this process, so ignore all that can be caught.
     for number in 1..=SIGNAL_MAX {
         drop(unix::signal(SignalKind::from_raw(number)));
     }
@@ -113,7 +108,7 @@ pub(crate) fn run() -> Result<u8, Failure> {
     }
     io::stdout().write_all(READY)?;
     io::stdout().flush()?;
-    // Nothing is ever written to this pipe. It closes when the parent ends.
+    // Nothing is written to this pipe; it closes when the parent exits.
     let end = io::stdin().read_to_end(&mut Vec::new());
     tracing::debug!(?end, "the parent is gone");
     Group::led_by(getpid()).kill();

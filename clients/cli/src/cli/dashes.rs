@@ -1,9 +1,9 @@
-//! Names, keys and values that begin with a dash.
+//! Parses names, keys and values that begin with a dash.
 //!
-//! Such a word goes after `--`, where clap reads no flags. `lock`, `elect` and `watch` also have
-//! their command after `--`, so they need a second one: `conclave lock -- -name -- COMMAND`. clap
-//! does not support a second `--`. So this module puts a mark before the words between the two,
-//! which makes clap read them as names, and the parsers of names and keys remove the mark.
+//! Such arguments go after `--`. `lock`, `elect` and `watch` also take their command after `--`, so
+//! they need a second one, which clap does not support: `conclave lock -- -name -- COMMAND`. This
+//! module prefixes the arguments between the two with a marker so that clap treats them as
+//! positional; the value parsers strip it.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -18,7 +18,7 @@ use clap::{
 
 use crate::{cli::Cli, common::flags::MARK};
 
-/// Reads the command line.
+/// Parses the command line.
 pub(crate) fn parse(args: &[OsString]) -> Result<Cli, Error> {
     let result = Cli::try_parse_from(args).or_else(|error| {
         match between_dashes(args).map(Cli::try_parse_from) {
@@ -30,13 +30,13 @@ pub(crate) fn parse(args: &[OsString]) -> Result<Cli, Error> {
     result.map_err(|error| with_tip(error, args))
 }
 
-/// clap's message about an invalid command line.
+/// Renders a clap error without markers.
 pub(crate) fn rendered(error: &Error) -> String {
     error.render().to_string().replace(MARK, "")
 }
 
-/// Puts a mark before the words between two `--`, if the first of them begins with a dash. That
-/// word may itself be `--`. Returns `None` if there is nothing to mark.
+/// Marks the arguments between two `--` if the first one (which may itself be `--`) begins with a
+/// dash. Returns `None` if there is nothing to mark.
 fn between_dashes(args: &[OsString]) -> Option<Vec<OsString>> {
     let first = args.iter().position(|word| word == "--")?;
     let (before, after) = (&args[..first], &args[first + 1..]);
@@ -55,8 +55,8 @@ fn marked(word: &OsStr) -> OsString {
     marked
 }
 
-/// Replaces clap's tip for an unexpected word that begins with a dash. That tip is wrong if a
-/// command follows `--`, or if the command takes no further word.
+/// Replaces clap's tip for an unexpected argument that begins with a dash. The default tip is wrong
+/// if a command follows `--`, or if the subcommand takes no more arguments.
 fn with_tip(mut error: Error, args: &[OsString]) -> Error {
     let is_refused = |word: &OsString| {
         let start = refused(&error).map(str::as_bytes);
@@ -69,7 +69,7 @@ fn with_tip(mut error: Error, args: &[OsString]) -> Error {
     let command = args[..at].iter().fold(&root, |command, word| {
         command.find_subcommand(word).unwrap_or(command)
     });
-    // If there are subcommands, clap's tip names the one that has the flag; keep it.
+    // With subcommands, clap's tip names the one that has the flag; keep it.
     if !command.has_subcommands()
         && error.remove(ContextKind::Suggested).is_some()
         && let Some(tip) = tip(command, args, at)
@@ -80,7 +80,7 @@ fn with_tip(mut error: Error, args: &[OsString]) -> Error {
     error
 }
 
-/// Says how to write the word at this position so that it is not read as a flag.
+/// Suggests how to write the argument at `at` so that it is not parsed as a flag.
 fn tip(command: &Command, args: &[OsString], at: usize) -> Option<String> {
     let attempt = |from: usize, word: &OsStr| {
         let words = [&args[..from], &[word.to_owned()], &args[at + 1..]].concat();
@@ -110,7 +110,7 @@ fn tip(command: &Command, args: &[OsString], at: usize) -> Option<String> {
     ))
 }
 
-/// The word that clap did not expect.
+/// The argument that clap rejected.
 fn refused(error: &Error) -> Option<&str> {
     match error.get(ContextKind::InvalidArg) {
         Some(ContextValue::String(word)) => Some(word),

@@ -1,4 +1,4 @@
-//! Translates the flag forms of `etcdctl`, `etcdutl` and `etcd gateway` for every subcommand.
+//! Translates the flag syntax of `etcdctl`, `etcdutl` and `etcd gateway` for every subcommand.
 
 use std::ffi::OsString;
 
@@ -9,8 +9,7 @@ use crate::{
     common::flags::{boolean, takes_next},
 };
 
-/// Global flags of `etcdctl` that only tune its connections and logging, and whether each takes
-/// the next word as its value.
+/// `etcdctl` flags that only tune connections and logging, and whether each takes a value.
 const TUNING: [(&str, bool); 7] = [
     ("--debug", false),
     ("--insecure-discovery", false),
@@ -21,18 +20,17 @@ const TUNING: [(&str, bool); 7] = [
     ("--max-recv-bytes", true),
 ];
 
-/// Reads the command line. One that is valid as it stands is not translated, so that
-/// `kv put flags --debug` stores `--debug`.
+/// Parses the command line. Translates only if invalid, so `kv put flags --debug` stores `--debug`.
 pub(crate) fn parse(args: &[OsString]) -> Result<Cli, Error> {
     dashes::parse(args).or_else(|_| dashes::parse(&translate(args).words))
 }
 
-/// If the subcommand is `serve`, returns the command line with that as its first argument.
+/// If the subcommand is `serve`, returns the command line with `serve` moved to the front.
 pub(crate) fn as_serve(args: &[OsString]) -> Option<Vec<OsString>> {
     if args.get(1)? == "serve" {
         return Some(args.to_vec());
     }
-    // Spares most commands the translation.
+    // Skip the translation for most commands.
     args.iter().find(|word| *word == "serve")?;
     let at = translate(args).subcommand_at?;
     let mut args = args.to_vec();

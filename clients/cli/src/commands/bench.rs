@@ -1,7 +1,7 @@
-//! `conclave bench`: measures a running cluster under load, and checks its answers.
+//! `conclave bench`: benchmarks a running cluster and validates its responses.
 //!
-//! Everything runs on one thread, so that the order of observations is certain: if a client gets a
-//! lock before the last holder has begun to release it, the cluster has granted the lock twice.
+//! Everything runs on one thread, so observations are totally ordered: if a client acquires a lock
+//! before the previous holder has begun to release it, the cluster has granted the lock twice.
 
 pub(crate) mod args;
 mod contention;
@@ -23,14 +23,14 @@ use crate::common::{
     global::Global,
 };
 
-/// The most concurrent calls while a run is prepared.
+/// Maximum concurrent calls during setup.
 const PREPARING: usize = 1_024;
 /// The default number of connections.
 const CONNECTIONS: u32 = 4;
-/// The pause after an error, to spare a cluster that is down.
+/// Backoff after an error, to avoid hammering a cluster that is down.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(10);
 
-/// Runs the benchmark and prints its figures.
+/// Runs the benchmark and prints the results.
 pub(crate) async fn run(args: BenchArgs, global: Global) -> Result<u8, Failure> {
     match args.what {
         BenchCommand::Lock(load) => contention::run(load.into(), global).await,
@@ -42,12 +42,11 @@ pub(crate) async fn run(args: BenchArgs, global: Global) -> Result<u8, Failure> 
     }
 }
 
-/// The number of connections for this many clients.
 fn connections(asked: Option<u32>, clients: u32) -> u32 {
     asked.unwrap_or_else(|| clients.min(CONNECTIONS))
 }
 
-/// Clients of the cluster, each with a connection of its own.
+/// Creates one client per connection.
 async fn clients(global: &Global, connections: u32) -> Result<Vec<Client>, Failure> {
     let mut clients = Vec::new();
     for _ in 0..connections {
@@ -58,7 +57,7 @@ async fn clients(global: &Global, connections: u32) -> Result<Vec<Client>, Failu
     Ok(clients)
 }
 
-/// Opens sessions, distributed over the clients.
+/// Opens sessions, spread evenly across the clients.
 async fn open(
     clients: &[Client],
     count: usize,
@@ -79,7 +78,7 @@ async fn open(
     Ok(sessions)
 }
 
-/// Closes sessions. If one cannot be closed, it expires.
+/// Closes sessions. Any that cannot be closed will expire.
 async fn close(sessions: Vec<Session>) -> Result<(), Failure> {
     let mut sessions = sessions.into_iter().peekable();
     while sessions.peek().is_some() {
@@ -104,12 +103,11 @@ async fn all<T>(running: Vec<JoinHandle<T>>) -> Result<Vec<T>, Failure> {
     Ok(results)
 }
 
-/// Turns the panic of a task into a failure of the run.
+/// Converts a task panic into a failure.
 fn joined<T>(result: Result<T, JoinError>) -> Result<T, Failure> {
     result.map_err(|error| Failure::new(GENERAL, format!("a client ended early: {error}")))
 }
 
-/// Whether the session is over.
 fn is_lost(error: &Error) -> bool {
     matches!(error, Error::SessionLost(_))
 }

@@ -1,4 +1,4 @@
-//! `conclave certs`: certificates for a quick start.
+//! `conclave certs`: generates TLS certificates for a quick setup.
 
 use std::{
     fs,
@@ -30,7 +30,7 @@ Examples:
   conclave certs certs --hosts 10.0.0.1,10.0.0.2,10.0.0.3
   conclave certs certs --client alice        only a certificate for another client";
 
-/// Valid for longer than the others, since a new one has to reach everybody.
+/// CAs are valid for longer, since a new one must be distributed to every client and server.
 const AUTHORITY_DAYS: u32 = 3_650;
 
 #[derive(Debug, Args)]
@@ -49,7 +49,7 @@ pub(crate) struct CertsArgs {
     days: u32,
 }
 
-/// The files that were made.
+/// Paths of the generated files.
 #[derive(Debug)]
 pub(crate) struct Certificates {
     pub(crate) authority: PathBuf,
@@ -60,7 +60,7 @@ pub(crate) struct Certificates {
 }
 
 impl Certificates {
-    /// The flags of a server, each with its file.
+    /// The server's TLS flags and their files.
     pub(crate) fn flags(&self) -> [(&'static str, &Path); 6] {
         [
             ("--cert-file", &self.server.cert),
@@ -87,7 +87,7 @@ pub(crate) fn run(args: &CertsArgs) -> Result<u8, Failure> {
     Ok(0)
 }
 
-/// Makes certificates for a client and, if there are hosts, for servers.
+/// Generates a client certificate and, if hosts are given, server and peer certificates.
 pub(crate) fn make(
     dir: &Path,
     hosts: &[String],
@@ -129,8 +129,8 @@ fn pair(dir: &Path, name: &str) -> Pair {
     }
 }
 
-/// Fails unless the client's files are its own: `a-key.pem` is both the key of `a` and the
-/// certificate of `a-key`.
+/// Rejects a client name whose files would collide with others: `a-key.pem` is both the key of `a`
+/// and the certificate of `a-key`.
 fn check_client(dir: &Path, client: &str) -> Result<(), Failure> {
     let Pair { cert, key } = pair(dir, client);
     let contains = |path, label| fs::read_to_string(path).is_ok_and(|text| text.contains(label));

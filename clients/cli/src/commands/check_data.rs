@@ -1,4 +1,4 @@
-//! `conclave check-data`: shows what a data directory contains, and verifies it.
+//! `conclave check-data`: inspects and verifies a data directory.
 
 use clap::Args;
 use std::error::Error;
@@ -60,7 +60,7 @@ pub(crate) fn run(args: &CheckDataArgs, global: &Global) -> Result<u8, Failure> 
     }
 }
 
-/// An error with its causes.
+/// Formats an error with its causes.
 fn in_full(error: &StorageError) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

@@ -1,4 +1,4 @@
-//! `conclave compact` and `conclave disarm`: free space, and clear the alarms.
+//! `conclave compact` and `conclave disarm`: free space and clear alarms.
 
 use crate::common::{
     connect::connect,
@@ -33,7 +33,7 @@ pub(crate) struct CompactArgs {
     pub(crate) revision: Option<u64>,
 }
 
-/// `conclave compact`. Without a revision, compacts up to the highest one that any server knows.
+/// `conclave compact`. Defaults to the highest revision that any server reports.
 pub(crate) async fn run(args: CompactArgs, global: Global) -> Result<u8, Failure> {
     let client = connect(&global)?;
     let revision = match args.revision {

@@ -1,4 +1,4 @@
-//! `conclave counter`: numbers that many programs add to and wait for.
+//! `conclave counter`: updates, reads and waits for distributed counters.
 
 use std::{future::Future, time::Duration};
 
@@ -18,7 +18,7 @@ use crate::common::{
     session::{Ended, grant, in_session},
 };
 
-/// How long after its time limit a wait may still be answered, before the server counts as hanging.
+/// Extra time past a wait's timeout before the server is considered unresponsive.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Args)]
@@ -146,7 +146,6 @@ struct WaitArgs {
     wait: Option<Duration>,
 }
 
-/// Runs one of the commands.
 pub(crate) async fn run(args: CounterArgs, global: Global) -> Result<u8, Failure> {
     match args.what {
         CounterCommand::Add(args) => {
@@ -189,7 +188,7 @@ pub(crate) async fn run(args: CounterArgs, global: Global) -> Result<u8, Failure
     }
 }
 
-/// Changes a counter and prints its value.
+/// Updates a counter and prints its value.
 async fn change<F>(
     global: &Global,
     name: String,
@@ -235,8 +234,8 @@ where
     Err(Failure::new(failure.code, in_doubt))
 }
 
-/// Waits for a counter and prints its value. If the session is lost while servers fail, it waits
-/// again in a new one, since a wait holds nothing that could be lost.
+/// Waits for a counter and prints its value. If the session expires during an outage, retries in a
+/// new one, which is safe because a wait holds nothing.
 async fn wait(args: WaitArgs, global: &Global) -> Result<u8, Failure> {
     let name = &args.counter.name;
     let started = Instant::now();

@@ -1,7 +1,7 @@
-//! `conclave dev`: runs a cluster of real server processes on this machine.
+//! `conclave dev`: runs a local cluster of server processes.
 //!
-//! The servers are processes of this binary. Each has a pipe from here as its stdin, and stops when
-//! the pipe closes. So the servers end with this process, whatever ends it.
+//! Each server is a child process of this binary and stops when its stdin pipe closes, so the
+//! servers exit with this process, however it terminates.
 
 use clap::Args;
 use std::{
@@ -66,26 +66,23 @@ pub(crate) struct DevArgs {
     pub(crate) command: Vec<OsString>,
 }
 
-/// The distance between the client ports of two servers. The first step is twice as long, to keep
-/// clear of the well-known ports of other programs.
+/// Gap between the servers' client ports. The first gap is doubled to avoid well-known ports.
 const PORT_STEP: u32 = 10_000;
-/// How long the servers may take to start.
+/// Server startup timeout.
 const READY: Duration = Duration::from_secs(30);
-/// The pause between two checks whether they have started.
+/// Readiness poll interval.
 const READY_PAUSE: Duration = Duration::from_millis(20);
-/// How often to check whether a server has ended by itself.
+/// Poll interval for detecting servers that have exited.
 const LOOK: Duration = Duration::from_millis(100);
-/// How long a server may take to stop before it is killed.
+/// Time allowed for a server to stop before it is killed.
 const STOP: Duration = Duration::from_secs(5);
-/// Where the servers listen.
 const HOST: &str = "127.0.0.1";
-/// How long the certificates of `--tls` are valid.
+/// Validity of the `--tls` certificates.
 const DAYS: u32 = 365;
-/// How many lines of its log to show if a server fails.
+/// Number of log lines to show when a server fails.
 const LOG_TAIL_LINES: usize = 10;
 
-/// Flags to override: the environment may set these addresses for a server on this machine, but
-/// only one of several servers could listen on them.
+/// Overrides for addresses that the environment may set, but that several servers cannot share.
 const NOT_SHARED: [&str; 2] = ["--listen-client-http-urls=", "--listen-metrics-urls="];
 
 /// The addresses, name and directory of one server.
@@ -98,25 +95,22 @@ struct Plan {
     log: PathBuf,
 }
 
-/// A server that was started.
 #[derive(Debug)]
 struct Server {
     plan: Plan,
     child: Child,
-    /// Keeps the server running until it is dropped. It is taken out of `child`, which would close
-    /// it when waited for.
+    /// The server stops when this is dropped. Taken out of `child`, since waiting would close it.
     _lifeline: Option<ChildStdin>,
     has_ended: bool,
 }
 
-/// The directory of the cluster. A temporary one is removed at the end.
+/// The cluster's directory. A temporary one is removed on drop.
 #[derive(Debug)]
 struct Directory {
     path: PathBuf,
     is_temporary: bool,
 }
 
-/// Certificates for the cluster.
 #[derive(Debug)]
 struct Tls {
     files: Certificates,
@@ -148,7 +142,7 @@ impl Tls {
     }
 }
 
-/// Variables by which commands find the cluster.
+/// Environment variables that point commands at the cluster.
 type Environment = Vec<(&'static str, String)>;
 
 fn environment(endpoints: &str, tls: Option<&Tls>) -> Environment {
@@ -239,8 +233,8 @@ fn ports(first: u16, nodes: u16) -> Result<Vec<u16>, Failure> {
         .collect())
 }
 
-/// Checks the ports before the servers start. A server would notice a port in use only later; until
-/// then, the program that uses the port might answer the readiness check.
+/// Checks that the ports are free. A server would detect a conflict only later, and meanwhile the
+/// other process might respond to the readiness check.
 fn check_free(ports: &[u16]) -> Result<(), Failure> {
     for port in ports.iter().flat_map(|port| [*port, port + 1]) {
         TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| {
@@ -324,7 +318,7 @@ fn start(plan: &Plan, members: &str, tls: Option<&Tls>) -> Result<Server, Failur
         .args(["--initial-cluster-state", "new"])
         .args(more)
         .arg("--stop-on-stdin-eof")
-        // Ctrl-C must reach only this process, which then stops the servers in an orderly way.
+        // Ctrl-C must reach only this process, which then stops the servers gracefully.
         .process_group(0)
         .stdin(Stdio::piped())
         .stdout(log.try_clone()?)
@@ -338,7 +332,7 @@ fn start(plan: &Plan, members: &str, tls: Option<&Tls>) -> Result<Server, Failur
     })
 }
 
-/// Waits until every server answers linearizable reads. Fails if a server ends before that.
+/// Waits until every server serves linearizable reads. Fails if a server exits first.
 async fn ready(servers: &mut [Server], tls: Option<&Tls>) -> Result<(), Failure> {
     let mut asked = JoinSet::new();
     for (n, server) in servers.iter().enumerate() {
@@ -434,7 +428,7 @@ fn hints(servers: &[Server], environment: &Environment) -> String {
     text
 }
 
-/// Reports each server that ends. Returns when all have ended.
+/// Reports each server that exits. Returns when all have exited.
 async fn watch(servers: &mut [Server]) {
     let mut running = servers.len();
     while running > 0 {
@@ -449,7 +443,7 @@ async fn watch(servers: &mut [Server]) {
     }
 }
 
-/// Runs the command, with the addresses of the cluster in its environment.
+/// Runs the command with the cluster's endpoints in its environment.
 async fn run_command(
     words: &[OsString],
     environment: &Environment,
@@ -464,7 +458,7 @@ async fn run_command(
         tokio::select! {
             status = child.wait() => return Ok(exit_code(status?)),
             signal = signals.next() => {
-                // These signals usually come from a terminal, which sends them to the command, too.
+                // These usually come from the terminal, which also sends them to the command.
                 let is_from_terminal = signal == Signal::INT || signal == Signal::QUIT;
                 if !is_from_terminal {
                     signal_child(&child, signal);
@@ -498,7 +492,7 @@ async fn stop_all(servers: Vec<Server>) {
     while stopping.join_next().await.is_some() {}
 }
 
-/// Sends a signal to a child process, unless it has already been waited for.
+/// Signals a child process unless it has already been reaped.
 fn signal_child(child: &Child, signal: Signal) {
     let id = child
         .id()
@@ -516,14 +510,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_in_use_is_refused() {
+    fn a_port_in_use_is_rejected() {
         let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let port = taken.local_addr().unwrap().port();
         assert!(check_free(&[port]).is_err());
     }
 
     #[test]
-    fn the_ports_of_dev_servers_are_as_documented_and_never_exceed_65535() {
+    fn ports_are_as_documented_and_in_range() {
         assert_eq!(ports(2379, 3).unwrap(), [2379, 22379, 32379]);
         assert_eq!(ports(2379, 5).unwrap(), [2379, 22379, 32379, 42379, 52379]);
         assert_eq!(ports(65534, 1).unwrap(), [65534]);

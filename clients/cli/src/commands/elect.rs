@@ -1,4 +1,4 @@
-//! `conclave elect`: runs a command while leading, or observes who leads.
+//! `conclave elect`: runs a command as leader, or observes an election.
 
 use clap::Args;
 use std::pin::pin;
@@ -76,7 +76,7 @@ pub(crate) struct ElectArgs {
     pub(crate) command: Vec<OsString>,
 }
 
-/// Runs the command while leading. Without a command, just leads.
+/// Holds leadership while the command (if any) runs.
 pub(crate) async fn run(args: ElectArgs, global: Global) -> Result<u8, Failure> {
     if args.observe {
         return observe(&args.name, &global).await;
@@ -97,7 +97,7 @@ pub(crate) async fn run(args: ElectArgs, global: Global) -> Result<u8, Failure> 
     .await
 }
 
-/// Prints a line for each change, until a signal arrives or nobody reads the output any more.
+/// Prints a line for each change, until a signal arrives or stdout is closed.
 async fn observe(name: &str, global: &Global) -> Result<u8, Failure> {
     let mut signals = Signals::new()?;
     let mut observer = connect(global)?.observe(name);
@@ -110,7 +110,7 @@ async fn observe(name: &str, global: &Global) -> Result<u8, Failure> {
                     show(&observed, global.output)?;
                     was_reported = true;
                 }
-                // The observer continues from here when a server answers again.
+                // The observer resumes once a server is reachable again.
                 Err(error) if was_reported && error.is_retryable() => {
                     output::complain(&error.to_string());
                 }
@@ -146,7 +146,7 @@ fn show(observed: &Observed, format: Format) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A note for a line if changes before it may be missing.
+/// The suffix for a line if earlier changes may have been missed.
 fn gap(missed: bool) -> &'static str {
     match missed {
         true => "  (changes before this were missed)",

@@ -1,5 +1,4 @@
-//! `conclave gateway`: one fixed address that passes TCP connections on to the servers. It looks
-//! at no byte, so TLS goes from the client to the server.
+//! `conclave gateway`: a TCP proxy for the servers. Traffic is opaque to it, so TLS is end to end.
 
 use std::{
     ffi::OsString,
@@ -37,7 +36,7 @@ Example:
   conclave gateway --listen-addr 127.0.0.1:23790 --endpoints 10.0.0.1:2379,10.0.0.2:2379";
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
-/// The pause after a failed accept.
+/// Backoff after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const BACKLOG: u32 = 1_024;
 
@@ -101,7 +100,7 @@ pub(crate) async fn run(args: GatewayArgs, global: Global) -> Result<u8, Failure
     Ok(0)
 }
 
-/// The servers in the DNS, without those that fail a requested verification.
+/// Discovers servers through DNS, skipping those that fail verification if it is enabled.
 async fn discover(args: &GatewayArgs, domain: &str) -> Result<Vec<Target>, Failure> {
     let targets = args.srv.look_up("etcd-client").await?;
     let ca = args.trusted_ca_file.as_ref().filter(|it| !it.is_empty());
@@ -116,7 +115,7 @@ async fn discover(args: &GatewayArgs, domain: &str) -> Result<Vec<Target>, Failu
         .map_err(|error| Failure::new(USAGE, format!("--trusted-ca-file: {error}")))?;
     let mut verified = Vec::new();
     for target in targets {
-        // Whoever forges a record can get a public certificate for the host that it names.
+        // An attacker who forges a record can get a public certificate for the host it names.
         let host = target.address.rsplit_once(':').filter(|_| ca.is_some());
         match verify(&connector, &target, host.map_or(domain, |it| it.0)).await {
             Ok(()) => verified.push(target),
@@ -185,16 +184,16 @@ async fn listen(address: &str) -> io::Result<TcpListener> {
     net::bind_tcp(found)?.listen(BACKLOG)
 }
 
-/// Whether a connection to an address arrives at this listener.
+/// Whether a connection to `to` would reach this listener.
 fn leads_to(to: SocketAddr, own: SocketAddr) -> bool {
-    // Only an address of this machine can be bound.
+    // Only local addresses can be bound.
     let is_here = || std::net::UdpSocket::bind((to.ip(), 0)).is_ok();
     to == own || (to.port() == own.port() && own.ip().is_unspecified() && is_here())
 }
 
 async fn accept(listener: TcpListener, servers: Arc<Servers>) {
     let files = net::places_for_clients();
-    // Each connection takes two.
+    // Each connection needs two file descriptors.
     while let Ok(taken) = Arc::clone(&files).acquire_many_owned(2).await {
         let Ok((client, _)) = listener.accept().await else {
             sleep(ACCEPT_PAUSE).await;
@@ -202,7 +201,7 @@ async fn accept(listener: TcpListener, servers: Arc<Servers>) {
         };
         let servers = Arc::clone(&servers);
         tokio::spawn(async move {
-            // Either side may go at any time, and the other one notices.
+            // Either side may disconnect at any time; the other will notice.
             servers.serve(client).await.ok();
             drop(taken);
         });
@@ -218,7 +217,7 @@ struct Servers {
 #[derive(Debug)]
 struct Server {
     target: Target,
-    /// Grows by its weight with each connection, and falls when it gets one.
+    /// Increases by the server's weight on each connection, and decreases when it is chosen.
     credit: i64,
     failed: Option<Instant>,
 }
@@ -258,7 +257,7 @@ impl Servers {
         Ok(())
     }
 
-    /// Weighted round robin among the best servers that this connection has not tried.
+    /// Weighted round robin among the best-ranked servers that this connection has not tried.
     fn choose(&self, tried: &[usize]) -> Option<(usize, String)> {
         let now = Instant::now();
         let rank = |server: &Server| {
@@ -290,7 +289,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connections_go_by_priority_and_weight_and_last_to_servers_that_failed() {
+    fn servers_are_chosen_by_health_priority_and_weight() {
         let targets = [(0, 3), (0, 1), (1, 9)].map(|(priority, weight)| Target {
             address: String::new(),
             scheme: "http",

@@ -1,4 +1,4 @@
-//! `conclave kv`: keys and values.
+//! `conclave kv`: reads, writes and watches keys.
 
 pub(crate) mod args;
 pub(crate) mod show;
@@ -33,7 +33,6 @@ use crate::common::{
     session::{Ended, grant, in_session},
 };
 
-/// Runs one of the commands.
 pub(crate) async fn run(args: KvArgs, global: Global) -> Result<u8, Failure> {
     let client = connect(&global)?;
     match args.what {
@@ -65,8 +64,7 @@ async fn put(client: &Client, args: PutArgs, format: Format) -> Result<u8, Failu
     Ok(0)
 }
 
-/// With `--guard`, makes writes depend on the lock or leadership of the surrounding `conclave lock`
-/// or `conclave elect`.
+/// With `--guard`, makes writes conditional on the enclosing `conclave lock` or `conclave elect`.
 fn guarded(kv: Kv, guard: Guard) -> Result<Kv, Failure> {
     if !guard.is_guarded {
         return Ok(kv);
@@ -75,7 +73,7 @@ fn guarded(kv: Kv, guard: Guard) -> Result<Kv, Failure> {
     Ok(kv.guarded(lock, token))
 }
 
-/// Turns the error of a write into a failure. A lost lock or leadership has its own exit code.
+/// Converts a write error into a failure. A lost lock or leadership has its own exit code.
 fn unguarded(error: Error) -> Failure {
     match error {
         Error::NotHolder { .. } => Failure::new(HELD, format!("nothing is written: {error}")),
@@ -218,7 +216,7 @@ async fn compact(client: &Client, args: CompactKvArgs, format: Format) -> Result
     Ok(0)
 }
 
-/// Explains the end of a watch. If changes were missed, says from which revision to watch again.
+/// Converts a watch error into a failure. After a compaction, suggests a revision to resume from.
 pub(crate) fn gone(error: Error) -> Failure {
     let failure = Failure::from(error.clone());
     match error {
@@ -309,15 +307,14 @@ fn delete_of(args: &DelArgs) -> Delete {
     }
 }
 
-/// Reads all of stdin. The servers refuse a value that is too long.
+/// Reads all of stdin. The server enforces the size limit.
 fn stdin() -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
     io::stdin().lock().read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 
-/// The values, byte for byte. A terminal also gets a newline at the end, so that the prompt starts
-/// on its own line.
+/// The raw values. On a terminal, adds a trailing newline to keep the prompt on its own line.
 fn values(found: &Found) -> Vec<u8> {
     let values: Vec<&[u8]> = found.kvs.iter().map(|kv| &kv.value[..]).collect();
     let mut bytes = values.join(&b'\n');

@@ -16,7 +16,6 @@ use crate::{
     },
 };
 
-/// Runs one of the commands.
 pub(crate) async fn run(args: LeaseArgs, global: Global) -> Result<u8, Failure> {
     let leases = connect(&global)?.leases();
     match args.what {
@@ -71,8 +70,7 @@ pub(crate) async fn run(args: LeaseArgs, global: Global) -> Result<u8, Failure> 
     Ok(0)
 }
 
-/// Renews the lease and prints each change of its status, until it is lost or nobody reads the
-/// output any more.
+/// Renews the lease and prints each status change, until it is lost or stdout is closed.
 async fn keep(lease: conclave_client::Lease, format: Format) -> Result<u8, Failure> {
     let mut changes = lease.changes();
     let mut unread = pin!(output::unread());

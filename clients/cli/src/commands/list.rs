@@ -180,7 +180,7 @@ fn election(election: &ElectionInfo) -> Value {
     })
 }
 
-/// A leader in JSON. Its value is shown as text if it is valid text.
+/// Formats a leader as JSON. The value is shown as text if it is valid UTF-8.
 pub(crate) fn leader(leader: &Leader) -> Value {
     let mut shown = json!({
         "term": leader.term,

@@ -63,7 +63,7 @@ pub(crate) struct LockArgs {
     pub(crate) command: Vec<OsString>,
 }
 
-/// Runs the command under the lock. Without a command, just holds the lock.
+/// Holds the lock while the command (if any) runs.
 pub(crate) async fn run(args: LockArgs, global: Global) -> Result<u8, Failure> {
     hold::run(&global, args.ttl, &args.name, &args.command, |session| {
         let request = session.lock(&args.name);

@@ -1,4 +1,4 @@
-//! `conclave member`.
+//! `conclave member`: manages cluster membership.
 
 use clap::{Args, Subcommand};
 use conclave_client::{Error, MemberInfo, Members};
@@ -107,7 +107,7 @@ pub(crate) async fn run(args: MemberArgs, global: Global) -> Result<u8, Failure>
     Ok(0)
 }
 
-/// The members, or why they cannot be changed now.
+/// Lists the members, adding a troubleshooting hint on failure.
 pub(crate) async fn all(members: &Members) -> Result<Vec<MemberInfo>, Failure> {
     members.list().await.map_err(|error| {
         let hint = match &error {
@@ -122,7 +122,7 @@ pub(crate) async fn all(members: &Members) -> Result<Vec<MemberInfo>, Failure> {
     })
 }
 
-/// Adds a member, unless it could not start with this name. Returns it with the name.
+/// Validates the name and adds a member. Returns the member with its name filled in.
 pub(crate) async fn add(
     members: &Members,
     all: &[MemberInfo],

@@ -1,4 +1,4 @@
-//! `conclave queue`: job queues, whose jobs each go to one worker at a time.
+//! `conclave queue`: job queues that deliver each job to one worker at a time.
 
 pub(crate) mod args;
 mod help;
@@ -26,10 +26,9 @@ use crate::common::{
 
 use self::args::{ClaimArgs, QueueArgs, QueueCommand, TakeArgs};
 
-/// The longest wait that a single call allows.
+/// Maximum wait for a single call.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// Runs one of the commands.
 pub(crate) async fn run(args: QueueArgs, global: Global) -> Result<u8, Failure> {
     let command = match args.what {
         Some(QueueCommand::Put(args)) => return put::run(args, &global).await,
@@ -77,8 +76,7 @@ pub(crate) async fn run(args: QueueArgs, global: Global) -> Result<u8, Failure> 
     Ok(0)
 }
 
-/// The message for a queue without settings, jobs and waiting workers, which therefore does not
-/// exist.
+/// The message for a nonexistent queue: one without settings, jobs or waiting workers.
 fn unknown(queue: &str) -> String {
     let queue = output::plain(queue);
     format!("there is no queue `{queue}` now: it has neither jobs nor settings nor workers")

@@ -1,4 +1,4 @@
-//! Why servers do not serve: for `conclave status --check`, and for the errors of other commands.
+//! Readiness checks, for `conclave status --check` and for diagnosing other commands' errors.
 
 use conclave_client::{Error, Readiness};
 use serde_json::{Value, json};
@@ -10,7 +10,7 @@ use crate::common::{
     output::{self, Format},
 };
 
-/// `conclave status --check`. Container runtimes expect the exit code 1 from a failed check.
+/// `conclave status --check`. Container runtimes expect exit code 1 from a failed check.
 pub(crate) async fn check(global: Global) -> Result<u8, Failure> {
     let servers = probe(&global).await?;
     match global.output {
@@ -31,7 +31,7 @@ pub(crate) async fn check(global: Global) -> Result<u8, Failure> {
     }
 }
 
-/// Adds to a failure what a server says is wrong. A call that waits for a leader just times out.
+/// Appends a server's readiness error to a failure, since a call without a leader just times out.
 pub(crate) async fn explain(mut failure: Failure, global: &Global) -> Failure {
     let mut servers = probe(global).await.unwrap_or_default();
     servers.retain(has_responded);
@@ -52,7 +52,7 @@ pub(crate) fn has_responded(server: &Readiness) -> bool {
     !matches!(server.result, Err(Error::Unreachable { .. }))
 }
 
-/// `None` if the server is ready.
+/// Describes why the server is not ready, or returns `None` if it is.
 pub(crate) fn problem(server: &Readiness) -> Option<String> {
     let endpoint = &server.endpoint;
     let text = match server.result.as_ref().err()? {
@@ -63,7 +63,7 @@ pub(crate) fn problem(server: &Readiness) -> Option<String> {
     Some(output::plain(&text))
 }
 
-/// Adds the readiness to the JSON object of a server.
+/// Adds readiness fields to a server's JSON object.
 pub(crate) fn add_to(mut object: Value, server: &Readiness) -> Value {
     object["ready"] = server.result.is_ok().into();
     object["problem"] = problem(server).into();

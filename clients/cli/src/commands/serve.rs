@@ -1,8 +1,8 @@
-//! `conclave serve`: runs one server, with etcd's flags.
+//! `conclave serve`: runs one server, with etcd-compatible flags.
 //!
-//! [`settings`] reads the flags and the environment before clap does, and [`etcd_flags`] lists the
-//! flags of etcd that this server does not have. [`config_file`] reads etcd's file with settings.
-//! [`first_start`] finds the other members.
+//! [`settings`] preprocesses flags and environment variables for clap, [`etcd_flags`] lists the
+//! unsupported etcd flags, [`config_file`] reads etcd's configuration file, and [`first_start`]
+//! discovers the other members.
 
 mod access;
 mod config_file;
@@ -221,7 +221,7 @@ pub(crate) fn run(args: ServeArgs, global: Global) -> Result<u8, Failure> {
     Ok(0)
 }
 
-/// Starts the server, after looking for the other members if a first start has to.
+/// Starts the server. On first start, joins or discovers the cluster if configured.
 fn start(args: ServeArgs, global: Global) -> Result<Server, Failure> {
     let (extra, srv) = (extra_options(&args), args.srv.clone());
     let cluster = Global {
@@ -238,7 +238,7 @@ fn start(args: ServeArgs, global: Global) -> Result<Server, Failure> {
         runtime::run(first_start::discover(&mut options, &srv))?;
     }
     let started = Server::start_with(&options, &extra);
-    // Once the directory has the id, the next start continues with it.
+    // Once the member ID is stored in the data directory, the next start reuses it.
     if let Some(id) = added.filter(|_| started.is_err() && storage::is_new(&options.data_dir())) {
         runtime::run(first_start::leave(id, &cluster))?;
     }
@@ -318,15 +318,15 @@ fn extra_options(args: &ServeArgs) -> ExtraOptions {
     extra
 }
 
-/// Makes writes beyond the file size limit fail with an error, as on a full disk. By default, the
-/// system ends the process with SIGXFSZ instead; handling that signal prevents this.
+/// Handles SIGXFSZ, so that writes beyond the file size limit return an error, as on a full disk,
+/// instead of killing the process.
 pub(crate) fn fail_at_size_limit() -> io::Result<()> {
     let runtime = Builder::new_current_thread().enable_io().build()?;
     let _inside = runtime.enter();
     signal(SignalKind::from_raw(Signal::XFSZ.as_raw())).map(drop)
 }
 
-/// The names of snapshots have whole seconds.
+/// Parses the snapshot interval. Snapshot file names have one-second resolution.
 fn interval(text: &str) -> Result<Duration, String> {
     let interval = Some(duration::parse(text)?).filter(|interval| interval.as_secs() > 0);
     interval.ok_or_else(|| "it must be at least 1s".to_owned())
@@ -334,13 +334,13 @@ fn interval(text: &str) -> Result<Duration, String> {
 
 /// Logs to stderr.
 fn start_logging(args: &ServeArgs) -> Result<(), Failure> {
-    // Etcd has levels above error; here they count as error.
+    // etcd's levels above error map to error.
     let level = match args.log_level.as_str() {
         "panic" | "fatal" | "dpanic" => "error",
         level => level,
     };
     let refused = |reason: &str| Failure::new(USAGE, format!("--log-level `{level}`: {reason}"));
-    // A filter takes a word that is no level for the name of a module, and would log nothing else.
+    // `EnvFilter` would treat an unknown level as a module name and log nothing else.
     let is_level = |part: &str| part.contains('=') || part.trim().parse::<LevelFilter>().is_ok();
     if !level.split(',').all(is_level) {
         return Err(refused("it must be debug, info, warn or error"));
@@ -357,7 +357,7 @@ fn start_logging(args: &ServeArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Stops this process when stdin ends, which means that the program that started it is gone.
+/// Stops this process on stdin EOF, which means that the parent has exited.
 fn stop_on_stdin_eof() {
     let ended = io::copy(&mut io::stdin(), &mut io::sink());
     tracing::info!(?ended, "stdin has ended; stopping");

@@ -1,4 +1,4 @@
-//! `conclave snapshot`.
+//! `conclave snapshot`: saves, verifies and restores snapshots.
 
 use std::{
     env,
@@ -49,7 +49,7 @@ Example, one of three members:
     --initial-cluster a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380";
 
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
-/// With a larger file, each step takes long enough to be named.
+/// Files of at least this size get a progress message for each step.
 const LARGE_BYTES: u64 = 128 << 20;
 
 #[derive(Clone, Debug, Args)]
@@ -161,7 +161,7 @@ async fn save(args: &SaveArgs, global: &Global) -> Result<(), Failure> {
 
 async fn download(args: &SaveArgs, global: &Global, part: &mut PartFile) -> Result<(), Failure> {
     let client = connect(global)?;
-    // A member that is cut off from the others would take the call, and then fail.
+    // A partitioned member would accept the call and then fail.
     client.find_leader().await;
     let download = match args.allow_stale {
         true => client.snapshot_allowing_stale().await,
@@ -248,7 +248,7 @@ fn restore(args: RestoreArgs, format: Format) -> Result<(), Failure> {
     }?)
 }
 
-/// The directory that a server with this environment would use, as in the container image.
+/// The data directory that a server would use with this environment, as in the container image.
 fn data_dir_of_server() -> Option<PathBuf> {
     let set = ["CONCLAVE_DATA_DIR", "ETCD_DATA_DIR"].map(env::var_os);
     set.into_iter()

@@ -22,10 +22,10 @@ Examples:
   conclave status --endpoints 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379
   conclave status -o json | jq '.servers[] | select(.role == \"leader\") | .endpoint'";
 
-/// From this difference on, servers raise the alarm CLOCK.
+/// Clock skew at which servers raise the CLOCK alarm.
 const CLOCK_DIFFERENCE_MS: u64 = 1_000;
 
-/// `conclave status`. Fails only if no server answers.
+/// `conclave status`. Fails only if no server responds.
 pub(crate) async fn run(global: Global) -> Result<u8, Failure> {
     let client = connect(&global)?;
     let (servers, probes) = tokio::join!(client.status(), client.readiness());
@@ -61,7 +61,7 @@ pub(crate) async fn run(global: Global) -> Result<u8, Failure> {
     Ok(0)
 }
 
-/// What is wrong with a server, if anything.
+/// Describes a server's problem, if any.
 fn trouble((server, probe): (&ServerStatus, &Readiness)) -> Option<String> {
     let endpoint = &server.endpoint;
     let problem = readiness::problem(probe).filter(|_| readiness::has_responded(probe));
@@ -78,7 +78,7 @@ fn trouble((server, probe): (&ServerStatus, &Readiness)) -> Option<String> {
     })
 }
 
-/// Why no server has sent its status. One that runs may still need a leader to verify the user.
+/// Explains why no server sent its status. A running one may need a leader to authenticate users.
 fn no_status(servers: &[ServerStatus], probes: &[Readiness]) -> Failure {
     let mut errors = servers.iter().filter_map(|it| it.status.as_ref().err());
     let is_outage =
@@ -94,7 +94,7 @@ fn is_wrong(clock: &Clock) -> bool {
     clock.ahead_ms.unsigned_abs() >= CLOCK_DIFFERENCE_MS
 }
 
-/// Prints how far a clock is off, since the alarm does not name the clock.
+/// Prints a member's clock skew, since the alarm does not identify the clock.
 fn tell_of(clock: &Clock, status: &StatusResponse) {
     let member = status
         .members

@@ -58,7 +58,7 @@ pub(crate) async fn run(args: TsoArgs, global: Global) -> Result<u8, Failure> {
     let timestamps = connect(&global)?.timestamps(args.number).await?;
     match global.output {
         Format::Json => output::json(&json!({
-            // Many programs read numbers of JSON as floating-point ones, and would round it.
+            // A string, because many JSON parsers use floats and would round the number.
             "first": timestamps.start.to_string(),
             "count": args.number,
         }))?,

@@ -37,8 +37,7 @@ pub(crate) struct UnlockArgs {
     pub(crate) skip_delay: bool,
 }
 
-/// `conclave unlock`. Sends the token of the current holder, so that it cannot take the lock from a
-/// later one.
+/// `conclave unlock`. Sends the current holder's token, so that a later holder is never evicted.
 pub(crate) async fn run(args: UnlockArgs, global: Global) -> Result<u8, Failure> {
     let client = connect(&global)?;
     let not_held = || Failure::new(GENERAL, format!("nobody holds `{}`", args.name));
@@ -62,7 +61,7 @@ pub(crate) async fn run(args: UnlockArgs, global: Global) -> Result<u8, Failure>
                 let text = in_the_way(&args.name, &holder.key);
                 return Err(Failure::new(GENERAL, text));
             }
-            // An earlier attempt of this call has taken the lock, or the holder has released it.
+            // An earlier attempt of this call released the lock, or the holder did.
             holder
         }
         released => released?,

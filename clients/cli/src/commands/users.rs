@@ -1,4 +1,4 @@
-//! `conclave user`, `role` and `auth`: who may do what.
+//! `conclave user`, `role` and `auth`: authentication and access control.
 
 use std::{
     ffi::OsString,
@@ -187,7 +187,7 @@ struct Thing {
 impl Thing {
     fn resource(self) -> Resource {
         let bytes = OsString::into_vec;
-        // `a/` would be what is below the lock of that name.
+        // `a/` would match only the locks nested under `a`.
         let lock = self.lock.map(|name| name.trim_end_matches('/').to_owned());
         let named = [
             (lock, Resource::lock as fn(&str) -> Resource),
@@ -328,9 +328,9 @@ fn end(permission: &Permission) -> String {
     }
 }
 
-/// Asks for a password twice, if somebody sits there.
+/// Reads a new password, with confirmation if stdin is a terminal.
 fn new_password(user: &str) -> Result<String, Failure> {
-    /// bcrypt reads no more.
+    /// bcrypt's input limit.
     const BYTES_MAX: usize = 72;
     let password = password(&format!("Password of {user}: "))?;
     if password.is_empty() {

@@ -25,10 +25,10 @@ use crate::{
     },
 };
 
-/// The longest value to pass in the command's environment; the system refuses much longer ones.
+/// Maximum value size to pass in the environment; the kernel rejects much larger ones.
 const VARIABLE_BYTES_MAX: usize = 64 << 10;
 
-/// Runs the command once for each change, one after the other.
+/// Runs the command once for each change, sequentially.
 pub(crate) async fn run(args: WatchArgs, global: Global) -> Result<u8, Failure> {
     let mut signals = Signals::new()?;
     let client = connect(&global)?;
@@ -124,8 +124,8 @@ fn start(event: &Event, args: &WatchArgs, group: Group) -> Result<Child, Failure
         .map_err(|error| not_started(&args.command[0], &error))
 }
 
-/// Waits until the command and all processes that it started have ended. Writes the value to its
-/// stdin, and passes on all signals. Returns the exit code, and the signal if one asked to end.
+/// Writes the value to the command's stdin and waits for it and its descendants, forwarding
+/// signals. Returns the exit code and the termination signal received, if any.
 async fn finish(
     child: &mut Child,
     event: &Event,

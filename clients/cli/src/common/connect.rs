@@ -1,4 +1,4 @@
-//! Connects to the cluster that the global flags name.
+//! Connects to the cluster specified by the global flags.
 
 use crate::common::{
     failure::{Failure, USAGE},
@@ -8,9 +8,8 @@ use crate::common::{
 use conclave_client::{Client, ClientBuilder, Error, Session, SessionOptions};
 use std::ffi::OsString;
 
-/// The endpoints that the command line names.
 fn endpoints(global: &Global) -> Result<Vec<String>, Failure> {
-    // An empty environment variable counts as not set.
+    // An empty environment variable counts as unset.
     let mut endpoints = global.endpoints.clone();
     endpoints.retain(|text| !text.is_empty());
     if endpoints.is_empty() {
@@ -30,7 +29,7 @@ fn endpoints(global: &Global) -> Result<Vec<String>, Failure> {
     endpoints.iter().map(with_tls).collect()
 }
 
-/// The servers and certificates that the command line names, without its user.
+/// Returns a client builder with the endpoints and TLS settings, but no user credentials.
 pub(crate) fn builder(global: &Global) -> Result<ClientBuilder, Failure> {
     let mut client = Client::builder(endpoints(global)?);
     let file = |given: &Option<OsString>| given.clone().filter(|file| !file.is_empty());
@@ -49,7 +48,7 @@ pub(crate) fn builder(global: &Global) -> Result<ClientBuilder, Failure> {
     Ok(client)
 }
 
-/// A client of the servers that the command line names.
+/// Creates a client from the global flags.
 pub(crate) fn connect(global: &Global) -> Result<Client, Failure> {
     let (mut client, access) = (builder(global)?, &global.access);
     let token = access.auth_jwt_token.as_deref().map(str::trim);
@@ -67,8 +66,7 @@ pub(crate) fn connect(global: &Global) -> Result<Client, Failure> {
     Ok(client.connect()?)
 }
 
-/// Opens a session. If no server answers, the session may exist all the same, and then expires
-/// unused.
+/// Opens a session. If no server responds, the session may still exist; it then expires unused.
 pub(crate) async fn open(client: &Client, options: SessionOptions) -> Result<Session, Failure> {
     let opened = client.session(options).await;
     let opened = opened.map_err(|error| match error {

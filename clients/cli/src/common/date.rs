@@ -1,4 +1,4 @@
-//! Parses and prints dates. All that is printed can be parsed, in any time zone.
+//! Parses and formats dates. Formatted output can be parsed back in any time zone.
 
 use std::{
     env,
@@ -10,7 +10,7 @@ use jiff::{Timestamp, ZonedDateTime, civil::DateTime, tz::TimeZone};
 const EXPECTED: &str = "expected a date such as `2026-12-24 18:00`, `2026-12-24T18:00Z` or \
      `2026-12-24 18:00 Asia/Tokyo`";
 
-/// Parses a date with a UTC offset or a time zone, or without either in the zone of this machine.
+/// Parses a date with an optional UTC offset or time zone; defaults to the local zone.
 pub(crate) fn parse(text: &str) -> Result<SystemTime, String> {
     let date = parse_in(text.trim(), local_zone)?;
     SystemTime::try_from(date).map_err(|error| error.to_string())
@@ -40,7 +40,7 @@ fn parse_in(text: &str, local: impl Fn() -> Result<TimeZone, String>) -> Result<
     unambiguous(date, &zone)
 }
 
-/// Splits off a time zone that follows in brackets, or as a word.
+/// Splits off a trailing time zone, given in brackets or as a word.
 fn split(text: &str) -> (&str, Option<&str>) {
     let bracketed = text.strip_suffix(']').and_then(|it| it.rsplit_once('['));
     let word = text
@@ -52,7 +52,7 @@ fn split(text: &str) -> (&str, Option<&str>) {
     }
 }
 
-/// The date, if the zone has this abbreviation then, such as `CEST`.
+/// Resolves the date if the zone uses this abbreviation (such as `CEST`) at that time.
 fn abbreviated(date: DateTime, zone: &TimeZone, name: &str) -> Option<Timestamp> {
     let both = zone.to_ambiguous_timestamp(date);
     let mut both = [both.earlier(), both.later()].into_iter().flatten();
@@ -70,7 +70,7 @@ fn unambiguous(date: DateTime, zone: &TimeZone) -> Result<Timestamp, String> {
     }
 }
 
-/// A machine without a time zone is in UTC, but a wrong `TZ` must not pass for that.
+/// The local time zone. Defaults to UTC if none is configured, but rejects an invalid `TZ`.
 fn local_zone() -> Result<TimeZone, String> {
     match (TimeZone::try_system(), env::var_os("TZ")) {
         (Ok(zone), _) => Ok(zone),
@@ -79,7 +79,7 @@ fn local_zone() -> Result<TimeZone, String> {
     }
 }
 
-/// Formats a date in the time zone of this machine.
+/// Formats a date in the local time zone.
 pub(crate) fn show(ms: u64) -> String {
     show_in(ms, local_zone().unwrap_or(TimeZone::UTC))
 }
@@ -97,14 +97,14 @@ fn show_in(ms: u64, zone: TimeZone) -> String {
     date.strftime(format).to_string()
 }
 
-/// Formats a date for programs, in UTC.
+/// Formats a date as RFC 3339, in UTC.
 pub(crate) fn rfc3339(date: SystemTime) -> String {
     Timestamp::try_from(date)
         .map(|it| it.to_string())
         .unwrap_or_default()
 }
 
-/// Milliseconds since 1970.
+/// Milliseconds since the Unix epoch.
 pub(crate) fn ms(date: SystemTime) -> u64 {
     let since_1970 = date.duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_date_that_could_mean_two_things_is_rejected() {
+    fn invalid_and_ambiguous_dates_are_rejected() {
         for (text, reason) in [
             ("", "expected"),
             ("soon", "expected"),

@@ -1,4 +1,4 @@
-//! Finds servers by SRV records in the DNS, with etcd's names for the services.
+//! Discovers servers through DNS SRV records, using etcd's service names.
 
 use std::net::SocketAddr;
 
@@ -26,15 +26,15 @@ pub(crate) struct SrvArgs {
     discovery_dns: Option<SocketAddr>,
 }
 
-/// A server that a record names.
+/// The target of an SRV record.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Target {
     /// `host:port`.
     pub(crate) address: String,
     pub(crate) scheme: &'static str,
-    /// Lower ones are used first.
+    /// Lower values are tried first.
     pub(crate) priority: u16,
-    /// Its share among those of one priority.
+    /// Relative share among targets with the same priority.
     pub(crate) weight: u16,
 }
 
@@ -43,7 +43,7 @@ impl SrvArgs {
         self.discovery_srv.as_deref().filter(|it| !it.is_empty())
     }
 
-    /// The servers of a service, with TLS or without, in order of address. Never none.
+    /// Returns the service's TLS and plaintext targets, sorted by address. Fails if there are none.
     pub(crate) async fn look_up(&self, service: &str) -> Result<Vec<Target>, Failure> {
         let failed = |what| Failure::new(UNREACHED, format!("--discovery-srv: {what}"));
         let resolver = self.resolver().map_err(|it| failed(it.to_string()))?;
@@ -54,11 +54,11 @@ impl SrvArgs {
             let found = match resolver.srv_lookup(name.as_str()).await {
                 Ok(found) => found,
                 Err(error) if error.is_no_records_found() => continue,
-                // With half of the records, members would found different clusters.
+                // With partial records, members would bootstrap different clusters.
                 Err(error) => return Err(failed(format!("cannot look up {name}: {error}"))),
             };
             for record in found.answers() {
-                // The root as a target says that there is no such service.
+                // A root target means that the service is not available.
                 if let RData::SRV(srv) = &record.data
                     && !srv.target.is_root()
                 {
@@ -104,12 +104,12 @@ impl SrvArgs {
     }
 }
 
-/// What `host:port` stands for; nothing if the name is not known.
+/// Resolves `host:port`. Returns no addresses if the lookup fails.
 pub(crate) async fn resolve(address: &str) -> Vec<SocketAddr> {
     lookup_host(address).await.into_iter().flatten().collect()
 }
 
-/// A URL without its scheme.
+/// Strips the scheme from a URL.
 pub(crate) fn address_of(url: &str) -> &str {
     let (_, address) = url.split_once("://").unwrap_or(("", url));
     address.trim_end_matches('/')

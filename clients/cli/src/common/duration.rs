@@ -1,8 +1,8 @@
-//! Durations in text: `500ms`, `1.5s`, `1h30m`, `7d`; a bare number is in seconds.
+//! Parses and formats durations: `500ms`, `1.5s`, `1h30m`, `7d`. A bare number is in seconds.
 
 use std::time::Duration;
 
-/// Parses a duration. It reads all that this module prints.
+/// Parses a duration. Accepts everything that this module formats.
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     let is_bare = text.trim().chars().all(|c| c.is_ascii_digit() || c == '.');
     let unit = if is_bare { "s" } else { "" };
@@ -10,7 +10,7 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| "expected a duration such as 500ms, 10s, 1h30m or 7d".to_owned())
 }
 
-/// Formats a setting without rounding it.
+/// Formats a duration without rounding, for settings.
 pub(crate) fn exact(mut ms: u64) -> String {
     let mut text = String::new();
     for (unit, size) in [
@@ -32,7 +32,7 @@ pub(crate) fn exact(mut ms: u64) -> String {
     }
 }
 
-/// Formats a duration, as short as is readable.
+/// Formats a duration compactly, with at most two units.
 pub(crate) fn show(ms: u64) -> String {
     let seconds = ms / 1_000;
     match seconds {

@@ -1,4 +1,4 @@
-//! How a command fails: with a one-line message and an exit code for scripts.
+//! Command failures: a one-line message and an exit code for scripts.
 
 use std::io;
 
@@ -7,17 +7,17 @@ use rustix::io::Errno;
 
 use crate::common::{global::DEFAULT_ENDPOINT, output};
 
-/// An error without a code of its own.
+/// Any error without a more specific code.
 pub(crate) const GENERAL: u8 = 1;
-/// Something is damaged, but the data can be used without it.
+/// Some data is corrupt or missing, but the rest is usable.
 pub(crate) const DAMAGED: u8 = 2;
-/// The command line or an argument is wrong.
+/// Invalid command line or argument.
 pub(crate) const USAGE: u8 = 64;
 /// No server could serve the request.
 pub(crate) const UNREACHED: u8 = 69;
-/// The lock is held by another, and `--try` was given.
+/// The lock is already held, and `--try` was given.
 pub(crate) const HELD: u8 = 73;
-/// The lock was lost while it was held.
+/// The lock was lost.
 pub(crate) const LOST: u8 = 75;
 /// The lock was not acquired in time.
 pub(crate) const TIMED_OUT: u8 = 124;
@@ -26,10 +26,10 @@ pub(crate) const NOT_EXECUTABLE: u8 = 126;
 /// As in a shell: the command was not found.
 pub(crate) const NOT_FOUND: u8 = 127;
 
-/// For users who have named no servers.
+/// Hint for users who have not specified endpoints.
 pub(crate) const ENDPOINTS_HINT: &str = "; --endpoints, or CONCLAVE_ENDPOINTS, says where they are";
 
-/// Why the program fails.
+/// A command failure.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub(crate) struct Failure {
@@ -61,7 +61,7 @@ impl From<Error> for Failure {
             _ => GENERAL,
         };
         let hint = match &error {
-            // Who has named the servers needs no word of it.
+            // Users who specified endpoints do not need the hint.
             Error::Unreachable { message } if message.contains(DEFAULT_ENDPOINT) => ENDPOINTS_HINT,
             Error::Server { reason, .. } if reason == "LOGIN_NEEDED" => {
                 "; name one with --user, or CONCLAVE_USER"
@@ -81,7 +81,7 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// An error with its causes.
+/// Formats an error with its causes.
 pub(crate) fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
@@ -89,7 +89,7 @@ pub(crate) fn chain(error: &dyn std::error::Error) -> String {
         text = format!("{text}: {error}");
         cause = error.source();
     }
-    // A disk error may have been turned into text before it gets here.
+    // Match on the text, since a disk error may already have been converted to a string.
     if text.contains(&io::Error::from(Errno::FBIG).to_string()) {
         text.push_str("; raise the limit on it (ulimit -f, LimitFSIZE=) and start again");
     }

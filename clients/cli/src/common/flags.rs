@@ -1,4 +1,4 @@
-//! Parsers for the values of flags and arguments.
+//! Value parsers for flags and arguments.
 
 use std::{
     convert::Infallible,
@@ -11,15 +11,15 @@ use clap::{
     builder::{OsStringValueParser, TypedValueParser},
 };
 
-/// The mark before a word that begins with a dash. No process argument can contain this character.
+/// Marks an argument that begins with a dash. No process argument can contain this character.
 pub(crate) const MARK: char = '\0';
 
-/// Parses a text argument, and removes the mark.
+/// Parses a text argument, stripping the marker.
 pub(crate) fn text(word: &str) -> Result<String, Infallible> {
     Ok(word.strip_prefix(MARK).unwrap_or(word).to_owned())
 }
 
-/// Parses an argument with any bytes, and removes the mark.
+/// Parses an argument of arbitrary bytes, stripping the marker.
 pub(crate) fn bytes() -> impl TypedValueParser<Value = OsString> {
     OsStringValueParser::new().map(|word| {
         let bytes = word.as_bytes();
@@ -28,7 +28,7 @@ pub(crate) fn bytes() -> impl TypedValueParser<Value = OsString> {
     })
 }
 
-/// Parses the value of a switch that also tells whether it was given.
+/// Parses the value of an optional boolean flag.
 pub(crate) fn switch(text: &str) -> Result<bool, &'static str> {
     boolean(text).ok_or("it must be true or false")
 }
@@ -38,7 +38,7 @@ pub(crate) fn takes_next(flag: &Arg) -> bool {
     flag.get_action().takes_values() && !flag.is_require_equals_set()
 }
 
-/// Parses a boolean like Go's package `flag`.
+/// Parses a boolean like Go's `flag` package.
 pub(crate) fn boolean(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
@@ -47,7 +47,7 @@ pub(crate) fn boolean(text: &str) -> Option<bool> {
     }
 }
 
-/// The entries of a list, without spaces, empty entries and duplicates.
+/// Splits a comma-separated list, trimming spaces and dropping empty and duplicate entries.
 pub(crate) fn entries(list: &str) -> Vec<&str> {
     let mut entries = Vec::new();
     for entry in list.split(',').map(str::trim) {

@@ -1,4 +1,4 @@
-//! The flags that every client command takes.
+//! Flags shared by all client commands.
 
 use std::{ffi::OsString, time::Duration};
 
@@ -6,7 +6,7 @@ use clap::{Args, builder::OsStringValueParser};
 
 use crate::common::{duration, flags, output::Format};
 
-/// The server address if neither a flag nor the environment gives one.
+/// The endpoint used if neither a flag nor the environment sets one.
 pub(crate) const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 
 /// What every client command takes.

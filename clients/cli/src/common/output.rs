@@ -1,6 +1,5 @@
-//! The output of all commands: tables or JSON for results, and one line for an error. A reader that
-//! closes the pipe early (`| head`) causes no error. Commands that print forever then end; see
-//! [`unread`].
+//! Command output: tables or JSON for results, and one line for errors. A closed pipe (`| head`) is
+//! not an error; streaming commands detect it with [`unread`] and exit.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use std::{
@@ -26,12 +25,12 @@ pub(crate) enum Format {
     Json,
 }
 
-/// Writes text to stdout at once.
+/// Writes text to stdout and flushes.
 pub(crate) fn text(text: &str) -> io::Result<()> {
     bytes(text.as_bytes())
 }
 
-/// Writes bytes to stdout at once.
+/// Writes bytes to stdout and flushes.
 pub(crate) fn bytes(bytes: &[u8]) -> io::Result<()> {
     let mut stdout = io::stdout().lock();
     match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
@@ -40,7 +39,7 @@ pub(crate) fn bytes(bytes: &[u8]) -> io::Result<()> {
     }
 }
 
-/// Resolves when the pipe on stdout has no reader any more. Never resolves if stdout is no pipe.
+/// Resolves when the stdout pipe has no reader left. Never resolves if stdout is not a pipe.
 pub(crate) async fn unread() {
     let at_once = Timespec::default();
     loop {
@@ -70,7 +69,7 @@ pub(crate) fn complain(message: &str) {
     complain_verbatim(&format!("conclave: {}\n", lines.join("\n")));
 }
 
-/// Copies the stderr output of another program to stderr.
+/// Forwards a child process's stderr output.
 pub(crate) fn pass_on(bytes: &[u8]) {
     drop(io::stderr().lock().write_all(bytes));
 }
@@ -80,12 +79,12 @@ pub(crate) fn complain_verbatim(text: &str) {
     drop(io::stderr().lock().write_all(text.as_bytes()));
 }
 
-/// An id in hexadecimal, as all output shows it.
+/// Formats an ID in hexadecimal, as in all output.
 pub(crate) fn hex(id: u64) -> String {
     format!("{id:x}")
 }
 
-/// A session id in hexadecimal; `-` if a key has no session.
+/// Formats a session ID in hexadecimal, or `-` for no session.
 pub(crate) fn session_hex(id: i64) -> String {
     if id == 0 {
         "-".to_owned()
@@ -94,7 +93,7 @@ pub(crate) fn session_hex(id: i64) -> String {
     }
 }
 
-/// A session id in JSON; null if a key has no session.
+/// Formats a session ID for JSON, or null for no session.
 pub(crate) fn session_value(id: i64) -> Value {
     match id {
         0 => Value::Null,
@@ -102,7 +101,7 @@ pub(crate) fn session_value(id: i64) -> Value {
     }
 }
 
-/// Replaces control characters in a name or value, so that a terminal does not obey them.
+/// Replaces control characters so that a terminal does not interpret them.
 pub(crate) fn plain(text: &str) -> String {
     text.chars()
         .map(|c| if c.is_control() { '\u{fffd}' } else { c })
@@ -131,7 +130,7 @@ fn render(header: &[&str], rows: &[Vec<String>]) -> String {
     out
 }
 
-/// Bytes for a terminal: text as it is, other bytes escaped.
+/// Formats bytes for a terminal, escaping control characters and invalid UTF-8.
 pub(crate) fn shown(bytes: &[u8]) -> String {
     let mut shown = String::new();
     for chunk in bytes.utf8_chunks() {
@@ -148,8 +147,7 @@ pub(crate) fn shown(bytes: &[u8]) -> String {
     shown
 }
 
-/// Adds bytes to a JSON object: as text if they are valid text, or else in base64 under
-/// `NAME_base64`.
+/// Adds bytes to a JSON object: as a string if valid UTF-8, or else as base64 under `NAME_base64`.
 pub(crate) fn put_bytes(object: &mut Value, name: &str, bytes: &[u8]) {
     match std::str::from_utf8(bytes) {
         Ok(text) => object[name] = text.into(),

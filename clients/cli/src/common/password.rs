@@ -7,7 +7,7 @@ use crate::common::{
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use std::io::{self, IsTerminal as _};
 
-/// Reads a password from the terminal without showing it, or else the first line of stdin.
+/// Reads a password from the terminal without echo, or else from the first line of stdin.
 pub(crate) fn password(prompt: &str) -> Result<String, Failure> {
     let stdin = io::stdin();
     let shown = match stdin.is_terminal() {

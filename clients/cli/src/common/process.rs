@@ -1,4 +1,4 @@
-//! Signals and exit codes, with the conventions of shells.
+//! Signal handling and exit codes, following shell conventions.
 
 use std::{ffi::OsString, fs, future::poll_fn, io, process::ExitStatus, task::Poll};
 
@@ -10,7 +10,7 @@ use tokio::{
 
 use crate::common::failure::{Failure, GENERAL, NOT_EXECUTABLE, NOT_FOUND};
 
-/// The signals that are passed on to a command.
+/// Signals forwarded to a command.
 const PASSED_ON: [Signal; 6] = [
     Signal::INT,
     Signal::TERM,
@@ -20,8 +20,7 @@ const PASSED_ON: [Signal; 6] = [
     Signal::USR2,
 ];
 
-/// Receives the signals that are passed on to a command. While this value exists, they do not end
-/// this process.
+/// Receives the signals to forward to a command. While this exists, they do not kill this process.
 #[derive(Debug)]
 pub(crate) struct Signals(Vec<(Signal, unix::Signal)>);
 
@@ -34,8 +33,8 @@ impl Signals {
         Ok(signals)
     }
 
-    /// Receives this signal, too. If it was ignored when this process started, it stays ignored,
-    /// and commands inherit that. `nohup` relies on this, and so do shells for background jobs.
+    /// Also listens for `signal`. A signal ignored at startup stays ignored, and commands inherit
+    /// that; `nohup` and background jobs in shells rely on this.
     pub(crate) fn hear(&mut self, signal: Signal) -> io::Result<()> {
         if ignored() >> (signal.as_raw() - 1) & 1 == 0 {
             let arrivals = unix::signal(SignalKind::from_raw(signal.as_raw()))?;
@@ -57,7 +56,7 @@ impl Signals {
         .await
     }
 
-    /// The next signal that asks to end.
+    /// The next termination signal.
     pub(crate) async fn end(&mut self) -> Signal {
         loop {
             let signal = self.next().await;
@@ -68,12 +67,12 @@ impl Signals {
     }
 }
 
-/// Whether the signal ends a process by default.
+/// Whether the signal requests termination.
 pub(crate) fn asks_to_end(signal: Signal) -> bool {
     [Signal::INT, Signal::TERM, Signal::HUP, Signal::QUIT].contains(&signal)
 }
 
-/// The signals that this process ignores: bit 0 is signal 1.
+/// The mask of signals that this process ignores; bit 0 is signal 1.
 fn ignored() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
@@ -81,12 +80,12 @@ fn ignored() -> u64 {
         .unwrap_or_default()
 }
 
-/// The exit code of a process that was ended by this signal.
+/// The exit code of a process killed by this signal.
 pub(crate) fn signal_code(signal: i32) -> u8 {
     u8::try_from(128 + signal).unwrap_or(u8::MAX)
 }
 
-/// The exit code for how a command ended.
+/// Converts an exit status to a shell exit code.
 pub(crate) fn exit_code(status: ExitStatus) -> u8 {
     use std::os::unix::process::ExitStatusExt as _;
     match (status.code(), status.signal()) {
@@ -96,12 +95,12 @@ pub(crate) fn exit_code(status: ExitStatus) -> u8 {
     }
 }
 
-/// The id of a child that has not been waited for yet.
+/// The PID of a child that has not been reaped yet.
 pub(crate) fn pid(child: &Child) -> Option<Pid> {
     Pid::from_raw(child.id()?.try_into().ok()?)
 }
 
-/// A command from its words, of which there is at least one.
+/// Builds a command from a non-empty argument list.
 pub(crate) fn command(words: &[OsString]) -> Command {
     let (program, arguments) = words.split_first().expect("there is a program to run");
     let mut command = Command::new(program);
@@ -109,7 +108,7 @@ pub(crate) fn command(words: &[OsString]) -> Command {
     command
 }
 
-/// The failure for a command that could not be started, with the exit code of a shell.
+/// The failure for a command that could not be spawned, with the shell's exit code.
 pub(crate) fn not_started(program: &OsString, error: &io::Error) -> Failure {
     let code = match error.kind() {
         io::ErrorKind::NotFound => NOT_FOUND,

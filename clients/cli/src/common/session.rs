@@ -1,4 +1,4 @@
-//! A session for a single call, and the lock or leadership that `--guard` refers to.
+//! Single-call sessions, and lookup of the lock or leadership that `--guard` refers to.
 
 use std::env;
 use std::time::Duration;
@@ -17,12 +17,11 @@ use crate::common::{
 /// The result of a call.
 pub(crate) enum Ended<T> {
     Done(Result<T, Error>),
-    /// A signal ended the call; this is the exit code.
+    /// A signal interrupted the call; holds the exit code.
     Stopped(u8),
 }
 
-/// Runs `work` in a session of its own, whose name shows its purpose. A signal closes the session,
-/// which also withdraws what waits.
+/// Runs `work` in a new session named `purpose`. A signal closes the session, cancelling its waits.
 pub(crate) async fn in_session<T, F>(
     global: &Global,
     purpose: &str,
@@ -39,19 +38,19 @@ where
     let client = connect(global)?;
     let session = tokio::select! {
         opened = open(&client, options) => opened?,
-        // The call has not begun, so a signal just ends the command.
+        // The call has not started, so a signal just exits.
         signal = signals.end() => return Err(Failure::new(signal_code(signal.as_raw()), "stopped")),
     };
     let ended = tokio::select! {
         done = work(session.clone()) => Ended::Done(done),
         signal = signals.end() => Ended::Stopped(signal_code(signal.as_raw())),
     };
-    // The call has ended, so do not wait long. If no server answers, the session expires.
+    // The call is done, so use a short timeout. If no server responds, the session expires.
     timeout(HASTY_GOODBYE, session.close()).await.ok();
     Ok(ended)
 }
 
-/// The name and token of the innermost `conclave lock` or `conclave elect` around this command.
+/// The name and token of the innermost enclosing `conclave lock` or `conclave elect`.
 pub(crate) fn grant() -> Result<(String, u64), Failure> {
     let token = env::var(GUARD_TOKEN).ok().and_then(|it| it.parse().ok());
     env::var(GUARD_NAME).ok().zip(token).ok_or_else(|| {
@@ -62,11 +61,10 @@ pub(crate) fn grant() -> Result<(String, u64), Failure> {
     })
 }
 
-/// The environment variables that name the innermost lock or election around a command, with its
-/// token.
+/// Environment variables with the name and token of the innermost enclosing lock or election.
 pub(crate) const GUARD_NAME: &str = "CONCLAVE_GUARD_NAME";
 
 pub(crate) const GUARD_TOKEN: &str = "CONCLAVE_GUARD_TOKEN";
 
-/// The same after a failure.
+/// Short timeout for best-effort cleanup: closing a session or releasing a lock.
 pub(crate) const HASTY_GOODBYE: Duration = Duration::from_millis(500);

@@ -22,11 +22,11 @@ use crate::{
     },
 };
 
-/// How many of the locks that are held during the run share a session.
+/// Number of background locks (`--held`) per session.
 const HELD_PER_SESSION: u32 = 1_000;
-/// How often to check whether all clients wait.
+/// Poll interval while waiting for all clients to queue.
 const LOOK_AROUND: Duration = Duration::from_millis(50);
-/// How long operations may take to finish after the end of the run.
+/// Time allowed for in-flight operations after the run ends.
 const FINISH_WITHIN: Duration = Duration::from_secs(1);
 
 /// The operation to measure.
@@ -36,7 +36,7 @@ enum Kind {
     Election,
 }
 
-/// The load for locks or elections; see [`BenchLock`].
+/// Workload parameters for locks or elections; see [`BenchLock`].
 #[derive(Debug)]
 pub(super) struct Load {
     kind: Kind,
@@ -90,7 +90,6 @@ impl From<BenchElection> for Load {
     }
 }
 
-/// A client of the run.
 struct Worker {
     kind: Kind,
     session: Session,
@@ -101,7 +100,7 @@ struct Worker {
     tally: Rc<OnceCell<Tally>>,
 }
 
-/// Runs the benchmark and prints its figures.
+/// Runs the benchmark and prints the results.
 pub(super) async fn run(load: Load, global: Global) -> Result<u8, Failure> {
     let connections = connections(load.connections, load.clients);
     let clients = clients(&global, connections).await?;
@@ -111,7 +110,7 @@ pub(super) async fn run(load: Load, global: Global) -> Result<u8, Failure> {
     report(&load, connections, tally, &hot, global.output)
 }
 
-/// Opens all sessions, then lets every client acquire and release until the run is over.
+/// Opens all sessions, then has every client acquire and release until the run ends.
 async fn measure(
     clients: &[Client],
     load: &Load,
@@ -124,7 +123,7 @@ async fn measure(
     let holders = hold(clients, load.held, &run).await?;
     let tally = Rc::new(OnceCell::new());
     let hot = Rc::new(Observed::new());
-    // Hold the shared lock until all clients wait for it.
+    // Hold the shared lock until all clients are waiting for it.
     let gate = match load.hot {
         true => Some(sessions[0].lock(run.clone()).owner("gate").await?),
         false => None,
@@ -164,10 +163,10 @@ async fn measure(
     }
     sleep_until(end).await;
     let finished = timeout(FINISH_WITHIN, all(running)).await;
-    // Clients that still wait get an error, since their session is closed.
+    // Closing the sessions fails any acquisitions that are still waiting.
     close(sessions).await?;
     close(holders.iter().map(|(session, _)| session.clone()).collect()).await?;
-    // Closing the sessions has released these locks; dropping the guards would do it again.
+    // Closing the sessions released these locks; dropping the guards would release them again.
     std::mem::forget(holders);
     if let Ok(finished) = finished {
         finished?;
@@ -175,7 +174,7 @@ async fn measure(
     Ok((tally, hot))
 }
 
-/// Waits until this many clients queue for the lock.
+/// Waits until the lock has at least `waiters` waiters.
 async fn until_queued(client: &Client, name: &str, waiters: usize) -> Result<(), Failure> {
     loop {
         let info = client.lock_info(name).await?;
@@ -186,7 +185,7 @@ async fn until_queued(client: &Client, name: &str, waiters: usize) -> Result<(),
     }
 }
 
-/// Holds this many locks in other sessions.
+/// Acquires `count` background locks in separate sessions.
 async fn hold(
     clients: &[Client],
     count: u32,
@@ -260,7 +259,7 @@ impl Worker {
         leadership.resign().await
     }
 
-    /// Checks a grant, which its client releases next.
+    /// Validates a grant that is about to be released.
     fn granted(&self, token: u64) {
         if !self.observed.granted(token)
             && let Some(tally) = self.tally.get()

@@ -15,7 +15,7 @@ use crate::{
     common::{failure::Failure, global::Global, output::complain},
 };
 
-/// A client of the run, which alone uses its key.
+/// A benchmark client with exclusive use of its key.
 struct Worker {
     kv: Kv,
     key: String,
@@ -23,7 +23,7 @@ struct Worker {
     tally: Rc<Tally>,
 }
 
-/// Runs the benchmark and prints its figures.
+/// Runs the benchmark and prints the results.
 pub(super) async fn run(load: BenchKv, global: Global) -> Result<u8, Failure> {
     let connections = connections(load.connections, load.clients);
     let tally = LocalSet::new()
@@ -41,7 +41,7 @@ pub(super) async fn run(load: BenchKv, global: Global) -> Result<u8, Failure> {
 
 async fn measure(load: &BenchKv, connections: u32, global: &Global) -> Result<Rc<Tally>, Failure> {
     let clients = clients(global, connections).await?;
-    // Opens a session only for its id, which makes the names of the keys unique.
+    // The session is only needed for its ID, which makes the key names unique.
     let sessions = open(&clients, 1, &SessionOptions::default()).await?;
     let run = format!("bench/{:x}/", sessions[0].id());
     close(sessions).await?;
@@ -66,12 +66,12 @@ async fn measure(load: &BenchKv, connections: u32, global: &Global) -> Result<Rc
 
 impl Worker {
     async fn work(mut self) {
-        // The number in the last successful put.
+        // The number written by the last successful put.
         let mut held = None;
         let reads = u64::from(self.load.reads);
         for number in 0_u64.. {
             let began = Instant::now();
-            // Spreads the reads evenly: with 50 percent, every second request is a read.
+            // Spread the reads evenly: at 50%, every second request is a read.
             let is_read = number * reads % 100 + reads >= 100;
             let result = match held {
                 Some(held) if is_read => self.read(held).await,
@@ -79,7 +79,7 @@ impl Worker {
                     let put = self.put(number).await;
                     held = put.is_ok().then_some(number);
                     if put.is_err() {
-                        // The failed put may still take effect later, so continue with another key.
+                        // The failed put may still take effect later, so switch to another key.
                         self.key.push('+');
                     }
                     put
@@ -105,7 +105,7 @@ impl Worker {
         self.kv.put(put).await.map(drop)
     }
 
-    /// Reads the key, and checks that it has the value of the last put.
+    /// Reads the key and verifies that it has the last written value.
     async fn read(&self, held: u64) -> Result<(), Error> {
         let found = self.kv.get(self.key.clone()).await?;
         let is_there = found

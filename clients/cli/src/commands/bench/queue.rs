@@ -21,16 +21,15 @@ use crate::{
     },
 };
 
-/// How long operations may take to finish after the end of the run.
+/// Time allowed for in-flight operations after the run ends.
 const FINISH_WITHIN: Duration = Duration::from_secs(1);
-/// How many of the waiting jobs to put in one call.
+/// Backlog jobs enqueued per call.
 const WAITING_PER_CALL: u32 = 1_000;
-/// Room in the queue for jobs beside those that wait.
+/// Queue capacity in addition to the backlog.
 const JOBS_MAX: u64 = 1_000_000;
 /// A delay that is longer than any run.
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// A client of the run.
 struct Worker {
     queue: Queue,
     load: BenchQueue,
@@ -38,7 +37,7 @@ struct Worker {
     claimed: Rc<RefCell<BTreeSet<u64>>>,
 }
 
-/// Runs the benchmark and prints its figures.
+/// Runs the benchmark and prints the results.
 pub(super) async fn run(load: BenchQueue, global: Global) -> Result<u8, Failure> {
     let connections = connections(load.connections, load.clients);
     let clients = clients(&global, connections).await?;
@@ -67,13 +66,13 @@ async fn measure(load: &BenchQueue, clients: &[Client]) -> Result<Rc<Tally>, Fai
     let sessions = open(clients, load.clients as usize, &SessionOptions::default()).await?;
     let name = format!("bench/{:x}", sessions[0].id());
     let queues: Vec<Queue> = sessions.iter().map(|it| it.queue(name.clone())).collect();
-    // The default limit of a queue may be too low.
+    // The default queue limit may be too low.
     let settings = QueueSettings {
         jobs_max: Some(u64::from(load.waiting) + u64::from(load.delayed) + JOBS_MAX),
         ..QueueSettings::default()
     };
     clients[0].queues().configure(&name, settings).await?;
-    // The waiting jobs have a lower priority than those that the clients put and take.
+    // The backlog has a lower priority than the measured jobs.
     fill(&queues, load.waiting, load, |job| job).await?;
     fill(&queues, load.delayed, load, |job| job.delay(DAY)).await?;
     let tally = Rc::new(Tally::new(Instant::now(), load.seconds));
@@ -100,7 +99,7 @@ async fn measure(load: &BenchQueue, clients: &[Client]) -> Result<Rc<Tally>, Fai
     Ok(tally)
 }
 
-/// Puts jobs that nobody takes during the run.
+/// Enqueues backlog jobs that are not claimed during the run.
 async fn fill(
     queues: &[Queue],
     jobs: u32,
@@ -144,7 +143,7 @@ impl Worker {
         }
     }
 
-    /// Puts a batch of jobs, then takes and acknowledges as many, which other clients may have put.
+    /// Enqueues a batch, then claims and acknowledges as many jobs, possibly from other clients.
     async fn once(&self) -> Result<(), Error> {
         let job = || NewJob::new(vec![b'.'; self.load.size as usize]).priority(1);
         self.queue

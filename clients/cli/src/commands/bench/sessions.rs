@@ -21,25 +21,25 @@ use crate::{
     },
 };
 
-/// How late after their TTL the last session may end.
+/// Maximum allowed delay between the end of the TTL and the last expiry.
 const EXPIRED_WITHIN: Duration = Duration::from_secs(5);
-/// How long to wait until all sessions have ended.
+/// How long past the TTL to wait for all sessions to expire.
 const PATIENCE: Duration = Duration::from_secs(60);
 const LOOK_AROUND: Duration = Duration::from_millis(200);
 
-/// What happened to the sessions while their client renewed them.
+/// Results of the renewal phase.
 #[derive(Clone, Copy, Debug)]
 struct Kept {
     opened_in: Duration,
     lost: usize,
-    /// Sessions that are alive, but were not renewed in the last two thirds of the TTL.
+    /// Sessions that are alive but were not renewed in the last two thirds of the TTL.
     suspect: usize,
     left_at: Instant,
 }
 
-/// Runs the benchmark and prints its figures.
+/// Runs the benchmark and prints the results.
 pub(super) async fn run(load: BenchSessions, global: Global) -> Result<u8, Failure> {
-    // The name that distinguishes these sessions from others.
+    // Distinguishes these sessions from others.
     let name = format!("bench {}", std::process::id());
     let kept = match load.vanish {
         false => {
@@ -61,7 +61,7 @@ pub(super) async fn run(load: BenchSessions, global: Global) -> Result<u8, Failu
     report(&load, &kept, expired_in, global.output)
 }
 
-/// Opens the sessions and renews them until the run is over.
+/// Opens the sessions and renews them until the run ends.
 async fn keep(
     clients: &[Client],
     load: &BenchSessions,
@@ -94,8 +94,8 @@ async fn keep(
     Ok((sessions, kept))
 }
 
-/// Renews the sessions on a thread that then ends without closing them, like a machine that loses
-/// power. Unlike there, the connections are reset.
+/// Renews the sessions on a thread that then exits without closing them. This simulates a power
+/// loss, except that the connections are reset.
 async fn vanish(load: &BenchSessions, global: &Global, name: &str) -> Result<Kept, Failure> {
     let (done, result) = oneshot::channel();
     let (load, global, name) = (load.clone(), global.clone(), name.to_owned());
@@ -119,7 +119,7 @@ async fn vanish(load: &BenchSessions, global: &Global, name: &str) -> Result<Kep
         .map_err(|_| Failure::new(GENERAL, "the client of the sessions ended early"))?
 }
 
-/// How long after their client left the last session ended; `None` if some did not end.
+/// Returns the time from abandonment until the last session expired, or `None` if some did not.
 async fn expired(
     global: &Global,
     name: &str,
@@ -127,8 +127,7 @@ async fn expired(
     load: &BenchSessions,
 ) -> Result<Option<Duration>, Failure> {
     let watcher = clients(global, 1).await?.remove(0);
-    // Listing all sessions is expensive for the cluster, so do not start before they can have
-    // expired.
+    // Listing sessions is expensive for the cluster, so wait until they can have expired.
     sleep_until(left_at + load.ttl).await;
     while left_at.elapsed() < load.ttl + PATIENCE {
         let sessions = watcher.sessions().await?;

@@ -1,4 +1,4 @@
-//! The figures that are collected during a run.
+//! Benchmark statistics.
 
 use std::{
     cell::{Cell, RefCell},
@@ -15,36 +15,35 @@ use crate::common::{
     output::{self, Format},
 };
 
-/// The figures of a run, shared by all of its clients.
+/// The statistics of a run, shared by all its clients.
 #[derive(Debug)]
 pub(super) struct Tally {
     /// The start of the run. Operations that began earlier are measured from here.
     start: Instant,
-    /// The end of the run. Operations that end later do not count.
+    /// The end of the run. Operations that finish later are not counted.
     end: Instant,
     latencies: RefCell<Histogram<u64>>,
-    /// The number of operations in each whole second.
+    /// Operations completed in each full second.
     seconds: RefCell<Vec<u64>>,
     errors: Cell<u64>,
     pub(super) violations: Cell<u64>,
 }
 
-/// The observations of one lock.
+/// The observed state of one lock.
 #[derive(Debug)]
 pub(super) struct Observed {
     last_token: Cell<u64>,
     is_held: Cell<bool>,
     given_up_at: Cell<Instant>,
-    /// The times from when a holder begins to release the lock until the next one has it.
+    /// Handoff latencies, from the start of a release until the next grant.
     hand_offs: RefCell<Histogram<u64>>,
 }
 
-/// The results of a run.
 #[derive(Debug)]
 struct Figures {
     ops: u64,
     ops_s: f64,
-    /// Operations in the slowest whole second.
+    /// Operations in the slowest full second.
     ops_s_min: u64,
     p50_us: u64,
     p99_us: u64,
@@ -64,7 +63,6 @@ impl Tally {
         }
     }
 
-    /// When the run is over.
     pub(super) fn end(&self) -> Instant {
         self.end
     }
@@ -93,7 +91,7 @@ impl Tally {
         counter.set(counter.get() + 1);
     }
 
-    /// Counts a failed operation, and prints the error of the first one.
+    /// Counts a failed operation; prints only the first error.
     pub(super) fn failed(&self, error: &Error) {
         if self.errors.get() == 0 {
             output::complain(&format!("an operation failed: {error}"));
@@ -101,9 +99,8 @@ impl Tally {
         Tally::count(&self.errors);
     }
 
-    /// Prints the results. `of` describes the load in JSON, and `done` names the operations in
-    /// text. Returns the exit code, which is 0 only if operations succeeded and the checks found
-    /// nothing wrong.
+    /// Prints the results. `of` describes the workload in JSON; `done` names the operations in
+    /// text. Returns exit code 0 only if some operations succeeded and there were no violations.
     pub(super) fn report(&self, mut of: Value, done: &str, format: Format) -> Result<u8, Failure> {
         let Figures {
             ops,
@@ -166,8 +163,7 @@ impl Observed {
         }
     }
 
-    /// Notes a grant. Returns whether it is valid: nobody else holds the lock, and the token is
-    /// higher than the last.
+    /// Records a grant. Returns whether it is valid: the lock was free and the token increased.
     pub(super) fn granted(&self, token: u64) -> bool {
         let waited = micros(self.given_up_at.get().elapsed());
         self.hand_offs.borrow_mut().saturating_record(waited);
@@ -176,13 +172,13 @@ impl Observed {
         is_alone && grows
     }
 
-    /// Notes that the holder begins to release the lock, or has lost it.
+    /// Records that the holder has started to release the lock, or has lost it.
     pub(super) fn given_up(&self) {
         self.is_held.set(false);
         self.given_up_at.set(Instant::now());
     }
 
-    /// The percentiles 50 and 99 of hand-offs, in microseconds.
+    /// Handoff p50 and p99, in microseconds.
     pub(super) fn hand_offs(&self) -> (u64, u64) {
         let hand_offs = self.hand_offs.borrow();
         (
@@ -206,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_holders_and_tokens_that_do_not_grow_are_violations() {
+    fn double_grants_and_non_increasing_tokens_are_violations() {
         let observed = Observed::new();
         assert!(observed.granted(5));
         assert!(!observed.granted(6), "two at once");
@@ -229,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn the_latency_of_an_operation_counts_from_the_start_of_the_benchmark() {
+    fn latency_excludes_time_before_the_benchmark() {
         let start = Instant::now();
         let tally = Tally::new(start, Duration::from_secs(1_000));
         tally.record(start - Duration::from_secs(500));

@@ -15,7 +15,7 @@ use crate::{
     common::{failure::Failure, global::Global},
 };
 
-/// Runs the benchmark and prints its figures.
+/// Runs the benchmark and prints the results.
 pub(super) async fn run(load: BenchTso, global: Global) -> Result<u8, Failure> {
     let connections = connections(load.connections, load.clients);
     let clients = clients(&global, connections).await?;
@@ -38,8 +38,7 @@ pub(super) async fn run(load: BenchTso, global: Global) -> Result<u8, Failure> {
     tally.report(of, "timestamps", global.output)
 }
 
-/// Requests one timestamp after the other. Each must be higher than all that any client had
-/// received before the request.
+/// Requests timestamps sequentially. Each must exceed all that any client had previously received.
 async fn ask(client: Client, tally: Rc<Tally>, highest: Rc<Cell<u64>>) {
     while !tally.is_over() {
         let (began, before) = (Instant::now(), highest.get());

@@ -401,7 +401,7 @@ pub(crate) struct TtlArgs {
     pub(crate) keys: bool,
 }
 
-/// Parses a lease id: 64 bits in hexadecimal.
+/// Parses a lease ID: 64 bits in hexadecimal.
 fn lease_id(text: &str) -> Result<i64, String> {
     let digits = text.strip_prefix("0x").unwrap_or(text);
     let id = u64::from_str_radix(digits, 16);

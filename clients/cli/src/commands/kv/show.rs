@@ -1,11 +1,11 @@
-//! Prints keys, values and leases. Keys and values can be any bytes.
+//! Formats keys, values and events. Keys and values may be arbitrary bytes.
 
 use conclave_client::{Event, EventKind, KeyValue};
 use serde_json::{Value, json};
 
 use crate::common::output::{put_bytes, session_hex, shown};
 
-/// A key with its value in JSON.
+/// Formats a key-value pair as JSON.
 pub(crate) fn key_value(kv: &KeyValue, with_value: bool) -> Value {
     let mut shown = json!({
         "create_revision": kv.create_revision,
@@ -25,7 +25,7 @@ pub(crate) fn key_value(kv: &KeyValue, with_value: bool) -> Value {
 /// The column titles of [`row`].
 pub(crate) const TITLES: [&str; 6] = ["KEY", "VALUE", "VERSION", "CREATED", "MODIFIED", "LEASE"];
 
-/// A key with its value as a row of the table.
+/// Formats a key-value pair as a table row.
 pub(crate) fn row(kv: &KeyValue) -> Vec<String> {
     vec![
         shown(&kv.key),
@@ -37,7 +37,6 @@ pub(crate) fn row(kv: &KeyValue) -> Vec<String> {
     ]
 }
 
-/// The kind of an event, in a word.
 pub(crate) fn kind(event: &Event) -> &'static str {
     match event.kind {
         EventKind::Put => "put",
@@ -45,7 +44,7 @@ pub(crate) fn kind(event: &Event) -> &'static str {
     }
 }
 
-/// An event in JSON.
+/// Formats an event as JSON.
 pub(crate) fn event(event: &Event) -> Value {
     let is_put = event.kind == EventKind::Put;
     let mut shown = key_value(&event.kv, is_put);
@@ -57,7 +56,7 @@ pub(crate) fn event(event: &Event) -> Value {
     shown
 }
 
-/// An event as a line of text.
+/// Formats an event as a line of text.
 pub(crate) fn event_line(event: &Event) -> String {
     let mut line = format!(
         "{}  {}  {}",

@@ -1,4 +1,4 @@
-//! Parses the conditions and operations of `conclave kv txn`. Operations look like the commands.
+//! Parses the conditions and operations of `conclave kv txn`. Operations use the `kv` syntax.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -143,8 +143,7 @@ fn condition(line: &[u8]) -> Result<Compare, Failure> {
     })
 }
 
-/// Reads a word, which is quoted or ends before one of the bytes in `until`. Returns the word and
-/// the rest of the text.
+/// Reads a word that is quoted or delimited by a byte in `until`. Returns it and the remainder.
 fn operand<'a>(text: &'a [u8], until: &[u8]) -> Result<(Vec<u8>, &'a [u8]), Failure> {
     let text = text.trim_ascii_start();
     if let Some(quote @ (b'"' | b'\'')) = text.first() {
@@ -209,7 +208,6 @@ fn usage(text: &str) -> Failure {
     Failure::new(USAGE, text)
 }
 
-/// Bytes of an argument.
 pub(super) fn bytes_of(text: &OsStr) -> Vec<u8> {
     text.as_bytes().to_vec()
 }

@@ -408,7 +408,7 @@ fn percent(text: &str) -> Result<u32, String> {
         .ok_or_else(|| "expected 0 to 100".to_owned())
 }
 
-/// A bare number is per second.
+/// Parses a rate. A bare number is per second.
 fn rate(text: &str) -> Result<(u32, Duration), String> {
     let (count, period) = text.split_once('/').unwrap_or((text, "s"));
     let period = match period.trim() {

@@ -1,15 +1,14 @@
-//! The lines of `conclave queue put --lines`, as editors and shells save them.
+//! Reads input for `conclave queue put --lines`, in the encodings that editors and shells produce.
 
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
 
 use crate::common::failure::{Failure, USAGE};
 
-/// The most bytes in a job's body.
+/// Maximum size of a job body.
 pub(super) const BODY_BYTES_MAX: usize = 1 << 20;
 const UTF8_BOM: &[u8] = b"\xEF\xBB\xBF";
 
-/// Reads lines without their ends and byte order marks. UTF-16 with such a mark becomes UTF-8; all
-/// else stays as it is.
+/// Reads lines, stripping line endings and BOMs. Only UTF-16 with a BOM is transcoded (to UTF-8).
 pub(super) struct Lines<R> {
     input: BufReader<R>,
     encoding: Option<Encoding>,
@@ -29,12 +28,11 @@ impl<R: AsyncRead + Unpin> Lines<R> {
         }
     }
 
-    /// Whether another line has arrived, so that reading it does not wait.
+    /// Whether another line is buffered, so that reading it does not block.
     pub(super) fn has_line(&self) -> bool {
         self.input.buffer().contains(&b'\n')
     }
 
-    /// `None` after the last line.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<u8>>, Failure> {
         let start = self.input.fill_buf().await?;
         if start.is_empty() {
@@ -48,7 +46,7 @@ impl<R: AsyncRead + Unpin> Lines<R> {
         for end in [b'\n', b'\r'] {
             line.pop_if(|last| *last == end);
         }
-        // Files that were joined have one mark each.
+        // Concatenated files have one BOM each.
         if line.starts_with(UTF8_BOM) {
             line.drain(..UTF8_BOM.len());
         }
@@ -122,8 +120,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn marks_and_utf16_give_the_same_lines_as_utf8() {
-        // The first character has the byte of a line feed in UTF-16.
+    async fn boms_and_utf16_yield_the_same_lines_as_utf8() {
+        // In UTF-16, the first character contains a line feed byte.
         let text = "\u{feff}\u{10a}\u{1f600}\r\n\u{feff}b";
         let expected = ["\u{10a}\u{1f600}", "b"].map(|it| it.as_bytes().to_vec());
         for input in [

@@ -1,4 +1,4 @@
-//! The commands that show queues and jobs.
+//! Commands that inspect queues and jobs.
 
 use conclave_client::{JobInfo, QueueInfo, Queues};
 
@@ -11,7 +11,7 @@ use crate::common::{
 pub(super) async fn stats(queues: &Queues, queue: &str, format: Format) -> Result<(), Failure> {
     let found = queues.stats(queue).await?;
     if found.is_none() {
-        // A queue without settings does not exist while it is empty, so this is no error.
+        // An empty queue without settings does not exist, so this is not an error.
         output::complain(&unknown(queue));
     }
     let none = || QueueInfo {
@@ -43,7 +43,7 @@ pub(super) async fn dead(queues: &Queues, queue: &str, format: Format) -> Result
     show_jobs(queues, queue, jobs, format).await
 }
 
-/// Up to `max` jobs of a queue in order of number, or of its dead jobs.
+/// Returns up to `max` jobs (or dead-letter jobs) of a queue, ordered by number.
 async fn all(
     queues: &Queues,
     queue: &str,
@@ -62,7 +62,7 @@ async fn all(
     }
 }
 
-/// Prints jobs that were read with shortened bodies.
+/// Prints jobs that were read with truncated bodies.
 async fn show_jobs(
     queues: &Queues,
     queue: &str,
@@ -72,7 +72,7 @@ async fn show_jobs(
     if jobs.is_empty() && queues.queue(queue).await?.is_none() {
         output::complain(&unknown(queue));
     }
-    // JSON output has whole bodies, so read the shortened ones again.
+    // JSON output includes complete bodies, so refetch the truncated ones.
     let is_cut = |info: &JobInfo| {
         let body = info.job.as_ref().map_or(0, |job| job.body.len());
         format == Format::Json && info.body_bytes > body as u64

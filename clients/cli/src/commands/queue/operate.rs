@@ -1,4 +1,4 @@
-//! The commands that configure and repair queues.
+//! Commands that configure and repair queues.
 
 use std::{
     cell::Cell,
@@ -60,7 +60,7 @@ pub(super) async fn run(
     Ok(0)
 }
 
-/// Prints how many jobs a command has changed. If there are none, checks whether the queue exists.
+/// Prints the number of changed jobs. If it is zero, checks whether the queue exists.
 async fn counted(
     queues: &Queues,
     queue: &str,
@@ -136,7 +136,7 @@ async fn schedule(queues: &Queues, args: ScheduleArgs, format: Format) -> Result
     }?)
 }
 
-/// Prints the changed jobs, and names those that could not be changed.
+/// Prints the changed jobs and reports those that could not be changed.
 fn changed(asked: &[u64], done: &[u64], how: &str, format: Format) -> Result<u8, Failure> {
     match format {
         Format::Json => output::json(&json!({ "jobs": done }))?,
@@ -193,7 +193,7 @@ async fn create(queues: &Queues, args: CreateArgs) -> Result<(), Failure> {
         burst_max: args.burst,
     };
     let queue = &args.queue.queue;
-    // Without a policy, this also works while the cluster has members of earlier versions.
+    // Without a policy, this also works in a cluster with older members.
     match policy == QueuePolicy::default() {
         true => Ok(queues.configure(queue, settings).await?),
         false => Ok(queues.set_policy(queue, policy, settings).await?),

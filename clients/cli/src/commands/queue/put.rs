@@ -27,14 +27,14 @@ use crate::common::{
     session::{Ended, grant, in_session},
 };
 
-/// The most bytes of tags and lengths around a header.
+/// Maximum protobuf framing overhead per header.
 const FRAMING_BYTES: usize = 12;
-/// How long `--wait` keeps a result, unless `--keep-result` is given.
+/// Result retention for `--wait`, unless `--keep-result` is given.
 const RESULT_KEPT: Duration = Duration::from_secs(60 * 60);
-/// The most jobs in one call.
+/// Maximum jobs per call.
 const JOBS_MAX: usize = 1_000;
 
-/// Puts one job, or one for each line.
+/// Enqueues one job, or one per line.
 pub(super) async fn run(mut args: PutArgs, global: &Global) -> Result<u8, Failure> {
     let guard = args.is_guarded.then(grant).transpose()?;
     let queue = args.queue.queue.clone();
@@ -102,7 +102,7 @@ pub(super) async fn run(mut args: PutArgs, global: &Global) -> Result<u8, Failur
     Err(Failure::new(failure.code, format!("{failure}{put}")))
 }
 
-/// With `--wait`, the job must be kept.
+/// With `--wait`, ensures that the result is retained.
 fn prepare_wait(args: &mut PutArgs) {
     let Some(limit) = args.wait else { return };
     if args.job.keep_result.is_none_or(|time| time.is_zero()) {
@@ -147,7 +147,7 @@ fn shown(put: &[PutJob], is_many: bool, format: Format) -> Result<u8, Failure> {
     Ok(0)
 }
 
-/// The bodies of the jobs to put, which come in batches that fit into a call.
+/// Yields job bodies in batches that fit in one call.
 enum Bodies {
     One(Option<Vec<u8>>),
     Lines {
@@ -158,8 +158,8 @@ enum Bodies {
 }
 
 impl Bodies {
-    /// The next batch. It has the lines that have already arrived, and waits only for the first.
-    /// Each job takes `overhead` bytes besides its body.
+    /// Returns a batch of the available lines, waiting only for the first. Each job takes
+    /// `overhead` bytes in addition to its body.
     async fn next(&mut self, overhead: usize) -> Result<Vec<Vec<u8>>, Failure> {
         let (input, next) = match self {
             Bodies::One(body) => return Ok(body.take().into_iter().collect()),
@@ -185,7 +185,7 @@ impl Bodies {
     }
 }
 
-/// The most bytes that a job takes in a call besides its body and its numbers.
+/// Maximum size of a job in a call, excluding its body and numeric fields.
 fn overhead(args: &PutArgs) -> usize {
     let headers = args.headers.iter();
     let headers: usize = headers
@@ -194,7 +194,7 @@ fn overhead(args: &PutArgs) -> usize {
     headers + args.queue.queue.len() + args.group.as_ref().map_or(0, String::len)
 }
 
-/// The body from the command line, from a file, or from stdin.
+/// Reads the body from the command line, a file or stdin.
 fn body(given: Option<OsString>, file: Option<&std::path::Path>) -> Result<Vec<u8>, Failure> {
     let read = |from: &mut dyn Read, what: &str| {
         let mut body = Vec::new();

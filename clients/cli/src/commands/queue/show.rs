@@ -1,4 +1,4 @@
-//! The output of `conclave queue`.
+//! Output formatting for `conclave queue`.
 
 use std::{collections::HashMap, io};
 
@@ -12,9 +12,9 @@ use crate::common::{
     output::{self, Format, put_bytes, session_hex, session_value, shown},
 };
 
-/// The most characters of a body in a table.
+/// Maximum characters of a body shown in a table.
 const BODY_CHARS_MAX: usize = 60;
-/// How many bytes to read of a body, enough for more than that many characters.
+/// Bytes of a body to fetch; enough to exceed `BODY_CHARS_MAX`.
 pub(super) const BODY_BYTES: u32 = 4 * BODY_CHARS_MAX as u32 + 4;
 
 pub(super) fn count(jobs: u64) -> String {
@@ -50,12 +50,12 @@ pub(super) fn list(queues: &[QueueInfo], format: Format) -> io::Result<()> {
     output::table(&header, &rows)
 }
 
-/// The number of jobs that are still to run and are not claimed.
+/// The number of unclaimed jobs that have yet to run.
 pub(super) fn left(queue: &QueueInfo) -> u64 {
     queue.ready + queue.blocked + queue.delayed + queue.retrying
 }
 
-/// The problems of a queue, in words.
+/// Describes a queue's problems.
 pub(super) fn trouble(queue: &QueueInfo) -> Vec<&'static str> {
     let settings = queue.settings.unwrap_or_default();
     let jobs = left(queue) + queue.claimed + queue.dead + queue.done;
@@ -138,7 +138,7 @@ pub(super) fn stats(info: &QueueInfo, format: Format) -> io::Result<()> {
     output::text(&lines.collect::<String>())
 }
 
-/// The parts of a policy that are in force.
+/// The policy settings that are set.
 fn policy_lines(policy: &QueuePolicy) -> impl Iterator<Item = (&'static str, String)> {
     let time = |ms| (ms != 0).then(|| duration::exact(ms));
     let number = |number: u32, unit: &str| (number != 0).then(|| format!("{number}{unit}"));
@@ -232,7 +232,6 @@ pub(super) fn jobs(jobs: &[JobInfo], format: Format) -> io::Result<()> {
     output::table(&header, &rows)
 }
 
-/// Prints all details of a job.
 pub(super) fn job(info: &JobInfo, format: Format) -> io::Result<()> {
     if format == Format::Json {
         return output::json(&job_value(info));
@@ -327,7 +326,7 @@ fn job_value(info: &JobInfo) -> Value {
     value
 }
 
-/// Prints a job that was just taken.
+/// Prints a newly claimed job.
 pub(super) fn taken(taken: &TakenJob, format: Format) -> io::Result<()> {
     let job = taken.job.clone().unwrap_or_default();
     if format == Format::Json {
@@ -356,7 +355,7 @@ pub(super) fn taken(taken: &TakenJob, format: Format) -> io::Result<()> {
     ))
 }
 
-/// Prints how many jobs of a queue a command has changed.
+/// Prints the number of jobs that a command changed.
 pub(super) fn count_of(queue: &str, jobs: u64, how: &str, format: Format) -> io::Result<()> {
     match format {
         Format::Json => output::json(&json!({ "queue": queue, how: jobs })),
@@ -408,7 +407,7 @@ pub(super) fn schedules(schedules: &[ScheduleInfo], format: Format) -> io::Resul
     output::table(&["SCHEDULE", "QUEUE", "RULE", "NEXT", "BODY"], &rows)
 }
 
-/// The start of a body, with its length if that is not all.
+/// Truncates a long body and appends its size.
 fn short(text: &str, bytes: u64) -> String {
     match text.char_indices().nth(BODY_CHARS_MAX) {
         Some((end, _)) => format!("{}... ({bytes} bytes)", &text[..end]),

@@ -1,4 +1,4 @@
-//! `conclave queue wait` and `put --wait`: print the results of jobs.
+//! `conclave queue wait` and `put --wait`: wait for jobs and print their results.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -12,7 +12,7 @@ use crate::common::{
     process::{Signals, signal_code},
 };
 
-/// How many jobs are waited for at a time. One that is not kept must be watched when it finishes.
+/// Maximum concurrent waits. A job that is not retained must already be awaited when it finishes.
 const WAITS_MAX: usize = 1_000;
 
 /// Prints the outcomes in order. Returns the exit code for the first job without a result.
@@ -55,7 +55,7 @@ pub(super) async fn run(
     Ok(exit_code)
 }
 
-/// `None` if the job is not finished after this time.
+/// Returns `None` if the job does not finish within `limit`.
 async fn outcome(
     queues: &Queues,
     number: u64,
@@ -64,7 +64,7 @@ async fn outcome(
     if let Ok(outcome) = timeout(limit, queues.wait(number)).await {
         return outcome.map(Some);
     }
-    // The time may have been too short even to ask.
+    // The timeout may have been too short for even one request.
     let is_finished =
         |job: JobInfo| job.cancelled || matches!(job.status(), JobStatus::Done | JobStatus::Dead);
     match queues.job(number).await?.is_none_or(is_finished) {

@@ -1,8 +1,8 @@
 //! `conclave queue work`: runs a command for each job.
 //!
-//! One loop takes as many jobs as it has room for. Each command runs in the process group of a
-//! watchdog, which later commands reuse. Claims last as long as the session. If the session is lost,
-//! all commands are killed, since others get their jobs.
+//! One loop claims as many jobs as it has free slots. Each command runs in the process group of a
+//! watchdog, which later commands reuse. Claims last as long as the session; if it is lost, all
+//! commands are killed, since their jobs are reassigned.
 
 mod orphans;
 mod pipes;
@@ -35,27 +35,26 @@ use crate::{
     },
 };
 
-/// How often processes that commands have left behind are collected.
+/// Interval for reaping orphaned processes.
 const REAP_EVERY: Duration = Duration::from_millis(200);
-/// How long `--drain` waits for a job that a limit holds back, before it looks at the queue again.
+/// How long `--drain` waits for a throttled job before checking the queue again.
 const LIMITED_WAIT: Duration = Duration::from_secs(1);
-/// How long the worker runs fewer jobs after the system lacked what a command needs.
+/// How long concurrency stays reduced after resource exhaustion.
 const RECOVER_AFTER: Duration = Duration::from_secs(10);
-/// File descriptors for one job with its watchdog, and for everything else.
+/// File descriptors needed per job (including its watchdog), and for everything else.
 const DESCRIPTORS_PER_JOB: u64 = 7;
 const DESCRIPTORS_OTHER: u64 = 64;
 
-/// The requests that signals have made.
+/// State set by incoming signals.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Asked {
-    /// Take no more jobs.
+    /// Stop claiming jobs.
     is_ending: bool,
-    /// The last signal for the commands, and how many there have been, so that a repeated one is
-    /// noticed.
+    /// The last signal to forward, with a counter so that repeats are detected.
     signal: Option<(Signal, u32)>,
 }
 
-/// Runs the command for each job until a signal comes, or the queue is drained.
+/// Runs the command for each job until a signal arrives or the queue is drained.
 pub(super) async fn run(args: WorkArgs, global: &Global) -> Result<u8, Failure> {
     let signals = Signals::new()?;
     let client = connect(global)?;
@@ -70,7 +69,7 @@ pub(super) async fn run(args: WorkArgs, global: &Global) -> Result<u8, Failure> 
     };
     let queues = client.queues();
     if let Some(next) = &args.then {
-        // Checks the name of the queue now, before a command has run in vain.
+        // Validate the queue name before any command runs.
         queues.queue(next).await?;
     }
     allow_descriptors(args.jobs);
@@ -108,7 +107,7 @@ pub(super) async fn run(args: WorkArgs, global: &Global) -> Result<u8, Failure> 
     Ok(0)
 }
 
-/// Raises the soft limit on open files as far as needed and allowed.
+/// Raises the soft limit on open files as needed, up to the hard limit.
 fn allow_descriptors(jobs: u16) {
     let mut limit = getrlimit(Resource::Nofile);
     let needed = u64::from(jobs) * DESCRIPTORS_PER_JOB + DESCRIPTORS_OTHER;
@@ -118,7 +117,7 @@ fn allow_descriptors(jobs: u16) {
     }
 }
 
-/// A request for jobs. It gets none only if the queue is drained.
+/// A pending claim request. It returns no jobs only if the queue is drained.
 type Taking = Pin<Box<dyn Future<Output = Result<Vec<Claim>, Error>>>>;
 
 struct Worker {
@@ -126,13 +125,13 @@ struct Worker {
     queues: Queues,
     runner: Rc<Runner>,
     ask: watch::Sender<Asked>,
-    /// How many commands may run at a time.
+    /// Maximum concurrent commands.
     slots: usize,
-    /// When the system last lacked what a command needs.
+    /// When a command last failed to start because of resource exhaustion.
     exhausted: Option<Instant>,
     running: JoinSet<(Option<Watchdog>, Result<(), Halt>)>,
     idle: Vec<Watchdog>,
-    /// Why the worker ends early. Running commands finish first, so that their jobs lose no attempt.
+    /// Why the worker is exiting early. Running commands finish first, so no attempts are wasted.
     failure: Option<Failure>,
 }
 
@@ -172,7 +171,7 @@ impl Worker {
                     self.idle.extend(watchdog);
                     result.unwrap_or_else(|halt| self.halt(halt));
                     if self.runner.args.drain && self.running.is_empty() {
-                        // This request might wait for ever.
+                        // This request might wait forever.
                         taking = None;
                     }
                 }
@@ -183,7 +182,7 @@ impl Worker {
     fn take(&self) -> Taking {
         let free = u32::try_from(self.slots - self.running.len()).unwrap_or(u32::MAX);
         let take = self.queue.take().max(free);
-        // Running jobs may still put others.
+        // Running jobs may still enqueue more.
         if !self.runner.args.drain || !self.running.is_empty() {
             return take.into_future();
         }
@@ -218,7 +217,7 @@ impl Worker {
                     output::complain(&format!("{failure}; running fewer jobs at a time"));
                 }
                 self.slots = self.running.len().clamp(1, self.slots - 1);
-                // Its descriptors and its process are needed.
+                // Free an idle watchdog's descriptors and process.
                 if let Some(watchdog) = self.idle.pop() {
                     self.runner.orphans.ended(watchdog.group().leader());
                     watchdog.group().end();
@@ -240,13 +239,13 @@ impl Worker {
     }
 }
 
-/// Whether jobs are ready, although none could be taken: a limit holds them back.
+/// Whether jobs are ready. If none could be claimed, they are being throttled.
 async fn has_ready(queues: &Queues, queue: &str) -> Result<bool, Error> {
     let found = queues.queue(queue).await?.unwrap_or_default();
     Ok(found.ready > 0 && !found.settings.unwrap_or_default().paused())
 }
 
-/// Prints which jobs the queue still has. Fails if a command has failed.
+/// Reports the jobs left in the queue. Fails if any command failed.
 async fn drained(queues: &Queues, queue: &str, failures: u64) -> Result<(), Failure> {
     let found = queues.queue(queue).await?.unwrap_or_default();
     let (left, trouble) = (show::left(&found), show::trouble(&found));
@@ -269,12 +268,11 @@ async fn drained(queues: &Queues, queue: &str, failures: u64) -> Result<(), Fail
     }
 }
 
-/// Handles a signal. The first one that asks to end is not passed on to the commands, so that they
-/// can finish their jobs.
+/// Handles a signal. The first termination signal is not forwarded, so running jobs can finish.
 fn hear(asked: &mut Asked, signal: Signal) {
     let is_first_end = asks_to_end(signal) && !asked.is_ending;
     if is_first_end {
-        // Commands wake at every change, and must not get the previous signal again.
+        // Commands wake on every change and must not receive the previous signal again.
         (asked.is_ending, asked.signal) = (true, None);
         output::complain("no more jobs are taken; those under way end, or get the next signal");
     } else {

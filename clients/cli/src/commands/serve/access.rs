@@ -1,11 +1,11 @@
-//! The flags of `conclave serve` that restrict what clients can reach.
+//! The access control flags of `conclave serve`.
 
 use std::time::Duration;
 
 use clap::{ArgAction, Args};
 use conclave_server::{ExtraOptions, Options, options::QueueNames};
 
-/// What 0 means for `--auth-token-ttl` in etcd.
+/// The TTL that etcd uses for `--auth-token-ttl=0`.
 const TOKEN_TTL_OF_ETCD: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Debug, Args)]
@@ -51,7 +51,7 @@ impl AccessArgs {
     pub(super) fn restrict(self, mut options: Options) -> Options {
         options.client_tls.allowed_common_names = self.client_cert_allowed_cn;
         if !self.enable_grpc_gateway {
-            // etcd serves no gRPC on these, so without the gateway they give no access to data.
+            // etcd serves no gRPC on these, so without the gateway they must not expose data.
             let urls = &mut options.listen_client_http_urls;
             options.listen_metrics_urls.append(urls);
         }

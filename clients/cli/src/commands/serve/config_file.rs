@@ -1,7 +1,7 @@
-//! `--config-file`: etcd's YAML file, as people have it.
+//! `--config-file`: reads etcd's YAML configuration file.
 //!
-//! Keys are the names of flags. Two sections stand for the flags of TLS, and times are numbers of
-//! nanoseconds; etcd has these exceptions. Here every value may also be written as for its flag.
+//! Keys are flag names, with etcd's exceptions: TLS settings are in two sections, and durations are
+//! in nanoseconds. Every value may also use the syntax of its flag.
 
 use std::{
     any::TypeId,
@@ -18,14 +18,14 @@ use super::{etcd_flags::EtcdFlag, settings::settled_name, yaml};
 use crate::common::failure::{Failure, USAGE};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// Sections, and what their keys begin with as flags.
+/// Section names and the flag prefix for their keys.
 const SECTIONS: [(&str, &str); 4] = [
     ("client-transport-security", ""),
     ("peer-transport-security", "peer-"),
     ("socket-options", "socket-"),
     ("discovery-config", "discovery-"),
 ];
-/// Keys in the sections for TLS that are not simply the name of a flag.
+/// Keys in the TLS sections whose names differ from their flags.
 const RENAMED: [(&str, &str); 5] = [
     ("allowed-cn", "client-cert-allowed-cn"),
     ("allowed-hostname", "client-cert-allowed-hostname"),
@@ -33,10 +33,10 @@ const RENAMED: [(&str, &str); 5] = [
     ("peer-allowed-cn", "peer-cert-allowed-cn"),
     ("peer-allowed-hostname", "peer-cert-allowed-hostname"),
 ];
-/// From here on, a number is no plausible count of seconds.
+/// Numbers this large are implausible as seconds.
 const NANOSECONDS_PER_SECOND: f64 = 1e9;
 
-/// The settings of a file as names and values of flags. Keys without a value are left out.
+/// Returns the file's settings as flag names and values, omitting keys without a value.
 pub(super) fn read(path: &Path, serve: &Command) -> Result<Vec<(String, String)>, Failure> {
     let refused = |what: String| {
         let path = path.display();
@@ -69,8 +69,8 @@ fn parse(bytes: &[u8], serve: &Command) -> Result<Vec<(String, String)>, String>
     Ok(settings)
 }
 
-/// The values by the names of their flags. Keys are case-insensitive, as in etcd. Those of sections
-/// come first, so that they override top-level keys, which etcd does not read.
+/// Maps flag names to values. Keys are case-insensitive, as in etcd. Keys in sections come first,
+/// so that they override the top-level equivalents, which etcd ignores.
 fn flatten(file: &Value) -> Result<Vec<(String, &Value)>, String> {
     let keys = match file {
         Value::Null => return Ok(Vec::new()),
@@ -98,14 +98,14 @@ fn flag(prefix: &str, key: &str) -> String {
     renamed.map_or(key, |(_, flag)| (*flag).to_owned())
 }
 
-/// A value as it is spelled, with commas between the items of a list.
+/// Returns a value as written, joining list items with commas.
 fn joined(key: &str, spelled: &Value) -> Result<String, String> {
     match spelled {
         Value::Array(list) => {
             let items: Result<Vec<_>, _> = list.iter().map(|item| joined(key, item)).collect();
             Ok(items?.join(","))
         }
-        // Parts of the discovery of etcd have no flags of ours.
+        // Some of etcd's discovery settings have no equivalent flags here.
         Value::Object(_) if !key.starts_with("discovery-") => {
             Err(format!("`{key}` must have a value, not settings"))
         }
@@ -113,7 +113,7 @@ fn joined(key: &str, spelled: &Value) -> Result<String, String> {
     }
 }
 
-/// Converts YAML's forms of switches, numbers and times for a flag of that type.
+/// Converts a YAML boolean, number or duration to the syntax of a flag of that type.
 fn converted(serve: &Command, name: &str, typed: &Value, text: &str) -> Option<String> {
     let switch = typed.as_bool().map(|is_on| is_on.to_string());
     let Some(own) = serve.get_arguments().find(|it| it.get_long() == Some(name)) else {
@@ -128,7 +128,7 @@ fn converted(serve: &Command, name: &str, typed: &Value, text: &str) -> Option<S
         kind if kind == TypeId::of::<bool>() => switch,
         kind if kind == TypeId::of::<String>() || kind == TypeId::of::<PathBuf>() => None,
         kind if kind == TypeId::of::<Duration>() => {
-            // Where etcd has no rule, a small number is in seconds, as on the command line.
+            // For settings that etcd does not define, small numbers are seconds, as for flags.
             let is_as_in_etcd = number.is_some() && name != "snapshot-interval";
             let amount: f64 = number.as_deref().unwrap_or(text).parse().ok()?;
             (is_as_in_etcd || amount >= NANOSECONDS_PER_SECOND).then(|| format!("{amount}ns"))
@@ -137,8 +137,8 @@ fn converted(serve: &Command, name: &str, typed: &Value, text: &str) -> Option<S
     }
 }
 
-/// Earlier versions read `name: 01` as `1.0`, and kept their data in `1.0.conclave`. A server must
-/// not start empty next to that.
+/// Earlier versions parsed `name: 01` as `1.0` and stored their data in `1.0.conclave`. Rejects a
+/// start with an empty data directory if such a directory exists.
 fn check_data_dir(typed: &Value, spelled: &Value) -> Result<(), String> {
     let (key, suffix) = match spelled["data-dir"].as_str() {
         None | Some("") => ("name", ".conclave"),
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn text_keeps_its_spelling() {
+    fn strings_are_kept_verbatim() {
         for text in [
             "01", "1.10", "1e3", "0x1f", "no", "y", "True", "1_0", ".inf", "12e34567",
         ] {
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_no_configuration_is_refused_with_the_reason() {
+    fn invalid_files_are_rejected_with_a_reason() {
         let refusal = |text: &[u8]| parse(text).unwrap_err();
         assert!(refusal(b"\xff\xfen\0").contains("UTF-8"));
         assert!(refusal(b"name").contains("key: value"));

@@ -1,34 +1,32 @@
-//! The flags of etcd 3.4 to 3.7 that this server does not have. The flags that it has are the
-//! fields of [`ServeArgs`](super::ServeArgs).
+//! The flags of etcd 3.4 to 3.7 that are not supported by [`ServeArgs`](super::ServeArgs).
 //!
-//! A flag with etcd's default value is accepted silently. A flag that only tunes performance is
-//! ignored with a warning. A flag that affects safety, access or the identity of the cluster is
-//! refused: if the server ignored it, it would not do what its operator believes.
+//! A flag set to etcd's default is accepted silently, and a tuning flag is ignored with a warning.
+//! A flag that affects safety, access or cluster identity is rejected, since ignoring it would
+//! mislead the operator.
 
 use crate::common::flags::boolean;
 
-/// An etcd flag, which also covers the environment variable of the same name.
+/// An etcd flag and its corresponding environment variable.
 #[derive(Debug)]
 pub(super) struct EtcdFlag {
-    /// The name without the prefix `experimental-`, which some versions of etcd put before newer
-    /// flags.
+    /// The name without the `experimental-` prefix that some etcd versions use.
     pub(super) name: &'static str,
-    /// Whether the flag is a switch, which takes a value only after `=`.
+    /// Whether the flag is boolean, and thus takes a value only after `=`.
     pub(super) is_switch: bool,
-    /// Values that change nothing: the defaults of etcd's versions.
+    /// Values that have no effect: the defaults across etcd versions.
     idle: &'static [&'static str],
     /// Why the flag cannot be ignored; `None` if it can.
     reason: Option<&'static str>,
 }
 
-/// How the server treats a flag with a certain value.
+/// How the server treats a given flag value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// The value changes nothing.
+    /// The value has no effect.
     Idle,
     /// The server warns and ignores the flag.
     Ignored,
-    /// The server does not start, for this reason.
+    /// Startup fails with this reason.
     Refused(&'static str),
 }
 
@@ -107,7 +105,7 @@ const DISCOVERY: &str =
     "there is no discovery service; use --initial-cluster, --discovery-srv or --join";
 
 const ETCD_FLAGS: &[EtcdFlag] = &[
-    // The identity of the cluster.
+    // Cluster identity.
     value("discovery", &[]).refused(DISCOVERY),
     value("discovery-endpoints", &[]).refused(DISCOVERY),
     value("discovery-token", &[]).refused(DISCOVERY),
@@ -130,7 +128,7 @@ const ETCD_FLAGS: &[EtcdFlag] = &[
     value("proxy-dial-timeout", &["1000"]),
     value("proxy-write-timeout", &["5000"]),
     value("proxy-read-timeout", &["0"]),
-    // The log and its files. This server always syncs its log.
+    // The WAL, which this server always syncs.
     value("wal-dir", &[]),
     value("max-snapshots", &["5"]),
     value("max-wals", &["5"]),
@@ -146,7 +144,7 @@ const ETCD_FLAGS: &[EtcdFlag] = &[
     switch("memory-mlock", false),
     value("compaction-batch-limit", &["1000"]),
     value("compaction-sleep-interval", &["0", "0s", "10ms"]),
-    // Members compare their states all the time.
+    // Corruption checks; members always compare their state.
     switch("initial-corrupt-check", false),
     value("corrupt-check-time", &["0", "0s"]),
     switch("compact-hash-check-enabled", false),
@@ -181,7 +179,7 @@ const ETCD_FLAGS: &[EtcdFlag] = &[
     value("distributed-tracing-service-name", &["etcd"]),
     value("distributed-tracing-instance-id", &[]),
     value("distributed-tracing-sampling-rate", &["0"]),
-    // The API before version 3.
+    // The v2 API.
     switch("enable-v2", false),
     value("enable-v2v3", &[]),
     value("v2-deprecation", &["not-yet", "write-only"]),

@@ -1,5 +1,5 @@
-//! Finds the other members for a server with an empty data directory, by `--join` or by the DNS.
-//! Both end in the options that an operator could have given.
+//! Finds the other members through `--join` or DNS when the data directory is empty. Both produce
+//! options that an operator could have set directly.
 
 use conclave_server::{ClusterState, Options, options::Url};
 
@@ -13,8 +13,8 @@ use crate::{
     },
 };
 
-/// Has the cluster at `global`'s endpoints add this member. Safe to repeat: a member that is listed
-/// at its address is not added again. Returns its id if this call has added it.
+/// Adds this member to the cluster at `global`'s endpoints. Idempotent: a member already listed at
+/// this address is not added again. Returns the ID if this call added it.
 pub(super) async fn join(options: &mut Options, global: &Global) -> Result<Option<u64>, Failure> {
     let own = own_url(options)?.to_string();
     let members = connect(global)?.members();
@@ -66,7 +66,7 @@ pub(super) async fn leave(id: u64, global: &Global) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Takes the members from SRV records. This one is the record that leads to its own address.
+/// Reads the members from SRV records, identifying this member by its resolved address.
 pub(super) async fn discover(options: &mut Options, srv: &SrvArgs) -> Result<(), Failure> {
     if !options.initial_cluster.is_empty() {
         return Err(Failure::new(
@@ -85,16 +85,16 @@ pub(super) async fn discover(options: &mut Options, srv: &SrvArgs) -> Result<(),
                 .iter()
                 .any(|it| places.contains(it));
         is_listed |= is_own;
-        // The others say their names when they start.
+        // The other members announce their names when they start.
         let name = if is_own {
             &options.name
         } else {
             &target.address
         };
         let url = match options.initial_cluster_state {
-            // It was added with this address.
+            // This member was added with this address.
             ClusterState::Existing if is_own => own.clone(),
-            // Ids are made of the addresses, so all founders must spell them alike.
+            // IDs derive from the addresses, so all initial members must spell them identically.
             _ => format!("{}://{}", target.scheme, target.address),
         };
         options.initial_cluster.push(format!("{name}={url}"));

@@ -1,5 +1,5 @@
-//! Reads the settings of `conclave serve` from flags and environment variables, with etcd's rules,
-//! and turns them into a command line for clap that has each setting once.
+//! Merges the flags and environment variables of `conclave serve`, following etcd's rules, into a
+//! command line for clap that contains each setting once.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -20,13 +20,13 @@ use crate::common::{
     output,
 };
 
-/// What the names of variables begin with that are settings. The first one counts if both are set.
+/// Environment variable prefixes. The first takes precedence.
 const OWN: &str = "CONCLAVE_";
 const OF_ETCD: &str = "ETCD_";
 const CONFIG_FILE: &str = "config-file";
-/// Flags that only print something. They work whatever the other settings are, and start no server.
+/// Informational flags. They work regardless of other settings and do not start a server.
 const QUESTIONS: [&str; 4] = ["--help", "-h", "--version", "-V"];
-/// `CONCLAVE_ENDPOINTS` and others are for clients, and no settings of a server.
+/// Client variables such as `CONCLAVE_ENDPOINTS`, which are not server settings.
 const FOR_CLIENTS: [&str; 6] = ["endpoints", "cacert", "cert", "key", "user", "password"];
 
 /// Rewrites the command line of `conclave serve` for clap.
@@ -51,8 +51,7 @@ pub(crate) fn prepare(
     Ok(prepared)
 }
 
-/// Puts clap's message into one line, since operators look at the last line on stderr to see why a
-/// server did not start.
+/// Joins clap's error into one line, since operators check the last stderr line when startup fails.
 pub(crate) fn in_one_line(error: &clap::Error) -> Failure {
     let text = error.render().to_string();
     let text = text.strip_prefix("error: ").unwrap_or(&text);
@@ -64,12 +63,12 @@ pub(crate) fn in_one_line(error: &clap::Error) -> Failure {
     Failure::new(USAGE, reasons.join("; "))
 }
 
-/// The settings that were given, by name.
+/// The provided settings, by name.
 struct Settings {
     /// The definitions of this server's own flags.
     serve: Command,
     given: BTreeMap<String, Given>,
-    /// What was given and is no setting.
+    /// Provided names that match no setting.
     unknown: Vec<String>,
 }
 
@@ -93,7 +92,7 @@ impl Settings {
         flags.find(|flag| flag.get_long() == Some(name))
     }
 
-    /// Takes the settings from the command line, and returns the other words.
+    /// Extracts the settings from the command line and returns the remaining arguments.
     fn read_flags(
         &mut self,
         args: impl Iterator<Item = OsString>,
@@ -109,7 +108,7 @@ impl Settings {
             let takes_next = match (self.own(name), EtcdFlag::find(name)) {
                 (Some(own), _) => flags::takes_next(own),
                 (None, Some(theirs)) => !theirs.is_switch,
-                // An experimental flag of an etcd version that is not in our list.
+                // An experimental flag from an etcd version that is not in our list.
                 (None, None) if flag != name => args.peek().is_some_and(|next| !is_flag(next)),
                 (None, None) => {
                     rest.push(two_dashes(&arg));
@@ -129,7 +128,7 @@ impl Settings {
         Ok(rest)
     }
 
-    /// If a flag is repeated, the last one counts; lists are joined.
+    /// For a repeated flag, the last value wins; lists are concatenated.
     fn take_flag(&mut self, name: &str, given: Given) {
         let is_list = self.own(name).is_some_and(is_list);
         match self.given.entry(name.to_owned()) {
@@ -150,7 +149,7 @@ impl Settings {
         }
     }
 
-    /// Takes settings from the variables with this prefix that are not given yet.
+    /// Fills in unset settings from the variables with this prefix.
     fn read_variables(&mut self, variables: &BTreeMap<OsString, OsString>, prefix: &str) {
         for (variable, value) in variables {
             let origin = variable.to_string_lossy();
@@ -164,8 +163,7 @@ impl Settings {
         }
     }
 
-    /// Takes settings from the configuration file, if one is named, that are not given yet. Says
-    /// which ones do not count.
+    /// Fills in unset settings from the configuration file, if any, and reports overridden ones.
     fn read_file(&mut self, variables: &BTreeMap<OsString, OsString>) -> Result<(), Failure> {
         if !self.given.contains_key(CONFIG_FILE)
             && let Some(file) = variables.get(OsStr::new("ETCD_CONFIG_FILE"))
@@ -185,11 +183,11 @@ impl Settings {
         Ok(())
     }
 
-    /// Takes a setting, or returns the origin of the one that counts instead.
+    /// Stores a setting, or returns the origin of the one that overrides it.
     fn take_unless_given(&mut self, name: &str, origin: String, value: OsString) -> Option<String> {
         let name = settled_name(name);
         if self.own(name).is_none() && EtcdFlag::find(name).is_none() {
-            // One of them may be a misspelled setting.
+            // This may be a misspelled setting.
             self.unknown.push(origin);
             return None;
         }
@@ -209,8 +207,7 @@ impl Settings {
         }
     }
 
-    /// Adds this server's own settings to a command line, and handles the settings of etcd that it
-    /// does not have.
+    /// Appends the supported settings to a command line and validates the unsupported etcd ones.
     fn write(&self, line: &mut Vec<OsString>) -> Result<(), Failure> {
         for (name, given) in &self.given {
             match self.own(name) {
@@ -258,9 +255,8 @@ impl Given {
         }
     }
 
-    /// Removes spaces around a value. Refuses quotes, which some readers of environment files keep
-    /// although a shell would remove them, and spaces around a path: otherwise, the server would
-    /// start with an empty data directory in another place.
+    /// Trims a value. Rejects surrounding quotes, which some environment file parsers keep, and
+    /// spaces around a path: either would start the server with a different, empty data directory.
     fn clean<'a>(&self, value: &'a str, own: &Arg) -> Result<&'a str, Failure> {
         let trimmed = value.trim();
         let is_quoted =
@@ -278,7 +274,7 @@ impl Given {
         Err(Failure::new(USAGE, message))
     }
 
-    /// Ignores or refuses a setting of etcd that this server does not have.
+    /// Ignores or rejects an unsupported etcd setting.
     fn check(&self, flag: Option<&EtcdFlag>) -> Result<(), Failure> {
         let Self { origin, value } = self;
         let value = value.to_string_lossy();
@@ -296,7 +292,7 @@ impl Given {
     }
 }
 
-/// The variables of the environment that are set to something.
+/// The non-empty environment variables.
 fn variables(
     environment: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> BTreeMap<OsString, OsString> {
@@ -307,14 +303,13 @@ fn variables(
         .collect()
 }
 
-/// Removes the carriage return that environment files from Windows leave at the end of each value.
+/// Strips the trailing carriage return left by environment files with Windows line endings.
 fn without_carriage_return(value: &OsStr) -> OsString {
     let bytes = value.as_bytes();
     OsStr::from_bytes(bytes.strip_suffix(b"\r").unwrap_or(bytes)).to_owned()
 }
 
-/// Removes the prefix `experimental-`. Newer flags of etcd have it for some versions, and then lose
-/// it.
+/// Strips the `experimental-` prefix that etcd flags carry until they are stabilized.
 pub(super) fn settled_name(flag: &str) -> &str {
     flag.strip_prefix("experimental-").unwrap_or(flag)
 }
@@ -323,7 +318,7 @@ fn is_list(own: &Arg) -> bool {
     own.get_value_delimiter().is_some()
 }
 
-/// Splits a flag with one or two dashes into its name and the value after `=`, if there is one.
+/// Splits a flag with one or two dashes into its name and the optional value after `=`.
 fn split_flag(arg: &OsStr) -> Option<(&str, Option<&OsStr>)> {
     let flag = arg.as_bytes().strip_prefix(b"-")?;
     let flag = flag.strip_prefix(b"-").unwrap_or(flag);
@@ -419,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn spaces_around_a_value_are_dropped_or_refused_and_quotes_are_refused() {
+    fn spaces_are_trimmed_or_rejected_and_quotes_are_rejected() {
         assert_eq!(flags("--name=\ta"), "--name=a");
         assert!(refusal("--data-dir=/d\t").contains("--data-dir has spaces around it"));
         for quoted in ["--data-dir='/d'", "--name=\"a\""] {
@@ -463,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn the_configuration_file_ranks_between_the_two_kinds_of_variables() {
+    fn config_file_ranks_between_conclave_and_etcd_variables() {
         let directory = conclave_testkit::Scratch::new("settings");
         let file = directory.join("etcd.yml");
         std::fs::write(
@@ -484,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn unsupported_tuning_flags_are_ignored_and_unsupported_safety_flags_refused() {
+    fn unsupported_flags_are_ignored_or_rejected() {
         assert_eq!(
             flags("--max-wals 5 --pre-vote --name a --wal-dir=/w"),
             "--name=a"

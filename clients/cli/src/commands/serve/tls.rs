@@ -1,4 +1,4 @@
-//! The flags of `conclave serve` for TLS, with etcd's names.
+//! The TLS flags of `conclave serve`, named as in etcd.
 
 use std::path::PathBuf;
 

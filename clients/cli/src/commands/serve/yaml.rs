@@ -1,4 +1,4 @@
-//! Reads YAML and keeps the spelling of scalars: only the setting knows whether `01` is a number.
+//! Parses YAML, keeping scalars verbatim: whether `01` is a number depends on the setting.
 
 use std::fmt;
 
@@ -9,8 +9,7 @@ use serde::{
 use serde_json::Value;
 use serde_saphyr::options::NonFiniteFloatPolicy;
 
-/// Parses a document twice: with the types that YAML infers, and with every scalar but null as the
-/// string that was written.
+/// Parses a document twice: with inferred types, and with non-null scalars as verbatim strings.
 pub(super) fn parse(text: &str) -> Result<(Value, Value), String> {
     let options =
         serde_saphyr::options! { non_finite_float_policy: NonFiniteFloatPolicy::AsString };
@@ -23,7 +22,7 @@ pub(super) fn parse(text: &str) -> Result<(Value, Value), String> {
     Ok((typed, spelled.map_err(in_one_line)?))
 }
 
-/// The other lines draw the place in the file, and the end may be advice for programmers.
+/// Drops the source snippet and any trailing advice aimed at programmers.
 fn in_one_line(error: serde_saphyr::Error) -> String {
     let error = error.to_string();
     let line = error.lines().next().unwrap_or_default();
@@ -31,7 +30,7 @@ fn in_one_line(error: serde_saphyr::Error) -> String {
     line.split(", set ").next().unwrap_or_default().to_owned()
 }
 
-/// Reads a node with the shape of this value.
+/// Deserializes a node with the same shape as this value.
 struct Spelled<'a>(&'a Value);
 
 impl<'de> DeserializeSeed<'de> for Spelled<'_> {

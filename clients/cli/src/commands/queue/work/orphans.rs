@@ -1,8 +1,7 @@
-//! Tells cheaply whether an ended command may have left processes behind.
+//! Cheaply detects whether an exited command may have left processes behind.
 //!
-//! A search of `/proc` costs as much as there are processes, which grow with `--jobs`. So this
-//! process adopts the orphans among its descendants: if it has no child that it did not start
-//! itself, nothing is left to search for.
+//! Scanning `/proc` is linear in the number of processes, which grows with `--jobs`. This process
+//! therefore acts as a subreaper: if it has adopted no children, no scan is needed.
 
 use std::{cell::RefCell, collections::HashSet, fs};
 
@@ -10,17 +9,17 @@ use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, waitpid};
 
 use crate::child::stat::Stat;
 
-/// The children of this process. It must start them all on its main thread.
+/// Tracks this process's children, which must all be spawned on the main thread.
 #[derive(Debug)]
 pub(super) struct Orphans {
     adopts: bool,
-    /// The children that it started itself.
+    /// Children spawned directly, rather than adopted.
     own: RefCell<HashSet<Pid>>,
 }
 
 impl Orphans {
     pub(super) fn adopt() -> Orphans {
-        // The `/proc` of an outer container has other ids.
+        // An outer container's `/proc` has different PIDs.
         let own = fs::read_link("/proc/self").unwrap_or_default();
         let has_proc = own.as_os_str() == getpid().to_string().as_str();
         Orphans {
@@ -29,17 +28,17 @@ impl Orphans {
         }
     }
 
-    /// Notes a child that was just started.
+    /// Records a newly spawned child.
     pub(super) fn started(&self, child: Pid) {
         self.own.borrow_mut().insert(child);
     }
 
-    /// Notes that such a child has been waited for.
+    /// Records that a spawned child has been reaped.
     pub(super) fn ended(&self, child: Pid) {
         self.own.borrow_mut().remove(&child);
     }
 
-    /// Signals such a child unless it has been waited for, after which its id may be reused.
+    /// Signals a spawned child unless it has been reaped, after which its PID may be reused.
     pub(super) fn signal(&self, child: Pid, signal: Signal) {
         if self.own.borrow().contains(&child) {
             kill_process(child, signal).ok();
@@ -52,7 +51,7 @@ impl Orphans {
         self.all().is_none_or(|all| all.into_iter().any(is_recent))
     }
 
-    /// Collects the orphans that have ended, as `init` would.
+    /// Reaps exited orphans, as `init` would.
     pub(super) fn reap(&self) {
         for orphan in self.all().unwrap_or_default() {
             waitpid(Some(orphan), WaitOptions::NOHANG).ok();

@@ -1,4 +1,4 @@
-//! The pipes of a command: the job's body goes in, and its output comes out.
+//! Feeds the job body to a command's stdin and captures its output.
 
 use std::os::fd::AsFd;
 
@@ -12,31 +12,30 @@ use tokio::{
 
 use crate::common::output;
 
-/// The most output of a command that can become the body of a job.
+/// Maximum command output that can become a job body.
 pub(super) const OUTPUT_BYTES_MAX: usize = 1 << 20;
-/// How much of the end of a command's stderr is kept.
+/// Bytes retained from the end of stderr.
 const ERRORS_BYTES_MAX: usize = 1_200;
 const CHUNK_BYTES: usize = 8 << 10;
-/// More than a pipe holds.
+/// Exceeds the capacity of a pipe.
 const CHUNKS_LEFT_MAX: usize = 256;
 
 /// Copies a command's output to that of this process.
 type Echo = fn(&[u8]);
 
-/// The output of a command.
 #[derive(Debug, Default)]
 pub(super) struct Printed {
-    /// Longer than [`OUTPUT_BYTES_MAX`] if it is not complete.
+    /// Longer than [`OUTPUT_BYTES_MAX`] if truncated.
     pub(super) output: Vec<u8>,
     pub(super) errors: Vec<u8>,
 }
 
-/// See the module.
+/// A command's standard streams.
 pub(super) struct Pipes {
     stdin: Option<ChildStdin>,
     stdout: Option<ChildStdout>,
     stderr: Option<ChildStderr>,
-    /// Whether stdout is copied to that of this process. Stderr always is.
+    /// Whether stdout is echoed. Stderr always is.
     shows_output: bool,
 }
 
@@ -50,8 +49,8 @@ impl Pipes {
         }
     }
 
-    /// Serves the pipes until `finished` resolves. It does not wait for their ends, since a daemon
-    /// that the command started may keep them open.
+    /// Drives the pipes until `finished` resolves. Does not wait for EOF, since a daemon started by
+    /// the command may keep them open.
     pub(super) async fn carry<T>(
         self,
         body: Bytes,
@@ -88,7 +87,7 @@ impl Pipes {
     }
 }
 
-/// Reads a pipe until it ends, or until it is empty after the command is over.
+/// Reads a pipe until EOF, or until it is empty after the command has exited.
 async fn pump(
     pipe: Option<impl AsyncRead + AsFd + Unpin + 'static>,
     is_over: &SetOnce<()>,
@@ -116,7 +115,7 @@ async fn pump(
             None => break,
         }
     }
-    // A daemon has the pipe, and closing it would end that with SIGPIPE.
+    // A daemon holds the write end; closing the pipe would kill it with SIGPIPE.
     spawn_local(async move {
         while let Ok(length @ 1..) = pipe.read(&mut chunk).await {
             pass_on(echo, &chunk[..length]).await;
@@ -124,7 +123,7 @@ async fn pump(
     });
 }
 
-/// Writes on another thread, so that a slow reader holds up the command but not the session.
+/// Writes on another thread, so that a slow reader blocks the command but not the session.
 async fn pass_on(echo: Option<Echo>, bytes: &[u8]) {
     if let Some(echo) = echo {
         let bytes = bytes.to_vec();

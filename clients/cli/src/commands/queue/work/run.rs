@@ -34,21 +34,21 @@ use crate::{
     },
 };
 
-/// The pause between attempts to put a job into a full queue.
+/// Retry interval for enqueuing into a full queue.
 const FULL_PAUSE: Duration = Duration::from_secs(1);
-/// The pause between two kills of processes that are still there.
+/// Interval between attempts to kill remaining processes.
 const KILL_PAUSE: Duration = Duration::from_millis(100);
-/// After so many, the processes are probably those of another user.
+/// Processes that survive this many kills probably belong to another user.
 const KILLS_MAX: u32 = 20;
-/// How much of a command's stderr output to keep with a failed job; its end is kept.
+/// Characters from the end of stderr stored with a failed job.
 const ERROR_CHARS_MAX: usize = 300;
 
-/// With this exit code, a command says that no further attempt can succeed.
+/// Exit code that signals a permanent failure.
 const GIVES_UP: u8 = 100;
-/// With this one and `--snooze`, it asks to run later: `EX_TEMPFAIL` of sysexits.h.
+/// Exit code that postpones the job if `--snooze` is set: `EX_TEMPFAIL` in sysexits.h.
 const SNOOZES: u8 = 75;
 
-/// What all jobs of a worker share.
+/// State shared by all jobs of a worker.
 pub(super) struct Runner {
     pub(super) args: WorkArgs,
     pub(super) asked: watch::Receiver<Asked>,
@@ -56,16 +56,15 @@ pub(super) struct Runner {
     pub(super) failures: Cell<u64>,
 }
 
-/// Why a job was not run to its end, and the worker must act.
+/// An error in running a job that the worker must handle.
 pub(super) enum Halt {
-    /// The system lacked descriptors, processes or memory. The job was given back.
+    /// The system ran out of descriptors, processes or memory. The job was released.
     Exhausted(Failure),
     Failed(Failure),
 }
 
 impl Runner {
-    /// Runs a job in the group of an idle watchdog, or of a new one. Returns the watchdog unless it
-    /// was killed.
+    /// Runs a job under an idle watchdog or a new one. Returns the watchdog unless it was killed.
     pub(super) async fn run(
         &self,
         claim: Claim,
@@ -91,7 +90,7 @@ impl Runner {
                 let text = format!("the session is lost: {reason}; its commands are killed");
                 Err(Failure::new(LOST, text))
             }
-            // Dropping the claim reports it, which changes nothing any more.
+            // Dropping the claim reports it, which no longer has any effect.
             Err(_) => Ok(()),
         };
         (watchdog, reported.map_err(Halt::Failed))
@@ -136,14 +135,14 @@ impl Runner {
             Some(Errno::MFILE | Errno::NFILE | Errno::AGAIN | Errno::NOMEM) => {
                 Halt::Exhausted(failure)
             }
-            // A new watchdog has ended at once, probably for the same reason.
+            // A new watchdog exited immediately, probably for the same reason.
             None if error.kind() == io::ErrorKind::UnexpectedEof => Halt::Exhausted(failure),
             _ => Halt::Failed(failure),
         }
     }
 
-    /// Waits for the command and passes signals on to it. If the claim ends first, it stops the
-    /// command. Also returns whether that took killing the group.
+    /// Waits for the command, forwarding signals, and stops it if the claim ends first. Also
+    /// returns whether the group had to be killed.
     async fn supervise(
         &self,
         job: &Job,
@@ -167,7 +166,7 @@ impl Runner {
                 "job {}: {end}; stopping its command",
                 job.number()
             ));
-            // The search for its processes must not hold up the renewals of the session.
+            // Scanning for processes must not block session renewals.
             spawn_blocking(move || group.signal(Signal::TERM))
                 .await
                 .ok();
@@ -182,7 +181,7 @@ impl Runner {
         }
         group.end();
         self.orphans.signal(id, Signal::KILL);
-        // A process may have been starting during the kill, so kill again until all have ended.
+        // A process may have forked during the kill, so repeat until all have exited.
         for _ in 0..KILLS_MAX {
             spawn_blocking(move || group.kill()).await.ok();
             if timeout(KILL_PAUSE, &mut running).await.is_ok() {
@@ -196,7 +195,7 @@ impl Runner {
         (Err(end), true)
     }
 
-    /// Resolves with the exit code of the command when all processes that it started have ended.
+    /// Returns the command's exit code once all its descendants have exited.
     fn finished(
         &self,
         job: &Job,
@@ -216,7 +215,7 @@ impl Runner {
         }
     }
 
-    /// Never resolves.
+    /// Forwards signals to the group. Never resolves.
     async fn pass_signals<T>(&self, group: Group) -> T {
         let mut asked = self.asked.clone();
         // Earlier signals are not for this command.
@@ -259,8 +258,7 @@ impl Runner {
         ));
     }
 
-    /// Reports a job as done, with the command's output as its result. With `--then`, also puts that
-    /// as the next job.
+    /// Acknowledges a job with the output as its result. With `--then`, also enqueues the output.
     async fn done(&self, mut claim: Claim, output: Vec<u8>) -> Result<(), Error> {
         let Some(next) = &self.args.then else {
             return claim.ack_with(output).await;
@@ -297,7 +295,7 @@ impl Runner {
     }
 }
 
-/// Whether the command itself has called `setsid`, so that the group no longer counts it.
+/// Whether the command itself has called `setsid` and is thus no longer tracked by the group.
 fn has_left_session(command: Pid, group: Group) -> bool {
     let session = |process| Stat::of(process).map(|stat| stat.session);
     session(command) != session(group.leader())
