@@ -3,12 +3,12 @@
 //! In reading order:
 //!
 //! - `value`: the value of a contender's key;
-//! - `contenders`: the index of all queues, which also decides who holds;
+//! - `contenders`: the index of all queues, which also determines the holders;
 //! - `places`: the rules that locks and elections share;
 //! - [`mutex`]: the rules of the mutex;
 //! - [`election`]: the rules of the election, on the same queues;
 //! - [`observer`]: derives the leader from the keys of an election;
-//! - `kept`: the stored form of answers to numbered commands.
+//! - `kept`: the stored form of responses, for request deduplication.
 
 mod contenders;
 pub mod election;
@@ -51,12 +51,12 @@ pub use primitive_command::Contention as Command;
 type Executed = machine::Executed<Reply, Note>;
 type Settled = machine::Settled<Reply, Rejection, Event>;
 
-/// The result of a command that succeeded.
+/// The result of a successful command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// The contender holds the lock, or won the election; `token` is the create revision of `key`.
     Granted {
-        /// The key that the grant stands for.
+        /// The contender's key.
         key: Bytes,
         /// The fencing token.
         token: Revision,
@@ -65,22 +65,22 @@ pub enum Reply {
     Released,
     /// The request was withdrawn.
     Cancelled,
-    /// An operator took the lock from this contender.
+    /// An operator force-released this contender's lock.
     ForceReleased(Contender),
-    /// The leader has proclaimed its value.
+    /// The leader proclaimed its value.
     Proclaimed,
-    /// The leader has resigned.
+    /// The leader resigned.
     Resigned,
 }
 
 /// The result of a command that changed nothing, or of a wait that ended without a grant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Rejection {
-    /// An invalid argument, which the server should have refused.
+    /// An invalid argument, which the server should have rejected.
     Invalid(Invalid),
     /// The session is not alive, or ended during the wait.
     SessionEnded(EndReason),
-    /// Somebody else holds the lock or is ahead in the queue, and the request was not to wait.
+    /// Another contender holds the lock or is queued for it, and the request does not wait.
     Held,
     /// The wait timed out.
     WaitTimedOut,
@@ -93,18 +93,18 @@ pub enum Rejection {
         /// The create revision of its key.
         token: Revision,
     },
-    /// No grant with this token is held (any more).
+    /// No grant with this token is currently held.
     NotHolder {
-        /// The forced release that ended the grant, if one did and it is still on record.
+        /// The forced release that ended the grant, if any and still on record.
         forced: Option<ForcedRelease>,
     },
-    /// Nobody holds the lock.
+    /// The lock is not held.
     NotHeld,
-    /// The session has too many unfinished requests to record that one more is withdrawn.
+    /// The session has too many unfinished requests to record another withdrawal.
     TooManyRequests,
     /// Too many acquires share the grant.
     TooManyHolds,
-    /// The session contends for `limits::SESSION_LOCKS_MAX` locks and elections already.
+    /// The session already contends for `limits::SESSION_LOCKS_MAX` locks and elections.
     TooManyLocks,
 }
 
@@ -117,7 +117,7 @@ impl From<Invalid> for Rejection {
 /// An event for a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A grant ended, but its owner did not give it up.
+    /// A grant ended without being released by its owner.
     GrantLost {
         /// The lost grant.
         grant: Grant,
@@ -126,65 +126,63 @@ pub enum Event {
     },
 }
 
-/// A question.
+/// A read-only request.
 #[derive(Debug)]
 pub enum Query {
     /// One lock, or a list of locks.
     Locks {
         /// Only this lock.
         name: Option<String>,
-        /// Without `name`: the locks after this name.
+        /// Without `name`: list the locks after this name.
         after: String,
-        /// Without `name`: at most this many; 0 means `limits::LIST_LOCKS_MAX`, which is also the
-        /// maximum.
+        /// Without `name`: the page size. 0 means the maximum, `limits::LIST_LOCKS_MAX`.
         limit: usize,
     },
-    /// Who leads an election.
+    /// The leader of an election.
     Leader {
-        /// Its name.
+        /// The election's name.
         name: String,
     },
     /// One election, or a list of elections that have candidates.
     Elections {
-        /// Only this election, whoever contends for it.
+        /// Only this election, whatever kind of contenders it has.
         name: Option<String>,
-        /// Without `name`: the elections after this name.
+        /// Without `name`: list the elections after this name.
         after: String,
-        /// Without `name`: at most this many; 0 means `limits::LIST_LOCKS_MAX`, which is also the
-        /// maximum.
+        /// Without `name`: the page size. 0 means the maximum, `limits::LIST_LOCKS_MAX`.
         limit: usize,
     },
     /// Whether the grant with this token is held.
     Check {
         /// The lock or election.
         name: String,
-        /// The token.
+        /// The fencing token.
         token: Revision,
     },
-    /// What a session holds and waits for, and what operators took from it.
+    /// A session's grants, waits and forced releases.
     GrantsOf(SessionId),
 }
 
-/// The answer to a [`Query`].
+/// The response to a [`Query`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum QueryResult {
-    /// For `Query::Locks`, in order of name.
+    /// For `Query::Locks`, sorted by name.
     Locks {
-        /// The locks that are held; all others are free. A list leaves out names under which there
-        /// are only plain keys that happen to contain a `/`.
+        /// The held locks; all others are free. Lists omit names that have only plain keys which
+        /// happen to contain a `/`.
         locks: Vec<LockInfo>,
-        /// The name after which the next query goes on, if there may be more.
+        /// The `after` for the next page, if there may be one.
         next: Option<String>,
         /// How many names were examined and omitted.
         skipped: usize,
     },
-    /// For `Query::Leader`; `None` if nobody leads.
+    /// For `Query::Leader`; `None` if there is no leader.
     Leader(Option<Leader>),
-    /// For `Query::Elections`, in order of name.
+    /// For `Query::Elections`, sorted by name.
     Elections {
-        /// Those with at least one contender.
+        /// The elections with at least one contender.
         elections: Vec<ElectionInfo>,
-        /// The name after which the next query continues, if there may be more.
+        /// The `after` for the next page, if there may be one.
         next: Option<String>,
         /// How many names were examined and omitted.
         skipped: usize,
@@ -193,17 +191,17 @@ pub enum QueryResult {
     Checked(bool),
     /// For `Query::GrantsOf`.
     Grants {
-        /// In order of key.
+        /// The held grants, sorted by key.
         grants: Vec<Held>,
-        /// In order of key.
+        /// The pending waits, sorted by key.
         waiting: Vec<Waiting>,
-        /// In order of token, as long as they are on record.
+        /// The forced releases still on record, sorted by token.
         forced: Vec<ForcedRelease>,
     },
 }
 
 impl Contenders {
-    /// Checks that the grant which a command depends on is held.
+    /// Checks that the grant guarding a command is held.
     pub(crate) fn check_guard(
         &self,
         context: &Context<'_>,
@@ -405,7 +403,7 @@ impl Primitive for Contenders {
     }
 }
 
-/// The session that sends a command, and its request if it has one.
+/// The session that sent a command, and its request metadata, if any.
 fn sender(command: &Command) -> Option<(i64, Option<&Request>)> {
     let (session, request) = match command {
         Command::LockAcquire(command) => (command.session_id, &command.request),
@@ -420,7 +418,7 @@ fn sender(command: &Command) -> Option<(i64, Option<&Request>)> {
 }
 
 impl Rejection {
-    /// The refusal as clients see it.
+    /// Describes the rejection for clients.
     pub fn describe(&self) -> Described {
         let described = |kind, reason, text: &str| Described::new(kind, reason, text.to_owned());
         match self {
@@ -491,7 +489,7 @@ impl Rejection {
     }
 }
 
-/// The name of a loss, as the client's session states use it.
+/// The name of a loss reason, as used in the client's session states.
 fn loss_name(loss: &LossReason) -> &'static str {
     match loss {
         LossReason::SessionEnded(EndReason::Expired) => "session_expired",

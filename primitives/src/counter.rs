@@ -1,19 +1,18 @@
-//! Counters: numbers that sessions add to, and can wait for.
+//! Counters: integers that sessions can add to and wait on.
 //!
-//! **Records.** A counter is the record `counter/NAME`, bound to a session or to none. A wait is
+//! **Records.** A counter is the record `counter/NAME`, optionally bound to a session. A wait is
 //! the record `counter-wait/NAME`, followed by a zero byte and the revision at which the wait
 //! began. It is bound to the waiting session.
 //!
 //! **Rules.**
-//! - A missing counter counts as 0. Adding to it or setting it creates it. If the command asks for
-//!   that, the new counter is bound to the caller's session and ends with it.
-//! - An addition is refused if the sum would be out of bounds, a set if the value is not the
-//!   expected one. Both refusals report the current value.
-//! - A wait ends once the counter has reached the requested value, even if it drops again at once.
-//!   It also ends by timeout, with its session, or when the client withdraws it.
+//! - A missing counter reads as 0, and an add or set creates it. On request, the new counter is
+//!   bound to the caller's session and deleted with it.
+//! - An add is rejected if the sum would be out of bounds, and a set if the value is not the
+//!   expected one. Both rejections report the current value.
+//! - A wait ends once the counter reaches the requested value, even if it drops again immediately.
+//!   It also ends on timeout, with its session, or when the client withdraws it.
 //!
-//! **Invariants.** After a command, nobody waits for a value that the counter has reached. Each
-//! wait ends once.
+//! **Invariants.** After a command, no wait remains for a reached value. Each wait ends once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,10 +47,10 @@ const WAITS: &[u8] = b"counter-wait/";
 /// Separates the name of a counter from the revision of a wait.
 const END_OF_NAME: u8 = 0;
 
-/// The index of waits. See the module.
+/// The index of waits on counters.
 #[derive(Debug, Default, PartialEq)]
 pub struct Counters {
-    /// By counter, in order of the awaited value.
+    /// Waits per counter, sorted by awaited value.
     waiting: BTreeMap<Bytes, BTreeSet<(i64, WaiterId)>>,
     /// Counters that have reached an awaited value, with their values. `fire` ends those waits
     /// right after the command, so this is empty between commands.
@@ -63,7 +62,7 @@ pub struct Counters {
 /// The result of a command that changed nothing, or of a wait that failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Rejection {
-    /// An invalid argument, which the server should have refused.
+    /// An invalid argument, which the server should have rejected.
     Invalid(Invalid),
     /// The session is not alive, or ended during the wait.
     SessionEnded(EndReason),
@@ -81,11 +80,11 @@ pub enum Rejection {
     WaitTimedOut,
     /// The request was withdrawn during the wait.
     Withdrawn,
-    /// The counter has `limits::COUNTER_WAITS_MAX` waits already.
+    /// The counter already has `limits::COUNTER_WAITS_MAX` waiters.
     TooManyWaits,
 }
 
-/// Why records of counters changed.
+/// Why counter records changed.
 #[derive(Debug)]
 pub enum Note {
     /// A client's command.
@@ -100,33 +99,33 @@ pub enum Note {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {}
 
-/// A question.
+/// A read-only request.
 #[derive(Debug)]
 pub enum Query {
     /// The value of one counter.
     Get {
-        /// Its name.
+        /// The counter's name.
         name: String,
     },
-    /// Counters in order of name.
+    /// A page of counters, sorted by name.
     List {
-        /// Only those after this name.
+        /// List the counters after this name.
         after: String,
-        /// At most this many; 0 means `limits::LIST_COUNTERS_MAX`, which is also the maximum.
+        /// The page size. 0 means the maximum, `limits::LIST_COUNTERS_MAX`.
         limit: usize,
     },
 }
 
-/// The answer to a [`Query`].
+/// The response to a [`Query`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum QueryResult {
     /// For `Query::Get`; `None` if there is no such counter.
     Value(Option<i64>),
     /// For `Query::List`.
     Counters {
-        /// In order of name.
+        /// The counters, sorted by name.
         counters: Vec<CounterInfo>,
-        /// The name after which the next query continues, if there may be more.
+        /// The `after` for the next page, if there may be one.
         next: Option<String>,
         /// How many names were examined and omitted.
         skipped: usize,
@@ -136,13 +135,13 @@ pub enum QueryResult {
 /// A counter in a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CounterInfo {
-    /// Its name.
+    /// The counter's name.
     pub name: String,
-    /// Its value.
+    /// The current value.
     pub value: i64,
     /// The session that the counter is bound to, if any.
     pub session: Option<SessionId>,
-    /// How many requests wait for it to grow.
+    /// The number of waiting requests.
     pub waiters: usize,
 }
 
@@ -379,7 +378,7 @@ impl Primitive for Counters {
 }
 
 impl Counters {
-    /// Checks whether the counter has reached a value that somebody waits for.
+    /// Records whether the counter has reached an awaited value.
     fn note_value(&mut self, name: &Bytes, value: i64) {
         let first = self.waiting.get(name).and_then(BTreeSet::first);
         let first = first.filter(|_| !planted!(ForgetWhoWaitsForACount));
@@ -442,7 +441,7 @@ impl Counters {
             0 => limits::LIST_COUNTERS_MAX,
             limit => limit.min(limits::LIST_COUNTERS_MAX),
         };
-        // No name contains a zero byte, so this is right after the name.
+        // Names contain no zero byte, so this sorts directly after the name.
         let from = [COUNTERS, after.as_bytes(), b"\0"].concat();
         let from = if after.is_empty() {
             COUNTERS.into()
@@ -473,7 +472,7 @@ impl Counters {
 }
 
 impl Rejection {
-    /// The refusal as clients see it.
+    /// Describes the rejection for clients.
     pub fn describe(&self) -> Described {
         match self {
             Self::Invalid(invalid) => invalid.describe(),
@@ -507,7 +506,6 @@ impl Rejection {
     }
 }
 
-/// The result of a wait that ended for this cause.
 fn wait_ended(cause: &Cause<'_, Note>) -> Result<i64, Rejection> {
     match cause {
         Cause::Machine(Note::Reached(value)) => Ok(*value),
@@ -526,7 +524,7 @@ fn sum(value: i64, add: &CounterAdd) -> Result<i64, Rejection> {
         .ok_or(Rejection::OutOfBounds { value })
 }
 
-/// Writes a counter. `binds` matters only if this creates it.
+/// Writes a counter. `binds` applies only if this creates it.
 fn write(
     context: &mut Context<'_>,
     key: Bytes,

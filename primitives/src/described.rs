@@ -1,23 +1,23 @@
-//! Refusals as clients see them. Servers only translate the kind into the codes of their protocol.
+//! Protocol-independent descriptions of rejections. Servers only map the kind to a status code.
 
 use std::fmt::Display;
 
 use conclave_core::session::EndReason;
 
-/// See the module.
+/// A rejection as reported to clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Described {
-    /// What kind of refusal it is.
+    /// The category of the rejection.
     pub kind: Kind,
-    /// Identifies the refusal for programs. Clients rely on it, so it never changes.
+    /// A machine-readable identifier. Clients rely on it, so it never changes.
     pub reason: &'static str,
-    /// The refusal in words, for people.
+    /// A human-readable message.
     pub text: String,
-    /// More data for programs. The names never change either.
+    /// Machine-readable details. Their names never change either.
     pub details: Vec<(&'static str, String)>,
 }
 
-/// Kinds of refusals, named after gRPC's codes.
+/// Categories of rejections, named after gRPC status codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "they are those of gRPC")]
 pub enum Kind {
@@ -32,7 +32,7 @@ pub enum Kind {
 }
 
 impl Described {
-    /// A refusal without details.
+    /// Creates a description without details.
     pub fn new(kind: Kind, reason: &'static str, text: impl Into<String>) -> Self {
         Self {
             kind,
@@ -49,7 +49,7 @@ impl Described {
     }
 }
 
-/// The refusal for a session that is not alive.
+/// The rejection for a session that is not alive.
 pub fn session_ended(end: EndReason) -> Described {
     let (kind, reason, text) = match end {
         EndReason::Unknown => (
@@ -76,8 +76,7 @@ pub fn session_ended(end: EndReason) -> Described {
     Described::new(kind, reason, text)
 }
 
-/// The reasons for the end of a session. A stored answer holds the position in this table, so only
-/// append.
+/// The reasons why a session ends. Append only: stored responses hold an index into this table.
 pub(crate) const END_REASONS: [EndReason; 4] = [
     EndReason::Unknown,
     EndReason::Expired,
@@ -85,13 +84,13 @@ pub(crate) const END_REASONS: [EndReason; 4] = [
     EndReason::Revoked,
 ];
 
-/// The code of a value: its position in the table.
+/// Encodes a value as its index in the table.
 pub(crate) fn code<T: PartialEq>(table: &[T], value: &T) -> u32 {
     let place = table.iter().position(|known| known == value);
     place.map_or(u32::MAX, |place| place as u32)
 }
 
-/// The value with this code, if there is one.
+/// The inverse of `code`.
 pub(crate) fn decoded<T: Copy>(table: &[T], code: u32) -> Option<T> {
     table.get(code as usize).copied()
 }

@@ -1,20 +1,21 @@
 //! The primitives of Conclave (locks, elections, counters, job queues, sequences) as deterministic
-//! procedures on the replicated keyspace, and on records without history.
+//! procedures on the replicated keyspace and on records without history.
 //!
 //! In reading order:
 //!
-//! - [`name`]: names and owners, and the keys made of them;
-//! - `permissions`: which keys stand for a primitive in the permissions of a role;
-//! - `primitive`: the trait of a primitive, and the macro that joins all of them into one machine;
+//! - [`name`]: names and owners, and the keys built from them;
+//! - `permissions`: the key ranges that represent primitives in role permissions;
+//! - `primitive`: the `Primitive` trait, and the macro that combines all primitives into one
+//!   machine;
 //! - [`contention`]: locks and elections;
-//! - [`counter`]: counters that clients can wait for;
+//! - [`counter`]: counters that clients can wait on;
 //! - [`queue`]: job queues;
-//! - [`sequence`]: numbered keys;
-//! - [`described`]: refusals as clients see them;
-//! - `wire`: the encoding of commands and of stored answers.
+//! - [`sequence`]: sequentially numbered keys;
+//! - [`described`]: rejections as reported to clients;
+//! - `wire`: the encoding of commands and stored responses.
 //!
-//! [`Primitives`] is the one [`Machine`] that core replicates. Its only state is indexes derived
-//! from keys and records. It uses no clock, no network and no disk.
+//! [`Primitives`] is the single [`Machine`] that core replicates. Its only state is indexes derived
+//! from keys and records. It uses no clock, network or disk.
 
 pub mod contention;
 pub mod counter;
@@ -56,15 +57,15 @@ wire::schema! {
     Sequence: sequence::Sequences,
 }
 
-/// Whether a primitive can have written this record. Primitives trust their records and panic on
-/// others, so those from a snapshot must be checked.
+/// Whether a primitive could have written this record. Primitives trust their records and panic on
+/// malformed ones, so records from a snapshot must be checked.
 pub fn is_well_formed(record: &Record) -> bool {
     counter::is_well_formed(record)
         || queue::is_well_formed(record)
         || sequence::is_well_formed(record)
 }
 
-/// A command, with the grant that it depends on.
+/// A command with an optional guard.
 #[derive(Debug, PartialEq)]
 pub struct Guarded {
     /// The command does nothing unless this grant is held.

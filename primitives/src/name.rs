@@ -1,13 +1,12 @@
-//! Names of locks and elections, owners, and the keys made of them.
+//! Names of locks and elections, owners, and the keys built from them.
 //!
-//! The contenders of lock or election `N` are the keys `N/S` with no `/` in `S`, whoever wrote
-//! them, if `N` passes [`validate_name`]. A key whose name no request could give contends for
-//! nothing, like those under `_conclave/`. For a contender of this API, `S` is its session's id in
-//! lowercase hex. If it has an owner, `:` and the percent-encoded owner follow.
+//! The contenders for lock or election `N` are all keys `N/S` with no `/` in `S`, whoever wrote
+//! them, provided that `N` passes [`validate_name`]. Keys with an invalid name, such as those under
+//! `_conclave/`, are not contenders. For a native contender, `S` is its session ID in lowercase
+//! hex, followed by `:` and the percent-encoded owner if it has one.
 //!
-//! A contender may have a companion key, for what does not fit into the value of its own:
-//! `_conclave/elect/N/S` for a candidate, and `_conclave/lock/N/S` for a plain contender for a lock
-//! that has to wait.
+//! Data that does not fit into a contender's value goes into a companion key: `_conclave/elect/N/S`
+//! for a candidate, and `_conclave/lock/N/S` for a plain lock contender that has to wait.
 
 use std::fmt::Write as _;
 
@@ -20,18 +19,18 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::described::{Described, Kind};
 
-/// All state but the contenders is in keys under this name and a `/`. Clients cannot write them.
+/// The namespace of all internal keys except contenders. Clients cannot write to it.
 const RESERVED: &str = "_conclave";
 /// The prefix of a candidate's companion key.
 const CAMPAIGNS: &[u8] = b"_conclave/elect/";
-/// The prefix of the companion key of a plain contender for a lock. It stays when the wait ends.
+/// The prefix of a plain lock contender's companion key. The key outlives the wait.
 const PLAIN_WAITS: &[u8] = b"_conclave/lock/";
 
 const HEX_DIGITS: &[u8; 16] = b"0123456789abcdef";
-/// Space for a `/` and a session's id.
+/// Space for a `/` and a session ID.
 const SUFFIX_BYTES: usize = 18;
 
-/// Why a name, an owner, a reason or a value is refused.
+/// Why a name, owner, reason or value is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Invalid {
     /// The name is empty.
@@ -40,10 +39,10 @@ pub enum Invalid {
     /// The name is too long.
     #[error("name is longer than {NAME_BYTES_MAX} bytes")]
     NameTooLong,
-    /// The name has a zero byte, which neither an environment variable nor a path can hold.
+    /// The name contains a zero byte, which environment variables and paths cannot hold.
     #[error("name contains a zero byte")]
     NameWithZero,
-    /// The keys of this name would be among the service's own.
+    /// The name is in the reserved namespace.
     #[error("names under `{RESERVED}` are reserved")]
     NameReserved,
     /// The owner is too long.
@@ -55,10 +54,10 @@ pub enum Invalid {
     /// The reason is too long.
     #[error("reason is longer than {REASON_BYTES_MAX} bytes")]
     ReasonTooLong,
-    /// The value that a candidate proclaims is too long.
+    /// A candidate's value is too long.
     #[error("value is longer than {ELECTION_VALUE_BYTES_MAX} bytes")]
     ValueTooLong,
-    /// The value that a candidate proclaims would make its key that of a lock.
+    /// A candidate's value would make it look like a lock contender.
     #[error("value is that of a lock")]
     ValueOfLock,
     /// A sequence has this name.
@@ -66,7 +65,7 @@ pub enum Invalid {
     NameOfSequence,
 }
 
-/// The reasons for a refusal. A stored answer holds the position in this table, so only append.
+/// All variants of `Invalid`. Append only: stored responses hold an index into this table.
 pub(crate) const INVALID: [Invalid; 10] = [
     Invalid::NameEmpty,
     Invalid::NameTooLong,
@@ -81,7 +80,7 @@ pub(crate) const INVALID: [Invalid; 10] = [
 ];
 
 impl Invalid {
-    /// The refusal as clients see it.
+    /// Describes the rejection for clients.
     pub fn describe(&self) -> Described {
         let reason = match self {
             Self::NameEmpty
@@ -97,8 +96,7 @@ impl Invalid {
     }
 }
 
-/// Whether a lock or election can have this name: 1 to 1,024 bytes without a zero byte,
-/// neither `_conclave` nor under it.
+/// Validates a name: 1 to 1,024 bytes, no zero byte, and neither `_conclave` nor under it.
 pub fn validate_name(name: &str) -> Result<(), Invalid> {
     if name.is_empty() {
         return Err(Invalid::NameEmpty);
@@ -115,7 +113,7 @@ pub fn validate_name(name: &str) -> Result<(), Invalid> {
     }
 }
 
-/// Whether this can be an owner inside a session: at most 256 bytes. Empty means no owner.
+/// Validates an owner: at most 256 bytes. Empty means no owner.
 pub fn validate_owner(owner: &str) -> Result<(), Invalid> {
     if owner.len() > OWNER_BYTES_MAX {
         Err(Invalid::OwnerTooLong)
@@ -124,7 +122,7 @@ pub fn validate_owner(owner: &str) -> Result<(), Invalid> {
     }
 }
 
-/// Whether this can be an operator's reason: 1 to 1,024 bytes.
+/// Validates an operator's reason: 1 to 1,024 bytes.
 pub fn validate_reason(reason: &str) -> Result<(), Invalid> {
     match reason.len() {
         0 => Err(Invalid::ReasonEmpty),
@@ -133,7 +131,7 @@ pub fn validate_reason(reason: &str) -> Result<(), Invalid> {
     }
 }
 
-/// The key with which a session contends, or one owner inside it.
+/// The contender key of a session, or of one owner inside it.
 pub fn contender_key(name: &str, session: SessionId, owner: &str) -> Result<Bytes, Invalid> {
     validate_name(name)?;
     validate_owner(owner)?;
@@ -146,8 +144,7 @@ pub fn contender_key(name: &str, session: SessionId, owner: &str) -> Result<Byte
     Ok(key.into())
 }
 
-/// The name of the lock or election that a key contends for, if any. Shares the memory of the key,
-/// and is UTF-8.
+/// The UTF-8 name of the lock or election that a key contends for, if any. Shares the key's memory.
 pub fn lock_of(key: &Bytes) -> Option<Bytes> {
     let slash = key.iter().rposition(|byte| *byte == b'/')?;
     validate_name(str::from_utf8(&key[..slash]).ok()?).ok()?;
@@ -159,7 +156,7 @@ pub(crate) fn campaign_key(contender: &[u8]) -> Bytes {
     [CAMPAIGNS, contender].concat().into()
 }
 
-/// The companion key of a plain contender for a lock.
+/// The companion key of a plain lock contender.
 pub(crate) fn plain_wait_key(contender: &[u8]) -> Bytes {
     [PLAIN_WAITS, contender].concat().into()
 }
@@ -169,7 +166,7 @@ pub(crate) fn companion_keys(contender: &[u8]) -> [Bytes; 2] {
     [campaign_key(contender), plain_wait_key(contender)]
 }
 
-/// The candidate's key, if this is the companion key of one. Shares its memory.
+/// The candidate's key, if this is its companion key. Shares the key's memory.
 pub(crate) fn candidate_of(key: &Bytes) -> Option<Bytes> {
     key.starts_with(CAMPAIGNS)
         .then(|| key.slice(CAMPAIGNS.len()..))
@@ -181,7 +178,7 @@ pub(crate) fn plain_wait_of(key: &Bytes) -> Option<Bytes> {
     is_companion.then(|| lock_of(&key.slice(PLAIN_WAITS.len()..)))?
 }
 
-/// The owner in a contender's key. Empty if there is none, or none that this API would write.
+/// The owner in a contender's key; empty if it is absent or malformed.
 pub fn owner_of(key: &[u8]) -> String {
     let suffix = suffix(key);
     let owner = suffix
@@ -191,9 +188,9 @@ pub fn owner_of(key: &[u8]) -> String {
     owner.and_then(percent_decode).unwrap_or_default()
 }
 
-/// Whether this session contends with this key, for itself or for any owner.
+/// Whether the key is named after this session, with or without an owner.
 pub fn is_of(key: &[u8], session: SessionId) -> bool {
-    // This runs for every contender's key, so it compares the id without formatting it.
+    // This runs for every contender's key, so compare the ID without formatting it.
     let id = suffix(key).split(|byte| *byte == b':').next();
     let sign: &[u8] = if session.0 < 0 { b"-" } else { b"" };
     let Some(digits) = id.and_then(|id| id.strip_prefix(sign)) else {
@@ -206,21 +203,20 @@ pub fn is_of(key: &[u8], session: SessionId) -> bool {
     digits.iter().copied().eq(wanted)
 }
 
-/// The session that a key is named after, if it is one of this API.
+/// The session that a key is named after, if the key has the native format.
 pub fn session_of(key: &[u8]) -> Option<SessionId> {
     let id = suffix(key).split(|byte| *byte == b':').next()?;
     let id = i64::from_str_radix(str::from_utf8(id).ok()?, 16).ok()?;
     Some(SessionId(id)).filter(|session| is_of(key, *session))
 }
 
-/// The part after the last `/`, or all if there is none.
+/// The part after the last `/`, or the entire key if there is none.
 fn suffix(key: &[u8]) -> &[u8] {
     let slash = key.iter().rposition(|byte| *byte == b'/');
     &key[slash.map_or(0, |slash| slash + 1)..]
 }
 
-/// Appends `text`, with all but RFC 3986's unreserved characters as `%` and two uppercase hex
-/// digits. So the result has no `/`.
+/// Appends `text`, escaping all but RFC 3986's unreserved characters, so the result has no `/`.
 pub(crate) fn percent_encode(text: &str, to: &mut String) {
     const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
         .remove(b'-')
@@ -230,7 +226,7 @@ pub(crate) fn percent_encode(text: &str, to: &mut String) {
     to.extend(utf8_percent_encode(text, RESERVED));
 }
 
-/// The decoded text; `None` if this is no valid encoding of UTF-8.
+/// Returns `None` unless this is valid percent-encoded UTF-8.
 fn percent_decode(encoded: &[u8]) -> Option<String> {
     let mut decoded = Vec::with_capacity(encoded.len());
     let mut rest = encoded.iter();

@@ -1,8 +1,8 @@
-//! What stands for a primitive in the permissions of roles, which are ranges of keys.
+//! Maps primitives to key ranges, which role permissions are expressed in.
 //!
-//! A lock, an election or a sequence `N` is everything that begins with `N/`, as its keys do. The
-//! other primitives have no keys, and stand for names below `_conclave/`. There a `/` in a name is
-//! encoded, so that who may use the queue `a` may not use `a/b`.
+//! A lock, election or sequence `N` maps to the prefix `N/`, like its keys. The other primitives
+//! have no keys and map to prefixes under `_conclave/`. There, a `/` in a name is escaped, so that
+//! access to the queue `a` does not grant access to `a/b`.
 
 use conclave_core::auth::{Denied, Permit};
 
@@ -32,29 +32,29 @@ impl Kind {
         prefix
     }
 
-    /// May the caller look at this one?
+    /// Checks read permission for the named primitive.
     pub(crate) fn read(self, permit: &Permit<'_>, name: &str) -> Result<(), Denied> {
         permit.read_all(self.prefix_of(name).as_bytes())
     }
 
-    /// May the caller use this one?
+    /// Checks write permission for the named primitive.
     pub(crate) fn write(self, permit: &Permit<'_>, name: &str) -> Result<(), Denied> {
         permit.write_all(self.prefix_of(name).as_bytes())
     }
 }
 
-/// May the caller use this lock, election or sequence?
+/// Checks write permission for a lock, election or sequence.
 pub(crate) fn write_keys(permit: &Permit<'_>, name: &str) -> Result<(), Denied> {
     permit.write_all(format!("{name}/").as_bytes())
 }
 
-/// May the caller look at this lock or election?
+/// Checks read permission for a lock or election.
 pub(crate) fn read_keys(permit: &Permit<'_>, name: &str) -> Result<(), Denied> {
     permit.read_all(format!("{name}/").as_bytes())
 }
 
-/// May the caller learn whether a grant of this lock or election is held, and how it ended? Write
-/// permission is enough, since holders need no more.
+/// Checks that the caller may see whether a grant of this lock or election is held, and how it
+/// ended. Write permission suffices, since holders need no other.
 pub fn see_grants(permit: &Permit<'_>, name: &str) -> Result<(), Denied> {
     write_keys(permit, name).or_else(|_| read_keys(permit, name))
 }

@@ -1,7 +1,7 @@
 //! The interface of a primitive: a family of commands, with an index derived from keys and records.
-//! The macro `primitives` joins all of them into the one machine that is replicated.
+//! The `primitives` macro combines all of them into the single replicated machine.
 //!
-//! [`conclave_core::machine::Machine`] describes the contract, and the terms that both traits use.
+//! [`conclave_core::machine::Machine`] describes the contract and the terms that both traits use.
 
 use std::fmt;
 
@@ -17,36 +17,36 @@ use conclave_core::{
 };
 use conclave_proto::internal::Request;
 
-/// See the module.
+/// A family of commands and queries, implemented on its index.
 pub trait Primitive: fmt::Debug + PartialEq + Sized {
     /// A command.
     type Command: fmt::Debug + PartialEq;
-    /// The result of a command that succeeded.
+    /// The result of a successful command.
     type Reply: fmt::Debug + Clone + PartialEq;
     /// The result of a command that changed nothing, or of a wait that failed.
     type Rejection: fmt::Debug + Clone + PartialEq;
-    /// An answer in its stored form, for requests that are repeated.
+    /// The stored form of a response, returned to retried requests.
     type Kept;
     /// What `execute` passes to `settle`.
     type Note: fmt::Debug;
     /// An event for a session.
     type Event: fmt::Debug + Clone + PartialEq;
-    /// A question.
+    /// A read-only request.
     type Query: fmt::Debug;
-    /// Its answer.
+    /// The response to a query.
     type QueryResult: fmt::Debug + Clone + PartialEq;
 
     /// Builds the index from these keys and records.
     fn rebuild(keyspace: &Keyspace, records: &Records) -> Self;
 
-    /// The lowest apply version in which members know this command.
+    /// The lowest apply version that supports this command.
     fn known_since(command: &Self::Command) -> u32;
 
-    /// Whether the command gives something back, like a release. Such a command goes ahead of
-    /// others, and an overloaded server does not refuse it.
+    /// Whether the command frees resources, like a release. Such commands take priority, and an
+    /// overloaded server does not reject them.
     fn frees(command: &Self::Command) -> bool;
 
-    /// May a client give this command?
+    /// Checks that the caller may run this command.
     fn permits(
         &self,
         permit: &Permit<'_>,
@@ -57,13 +57,12 @@ pub trait Primitive: fmt::Debug + PartialEq + Sized {
     /// Every session that the command names. Core checks that the caller may use them.
     fn sessions(command: &Self::Command) -> NamedSessions;
 
-    /// Does a client have the permission that it takes to bind this record to a session? `None` for
-    /// a record of another primitive.
+    /// Checks that the caller may bind this record to a session. `None` for another primitive's.
     fn permits_record(&self, _permit: &Permit<'_>, _record: &Record) -> Option<Result<(), Denied>> {
         None
     }
 
-    /// May a client ask this?
+    /// Checks that the caller may run this query.
     fn permits_query(
         &self,
         permit: &Permit<'_>,
@@ -71,13 +70,13 @@ pub trait Primitive: fmt::Debug + PartialEq + Sized {
         query: &Self::Query,
     ) -> Result<(), Denied>;
 
-    /// The session that sent the command, and what makes the command safe to repeat.
+    /// The session that sent the command, and the request metadata that makes it safe to retry.
     fn request(command: &Self::Command) -> Option<(SessionId, &Request)>;
 
-    /// Converts the answer to a numbered command into its stored form.
+    /// Converts the response to a command with a request ID into its stored form.
     fn keep(answer: Result<&Self::Reply, &Self::Rejection>) -> Self::Kept;
 
-    /// Converts a stored answer back; `None` if [`Self::keep`] cannot have made it.
+    /// The inverse of [`Self::keep`]; `None` for a value that it cannot have produced.
     fn recall(kept: Self::Kept) -> Option<Result<Self::Reply, Self::Rejection>>;
 
     /// Runs a command. On `Err`, its writes are dropped.
@@ -87,8 +86,7 @@ pub trait Primitive: fmt::Debug + PartialEq + Sized {
         command: Self::Command,
     ) -> Result<Executed<Self::Reply, Self::Note>, Self::Rejection>;
 
-    /// Updates the index with what anybody changed, and returns the waits that this ends and the
-    /// events that it causes.
+    /// Updates the index with changes from any source. Returns the resolved waits and the events.
     fn settle(
         &mut self,
         changes: &Changes,
@@ -98,7 +96,7 @@ pub trait Primitive: fmt::Debug + PartialEq + Sized {
     /// When the next timer is due.
     fn next_due(&self) -> Option<LogTime>;
 
-    /// The date at which the next timer is due, in milliseconds since 1970.
+    /// The wall-clock time of the next timer, in milliseconds since the Unix epoch.
     fn next_date(&self) -> Option<u64> {
         None
     }
@@ -106,17 +104,17 @@ pub trait Primitive: fmt::Debug + PartialEq + Sized {
     /// Runs the first due timer.
     fn fire(&self, context: &mut Context<'_>) -> Self::Note;
 
-    /// Another process of the client has taken the session over. Ends the waits of the requests
-    /// whose numbers `ends` selects, and drops what only the previous process could use.
+    /// Called when another client process takes over the session. Ends the waits of the requests
+    /// whose IDs `ends` selects, and drops state that only the previous process could use.
     fn withdraw(&self, context: &mut Context<'_>, session: SessionId, ends: &dyn Fn(u64) -> bool);
 
-    /// Ends one wait, if it belongs to this primitive and is still undecided.
+    /// Ends one wait, if it belongs to this primitive and is still pending.
     fn end_wait(&self, context: &mut Context<'_>, place: &WaiterId);
 
-    /// Answers a query, in bounded time.
+    /// Runs a query in bounded time.
     fn query(&self, view: View<'_>, query: Self::Query) -> Self::QueryResult;
 
-    /// What the answer cost, in key lookups.
+    /// The cost of the response, in key lookups.
     fn work(answer: &Self::QueryResult) -> usize;
 
     /// Roughly how many keys and records the command changes, if it can be many.
@@ -124,20 +122,20 @@ pub trait Primitive: fmt::Debug + PartialEq + Sized {
         0
     }
 
-    /// May this command be delayed for batching?
+    /// Whether this command may be delayed for batching.
     fn can_wait(&self, _view: View<'_>, _command: &Self::Command) -> bool {
         false
     }
 
-    /// May a client be waiting for `settle` to resolve this wait?
+    /// Whether a client may be waiting for `settle` to resolve this wait.
     fn may_be_awaited(place: &WaiterId) -> bool;
 
-    /// The new value of a key that stays when its session ends; `None` deletes the key.
+    /// The new value of a key that outlives its session; `None` deletes the key.
     fn outlives(&self, _record: &Record, _reason: EndReason, _now: LogTime) -> Option<Bytes> {
         None
     }
 
-    /// The same for a record without history.
+    /// Like `outlives`, for a record without history.
     fn record_outlives(&self, _record: &Record, _system: &System) -> Option<Bytes> {
         None
     }
@@ -146,8 +144,8 @@ pub trait Primitive: fmt::Debug + PartialEq + Sized {
     fn follow(&self, _overlay: &mut Overlay<'_>) {}
 }
 
-/// Joins primitives into one machine. `Contention` must be one of them: it checks guards, says what
-/// a session holds, and answers requests that were withdrawn before they arrived.
+/// Combines primitives into one machine. `Contention` must be one of them: it checks guards,
+/// reports a session's grants, and responds to requests that were withdrawn before they arrived.
 macro_rules! primitives {
     ($($Name:ident($field:ident: $Family:ty)),* $(,)?) => {
         /// All primitives as one machine.
@@ -164,7 +162,7 @@ macro_rules! primitives {
             $($Name(<$Family as Primitive>::Command),)*
         }
 
-        /// The result of a command that succeeded.
+        /// The result of a successful command.
         #[derive(Clone, Debug, PartialEq)]
         #[expect(missing_docs, reason = "they are the primitives")]
         pub enum Reply {
@@ -192,14 +190,14 @@ macro_rules! primitives {
             $($Name(<$Family as Primitive>::Event),)*
         }
 
-        /// A question.
+        /// A read-only request.
         #[derive(Debug)]
         #[expect(missing_docs, reason = "they are the primitives")]
         pub enum Query {
             $($Name(<$Family as Primitive>::Query),)*
         }
 
-        /// The answer to a [`Query`].
+        /// The response to a [`Query`].
         #[derive(Clone, Debug, PartialEq)]
         #[expect(missing_docs, reason = "they are the primitives")]
         pub enum QueryResult {
@@ -207,8 +205,8 @@ macro_rules! primitives {
         }
 
         impl Command {
-            /// Whether the command gives something back, like a release. Such a command goes ahead
-            /// of others, and an overloaded server does not refuse it.
+            /// Whether the command frees resources, like a release. Such commands take priority,
+            /// and an overloaded server does not reject them.
             pub fn frees(&self) -> bool {
                 match self {
                     $(Self::$Name(command) => <$Family as Primitive>::frees(command),)*
@@ -241,7 +239,7 @@ macro_rules! primitives {
         })*
 
         impl Rejection {
-            /// The refusal as clients see it.
+            /// Describes the rejection for clients.
             pub fn describe(&self) -> Described {
                 match self {
                     $(Self::$Name(rejection) => rejection.describe(),)*
@@ -438,7 +436,7 @@ macro_rules! primitives {
             fn settle(&mut self, changes: &Changes, cause: Cause<'_, Note>) -> Settled<Reply, Rejection, Event> {
                 let mut all = Settled::default();
                 $({
-                    // To this primitive, writes of another one are like those of any client.
+                    // A primitive treats another primitive's writes like those of any client.
                     let cause = match &cause {
                         Cause::Machine(Note::$Name(note)) => Cause::Machine(note),
                         Cause::Machine(_) | Cause::Txn => Cause::Txn,

@@ -1,22 +1,22 @@
-//! Job queues. Each job goes to one worker at a time, until a worker has completed it.
+//! Job queues. Each job is delivered to one worker at a time until it is completed.
 //!
 //! **Rules.**
-//! - Jobs with a higher priority go first, and jobs of one priority in the order in which they were
-//!   put. Jobs of one group run one after the other in that order, whatever their priorities.
-//! - A claim has a token. A worker can complete, fail or extend a job only while its claim lasts.
-//!   The claim ends with the worker's session, by timeout, or when the worker reports that the job
-//!   is done or has failed.
-//! - A job whose claim has ended without success can be claimed again, at its old place in the
-//!   queue. It has to wait first if it failed, or if it has lost more than one worker. Each claim
-//!   counts as an attempt, unless the worker released the job. After too many attempts the job is
-//!   dead, and stays for an operator to look at.
-//! - Waiting workers get jobs from the very command that makes these ready, in the order in which
-//!   they began to wait, as far as the queue's limits on concurrency and rate allow.
-//! - An attempt can have a timeout, which no extension moves. A cancellation deletes a job even if
-//!   it is claimed. A job that is done or cancelled can be kept for a while, with its result.
+//! - Jobs run by descending priority, and in FIFO order within a priority. Jobs of one group run
+//!   sequentially in FIFO order, regardless of priority.
+//! - A claim has a token. A worker can complete, fail or extend a job only while its claim is
+//!   valid. The claim ends with the worker's session, on timeout, or when the job is completed or
+//!   failed.
+//! - After an unsuccessful claim, a job can be claimed again at its old position in the queue. It
+//!   backs off first if it failed or has lost more than one worker. Each claim counts as an
+//!   attempt, unless the worker released the job. After too many attempts the job is dead, and is
+//!   retained for an operator to inspect.
+//! - The command that makes jobs ready also hands them to waiting workers, in FIFO order and
+//!   subject to the queue's concurrency and rate limits.
+//! - An attempt can have a timeout, which extensions do not move. Cancelling deletes a job even if
+//!   it is claimed. A completed or cancelled job can be retained for a while with its result.
 //!
-//! **Invariants.** A job has at most one claim, and is never claimed before its time. Nobody waits
-//! while there is a job that the limits allow. A job that was put stays until it is done or deleted.
+//! **Invariants.** A job has at most one claim and is never claimed before it is due. No worker
+//! waits while the limits allow a job to be claimed. A job stays until it is completed or deleted.
 
 mod access;
 mod calendar;
@@ -74,31 +74,30 @@ use crate::{
     primitive::Primitive,
 };
 
-/// From this apply version on, queues have policies, results and totals, and schedules keep their
-/// dates when they are declared again, and respect the limits of their queues.
+/// The apply version that adds queue policies, results and totals. It also makes schedules keep
+/// their run times when redeclared, and respect the limits of their queues.
 const POLICIES_SINCE: u32 = 5;
 
-/// The index of all queues. See the module.
+/// The index of all queues.
 #[derive(Debug, PartialEq)]
 pub struct Queues(Index);
 
-/// The result of a command that succeeded.
+/// The result of a successful command.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
-    /// The jobs that were put, deleted or rescheduled, including jobs put by a worker that
-    /// completed others.
+    /// The jobs that were enqueued (also by a worker's report), deleted or rescheduled.
     Numbers(Numbers),
-    /// The claims that had ended before. What the worker reported for all others is done.
+    /// The stale claims. The worker's reports on all other claims were applied.
     Finished(Vec<JobClaim>),
     /// The jobs that were claimed; empty if none became ready in time.
     Taken(Vec<Taken>),
-    /// A purge or redrive has done one bounded step.
+    /// A purge or redrive has completed one bounded step.
     Stepped {
-        /// How many jobs it deleted, or has made run again.
+        /// How many jobs were deleted or redriven.
         changed: usize,
-        /// The next step begins after this number.
+        /// The next step starts after this job number.
         after: JobNumber,
-        /// All steps are done when `after` has reached this number.
+        /// The operation is complete when `after` reaches this job number.
         up_to: JobNumber,
     },
 }
@@ -106,56 +105,56 @@ pub enum Reply {
 /// A claimed job.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Taken {
-    /// Its number.
+    /// The job's number.
     pub number: JobNumber,
-    /// The token of the claim, with which the worker reports the result.
+    /// The claim token, which the worker uses to report the result.
     pub token: Revision,
-    /// How often it was claimed, this claim included; 0 in the answer to a repeated request.
+    /// The attempt number, counting this claim; 0 in the response to a retried request.
     pub attempt: u32,
-    /// The job; `None` in the answer to a repeated request.
+    /// The job; `None` in the response to a retried request.
     pub job: Option<Job>,
 }
 
 /// The result of a command that changed nothing, or of a wait that failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Rejection {
-    /// An invalid argument, which the server should have refused.
+    /// An invalid argument, which the server should have rejected.
     Invalid(Invalid),
     /// The session is not alive, or ended during the wait.
     SessionEnded(EndReason),
-    /// These claims had ended before, so the new jobs were not put, and nothing else was done.
+    /// These claims are stale, so the new jobs were not enqueued and nothing else was applied.
     StaleClaims(Vec<JobClaim>),
     /// This queue is full.
     Full(String),
-    /// The queue has `limits::QUEUE_WAITS_MAX` waiting requests already.
+    /// The queue already has `limits::QUEUE_WAITS_MAX` waiting requests.
     TooManyWaits,
-    /// The session has `limits::SESSION_JOBS_MAX` jobs already.
+    /// The session already has `limits::SESSION_JOBS_MAX` jobs.
     TooManyJobs,
     /// The request was withdrawn during the wait.
     Withdrawn,
-    /// The settings would have a backoff above their maximum backoff.
+    /// The backoff would exceed the maximum backoff.
     BackoffAboveMax,
 }
 
-/// Why records of queues changed.
+/// Why queue records changed.
 #[derive(Debug)]
 pub enum Note {
     /// A worker's report.
     Reported,
-    /// Any other command of a client.
+    /// Any other client command.
     Asked,
-    /// The request that waited longest got these jobs.
+    /// These jobs were handed to the longest-waiting request.
     HandedOver(Vec<Taken>),
     /// A timer of a job, a wait or a queue fired.
     TimedOut,
 }
 
-/// A claim of a job has ended, or the job has finished. The event belongs to no session.
+/// A job's claim has ended, or the job has finished. The event belongs to no session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// Which job.
+    /// The job's number.
     pub number: JobNumber,
-    /// How the job finished, if it was deleted, so that a query may no longer tell.
+    /// How the job finished, if it was deleted and a query may no longer find it.
     pub end: Option<End>,
 }
 
@@ -487,7 +486,7 @@ impl Primitive for Queues {
 }
 
 impl Rejection {
-    /// The refusal as clients see it.
+    /// Describes the rejection for clients.
     pub fn describe(&self) -> Described {
         match self {
             Self::Invalid(invalid) => invalid.describe(),
@@ -577,7 +576,6 @@ fn job_ended(status: Status, cause: &Cause<'_, Note>) -> End {
     }
 }
 
-/// The result of a wait that ended for this cause.
 fn wait_ended(cause: &Cause<'_, Note>) -> Result<Reply, Rejection> {
     match cause {
         Cause::Machine(Note::HandedOver(taken)) => Ok(Reply::Taken(taken.clone())),

@@ -1,11 +1,11 @@
 //! Sequences: keys `N/00000000000000000001`, `N/00000000000000000002` and so on, each put once.
 //!
-//! **Rules.** Each number is given out once, even if its key is deleted, until the sequence is
-//! forgotten. A number whose key somebody else has put is skipped. After a restore, the numbers
-//! continue above all that the old cluster may have given out.
+//! **Rules.** Each number is issued once, even if its key is deleted, until the sequence is
+//! forgotten. A number whose key already exists is skipped. After a restore, numbers continue above
+//! any that the old cluster may have issued.
 //!
-//! Any key directly under a name contends for the lock of that name (see [`crate::name`]), and so
-//! would these. So a name belongs either to a lock or election, or to a sequence.
+//! Any key directly under a name contends for the lock of that name (see [`crate::name`]), as
+//! sequence keys would. So a name belongs either to a lock or election, or to a sequence.
 
 use bytes::Bytes;
 use conclave_core::{
@@ -33,14 +33,14 @@ use crate::{
 };
 
 const SEQUENCES: &[u8] = b"sequence/";
-/// The digits of a number. The fixed width keeps the keys in the order of the numbers.
+/// The width of a number. It is fixed so that keys sort numerically.
 const DIGITS: usize = 20;
 
-/// All sequences. See the module.
+/// The sequence primitive, which needs no index.
 #[derive(Debug, PartialEq)]
 pub struct Sequences;
 
-/// The result of a command that succeeded.
+/// The result of a successful command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// The key with this number was put.
@@ -52,9 +52,9 @@ pub enum Reply {
 /// The result of a command that changed nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Rejection {
-    /// An invalid argument, which the server should have refused.
+    /// An invalid argument, which the server should have rejected.
     Invalid(Invalid),
-    /// The session that asks is not alive.
+    /// The requesting session is not alive.
     SessionEnded(EndReason),
     /// The lease for the new key is not alive.
     NoLease,
@@ -189,7 +189,7 @@ impl Primitive for Sequences {
     }
 }
 
-/// The live session with this id; `None` for 0.
+/// The live session with this ID; `None` for 0.
 fn live(context: &Context<'_>, id: i64) -> Result<Option<SessionId>, EndReason> {
     let session = Some(SessionId(id)).filter(|session| session.0 != 0);
     if let Some(session) = session {
@@ -218,8 +218,8 @@ fn put_next(context: &mut Context<'_>, name: &str, next: SequenceNext) -> Result
     Ok(Reply::Next(number))
 }
 
-/// Whether a lock or election seems to have this name: a key directly under it has another form
-/// than those of a sequence. Only the first `limits::LIST_QUEUE_LOOKED_AT` keys are checked.
+/// Whether a lock or election appears to use this name: some key directly under it is not a
+/// sequence key. Only the first `limits::LIST_QUEUE_LOOKED_AT` keys are checked.
 fn is_lock(keyspace: &Keyspace, name: &str) -> bool {
     let range = KeyRange::prefix(format!("{name}/").as_bytes());
     let mut keys = keyspace
@@ -232,7 +232,7 @@ fn is_lock(keyspace: &Keyspace, name: &str) -> bool {
     })
 }
 
-/// Whether a sequence has this name, so that no lock or election can have it.
+/// Whether a sequence uses this name, which rules out a lock or election.
 pub(crate) fn is_sequence(context: &Context<'_>, name: &str) -> bool {
     !context.view().records.is_empty() && context.records.get(&record_key(name)).is_some()
 }
@@ -242,7 +242,7 @@ pub(crate) fn is_well_formed(record: &Record) -> bool {
     record.key.starts_with(SEQUENCES) && Sequence::decode(&*record.value).is_ok()
 }
 
-/// The key of this number.
+/// The key for this number in the named sequence.
 pub fn key(name: &str, number: u64) -> Bytes {
     format!("{name}/{number:0DIGITS$}").into()
 }
@@ -252,7 +252,7 @@ fn record_key(name: &str) -> Bytes {
 }
 
 impl Rejection {
-    /// The refusal as clients see it.
+    /// Describes the rejection for clients.
     pub fn describe(&self) -> Described {
         match self {
             Self::Invalid(invalid) => invalid.describe(),

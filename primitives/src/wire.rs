@@ -1,4 +1,4 @@
-//! The encoding of commands and of stored answers.
+//! The encoding of commands and stored responses.
 
 use bytes::Bytes;
 use conclave_proto::internal::{KeptAnswer, PrimitiveCommand, command::Body};
@@ -16,7 +16,7 @@ pub fn command(command: impl Into<Guarded>) -> Body {
     Body::Machine(whole.encode_to_vec().into())
 }
 
-/// Decodes a command; `None` if this version does not know all of it.
+/// Decodes a command; `None` if it has parts that this version does not know.
 pub(crate) fn decode(bytes: Bytes) -> Option<Guarded> {
     let length = bytes.len();
     let mut whole = PrimitiveCommand::decode(bytes).ok()?;
@@ -29,21 +29,20 @@ pub(crate) fn decode(bytes: Bytes) -> Option<Guarded> {
     Some(Guarded { guard, command })
 }
 
-/// Encodes the answer to a numbered command. It is small, since every node stores the answers of
-/// all sessions.
+/// Encodes a response for deduplication, compactly: every node stores those of all sessions.
 pub(crate) fn keep(answer: &Result<Reply, Rejection>) -> Bytes {
     crate::keep(answer).encode_to_vec().into()
 }
 
-/// Decodes a stored answer. Panics if [`keep`] did not make it.
+/// Decodes a stored response. Panics unless [`keep`] produced it.
 pub(crate) fn recall(kept: &Bytes) -> Result<Reply, Rejection> {
     let kept = KeptAnswer::decode(kept.clone());
     let answer = kept.ok().and_then(crate::recall);
     answer.expect("it was kept by this machine")
 }
 
-/// Maps each primitive to its fields in the schema. Locks and elections have fields of their own;
-/// every other primitive has the variant of its name in `other`.
+/// Maps each primitive to its schema fields. Locks and elections have dedicated fields; every other
+/// primitive uses the variant of `other` with its name.
 macro_rules! schema {
     ($($Name:ident: $Family:ty),* $(,)?) => {
         impl Command {
@@ -125,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_survives_encoding_and_decoding() {
+    fn commands_round_trip() {
         let guard = Some(Guard {
             name: "b".to_owned(),
             token: 3,
@@ -140,7 +139,7 @@ mod tests {
     #[test]
     fn commands_with_unknown_fields_are_not_decoded() {
         let known = wrapped(release());
-        // The same with a field 15, outside and inside the command, and a command 15.
+        // An unknown field 15 outside and inside the command, and an unknown command 15.
         let outside = [&known[..], &[0x78, 1]].concat();
         let mut inside = [&known[..], &[0x78, 1]].concat();
         inside[1] += 2;

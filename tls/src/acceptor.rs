@@ -1,4 +1,4 @@
-//! The side that is dialled.
+//! The server side of TLS connections.
 
 use std::{io, sync::Arc};
 
@@ -12,10 +12,10 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::{Error, Pair, Protocol, Stream, Trust, pem, reloading::Reloading, trust::LoadedTrust};
 
-/// The first byte of every TLS connection. No HTTP request begins with it.
+/// The first byte of every TLS connection. No HTTP request starts with it.
 const HANDSHAKE: u8 = 0x16;
 
-/// Does the server's side of handshakes.
+/// Performs server-side handshakes.
 #[derive(Debug)]
 pub struct Acceptor {
     builder: ConfigBuilder<ServerConfig, WantsVerifier>,
@@ -25,12 +25,11 @@ pub struct Acceptor {
 }
 
 impl Acceptor {
-    /// Presents the certificate of `pair`. If there is a `clients`, every client must present one
-    /// that it accepts. `protocols` are the names of what is spoken over the connections, the
-    /// preferred one first.
+    /// Creates an acceptor that presents `pair`. With `clients`, every client must present a
+    /// certificate that it trusts. `protocols` are the ALPN names, in order of preference.
     ///
     /// # Errors
-    /// If a file cannot be read or used, or for invalid settings.
+    /// If a file cannot be read or used, or the settings are invalid.
     pub fn new(
         pair: Pair,
         clients: Option<Trust>,
@@ -64,20 +63,20 @@ impl Acceptor {
         Arc::new(config)
     }
 
-    /// Does a handshake.
+    /// Performs a handshake.
     ///
     /// # Errors
-    /// Says which rule has refused the client's certificate, or what the client has refused.
+    /// The error says why the client's certificate was rejected, or what the client rejected.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<Stream> {
         let stream = TlsAcceptor::from(self.config()).accept(stream).await?;
         Ok(Stream::Tls(Box::new(stream.into())))
     }
 }
 
-/// Whether the other side begins with a handshake. Waits for its first byte.
+/// Waits for the peer's first byte and returns whether it starts a TLS handshake.
 ///
 /// # Errors
-/// If the connection ends before.
+/// If the connection closes first.
 pub async fn begins_handshake(stream: &TcpStream) -> io::Result<bool> {
     let mut first = [0];
     match stream.peek(&mut first).await? {
@@ -86,7 +85,7 @@ pub async fn begins_handshake(stream: &TcpStream) -> io::Result<bool> {
     }
 }
 
-/// Whether these first bytes of a connection begin a handshake.
+/// Whether the first bytes of a connection start a TLS handshake.
 pub fn is_handshake(first: &[u8]) -> bool {
     first.first() == Some(&HANDSHAKE)
 }

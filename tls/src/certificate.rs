@@ -1,4 +1,4 @@
-//! What a single certificate must satisfy, wherever it is in a chain.
+//! Checks on a single certificate, at any position in a chain.
 
 use std::collections::BTreeSet;
 
@@ -14,12 +14,12 @@ use crate::{
     names::{self, alternative_names},
 };
 
-/// The encoded prefix 2.5.29, which the standard extensions share.
+/// The encoded OID prefix 2.5.29 of the standard extensions.
 const STANDARD: &[u8] = &[0x55, 0x1d];
 /// Key usage, alternative names, basic and name constraints, CRL distribution points, policies,
 /// policy mappings and constraints, extended key usage, and "inhibit any policy".
 const UNDERSTOOD: [u8; 10] = [15, 17, 19, 30, 31, 32, 33, 36, 37, 54];
-/// The subject's and the issuer's key identifier, which must not be critical.
+/// The subject and authority key identifiers, which must not be critical.
 const KEY_IDENTIFIERS: [u8; 2] = [14, 35];
 
 /// The role of the side that presents a certificate.
@@ -36,7 +36,7 @@ pub(crate) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, Error> {
     }
 }
 
-/// Checks everything that depends neither on the time nor on other certificates.
+/// Runs all checks that are independent of the time and of other certificates.
 pub(crate) fn check(certificate: &X509Certificate<'_>, usage: Usage) -> Result<(), Error> {
     check_fields(certificate)?;
     for extension in certificate.extensions() {
@@ -125,8 +125,8 @@ fn extension_fault(extension: &X509Extension<'_>) -> Option<&'static str> {
     }
 }
 
-/// Policies are not evaluated, which is correct as long as none is required. As in etcd, those of
-/// an entry of the CA file do not count.
+/// Policies are not evaluated, which is correct as long as none is required. As in etcd, the
+/// policies of CA file entries are ignored.
 pub(crate) fn check_policies(certificate: &X509Certificate<'_>) -> Result<(), Error> {
     let mut extensions = certificate.extensions().iter();
     let fault = extensions.find_map(|extension| match extension.parsed_extension() {

@@ -1,6 +1,6 @@
 //! Finds a valid chain from a certificate to an entry of the CA file.
 //!
-//! As in etcd, an entry of the CA file is held to the same rules as an intermediate CA.
+//! As in etcd, CA file entries must satisfy the same rules as intermediate CAs.
 
 use rustls::{CertificateError, Error, crypto::WebPkiSupportedAlgorithms, pki_types::UnixTime};
 use x509_parser::prelude::{X509Certificate, X509Version};
@@ -18,10 +18,10 @@ use crate::{
 const SIGNATURES_MAX: u32 = 100;
 const INTERMEDIATES_MAX: usize = 10;
 
-/// A leaf, followed by the issuers that were found so far.
+/// A leaf, followed by the issuers found so far.
 type Chain<'a> = [&'a X509Certificate<'a>];
 
-/// What a chain is built from and checked against.
+/// The inputs for building and validating a chain.
 pub(crate) struct Search<'a> {
     pub(crate) roots: &'a Roots,
     pub(crate) revoked: &'a Revoked,
@@ -44,8 +44,8 @@ impl Search<'_> {
         }
     }
 
-    /// Tries every possible issuer of the chain's last certificate: a CA that was renewed or
-    /// cross-signed has several certificates. Returns the first error if none leads to a root.
+    /// Tries every possible issuer of the chain's last certificate, since a renewed or cross-signed
+    /// CA has several certificates. Returns the first error if none leads to a root.
     fn complete(&self, chain: &Chain<'_>, signatures: &mut u32) -> Result<(), Error> {
         let child = chain[chain.len() - 1];
         certificate::check_policies(child)?;
@@ -84,7 +84,7 @@ impl Search<'_> {
         is_root: bool,
         below: usize,
     ) -> Result<(), Error> {
-        // Rejects malformed extensions, which would count as absent below.
+        // Rejects malformed extensions, which the checks below would treat as absent.
         certificate::check(issuer, self.usage)?;
         // An intermediate CA can be revoked even if it is in the CA file.
         if issuer.subject().as_raw() != issuer.issuer().as_raw() {
@@ -93,7 +93,7 @@ impl Search<'_> {
         let basic = issuer.basic_constraints().ok().flatten();
         let path_length = basic.and_then(|it| it.value.path_len_constraint);
         let key_usage = issuer.key_usage().ok().flatten();
-        // Before version 3, a certificate could not say that it is a CA.
+        // Certificates before X.509 v3 have no CA flag.
         let is_ca = issuer.is_ca() || (is_root && issuer.version() != X509Version::V3);
         if certificate::check_dates(issuer, self.now).is_err() {
             let (from, to) = (issuer.validity().not_before, issuer.validity().not_after);

@@ -1,4 +1,4 @@
-//! The side that dials.
+//! The client side of TLS connections.
 
 use std::{io, sync::Arc};
 
@@ -17,7 +17,7 @@ use crate::{
     trust::{Anyone, LoadedTrust},
 };
 
-/// Does the client's side of handshakes.
+/// Performs client-side handshakes.
 #[derive(Debug)]
 pub struct Connector {
     builder: ConfigBuilder<ClientConfig, WantsVerifier>,
@@ -29,17 +29,17 @@ pub struct Connector {
 /// Which servers a client accepts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Servers {
-    /// Those with a certificate for the dialled host from a trusted authority.
+    /// Servers with a certificate for the dialed host from a trusted CA.
     Trusted(Trust),
-    /// Any. The connection is encrypted, but whoever answers may read it.
+    /// Any server. The connection is encrypted, but the peer is not authenticated.
     Any,
 }
 
 impl Connector {
-    /// Presents the certificate of `pair` to servers that ask for one.
+    /// Creates a connector that presents `pair` to servers that request a certificate.
     ///
     /// # Errors
-    /// If a file cannot be read or used, or for invalid settings.
+    /// If a file cannot be read or used, or the settings are invalid.
     pub fn new(pair: Option<Pair>, servers: Servers, protocol: Protocol) -> Result<Self, Error> {
         let builder = ClientConfig::builder_with_provider(protocol.provider()?)
             .with_protocol_versions(&protocol.versions())
@@ -77,11 +77,10 @@ impl Connector {
         config
     }
 
-    /// Does a handshake with the server that was dialled as `host`, a name or an IP address.
-    /// `speaks` names what is to be spoken over the connection.
+    /// Performs a handshake with `host`, a name or IP address. `speaks` is the ALPN protocol.
     ///
     /// # Errors
-    /// Says which rule has refused the server's certificate, or what the server has refused.
+    /// The error says why the server's certificate was rejected, or what the server rejected.
     pub async fn connect(&self, host: &str, stream: TcpStream, speaks: &str) -> io::Result<Stream> {
         let host = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let mut config = self.config();

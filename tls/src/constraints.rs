@@ -1,4 +1,4 @@
-//! Name constraints, with which a CA limits the alternative names of all certificates below it.
+//! Name constraints, which let a CA restrict the alternative names of all certificates below it.
 
 use std::{mem, net::IpAddr};
 
@@ -10,7 +10,7 @@ use x509_parser::prelude::{
 
 use crate::{certificate::is_understood, explain::reissue, names::alternative_names};
 
-/// Checks a complete chain, which begins with the leaf.
+/// Checks a complete chain, leaf first.
 pub(crate) fn check(chain: &[&X509Certificate<'_>]) -> Result<(), Error> {
     for (index, ca) in chain.iter().enumerate().skip(1) {
         let Ok(Some(constraints)) = ca.name_constraints() else {
@@ -82,7 +82,7 @@ fn is_within(name: &GeneralName<'_>, base: &GeneralName<'_>) -> bool {
     }
 }
 
-/// A base with a leading dot contains only its subdomains.
+/// A base with a leading dot matches only subdomains.
 fn is_in_domain(domain: &str, base: &str) -> bool {
     let domain = domain.to_ascii_lowercase();
     domain
@@ -101,7 +101,7 @@ fn wildcard_covers(name: &GeneralName<'_>, base: &GeneralName<'_>) -> bool {
     parents.is_some_and(|(domain, (_, parent))| domain.eq_ignore_ascii_case(parent))
 }
 
-/// The domain in a name; `None` if there is none that can be compared.
+/// The domain part of a name, if it has a comparable one.
 fn domain<'a>(name: &GeneralName<'a>) -> Option<&'a str> {
     let domain = match *name {
         DNSName(name) => name,

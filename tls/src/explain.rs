@@ -1,4 +1,4 @@
-//! Says in words why a handshake failed.
+//! Human-readable explanations of handshake failures.
 
 use std::{error::Error, io};
 
@@ -9,15 +9,15 @@ use x509_parser::{prelude::X509Certificate, time::ASN1Time};
 
 use crate::Names;
 
-/// Rejects the other side's certificate for a reason that [`explain`] returns.
+/// Rejects the peer's certificate with a reason that [`explain`] returns.
 pub(crate) fn rejected(reason: &str) -> RustlsError {
     let reason: Box<dyn Error + Send + Sync> = reason.into();
     CertificateError::Other(OtherError(reason.into())).into()
 }
 
-/// Rejects a certificate, and says how to issue one that is accepted.
+/// Rejects a certificate, with advice on how to reissue it.
 pub(crate) fn reissue(certificate: &X509Certificate<'_>, fault: &str, fix: &str) -> RustlsError {
-    // The name may come from anybody, and ends up in logs and terminals.
+    // The name is untrusted input, and ends up in logs and terminals.
     let name = Names::of(certificate).common_name.unwrap_or_default();
     let name = name.escape_debug().to_string();
     rejected(&format!(
@@ -25,15 +25,15 @@ pub(crate) fn reissue(certificate: &X509Certificate<'_>, fault: &str, fix: &str)
     ))
 }
 
-/// Why TLS has ended a connection; `None` if this error has another cause.
+/// Explains why TLS closed a connection; `None` if the error has another cause.
 ///
-/// The reason may come only with the first read after the handshake, since a client has finished its
-/// part of it before the server has seen the client's certificate.
+/// The reason may surface only on the first read after the handshake, since a client finishes its
+/// part before the server has checked the client certificate.
 pub fn explain(error: &(dyn Error + 'static)) -> Option<String> {
     if let Some(error) = error.downcast_ref::<RustlsError>() {
         return Some(words(error));
     }
-    // The source of an `io::Error` skips the error in it.
+    // `io::Error::source` skips the wrapped error.
     let inner = error
         .downcast_ref::<io::Error>()
         .and_then(io::Error::get_ref);

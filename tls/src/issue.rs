@@ -1,5 +1,4 @@
-//! Makes certificates: an authority with servers and clients for a quick start, and self-signed
-//! ones.
+//! Issues certificates: a quick-start CA with server and client certificates, and self-signed ones.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -20,38 +19,37 @@ use crate::{
     pem::{self, unusable},
 };
 
-/// The organization in the subject of every certificate that is made here.
+/// The subject organization of every certificate issued here.
 pub const ORGANIZATION: &str = "conclave";
 /// The common name in `server.pem` of `conclave certs`.
 pub const SERVER_NAME: &str = "server";
-/// A certificate is valid from this long ago, since clocks differ.
+/// How far certificates are backdated, to allow for clock skew.
 const BACKDATED: Duration = Duration::hours(1);
 
-/// An authority that signs certificates. Its key is in a file that only its owner can read.
+/// A CA that signs certificates. Its key file is readable only by its owner.
 #[derive(Debug)]
 pub struct Authority(Issuer<'static, KeyPair>);
 
-/// Who a certificate is for.
+/// The subject of a certificate.
 #[derive(Clone, Debug)]
 pub struct Subject<'a> {
-    /// The common name; for a client that is also its user.
+    /// The common name, which is also a client's username.
     pub name: &'a str,
     /// The host names and IP addresses of a server.
     pub hosts: &'a [String],
-    /// How long the certificate is valid.
+    /// The validity period in days.
     pub days: u32,
 }
 
 impl Authority {
-    /// Uses the authority in these files, or makes one if neither exists. A number follows its
-    /// name.
+    /// Loads the CA from these files, or creates it if neither exists, adding a suffix to `name`.
     ///
     /// # Errors
-    /// If a file cannot be read or written, or is no authority.
+    /// If a file cannot be read or written, or does not contain a usable CA.
     pub fn open_or_create(pair: &Pair, name: &str, days: u32) -> Result<Self, Error> {
         if !pair.cert.exists() && !pair.key.exists() {
             let key = KeyPair::generate().map_err(cannot_sign)?;
-            // Where several are trusted, they are told apart by their names.
+            // When several CAs are trusted, they are distinguished by name.
             let number: String = key
                 .public_key_raw()
                 .iter()
@@ -83,10 +81,10 @@ impl Authority {
         Ok(Self(issuer))
     }
 
-    /// Signs a certificate for a new key, and writes both. Existing files are replaced.
+    /// Signs a certificate for a new key and writes both, replacing existing files.
     ///
     /// # Errors
-    /// If a file cannot be written, or for an invalid host.
+    /// If a file cannot be written or a host is invalid.
     pub fn issue(&self, subject: &Subject<'_>, pair: &Pair) -> Result<(), Error> {
         let key = KeyPair::generate().map_err(cannot_sign)?;
         let mut params = params(subject)?;
@@ -100,10 +98,10 @@ impl Authority {
     }
 }
 
-/// Makes a server's certificate that no authority has signed, and writes it and its key.
+/// Creates a self-signed server certificate, and writes it and its key.
 ///
 /// # Errors
-/// If a file cannot be written, or for an invalid host.
+/// If a file cannot be written or a host is invalid.
 pub fn self_signed(subject: &Subject<'_>, pair: &Pair) -> Result<(), Error> {
     let key = KeyPair::generate().map_err(cannot_sign)?;
     let mut params = params(subject)?;
@@ -143,7 +141,7 @@ fn write_pair(pair: &Pair, certificate: &str, key: &KeyPair) -> Result<(), Error
     write(&pair.cert, certificate, 0o644)
 }
 
-/// Replaces a file as a whole: whoever reads it sees the old one or the new one.
+/// Replaces a file atomically.
 fn write(path: &Path, text: &str, mode: u32) -> Result<(), Error> {
     let write = || {
         let new = path.with_extension("new");

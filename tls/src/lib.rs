@@ -1,12 +1,12 @@
 //! TLS for servers and clients.
 //!
 //! - [`Pair`], [`Trust`] and [`Protocol`] are the settings;
-//! - [`Acceptor`] and [`Connector`] do the handshakes of the two sides. Both re-read their files
-//!   when these have changed, so that no certificate needs a restart;
+//! - [`Acceptor`] and [`Connector`] perform server and client handshakes. Both reload their files
+//!   on change, so certificates can be rotated without a restart;
 //! - [`Stream`] is a connection with or without TLS;
-//! - `trust` verifies the other side: `chain` searches a path to the `roots`, with the checks of
-//!   `certificate`, `signature`, `constraints` and `revocation`; [`Names`] says who it is;
-//! - `issue` makes certificates.
+//! - `trust` verifies the peer: `chain` builds a path to the `roots`, using the checks in
+//!   `certificate`, `signature`, `constraints` and `revocation`; [`Names`] identifies the peer;
+//! - `issue` creates certificates.
 
 mod acceptor;
 mod certificate;
@@ -37,23 +37,22 @@ pub use stream::Stream;
 pub use trust::Trust;
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
-/// The files with the certificate and the key that one side presents. The certificate comes first
-/// in its file, then those that lead to the authority.
+/// The certificate and key files of one side. The leaf comes first, followed by its chain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pair {
-    /// The certificate, as PEM.
+    /// The certificate file, in PEM.
     pub cert: PathBuf,
-    /// Its key, as PEM.
+    /// The private key file, in PEM.
     pub key: PathBuf,
 }
 
 impl Pair {
-    /// When the certificate ends, in seconds since 1970; `None` if there is none.
+    /// When the certificate expires, in Unix seconds; `None` if it cannot be read.
     pub fn ends_at(&self) -> Option<i64> {
         self.read(|certificate| certificate.validity().not_after.timestamp())
     }
 
-    /// The host names and IP addresses that the certificate is for; none if there is none.
+    /// The certificate's host names and IP addresses; empty if it cannot be read.
     pub fn hosts(&self) -> Vec<String> {
         let hosts = |certificate: &X509Certificate<'_>| {
             names::alternative_names(certificate)
@@ -69,10 +68,10 @@ impl Pair {
         self.read(Names::of)
     }
 
-    /// Checks that both files can be used, and that the key belongs to the certificate.
+    /// Checks that both files are usable and that the key matches the certificate.
     ///
     /// # Errors
-    /// Names the file and what is wrong with it.
+    /// The error names the file and the problem.
     pub fn check(&self) -> Result<(), Error> {
         pem::pair(self).map(drop)
     }

@@ -1,4 +1,4 @@
-//! The names in a certificate, read and matched as Go, and therefore etcd, does it.
+//! The names in a certificate, parsed and matched as in Go, and therefore etcd.
 
 use std::net::IpAddr;
 
@@ -7,7 +7,7 @@ use x509_parser::{
     prelude::{AttributeTypeAndValue, FromDer as _, GeneralName, X509Certificate},
 };
 
-/// Who a certificate was issued to.
+/// The identity that a certificate was issued to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Names {
@@ -49,8 +49,7 @@ impl Names {
         self.dns.iter().cloned().chain(ips).collect()
     }
 
-    /// Whether the certificate is valid for a host name or IP address. The common name does not
-    /// count.
+    /// Whether the certificate is valid for a host name or IP address. Ignores the common name.
     pub fn covers(&self, host: &str) -> bool {
         match host.parse::<IpAddr>() {
             Ok(ip) => self
@@ -62,7 +61,7 @@ impl Names {
     }
 }
 
-/// A wildcard stands for exactly one label, the first.
+/// A wildcard matches exactly one label, the first.
 fn matches(pattern: &str, host: &str) -> bool {
     let relative = host.strip_suffix('.').unwrap_or(host);
     match (pattern.strip_prefix("*."), relative.split_once('.')) {
@@ -84,7 +83,7 @@ pub(crate) fn ip(bytes: &[u8]) -> Option<IpAddr> {
         .ok()
 }
 
-/// Decodes a part of a distinguished name; `None` if it is not a valid string of its type.
+/// Decodes an attribute of a distinguished name; `None` if it is not a valid string of its type.
 pub(crate) fn text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     let bytes = attribute.as_slice();
     let latin_1 = |is_valid: fn(&u8) -> bool| {

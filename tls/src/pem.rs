@@ -18,13 +18,13 @@ use x509_parser::prelude::X509Certificate;
 
 use crate::{Error, Pair, certificate::parse, reloading::Reloading, signature::SUPPORTED_KEYS};
 
-/// More than the bundles of all public authorities have.
+/// Larger than a bundle of all public CAs.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
-/// The first byte of a certificate or list that is not in PEM.
+/// The first byte of a DER-encoded certificate or CRL.
 const DER: u8 = 0x30;
 
-/// Loads a pair now, and again when one of its files changes.
+/// Loads a pair, and reloads it whenever one of its files changes.
 pub(crate) fn watch(files: Pair) -> Result<Reloading<CertifiedKey>, Error> {
     Reloading::new(vec![files.cert.clone(), files.key.clone()], move || {
         pair(&files)
@@ -73,7 +73,7 @@ fn describe(error: &pem::Error) -> &'static str {
     }
 }
 
-/// Without this, only the other side's log would show that a certificate has expired.
+/// Without this, an expired certificate would show up only in the peer's log.
 pub(crate) fn warn_of_expiry(path: &Path, certificate: &X509Certificate<'_>) {
     const SOON: i64 = 7 * 24 * 60 * 60;
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
@@ -88,12 +88,12 @@ pub(crate) fn warn_of_expiry(path: &Path, certificate: &X509Certificate<'_>) {
     }
 }
 
-/// All certificates of a file; at least one.
+/// Reads all certificates in a file, which must have at least one.
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     all(path, "there is no certificate in PEM format")
 }
 
-/// A file has its lists either in PEM or in DER.
+/// Reads the CRLs in a PEM or DER file.
 pub(crate) fn revocation_lists(
     path: &Path,
 ) -> Result<Vec<CertificateRevocationListDer<'static>>, Error> {
@@ -113,7 +113,7 @@ fn all<T: PemObject>(path: &Path, none: &str) -> Result<Vec<T>, Error> {
     }
 }
 
-/// Reads a file, and removes what editors and other systems add around the lines.
+/// Reads a file, normalizing line endings and stripping whitespace and a byte order mark.
 fn read(path: &Path) -> Result<Vec<u8>, Error> {
     if path.to_string_lossy().contains("-----BEGIN") {
         let what = "a TLS setting contains PEM text; it must be the path of a file";

@@ -1,4 +1,4 @@
-//! Versions of TLS and cipher suites, with etcd's names.
+//! TLS versions and cipher suites, named as in etcd.
 
 use std::{fmt, str::FromStr, sync::Arc};
 
@@ -10,19 +10,18 @@ use rustls::{
 
 use crate::Error;
 
-/// Which versions and cipher suites a side accepts. By default, all that are safe.
+/// The accepted TLS versions and cipher suites. Defaults to all secure ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Protocol {
-    /// The oldest version.
+    /// The minimum version.
     pub min: Version,
-    /// The newest version; `None` for the newest that there is.
+    /// The maximum version; `None` for the latest.
     pub max: Option<Version>,
-    /// The suites of TLS 1.2, by their names in the standard; empty for all. Those of TLS 1.3 are
-    /// always accepted.
+    /// The TLS 1.2 suites, by standard name; empty for all. TLS 1.3 suites are always accepted.
     pub suites: Vec<String>,
 }
 
-/// A version of TLS.
+/// A TLS version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Version {
     /// TLS 1.2.
@@ -56,7 +55,7 @@ impl fmt::Display for Version {
 }
 
 impl Protocol {
-    /// Checks the versions and the names of the suites.
+    /// Validates the versions and cipher suite names.
     pub fn check(&self) -> Result<(), Error> {
         self.provider().map(drop)
     }
@@ -109,14 +108,14 @@ impl Protocol {
     }
 }
 
-/// Whether the suite has this name. Go has a shorter one for some, too.
+/// Whether the suite has this name, or Go's shorter alias for it.
 fn is(suite: &SupportedCipherSuite, name: &str) -> bool {
     let known = format!("{:?}", suite.suite()).replace("TLS13_", "TLS_");
     known.eq_ignore_ascii_case(name)
         || (known.contains("CHACHA20") && known.trim_end_matches("_SHA256") == name)
 }
 
-/// Whether Go and etcd know a suite of this name, which no safe server offers.
+/// Whether this names an insecure suite that Go and etcd support.
 fn is_unsafe(name: &str) -> bool {
     let is_weak = |part| name.contains(part);
     name.starts_with("TLS_RSA_WITH_")
@@ -137,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_have_the_names_of_etcd() {
+    fn versions_are_named_as_in_etcd() {
         assert_eq!("TLS1.3".parse::<Version>().unwrap(), Version::Tls13);
         let refused = "TLS1.1".parse::<Version>().unwrap_err().to_string();
         assert!(refused.contains("must be one of: TLS1.2, TLS1.3"));

@@ -8,7 +8,6 @@ use std::{
 
 use crate::Error;
 
-/// See the module.
 pub(crate) struct Reloading<T> {
     files: Vec<PathBuf>,
     make: Box<dyn Fn() -> Result<T, Error> + Send + Sync>,
@@ -22,11 +21,10 @@ struct Newest<T> {
     needs_retry: bool,
 }
 
-/// What changes with the content or the permissions of a file. The time is that of the last status
-/// change, since tools such as `cp -p` preserve the modification time.
+/// Changes with a file's content or permissions. Uses ctime, since `cp -p` preserves mtime.
 #[cfg(unix)]
 type Stamp = (i64, i64, u64, u64);
-/// Windows has no time of the last status change.
+/// Windows has no ctime.
 #[cfg(not(unix))]
 type Stamp = (Option<std::time::SystemTime>, u64);
 
@@ -42,7 +40,7 @@ fn stamp(file: fs::Metadata) -> Stamp {
 }
 
 impl<T> Reloading<T> {
-    /// Fails if the value cannot be made now.
+    /// Fails if the initial load fails.
     pub(crate) fn new(
         files: Vec<PathBuf>,
         make: impl Fn() -> Result<T, Error> + Send + Sync + 'static,
@@ -60,10 +58,9 @@ impl<T> Reloading<T> {
         })
     }
 
-    /// The value of the files as they are now. If they cannot be used, which may mean that somebody
-    /// is replacing them one by one, the last value stays.
+    /// The current value. Keeps the last good one while the files are unusable, as during rotation.
     pub(crate) fn get(&self) -> Arc<T> {
-        // Taken before the files are read: if one changes meanwhile, the next call reads it again.
+        // Stamp before reading, so that the next call picks up a concurrent change.
         let stamps = stamps(&self.files);
         let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
         let has_changed = newest.stamps != stamps;

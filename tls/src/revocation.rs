@@ -41,8 +41,7 @@ impl Revoked {
     }
 }
 
-/// The tool that writes a CRL may encode and order the CA's name differently than the one that
-/// issued the certificate.
+/// A CRL may encode and order the CA's name differently from the certificate.
 fn normalized(name: &X509Name<'_>) -> Vec<String> {
     let parts = name.iter_attributes().filter_map(names::text);
     let mut parts: Vec<_> = parts.map(|part| part.to_lowercase()).collect();

@@ -1,4 +1,4 @@
-//! The entries of a CA file, or the system's CAs.
+//! Trust anchors: the entries of a CA file, or the system's CAs.
 
 use std::path::Path;
 
@@ -16,7 +16,7 @@ pub(crate) struct Roots {
 }
 
 impl Roots {
-    /// Reads a CA file; without one, the system's CAs.
+    /// Reads a CA file, or the system's CAs if `path` is `None`.
     pub(crate) fn load(path: Option<&Path>) -> Result<Self, Error> {
         let entries = match path {
             Some(path) => pem::certificates(path)?,

@@ -1,4 +1,4 @@
-//! Verifies signatures with `webpki`. It is given bare keys, since it parses only X.509 v3.
+//! Verifies signatures with `webpki`, passing it raw keys because it parses only X.509 v3.
 
 use rustls::{
     DigitallySignedStruct, Error,
@@ -46,8 +46,8 @@ pub(crate) fn check_certificate(
     Err(reissue(certificate, fault, &fix))
 }
 
-/// The encoded signature algorithm; `None` if the part of the certificate that no signature covers
-/// was altered, which the parser tolerates.
+/// The encoded signature algorithm; `None` if the unsigned part of the certificate was altered,
+/// which the parser tolerates.
 fn algorithm_id<'a>(certificate: &X509Certificate<'a>) -> Option<&'a [u8]> {
     const SEQUENCE: u8 = 0x30;
     const BIT_STRING: u8 = 0x03;

@@ -28,7 +28,7 @@ impl Stream {
         matches!(self, Self::Tls(_))
     }
 
-    /// The protocol that both sides agreed on, if they did so in the handshake.
+    /// The protocol negotiated through ALPN, if any.
     pub fn protocol(&self) -> Option<&[u8]> {
         match self {
             Self::Plain(_) => None,
@@ -36,12 +36,12 @@ impl Stream {
         }
     }
 
-    /// The common name in the certificate of the other side, which was verified.
+    /// The common name in the peer's verified certificate.
     pub fn common_name(&self) -> Option<String> {
         self.names()?.common_name
     }
 
-    /// The names in the certificate of the other side, if it presented one.
+    /// The names in the peer's certificate, if it presented one.
     pub fn names(&self) -> Option<Names> {
         let Self::Tls(stream) = self else {
             return None;
@@ -67,8 +67,7 @@ impl AsyncRead for Stream {
     ) -> Poll<io::Result<()>> {
         let read = each!(self, stream => Pin::new(stream).poll_read(context, buffer));
         match read {
-            // Without the farewell of TLS. What we speak over it notices by itself if something is
-            // missing.
+            // Closed without `close_notify`. The protocols above TLS detect truncation themselves.
             Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
                 Poll::Ready(Ok(()))
             }

@@ -1,4 +1,4 @@
-//! Whose certificates are accepted.
+//! Verification of peer certificates.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -23,23 +23,23 @@ use crate::{
     signature,
 };
 
-/// Whose certificates a side accepts. The default trusts the authorities of the system.
+/// Which peer certificates are accepted. The default trusts the system's CAs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Trust {
-    /// Certificates of authorities, as PEM; `None` for those of the system. A certificate that is
-    /// itself in the file is accepted, too, although no authority has signed it.
+    /// The CA file, in PEM; `None` for the system's CAs. A certificate that is itself in the file
+    /// is also accepted, even if no CA has signed it.
     pub authorities: Option<PathBuf>,
-    /// Revocation lists of these authorities, as PEM or DER. Their dates and signatures are
-    /// not checked, since whoever can write the file can also empty it.
+    /// The CRLs of these CAs, in PEM or DER. Their validity periods and signatures are not checked,
+    /// since anyone who can write the file can also empty it.
     pub revoked: Option<PathBuf>,
-    /// If there are any, a certificate must be valid for one of these host names.
+    /// If not empty, a certificate must be valid for one of these host names.
     pub hosts: Vec<String>,
-    /// If there are any, a certificate must have one of these common names.
+    /// If not empty, a certificate must have one of these common names.
     pub common_names: Vec<String>,
 }
 
 impl Trust {
-    /// Whether both have a CA file, and some certificate is in both files.
+    /// Whether both have a CA file, and the files share a certificate.
     pub fn shares_ca_with(&self, other: &Self) -> bool {
         let [own, other] = [self, other].map(|trust| {
             let read = trust.authorities.as_deref().map(pem::certificates);
@@ -49,8 +49,7 @@ impl Trust {
     }
 }
 
-/// A [`Trust`] with the contents of its files. Each file is reloaded by itself, so that a broken one
-/// does not hold back a change to another.
+/// A [`Trust`] with its files loaded. Each reloads separately, so a broken one blocks no other.
 #[derive(Debug)]
 pub(crate) struct LoadedTrust {
     trust: Arc<Trust>,
@@ -75,7 +74,7 @@ impl LoadedTrust {
         })
     }
 
-    /// A verifier for one handshake, with the files as they are now.
+    /// A verifier for one handshake, using the current file contents.
     pub(crate) fn verifier(&self, algorithms: WebPkiSupportedAlgorithms) -> Arc<Verifier> {
         Arc::new(Verifier {
             trust: Arc::clone(&self.trust),
@@ -90,7 +89,7 @@ impl LoadedTrust {
     }
 }
 
-/// Verifies the certificates of the other side.
+/// Verifies peer certificates.
 #[derive(Debug)]
 pub(crate) struct Verifier {
     trust: Arc<Trust>,
@@ -231,7 +230,7 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-/// Accepts every certificate, and only checks that the other side has its key.
+/// Accepts any certificate, checking only that the peer holds its key.
 #[derive(Debug)]
 pub(crate) struct Anyone(pub(crate) WebPkiSupportedAlgorithms);
 

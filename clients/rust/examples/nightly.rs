@@ -1,6 +1,6 @@
-//! A job each night, which one worker does, however many run.
+//! A nightly job that one worker runs, however many workers there are.
 //!
-//! Beside `conclave dev`: `cargo run -p conclave-client --example nightly`
+//! With `conclave dev` running: `cargo run -p conclave-client --example nightly`
 
 use conclave_client::{Client, Error, NewJob, Put, Rule, Session, SessionOptions};
 
@@ -16,9 +16,9 @@ async fn main() -> Result<(), Error> {
     .await
 }
 
-/// Works until the session is lost.
+/// Processes jobs until the session is lost.
 pub async fn run(client: &Client, session: &Session, when: Rule) -> Result<(), Error> {
-    // With its key, no report is begun while the last one is not done.
+    // The key prevents enqueuing a new report while the last one is unfinished.
     let report = NewJob::new("all").queue("reports").key("nightly");
     client.queues().schedule("nightly", when, report).await?;
     let reports = session.queue("reports").worker();

@@ -1,7 +1,6 @@
-//! Workers in two stages: the end of each job of the first puts a job for the second, both or
-//! neither.
+//! A two-stage pipeline: completing a first-stage job atomically enqueues a second-stage job.
 //!
-//! Beside `conclave dev`: `cargo run -p conclave-client --example pipeline`
+//! With `conclave dev` running: `cargo run -p conclave-client --example pipeline`
 
 use std::str::{self, Utf8Error};
 
@@ -13,11 +12,11 @@ async fn main() -> Result<(), Error> {
     let session = client.session(SessionOptions::default()).await?;
     let texts = session.queue("texts");
     texts.put_all(["one", "one two", "one two three"]).await?;
-    // The results: conclave kv get --prefix words/
+    // To see the results: conclave kv get --prefix words/
     run(&client, &session).await
 }
 
-/// Works until the session is lost. Run it as often as you like: jobs are shared out.
+/// Processes jobs until the session is lost. Any number of processes can share the work.
 pub async fn run(client: &Client, session: &Session) -> Result<(), Error> {
     let count = session.queue("texts").worker().jobs(4).run(async |job| {
         let text = str::from_utf8(job.body())?;
@@ -28,7 +27,7 @@ pub async fn run(client: &Client, session: &Session) -> Result<(), Error> {
     let keep = session.queue("counts").worker().run(|job| {
         let kv = client.kv();
         async move {
-            // A job may run again if its worker is lost, and this does no harm twice.
+            // A job may run again if its worker is lost, so this write is idempotent.
             let key = format!("words/{}", job.headers()["text"]);
             kv.put(Put::new(key, job.body().clone())).await.map(drop)
         }

@@ -1,5 +1,5 @@
-//! The client's only clock: elapsed time that never jumps, and that continues while the machine is
-//! suspended. So a laptop that wakes up knows that its sessions are gone.
+//! The client's only clock. It is monotonic and keeps running during suspend, so a laptop that
+//! wakes up knows that its sessions have expired.
 
 use std::time::Duration;
 
@@ -29,6 +29,5 @@ pub(crate) fn now() -> Micros {
     START.elapsed().as_micros().try_into().unwrap_or(u64::MAX)
 }
 
-/// How often waiting tasks check this clock for the loss of a session. Tokio's timers are not
-/// enough, since they stop while the machine is suspended.
+/// How often waiters check this clock for a lost session. Tokio's timers stop during suspend.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -7,7 +7,7 @@ use tonic_types::StatusExt as _;
 
 use crate::session_state::LossReason;
 
-/// The domain of the error details that our servers send.
+/// The domain of the error details that Conclave servers send.
 const ERROR_DOMAIN: &str = "conclave.dev";
 /// The reason for a call that needs a newer version than some member runs.
 pub(crate) const UPGRADE_UNFINISHED: &str = "UPGRADE_UNFINISHED";
@@ -182,7 +182,7 @@ impl Error {
         matches!(self, Error::OutcomeUnknown { .. } | Error::SessionLost(_))
     }
 
-    /// Says what it means if a server does not know a method that was added after the first release.
+    /// For methods newer than the first release: maps `Unimplemented` to an outdated server.
     pub(crate) fn of_newer_call(self) -> Error {
         match self {
             Error::Server { reason, .. } if reason == "Unimplemented" => Error::older_server(),
@@ -203,9 +203,8 @@ impl Error {
 pub(crate) enum Failure {
     /// The cluster rejected the call; another server would do the same.
     Refused(Error),
-    /// This server could not carry out the call, and the attempt certainly had no effect. `leader`
-    /// is the leader's address if the server gave it. `is_reached` is `true` if the error comes
-    /// from the server itself.
+    /// This server could not execute the call, and the attempt had no effect. `leader` is its
+    /// leader hint, if any. `is_reached` is `true` if the error came from the server itself.
     NotApplied {
         message: String,
         is_reached: bool,
@@ -213,12 +212,11 @@ pub(crate) enum Failure {
     },
     /// This server is overloaded; the attempt had no effect.
     Overloaded { message: String },
-    /// The attempt may have had its effect. `is_reached` as above.
+    /// The attempt may have taken effect. `is_reached` as above.
     Unknown { message: String, is_reached: bool },
 }
 
 impl Failure {
-    /// What went wrong, in words.
     pub(crate) fn message(&self) -> String {
         match self {
             Failure::Refused(error) => error.to_string(),
@@ -238,8 +236,7 @@ impl Failure {
         }
     }
 
-    /// The caller's error if this was the last attempt. `may_have_applied`: an earlier attempt may
-    /// have had its effect.
+    /// The caller's error after the last attempt. `may_have_applied` refers to earlier attempts.
     pub(crate) fn into_error(self, may_have_applied: bool) -> Error {
         match self {
             Failure::Refused(error) => error,
@@ -279,9 +276,9 @@ impl From<Status> for Failure {
                 is_reached: true,
                 leader: info.metadata.get("leader").cloned(),
             },
-            // Both limits pass when other requests end.
+            // Both limits clear as other requests finish.
             "OVERLOADED" | "TOO_MANY_REQUESTS" => Failure::Overloaded { message: message() },
-            // A server with an internal error shuts down; the request may have been carried out.
+            // A server with an internal error shuts down; the request may have been applied.
             "OUTCOME_UNKNOWN" | "INTERNAL" => Failure::Unknown {
                 message: message(),
                 is_reached: true,
@@ -291,7 +288,7 @@ impl From<Status> for Failure {
     }
 }
 
-/// The caller's error for a reason that one of our servers gave.
+/// Maps a Conclave server's error reason to the caller's error.
 fn refusal(reason: &str, message: String, details: &HashMap<String, String>) -> Error {
     let detail = |name: &str| details.get(name).map_or("", String::as_str);
     let value = || detail("value").parse().unwrap_or_default();
@@ -320,7 +317,7 @@ fn refusal(reason: &str, message: String, details: &HashMap<String, String>) -> 
         "SESSION_CLOSED" => Error::SessionLost(LossReason::SessionClosed),
         "SESSION_SUPERSEDED" | "ATTACHMENT_CHANGED" => Error::SessionLost(LossReason::Superseded),
         "SESSION_REVOKED" => Error::SessionLost(LossReason::Revoked),
-        // The message of an older server for a call that it does not know.
+        // An older server's message for an unknown call.
         _ if message == "request: there is none that this server knows" => Error::older_server(),
         _ if reason.starts_with("INVALID_") => Error::InvalidArgument {
             reason: reason.to_owned(),
@@ -333,9 +330,9 @@ fn refusal(reason: &str, message: String, details: &HashMap<String, String>) -> 
     }
 }
 
-/// Translates the errors of the etcd API, which have fixed texts instead of reasons. Our own
-/// servers add a reason to such an error if it decides whether the call took effect. Returns `None`
-/// for errors that say nothing about the call itself; [`unexplained`] handles those.
+/// Translates etcd API errors, which have fixed messages instead of reasons. Conclave servers add a
+/// reason where it determines whether the call took effect. Returns `None` for errors that say
+/// nothing about the call itself; [`unexplained`] handles those.
 fn etcd(status: &Status) -> Option<Failure> {
     let text = status.message().strip_prefix("etcdserver: ")?;
     let message = status.message().to_owned();
@@ -366,7 +363,7 @@ fn etcd(status: &Status) -> Option<Failure> {
             reason: "PERMISSION_DENIED".to_owned(),
             message,
         }),
-        // The codes of these two would leave the outcome open.
+        // The status codes of these two would imply an unknown outcome.
         ("unhealthy cluster", _) => refused(Error::Server {
             reason: "NO_MAJORITY".to_owned(),
             message: "this change could cost the majority: first start or remove the members that \
@@ -383,7 +380,7 @@ fn etcd(status: &Status) -> Option<Failure> {
             reason: "INVALID_ARGUMENT".to_owned(),
             message,
         }),
-        // The server runs, but does not know the outcome of the call.
+        // The server is up, but does not know the outcome of the call.
         (_, Code::Unavailable) => Some(Failure::Unknown {
             message,
             is_reached: true,
@@ -396,8 +393,7 @@ fn etcd(status: &Status) -> Option<Failure> {
     }
 }
 
-/// Translates a status without a known reason. It comes from the connection, from tonic, or from a
-/// server that is not Conclave.
+/// Translates a status without a known reason: from the connection, tonic or a foreign server.
 fn unexplained(status: &Status) -> Failure {
     let message = describe(status);
     if never_connected(status) {
@@ -417,7 +413,7 @@ fn unexplained(status: &Status) -> Failure {
             message,
             is_reached: false,
         },
-        // The server cut the stream (ENHANCE_YOUR_CALM), and may have carried out the call.
+        // The server reset the stream (ENHANCE_YOUR_CALM), and may have applied the call.
         Code::ResourceExhausted if causes(status).next().is_some() => Failure::Unknown {
             message,
             is_reached: false,
@@ -430,7 +426,6 @@ fn unexplained(status: &Status) -> Failure {
     }
 }
 
-/// Whether the connection could not even be made.
 fn never_connected(status: &Status) -> bool {
     causes(status).any(|cause| cause.is::<tonic::ConnectError>())
 }
@@ -452,7 +447,7 @@ fn causes(status: &Status) -> impl Iterator<Item = &(dyn std::error::Error + 'st
     std::iter::successors(std::error::Error::source(status), |cause| cause.source())
 }
 
-/// The error for an answer that lacks a field which every server fills.
+/// The error for a response that lacks a required field.
 pub(crate) fn incomplete(field: &str) -> Error {
     Error::Server {
         reason: "INCOMPLETE_ANSWER".to_owned(),
@@ -460,18 +455,17 @@ pub(crate) fn incomplete(field: &str) -> Error {
     }
 }
 
-/// Says in the error of a call what its login had to do with it: see [`AuthFailure`]. No server sends
-/// it.
+/// Client-internal metadata that tags an error with its [`AuthFailure`]. No server sends it.
 pub(crate) const AUTH_FAILURE_HEADER: &str = "conclave-login";
 
-/// Why a call was not carried out, if it was for lack of a login.
+/// Why a call was not executed for lack of a login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AuthFailure {
-    /// Another attempt logs in again.
+    /// The next attempt logs in again.
     Again,
     /// The server could not be reached for the login.
     Unreached,
-    /// The cluster does not let this user in.
+    /// The cluster rejects this user.
     Refused,
 }
 
@@ -494,7 +488,7 @@ impl AuthFailure {
         all.find(|(it, _)| *it == self).map_or("", |(_, text)| text)
     }
 
-    /// The kind of an error with which a login ended.
+    /// Classifies the error of a failed login.
     pub(crate) fn of_login(status: &Status) -> Self {
         match status.code() {
             Code::InvalidArgument
@@ -557,8 +551,7 @@ mod tests {
                 ..
             }
         ));
-        // Our own server gives a reason. Without one, the text does not say whether the call took
-        // effect.
+        // Conclave adds a reason. The message alone does not say whether the call took effect.
         let text = "etcdserver: server stopped";
         let details = ErrorDetails::with_error_info("SHUTTING_DOWN", ERROR_DOMAIN, []);
         let stopped = Status::with_error_details(Code::Unavailable, text, details);

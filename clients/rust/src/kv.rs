@@ -39,7 +39,7 @@ answers! {
     Native, v1: WriteKeysResponse,
 }
 
-/// A read of more keys than this may take longer than others.
+/// Reads of more keys than this may be slow.
 const KEYS_MANY: i64 = 1_000;
 
 /// Reads and writes a cluster's keys. Created by [`crate::Client::kv`].
@@ -197,7 +197,7 @@ impl Kv {
         self
     }
 
-    /// Sends a write that the server carries out only while the guard's token is held.
+    /// Sends a write that the server applies only while the guard's token is held.
     async fn write(&self, guard: &Guard, write: Write) -> Result<Option<Wrote>, Error> {
         let request = WriteKeysRequest {
             guard: Some(guard.clone()),
@@ -325,9 +325,8 @@ impl Kv {
     }
 }
 
-/// Awaits a call that may take long, for as long as its server is alive. While the server is
-/// silent, this sends it small reads, whose answers count as signs of life of the call. If the
-/// server does not answer them, the call fails.
+/// Awaits a slow call for as long as its server is alive. While the server is silent, this probes
+/// it with small reads, whose responses count as activity. The call fails if they get none.
 async fn while_it_serves<T>(
     line: Line,
     call: impl Future<Output = Result<T, Status>>,
@@ -348,8 +347,7 @@ async fn while_it_serves<T>(
     }
 }
 
-/// Reads one key to see whether a server is alive. Returns the revision that the server has
-/// reached; `None` if it refuses the read.
+/// Probes a server by reading one key. Returns its revision, or `None` if it rejects the read.
 pub(crate) async fn revision_reached(line: Line, key: Bytes) -> Result<Option<i64>, Status> {
     let read = pb::RangeRequest {
         // An empty key is invalid.
@@ -679,14 +677,13 @@ impl Op {
     }
 }
 
-/// Whether a read may take long: because it returns many keys, or because it must sort the whole
-/// range to find the first ones.
+/// Whether a read may be slow because it returns many keys or must sort the entire range.
 fn is_large(read: &pb::RangeRequest) -> bool {
     let is_bounded = (1..=KEYS_MANY).contains(&read.limit) && read.sort_order == 0;
     !(read.range_end.is_empty() || read.count_only || is_bounded)
 }
 
-/// Whether a transaction changes nothing, so that it may be repeated.
+/// Whether a transaction is read-only, and so safe to retry.
 fn is_read_only(txn: &pb::TxnRequest) -> bool {
     let mut ops = txn.success.iter().chain(&txn.failure);
     ops.all(|op| match &op.request {

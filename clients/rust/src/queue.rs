@@ -50,11 +50,11 @@ answers! {
     FinishJobsResponse,
 }
 
-/// The most jobs in one call.
+/// The maximum number of jobs per call.
 const JOBS_MAX: usize = 1_000;
-/// The most bytes of all jobs in one call.
+/// The maximum total size of the jobs in one call.
 const JOBS_BYTES_MAX: usize = 5 << 18;
-/// How long a server may take for a call of the greatest length.
+/// The timeout for a call of the maximum size.
 const LONG_CALL: Duration = Duration::from_secs(5);
 
 /// A session's handle to a job queue. Created by [`Session::queue`]. The queue exists as soon as it
@@ -90,8 +90,7 @@ pub struct PutJob {
 }
 
 impl PutJob {
-    /// The results of a put, in the order of the jobs. `known` has the numbers of jobs that were
-    /// there before.
+    /// The results of a put, in job order. `known` lists the jobs that already existed.
     pub(crate) fn all(numbers: Vec<u64>, known: &[u64]) -> Vec<PutJob> {
         let put = |number| PutJob {
             number,
@@ -362,7 +361,7 @@ impl Take {
         let taken = until_answered(core, pending.request, attempt).await;
         pending.is_over = true;
         let taken = taken?;
-        // A process that was suspended may read a response whose jobs others have by now.
+        // After a suspend, the response may contain jobs that have since been reassigned.
         match core.lost_now() {
             Some(reason) => Err(Error::SessionLost(reason)),
             None => Ok(claims(&self.queue, taken)),
@@ -379,7 +378,7 @@ impl IntoFuture for Take {
     }
 }
 
-/// A request for jobs that waits. Dropping it before it completes withdraws it in the background.
+/// A pending request for jobs. Dropping it withdraws it in the background.
 struct PendingTake {
     queue: Queue,
     request: u64,
@@ -399,7 +398,7 @@ impl PendingTake {
             wait_ms: wait_ms(wait, left),
             ..self.call.clone()
         };
-        // The answer may have many bytes, so allow it more time.
+        // The response may be large, so allow more time.
         let at_least = |time: Duration| time.max(LONG_CALL);
         let (wait, left) = (wait.map(at_least), left.map(at_least));
         async move { long_poll(core.transport(), wait, left, call).await }
@@ -428,8 +427,8 @@ impl Drop for PendingTake {
     }
 }
 
-/// Withdraws a waiting request for jobs. The cluster may have claimed jobs for it already, so this
-/// repeats the request to get its answer, and gives those jobs back.
+/// Withdraws a pending request for jobs. The cluster may already have claimed jobs for it, so this
+/// resends the request to get its response and releases them.
 async fn withdraw(take: &PendingTake) -> Result<(), Error> {
     let core = take.queue.session.core();
     repeat(core, || numbered::withdraw(core, take.request)).await?;
@@ -454,8 +453,8 @@ fn claims(queue: &Queue, taken: v1::TakeJobsResponse) -> Vec<Claim> {
 }
 
 impl Finish {
-    /// Sends this to the cluster. A background task repeats it until the cluster answers, even if
-    /// the returned future is dropped.
+    /// Sends the report. A background task retries until the cluster responds, even if the returned
+    /// future is dropped.
     pub(crate) fn send(
         self,
         session: &Session,
@@ -488,7 +487,7 @@ impl Finish {
     }
 }
 
-/// The jobs as they are sent: into `queue`, unless a job names another one.
+/// Prepares jobs for sending, with `queue` as their default queue.
 pub(crate) fn in_queues(
     jobs: impl Iterator<Item = NewJob>,
     queue: &str,
@@ -501,8 +500,7 @@ pub(crate) fn in_queues(
             job
         })
         .collect();
-    // The server would end the whole stream for a longer message, and other calls share that
-    // stream.
+    // A larger message would make the server close the stream, which other calls share.
     match jobs.iter().map(Message::encoded_len).sum() {
         0..=JOBS_BYTES_MAX => Ok(jobs),
         bytes => Err(Error::InvalidArgument {

@@ -115,8 +115,7 @@ impl IntoFuture for Candidacy {
     }
 }
 
-/// Continues a session in three steps: reads what it holds and waits for, attaches to it, and
-/// renews it once, since only then it is known how long it will live.
+/// Reads a session's grants and waits, attaches to it, and renews it once to learn its deadline.
 pub(crate) async fn resume(
     client: &Client,
     credentials: &Credentials,
@@ -165,7 +164,7 @@ async fn attach(
         .await
 }
 
-/// Renews the session for the new attachment, to learn until when it lives.
+/// Renews the session for the new attachment, to learn its deadline.
 async fn confirm(
     client: &Client,
     credentials: &Credentials,
@@ -188,9 +187,8 @@ async fn confirm(
     Ok(SessionState::opened(sent, ttl))
 }
 
-/// Makes guards for the held grants and requests for the places in queues. A request in `wanted`
-/// without a place was answered meanwhile: if it was granted, its grant is among the held ones. So
-/// its number is over.
+/// Creates guards for the held grants and requests for the waits. A request in `wanted` that is no
+/// longer queued has completed (a grant would be among the held ones), so its ID is retired.
 fn take_up(session: Session, attached: AttachSessionResponse, mut wanted: Vec<u64>) -> Resumed {
     let revision = attached.header.map_or(u64::MAX, |header| header.revision);
     let mut resumed = Resumed {

@@ -80,13 +80,13 @@ pub struct Session {
     handle: Arc<Handle>,
 }
 
-/// Closes the session when it is dropped. All clones and guards share it.
+/// Closes the session when dropped. Shared by all clones and guards.
 #[derive(Debug)]
 struct Handle {
     core: Arc<Core>,
 }
 
-/// What the handles, the guards and the background tasks of a session share.
+/// The state shared by a session's handles, guards and background tasks.
 pub(crate) struct Core {
     id: i64,
     ttl: Duration,
@@ -98,11 +98,11 @@ pub(crate) struct Core {
     status: watch::Sender<Status>,
     /// Wakes tasks that wait for the loss of the session or of a grant.
     losses: Notify,
-    /// Wakes tasks that wait until a dropped lock is given up.
+    /// Wakes tasks that wait for a dropped lock to be released.
     departures: Notify,
     /// How many dropped requests for jobs are being withdrawn.
     pub(crate) dropped_takes: watch::Sender<usize>,
-    /// Wakes the task that renews.
+    /// Wakes the renewal task.
     changed: Notify,
 }
 
@@ -111,8 +111,7 @@ struct Life {
     state: SessionState,
     requests: Requests,
     grants: Grants,
-    /// Locks and elections that are being given up in the background, with the number of guards and
-    /// requests for each.
+    /// Background releases and cancellations in progress, counted per lock or election.
     leaving: BTreeMap<Contended, usize>,
 }
 
@@ -164,7 +163,7 @@ impl Session {
         patience: Duration,
     ) -> Result<Session, Error> {
         let request = OpenSessionRequest {
-            // Zero would mean the default TTL; the server refuses 1 ms instead.
+            // Zero would mean the default TTL; 1 ms makes the server reject it instead.
             ttl_ms: u64::try_from(options.ttl.as_millis())
                 .unwrap_or(u64::MAX)
                 .max(1),
@@ -197,7 +196,7 @@ impl Session {
         ))
     }
 
-    /// Keeps a session alive from now on.
+    /// Starts keeping a session alive.
     pub(crate) fn start(
         client: &Client,
         credentials: Credentials,
@@ -224,7 +223,7 @@ impl Session {
             dropped_takes: watch::Sender::new(0),
             changed: Notify::new(),
         });
-        // Add the session first: the task below removes it when it is lost, perhaps at once.
+        // Add the session first: the task below removes it on loss, possibly immediately.
         core.events.add(&core.transport, &core);
         let kept = Arc::clone(&core);
         core.transport.runtime().spawn(async move {
@@ -349,7 +348,7 @@ impl Core {
         }
     }
 
-    /// Takes a request number, unless the session is lost.
+    /// Allocates a request ID, unless the session is lost.
     pub(crate) fn begin_request(&self) -> Result<u64, Error> {
         let mut life = self.life();
         match life.state.lost_at(clock::now()) {
@@ -358,7 +357,7 @@ impl Core {
         }
     }
 
-    /// The number to send with a request, which also says which earlier requests are over.
+    /// The ID to send with a request, which also acknowledges finished requests.
     pub(crate) fn number(&self, request: u64) -> RequestNumber {
         self.life().requests.number(request)
     }
@@ -367,7 +366,7 @@ impl Core {
         self.life().end_request(request);
     }
 
-    /// Ends a request that was granted; `revision` is that of the answer.
+    /// Ends a granted request; `revision` is that of the response.
     pub(crate) fn granted(&self, request: u64, token: u64, revision: u64) {
         let mut life = self.life();
         life.grants.granted(token, revision);
@@ -383,13 +382,12 @@ impl Core {
         self.life().grants.released(token);
     }
 
-    /// Notes that a dropped guard or request of this lock is being given up, until
-    /// [`Core::has_left`].
+    /// Records a background release or cancellation for this lock, until [`Core::has_left`].
     pub(crate) fn leaves(&self, lock: &Contended) {
         *self.life().leaving.entry(lock.clone()).or_default() += 1;
     }
 
-    /// Ends what [`Core::leaves`] began: the cluster has answered, or the session is over.
+    /// Undoes [`Core::leaves`] once the cluster has responded or the session has ended.
     pub(crate) fn has_left(&self, lock: &Contended) {
         let mut life = self.life();
         if let Some(times) = life.leaving.get_mut(lock) {
@@ -402,8 +400,8 @@ impl Core {
         self.departures.notify_waiters();
     }
 
-    /// Resolves when no dropped guard or request of this lock is still being given up. Until then,
-    /// a new request would fail, since this session and owner still holds the lock or waits for it.
+    /// Resolves when no background release or cancellation for this lock remains. Until then, a new
+    /// request would fail, since this session and owner is still contending.
     pub(crate) async fn left(&self, lock: &Contended) {
         loop {
             let notified = self.departures.notified();
@@ -414,7 +412,7 @@ impl Core {
         }
     }
 
-    /// Resolves when no dropped request for jobs is being withdrawn, or no server answers.
+    /// Resolves when all dropped requests for jobs are withdrawn, or on timeout.
     pub(crate) async fn takes_withdrawn(&self) {
         let mut dropped = self.dropped_takes.subscribe();
         let none = async { dropped.wait_for(|dropped| *dropped == 0).await.is_ok() };
@@ -436,7 +434,7 @@ impl Core {
         self.losses.notify_waiters();
     }
 
-    /// Ends the session if an error says that it is lost, and returns the error.
+    /// Ends the session if the error reports its loss, and returns the error.
     pub(crate) fn heard(&self, error: Error) -> Error {
         if let Error::SessionLost(reason) = &error {
             self.ended(reason.clone());
@@ -468,13 +466,12 @@ impl Core {
             if let Some(reason) = loss(self) {
                 return reason;
             }
-            // Check the clock regularly: after a suspend of the machine, the notification may be
-            // late.
+            // Poll the clock, since the notification may be late after a suspend.
             timeout(clock::POLL_INTERVAL, notified).await.ok();
         }
     }
 
-    /// Tells the cluster that the session is over.
+    /// Closes the session in the cluster.
     async fn close(&self) -> Result<(), Error> {
         let request = CloseSessionRequest {
             session_id: self.id,

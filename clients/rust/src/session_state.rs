@@ -15,22 +15,20 @@ use std::{fmt, time::Duration};
 /// A point in time or a duration, in microseconds.
 pub type Micros = u64;
 
-/// The part of the TTL, in percent, after which the client gives up the session. The rest makes up
-/// for clocks that run at different rates.
+/// The percentage of the TTL after which the client abandons the session, allowing for clock drift.
 const DEADLINE_PERCENT: u64 = 85;
-/// The part of the TTL, in percent, after which `conclave lock` and `conclave elect` start to stop
-/// their command, so that it has ended before the deadline.
+/// The percentage of the TTL after which `conclave lock` and `conclave elect` start stopping their
+/// command, so that it exits before the deadline.
 const STOP_PERCENT: u64 = 55;
-/// How long renewals may stay unanswered after the leader fails: the longest election with the
-/// default timeout of 500 ms, plus the time until the next renewal reaches the new leader.
+/// How long renewals may get no response after the leader fails: the longest election with the
+/// default 500 ms timeout, plus the time for the next renewal to reach the new leader.
 const FAILOVER: Micros = 1_250_000;
-/// The longest wait for an answer before another renewal is sent.
+/// The longest wait for a response before another renewal is sent.
 const ATTEMPT_TIMEOUT_MAX: Micros = 1_000_000;
-/// The limits for two times: the pause after a failed renewal, and the shortest wait before an
-/// answer counts as late.
+/// Bounds on the backoff after a failed renewal, and on the minimum wait for a late response.
 const RETRY_PAUSE_MIN: Micros = 20_000;
 const RETRY_PAUSE_MAX: Micros = 500_000;
-/// How many times the wait for a late answer can double.
+/// How many times the wait for a late response can double.
 const LATE_DOUBLINGS_MAX: u32 = 8;
 
 /// The shortest TTL with which `conclave lock` and `conclave elect` keep their command running
@@ -44,7 +42,7 @@ pub struct SessionState {
     ttl: Micros,
     /// When the last acknowledged renewal was sent, or the request that opened the session.
     confirmed: Micros,
-    /// When to send the next renewal, unless an answer changes that.
+    /// When to send the next renewal, unless a response changes that.
     next_renewal: Micros,
     /// The number of the latest renewal.
     last_attempt: u64,
@@ -235,8 +233,8 @@ impl SessionState {
         (self.ttl / 60).clamp(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX)
     }
 
-    /// The wait for an answer before another server is asked, too. It is short where answers are
-    /// fast, and doubles while no answers come.
+    /// The wait for a response before also trying another server. It is short when responses are
+    /// fast, and doubles while none arrive.
     fn late_after(&self) -> Micros {
         let earliest = (self.ttl / 24).clamp(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
         let late = earliest.max(2 * self.answered_in);
@@ -254,8 +252,7 @@ impl SessionState {
         }
     }
 
-    /// Ends the session if its deadline has passed, so that a later acknowledgement cannot revive
-    /// it.
+    /// Ends the session if its deadline has passed, so that a late response cannot revive it.
     fn advance(&mut self, now: Micros) {
         if self.lost.is_none() {
             self.lost = self.lost_at(now);
@@ -263,8 +260,8 @@ impl SessionState {
     }
 }
 
-/// The time between renewals while they succeed: a third of the TTL. For a short TTL it shrinks to
-/// as little as a sixth, so that no command is stopped while a new leader is elected.
+/// The time between successful renewals: a third of the TTL. For a short TTL it shrinks to as
+/// little as a sixth, so that a leader election does not stop a command.
 fn interval(ttl: Micros) -> Micros {
     let until_stopped = ttl / 100 * STOP_PERCENT;
     until_stopped
@@ -353,11 +350,10 @@ mod tests {
         assert_eq!(state.deadline(), TTL / 3 + 1_000_000 + TTL / 100 * 85);
     }
 
-    /// One of three servers hangs from some moment on: the one that the client has used so far.
+    /// Which of three servers hangs. It is always the one that the client has been using.
     #[derive(Clone, Copy, Debug)]
     enum Hangs {
-        /// The other two elect a leader within a second, and then report that the renewals which
-        /// they had passed to the old one are lost.
+        /// The other two elect a leader within a second, then fail the renewals they forwarded.
         Leader,
         Follower,
     }
@@ -401,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn one_hanging_server_of_three_never_delays_renewals_until_commands_are_stopped() {
+    fn one_hung_server_of_three_does_not_stop_commands() {
         let shortest = u64::try_from(FAILOVER_TTL_MIN.as_micros()).unwrap();
         for ttl in [
             shortest, 4_000_000, 5_000_000, 8_000_000, 10_000_000, 60_000_000,
@@ -417,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn the_number_of_renewals_is_limited_with_and_without_answers() {
+    fn renewals_are_bounded_with_and_without_responses() {
         for ttl in [500_000, 3_000_000, 10_000_000, 86_400_000_000] {
             let mut state = SessionState::opened(0, ttl);
             let (mut now, mut sent) = (0, 0);
@@ -430,8 +426,7 @@ mod tests {
                 }
                 now = state.poll(now).wake_at.expect("it is renewed");
             }
-            // The first renewal may be sent twice, since the client does not know yet how long
-            // answers take.
+            // The first renewal may be sent twice, since the latency is not known yet.
             let most = if ttl < 6_000_000 { 60 } else { 30 };
             assert!(sent <= most + 1, "{ttl}: {sent}");
             let mut unanswered = 0;
@@ -492,9 +487,8 @@ mod tests {
     }
 
     proptest! {
-        /// Simulates a client and a server in the client's time. The server's clock runs up to 5 %
-        /// faster or slower. The server ends the session when a TTL has passed on its own clock
-        /// since the last renewal that arrived.
+        /// Simulates a client and a server in client time. The server's clock runs up to 5% faster
+        /// or slower, and it expires the session one TTL after the last renewal arrived.
         #[test]
         fn the_client_gives_up_a_session_before_the_server_can_expire_it(
             ttl in 500_000..60_000_000_u64,
@@ -545,8 +539,7 @@ mod tests {
                         now = now.max(at);
                         match answers.remove(0).1 {
                             Answer::Renewed(attempt, until) => {
-                                // The renewal has reached the server, even if the client ignores
-                                // the answer.
+                                // The server saw the renewal, even if the client ignores this.
                                 expiry = expiry.max(until);
                                 state.renewed(now, attempt);
                             }

@@ -1,5 +1,5 @@
-//! Calls to the servers, with retries. [`crate::transport::connections`] has the connections, and [`Routes`]
-//! chooses the server.
+//! Calls to the servers, with retries and failover. [`crate::transport::connections`] holds the
+//! connections, and [`Routes`] chooses the server.
 
 pub(crate) mod connections;
 pub(crate) mod contact;
@@ -42,25 +42,23 @@ use crate::{
     error::{Error, Failure},
 };
 
-/// How long a call outside a session is repeated before it fails. This is longer than the election
-/// of a new leader takes.
+/// How long a call outside a session is retried. Longer than a leader election takes.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
-/// The time limit for lists, which may take longer than other calls.
+/// The timeout for lists, which may be slower than other calls.
 pub(crate) const LIST_TIMEOUT: Duration = Duration::from_secs(5);
-/// If a server has not answered an ordinary call after this long, another server is asked.
+/// The timeout for one attempt of an ordinary call, after which another server is tried.
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The same for reads of keys and for leases, some of which take longer.
+/// The attempt timeout for key reads and lease calls, some of which are slower.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(2);
-/// The most bytes in an answer; lists can be long.
+/// The maximum response size; lists can be long.
 pub(crate) const ANSWER_BYTES_MAX: usize = 256 << 20;
-/// The shortest time between two searches for the leader.
+/// The minimum interval between leader searches.
 const SEARCH_PAUSE: Duration = Duration::from_secs(1);
 
-/// How many attempts in a row may follow without a pause, each at another server.
+/// How many times a call may fail over to another server without a backoff.
 const IMMEDIATE_MAX: u32 = 2;
 const PAUSE_MIN: Duration = Duration::from_millis(20);
-/// Pauses stay short at first, since a new leader may be elected: the first attempt after the
-/// election ends the outage for this client.
+/// The backoff stays short at first, so that the client recovers quickly after a leader election.
 const PAUSE_EARLY_MAX: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 const EARLY_PAUSES: u32 = 60;
@@ -69,7 +67,7 @@ const EARLY_PAUSES: u32 = 60;
 #[derive(Debug)]
 pub(crate) struct Transport {
     servers: Mutex<Servers>,
-    /// The server to use now, for tasks that wait until it changes.
+    /// The current server, for tasks that wait for it to change.
     current: watch::Sender<usize>,
     runtime: Handle,
 }
@@ -90,18 +88,18 @@ pub(crate) struct Failed {
     pub(crate) moved: bool,
 }
 
-/// An answer, from whose header the client learns about the cluster.
+/// A response whose header carries information about the cluster.
 pub(crate) trait Answer {
     const API: Api;
 
     fn sender(&self) -> Option<Sender>;
 }
 
-/// The member that sent an answer.
+/// The member that sent a response.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sender {
     member: u64,
-    /// The member that the sender considers the leader; 0 if it does not know or say.
+    /// The leader according to the sender; 0 if unknown or not reported.
     leader: u64,
 }
 
@@ -191,9 +189,8 @@ answers!(
 );
 
 impl Transport {
-    /// Prepares connections to these addresses, which come from [`crate::transport::routes::normalize`]. Sends
-    /// nothing yet. Must be called in a tokio
-    /// runtime.
+    /// Prepares lazy connections to addresses from [`crate::transport::routes::normalize`]. Must be
+    /// called in a tokio runtime.
     pub(crate) fn new(addresses: Vec<String>, security: Security) -> Result<Transport, Error> {
         if addresses.is_empty() {
             return Err(Error::InvalidEndpoint {
@@ -221,27 +218,26 @@ impl Transport {
         &self.runtime
     }
 
-    /// The index of the server to use now, and its channel for this API.
+    /// The current server's index, and its channel for this API.
     pub(crate) fn server(&self, api: Api) -> (usize, Channel) {
         let servers = self.servers();
         let index = servers.routes.current();
         (index, servers.connections[index].channel(api))
     }
 
-    /// The index of the server to use now, and its stream for calls of type `C`.
+    /// The current server's index, and its stream for calls of type `C`.
     pub(crate) fn calls<C: Call>(&self) -> (usize, Arc<Calls>) {
         let servers = self.servers();
         let index = servers.routes.current();
         (index, servers.connections[index].calls::<C>())
     }
 
-    /// The server for another attempt while the `silent` ones have not answered.
+    /// The server for a hedged attempt while the `silent` ones have not responded.
     pub(crate) fn beside(&self, silent: &[usize]) -> usize {
         self.servers().routes.beside(silent, clock::now())
     }
 
-    /// Notes that another server has answered first, although it was asked later. If the slower
-    /// server is the current one, the client leaves it.
+    /// Records that a later attempt at another server won. Fails over if `index` is current.
     pub(crate) fn overtaken(&self, index: usize) {
         self.change(|servers| {
             if servers.routes.current() == index {
@@ -254,14 +250,14 @@ impl Transport {
         self.servers().routes.current() == index
     }
 
-    /// Resolves when the client uses another server than `index`.
+    /// Resolves when `index` is no longer the current server.
     pub(crate) async fn left(&self, index: usize) {
         let mut current = self.current.subscribe();
         let left = current.wait_for(|current| *current != index).await;
         left.expect("its sender is in `self`");
     }
 
-    /// All known servers, each with its address and its channel for our own API.
+    /// All known servers, each with its address and native API channel.
     pub(crate) fn all(&self) -> Vec<(String, Channel)> {
         let servers = self.servers();
         let addresses = servers.routes.addresses().map(str::to_owned);
@@ -280,7 +276,7 @@ impl Transport {
         self.call_at(index, limit, request).await
     }
 
-    /// Like [`Transport::call`], at the server with this index.
+    /// Like [`Transport::call`], on the server with this index.
     pub(crate) async fn call_at<C: Call<Answer: Answer>>(
         self: &Arc<Self>,
         index: usize,
@@ -293,8 +289,8 @@ impl Transport {
         self.settle(index, answered.unwrap_or_else(silent))
     }
 
-    /// Repeats a session's call until a server answers or `patience` has passed. Only for calls
-    /// that are safe to repeat. `request` makes the request anew for each attempt.
+    /// Retries an idempotent session call until a server responds or `patience` elapses. `request`
+    /// builds the request for each attempt.
     pub(crate) async fn repeat_call<C: Call<Answer: Answer>>(
         self: &Arc<Self>,
         patience: Duration,
@@ -304,8 +300,8 @@ impl Transport {
             .await
     }
 
-    /// Sends a call once to the current server. Fails if the server is silent for `limit`; an
-    /// answer that arrives in pieces may take longer in all.
+    /// Sends a call once to the current server. `limit` is an idle timeout, so a response that
+    /// arrives in chunks may take longer in total.
     pub(crate) async fn attempt<T: Answer, F>(
         self: &Arc<Self>,
         limit: Duration,
@@ -318,7 +314,7 @@ impl Transport {
         self.attempt_at(index, limit, call).await
     }
 
-    /// Like [`Transport::attempt`], at the server with this index.
+    /// Like [`Transport::attempt`], on the server with this index.
     pub(crate) async fn attempt_at<T: Answer, F>(
         self: &Arc<Self>,
         index: usize,
@@ -334,8 +330,7 @@ impl Transport {
         self.settle(index, result.map(Response::into_inner))
     }
 
-    /// Like [`Transport::repeat`], for calls that change nothing. So a failure never leaves the
-    /// outcome unknown.
+    /// Like [`Transport::repeat`], for read-only calls, whose outcome is never unknown.
     pub(crate) async fn read<T: Answer, F>(
         self: &Arc<Self>,
         patience: Duration,
@@ -352,9 +347,8 @@ impl Transport {
         })
     }
 
-    /// Like [`Transport::repeat`], for calls that the cluster refuses when they are already done,
-    /// such as a revocation. If the answer to an earlier attempt was lost, such a refusal counts as
-    /// success.
+    /// Like [`Transport::repeat`], for calls that are rejected once applied, such as a revocation.
+    /// If the response to an earlier attempt was lost, such a rejection counts as success.
     pub(crate) async fn complete<T: Answer, F>(
         self: &Arc<Self>,
         patience: Duration,
@@ -381,8 +375,7 @@ impl Transport {
         }
     }
 
-    /// Repeats a call until a server answers or `patience` has passed. Only for calls that are safe
-    /// to repeat.
+    /// Retries an idempotent call until a server responds or `patience` elapses.
     pub(crate) async fn repeat<T: Answer, F>(
         self: &Arc<Self>,
         patience: Duration,
@@ -396,8 +389,7 @@ impl Transport {
             .await
     }
 
-    /// Repeats a call until an attempt may have had an effect or `patience` has passed. For calls
-    /// that must not take effect twice.
+    /// Retries a non-idempotent call until an attempt may have taken effect or `patience` elapses.
     pub(crate) async fn once<T: Answer, F>(
         self: &Arc<Self>,
         patience: Duration,
@@ -446,8 +438,7 @@ impl Transport {
             };
             may_have_applied |= matches!(failed.failure, Failure::Unknown { .. });
             let is_final = matches!(failed.failure, Failure::Refused(_));
-            // A server that hangs may use up all of `patience` in the first attempt. Then another
-            // one is asked, too.
+            // A hung server may use up `patience` on the first attempt. Still try a second one.
             let is_over = Instant::now() >= give_up && !(is_first && failed.moved);
             if is_final || is_over || self.all_rejected_since(began) {
                 return Err(self.given_up(failed.failure, may_have_applied));
@@ -471,7 +462,7 @@ impl Transport {
         }
     }
 
-    /// The error if no server can be reached; `cause` says how the last attempt failed.
+    /// The error when no server is reachable; `cause` describes the last failure.
     pub(crate) fn unreachable(&self, cause: String) -> Error {
         let servers = self.servers();
         let tried: Vec<&str> = servers.routes.addresses().collect();
@@ -479,8 +470,7 @@ impl Transport {
         Error::Unreachable { message }
     }
 
-    /// Learns from the result of a call to the server at `index`: who leads, or that the server has
-    /// failed.
+    /// Updates the routes from the result of a call to `index`: a leader hint or a failure.
     pub(crate) fn settle<T: Answer>(
         self: &Arc<Self>,
         index: usize,
@@ -501,8 +491,7 @@ impl Transport {
         }
     }
 
-    /// Asks the servers one after the other until one knows the leader, and then uses the leader.
-    /// Returns whether it was found.
+    /// Queries the servers in turn and switches to the leader. Returns whether it was found.
     pub(crate) async fn find_leader(self: &Arc<Self>) -> bool {
         for (index, (_, channel)) in self.all().into_iter().enumerate() {
             let mut cluster = ClusterClient::new(channel);
@@ -546,8 +535,7 @@ impl Transport {
         })
     }
 
-    /// Learns from a failure of the server at `index`. Returns whether the next call goes to
-    /// another server.
+    /// Records a failure of the server at `index`. Returns whether the next call goes elsewhere.
     pub(crate) fn note_failure(&self, index: usize, failure: &Failure) -> bool {
         let now = clock::now();
         self.change(|servers| match failure {
@@ -573,7 +561,7 @@ impl Transport {
         })
     }
 
-    /// Changes the routes, and notifies tasks that wait for a change of the current server.
+    /// Modifies the routes, and notifies waiting tasks if the current server has changed.
     fn change<T>(&self, change: impl FnOnce(&mut Servers) -> T) -> T {
         let mut servers = self.servers();
         let result = change(&mut servers);
@@ -599,8 +587,7 @@ impl Servers {
         self.connections.extend(new);
     }
 
-    /// Starts a search for the leader in the background, unless one was started less than
-    /// [`SEARCH_PAUSE`] ago.
+    /// Starts a background search for the leader, at most once per [`SEARCH_PAUSE`].
     fn search(&mut self, transport: &Arc<Transport>) {
         let now = Instant::now();
         if self.searched.is_some_and(|at| now < at + SEARCH_PAUSE) {
@@ -614,7 +601,7 @@ impl Servers {
     }
 }
 
-/// The pauses between the attempts of one call.
+/// The backoff between the attempts of one call.
 #[derive(Debug, Default)]
 pub(crate) struct Backoff {
     immediate: u32,
@@ -622,7 +609,7 @@ pub(crate) struct Backoff {
 }
 
 impl Backoff {
-    /// Waits before the next attempt. The first attempts at another server need no pause.
+    /// Waits before the next attempt. The first few failovers are immediate.
     pub(crate) async fn pause(&mut self, moved: bool) {
         if moved && self.immediate < IMMEDIATE_MAX {
             self.immediate += 1;
@@ -650,7 +637,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn retry_pauses_stay_short_during_an_election_and_then_grow() {
+    fn backoff_stays_short_during_an_election_and_then_grows() {
         let mut backoff = Backoff::default();
         let early: Vec<Duration> = (0..EARLY_PAUSES).map(|_| backoff.next_pause()).collect();
         assert_eq!(early[0], PAUSE_MIN);

@@ -1,13 +1,13 @@
-//! The index of all queues, in order: who contends for which name.
+//! The ordered index of the contenders for all locks and elections.
 //!
-//! One rule says who holds: among the contenders of a name, the live key with the lowest (create
-//! revision, key). If that key is the lock-delay of a former holder, nobody holds.
+//! The holder of a name is its live key with the lowest (create revision, key). If that key is the
+//! lock-delay of a former holder, there is no holder.
 //!
-//! The index is derived from the keys. Every change of keys passes through [`Contenders::update`],
-//! whoever made it, and [`Contenders::rebuild`] makes the same index from the keys alone.
+//! The index is derived from the keys. Every key change, whatever its source, passes through
+//! [`Contenders::update`], and [`Contenders::rebuild`] builds the same index from the keys alone.
 //!
-//! All names share one ordered map. So a name costs nothing but its contenders, and an operation
-//! costs O(log n) in the number of all contenders.
+//! All names share one ordered map, so there is no per-name overhead, and an operation costs O(log
+//! n) in the total number of contenders.
 
 use std::{
     borrow::Borrow,
@@ -27,48 +27,47 @@ use conclave_core::{
 use super::value::{self, ContenderKind};
 use crate::name;
 
-/// A place in a queue. Tickets are ordered by name, and within a name the holder comes first.
+/// A position in a queue. Tickets sort by name, and within a name the holder comes first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Ticket {
-    /// The contender's key, and its token once it holds.
+    /// The contender's key and the token it has or will have.
     pub(crate) waiter: WaiterId,
-    /// The length of the name, with which the key begins.
+    /// The length of the name, which is a prefix of the key.
     name_bytes: u16,
 }
 
-/// The index. See the module.
+/// The index of all contenders.
 #[derive(Debug, Default, PartialEq)]
 pub struct Contenders {
     /// Every contender, and every lock-delay.
     tickets: BTreeMap<Ticket, ContenderKind>,
-    /// How many candidates each election has, counted by their companion keys.
+    /// The number of candidates per election, counted by their companion keys.
     elections: BTreeMap<Bytes, usize>,
-    /// How many plain contenders of each lock have a companion key, because they had to wait.
+    /// The number of plain contenders per lock that had to wait and so have a companion key.
     plain_waits: BTreeMap<Bytes, usize>,
-    /// How many locks and elections each session contends for.
+    /// The number of locks and elections that each session contends for.
     of_sessions: BTreeMap<SessionId, usize>,
-    /// When the waits of candidates time out.
+    /// The wait deadlines of candidates.
     deadlines: BTreeMap<Ticket, LogTime>,
-    /// The timeouts of waits, and the ends of lock-delays. A holder has none.
+    /// Wait deadlines and lock-delay expirations. A holder has no timer.
     timers: BTreeSet<(LogTime, Ticket)>,
 }
 
-/// What a command changed.
+/// How a command changed the queues.
 #[derive(Debug, Default)]
 pub(crate) struct Shift {
-    /// Contenders from before the command that are gone, in the order in which they went. This
-    /// includes those that left a lock-delay.
+    /// Pre-existing contenders in order of removal, including those that left a lock-delay.
     pub(crate) gone: Vec<Gone>,
-    /// New holders, in order of name.
+    /// New holders, sorted by name.
     pub(crate) granted: Vec<Ticket>,
-    /// The keys of candidates that are gone.
+    /// The keys of removed candidates.
     pub(crate) campaigns_over: BTreeSet<Bytes>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Gone {
     pub(crate) ticket: Ticket,
-    /// Whether it held. Otherwise it waited.
+    /// Whether it was the holder rather than a waiter.
     pub(crate) held: bool,
     /// The session that its key was bound to.
     pub(crate) session: Option<SessionId>,
@@ -100,7 +99,7 @@ impl Ticket {
         Self::new(lock.clone(), lock, Revision::MAX)
     }
 
-    /// The name contended for. Shares the memory of the key.
+    /// The lock or election name. Shares the key's memory.
     pub(crate) fn lock(&self) -> Bytes {
         self.waiter.key.slice(..usize::from(self.name_bytes))
     }
@@ -140,8 +139,7 @@ impl Contenders {
                 tickets.push((Ticket::of(record, &lock), ContenderKind::of(record)));
             }
         }
-        // The tickets are nearly in order, so collecting them sorts fast and builds the tree in one
-        // pass.
+        // The tickets are nearly sorted, so `collect` sorts fast and builds the tree in one pass.
         contenders.tickets = tickets.into_iter().collect();
         let ends = contenders.tickets.iter();
         let ends = ends.filter_map(|(ticket, kind)| Some((kind.end()?, ticket)));
@@ -159,12 +157,12 @@ impl Contenders {
         contenders
     }
 
-    /// Updates the index with the changes of one command. Who holds is decided only at the end: a
-    /// contender that was first only within the command never held.
+    /// Applies the changes of one command. Holders are determined only at the end, so a contender
+    /// that was first only in the middle of the command never held the lock.
     pub(crate) fn update(&mut self, changes: &[Change]) -> Shift {
         let mut shift = Shift::default();
         let mut holders = BTreeMap::<Bytes, Option<Ticket>>::new();
-        // Contenders that replaced a lock-delay in this command, and so are not from before it.
+        // Contenders that replaced a lock-delay in this command, and so count as new.
         let mut over_delays = BTreeSet::new();
         for change in changes {
             if is_same_contender(change) {
@@ -220,12 +218,12 @@ impl Contenders {
         shift
     }
 
-    /// Who holds the lock or leads: nobody during a lock-delay.
+    /// The lock holder or leader; `None` during a lock-delay.
     pub(crate) fn holder(&self, lock: &Bytes) -> Option<&Ticket> {
         self.holder_and_wait(lock).map(|(holder, _)| holder)
     }
 
-    /// The holder, and when its wait would have timed out.
+    /// The holder and the deadline of its former wait.
     fn holder_and_wait(&self, lock: &Bytes) -> Option<(&Ticket, Option<LogTime>)> {
         match self.entries(lock).next()? {
             (holder, ContenderKind::Contends(end)) => Some((holder, *end)),
@@ -233,23 +231,23 @@ impl Contenders {
         }
     }
 
-    /// The first in the queue: the holder, or the lock-delay of a former one.
+    /// The head of the queue: the holder, or the lock-delay of a former one.
     pub(crate) fn first(&self, lock: &Bytes) -> Option<&Ticket> {
         self.queue(lock).next()
     }
 
-    /// All contenders for this name, the first in the queue first.
+    /// All contenders for this name, in queue order.
     pub(crate) fn queue(&self, lock: &Bytes) -> impl Iterator<Item = &Ticket> {
         self.entries(lock).map(|(ticket, _)| ticket)
     }
 
-    /// Stops at the end of the name instead of looking it up: one descent in the tree.
+    /// Scans to the end of the name instead of seeking it, which saves a tree descent.
     fn entries(&self, lock: &Bytes) -> impl Iterator<Item = (&Ticket, &ContenderKind)> {
         let behind = self.tickets.range(Ticket::before(lock)..);
         behind.take_while(move |(ticket, _)| ticket.name() == lock)
     }
 
-    /// The first contender of every later name, in order. A step costs O(log n), however many wait.
+    /// The first contender of every later name, in order. Each step costs O(log n).
     pub(crate) fn firsts_after(&self, lock: Bytes) -> impl Iterator<Item = &Ticket> {
         let mut behind = Ticket::behind(&lock);
         std::iter::from_fn(move || {
@@ -260,30 +258,28 @@ impl Contenders {
         })
     }
 
-    /// The later elections that have candidates of this API, in order of name.
+    /// The elections after this name that have native candidates, sorted by name.
     pub(crate) fn elections_after(&self, name: Bytes) -> impl Iterator<Item = &Bytes> {
         let behind = (Bound::Excluded(name), Bound::Unbounded);
         self.elections.range(behind).map(|(name, _)| name)
     }
 
-    /// Whether any contender for this name may have a companion key. Most names have none, and this
-    /// saves looking for the keys.
+    /// Whether a contender for this name may have a companion key. Saves lookups for most names.
     pub(crate) fn has_companions(&self, lock: &[u8]) -> bool {
         self.elections.contains_key(lock) || self.plain_waits.contains_key(lock)
     }
 
-    /// How many locks and elections a session holds, leads and waits for. Each owner counts. These
-    /// are the keys that are bound to the session and named after it.
+    /// How many locks and elections a session holds or waits for, counting each owner separately.
     pub(crate) fn contends_for(&self, session: SessionId) -> usize {
         self.of_sessions.get(&session).copied().unwrap_or(0)
     }
 
-    /// The next timeout of a wait or end of a lock-delay, with its ticket.
+    /// The next wait deadline or lock-delay expiration, with its ticket.
     pub(crate) fn first_timer(&self) -> Option<&(LogTime, Ticket)> {
         self.timers.first()
     }
 
-    /// Updates the index with a change of a candidate's companion key.
+    /// Applies a change to a candidate's companion key.
     fn update_companion(&mut self, change: &Change) {
         if let Some((ticket, end)) = change.before.as_ref().and_then(companion) {
             if let Some(end) = end {
@@ -364,8 +360,7 @@ impl Contenders {
     }
 }
 
-/// Whether the change leaves the same contender in place. Most often it is a write to a plain key,
-/// or a leader that proclaims.
+/// Whether the change keeps the same contender, like a write to a plain key or a proclamation.
 fn is_same_contender(change: &Change) -> bool {
     let (Some(before), Some(after)) = (&change.before, &change.after) else {
         return false;
@@ -383,21 +378,19 @@ fn uncount<K: Borrow<Q> + Ord, Q: Ord + ?Sized>(counts: &mut BTreeMap<K, usize>,
     }
 }
 
-/// Whether this is really the key of a lock or election, of etcd clients too, or a lock-delay.
-/// Other keys may just happen to contain a `/`.
+/// Whether this is a contender (native or etcd) or lock-delay, not just a key that contains a `/`.
 pub(crate) fn is_of_name(record: &Record) -> bool {
     contends_as(record).is_some() || ContenderKind::of(record).is_delay()
 }
 
-/// The session that contends with this key: the one that the key is bound to and named after. Any
-/// other key with a `/` may be a plain key.
+/// The session that the key is both bound to and named after. Any other key may be a plain key.
 fn contends_as(record: &Record) -> Option<SessionId> {
     record
         .lease
         .filter(|session| name::is_of(&record.key, *session))
 }
 
-/// The ticket of the candidate with this companion key, and when its wait times out.
+/// The ticket and wait deadline of the candidate with this companion key.
 fn companion(record: &Record) -> Option<(Ticket, Option<LogTime>)> {
     let key = name::candidate_of(&record.key)?;
     let lock = name::lock_of(&key)?;

@@ -1,23 +1,21 @@
-//! The election: one leader at a time, in terms that grow, and the value that it proclaims.
+//! Leader election: one leader at a time, with increasing terms and a proclaimed value.
 //!
 //! **Keys.** A candidate of election `N` is a key `N/S` (see [`crate::name`]), bound to its
-//! session. Its value is what the candidate proclaims, and nothing else. So clients of etcd and of
-//! this API can be candidates in one election, and see the same leader. The candidate's request,
-//! with its number and deadline, is in the companion key `_conclave/elect/N/S`. That key is created
-//! and deleted with the candidate's, whoever deletes it.
+//! session. Its value is only the proclaimed value, so etcd and native clients can campaign in the
+//! same election and see the same leader. The candidate's request ID and deadline are in the
+//! companion key `_conclave/elect/N/S`, which is always created and deleted with the candidate.
 //!
 //! **Rules.**
-//! - The leader is the holder of the name, by the same rule as for locks: the live key with the
-//!   lowest (create revision, key). That revision is the term, and the fencing token.
-//! - Leadership ends as a lock's grant does: the leader resigns or withdraws, its session ends, an
-//!   operator takes it, or somebody deletes the key.
+//! - As with locks, the leader is the live key with the lowest (create revision, key). That
+//!   revision is the term and the fencing token.
+//! - Leadership ends like a lock grant: the leader resigns or withdraws, its session ends, an
+//!   operator force-releases it, or its key is deleted.
 //! - Only the leader can proclaim and resign, and both are fenced by the term.
-//! - A lock and an election of the same name share one queue. So a candidate waits for the holder
-//!   of the lock, and there is no leader meanwhile. One session and owner can be in the queue only
-//!   once, for the lock or the election.
+//! - A lock and an election of the same name share one queue, so a candidate waits for the lock
+//!   holder and there is no leader meanwhile. Each session and owner can be queued only once.
 //!
-//! **Invariants.** At any revision there is at most one leader. A term has one leader and never
-//! returns. Terms of one election grow.
+//! **Invariants.** At any revision there is at most one leader. A term has one leader and is never
+//! reused. The terms of an election increase.
 
 use bytes::Bytes;
 use conclave_core::{
@@ -48,15 +46,15 @@ use crate::{
 /// The leader of an election.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leader {
-    /// Its key.
+    /// The leader's key.
     pub key: Bytes,
     /// The term, which is the fencing token: the create revision of the key.
     pub term: Revision,
-    /// The value that it proclaims.
+    /// The proclaimed value.
     pub value: Bytes,
-    /// The revision at which it proclaimed the value.
+    /// The revision at which the value was proclaimed.
     pub proclaimed: Revision,
-    /// How many values it has proclaimed, including that of its campaign.
+    /// The number of proclaimed values, including the campaign's initial value.
     pub version: u64,
     /// The session the key is bound to, if any.
     pub session: Option<SessionId>,
@@ -81,15 +79,15 @@ impl Leader {
 /// An election with its contenders.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ElectionInfo {
-    /// Its name.
+    /// The election's name.
     pub name: String,
     /// `None` while a lock of this name is held.
     pub leader: Option<Leader>,
-    /// All contenders, the leader (or the holder of the lock) first; at most
-    /// `limits::LIST_WAITERS_MAX` over all elections of an answer.
+    /// The contenders, the leader or lock holder first. A response lists at most
+    /// `limits::LIST_WAITERS_MAX` across all elections.
     pub candidates: Vec<Contender>,
-    /// How many contend in all. Beyond those listed, at most `limits::LIST_COUNTED_MAX` are counted
-    /// over all elections of an answer.
+    /// The total number of contenders. Beyond those listed, a response counts at most
+    /// `limits::LIST_COUNTED_MAX` across all elections.
     pub candidates_total: usize,
 }
 
@@ -131,7 +129,7 @@ pub(crate) fn campaign(
     }
     let now = context.now();
     let campaign = Campaign {
-        // A repeated call is told that it leads. So withdrawing the first call must not end that.
+        // A retried call reports leadership, so withdrawing the first call must not end it.
         request: if plain && !waits { 0 } else { request },
         wait_until_ms: wait_ms.map_or(0, |ms| value::end_of(now, ms)),
         asked_ms: now,
@@ -141,8 +139,8 @@ pub(crate) fn campaign(
     Ok(waits_with(live(context.overlay.get(&key))))
 }
 
-/// Repeats a campaign whose candidate (or etcd lock contender) exists already. As in etcd's
-/// election service, this proclaims the value, even if another candidate leads.
+/// Handles a campaign whose candidate (or etcd lock contender) already exists. As in etcd's
+/// election service, this proclaims the value even if another candidate leads.
 fn campaign_on(
     contenders: &Contenders,
     context: &mut Context<'_>,
@@ -198,7 +196,7 @@ pub(crate) fn resign(
     Ok(done(Reply::Resigned, Note::Released))
 }
 
-/// The record of the leader, if this key leads in this term.
+/// The leader's record, if this key is the leader in this term.
 fn leading(
     contenders: &Contenders,
     context: &Context<'_>,
@@ -214,13 +212,13 @@ fn leading(
         .ok_or_else(|| not_holder(context, lock, token))
 }
 
-/// Whether the first in a queue leads. It does not if it is a native lock, or its lock-delay.
+/// Whether the head of a queue is a leader, rather than a native lock or its lock-delay.
 pub(crate) fn leads(first: &Record) -> bool {
     value::native_or_lost(first).is_none()
 }
 
-/// Refuses a value that would make the candidate's key that of a lock. Servers check its length,
-/// since the limit of etcd's API is higher than that of ours.
+/// Rejects a value that would make the candidate look like a lock contender. Servers check the
+/// length, since the etcd API has a higher limit than the native one.
 fn validate_value(value: &Bytes) -> Result<(), Invalid> {
     match value::is_of_lock(value) {
         true => Err(Invalid::ValueOfLock),
@@ -238,8 +236,7 @@ fn leader_of(contenders: &Contenders, view: View<'_>, lock: &Bytes) -> Option<Le
     leads(record).then(|| Leader::of(record))
 }
 
-/// Elections with their candidates: the one with this name, whoever contends for it, or those after
-/// a name in order that have a candidate of this API.
+/// Returns the named election, whatever its contenders, or a page of those with native candidates.
 pub(crate) fn elections(
     contenders: &Contenders,
     view: View<'_>,

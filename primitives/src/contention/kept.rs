@@ -1,5 +1,5 @@
-//! The stored form of answers to numbered commands, so that a repeated command gets the first
-//! answer. It is small, since every node stores the answers of all sessions.
+//! The stored form of responses, which lets a retried request get its original response. It is
+//! compact because every node stores the responses of all sessions.
 
 use conclave_core::{ids::SessionId, system::ForcedRelease};
 use conclave_proto::internal::{
@@ -16,7 +16,7 @@ use crate::{
     name::INVALID,
 };
 
-/// Converts an answer into its stored form.
+/// Converts a response into its stored form.
 pub(super) fn keep(answer: Result<&Reply, &Rejection>) -> Kept {
     match answer {
         Ok(Reply::Granted { key, token }) => Kept::Granted(Granted {
@@ -59,7 +59,7 @@ fn refusal(rejection: &Rejection) -> Kind {
     }
 }
 
-/// Converts a stored answer back; `None` if [`keep`] cannot have made it.
+/// The inverse of [`keep`]; `None` for a value that it cannot have produced.
 pub(super) fn recall(kept: Kept) -> Option<Result<Reply, Rejection>> {
     Some(match kept {
         Kept::Granted(Granted { key, token }) => Ok(Reply::Granted { key, token }),
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_stored_answer_survives_encoding_and_decoding() {
+    fn stored_responses_round_trip() {
         let forced = ForcedRelease {
             session: SessionId(7),
             token: 9,

@@ -1,31 +1,28 @@
-//! The mutex: one holder at a time, first come first served, with a fencing token on every grant.
+//! The mutex: one holder at a time, in FIFO order, with a fencing token on every grant.
 //!
-//! **Keys.** A contender of lock `N` is a key `N/S` (see [`crate::name`]), bound to its session,
-//! with a `LockContender` as value. The holder is the live key with the lowest (create revision,
-//! key). That revision is its token. So etcd clients that use the same keys take part in the same
-//! lock, and whoever deletes the holder's key ends its grant.
+//! **Keys.** A contender for lock `N` is a key `N/S` (see [`crate::name`]), bound to its session,
+//! with a `LockContender` as its value. The holder is the live key with the lowest (create
+//! revision, key), and that revision is its token. So etcd clients that use the same keys share the
+//! lock, and deleting the holder's key ends its grant.
 //!
 //! **Rules.**
-//! - An acquire puts a key. It is refused if the same session and owner contends already, if it
-//!   would have to wait and does not want to, or if its session has too many locks.
-//! - A wait that ends deletes the waiter's key. A holder has no deadline.
-//! - A release deletes the holder's key if the token is that of its grant.
-//! - Reentrant acquires of one session and owner share one grant. Their numbers are in the key's
-//!   value, and the last release deletes the key.
-//! - If a holder with a lock-delay is lost, its key stays until the delay ends, bound to no
-//!   session. Nobody holds the lock meanwhile, and all others wait, etcd clients too. A client that
-//!   overwrites the key ends the delay and contends anew, so the token of the lost grant never
-//!   returns.
-//! - Core makes sure that a numbered command runs once, and answers its copies. An acquire that is
-//!   cancelled before it arrives gets "cancelled" as its answer, so it cannot take a lock that
-//!   nobody wants any more.
-//! - A plain acquire, as etcd's lock service asks for it, has a key without a value. It joins a
-//!   lock or etcd client that contends under that key already. It does not join a lock-delay, since
-//!   nobody will hold with that key again.
+//! - An acquire puts a key. It is rejected if the same session and owner already contends, if it
+//!   would have to wait but asked not to, or if its session has too many locks.
+//! - A wait that times out or is withdrawn deletes the waiter's key. A holder has no deadline.
+//! - A release deletes the holder's key if the token matches the grant.
+//! - Reentrant acquires by one session and owner share one grant. The key's value lists their
+//!   request IDs, and the last release deletes the key.
+//! - If a holder with a lock-delay is lost, its key stays, bound to no session, until the delay
+//!   ends. Meanwhile there is no holder and all contenders wait, including etcd clients.
+//!   Overwriting the key ends the delay and queues a new contender, so the lost token is never
+//!   reused.
+//! - Core runs a command with a request ID once and responds to its duplicates. An acquire that is
+//!   cancelled before it arrives fails as "cancelled", so it cannot take an unwanted lock.
+//! - A plain acquire (from etcd's lock service) puts a key without a value. It joins an existing
+//!   native or etcd contender with that key, but not a lock-delay, which can never hold again.
 //!
-//! **Invariants.** At any revision at most one key holds a lock. Tokens of one lock grow. Of two
-//! waiting contenders, the one that came first is granted first. A lock with contenders is held, or
-//! a lock-delay runs.
+//! **Invariants.** At any revision at most one key holds a lock. The tokens of a lock increase.
+//! Waiters are granted in arrival order. A lock with contenders is held or in a lock-delay.
 
 use bytes::Bytes;
 use conclave_core::{
@@ -61,14 +58,14 @@ use crate::{
 /// A lock with its contenders.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockInfo {
-    /// Its name.
+    /// The lock's name.
     pub name: String,
-    /// The holder. During a lock-delay, the former one.
+    /// The holder, or the former holder during a lock-delay.
     pub holder: Contender,
-    /// In order; at most `limits::LIST_WAITERS_MAX` over all locks of an answer.
+    /// The waiters, in order. A response lists at most `limits::LIST_WAITERS_MAX` across all locks.
     pub waiters: Vec<Contender>,
-    /// How many wait in all. Beyond those listed, at most `limits::LIST_COUNTED_MAX` are counted
-    /// over all locks of an answer.
+    /// The total number of waiters. Beyond those listed, a response counts at most
+    /// `limits::LIST_COUNTED_MAX` across all locks.
     pub waiters_total: usize,
 }
 
@@ -121,8 +118,8 @@ pub(crate) fn acquire(
 }
 
 /// Acquires the lock as etcd's lock service does. The key has no value, and all requests of a
-/// session share it. Only the newest request can be withdrawn, and only while it waits, so its id
-/// goes to the companion key.
+/// session share it. Only the newest request can be withdrawn, and only while it waits, so its ID
+/// is stored in the companion key.
 fn acquire_plain(
     contenders: &Contenders,
     context: &mut Context<'_>,
@@ -167,7 +164,7 @@ fn acquire_plain(
     Ok(executed)
 }
 
-/// An acquire whose key exists already. It may share the grant if both are reentrant.
+/// Handles an acquire whose key already exists. It shares the grant if both are reentrant.
 fn join(
     contenders: &Contenders,
     context: &mut Context<'_>,
@@ -196,8 +193,8 @@ fn join(
     Ok(Reply::Granted { key, token })
 }
 
-/// Releases the lock, or ends the lock-delay of a former holder: a client that releases is done
-/// with what the lock protects.
+/// Releases the lock, or ends a former holder's lock-delay, since a release means that the client
+/// has finished with the protected resource.
 pub(crate) fn release(
     contenders: &Contenders,
     context: &mut Context<'_>,
@@ -226,8 +223,7 @@ pub(crate) fn release(
     Ok(done(Reply::Released, Note::Released))
 }
 
-/// Takes the lock from its holder, or ends a lock-delay early. Leaves a key alone that may be a
-/// plain key of a client.
+/// Takes the lock from its holder, or ends a lock-delay early. Never deletes a possible plain key.
 pub(crate) fn force_release(
     contenders: &Contenders,
     context: &mut Context<'_>,
@@ -285,8 +281,8 @@ pub(crate) fn force_release(
     Ok(done(Reply::ForceReleased(released), Note::Forced(reason)))
 }
 
-/// The value with which a lost holder's key stays as a lock-delay, if the holder asked for one.
-/// Closing a session counts as a release, so it leaves none.
+/// The lock-delay value for a lost holder's key, if the holder requested a delay. Closing a session
+/// counts as a release and leaves no delay.
 pub(crate) fn outlives(
     contenders: &Contenders,
     record: &Record,
@@ -305,7 +301,7 @@ pub(crate) fn outlives(
     value::left_by(holder, now)
 }
 
-/// Locks with their contenders: the one with this name, or those after a name in order.
+/// Returns the named lock, or a page of locks sorted by name.
 pub(crate) fn locks(
     contenders: &Contenders,
     view: View<'_>,
@@ -340,9 +336,8 @@ pub(crate) fn locks(
 }
 
 /// Whether this name is really a lock or election. Any plain key with a `/` looks like a contender,
-/// and a store may be full of them, so only the first `limits::LIST_QUEUE_LOOKED_AT` are checked. A
-/// contender behind more plain keys than that is missing in lists, but is found by its name or
-/// session.
+/// and there may be many, so only the first `limits::LIST_QUEUE_LOOKED_AT` are checked. A contender
+/// behind those is missing from lists, but can still be found by name or session.
 fn is_lock(contenders: &Contenders, view: View<'_>, name: &Bytes) -> bool {
     let queue = contenders.queue(name).take(limits::LIST_QUEUE_LOOKED_AT);
     let mut records = queue.map(|ticket| live(view.keyspace.get(&ticket.waiter.key)));
@@ -361,9 +356,9 @@ fn lock_info(contenders: &Contenders, view: View<'_>, first: &Ticket, room: &mut
     }
 }
 
-/// Whether a release undoes one of the acquires that share this key. `hold` names the acquire; 0
-/// means the newest. After a holder with several acquires was lost, a release must name one: the
-/// session is gone, so a repeated release would look like a second one.
+/// Whether a release undoes one of the acquires that share this key. `hold` identifies the acquire;
+/// 0 means the newest. After a reentrant holder was lost, a release must identify one: without the
+/// session, a retried release would look like a second one.
 fn is_undone_by(
     contenders: &Contenders,
     context: &Context<'_>,

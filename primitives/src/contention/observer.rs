@@ -1,8 +1,8 @@
-//! Derives the leader of an election from its keys at one revision, and from the events since.
+//! Derives the leader of an election from its keys at one revision and the subsequent events.
 //!
-//! An observer needs no index: it can begin at any readable revision and go on with the events
-//! after it. It reports each revision that changes the leader, ends leadership, or changes the
-//! leader's value. So it misses no proclaimed value, whenever it began.
+//! An observer needs no index and can start at any readable revision. It reports each revision that
+//! changes the leader, ends leadership, or changes the leader's value, so it misses no proclaimed
+//! value after its start.
 
 use std::collections::BTreeMap;
 
@@ -16,17 +16,17 @@ use conclave_core::{
 use super::{Leader, election::leads};
 use crate::name::lock_of;
 
-/// See the module.
+/// Tracks the leader of one election.
 #[derive(Clone, Debug)]
 pub struct Observer {
     name: Bytes,
-    /// In the order in which they become leader.
+    /// In order of succession.
     contenders: BTreeMap<(Revision, Bytes), Record>,
-    /// By key, since an event may lack the version before it.
+    /// Create revisions by key, since an event may lack the previous version.
     created: BTreeMap<Bytes, Revision>,
 }
 
-/// The state of an election from a revision on.
+/// The state of an election as of a revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Observation {
     /// The revision.
@@ -36,12 +36,12 @@ pub struct Observation {
 }
 
 impl Observer {
-    /// The range that has all keys of this election. It may have others, too.
+    /// The range containing all keys of this election, and possibly others.
     pub fn range(name: &str) -> KeyRange {
         KeyRange::prefix(format!("{name}/").as_bytes())
     }
 
-    /// Begins with the records of that range at some revision.
+    /// Creates an observer from the records of that range at some revision.
     pub fn new(name: &str, records: impl IntoIterator<Item = Record>) -> Self {
         let mut observer = Self {
             name: Bytes::copy_from_slice(name.as_bytes()),
@@ -54,14 +54,13 @@ impl Observer {
         observer
     }
 
-    /// Who leads now.
+    /// The current leader.
     pub fn leader(&self) -> Option<Leader> {
         let (_, first) = self.contenders.first_key_value()?;
         leads(first).then(|| Leader::of(first))
     }
 
-    /// Takes the next events, in order and with all events of a revision. Returns what they
-    /// changed.
+    /// Applies the next events, in order and in complete revisions, and returns the changes.
     pub fn take(&mut self, events: &[Event]) -> Vec<Observation> {
         let mut observed = Vec::new();
         let is_same = |one: &Event, next: &Event| one.revision == next.revision;

@@ -1,12 +1,10 @@
-//! The rules that locks and elections share: places in the queue of a name, how a wait or grant
-//! ends, and which session hears of it.
+//! The rules that locks and elections share: queueing, ending waits and grants, and loss events.
 //!
-//! A contender is identified by the number or tag of the request that made its key. A native lock
-//! stores it in the key's value. Two kinds of contenders have no room for it there: a candidate,
-//! whose value is only what it proclaims, and a plain contender that waits. They have a companion
-//! key for it (see [`crate::name`]), which is created and deleted with their own.
+//! A contender is identified by the ID or tag of the request that created its key. A native lock
+//! stores it in the key's value. Candidates (whose value is the proclaimed value) and waiting plain
+//! contenders store it in a companion key (see [`crate::name`]), created and deleted with theirs.
 //!
-//! Only `settle` decides who holds, once a command, from the keys that changed.
+//! Only `settle` determines the holder, once per command, based on the changed keys.
 
 use bytes::Bytes;
 use conclave_core::{
@@ -35,7 +33,7 @@ use crate::{
 /// Why a command deleted a contender's key, if it did.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Note {
-    /// It deleted no contender's key.
+    /// No contender's key was deleted.
     Kept,
     /// The holder released the lock or resigned.
     Released,
@@ -43,31 +41,31 @@ pub enum Note {
     Cancelled,
     /// A wait timed out, or a lock-delay ended.
     WaitTimedOut,
-    /// An operator took the lock, for this reason.
+    /// An operator force-released the lock, for this reason.
     Forced(String),
 }
 
-/// Why a grant or wait ended although its owner did not give it up.
+/// Why a grant or wait ended without its owner giving it up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LossReason {
     /// The session ended.
     SessionEnded(EndReason),
-    /// An operator took it, for this reason.
+    /// An operator force-released it, for this reason.
     Forced(String),
-    /// Somebody else deleted the key.
+    /// Another client deleted the key.
     KeyDeleted,
 }
 
-/// A lock that is held, or an election that is won.
+/// A held lock or a won election.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
     /// The lock or election.
     pub lock: String,
     /// The owner inside the session.
     pub owner: String,
-    /// The key that the grant stands for.
+    /// The contender's key.
     pub key: Bytes,
-    /// Its create revision.
+    /// The fencing token: the key's create revision.
     pub token: Revision,
     /// Whether the holder is a candidate in an election.
     pub is_candidate: bool,
@@ -78,28 +76,27 @@ pub struct Grant {
 pub struct Held {
     /// The grant.
     pub grant: Grant,
-    /// One number for each acquire that shares the grant, the oldest first. A release names it to
-    /// undo that acquire. It is the request's number or else its tag, and 0 for the key of an etcd
-    /// client. For a candidate, it is the number of its campaign.
+    /// One ID per acquire that shares the grant, oldest first; a release uses it to undo that
+    /// acquire. It is the request's ID, or else its tag, and 0 for an etcd client's key. For a
+    /// candidate, it is the ID of its campaign.
     pub holds: Vec<u64>,
 }
 
-/// A place in the queue of a lock or election.
+/// A position in the queue of a lock or election.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Waiting {
     /// The lock or election, with the token that the contender will have.
     pub contends: Grant,
-    /// The number of the request that waits; 0 if it has none.
+    /// The ID of the waiting request; 0 if it has none.
     pub request: u64,
 }
 
-/// A contender in a list: a holder, a leader, or one that waits.
+/// A listed contender: a holder, leader or waiter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Contender {
-    /// Its key.
+    /// The contender's key.
     pub key: Bytes,
-    /// The session that the key is bound to, if any. During a lock-delay, the session of the former
-    /// holder.
+    /// The session that the key is bound to, if any. For a lock-delay, the former holder's.
     pub session: Option<SessionId>,
     /// The display name of that session, while it is alive.
     pub session_name: String,
@@ -109,17 +106,17 @@ pub struct Contender {
     pub token: Revision,
     /// How long it has contended, in log time; 0 if not known.
     pub since_ms: u64,
-    /// Its place in the queue; 0 for the holder.
+    /// Its position in the queue; 0 for the holder.
     pub place: usize,
-    /// How much longer the lock-delay of a former holder lasts. `None` for a real contender.
+    /// The remaining lock-delay of a former holder. `None` for a real contender.
     pub delay_left_ms: Option<u64>,
-    /// How many acquires share its place or grant.
+    /// How many acquires share its position or grant.
     pub holds: usize,
-    /// Whether it is a candidate of this API.
+    /// Whether it is a native candidate.
     pub is_candidate: bool,
 }
 
-/// Withdraws an acquire or a campaign, whether it waits, holds, or has not arrived yet.
+/// Withdraws an acquire or campaign, whether it is waiting, granted, or yet to arrive.
 pub(crate) fn cancel(
     contenders: &Contenders,
     context: &mut Context<'_>,
@@ -147,7 +144,7 @@ pub(crate) fn cancel(
     Ok(done(Reply::Cancelled, Note::Cancelled))
 }
 
-/// Makes sure that a request that has not arrived yet never runs.
+/// Ensures that a request that has not arrived yet never runs.
 fn forestall(context: &mut Context<'_>, id: SessionId, number: u64) -> Result<(), Rejection> {
     if context.status(id, number) != Some(RequestStatus::New) {
         return Ok(());
@@ -158,7 +155,7 @@ fn forestall(context: &mut Context<'_>, id: SessionId, number: u64) -> Result<()
     }
 }
 
-/// Ends the waits of a session's requests whose numbers `ends` selects.
+/// Ends the waits of a session's requests whose IDs `ends` selects.
 pub(crate) fn withdraw(
     contenders: &Contenders,
     context: &mut Context<'_>,
@@ -176,7 +173,7 @@ pub(crate) fn withdraw(
     }
 }
 
-/// Ends one wait, if it is still undecided.
+/// Ends one wait, if it is still pending.
 pub(crate) fn end_wait(contenders: &Contenders, context: &mut Context<'_>, place: &WaiterId) {
     let found = context.view().keyspace.get(&place.key);
     let waits = |record: &&Record| {
@@ -209,7 +206,7 @@ pub(crate) fn next_due(contenders: &Contenders) -> Option<LogTime> {
     contenders.first_timer().map(|(end, _)| *end)
 }
 
-/// Ends the wait or lock-delay that is due first.
+/// Fires the earliest timer, ending a wait or lock-delay.
 pub(crate) fn fire(contenders: &Contenders, context: &mut Context<'_>) -> Note {
     let (_, waiter) = contenders
         .first_timer()
@@ -219,7 +216,7 @@ pub(crate) fn fire(contenders: &Contenders, context: &mut Context<'_>) -> Note {
     Note::WaitTimedOut
 }
 
-/// Reports the waits that ended, the new holders, and the grants that were lost.
+/// Reports the ended waits, the new holders and the lost grants.
 pub(crate) fn settle(shift: Shift, cause: Cause<'_, Note>) -> Settled {
     let mut settled = Settled::default();
     for gone in shift.gone {
@@ -244,7 +241,7 @@ pub(crate) fn settle(shift: Shift, cause: Cause<'_, Note>) -> Settled {
     settled
 }
 
-/// The answer to a waiting request whose key was deleted.
+/// The response to a waiting request whose key was deleted.
 fn wait_ended(cause: &Cause<'_, Note>) -> Rejection {
     match cause {
         Cause::SessionEnded(reason) => Rejection::SessionEnded(*reason),
@@ -273,9 +270,9 @@ fn loss(cause: &Cause<'_, Note>) -> Option<LossReason> {
 
 /// Keeps companion keys and lock-delays consistent with a transaction on plain keys.
 ///
-/// The companions of a contender's key are deleted when the key is, or when it changes its session,
+/// Companion keys are deleted when the contender's key is deleted or moves to another session,
 /// since they describe the former contender. A key that overwrites a lock-delay is a new contender:
-/// it gets a new create revision, and so queues behind all who wait.
+/// it gets a new create revision and queues behind all waiters.
 pub(crate) fn follow(contenders: &Contenders, overlay: &mut Overlay<'_>) {
     let left = |change: &Change| {
         let before = change.before.as_ref()?;
@@ -304,7 +301,7 @@ pub(crate) fn follow(contenders: &Contenders, overlay: &mut Overlay<'_>) {
     }
 }
 
-/// The key, if this change puts a new contender in place of a lock-delay.
+/// The key, if this change replaces a lock-delay with a new contender.
 fn overwritten_delay(change: &Change) -> Option<Bytes> {
     let (before, after) = (change.before.as_ref()?, change.after.as_ref()?);
     let contends = value::delay(before).is_some() && value::delay(after).is_none();
@@ -317,7 +314,7 @@ pub(crate) fn is_held(contenders: &Contenders, lock: &Bytes, token: Revision) ->
     holder.is_some_and(|holder| holder.waiter.revision == token)
 }
 
-/// What a session holds and waits for, and what operators took from it.
+/// A session's grants, waits and forced releases.
 pub(crate) fn grants_of(
     contenders: &Contenders,
     view: View<'_>,
@@ -351,7 +348,7 @@ pub(crate) fn grants_of(
             waiting.push(Waiting { contends, request });
         }
     }
-    // These records outlive their session, and anybody can grant a lease with its id then.
+    // These records outlive their session, after which any user can grant a lease with its ID.
     let is_own = view
         .sessions
         .get(session)
@@ -377,7 +374,7 @@ pub(crate) fn listed(
     contender(contenders, view.keyspace, record, name, view.now, place)
 }
 
-/// How many contenders one answer may still list, and how many it may still count.
+/// How many more contenders one response may list and count.
 pub(crate) struct Room {
     shown: usize,
     counted: usize,
@@ -391,7 +388,7 @@ impl Room {
         }
     }
 
-    /// Lists a queue as far as there is room. Also returns its length, as far as it may be counted.
+    /// Lists a queue and returns its length, both capped by the remaining budget.
     pub(crate) fn list<'a>(
         &mut self,
         contenders: &Contenders,
@@ -410,7 +407,7 @@ impl Room {
     }
 }
 
-/// A contender as it is listed, at log time `now`.
+/// Describes a contender for a list, at log time `now`.
 pub(crate) fn contender(
     contenders: &Contenders,
     keyspace: &Keyspace,
@@ -442,12 +439,11 @@ pub(crate) fn contender(
     }
 }
 
-/// The record that the index refers to.
+/// Unwraps a record that the index refers to.
 pub(crate) fn live(record: Option<&Record>) -> &Record {
     record.expect("the index names live keys")
 }
 
-/// The display name of the session that a record is bound to.
 fn session_name(sessions: &Sessions, record: &Record) -> String {
     let session = record.lease.and_then(|id| sessions.get(id));
     session
@@ -470,8 +466,7 @@ pub(crate) fn waits_with(record: &Record) -> Executed {
     }
 }
 
-/// The result for a request whose contender exists already and whose client may share it: the
-/// grant, or the wait.
+/// The grant or wait for a request that shares an existing contender.
 pub(crate) fn found(contenders: &Contenders, lock: &Bytes, record: &Record) -> Executed {
     match is_holder(contenders, lock, record) {
         true => {
@@ -482,7 +477,7 @@ pub(crate) fn found(contenders: &Contenders, lock: &Bytes, record: &Record) -> E
     }
 }
 
-/// Whether this key holds the lock, or leads.
+/// Whether this key is the lock holder or leader.
 pub(crate) fn is_holder(contenders: &Contenders, lock: &Bytes, record: &Record) -> bool {
     contenders
         .holder(lock)
@@ -496,13 +491,12 @@ pub(crate) fn is_first(contenders: &Contenders, lock: &Bytes, record: &Record) -
         .is_some_and(|first| first.waiter.key == record.key)
 }
 
-/// Whether this is the key of a candidate of this API.
+/// Whether this is the key of a native candidate.
 pub(crate) fn is_candidate(keyspace: &Keyspace, key: &Bytes) -> bool {
     keyspace.get(&campaign_key(key)).is_some()
 }
 
-/// Undoes one acquire, by its number or tag; 0 means the newest. The last one takes the key with
-/// it.
+/// Undoes one acquire, by ID or tag; 0 means the newest. Undoing the last one deletes the key.
 pub(crate) fn leave(
     contenders: &Contenders,
     context: &mut Context<'_>,
@@ -525,10 +519,10 @@ pub(crate) fn rewrite(context: &mut Context<'_>, record: &Record, value: &LockCo
     context.overlay.put(key, value.into(), record.lease);
 }
 
-/// Removes a contender on a lease that came from a snapshot, so that its next request queues anew.
-/// The old cluster may have granted higher tokens than its own since.
+/// Removes a leased contender that was restored from a snapshot, so that its next request queues
+/// again. The old cluster may have granted higher tokens since the snapshot.
 pub(crate) fn remove_if_restored(contenders: &Contenders, context: &mut Context<'_>, key: &Bytes) {
-    // The first check spares most clusters the lookup.
+    // The first check avoids the lookup on most clusters.
     if context.restored_after(0).is_some()
         && let Some(record) = context.view().keyspace.get(key)
         && record.lease.is_some()
@@ -561,8 +555,7 @@ fn companions(contenders: &Contenders, key: &Bytes) -> impl Iterator<Item = Byte
     may.then(|| name::companion_keys(key)).into_iter().flatten()
 }
 
-/// Writes a request to the companion key of its contender. `lease` is what the contender's key is
-/// bound to.
+/// Writes a request to a companion key. `lease` is the lease of the contender's key.
 pub(crate) fn put_companion(
     context: &mut Context<'_>,
     companion: Bytes,
@@ -573,11 +566,11 @@ pub(crate) fn put_companion(
     context.overlay.put(companion, value.into(), lease);
 }
 
-/// Handles a repeated call of etcd's services, which finds its contender there already.
+/// Handles a retried call to etcd's services whose contender already exists.
 ///
 /// While the contender waits, only the newest call can withdraw it. Once it holds, no call can:
 /// this call returns the grant, so a late withdrawal of an earlier call must not end it. A
-/// contender with a request number stays as it is.
+/// contender with a request ID is left unchanged.
 pub(crate) fn asked_again(
     contenders: &Contenders,
     context: &mut Context<'_>,
@@ -602,7 +595,7 @@ pub(crate) fn asked_again(
     }
 }
 
-/// The id of a request: its number, or else the tag that a server gave it.
+/// The request's ID, or else the tag that a server assigned to it.
 pub(crate) fn hold_of(request: Option<&conclave_proto::internal::Request>, tag: u64) -> u64 {
     match request.map_or(0, |request| request.number) {
         0 => tag,
@@ -610,7 +603,7 @@ pub(crate) fn hold_of(request: Option<&conclave_proto::internal::Request>, tag: 
     }
 }
 
-/// Whether the request with this number or tag made the key, or shares it.
+/// Whether the request with this ID or tag created or shares the key.
 pub(crate) fn asked_by(
     contenders: &Contenders,
     context: &Context<'_>,
@@ -626,7 +619,7 @@ pub(crate) fn asked_by(
     native(record).is_some_and(|value| value::holds(&value).any(|other| other == hold))
 }
 
-/// The id of the request that made a contender of this API.
+/// The ID of the request that created a native contender.
 fn request_of(contenders: &Contenders, keyspace: &Keyspace, record: &Record) -> Option<u64> {
     match companion_of(contenders, keyspace, &record.key) {
         Some(campaign) => Some(campaign.request),
@@ -640,8 +633,7 @@ fn companion_of(contenders: &Contenders, keyspace: &Keyspace, key: &Bytes) -> Op
     companion.and_then(value::campaign)
 }
 
-/// The refusal for a token that is not the grant's, with the forced release that ended the grant,
-/// if any.
+/// The rejection for a stale token, with the forced release that ended its grant, if any.
 pub(crate) fn not_holder(context: &Context<'_>, lock: &Bytes, token: Revision) -> Rejection {
     let forced = context
         .forced_release(token)

@@ -1,13 +1,13 @@
-//! The value of a contender's key: what its request asked for, which acquires share the grant, and
-//! the lock-delay that a lost holder leaves.
+//! The value of a contender's key: its request options, the acquires that share the grant, and the
+//! lock-delay that a lost holder leaves.
 //!
-//! A candidate may proclaim anything, and an etcd client may write anything. So a value counts only
-//! if it bears the mark and fits its key:
+//! Candidates and etcd clients can write arbitrary values, so a value is interpreted only if it
+//! carries the marker and matches its key:
 //!
-//! - If the key is bound to the session that it is named after, it is a contender of this API.
-//! - If the key is bound to no session and the value has the end of a delay, it is the lock-delay
-//!   of a lost holder. Nobody holds with it, but others wait for it.
-//! - Any other key is a plain contender that waits without limit.
+//! - A key bound to the session that it is named after is a native contender.
+//! - A key bound to no session, whose value has a delay expiration, is the lock-delay of a lost
+//!   holder. It does not hold the lock, but it blocks the queue.
+//! - Any other key is a plain contender that waits indefinitely.
 
 use bytes::Bytes;
 use conclave_core::{
@@ -19,13 +19,13 @@ use prost::Message as _;
 
 use crate::name;
 
-/// Marks the value of every native contender for a lock.
+/// Marks the value of every native lock contender.
 pub(crate) const MARK: u32 = 0xC0_9C_1A_7E;
 
-/// What a contender's key stands for.
+/// What a contender's key represents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ContenderKind {
-    /// A contender. Its wait times out at this time, unless it holds by then.
+    /// A contender, with its wait deadline.
     Contends(Option<LogTime>),
     /// The lock-delay of a lost holder, until this time.
     Delays(LogTime),
@@ -56,13 +56,13 @@ impl ContenderKind {
     }
 }
 
-/// The value that a contender of this API wrote. `None` for all others.
+/// The value of a native contender; `None` for any other key.
 pub(crate) fn native(record: &Record) -> Option<LockContender> {
     let session = record.lease?;
     decode(record).filter(|_| name::is_of(&record.key, session))
 }
 
-/// The value that a lost holder left, while its lock-delay runs.
+/// The value that a lost holder left, during its lock-delay.
 pub(crate) fn delay(record: &Record) -> Option<LockContender> {
     if record.lease.is_some() {
         return None;
@@ -70,12 +70,12 @@ pub(crate) fn delay(record: &Record) -> Option<LockContender> {
     decode(record).filter(|value| value.delay_until_ms != 0)
 }
 
-/// Whether a key with this value, and without a session, only holds a lock-delay.
+/// Whether a key with this value and no session is just a lock-delay.
 pub fn is_lock_delay(value: &Bytes) -> bool {
     lock_value(value).is_some_and(|value| value.delay_until_ms != 0)
 }
 
-/// The value that a contender of this API wrote, even if only its lock-delay is left.
+/// The value of a native contender or of its lock-delay.
 pub(crate) fn native_or_lost(record: &Record) -> Option<LockContender> {
     native(record).or_else(|| delay(record))
 }
@@ -86,8 +86,8 @@ pub(crate) fn session_of(record: &Record) -> Option<SessionId> {
     record.lease.or_else(lost)
 }
 
-/// The lock-delay of a holder that is lost now, if it asked for one. It keeps the list of acquires
-/// that share the grant, so that only the release of the last one ends the delay early.
+/// The lock-delay value for a holder that is lost now, if it requested a delay. It retains the
+/// acquires that share the grant, so that only releasing the last one ends the delay early.
 pub(crate) fn left_by(holder: &Record, now: LogTime) -> Option<Bytes> {
     let value = native(holder).filter(|value| value.delay_ms != 0)?;
     let left = LockContender {
@@ -98,13 +98,12 @@ pub(crate) fn left_by(holder: &Record, now: LogTime) -> Option<Bytes> {
     Some(left.encode_to_vec().into())
 }
 
-/// The requests of all acquires that share a grant or place, the oldest first.
+/// The IDs of all acquires that share a grant or queue position, oldest first.
 pub(crate) fn holds(value: &LockContender) -> impl Iterator<Item = u64> {
     std::iter::once(value.request).chain(value.inner.iter().copied())
 }
 
-/// The value without one of several acquires: the one with this request, or the newest if `hold` is
-/// 0. `None` if there is only one.
+/// Removes the acquire `hold`, or the newest if `hold` is 0. `None` if there is only one.
 pub(crate) fn without(mut value: LockContender, hold: u64) -> Option<LockContender> {
     if value.inner.is_empty() {
         return None;
@@ -121,13 +120,13 @@ pub(crate) fn without(mut value: LockContender, hold: u64) -> Option<LockContend
     Some(value)
 }
 
-/// The log time at which something that begins now ends. Log time is cut to whole milliseconds, so
-/// this adds one to keep it from ending early. Never 0, which means no end.
+/// The log time `ms` from now, plus one so that truncation to milliseconds cannot make it early.
+/// Never 0, which means no deadline.
 pub(crate) fn end_of(now: LogTime, ms: u64) -> LogTime {
     now.saturating_add(ms).saturating_add(1)
 }
 
-/// Whether this is the value of a native contender for a lock.
+/// Whether this is the value of a native lock contender.
 pub(crate) fn is_of_lock(value: &Bytes) -> bool {
     lock_value(value).is_some()
 }
@@ -145,8 +144,8 @@ fn lock_value(bytes: &Bytes) -> Option<LockContender> {
     is_ours.then_some(value)
 }
 
-/// A cheap check that rules out most values of other clients: whether a [`LockContender`] without
-/// unknown fields can begin with this byte. The byte is a field's tag, maybe one of several bytes.
+/// A cheap filter for most foreign values: whether a [`LockContender`] without unknown fields can
+/// start with this byte, the first of a field tag.
 fn may_begin(byte: u8) -> bool {
     const VARINTS: [u8; 7] = [0x08, 0x10, 0x18, 0x20, 0x28, 0x30, 0x38];
     const PACKED: u8 = 0x3a;
@@ -201,8 +200,7 @@ mod tests {
             assert!(is_of_lock(&whole.slice(from..)), "{from}");
         }
         assert!(!is_of_lock(&whole.slice(1..)));
-        // A tag in two bytes makes it one byte longer, and a list that is not packed one byte
-        // shorter.
+        // A two-byte tag adds one byte, and an unpacked list saves one.
         let odd = [0xb8, 0, 1, 0x45, 0x7e, 0x1a, 0x9c, 0xc0];
         assert!(is_of_lock(&Bytes::copy_from_slice(&odd)));
         assert!(!is_of_lock(&Bytes::new()));

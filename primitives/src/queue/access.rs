@@ -1,5 +1,5 @@
-//! Who may use a queue. To take a job is to write, since it changes; whoever may do that may also
-//! read what it took.
+//! Permission checks for queues. Claiming a job modifies it and so requires write permission, which
+//! also allows reading the claimed job.
 
 use conclave_core::{
     auth::{Denied, Permit},
@@ -36,7 +36,7 @@ impl Queues {
                 let job = schedule.schedule.as_ref().and_then(|it| it.job.as_ref());
                 job.map_or(Ok(()), |job| may_use(&job.queue))
             }
-            // Members do this for their clients.
+            // Members propose these on behalf of their clients.
             Some(Command::Dates(_) | Command::Gone(_)) => permit.administer(),
             None => Ok(()),
         }
@@ -84,7 +84,7 @@ impl Queues {
         queues.try_for_each(|queue| Kind::Queue.write(permit, queue))
     }
 
-    /// `None` for a job that is gone.
+    /// `None` for a deleted job.
     fn queue_of(&self, number: JobNumber) -> Option<&str> {
         self.0.find(number).map(|(queue, _)| queue)
     }

@@ -1,24 +1,24 @@
-//! Works out the next dates of a schedule, outside of apply. The leader's server logs them.
+//! Computes a schedule's next run times, outside of apply. The leader's server logs them.
 
 use conclave_proto::internal::{Horizon, JobSchedule, QueueDates};
 
 use super::{POLICIES_SINCE, index::DATES_MIN};
 
-/// How many dates are added at a time.
+/// How many run times are added at once.
 const DATES: usize = 32;
-/// The start of 2020. An earlier date means that the members have not agreed on the date yet.
+/// The start of 2020. An earlier value means that the members have not agreed on the time yet.
 const PLAUSIBLE_MS: u64 = 1_577_836_800_000;
 
-/// The dates of a rule, in milliseconds since 1970.
+/// The run times of a rule, in milliseconds since the Unix epoch.
 pub trait Calendar {
-    /// The next `count` dates after this one, or as many as there are.
+    /// Up to `count` run times after `date_ms`.
     fn after(&self, date_ms: u64, count: usize) -> Vec<u64>;
 
-    /// The last date up to `date_ms`. `known_ms` is an earlier date of the rule, or its start.
+    /// The last run time up to `date_ms`. `known_ms` is an earlier run time, or the rule's start.
     fn last_up_to(&self, date_ms: u64, known_ms: u64) -> Option<u64>;
 }
 
-/// A date every so many milliseconds, which are more than 0.
+/// A fixed interval in milliseconds, greater than 0.
 #[derive(Clone, Copy, Debug)]
 pub struct Interval(pub u64);
 
@@ -34,8 +34,8 @@ impl Calendar for Interval {
     }
 }
 
-/// The command that adds dates to a schedule when the cluster's date is `date_ms`, if one is
-/// needed. A schedule that skips missed dates gets only the last one of those.
+/// The command that adds run times to a schedule at the cluster's wall-clock time `date_ms`, if one
+/// is needed. A schedule that skips missed runs gets only the latest of them.
 pub fn more_dates(
     name: String,
     schedule: &JobSchedule,
@@ -68,7 +68,7 @@ pub fn more_dates(
     })
 }
 
-/// The next `count` dates of a schedule after `date_ms`, for people.
+/// The next `count` run times of a schedule after `date_ms`, for display.
 pub fn upcoming(
     schedule: &JobSchedule,
     calendar: &dyn Calendar,
@@ -84,7 +84,7 @@ pub fn upcoming(
 
 fn known_ms(schedule: &JobSchedule, date_ms: u64) -> u64 {
     match schedule.known_ms {
-        // The schedule was made before the cluster knew the date.
+        // The schedule was created before the cluster knew the wall-clock time.
         ..PLAUSIBLE_MS => date_ms,
         known_ms => known_ms,
     }

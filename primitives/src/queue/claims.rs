@@ -23,7 +23,7 @@ use super::{
 use crate::name::validate_name;
 
 impl Commands<'_, '_> {
-    /// Claims jobs that are ready, or begins to wait for some.
+    /// Claims ready jobs, or starts waiting for some.
     pub(super) fn take(
         &mut self,
         session: SessionId,
@@ -63,16 +63,15 @@ impl Commands<'_, '_> {
         Ok(Outcome::Waiting(WaiterId { revision, key }))
     }
 
-    /// Ends the wait of a client that is gone.
+    /// Ends the wait of a disconnected client.
     pub(super) fn gone(&mut self, tag: u64) {
         if let Some(revision) = self.index.tagged(tag) {
             self.context.records.delete(&stored::wait_key(revision));
         }
     }
 
-    /// Gives ready jobs to the request that has waited longest, and ends its wait. If this entry
-    /// has done much work already, or the rate limit is reached, it pauses the queue and returns
-    /// `None`.
+    /// Hands ready jobs to the longest-waiting request and ends its wait. If this entry has used up
+    /// its work budget or the rate limit is reached, throttles the queue and returns `None`.
     pub(super) fn hand_over(&mut self, queue: &str, wait: Revision) -> Option<Vec<Taken>> {
         if let Some(until) = self.rests_until(queue) {
             let until = until.to_be_bytes().to_vec();
@@ -154,8 +153,7 @@ impl Commands<'_, '_> {
         taken
     }
 
-    /// How many more jobs a session may claim. There is a limit because the end of the session
-    /// gives back all of them at once.
+    /// How many more jobs a session may claim. Bounded because its end releases them all at once.
     fn room(&self, session: SessionId) -> usize {
         let has = match session.0 {
             0 => 0,

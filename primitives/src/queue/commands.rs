@@ -1,4 +1,4 @@
-//! The commands that put jobs, and those of operators.
+//! The commands that enqueue jobs, and the operator commands.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ use super::{
 };
 use crate::name::validate_name;
 
-/// What a command reads and writes.
+/// The execution context of a command.
 pub(super) struct Commands<'a, 'b> {
     pub(super) index: &'a Index,
     pub(super) context: &'a mut Context<'b>,
@@ -36,24 +36,23 @@ pub(super) struct Commands<'a, 'b> {
     pub(super) turnover: Turnover,
 }
 
-/// The numbers of jobs that were put, in order.
+/// The numbers of the enqueued jobs, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Numbers {
-    /// One for each job that the command named.
+    /// One number per job in the command.
     pub all: Vec<JobNumber>,
-    /// Those that are numbers of older jobs: their keys were taken, so these jobs were not put
-    /// again.
+    /// The numbers of existing jobs that already had the same key, so no new job was enqueued.
     pub known: Vec<JobNumber>,
 }
 
-/// How a command changes the size of the queues that it puts jobs into or deletes jobs from.
+/// How a command changes the sizes of queues.
 #[derive(Default)]
 pub(super) struct Growth {
-    /// Whether full queues accept jobs, too.
+    /// Whether to ignore the size limits of queues.
     is_unlimited: bool,
-    /// The date for which a schedule puts the jobs.
+    /// The run time for which a schedule enqueues the jobs.
     scheduled_ms: u64,
-    /// How many jobs and bytes each queue has gained.
+    /// The jobs and bytes that each queue has gained.
     by_queue: BTreeMap<String, (i64, i64)>,
     keys: BTreeMap<(String, String), JobNumber>,
 }
@@ -73,7 +72,7 @@ impl Growth {
         }
     }
 
-    /// Counts one more job, or one less. Returns what the queue has gained so far.
+    /// Adds to a queue's gain, and returns its total so far.
     fn add(&mut self, queue: &str, jobs: i64, bytes: i64) -> (i64, i64) {
         if !self.by_queue.contains_key(queue) {
             self.by_queue.insert(queue.to_owned(), (0, 0));
@@ -114,7 +113,7 @@ impl<'a, 'b> Commands<'a, 'b> {
         self.put_all(put.jobs, &mut Growth::default())
     }
 
-    /// Puts jobs, except those whose keys are taken.
+    /// Enqueues jobs, skipping those with duplicate keys.
     pub(super) fn put_all(
         &mut self,
         jobs: Vec<NewJob>,
@@ -122,7 +121,7 @@ impl<'a, 'b> Commands<'a, 'b> {
     ) -> Result<Numbers, Rejection> {
         let before = self.context.records.get(stored::NEWEST);
         let before = before.map_or(0, stored::newest);
-        // Even a snapshot without jobs may be older than some.
+        // Even a snapshot without jobs may predate job numbers that the old cluster issued.
         let before = before.max(self.context.restored_after(0).unwrap_or(0));
         let mut newest = before;
         let mut numbers = Numbers::default();
@@ -191,8 +190,8 @@ impl<'a, 'b> Commands<'a, 'b> {
         }
     }
 
-    /// When a job that waits from now on expires; 0: never. A job that is due at a date never does,
-    /// since nobody knows the log time of that date.
+    /// When a job that starts waiting now expires; 0 means never. A job that is due at a wall-clock
+    /// time never expires, since the corresponding log time is unknown.
     fn expires(&self, queue: &str, delay_ms: u64, due_ms: u64) -> LogTime {
         match (self.index.settings(queue).waiting_ms_max(), due_ms) {
             (0, _) | (_, 1..) => 0,
@@ -200,14 +199,14 @@ impl<'a, 'b> Commands<'a, 'b> {
         }
     }
 
-    /// The job that has this key. A dead job has lost its key.
+    /// The job with this key. Dead jobs give up their keys.
     fn with_key(&self, queue: &str, key: &str, growth: &Growth) -> Option<JobNumber> {
         if key.is_empty() {
             return None;
         }
         let taken = growth.keys.get(&(queue.to_owned(), key.to_owned()));
         let known = || self.index.queue(queue)?.with_key(key);
-        // The index does not know yet if this very command has ended that job.
+        // The index does not yet reflect jobs that the current command has ended.
         let has_it_still = |number: &JobNumber| {
             let job = self.context.records.get(&stored::job_key(*number));
             job.is_some() && !Status::of(&self.state(*number)).is_dead()
@@ -232,8 +231,7 @@ impl<'a, 'b> Commands<'a, 'b> {
         }
     }
 
-    /// Returns the jobs that it has rescheduled. A dead job stays dead if another job has its key
-    /// by now.
+    /// Returns the rescheduled jobs. A dead job stays dead if another job has taken its key.
     pub(super) fn reschedule(&mut self, reschedule: QueueReschedule) -> Vec<JobNumber> {
         let QueueReschedule {
             numbers,
@@ -251,7 +249,7 @@ impl<'a, 'b> Commands<'a, 'b> {
         rescheduled
     }
 
-    /// Makes a job wait again, a dead one with no attempts counted. Returns whether it could.
+    /// Requeues a job, resetting its attempts if it was dead. Returns whether it succeeded.
     fn run_again(
         &mut self,
         number: JobNumber,
@@ -294,7 +292,7 @@ impl<'a, 'b> Commands<'a, 'b> {
         true
     }
 
-    /// Makes some dead jobs of a queue run again: one bounded step.
+    /// Requeues some dead jobs of a queue, in one bounded step.
     pub(super) fn redrive(&mut self, redrive: &QueueRedrive) -> Result<Reply, Rejection> {
         let mut growth = Growth::default();
         let which = (redrive.after, redrive.up_to, true);
@@ -303,7 +301,7 @@ impl<'a, 'b> Commands<'a, 'b> {
         })
     }
 
-    /// Returns the jobs that it has deleted.
+    /// Returns the deleted jobs.
     pub(super) fn delete(&mut self, delete: QueueDelete) -> Vec<JobNumber> {
         let mut deleted = distinct(delete.numbers);
         deleted.retain(|number| self.cancel(*number, delete.claimed, true));
@@ -336,18 +334,18 @@ impl<'a, 'b> Commands<'a, 'b> {
             };
             self.keep_finished(number, &job, end);
         }
-        // What this writes is less than what it deletes.
+        // This writes less than it deletes.
         self.context.gives_back();
         self.delete_one(number, &mut Growth::default());
         true
     }
 
-    /// Deletes some jobs of a queue that nobody has claimed: one bounded step. `with_settings`
-    /// deletes claimed jobs, too, and after the last step the queue itself.
+    /// Deletes some unclaimed jobs of a queue, in one bounded step. `with_settings` also deletes
+    /// claimed jobs and, after the last step, the queue itself.
     pub(super) fn purge(&mut self, purge: &QueuePurge) -> Result<Reply, Rejection> {
         let which = (purge.after, purge.up_to, purge.dead_only);
         let reply = self.step(&purge.queue, which, |this, number| {
-            // Keeping so many jobs would evict the results of other queues.
+            // Retaining so many jobs would evict the results of other queues.
             this.cancel(number, purge.with_settings, false)
         })?;
         if let Reply::Stepped { after, up_to, .. } = reply
@@ -365,8 +363,8 @@ impl<'a, 'b> Commands<'a, 'b> {
         Ok(reply)
     }
 
-    /// Calls `change` for some jobs of a queue, and returns how to go on. It takes jobs with
-    /// numbers above `after` and up to `up_to`; 0 means the newest job of all queues.
+    /// Calls `change` on a batch of a queue's jobs with numbers in `(after, up_to]`, and returns
+    /// where to resume. An `up_to` of 0 means the newest job across all queues.
     fn step(
         &mut self,
         queue: &str,
@@ -418,7 +416,7 @@ impl<'a, 'b> Commands<'a, 'b> {
         self.context.records.delete(&key);
     }
 
-    /// A timer or the date of a job has fired.
+    /// Handles a job's log-time or wall-clock timer.
     pub(super) fn end_of_time(&mut self, number: JobNumber) {
         let before = self.state(number);
         let now = self.context.now();
@@ -449,7 +447,7 @@ impl<'a, 'b> Commands<'a, 'b> {
         Retries::of(self.index, number, self.context.view().system)
     }
 
-    /// The queue of a job, and the job with the defaults of that queue.
+    /// A job's queue, and the job with that queue's defaults applied.
     pub(super) fn job_in_force(&self, number: JobNumber) -> Option<(&'a str, Job)> {
         let (queue, _) = self.index.find(number)?;
         let job = stored::job(self.context.records.get(&stored::job_key(number))?);
@@ -460,12 +458,12 @@ impl<'a, 'b> Commands<'a, 'b> {
         self.context.view().system.apply_version() >= POLICIES_SINCE
     }
 
-    /// Whether the records or the whole state are at their limit.
+    /// Whether the records or the overall state have reached their size limit.
     pub(super) fn is_short_of_space(&self) -> bool {
         self.context.lacks_room() || self.context.view().system.is_out_of_space()
     }
 
-    /// The log time that is `ms` from now. 0 stays 0, which means "at once" or "never".
+    /// The log time `ms` from now. 0 stays 0, which means "immediately" or "never".
     pub(super) fn after_or_zero(&self, ms: u64) -> LogTime {
         if ms == 0 {
             0
@@ -491,8 +489,7 @@ impl<'a, 'b> Commands<'a, 'b> {
     }
 }
 
-/// The log time that is `ms` from now. Log time is cut to whole milliseconds, so this adds one to
-/// keep it from coming early.
+/// The log time `ms` from now, plus one so that truncation to milliseconds cannot make it early.
 pub(super) fn after(now: LogTime, ms: u64) -> LogTime {
     now.saturating_add(ms).saturating_add(1)
 }

@@ -1,8 +1,7 @@
-//! The index over the records of queues: the status of each job, and the waiting requests.
+//! The index over queue records: the status of each job, and the waiting requests.
 //!
-//! Of a group, only the first live job can be ready, so the index of ready jobs has no other. So
-//! claiming a job costs O(log n), however many wait, and a group that is held up does not hold up
-//! others.
+//! Only the first live job of a group is indexed as ready. So a claim costs O(log n) however many
+//! jobs are queued, and a stalled group does not block others.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,13 +25,12 @@ use super::{
     stored::{self, JOBS, QUEUES, RESTS, RESULTS, SCHEDULES, STATES, TOTALS, WAITS},
 };
 
-/// The number of a job, never used again in the cluster.
+/// A job's number, never reused within the cluster.
 pub type JobNumber = u64;
 
-/// A schedule with fewer known dates needs more.
+/// A schedule with fewer known run times needs more.
 pub(super) const DATES_MIN: usize = 8;
 
-/// See the module.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Index {
     jobs: BTreeMap<JobNumber, Entry>,
@@ -42,45 +40,45 @@ pub(super) struct Index {
     /// Queues that have both ready jobs and waiting requests. `fire` hands these jobs over right
     /// after the command, so this is empty between commands.
     matched: BTreeSet<Arc<str>>,
-    /// The waits of requests without a number, by their tags.
+    /// The waits of requests without an ID, by tag.
     tagged: BTreeMap<u64, Revision>,
-    /// Schedules that need more dates.
+    /// Schedules that need more run times.
     short_schedules: BTreeSet<String>,
-    /// Schedules by the last date that they have reached.
+    /// Schedules by the last run time that they reached.
     reached: BTreeSet<(u64, String)>,
-    /// Queues of which only the totals are left, by when those last changed.
+    /// Queues with only their totals left, by when those last changed.
     idle: BTreeSet<(Revision, Arc<str>)>,
     pub(super) results: Results,
 }
 
-/// What a change of a record means for those who wait.
+/// The effect of a record change on waiting clients.
 pub(super) enum Effect {
     WaitEnded(WaiterId),
-    /// A claim of the job has ended, or the job is dead or done.
+    /// The job's claim has ended, or the job is dead or done.
     Changed(JobNumber),
     /// The job was deleted, and had this status.
     Removed(JobNumber, Status),
 }
 
-/// What happens at a log time.
+/// A log-time timer.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
-    /// The status of a job ends.
+    /// A job's current status expires.
     Job(JobNumber),
     /// A wait times out.
     Wait(Revision),
-    /// A queue that had to pause hands over jobs again.
+    /// A throttled queue resumes handing out jobs.
     Rest(Arc<str>),
-    /// A finished job has been kept for long enough.
+    /// The retention of a finished job expires.
     Result(JobNumber),
 }
 
-/// What happens at a date.
+/// A wall-clock timer.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Dated {
     /// A job becomes ready.
     Job(JobNumber),
-    /// A schedule puts a job.
+    /// A schedule enqueues a job.
     Schedule(String),
 }
 
@@ -89,7 +87,7 @@ impl Index {
         let mut index = Self::default();
         for record in records.range(&KeyRange::prefix(JOBS)) {
             let state = records.get(&stored::state_key(stored::number(&record.key)));
-            // Jobs need their state at once: a dead job may have the same key as a live one.
+            // Add the state together with the job: a dead job may have the same key as a live one.
             index.add_job(record, state.map(stored::state));
         }
         for prefix in [QUEUES, WAITS, SCHEDULES, RESTS, TOTALS, RESULTS] {
@@ -99,7 +97,6 @@ impl Index {
         index
     }
 
-    /// Updates the index with a change.
     pub(super) fn update(&mut self, change: &Change) -> Option<Effect> {
         match (&change.before, &change.after) {
             (_, Some(after)) if after.key.starts_with(STATES) => {
@@ -183,7 +180,6 @@ impl Index {
         None
     }
 
-    /// Adds a job with its state, if it has one.
     fn add_job(&mut self, record: &Record, state: Option<JobState>) {
         let (number, job) = (stored::number(&record.key), stored::job(record));
         let status = state.as_ref().map(Status::of);
@@ -213,7 +209,7 @@ impl Index {
         self.jobs.insert(number, entry);
     }
 
-    /// A completed job was cut to what its key needs.
+    /// Accounts for a completed job that was stripped down to retain its key.
     fn rewrite_job(&mut self, before: &Record, after: &Record) {
         let queue = stored::job(after).queue;
         self.change_queue(&queue, |queue| {
@@ -307,8 +303,7 @@ impl Index {
         known.map_or_else(|| name.into(), |(name, _)| Arc::clone(name))
     }
 
-    /// Changes a queue, and updates whether it has something to hand over. Creates the queue if it
-    /// does not exist, and removes it if nothing is left of it.
+    /// Modifies a queue and updates `matched`. Creates the queue if needed and removes it if empty.
     fn change_queue<R>(&mut self, name: &str, change: impl FnOnce(&mut QueueIndex) -> R) {
         if !self.queues.contains_key(name) {
             self.queues.insert(name.into(), QueueIndex::default());
@@ -338,7 +333,7 @@ impl Index {
         }
     }
 
-    /// A queue with both ready jobs and waiting requests, and the wait that began first.
+    /// A queue with both ready jobs and waiting requests, and its oldest wait.
     pub(super) fn first_match(&self) -> Option<(&str, Revision)> {
         let name = self.matched.first()?;
         let first = self.queues.get(name)?.waits.first()?;
@@ -353,12 +348,12 @@ impl Index {
         self.dates.first()
     }
 
-    /// The wait of a request without a number, by its tag.
+    /// Finds the wait of a request without an ID by its tag.
     pub(super) fn tagged(&self, tag: u64) -> Option<Revision> {
         self.tagged.get(&tag).copied()
     }
 
-    /// The schedules after this name that need more dates.
+    /// The schedules after this name that need more run times.
     pub(super) fn short_schedules(&self, after: &str) -> impl Iterator<Item = &str> {
         let behind = (Bound::Excluded(after), Bound::Unbounded);
         self.short_schedules
@@ -366,7 +361,7 @@ impl Index {
             .map(String::as_str)
     }
 
-    /// The schedules that have reached a later date than this one.
+    /// The schedules that have reached a run time after `date_ms`.
     pub(super) fn schedules_ahead_of(&self, date_ms: u64) -> impl Iterator<Item = &str> {
         let ahead = self
             .reached
@@ -374,12 +369,12 @@ impl Index {
         ahead.map(|(_, name)| name.as_str())
     }
 
-    /// The queues of which only the totals are left, the longest unused first.
+    /// The queues with only their totals left, least recently used first.
     pub(super) fn idle_queues(&self) -> impl ExactSizeIterator<Item = &str> {
         self.idle.iter().map(|(_, name)| &**name)
     }
 
-    /// All queues after this name, in order of name.
+    /// All queues after this name, sorted by name.
     pub(super) fn queues_after(&self, name: &str) -> impl Iterator<Item = (&str, &QueueIndex)> {
         let behind = (Bound::Excluded(name), Bound::Unbounded);
         let behind = self.queues.range::<str, _>(behind);
@@ -390,7 +385,7 @@ impl Index {
         self.queues.get(name)
     }
 
-    /// The settings of a queue, even if it does not exist.
+    /// A queue's settings, or the defaults if it does not exist.
     pub(super) fn settings(&self, name: &str) -> Queue {
         let settings = self.queues.get(name).and_then(|queue| queue.settings);
         settings.unwrap_or_default()
@@ -414,7 +409,7 @@ impl Index {
         Some((&entry.queue, entry.status))
     }
 
-    /// Whether a job is ready but has to wait for others of its group.
+    /// Whether a job is ready but blocked by other jobs of its group.
     pub(super) fn is_blocked(&self, number: JobNumber) -> bool {
         let entry = self.jobs.get(&number);
         let entry = entry.filter(|entry| entry.status == Status::Ready);
@@ -426,7 +421,7 @@ impl Index {
         self.jobs.get(&number).map_or("", Entry::key)
     }
 
-    /// Whether a job dies if it still waits at this time.
+    /// Whether a job that is still waiting at `now` has expired.
     pub(super) fn is_expired(&self, number: JobNumber, now: LogTime) -> bool {
         let expires = self.jobs.get(&number).map_or(0, Entry::expires);
         expires != 0 && expires <= now

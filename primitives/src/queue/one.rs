@@ -18,25 +18,25 @@ use super::{
     status::{Counts, Status},
 };
 
-/// How many priorities are looked at to find the oldest ready job of a queue.
+/// How many priorities are examined to find a queue's oldest ready job.
 const PRIORITIES_LOOKED_AT: usize = 64;
 
-/// What the index knows of a job.
+/// The index entry of a job.
 #[derive(Debug, PartialEq)]
 pub(super) struct Entry {
     pub(super) queue: Arc<str>,
     pub(super) priority: i32,
     pub(super) status: Status,
-    /// Most jobs have none.
+    /// `None` for most jobs.
     pub(super) extras: Option<Box<Extras>>,
 }
 
-/// What few jobs have. Empty or 0 means none.
+/// Rarely used job fields. Empty or 0 means unset.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Extras {
     pub(super) group: String,
     pub(super) key: String,
-    /// The job dies if it still waits at this log time.
+    /// The job dies if it is still waiting at this log time.
     pub(super) expires: LogTime,
     pub(super) failures: u32,
     pub(super) deaths: u32,
@@ -51,7 +51,7 @@ impl Entry {
         self.extras.as_ref().map_or("", |extras| &extras.group)
     }
 
-    /// When the job dies if it still waits then; 0: never.
+    /// When the job dies if it is still waiting; 0 means never.
     pub(super) fn expires(&self) -> LogTime {
         self.extras.as_ref().map_or(0, |extras| extras.expires)
     }
@@ -61,7 +61,7 @@ impl Entry {
         extras.map_or((0, 0), |it| (it.failures.into(), it.deaths.into()))
     }
 
-    /// When the status of the job changes by itself.
+    /// When the job's status next changes by timer.
     pub(super) fn due(&self) -> Option<LogTime> {
         let expires = match self.status.is_waiting() {
             true => Some(self.expires()).filter(|expires| *expires != 0),
@@ -71,34 +71,33 @@ impl Entry {
     }
 }
 
-/// See the module.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct QueueIndex {
-    /// `None` if nobody has made any.
+    /// `None` if the queue was never configured.
     pub(super) settings: Option<Queue>,
     jobs: BTreeSet<JobNumber>,
     ready: BTreeSet<(Reverse<i32>, JobNumber)>,
     groups: BTreeMap<String, Group>,
-    /// Which job has which key. Dead jobs have none.
+    /// Jobs by key, excluding dead jobs.
     keys: BTreeMap<String, JobNumber>,
     dead: BTreeSet<JobNumber>,
     retrying: BTreeSet<JobNumber>,
     pub(super) waits: BTreeSet<Revision>,
     counts: Counts,
-    /// The size of the records of all jobs.
+    /// The total size of the job records.
     pub(super) bytes: u64,
-    /// Whether the queue hands over no jobs until a later entry.
+    /// Whether the queue is throttled until a later entry.
     pub(super) rests: bool,
-    /// The last result of `is_matched`, which says whether the queue is in `Index::matched`.
+    /// The last result of `is_matched`, and so whether the queue is in `Index::matched`.
     pub(super) was_matched: bool,
-    /// The sums over the jobs that it has.
+    /// Sums over the current jobs.
     pub(super) failures: u64,
     pub(super) deaths: u64,
-    /// When its record of totals last changed, if it has one.
+    /// When the totals record last changed, if there is one.
     pub(super) totals_revision: Option<Revision>,
 }
 
-/// The live jobs of a group in the order in which they were put. Ready ones have their priority.
+/// The live jobs of a group in FIFO order, with their priority if they are ready.
 #[derive(Debug, Default, PartialEq)]
 struct Group {
     members: BTreeMap<JobNumber, Option<i32>>,
@@ -176,7 +175,7 @@ impl QueueIndex {
         }
     }
 
-    /// Changes a group. Of its jobs, only the head may be among the ready jobs of the queue.
+    /// Modifies a group, keeping only its head among the queue's ready jobs.
     fn change_group(&mut self, name: &str, change: impl FnOnce(&mut Group)) {
         if !self.groups.contains_key(name) {
             self.groups.insert(name.to_owned(), Group::default());
@@ -194,7 +193,7 @@ impl QueueIndex {
         self.ready.extend(after);
     }
 
-    /// Whether the queue has to hand over jobs now.
+    /// Whether the queue must hand out jobs now.
     pub(super) fn is_matched(&self) -> bool {
         !self.rests && self.is_owed()
     }
@@ -222,7 +221,7 @@ impl QueueIndex {
         policy.unwrap_or_default()
     }
 
-    /// When its totals last changed, if nothing else is left of it.
+    /// When the totals last changed, if nothing else is left of the queue.
     pub(super) fn idle_since(&self) -> Option<Revision> {
         self.totals_revision.filter(|_| self.is_unused())
     }
@@ -240,7 +239,7 @@ impl QueueIndex {
         self.ready.iter().map(|(_, number)| *number)
     }
 
-    /// The jobs that wait for their next attempt, in order of number.
+    /// The jobs awaiting a retry, sorted by number.
     pub(super) fn retrying(&self) -> impl Iterator<Item = JobNumber> {
         self.retrying.iter().copied()
     }
@@ -258,17 +257,17 @@ impl QueueIndex {
         }
     }
 
-    /// Whether a ready job can be claimed, or has to wait for others of its group.
+    /// Whether a ready job can be claimed, rather than being blocked by its group.
     pub(super) fn is_next(&self, number: JobNumber, priority: i32) -> bool {
         self.ready.contains(&(Reverse(priority), number))
     }
 
-    /// How many jobs it has, of any status.
+    /// The number of jobs of any status.
     pub(super) fn len(&self) -> usize {
         self.jobs.len()
     }
 
-    /// Whether the queue has as many waiting requests as it may.
+    /// Whether the queue has the maximum number of waiting requests.
     pub(super) fn is_crowded(&self) -> bool {
         self.waits.len() >= limits::QUEUE_WAITS_MAX
     }
@@ -284,7 +283,7 @@ impl QueueIndex {
         jobs.range(behind).copied()
     }
 
-    /// The ready job that was put first. Looks only at the highest priorities.
+    /// The oldest ready job among the highest priorities.
     pub(super) fn oldest_ready(&self) -> Option<JobNumber> {
         let mut first = self.ready.first().copied();
         let mut oldest = None;

@@ -1,4 +1,4 @@
-//! Queries about queues, and their answers.
+//! Queries about queues, and their results.
 
 use bytes::Bytes;
 use conclave_core::{
@@ -22,64 +22,63 @@ use super::{
 };
 use crate::permissions::Kind;
 
-/// A question.
+/// A read-only request.
 #[derive(Debug)]
 pub enum Query {
     /// One queue, if it exists.
     Queue(String),
-    /// Queues, in order of name.
+    /// A page of queues, sorted by name.
     Queues {
-        /// Only those after this name.
+        /// List the queues after this name.
         after: String,
-        /// At most this many; 0 means `limits::LIST_QUEUES_MAX`, which is also the maximum.
+        /// The page size. 0 means the maximum, `limits::LIST_QUEUES_MAX`.
         limit: usize,
     },
-    /// Jobs by their numbers, including finished ones that are kept.
+    /// Jobs by number, including retained finished jobs.
     Numbers(Vec<JobNumber>),
     /// Jobs of a queue.
     Jobs {
-        /// Which queue.
+        /// The queue's name.
         queue: String,
-        /// Which of its jobs.
+        /// Which jobs to list.
         which: Which,
-        /// At most this many; 0 means `limits::JOBS_TAKEN_MAX`, which is also the maximum.
+        /// The page size. 0 means the maximum, `limits::JOBS_TAKEN_MAX`.
         limit: usize,
-        /// Cuts longer bodies to this length; 0 returns them whole.
+        /// Truncates bodies to this length; 0 means no limit.
         body_bytes_max: usize,
     },
-    /// Schedules, in order of name.
+    /// A page of schedules, sorted by name.
     Schedules {
-        /// Only those after this name.
+        /// List the schedules after this name.
         after: String,
-        /// At most this many; 0 means `limits::LIST_QUEUES_MAX`, which is also the maximum.
+        /// The page size. 0 means the maximum, `limits::LIST_QUEUES_MAX`.
         limit: usize,
     },
     /// One schedule, if it exists.
     Schedule(String),
-    /// Schedules that need more dates, in order of name.
+    /// Schedules that need more run times, sorted by name.
     ShortSchedules {
-        /// Only those after this name.
+        /// List the schedules after this name.
         after: String,
     },
-    /// Some of the schedules that are ahead of the cluster's date, which an operator has set back.
+    /// Some of the schedules that are ahead because an operator set the cluster's wall clock back.
     SchedulesAhead,
 }
 
-/// Some jobs of a queue.
+/// A selection of a queue's jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Which {
-    /// Those that can be claimed now, in the order in which they will be.
+    /// The jobs that can be claimed now, in claim order.
     Next,
-    /// Those, and then the ones that wait for their next attempt.
+    /// Like `Next`, followed by the jobs awaiting a retry.
     NextAndRetrying,
-    /// All after this number, in order.
+    /// All jobs after this number, in order.
     All(JobNumber),
-    /// The dead ones after this number, in order.
+    /// The dead jobs after this number, in order.
     Dead(JobNumber),
 }
 
-/// The answer to a [`Query`]. `more` says that others follow; `next` and `skipped` are those of a
-/// [`Page`].
+/// The response to a [`Query`]. `more` marks a partial list; see [`Page`] for `next` and `skipped`.
 #[derive(Clone, Debug, PartialEq)]
 #[expect(missing_docs, reason = "they are what was asked for")]
 pub enum QueryResult {
@@ -93,11 +92,11 @@ pub enum QueryResult {
         more: bool,
     },
     Schedules {
-        /// With their names.
+        /// The schedules with their names.
         schedules: Vec<(String, JobSchedule)>,
         next: Option<String>,
         skipped: usize,
-        /// The date of the newest entry.
+        /// The wall-clock time of the latest entry.
         date_ms: u64,
     },
 }
@@ -105,54 +104,54 @@ pub enum QueryResult {
 /// The state of a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueueInfo {
-    /// Its name.
+    /// The queue's name.
     pub name: String,
-    /// How many jobs it has of each status.
+    /// The number of jobs per status.
     pub counts: Counts,
-    /// The size of all jobs.
+    /// The total size of all jobs.
     pub bytes: u64,
-    /// How many requests wait for jobs.
+    /// The number of requests waiting for jobs.
     pub waits: usize,
-    /// How long ago the oldest ready job was put.
+    /// The age of the oldest ready job.
     pub oldest_ready_ms: Option<u64>,
-    /// All settings, with defaults for those that nobody has set.
+    /// The effective settings, including defaults.
     pub settings: Queue,
-    /// What has happened in it.
+    /// The cumulative counters.
     pub totals: Totals,
     /// Whether only its totals are left: it has no jobs, settings or waiting requests.
     pub is_idle: bool,
-    /// Whether the concurrency limit keeps ready jobs from being claimed.
+    /// Whether the concurrency limit is holding back ready jobs.
     pub at_concurrency_limit: bool,
-    /// Whether the rate limit does.
+    /// Whether the rate limit is holding back ready jobs.
     pub at_rate_limit: bool,
 }
 
 /// The state of a job.
 #[derive(Clone, Debug, PartialEq)]
 pub struct JobInfo {
-    /// Its number.
+    /// The job's number.
     pub number: JobNumber,
-    /// Its status.
+    /// The current status.
     pub status: Status,
-    /// The token of its claim; 0 if it has none.
+    /// The claim token; 0 if the job is not claimed.
     pub token: Revision,
     /// The session that has claimed it.
     pub session: Option<SessionId>,
-    /// How long ago it was put.
+    /// The time since it was enqueued.
     pub age_ms: u64,
-    /// After how many milliseconds its status ends by itself.
+    /// The time until its status changes by timer.
     pub left_ms: Option<u64>,
-    /// How often it was claimed.
+    /// The number of attempts so far.
     pub attempts: u32,
     /// The error that the last failed attempt reported.
     pub error: String,
-    /// The job as it was put, but the body may be cut.
+    /// The job as enqueued, except that the body may be truncated.
     pub job: Job,
     /// The full length of the body.
     pub body_bytes: usize,
-    /// Whether it is ready but has to wait for others of its group.
+    /// Whether it is ready but blocked by other jobs of its group.
     pub is_blocked: bool,
-    /// How it finished, if it is kept and was asked for by its number.
+    /// How it finished, if it is retained and was queried by number.
     pub finished: Option<FinishedJob>,
 }
 
@@ -299,7 +298,7 @@ fn job_info(index: &Index, view: View<'_>, number: JobNumber) -> Option<JobInfo>
 fn finished_info(view: View<'_>, number: JobNumber) -> Option<JobInfo> {
     let finished = stored::finished(view.records.get(&stored::result_key(number))?);
     let status = Status::Done(finished.until_ms);
-    // What is left of a job whose key is kept.
+    // The remainder of a job whose key is retained.
     let rest = view.records.get(&stored::job_key(number)).map(stored::job);
     Some(JobInfo {
         number,
@@ -347,7 +346,7 @@ fn schedules<'a>(
     }
 }
 
-/// The limit that was asked for, or `max` for 0.
+/// The requested limit, capped at `max`; 0 means `max`.
 fn at_most(limit: usize, max: usize) -> usize {
     if limit == 0 { max } else { limit.min(max) }
 }

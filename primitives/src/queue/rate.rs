@@ -1,6 +1,6 @@
-//! The rate limit of a queue: a token bucket on the log's time.
+//! The rate limit of a queue: a token bucket driven by log time.
 //!
-//! Its only state is the time at which it is full again, so nothing has to refill it.
+//! Its only state is the time at which it will be full again, so it needs no refill timer.
 
 use conclave_core::{ids::LogTime, machine::View, planted};
 use conclave_proto::internal::QueuePolicy;
@@ -11,18 +11,16 @@ use super::{
 };
 
 const NS_PER_MS: u64 = 1_000_000;
-/// Timers fire a little late. The default bucket holds the tokens of this time, so that the rate is
-/// still reached.
+/// Timers fire slightly late. The default burst covers this delay, so the rate is still reached.
 const LATE_MS: u64 = 10;
-/// With more time between two claims, that loss is too small to allow a burst for it.
+/// With longer intervals between claims, that loss is too small to justify a burst.
 const SLOW_MS: u64 = 100;
 
-/// The limit of a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Bucket {
     pub(super) period_ms: u64,
     pub(super) burst: u32,
-    /// The time in which one token comes back.
+    /// The time to refill one token.
     token_ns: u64,
 }
 
@@ -81,7 +79,7 @@ impl Commands<'_, '_> {
     }
 }
 
-/// Never in the past.
+/// When the bucket is full again; never in the past.
 fn full_at_ns(view: View<'_>, queue: &str) -> u64 {
     let record = view.records.get(&stored::rate_key(queue));
     record

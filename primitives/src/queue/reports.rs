@@ -15,12 +15,11 @@ use super::{
     stored,
 };
 
-/// A report is applied, or its claim is stale.
+/// `Err` if the claim is stale.
 type Reported = Result<(), JobClaim>;
 
 impl Commands<'_, '_> {
-    /// Ends and extends claims, and puts new jobs. If there are new jobs and one of the claims had
-    /// ended before, it does nothing at all.
+    /// Ends and extends claims, and enqueues new jobs. With new jobs, any stale claim fails it all.
     pub(super) fn finish(&mut self, finish: QueueFinish) -> Result<Reply, Rejection> {
         let QueueFinish {
             acks,
@@ -71,7 +70,7 @@ impl Commands<'_, '_> {
         Ok(reply)
     }
 
-    /// Deletes a completed job. If its key has to be kept, only the body and headers go.
+    /// Deletes a completed job. If its key must be retained, drops only the body and headers.
     fn ack(&mut self, ack: JobResult, growth: &mut Growth) -> Reported {
         let (number, state, _) = self.claimed(ack.claim)?;
         let Some((queue, job)) = self.job_in_force(number) else {
@@ -145,7 +144,7 @@ impl Commands<'_, '_> {
         Ok(())
     }
 
-    /// The state of a job and the session of its claim, if this claim still lasts.
+    /// The job's state and the claim's session, if the claim is still valid.
     fn claimed(
         &self,
         claim: Option<JobClaim>,

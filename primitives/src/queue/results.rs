@@ -1,7 +1,7 @@
-//! Finished jobs that are kept for a while, with their results.
+//! Finished jobs that are retained for a while, with their results.
 //!
-//! They are records of their own. So they do not count as jobs of their queue, and evicting one
-//! does not free the key of its job.
+//! They are separate records, so they do not count as jobs of their queue, and evicting one does
+//! not free its job's key.
 
 use std::{collections::BTreeSet, ops::Bound};
 
@@ -15,14 +15,14 @@ use super::{
     stored,
 };
 
-/// The index of kept jobs.
+/// The index of retained jobs.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Results {
     oldest_first: BTreeSet<(Revision, JobNumber)>,
     bytes: u64,
 }
 
-/// How one command has changed the kept jobs so far.
+/// How the current command has changed the retained jobs so far.
 #[derive(Debug, Default)]
 pub(super) struct Turnover {
     added_bytes: u64,
@@ -44,8 +44,8 @@ impl Results {
 }
 
 impl Commands<'_, '_> {
-    /// Keeps a job that finishes now, if it asks for that. Without room, only the result is dropped:
-    /// the rest is smaller than the job that it replaces.
+    /// Retains a finishing job if it requests that. When space is short, only the result is
+    /// dropped: the remainder is smaller than the job that it replaces.
     pub(super) fn keep_finished(&mut self, number: JobNumber, job: &Job, end: FinishedJob) {
         if job.result_kept_ms == 0 {
             return;

@@ -1,4 +1,4 @@
-//! What becomes of a job after an attempt without success: a retry after its backoff, or death.
+//! Decides whether a job is retried after a backoff or dead-lettered after an unsuccessful attempt.
 
 use conclave_core::{planted, system::System};
 use conclave_proto::internal::{
@@ -18,7 +18,7 @@ pub const TIMED_OUT: &str = "the attempt timed out";
 
 const SPREAD: u64 = 1 << 10;
 
-/// The rules for one job, in the entry that is being applied.
+/// The retry rules for one job, as of the entry being applied.
 pub(super) struct Retries<'a> {
     number: JobNumber,
     settings: Queue,
@@ -35,7 +35,7 @@ impl<'a> Retries<'a> {
         }
     }
 
-    /// The state after a failed attempt. Without a delay the job waits for its backoff.
+    /// The state after a failed attempt. Without `delay_ms`, the queue's backoff applies.
     pub(super) fn failed(&self, state: JobState, error: &str, delay_ms: Option<u64>) -> JobState {
         let max = self.settings.attempts_max();
         let max = max + u32::from(planted!(RunAJobOnceMore));
@@ -54,10 +54,9 @@ impl<'a> Retries<'a> {
         }
     }
 
-    /// The state after a claim has ended without a report from the worker. After the first attempt
-    /// the job may run again at once. After later ones it waits for its backoff and up to as much
-    /// again. It may be the job that kills its workers, and the random-looking part keeps it from
-    /// meeting the same other jobs each time.
+    /// The state after a claim ended without a report. After its first attempt the job is retried
+    /// at once, after later ones with one to two times the backoff. The job itself may be killing
+    /// its workers, and the pseudo-random delay keeps it from running with the same jobs each time.
     pub(super) fn lost(&self, state: JobState, error: &str) -> JobState {
         let backoff_ms = match state.attempts {
             0 | 1 => 0,
@@ -73,13 +72,13 @@ impl<'a> Retries<'a> {
         self.failed(state, error, Some(delay_ms))
     }
 
-    /// The state after a failed attempt that was the last one.
+    /// The state after the final failed attempt.
     pub(super) fn buried(&self, state: JobState, error: &str) -> JobState {
         let failures = self.counted(state.failures);
         self.dead(JobState { failures, ..state }, error)
     }
 
-    /// The state of a job that dies now.
+    /// The state of a job that is dead-lettered now.
     pub(super) fn dead(&self, state: JobState, error: &str) -> JobState {
         let since_ms = self.system.log_time();
         let until_ms = match self.settings.dead_ms_max() {
@@ -122,7 +121,7 @@ impl<'a> Retries<'a> {
     }
 }
 
-/// A part of `ms`, unrelated to those for the seeds just before and after.
+/// A pseudo-random fraction of `ms`, uncorrelated between adjacent seeds.
 fn part(ms: u64, seed: u64) -> u64 {
     let spread = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - SPREAD.ilog2());
     (u128::from(ms) * u128::from(spread) / u128::from(SPREAD)) as u64

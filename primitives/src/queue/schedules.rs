@@ -1,7 +1,7 @@
-//! Schedules: jobs that are put again at several dates.
+//! Schedules for recurring jobs.
 //!
-//! The dates come from the leader's server. Members must not work out a cron line in a time zone
-//! while they apply, since they may know different rules for that zone.
+//! The leader's server computes the run times. Members must not evaluate cron expressions during
+//! apply, since their time zone rules may differ.
 
 use bytes::Bytes;
 use conclave_proto::internal::{Horizon, JobSchedule, QueueDates, QueueSchedule};
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::name::validate_name;
 
-/// How many future dates a schedule can hold.
+/// How many future run times a schedule can hold.
 const DATES_MAX: usize = 64;
 
 impl Commands<'_, '_> {
@@ -54,8 +54,8 @@ impl Commands<'_, '_> {
         Ok(())
     }
 
-    /// Adds dates to a schedule, unless another command has changed it since these were worked out.
-    /// If the cluster's date was set back, it rewinds the schedule instead.
+    /// Adds run times to a schedule, unless it has changed since they were computed. If the
+    /// cluster's wall clock was set back, rewinds the schedule instead.
     pub(super) fn dates(&mut self, dates: QueueDates) {
         let key = stored::schedule_key(&dates.name);
         let Some(record) = self.context.records.get(&key) else {
@@ -66,7 +66,7 @@ impl Commands<'_, '_> {
             return;
         }
         if self.has_policies() {
-            // A schedule has a bounded number of dates.
+            // Allowed above the quota, since a schedule has a bounded number of run times.
             self.context.gives_back();
         }
         if schedule.reached_ms > self.context.date_ms() {
@@ -85,7 +85,7 @@ impl Commands<'_, '_> {
         self.write_schedule(key, &schedule);
     }
 
-    /// The date of a job or schedule has come.
+    /// Handles the wall-clock timer of a job or schedule.
     pub(super) fn dated(&mut self, dated: &Dated) {
         match dated {
             Dated::Job(number) => self.end_of_time(*number),
@@ -112,8 +112,8 @@ impl Commands<'_, '_> {
         if conclave_core::planted!(PutADateTwice) {
             self.put_all(job.clone(), &mut Growth::scheduled(date)).ok();
         }
-        // A timer cannot be rolled back, so this must fail before it writes. A single job does,
-        // unless the reason is space.
+        // A timer cannot be rolled back, so this must fail before it writes. Enqueuing a single job
+        // does, except when it fails for lack of space.
         let overflows = !job.is_empty()
             && (self.is_short_of_space()
                 || self.put_all(job, &mut Growth::scheduled(date)).is_err());
@@ -132,12 +132,12 @@ impl Commands<'_, '_> {
     }
 }
 
-/// The cron line of a schedule as its user wrote it.
+/// The schedule's cron expression as the user wrote it.
 pub fn cron_as_written(schedule: &JobSchedule) -> &str {
     or(&schedule.cron_as_written[..], &schedule.cron)
 }
 
-/// Whether a declaration has the rule of a stored schedule, which then keeps its meaning and dates.
+/// Whether a declaration repeats the stored rule, which then keeps its meaning and run times.
 pub fn has_same_rule(stored: &JobSchedule, declared: &JobSchedule) -> bool {
     let fields = |schedule| cron_as_written(schedule).split_whitespace();
     let zone = |schedule: &JobSchedule| or(schedule.zone.trim(), "UTC").to_uppercase();
@@ -154,7 +154,7 @@ fn begun(schedule: JobSchedule, date_ms: u64) -> JobSchedule {
     }
 }
 
-/// The schedule as it continues from an earlier date. An interval keeps its phase.
+/// Rewinds a schedule to an earlier time. An interval keeps its phase.
 fn rewound(schedule: JobSchedule, date_ms: u64) -> JobSchedule {
     let ahead_ms = schedule.known_ms.saturating_sub(date_ms);
     let back_ms = ahead_ms.checked_next_multiple_of(schedule.every_ms);

@@ -11,13 +11,13 @@ use super::{
 };
 use crate::name::validate_name;
 
-/// The default maximum of jobs in a queue.
+/// The default job limit of a queue.
 pub(super) const JOBS_MAX: u64 = 1_000_000;
 const ATTEMPTS_MAX: u32 = 25;
 const BACKOFF_MS: u64 = 1_000;
 const BACKOFF_MS_MAX: u64 = 60 * 60 * 1_000;
 
-/// The settings with defaults for those that nobody has set.
+/// The effective settings, with defaults for unset ones.
 pub(super) fn in_force(settings: Queue, apply_version: u32) -> Queue {
     let backoff_ms = or(settings.backoff_ms(), BACKOFF_MS);
     let longest_ms = match apply_version >= POLICIES_SINCE {
@@ -47,7 +47,7 @@ pub(super) fn in_force(settings: Queue, apply_version: u32) -> Queue {
     }
 }
 
-/// The job with the defaults of its queue.
+/// Applies a queue's defaults to a job.
 pub(super) fn with_defaults(job: Job, policy: QueuePolicy) -> Job {
     Job {
         attempt_timeout_ms: or(job.attempt_timeout_ms, policy.attempt_timeout_ms()),
@@ -67,8 +67,7 @@ impl Commands<'_, '_> {
             return Err(Rejection::BackoffAboveMax);
         }
         if self.index.queue(queue).is_some() {
-            // Allowed above the quota: a paused queue may fill the state, and must be resumed to
-            // drain it.
+            // Allowed above the quota: a paused queue may fill it, and must be resumed to drain.
             self.context.gives_back();
         }
         if Bucket::of(policy) != Bucket::of(self.index.policy(queue)) {

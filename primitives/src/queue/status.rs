@@ -3,27 +3,26 @@
 use conclave_core::ids::LogTime;
 use conclave_proto::internal::{Job, JobState, job_state::State};
 
-/// The status of a job, which says what can be done with it.
+/// The status of a job, which determines the allowed operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// It can be claimed, once it is the first of its group.
+    /// Can be claimed once it is first in its group.
     Ready,
-    /// It becomes ready at this log time.
+    /// Becomes ready at this log time.
     Delayed(LogTime),
-    /// It becomes ready at this date.
+    /// Becomes ready at this wall-clock time.
     Due(u64),
-    /// It has failed, and becomes ready again at this log time.
+    /// Has failed, and becomes ready again at this log time.
     Retrying(LogTime),
-    /// A worker has claimed it until this log time; 0: without a timeout.
+    /// Claimed by a worker until this log time; 0 means no timeout.
     Claimed(LogTime),
-    /// It has failed too often, or waited too long. It is deleted at this log time; 0: never.
+    /// Failed too often or waited too long. Deleted at this log time; 0 means never.
     Dead(LogTime),
-    /// It is done or cancelled, but its key or result is kept until this log time.
+    /// Completed or cancelled, but its key or result is retained until this log time.
     Done(LogTime),
 }
 
-/// How many jobs of a queue have which status. Blocked jobs are ready, but have to wait for others
-/// of their group.
+/// A queue's job counts per status. Blocked jobs are ready but wait for others in their group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[expect(missing_docs, reason = "they are statuses")]
 pub struct Counts {
@@ -37,12 +36,12 @@ pub struct Counts {
 }
 
 impl Counts {
-    /// How many jobs there are.
+    /// The total number of jobs.
     pub fn sum(&self) -> usize {
         self.each().iter().map(|(_, count)| count).sum()
     }
 
-    /// The counts by their names.
+    /// The counts with their names.
     pub fn each(&self) -> [(&'static str, usize); 7] {
         [
             ("ready", self.ready),
@@ -68,7 +67,7 @@ impl Counts {
 }
 
 impl Status {
-    /// The status of a job that was only just put.
+    /// The status of a newly enqueued job.
     pub(super) fn of_new(job: &Job) -> Self {
         match (job.due_ms, job.not_before_ms) {
             (0, 0) => Self::Ready,
@@ -92,7 +91,7 @@ impl Status {
         }
     }
 
-    /// The log time at which the status ends by itself.
+    /// The log time at which the status expires.
     pub(super) fn end(self) -> Option<LogTime> {
         match self {
             Self::Delayed(until)
@@ -104,7 +103,7 @@ impl Status {
         }
     }
 
-    /// The date at which the job becomes ready.
+    /// The wall-clock time at which the job becomes ready.
     pub(super) fn date(self) -> Option<u64> {
         match self {
             Self::Due(date) => Some(date),

@@ -1,17 +1,17 @@
-//! The records of queues.
+//! The record layout of queues.
 //!
 //! | key | value |
 //! |---|---|
-//! | `queue/NAME` | the settings of a queue, if any were made |
-//! | `job/NUMBER` | a job, as it was put |
+//! | `queue/NAME` | the settings of a queue, if it was configured |
+//! | `job/NUMBER` | a job, as enqueued |
 //! | `job-state/NUMBER` | the state of a job, once it has changed; bound to the claiming session |
 //! | `job-wait/REVISION` | a request that waits for jobs, bound to its session |
-//! | `job-rest/NAME` | the log time until which a queue hands over no jobs |
-//! | `job-schedule/NAME` | a job that is put at several dates |
+//! | `job-rest/NAME` | the log time until which a queue is throttled |
+//! | `job-schedule/NAME` | a recurring job |
 //! | `job-rate/NAME` | when the token bucket of a queue is full again, in nanoseconds of log time |
-//! | `job-totals/NAME` | counts of what has left a queue |
-//! | `job-result/NUMBER` | a finished job that is kept, with its result |
-//! | `job-number` | the newest number of all jobs |
+//! | `job-totals/NAME` | counters for the jobs that have left a queue |
+//! | `job-result/NUMBER` | a retained finished job, with its result |
+//! | `job-number` | the highest job number issued |
 //!
 //! Numbers, revisions and times are 8 bytes, big-endian.
 
@@ -155,7 +155,7 @@ pub(crate) fn is_well_formed(record: &Record) -> bool {
     }
 }
 
-/// Shares the memory of the record.
+/// The result shares the record's memory.
 fn decoded<M: Message + Default>(record: &Record) -> M {
     M::decode(record.value.clone()).expect("only this machine writes these records")
 }

@@ -1,8 +1,8 @@
-//! What has happened in each queue.
+//! The cumulative counters of each queue.
 //!
-//! The totals are the sum of a record for the jobs that have left the queue, and of the counts of
-//! those that it still has. So a put or a failure writes nothing for them, and neither does the end
-//! of a session, which can change only its own records.
+//! The totals are the sum of a record for the jobs that have left the queue and the counts of its
+//! current jobs. So enqueuing or failing a job writes no totals, and neither does the end of a
+//! session, which can change only its own records.
 
 use std::collections::BTreeMap;
 
@@ -12,22 +12,22 @@ use prost::Message as _;
 
 use super::{commands::Commands, one::QueueIndex, stored};
 
-/// What has happened in a queue.
+/// The cumulative counters of a queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
-    /// Jobs that were put.
+    /// Jobs that were enqueued.
     pub put: u64,
     /// Jobs that were acknowledged.
     pub done: u64,
     /// Attempts that failed, timed out or lost their worker.
     pub failed: u64,
-    /// How often a job died.
+    /// How many times a job was dead-lettered.
     pub dead: u64,
     /// Jobs that were deleted before they were done or dead.
     pub cancelled: u64,
 }
 
-/// What a command adds to the records of totals, by queue.
+/// A command's increments to the totals records, by queue.
 pub(super) type Additions<'a> = BTreeMap<&'a str, QueueTotals>;
 
 impl Totals {
@@ -43,7 +43,7 @@ impl Totals {
         }
     }
 
-    /// The totals by their names.
+    /// The totals with their names.
     pub fn each(&self) -> [(&'static str, u64); 5] {
         [
             ("put", self.put),
@@ -56,7 +56,7 @@ impl Totals {
 }
 
 impl Commands<'_, '_> {
-    /// Writes what this command has counted. Each new record may displace that of an idle queue.
+    /// Writes this command's increments. Each new record may evict those of idle queues.
     pub(super) fn write_totals(&mut self) {
         if self.totals.is_empty() || !self.has_policies() {
             return;
@@ -68,7 +68,7 @@ impl Commands<'_, '_> {
             let key = stored::totals_key(queue);
             let before = self.context.records.get(&key).map(stored::totals);
             if before.is_none() {
-                // Two, so that the number falls again after many queues became idle at once.
+                // Evict two, so that the count shrinks after many queues became idle at once.
                 for oldest in displaced.by_ref().take(2) {
                     self.context.records.delete(&stored::totals_key(oldest));
                 }

@@ -1,8 +1,8 @@
-//! A bank whose accounts lie in several clusters. Money moves between them all the time, and
-//! nobody ever sees any of it missing, whatever is killed meanwhile.
+//! A bank whose accounts are spread over several clusters. Money moves between them continuously,
+//! and every reader sees the correct total, even if processes are killed.
 //!
-//! Beside `conclave dev`: `cargo run -p conclave-client --example bank`. Each argument names a
-//! cluster by its endpoints, with commas between them.
+//! With `conclave dev` running: `cargo run -p conclave-client --example bank`. Each argument is the
+//! comma-separated endpoints of one cluster.
 
 mod transactions;
 
@@ -18,11 +18,10 @@ use tokio::time::sleep;
 
 pub use transactions::{Error, Store};
 
-/// How many there are.
 const ACCOUNTS: u64 = 10;
-/// What each begins with.
+/// The initial balance of each account.
 const MONEY: i64 = 100;
-/// What all have together.
+/// The sum of all balances.
 pub const TOTAL: i64 = ACCOUNTS as i64 * MONEY;
 
 static TRANSFERS: AtomicU64 = AtomicU64::new(0);
@@ -49,7 +48,7 @@ async fn main() -> Result<(), Error> {
                 match transfer(&store).await {
                     Ok(()) => _ = TRANSFERS.fetch_add(1, Ordering::Relaxed),
                     Err(Error::Conflict) => {}
-                    // Whoever counts the money says so.
+                    // The loop that checks the total reports cluster errors.
                     Err(Error::Cluster(_)) => {}
                 }
             }
@@ -65,7 +64,7 @@ async fn main() -> Result<(), Error> {
     }
 }
 
-/// Opens the accounts, unless they are there.
+/// Creates the accounts, unless they exist.
 pub async fn open(store: &Store) -> Result<(), Error> {
     let mut transaction = store.begin().await?;
     let mut found = 0;
@@ -99,7 +98,7 @@ pub async fn transfer(store: &Store) -> Result<(), Error> {
     transaction.commit().await
 }
 
-/// What all accounts have, at one moment.
+/// The sum of all balances in one snapshot.
 pub async fn total(store: &Store) -> Result<i64, Error> {
     let transaction = store.begin().await?;
     let mut total = 0;

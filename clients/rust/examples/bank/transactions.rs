@@ -1,17 +1,17 @@
-//! Transactions over keys that lie in several clusters, of Conclave or of etcd. Each reads what
-//! was there when it began, and writes all of its keys or none. Google's Percolator does the same.
+//! Transactions across several Conclave or etcd clusters, modeled on Google's Percolator. Each
+//! transaction reads a snapshot from its start, and writes all of its keys or none.
 //!
-//! A key K takes three places in its cluster:
+//! A key K uses three kinds of keys in its cluster:
 //!
-//! - `data/K@TIMESTAMP`: a version of its value, with the timestamp of the commit;
-//! - `lock/K`: a value that is about to be written, and by whom;
-//! - `done/START`: the commit of the transaction that began at START, as long as some of its locks
-//!   may be there. It stays if the client dies then.
+//! - `data/K@TIMESTAMP`: a version of its value, with the commit timestamp;
+//! - `lock/K`: a pending value, and the transaction that writes it;
+//! - `done/START`: the commit record of the transaction that began at START, kept while any of its
+//!   locks may remain. It is left behind if the client dies in that window.
 //!
-//! One of the keys that a transaction writes is its primary. Whether it commits is decided there,
-//! in one step. The lock of the primary is bound to a lease: if its owner dies before that step,
-//! the lock goes, and with it the right to commit. Whoever meets another lock looks at the primary
-//! and ends what was begun.
+//! One of the written keys is the primary, where the commit is decided atomically. The primary's
+//! lock is bound to a lease: if its owner dies before committing, the lock expires and the
+//! transaction can no longer commit. A transaction that finds another's lock checks the primary and
+//! rolls that lock forward or back.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -21,30 +21,30 @@ use conclave_client::{
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-/// How long the locks of a program that died stand in the way.
+/// How long the locks of a crashed process block others.
 const TTL: Duration = Duration::from_secs(5);
-/// Between two attempts to learn what became of a commit.
+/// The backoff between attempts to learn the outcome of a commit.
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// Why nothing was written.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Another transaction has written one of the keys since this one began: begin again.
+    /// Another transaction wrote one of the keys after this one began. Retry.
     #[error("another transaction was faster")]
     Conflict,
-    /// A cluster did not answer, or refused, before the commit.
+    /// A cluster failed to respond, or rejected a request, before the commit.
     #[error("nothing was written: {0}")]
     Cluster(#[from] conclave_client::Error),
 }
 
-/// Keys that are spread over clusters. Their names are text without `@`.
+/// A key-value store sharded over clusters. Keys are strings without `@`.
 #[derive(Clone, Debug)]
 pub struct Store {
     timestamps: Client,
     clusters: Vec<Client>,
 }
 
-/// Sees the keys as of its beginning. Dropped before its commit, it has changed nothing.
+/// A transaction that reads a snapshot from its start. Dropping it uncommitted changes nothing.
 #[derive(Debug)]
 pub struct Transaction<'a> {
     store: &'a Store,
@@ -52,12 +52,12 @@ pub struct Transaction<'a> {
     writes: BTreeMap<String, Option<String>>,
 }
 
-/// A value that is about to be written.
+/// A pending write.
 #[derive(Clone, Debug)]
 struct Lock {
-    /// Names this lock among all that its key has ever had.
+    /// Uniquely identifies this lock among all locks on its key.
     revision: i64,
-    /// Names its transaction.
+    /// The start timestamp, which identifies its transaction.
     start: u64,
     primary: String,
     /// `None` deletes the key.
@@ -65,8 +65,8 @@ struct Lock {
 }
 
 impl Store {
-    /// Programs that share keys name the same clusters in the same order. The first of them
-    /// gives the timestamps, and is one of Conclave.
+    /// Processes that share keys must list the same clusters in the same order. The first one
+    /// provides timestamps, so it must be a Conclave cluster.
     pub fn new(clusters: Vec<Client>) -> Store {
         let timestamps = clusters.first().expect("at least one cluster").clone();
         Store {
@@ -89,8 +89,8 @@ impl Store {
         &self.clusters[sum % self.clusters.len()]
     }
 
-    /// Somebody's lock is in the way. Waits until he has committed or given up, and then does for
-    /// this key what he may have left undone.
+    /// Resolves another transaction's lock: waits for it to commit or abort, and then finishes any
+    /// work that it left undone for this key.
     async fn settle(&self, key: &str, lock: &Lock) -> Result<(), Error> {
         let (home, primary) = (self.cluster(&lock.primary), lock_of(&lock.primary));
         let look = Txn::when([]).then([Get::new(primary.clone()), Get::new(done(lock.start))]);
@@ -106,8 +106,8 @@ impl Store {
         Ok(())
     }
 
-    /// Takes a lock away, and puts its value in place if there is a commit. Whether that holds
-    /// now: it does not if somebody else has taken the lock away for lack of a commit.
+    /// Removes a lock, and installs its value if `commit` is set. Returns `false` if another client
+    /// has already rolled the lock back.
     async fn unlock(&self, key: &str, lock: &Lock, commit: Option<u64>) -> Result<bool, Error> {
         let is_there = Compare::mod_revision(lock_of(key)).equals(lock.revision);
         let mut changes: Vec<Op> = vec![Delete::new(lock_of(key)).into()];
@@ -126,7 +126,7 @@ impl Store {
 }
 
 impl Transaction<'_> {
-    /// The value of a key.
+    /// Reads a key.
     pub async fn get(&self, key: &str) -> Result<Option<String>, Error> {
         if let Some(value) = self.writes.get(key) {
             return Ok(value.clone());
@@ -137,7 +137,7 @@ impl Transaction<'_> {
             let look = Txn::when([]).then([Get::new(lock_of(key)), newest.clone()]);
             let looked = self.store.cluster(key).kv().txn(look).await?;
             match Lock::find(&looked.results[0]) {
-                // It may be of a commit before this transaction began.
+                // Its transaction may have committed before this one began.
                 Some(lock) if lock.start < self.start => self.store.settle(key, &lock).await?,
                 _ => return Ok(found(&looked.results[1]).and_then(|kv| value(&parsed(kv)))),
             }
@@ -154,26 +154,26 @@ impl Transaction<'_> {
         self.writes.insert(key.to_owned(), None);
     }
 
-    /// Writes everything, or nothing if it fails.
+    /// Commits all writes atomically, or none on failure.
     pub async fn commit(self) -> Result<(), Error> {
         let Some(primary) = self.writes.keys().next() else {
             return Ok(());
         };
-        // Dropped, it takes the lock of the primary along.
+        // Dropping the lease deletes the primary's lock.
         let lease = self.store.cluster(primary).lease(TTL).await?;
         let mut locks = Vec::new();
-        // All transactions go through their keys in the same order, so none wait in a circle.
+        // All transactions lock their keys in the same order, which prevents deadlocks.
         for key in self.writes.keys() {
             let lease = if key == primary { lease.id() } else { 0 };
             locks.push((key, self.lock(key, primary, lease).await?));
         }
-        // Whoever began later, and must see the new values, finds the locks.
+        // Any later transaction that must see the new values will find the locks.
         let commit = self.store.timestamps.timestamp().await?;
         let mut locks = locks.into_iter();
         if let Some((key, lock)) = locks.next() {
             self.decide(key, &lock, commit, lease).await?;
         }
-        // It is done. If this fails, others do it who meet the locks.
+        // Committed. If this cleanup fails, other transactions finish it when they find the locks.
         for (key, lock) in locks {
             if self.store.unlock(key, &lock, Some(commit)).await.is_err() {
                 return Ok(());
@@ -210,8 +210,7 @@ impl Transaction<'_> {
         }
     }
 
-    /// Commits at the primary. An error does not say whether that has happened, so the cluster is
-    /// asked until it answers.
+    /// Commits at the primary, retrying on errors until the outcome is known.
     async fn decide(&self, key: &str, lock: &Lock, commit: u64, lease: Lease) -> Result<(), Error> {
         let mut lease = Some(lease);
         let mut refusal = Error::Conflict;
@@ -221,7 +220,7 @@ impl Transaction<'_> {
                 Ok(false) => return Err(refusal),
                 Err(Error::Cluster(error)) if error.is_retryable() => {}
                 Err(error) => {
-                    // It may refuse for ever. Without the lease the lock goes, and that ends it.
+                    // The error may be permanent. Dropping the lease frees the lock and ends this.
                     lease.take();
                     refusal = error;
                 }

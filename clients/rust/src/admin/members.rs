@@ -12,7 +12,7 @@ use crate::{
     transport::{PATIENCE, READ_TIMEOUT, Transport, answers},
 };
 
-/// A server repeats a change for some seconds, and may have to wait for a new leader.
+/// A server retries a change for a few seconds, and may have to wait for a new leader.
 const CHANGE_WITHIN: Duration = Duration::from_secs(10);
 
 answers!(Etcd, etcdserverpb: MemberAddResponse, MemberListResponse, MemberPromoteResponse,

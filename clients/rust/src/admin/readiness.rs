@@ -16,7 +16,7 @@ use crate::{
     transport::login::Channel,
 };
 
-/// Longer than a server waits for the read with which it checks itself.
+/// Longer than the server's timeout for its self-check read.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether one server can serve requests.

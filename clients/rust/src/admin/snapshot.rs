@@ -60,7 +60,7 @@ impl Snapshot {
             .message()
             .await
             .map_err(|status| match Failure::from(status) {
-                // A download changes nothing.
+                // A download has no side effects.
                 Failure::Unknown { message, .. } => Error::Unreachable { message },
                 failure => failure.into_error(false),
             })?;

@@ -9,8 +9,7 @@ pub use conclave_proto::etcd::mvccpb::KeyValue;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyRange {
     pub(crate) key: Bytes,
-    /// The end of the range in etcd's encoding: empty for a single key, one zero byte for an open
-    /// end.
+    /// The range end in etcd's encoding: empty for a single key, a zero byte for no upper bound.
     pub(crate) end: Bytes,
 }
 

@@ -57,7 +57,7 @@ struct Core {
     transport: Arc<Transport>,
     state: Mutex<SessionState>,
     status: watch::Sender<Status>,
-    /// Wakes the task that renews.
+    /// Wakes the renewal task.
     changed: Notify,
 }
 
@@ -95,7 +95,7 @@ impl Leases {
         Ok((id, ttl))
     }
 
-    /// Also returns when the successful attempt was sent. The attempts before it had no effect.
+    /// Also returns when the successful attempt was sent. Earlier attempts had no effect.
     async fn granted(&self, ttl: Duration, id: i64) -> Result<(Micros, i64, Duration), Error> {
         let request = LeaseGrantRequest {
             ttl: i64::try_from(ttl.as_secs_f64().ceil() as u64).unwrap_or(i64::MAX),
@@ -131,8 +131,7 @@ impl Leases {
     }
 
     async fn renewed(&self, id: i64) -> Result<(Micros, Duration), Error> {
-        // When the successful attempt was sent. The new TTL starts when that attempt arrived, which
-        // is later.
+        // When the successful attempt was sent. The new TTL starts later, on its arrival.
         let sent = AtomicU64::new(0);
         let call = |line| {
             sent.store(clock::now(), Ordering::Relaxed);
@@ -356,8 +355,7 @@ fn client(line: Line) -> LeaseClient<Line> {
     LeaseClient::new(line).max_decoding_message_size(ANSWER_BYTES_MAX)
 }
 
-/// Renews once, on a stream of its own. This costs no more than a unary call, and each renewal can
-/// go to another server.
+/// Renews once on a new stream: as cheap as a unary call, and each renewal can use another server.
 async fn renew_once(
     line: Line,
     id: i64,

@@ -38,14 +38,13 @@ use crate::{
     },
 };
 
-/// Asks the server to end the stream when it loses the leader, so that the client can resume the
-/// watch on another server.
+/// Makes the server end the stream when it loses its leader, so that the watch can fail over.
 const REQUIRE_LEADER: &str = "hasleader";
 
-/// After this long without a message, the client asks the server for a sign of life: a server whose
-/// disk hangs keeps its connections open but sends nothing.
+/// The idle time before the client probes the server: one with a hung disk keeps its connections
+/// open but sends nothing.
 const QUIET: Duration = Duration::from_secs(5);
-/// How long a server may take to answer that question, and to start a watch.
+/// The timeout for a probe, and for starting a watch.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
 
 /// The keys to watch and the start revision.
@@ -131,7 +130,7 @@ pub struct Watching {
 #[derive(Debug)]
 struct Watcher {
     transport: Arc<Transport>,
-    /// The first key of the watched range, which is read to check whether the server is alive.
+    /// The first key of the watched range, which liveness probes read.
     key: Bytes,
     state: WatchState,
     stream: Option<Open>,
@@ -151,13 +150,13 @@ struct Open {
     /// Never closed while the watch runs: some servers end the watch when the client ends its side.
     requests: mpsc::Sender<WatchRequest>,
     answers: Streaming<WatchResponse>,
-    /// When to check the server, unless it sends something before.
+    /// When to probe the server, unless it sends something first.
     deadline: Instant,
-    /// Whether a progress request or a read is unanswered.
+    /// Whether a progress request or probe read is outstanding.
     is_asked: bool,
     /// Progress requests since the last message on this stream.
     unanswered: u32,
-    /// The read that checks whether the server is alive, while one is running.
+    /// The probe read in flight, if any.
     read: JoinSet<Result<Option<i64>, Status>>,
 }
 
@@ -187,12 +186,11 @@ impl Open {
         }
     }
 
-    /// Nothing arrived before the deadline. Sends a progress request first, then a read, and
-    /// finally fails, so that the watch moves to another server.
+    /// Escalates on each missed deadline: a progress request, then a read, then failover.
     fn on_silence(&mut self, unanswered_max: u32, key: &Bytes) -> Result<(), Status> {
         self.deadline = Instant::now() + ANSWERS_WITHIN;
         if self.heard.silence() < ANSWERS_WITHIN {
-            // A long answer is arriving.
+            // A large response is still arriving.
         } else if unanswered_max == 0 || self.is_asked && self.unanswered >= unanswered_max {
             return Err(Status::deadline_exceeded("the server is silent"));
         } else if self.is_asked {
@@ -296,7 +294,7 @@ impl Source for Watcher {
 }
 
 impl Watcher {
-    /// Handles the next message of the server, or connects to one.
+    /// Handles the next server message, or connects to a server.
     async fn step(&mut self) -> Result<Step, Error> {
         if let Some(error) = &self.ended {
             return Err(error.clone());
@@ -383,7 +381,7 @@ impl Watcher {
     }
 }
 
-/// A watch that a server refuses or ends has the error in its text, as Go prints it.
+/// Parses the Go-formatted gRPC error in the cancel reason of a watch.
 fn refusal_in(reason: String) -> Status {
     let parts = reason.strip_prefix("rpc error: code = ");
     match parts.and_then(|parts| parts.split_once(" desc = ")) {

@@ -17,19 +17,18 @@ use crate::kv::keys::Event;
 #[derive(Clone, Debug)]
 pub struct WatchState {
     request: WatchCreateRequest,
-    /// The revision of the next event to deliver. `None` if the watch is to start at the current
-    /// revision and no server has said yet which that is.
+    /// The next revision to deliver. `None` until a server reports the start of a watch from now.
     next: Option<i64>,
-    /// The fragments received so far of a message that the server has split.
+    /// The fragments of a split message received so far.
     parts: Vec<mvccpb::Event>,
     stage: Stage,
 }
 
-/// How far the server of the current stream has come.
+/// The progress of the current stream's server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Asked,
-    /// The server has not reached the revision at which the watch starts.
+    /// The server has not reached the watch's start revision.
     Ahead,
     /// The server may still be sending past events.
     Begun,
@@ -37,10 +36,10 @@ enum Stage {
     CaughtUp,
 }
 
-/// The watch id in a progress notice that concerns no single watch.
+/// The watch ID of a stream-wide progress notification.
 const NO_WATCH: i64 = -1;
-/// A server does not answer progress requests while it sends past events. That is usually short,
-/// but has no limit; so this many may go unanswered.
+/// How many progress requests may go unanswered during catch-up. A server does not respond to them
+/// while it sends past events, which is usually brief but unbounded.
 const UNANSWERED_MEANWHILE: u32 = 20;
 
 /// What the caller has to do after a message.
@@ -79,8 +78,8 @@ impl WatchState {
         WatchState {
             request: WatchCreateRequest {
                 watch_id: 0,
-                // Progress notices advance the revision of an idle watch. Without them, a
-                // compaction of events that do not concern the watch would end it.
+                // Progress notifications advance an idle watch's revision. Without them, compacting
+                // unrelated events would end the watch.
                 progress_notify: true,
                 fragment: true,
                 ..request
@@ -143,8 +142,8 @@ impl WatchState {
             return Step::Live;
         }
         if answer.watch_id == NO_WATCH {
-            // Only a sign of life. The revision must not advance the watch, since older versions of
-            // etcd may still have to send events below it.
+            // Only a liveness signal. The revision must not advance the watch, since older etcd
+            // versions may still have events below it to send.
             self.stage = Stage::CaughtUp;
             return Step::Nothing;
         }
@@ -159,8 +158,8 @@ impl WatchState {
         let next = self.next.unwrap_or(0);
         let events = std::mem::take(&mut self.parts);
         let Some(last) = events.last().map(revision_of) else {
-            // While past events are being sent, the header's revision can be ahead of the events.
-            // Only a message without events means that all events up to that revision were sent.
+            // During catch-up, the header's revision can be ahead of the events. Only a message
+            // without events means that all events up to that revision were sent.
             self.next = Some(next.max(revision + 1));
             return Step::Nothing;
         };
@@ -316,9 +315,8 @@ mod tests {
         assert_eq!(state(3).received(refused), Step::Ended(end));
     }
 
-    /// A simulated stream: how far the server lags behind when it starts, how many revisions it
-    /// puts into a message, how many events into a fragment, and after how many messages the stream
-    /// breaks.
+    /// A simulated stream: the server's initial lag, revisions per message, events per fragment,
+    /// and the number of messages before it breaks.
     #[derive(Clone, Debug)]
     struct Stream {
         behind: i64,
@@ -345,8 +343,8 @@ mod tests {
             })
     }
 
-    /// The messages of a server on one stream. Like etcd, it sends past events with headers that
-    /// are ahead of them, and a progress notice only when all events were sent.
+    /// A server's messages on one stream. Like etcd, it sends past events with headers that are
+    /// ahead of them, and a progress notification only after all events.
     fn answers(
         history: &[Vec<mvccpb::Event>],
         start: i64,
@@ -413,7 +411,7 @@ mod tests {
                 }
             }
             let begin = match start.min(newest) {
-                // The first stream that delivered a message has fixed the start.
+                // The first stream that delivered a message determined the start.
                 0 => streams
                     .iter()
                     .find(|how| how.breaks_after > 0)

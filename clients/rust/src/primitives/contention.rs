@@ -46,7 +46,7 @@ pub(crate) struct Terms {
     pub(crate) is_reentrant: bool,
 }
 
-/// A request with a number. Dropping it before it is answered cancels it.
+/// A pending request with an ID. Dropping it before the response arrives cancels it.
 #[derive(Debug)]
 pub(crate) struct Pending {
     core: Arc<Core>,
@@ -56,7 +56,7 @@ pub(crate) struct Pending {
     is_over: bool,
 }
 
-/// A grant. Dropping it gives it up in the background.
+/// A grant. Dropping it releases it in the background.
 #[derive(Debug)]
 pub(crate) struct Held {
     session: Session,
@@ -64,15 +64,14 @@ pub(crate) struct Held {
     granted: Granted,
     kind: Kind,
     is_given_up: bool,
-    /// The number of the request that gives up the grant, once there is one.
+    /// The ID of the release request, once allocated.
     give_up: Option<u64>,
     is_over: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Kind {
-    /// `entry`: the request number of the acquire that this guard stands for. Several reentrant
-    /// acquires may share the grant.
+    /// `entry` is the request ID of this guard's acquire, since reentrant ones share a grant.
     Lock {
         entry: u64,
     },
@@ -85,7 +84,7 @@ impl Contended {
     }
 }
 
-/// Sends a request, and waits for the grant for at most `wait`. With zero, it does not wait.
+/// Sends a request and waits up to `wait` for the grant. Zero means do not wait.
 pub(crate) async fn contend(
     session: Session,
     contended: Contended,
@@ -115,8 +114,8 @@ impl Pending {
         }
     }
 
-    /// Continues a request that an earlier run of the program sent. The cluster keeps the options
-    /// and the value from then, so those here do not matter.
+    /// Resumes a request from an earlier process. The cluster retains its original options and
+    /// value, so placeholders suffice here.
     pub(crate) fn resumed(
         core: &Arc<Core>,
         contended: Contended,
@@ -134,7 +133,7 @@ impl Pending {
         &self.contended
     }
 
-    /// Repeats the request until the cluster answers or the wait is over.
+    /// Retries the request until the cluster responds or the wait times out.
     pub(crate) async fn granted_within(
         self,
         session: Session,
@@ -249,7 +248,7 @@ impl Drop for Pending {
     }
 }
 
-/// Cancels the request until the cluster answers or the session is over.
+/// Retries cancelling the request until the cluster responds or the session ends.
 async fn cancel(core: &Core, contended: &Contended, acquire: &Acquire) {
     let mut backoff = Backoff::default();
     loop {
@@ -290,8 +289,8 @@ impl Held {
         }
     }
 
-    /// Takes over a grant of an earlier run of this program, which was held at `granted.revision`.
-    /// `entry` is the request number of one of its acquires; `None` for leadership.
+    /// Adopts a grant that an earlier process held at `granted.revision`. `entry` is the request ID
+    /// of one of its acquires; `None` for leadership.
     pub(crate) fn adopted(
         session: Session,
         contended: Contended,
@@ -322,8 +321,7 @@ impl Held {
         &self.session
     }
 
-    /// How long the grant is certainly still held, as far as this client knows, unless an operator
-    /// takes it. Zero once it is lost.
+    /// How long the grant is guaranteed to last, barring a forced release. Zero once it is lost.
     pub(crate) fn remaining(&self) -> Duration {
         match self.session.core().loss_of(self.granted.token) {
             Some(_) => Duration::ZERO,
@@ -335,7 +333,7 @@ impl Held {
         self.session.core().lost_grant(self.granted.token).await
     }
 
-    /// Gives up the grant and waits until the cluster confirms it.
+    /// Releases the grant and waits for the cluster to confirm.
     pub(crate) async fn give_up(mut self) -> Result<(), Error> {
         self.is_given_up();
         let give_up = self.begin_to_give_up()?;
@@ -345,8 +343,7 @@ impl Held {
         result
     }
 
-    /// Returns the request that gives up the grant. Repeated calls return the same number, so that
-    /// the cluster carries it out once.
+    /// Returns the release request, always with the same ID so that the cluster applies it once.
     fn begin_to_give_up(&mut self) -> Result<GiveUp, Error> {
         let request = match self.give_up {
             Some(request) => request,
@@ -361,8 +358,7 @@ impl Held {
         })
     }
 
-    /// Tells the session that this guard gives up the grant, so that its end is not reported as a
-    /// loss.
+    /// Marks the grant as released in the session, so that its end is not reported as a loss.
     fn is_given_up(&mut self) {
         if !self.is_given_up {
             self.is_given_up = true;
@@ -395,7 +391,7 @@ impl Drop for Held {
     }
 }
 
-/// One release or resignation, with its request number.
+/// One release or resignation, with its request ID.
 struct GiveUp {
     contended: Contended,
     token: u64,

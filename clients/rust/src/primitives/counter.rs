@@ -234,7 +234,7 @@ impl Counter {
     }
 }
 
-/// A wait in the cluster. Dropping it before it ends withdraws it in the background.
+/// A pending wait. Dropping it withdraws it in the background.
 struct PendingWait {
     core: Arc<Core>,
     request: u64,

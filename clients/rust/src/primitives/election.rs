@@ -49,7 +49,7 @@ pub struct Campaign {
 #[must_use = "dropped, it is given up"]
 pub struct Leadership {
     held: Held,
-    /// Held by the running [`Leadership::proclaim`], so that proclamations keep their order.
+    /// Serializes calls to [`Leadership::proclaim`].
     turn: Arc<Mutex<()>>,
 }
 
@@ -186,7 +186,7 @@ impl Leadership {
     }
 }
 
-/// One proclamation, with its request number.
+/// One proclamation, with its request ID.
 struct Proclamation {
     election: Contended,
     term: u64,

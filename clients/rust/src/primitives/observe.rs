@@ -25,10 +25,10 @@ use crate::{
     },
 };
 
-/// How often to check whether the rest of the client now uses another server.
+/// How often to check whether the client has switched to another server.
 const LOOK_AROUND: Duration = Duration::from_secs(1);
-/// After this long without a message, the client asks the server for a sign of life: a server whose
-/// disk hangs keeps its connections open but sends nothing.
+/// The idle time before the client probes the server: one with a hung disk keeps its connections
+/// open but sends nothing.
 const QUIET: Duration = Duration::from_secs(5);
 
 /// Observes an election. Created by [`crate::Client::observe`].
@@ -64,7 +64,7 @@ struct Open {
     index: usize,
     channel: Channel,
     reported: Streaming<ObserveResponse>,
-    /// When the server last gave a sign of life.
+    /// When the server last responded.
     heard: Instant,
 }
 
@@ -117,8 +117,7 @@ impl Source for Follower {
 
     async fn next(&mut self) -> Result<Observed, Error> {
         let began = Instant::now();
-        // The time limit starts when the stream breaks, since it may have been quiet for hours
-        // before.
+        // The timeout starts when the stream breaks, since it may have been idle for hours.
         let mut give_up: Option<Instant> = None;
         let mut backoff = Backoff::default();
         loop {
@@ -148,8 +147,8 @@ impl Source for Follower {
 }
 
 impl Follower {
-    /// Returns the next change from the stream. Fails with the server's index and the reason if the
-    /// stream breaks, and without a reason if the client now uses another server.
+    /// Returns the next change. Fails with the server's index, and a status if the stream broke or
+    /// `None` if the client has switched servers.
     async fn step(&mut self) -> Result<Observed, (usize, Option<Status>)> {
         let open = match &mut self.stream {
             Some(open) => open,

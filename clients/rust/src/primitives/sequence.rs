@@ -24,7 +24,7 @@ answers! {
     Native, v1: NextKeyResponse,
 }
 
-/// How long a server may take for a call.
+/// The timeout for one attempt.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// A session's handle to a key sequence: `NAME/00000000000000000001` and so on. Created by

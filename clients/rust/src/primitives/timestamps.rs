@@ -24,17 +24,17 @@ answers! {
     Native, v1: GetTimestampsResponse,
 }
 
-/// The most requests at a time for single timestamps.
+/// The maximum number of batches in flight.
 const UNDER_WAY_MAX: usize = 4;
-/// With this many waiting tasks, the client starts another request while one is running.
+/// The number of waiting tasks that starts another batch while one is in flight.
 const ENOUGH: usize = 256;
 
-/// The most timestamps in one answer.
+/// The maximum number of timestamps per response.
 const COUNT_MAX: usize = 1_000_000;
 
 type Ask = oneshot::Sender<Result<u64, Error>>;
 
-/// The timestamp requests that all tasks of a client share.
+/// The batching state that all tasks of a client share.
 #[derive(Debug, Default)]
 pub(crate) struct Timestamps(Mutex<State>);
 
@@ -47,7 +47,7 @@ struct State {
 }
 
 impl State {
-    /// Removes the tasks that share the next request from the waiting ones.
+    /// Dequeues the next batch of waiting tasks.
     fn next(&mut self) -> Vec<Ask> {
         let others = self.waiting.split_off(self.waiting.len().min(COUNT_MAX));
         mem::replace(&mut self.waiting, others)
@@ -65,8 +65,7 @@ impl Client {
         answered.await.unwrap_or_else(|_| Err(stopped()))
     }
 
-    /// Queues a task for a single timestamp. Sends a request at once if none is running, or if
-    /// enough tasks wait.
+    /// Queues a task for one timestamp. Sends a batch if none is in flight or enough tasks wait.
     fn ask_for_one(&self) -> oneshot::Receiver<Result<u64, Error>> {
         let (answer, answered) = oneshot::channel();
         let mut state = self.timestamps.state();
@@ -95,14 +94,14 @@ impl Client {
 }
 
 impl Timestamps {
-    /// Serves these tasks, and then those that have queued meanwhile, until none is left.
+    /// Serves this batch, and then any tasks queued meanwhile, until none are left.
     async fn serve(&self, transport: &Arc<Transport>, mut asks: Vec<Ask>) {
         while !asks.is_empty() {
             let count = u32::try_from(asks.len()).unwrap_or(u32::MAX);
             match self.get(transport, count).await {
                 Ok(got) => {
                     for (ask, timestamp) in asks.into_iter().zip(got) {
-                        // Sending fails only if the task no longer waits.
+                        // Sending fails only if the task has stopped waiting.
                         ask.send(Ok(timestamp)).ok();
                     }
                 }
@@ -125,12 +124,12 @@ impl Timestamps {
         let request = || GetTimestampsRequest { count };
         let answer = transport.repeat_call(PATIENCE, request).await;
         let first = match answer {
-            // A lost answer only wastes timestamps, so the call counts as having had no effect.
+            // A lost response only wastes timestamps, so the call counts as having no effect.
             Err(Error::OutcomeUnknown { message }) => return Err(transport.unreachable(message)),
             answer => answer?.first,
         };
         if first <= before {
-            // A server has violated the order. Fail, since the caller's data may depend on it.
+            // A server violated the ordering. Fail, since the caller's data may depend on it.
             return Err(Error::Server {
                 reason: "TIMESTAMP_WENT_BACK".to_owned(),
                 message: format!("there was {before} before {first}"),

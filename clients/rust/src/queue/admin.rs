@@ -35,7 +35,7 @@ answers! {
     ShowJobsResponse,
 }
 
-/// The most jobs in one call.
+/// The maximum number of jobs per call.
 const JOBS_MAX: usize = 1_000;
 
 /// A cluster's job queues, for operators and programs without a session. Created by
@@ -43,7 +43,7 @@ const JOBS_MAX: usize = 1_000;
 #[derive(Clone, Debug)]
 pub struct Queues {
     transport: Arc<Transport>,
-    /// The most bytes to show of each body; 0 for whole bodies.
+    /// Truncates listed bodies to this length; 0 means no limit.
     body_bytes_max: u32,
 }
 

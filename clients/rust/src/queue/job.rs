@@ -22,9 +22,9 @@ use crate::{
     session_state::LossReason,
 };
 
-/// The most bytes that the cluster keeps of an error text.
+/// The maximum stored size of an error message.
 const ERROR_BYTES_MAX: usize = 1_024;
-/// The most bytes that the cluster keeps of a result.
+/// The maximum stored size of a result.
 const RESULT_BYTES_MAX: usize = 64 << 10;
 
 /// A job's contents, with the number, token and attempt of this claim.
@@ -216,7 +216,7 @@ impl Claim {
             guard: self.queue.guard.clone(),
             ..self.acked(result.into())
         };
-        // From here on the request is carried out even if this future is dropped.
+        // From here on, the request completes even if this future is dropped.
         self.is_over = true;
         let finished = finish.send(&self.queue.session).await;
         self.is_over = matches!(
@@ -338,7 +338,7 @@ impl Claim {
         Arc::clone(&self.job.session)
     }
 
-    /// Returns the claim for a report by the caller, so that dropping `self` reports nothing.
+    /// Hands the claim to the caller to report on, so that dropping `self` reports nothing.
     pub(crate) fn end(mut self) -> JobClaim {
         self.is_over = true;
         self.job.claim()
@@ -359,7 +359,7 @@ impl Drop for Claim {
     }
 }
 
-/// Drops a result that the cluster would drop, since a very long one could not even be sent.
+/// Drops a result that the cluster would drop, since a very large one could not even be sent.
 pub(crate) fn job_result(claim: JobClaim, result: Bytes) -> JobResult {
     let dropped = result.len() > RESULT_BYTES_MAX;
     JobResult {
@@ -369,13 +369,13 @@ pub(crate) fn job_result(claim: JobClaim, result: Bytes) -> JobResult {
     }
 }
 
-/// Cuts an error text to what the cluster keeps of it.
+/// Truncates an error message to the size that the cluster stores.
 pub(crate) fn shortened(mut error: String) -> String {
     error.truncate(error.floor_char_boundary(ERROR_BYTES_MAX));
     error
 }
 
-/// Fails if the claim of a job had already ended.
+/// Fails if any claim was stale.
 pub(crate) fn lost(finished: &v1::FinishJobsResponse) -> Result<(), Error> {
     match finished.stale.is_empty() {
         true => Ok(()),
@@ -385,7 +385,7 @@ pub(crate) fn lost(finished: &v1::FinishJobsResponse) -> Result<(), Error> {
     }
 }
 
-/// A report about claimed jobs, and the jobs to put with it.
+/// A report on claimed jobs, and the jobs to enqueue with it.
 #[derive(Debug, Default)]
 pub(crate) struct Finish {
     pub(crate) acks: Vec<JobClaim>,

@@ -31,9 +31,9 @@ answers! {
     WaitClaimResponse,
 }
 
-/// How long one call waits. A server that hangs is left after little more.
+/// The duration of one long poll. The client abandons a hung server shortly after.
 const POLL: Duration = Duration::from_secs(20);
-/// Most jobs are done sooner, and then cost no call.
+/// Most jobs finish sooner, and then cost no call.
 const WATCH_CLAIM_AFTER: Duration = Duration::from_millis(100);
 
 /// How a job finished. Returned by [`Queues::wait`](crate::Queues::wait).
@@ -79,7 +79,7 @@ impl fmt::Display for ClaimEnd {
 
 pub(crate) async fn of_job(transport: &Arc<Transport>, number: u64) -> Result<JobOutcome, Error> {
     let request = |wait_ms| WaitJobRequest { number, wait_ms };
-    // The first call gives up if there is no cluster. Later ones outlast an outage.
+    // The first call fails if the cluster is unreachable. Later ones survive outages.
     let mut response = transport
         .repeat_call(PATIENCE, || request(0))
         .await
@@ -113,7 +113,7 @@ pub(crate) async fn of_claim(transport: &Arc<Transport>, claim: JobClaim) -> Cla
             Ok(State::Live) => {}
             Ok(State::Cancelled) => return ClaimEnd::Cancelled,
             Ok(State::TimedOut) => return ClaimEnd::TimedOut,
-            // Its own worker has acknowledged it, and may go on with other work.
+            // The worker itself acknowledged the job, and may continue with other work.
             Ok(State::Done) => return future::pending().await,
             Ok(State::Ended) => return ClaimEnd::Ended,
             // An old member, or a revoked permission. Neither ends the claim.
@@ -125,7 +125,7 @@ pub(crate) async fn of_claim(transport: &Arc<Transport>, claim: JobClaim) -> Cla
     }
 }
 
-/// Retries one long poll until a server answers or rejects it.
+/// Retries one long poll until it succeeds or is rejected.
 async fn poll<C>(transport: &Arc<Transport>, request: C) -> Result<C::Answer, Error>
 where
     C: Call<Answer: Answer> + Copy,

@@ -22,11 +22,11 @@ use crate::{
     },
 };
 
-/// The pause before another attempt to take or put jobs after the cluster refused.
+/// The backoff after the cluster rejects a take or put.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long a function may go on after its claim has ended, unless set otherwise.
+/// The default time that a handler may keep running after its claim has ended.
 const GRACE: Duration = Duration::from_secs(5);
-/// Rejections of a take that pass without a change to the program or its permissions.
+/// Transient rejections of a take, which need no change to the application or its permissions.
 const PASSING: [&str; 4] = [
     "TOO_MANY_WAITS",
     "TOO_MANY_JOBS",
@@ -211,13 +211,13 @@ impl Worker {
         while let Some(done) = running.join_next().await {
             over(done)?;
         }
-        // A program may exit now, and jobs that never ran must not lose an attempt by that.
+        // The process may exit now, which must not cost unstarted jobs an attempt.
         self.queue.withdrawn().await;
         result
     }
 }
 
-/// Takes up to `free` jobs. Repeats the request while the cluster cannot give any.
+/// Claims up to `free` jobs, retrying on transient errors.
 async fn take(queue: Queue, free: usize) -> Result<Vec<Claim>, Error> {
     let max = u32::try_from(free).unwrap_or(u32::MAX);
     loop {
@@ -238,13 +238,12 @@ fn passes(error: &Error) -> bool {
     }
 }
 
-/// Ignores a panic: dropping the claim has reported the job as failed, and other jobs go on.
+/// Ignores a panic: dropping the claim has failed the job, and other jobs continue.
 fn over(done: Result<Result<(), Error>, JoinError>) -> Result<(), Error> {
     done.unwrap_or(Ok(()))
 }
 
-/// Runs the function of one job and reports the result. Fails only if the session is lost, which
-/// stops the worker.
+/// Runs one job's handler and reports the result. Fails only if the session is lost.
 async fn finish<N: Into<Next>, E: fmt::Display>(
     claim: Claim,
     work: impl Future<Output = Result<N, E>>,
@@ -278,7 +277,7 @@ async fn finish<N: Into<Next>, E: fmt::Display>(
     }
 }
 
-/// Reports a job as done. It waits while the queue of a follow-up job is full.
+/// Completes a job, waiting while the queue of a follow-up job is full.
 async fn complete(
     mut claim: Claim,
     result: Bytes,
@@ -296,7 +295,7 @@ async fn complete(
                 }
             }
             Err(error) if !matches!(error, Error::SessionLost(_) | Error::ClaimLost { .. }) => {
-                // Another attempt would fail in the same way.
+                // A retry would fail in the same way.
                 return unless_lost(claim.nack(error.to_string()).await);
             }
             finished => return unless_lost(finished.map(drop)),
@@ -304,7 +303,7 @@ async fn complete(
     }
 }
 
-/// Only the loss of the session concerns other jobs; logs any other error.
+/// Propagates only the loss of the session, which affects other jobs; logs any other error.
 fn unless_lost(finished: Result<(), Error>) -> Result<(), Error> {
     match finished {
         Err(error @ Error::SessionLost(_)) => Err(error),

@@ -17,7 +17,7 @@ pub struct Credentials {
     pub(crate) secret: Secret,
 }
 
-/// A random secret. Whoever knows it can act for the session.
+/// A random secret. Anyone who knows it can act as the session.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Secret([u8; SECRET_BYTES]);
 
@@ -40,7 +40,7 @@ impl Secret {
     }
 }
 
-/// A random number that tells attempts apart.
+/// A random number that distinguishes attempts.
 pub(crate) fn nonce() -> u64 {
     let mut bytes = [0; 8];
     random(&mut bytes);

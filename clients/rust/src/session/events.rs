@@ -1,6 +1,6 @@
-//! The stream of events about the client's sessions, such as the loss of a lock. All sessions of a
-//! client share one stream. When it breaks, the client opens another one, and the server lists the
-//! grants of each session, which shows the losses in between.
+//! The stream of session events, such as the loss of a lock, shared by all sessions of a client.
+//! When it breaks, the client reconnects and the server lists each session's grants, which reveals
+//! any missed losses.
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
@@ -25,8 +25,7 @@ use crate::{
     transport::{ATTEMPT_TIMEOUT, Backoff, Transport, connections::Api, login::Channel},
 };
 
-/// How often to check whether the client now uses another server, so that the stream must move, or
-/// has no session left, so that it must close.
+/// How often to check whether the stream must move to another server or has no sessions left.
 const LOOK_AROUND: Duration = Duration::from_secs(1);
 
 /// The sessions whose events the client follows.
@@ -60,7 +59,7 @@ impl Events {
         }
     }
 
-    /// Stops following this session, unless a later attachment to it has taken its place.
+    /// Stops following this session, unless a later attachment has replaced it.
     pub(crate) fn remove(&self, core: &Arc<Core>) {
         let mut following = self.following();
         let sessions = &mut following.sessions;
@@ -88,8 +87,8 @@ impl Events {
         }
     }
 
-    /// Reads a stream until it ends. An event resets `backoff`. Returns `Ok` if the client left the
-    /// stream by itself, because it uses another server now or has no session left.
+    /// Reads a stream until it ends. An event resets `backoff`. Returns `Ok` if the client closed
+    /// the stream because it switched servers or has no sessions left.
     async fn stream(
         &self,
         transport: &Transport,
@@ -120,8 +119,8 @@ impl Events {
         }
     }
 
-    /// Creates the request channel of a new stream, with the requests for all sessions in it.
-    /// Returns `None` if there are no sessions; the task must then end.
+    /// Creates a new stream's request channel, prefilled for all sessions. Returns `None` if there
+    /// are no sessions; the task must then exit.
     fn requests_of_new_stream(&self) -> Option<mpsc::UnboundedReceiver<WatchSessionsRequest>> {
         let mut following = self.following();
         if following.sessions.is_empty() {
@@ -150,7 +149,7 @@ impl Events {
         };
         match what {
             Event::Attached(attached) => {
-                // Deliver these first: they have the reason, and the list of grants has none.
+                // Deliver these first: they carry the reason, which the list of grants lacks.
                 for lost in attached.forced {
                     deliver_loss(&core, lost);
                 }
@@ -185,8 +184,7 @@ fn loss_reason(reason: v1::LossReason, detail: String) -> LossReason {
         v1::LossReason::Revoked => LossReason::Revoked,
         v1::LossReason::Forced => LossReason::Forced { reason: detail },
         v1::LossReason::Superseded => LossReason::Superseded,
-        // A newer server may send a reason that this client does not know. In any case, the key was
-        // deleted.
+        // A newer server may send an unknown reason. In any case, the key was deleted.
         v1::LossReason::KeyDeleted | v1::LossReason::Unspecified => LossReason::KeyDeleted,
     }
 }

@@ -11,15 +11,14 @@ use crate::session_state::LossReason;
 #[derive(Debug, Default)]
 pub(crate) struct Grants {
     held: BTreeMap<u64, Held>,
-    /// Losses that arrived before the answers that grant them.
+    /// Losses that arrived before the corresponding grant responses.
     early: BTreeMap<u64, LossReason>,
     attached: Attached,
 }
 
 #[derive(Debug)]
 struct Held {
-    /// The grant was made at this revision or earlier. The token does not say when: it dates from
-    /// the moment at which the request joined the queue.
+    /// The grant was made at or before this revision. The token reflects only when it was queued.
     revision: u64,
     loss: Option<LossReason>,
     /// The number of guards that share the grant.
@@ -34,7 +33,7 @@ struct Attached {
 }
 
 impl Grants {
-    /// Adds a grant from an answer at this revision. It may be lost already.
+    /// Adds a grant from a response at this revision. It may already be lost.
     pub(crate) fn granted(&mut self, token: u64, revision: u64) {
         let early = self.early.remove(&token);
         let is_missing = self.attached.lacks(token, revision);
@@ -51,7 +50,7 @@ impl Grants {
         self.held.insert(token, held);
     }
 
-    /// Releases one guard of the grant. After the last one, the end of the grant is no loss.
+    /// Releases one guard. After the last one, the end of the grant is not a loss.
     pub(crate) fn released(&mut self, token: u64) {
         if let Some(held) = self.held.get_mut(&token) {
             held.guards -= 1;
@@ -61,7 +60,7 @@ impl Grants {
         }
     }
 
-    /// Notes that the grant was lost. The first reason is kept.
+    /// Records the loss of a grant. The first reason wins.
     pub(crate) fn lost(&mut self, token: u64, reason: LossReason) {
         match self.held.get_mut(&token) {
             Some(held) => {
@@ -73,8 +72,7 @@ impl Grants {
         }
     }
 
-    /// Compares the held grants with the list of the cluster, which was complete at `revision`.
-    /// Ignores a list that is older than the last one.
+    /// Reconciles the held grants with the cluster's list at `revision`. Ignores outdated lists.
     pub(crate) fn attached(&mut self, revision: u64, tokens: BTreeSet<u64>) {
         if revision < self.attached.revision {
             return;
@@ -87,7 +85,7 @@ impl Grants {
         }
     }
 
-    /// Forgets early losses: no request is in flight, so no answer for them can follow.
+    /// Forgets early losses: with no request in flight, no response for them can follow.
     pub(crate) fn no_answer_outstanding(&mut self) {
         self.early.clear();
     }

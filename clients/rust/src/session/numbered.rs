@@ -20,18 +20,16 @@ use crate::{
     },
 };
 
-/// How long a waiting call stays with a server that the rest of the client has left, since the
-/// client may soon come back.
+/// How long a waiting call stays on a server after the client fails over, in case it returns.
 const STAYS_WITHIN: Duration = Duration::from_secs(1);
-/// How long after the end of its time limit a waiting call may still be answered. After that, the
-/// server counts as silent.
+/// The grace period after a wait's timeout, before the server counts as unresponsive.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
 
 named_calls! {
     "Session/Withdraw": WithdrawRequest => WithdrawResponse,
 }
 
-/// Tries once to withdraw a numbered request that waits.
+/// Makes one attempt to withdraw a waiting request.
 pub(crate) async fn withdraw(core: &Core, request: u64) -> Result<WithdrawResponse, Failed> {
     let withdraw = WithdrawRequest {
         session_id: core.id(),
@@ -40,7 +38,7 @@ pub(crate) async fn withdraw(core: &Core, request: u64) -> Result<WithdrawRespon
     core.transport().call(ATTEMPT_TIMEOUT, withdraw).await
 }
 
-/// Sends a request under a new number, until the cluster answers or the session is over. If the
+/// Sends a request with a new ID, retrying until the cluster responds or the session ends. If the
 /// future is dropped, the request may or may not take effect.
 pub(crate) async fn ask<T, F>(core: &Core, attempt: impl Fn(RequestNumber) -> F) -> Result<T, Error>
 where
@@ -53,7 +51,7 @@ where
     repeat(core, || attempt(core.number(asked.request))).await
 }
 
-/// A request number that ends when this is dropped, since then nobody repeats the request.
+/// Retires a request ID on drop, since the request is no longer retried.
 struct Asked<'a> {
     core: &'a Core,
     request: u64,
@@ -65,8 +63,8 @@ impl Drop for Asked<'_> {
     }
 }
 
-/// Repeats a numbered request until the cluster answers or the session is over, and then ends its
-/// number. If the future is dropped before, the caller must finish the request in another way.
+/// Retries a request until the cluster responds or the session ends, and then retires its ID. If
+/// the future is dropped earlier, the caller must finish the request some other way.
 pub(crate) async fn until_answered<T, F>(
     core: &Core,
     request: u64,
@@ -80,8 +78,7 @@ where
     answer
 }
 
-/// Like [`until_answered`], but keeps the number, so that the request can be sent again to get the
-/// same answer.
+/// Like [`until_answered`], but keeps the ID so that the response can be requested again.
 pub(crate) async fn repeat<T, F>(core: &Core, attempt: impl Fn() -> F) -> Result<T, Error>
 where
     F: Future<Output = Result<T, Failed>>,
@@ -115,9 +112,9 @@ pub(crate) fn split<T>(attempted: Result<T, Failed>) -> (Outcome<T, Error>, bool
     }
 }
 
-/// Sends a call that may wait; `left` is what remains of its time limit `wait`. The server ends the
-/// wait in time unless it hangs, so the call allows it a little longer. When the rest of the client
-/// moves to another server, the call fails so that the next attempt goes there.
+/// Sends a call that may wait; `left` is the remainder of its timeout `wait`. The server enforces
+/// the timeout unless it hangs, so the client allows slightly longer. When the client switches
+/// servers, the call fails so that the next attempt follows.
 pub(crate) async fn long_poll<C: Call<Answer: Answer>>(
     transport: &Arc<Transport>,
     wait: Option<Duration>,
@@ -154,7 +151,7 @@ pub(crate) async fn long_poll<C: Call<Answer: Answer>>(
     }
 }
 
-/// The time limit to send: what remains of it, or `None` without a limit.
+/// The remaining timeout to send; `None` for no timeout.
 pub(crate) fn wait_ms(wait: Option<Duration>, left: Option<Duration>) -> Option<u64> {
     let is_try = wait == Some(Duration::ZERO);
     left.map(|left| match u64::try_from(left.as_millis()) {
@@ -165,7 +162,7 @@ pub(crate) fn wait_ms(wait: Option<Duration>, left: Option<Duration>) -> Option<
     })
 }
 
-/// The failure of a call whose server the rest of the client has left.
+/// The failure of a call whose server the client has switched away from.
 fn left_behind() -> Failure {
     Failure::Unknown {
         message: "the server was left".to_owned(),

@@ -1,5 +1,5 @@
-//! Keeps a session or a lease alive. [`SessionState`] decides when to renew; this module chooses a
-//! server for each renewal, so that a server that hangs does not cost a session its locks.
+//! Keeps a session or lease alive. [`SessionState`] decides when to renew; this module chooses the
+//! server for each renewal, so that a hung server does not cost a session its locks.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,24 +22,23 @@ pub(crate) trait Renewable: Send + Sync + 'static {
 
     fn with_state<T>(&self, look: impl FnOnce(&mut SessionState) -> T) -> T;
 
-    /// The status, for tasks that watch it.
+    /// Publishes the status to subscribers.
     fn status(&self) -> &watch::Sender<Status>;
 
-    /// Wakes the task that renews.
+    /// Wakes the renewal task.
     fn changed(&self) -> &Notify;
 
-    /// Renews once, through the server at this index. Fails with [`Error::SessionLost`] if the
-    /// cluster says that the session or lease is over.
+    /// Renews once through this server. [`Error::SessionLost`] means the session or lease ended.
     fn renew(
         &self,
         server: usize,
         limit: Duration,
     ) -> impl Future<Output = Result<(), Failed>> + Send;
 
-    /// Called once, when the loss is noticed.
+    /// Called once, when the loss is detected.
     fn on_loss(&self) {}
 
-    /// Ends the session or lease. An earlier reason is kept.
+    /// Ends the session or lease. The first reason wins.
     fn ended(&self, reason: LossReason) {
         self.with_state(|state| state.ended(clock::now(), reason));
         self.publish();
@@ -52,19 +51,19 @@ pub(crate) trait Renewable: Send + Sync + 'static {
 
     fn changes(&self) -> watch::Receiver<Status> {
         let changes = self.status().subscribe();
-        // Wakes the renewing task, which now has to check the clock more often.
+        // Wake the renewal task, which must now poll the clock more often.
         self.changed().notify_one();
         changes
     }
 
-    /// Updates the status for tasks that watch it, and notifies them of a change.
+    /// Updates the published status, and notifies subscribers of a change.
     fn publish(&self) {
         let mut is_lost = false;
         let is_changed = self.status().send_if_modified(|shown| {
             // Read the status inside this closure, or an older one could overwrite a newer one.
             let status = self.with_state(|state| state.status(clock::now()));
             is_lost = matches!(status, Status::Lost(_));
-            // A change of only the time left notifies nobody.
+            // Do not notify if only the remaining time has changed.
             let is_changed = std::mem::discriminant(shown) != std::mem::discriminant(&status);
             *shown = status;
             is_changed
@@ -75,7 +74,7 @@ pub(crate) trait Renewable: Send + Sync + 'static {
     }
 }
 
-/// Unanswered renewals with the server of each, oldest first.
+/// The renewals in flight and their servers, oldest first.
 #[derive(Default)]
 struct Unanswered(Vec<(Attempt, usize)>);
 
@@ -88,8 +87,8 @@ impl Unanswered {
         server
     }
 
-    /// Handles the end of a renewal. If its server answered, servers that were asked earlier and
-    /// are still silent probably hang; so the whole client leaves them.
+    /// Handles the end of a renewal. If its server responded, servers with older outstanding
+    /// renewals are probably hung, so the entire client fails over from them.
     fn end(&mut self, attempt: Attempt, is_answered: bool, transport: &Transport) {
         let position = self.0.iter().position(|(other, _)| *other == attempt);
         let position = position.expect("each ends once");

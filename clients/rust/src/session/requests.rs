@@ -12,10 +12,10 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use conclave_proto::v1::RequestNumber;
 
-/// When more than this many requests are over but lie above the oldest unfinished one,
-/// [`Requests::number`] lists the unfinished numbers. Otherwise it sends only a watermark.
+/// With more finished requests than this above the oldest unfinished one, [`Requests::number`]
+/// lists the unfinished IDs instead of sending only a watermark.
 const OVER_MAX: usize = 64;
-/// The most unfinished numbers that the cluster accepts in a request.
+/// The maximum number of unfinished IDs that the cluster accepts in a request.
 const UNFINISHED_MAX: usize = 4_096;
 
 /// The request IDs of one session.
@@ -77,7 +77,7 @@ pub struct Granted {
 }
 
 impl Default for Requests {
-    /// The numbers of a session that this client opened.
+    /// The request IDs of a session that this client opened.
     fn default() -> Requests {
         Requests::attached(1, 0)
     }
@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_without_an_answer_are_sent_again() {
+    fn requests_without_a_response_are_retried() {
         assert_eq!(Outcome::<(), ()>::NotApplied.next(), Next::Repeat);
         assert_eq!(Outcome::<(), ()>::Unknown.next(), Next::Repeat);
         assert_eq!(Outcome::<_, ()>::Answered(1).next(), Next::Done(Ok(1)));
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_attachment_continues_the_request_numbers_of_the_previous_one() {
+    fn a_new_attachment_continues_the_request_ids() {
         let mut requests = Requests::attached(3, 7);
         requests.resume(5);
         let next = requests.begin();
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cancelled_acquire_ends_only_when_its_cancel_is_answered() {
+    fn a_cancelled_acquire_ends_only_on_the_cancel_response() {
         let granted = || {
             Outcome::<_, ()>::Answered(Granted {
                 key: Bytes::new(),

@@ -26,20 +26,20 @@ use crate::transport::{
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// While calls wait on a connection, it is pinged after this long without incoming data.
 const NATIVE_PINGS: Duration = Duration::from_secs(2);
-/// The same for the etcd API. By default, etcd accepts a ping every 5 s. Other servers accept one
-/// every 10 s, since the gRPC library for Go never pings more often.
+/// The ping interval for the etcd API. By default, etcd accepts a ping every 5 s. Other servers
+/// accept one every 10 s, since grpc-go never pings more often.
 const ETCD_PINGS: Duration = Duration::from_secs(10);
-/// The connection is closed if a ping is not answered within this time.
+/// The connection is closed if a ping is not acknowledged within this time.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How many bytes a server may send on a stream before the caller reads them.
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
-/// The same for all streams of a connection together. It has room for 4,096 watches that nobody
-/// reads, so that they do not block other calls.
+/// The window for all streams of a connection. It has room for 4,096 unread watches, so that they
+/// do not block other calls.
 ///
-/// h2 also derives from this window how many small messages may be unread. It counts each as 256
-/// bytes, and closes the connection with all its calls when they reach half of the window. With the
-/// default of 5 MiB, 12,000 answers at once are too many.
+/// h2 also derives its limit on unread small messages from this window. It counts each as 256
+/// bytes, and closes the connection, failing all calls, when they reach half of the window. With
+/// the default of 5 MiB, a burst of 12,000 responses exceeds that.
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,10 +49,10 @@ pub(crate) enum Api {
     Etcd,
 }
 
-/// What a client needs to be let in, beside the address.
+/// A client's TLS settings and credentials.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Security {
-    /// Must be there if an address has TLS.
+    /// Required if any address uses TLS.
     pub(crate) tls: Option<Arc<Connector>>,
     pub(crate) login: Option<Arc<Login>>,
 }
@@ -61,9 +61,9 @@ pub(crate) struct Security {
 #[derive(Debug)]
 pub(crate) struct Connections {
     native: Channel,
-    /// The stream of `native` for the short calls of sessions.
+    /// The stream on `native` for small session calls.
     calls: Arc<Calls>,
-    /// The stream of `native` for calls that can be long.
+    /// The stream on `native` for calls that can be large.
     long_calls: Arc<Calls>,
     etcd: Channel,
     contacts: [Contact; 2],
@@ -114,7 +114,7 @@ fn connect(
 ) -> transport::Channel {
     let has_tls = address.starts_with(TLS);
     let is_path = address.starts_with("unix://");
-    // Also with TLS, or tonic refuses to dial if the program has enabled its own TLS.
+    // Use `http://` even with TLS, or tonic fails if the application enabled tonic's own TLS.
     let url = match address.strip_prefix(TLS).unwrap_or(address) {
         path if is_path => path.to_owned(),
         address => format!("http://{address}"),
@@ -159,7 +159,7 @@ fn connect(
             };
             Ok::<_, io::Error>(TokioIo::new(Watched::new(stream, contact)))
         };
-        // tonic's own timeout is no `ConnectError`, so the call would count as possibly applied.
+        // tonic's timeout is not a `ConnectError`, so the call would count as possibly applied.
         async { timeout(CONNECT_TIMEOUT, connecting).await? }
     };
     endpoint.connect_with_connector_lazy(service_fn(connect))

@@ -15,13 +15,13 @@ use tokio::{
     time::Instant,
 };
 
-/// Where the type of a frame stands in HTTP/2, and that of the first frame of a server.
+/// The offset of the type in an HTTP/2 frame, and the type of a server's first frame.
 const FRAME_TYPE: usize = 3;
 const SETTINGS: u8 = 4;
-/// With what an alert of TLS begins.
+/// The first byte of a TLS alert.
 const ALERT: u8 = 21;
 
-/// What is known of all connections to one server.
+/// The connection history of one server.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Contact(Arc<Mutex<History>>);
 
@@ -36,14 +36,14 @@ struct History {
 enum Known {
     #[default]
     Nothing,
-    /// The last connection was refused for this reason, and so were all before it.
+    /// Every connection so far was rejected, the last one for this reason.
     Refused(String),
-    /// There was one on which the server may have carried out calls.
+    /// The server may have executed calls on some connection.
     Answered,
 }
 
 impl Contact {
-    /// Why the server has never answered. Then it has carried out no call, either.
+    /// Why the server has rejected every connection, in which case it has executed no call.
     pub(crate) fn refusal(&self) -> Option<String> {
         match &self.history().known {
             Known::Refused(reason) => Some(reason.clone()),
@@ -75,18 +75,18 @@ impl Contact {
     }
 }
 
-/// One connection.
+/// A connection that reports to a `Contact`.
 pub(crate) struct Watched<S> {
     stream: S,
     contact: Contact,
     is_new: bool,
-    /// The error of a write on a new connection, until the reason for it is read.
+    /// A write error on a new connection, held back until its cause has been read.
     broken: Option<io::Error>,
 }
 
 impl<S: AsyncRead + Unpin> Watched<S> {
     pub(crate) fn new(stream: S, contact: Contact) -> Self {
-        // What is said of the last one must not be taken for news of this one.
+        // Do not attribute the previous connection's rejection to this one.
         contact.note(Known::Nothing);
         Self {
             stream,
@@ -115,8 +115,7 @@ impl<S: AsyncRead + Unpin> Watched<S> {
         }
     }
 
-    /// Passes the result of a write on. If it has failed, reads first what the server said before it
-    /// closed the connection.
+    /// Forwards a write result. On failure, first reads what the server sent before closing.
     fn written<T>(
         &mut self,
         context: &mut Context<'_>,
@@ -132,7 +131,7 @@ impl<S: AsyncRead + Unpin> Watched<S> {
         self.last_words(context).map(Err)
     }
 
-    /// Reads them, and gives the error of the write that has failed.
+    /// Reads the server's final bytes, and returns the error of the failed write.
     fn last_words(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
         let mut rest = [0; 64];
         let mut rest = ReadBuf::new(&mut rest);
@@ -147,7 +146,7 @@ impl<S: AsyncRead + Unpin> Watched<S> {
 impl<S> Drop for Watched<S> {
     fn drop(&mut self) {
         if self.is_new {
-            // Its answers may have been lost.
+            // Its responses may have been lost.
             self.contact.note(Known::Answered);
         }
     }

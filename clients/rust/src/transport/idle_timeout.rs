@@ -22,21 +22,21 @@ use tonic::{
 
 use crate::{clock, error::Failure, transport::login::Channel};
 
-/// How long a silent server may take to answer a check.
+/// The timeout for a liveness probe.
 pub(crate) const SIGN_WITHIN: Duration = Duration::from_secs(3);
 
-/// The connection of one call. See the module.
+/// The connection of one call, with activity tracking.
 #[derive(Clone, Debug)]
 pub(crate) struct Line {
     channel: Channel,
     heard: Heard,
 }
 
-/// When data last arrived; at first, when the call began.
+/// When data last arrived; initially, when the call began.
 #[derive(Clone, Debug)]
 pub(crate) struct Heard(Arc<AtomicU64>);
 
-/// The body of an answer that is still arriving.
+/// A response body that records each arrival.
 #[derive(Debug)]
 pub(crate) struct Arriving {
     body: Body,
@@ -49,7 +49,7 @@ impl Line {
         Line { channel, heard }
     }
 
-    /// The record of arrivals, which can be read while the call runs.
+    /// The activity tracker, which can be read while the call runs.
     pub(crate) fn heard(&self) -> Heard {
         self.heard.clone()
     }
@@ -83,8 +83,8 @@ impl Heard {
     }
 }
 
-/// Checks whether a silent server is alive, with a small call. Returns its answer, or `None` if it
-/// refused the call, which also shows that it is alive.
+/// Probes a silent server with a small call. Returns its response, or `None` for a rejection, which
+/// also proves that it is alive.
 pub(crate) async fn sign_of_life<T>(
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<Option<T>, Status> {

@@ -29,18 +29,18 @@ use crate::{
     transport::contact::Contact,
 };
 
-/// Checking a password takes a server some time on purpose.
+/// Password verification is deliberately slow.
 const LOGIN_WITHIN: Duration = Duration::from_secs(5);
-/// After this long a call asks another server. The login goes on, or one that is slower than that
-/// would never succeed.
+/// After this long, a call tries another server. The login continues in the background, or a slower
+/// one would never succeed.
 const CALL_WAITS: Duration = Duration::from_millis(900);
 const TOKEN: http::HeaderName = http::HeaderName::from_static("token");
-/// How etcd refuses a login while it has no users that count.
+/// etcd's response to a login while authentication is disabled.
 const NOT_NEEDED: &str = "etcdserver: authentication is not enabled";
 
-/// A user, and the token that proves it.
+/// A user's credentials and current token.
 pub(crate) struct Login {
-    /// `None` if a token was given, which cannot be renewed.
+    /// `None` if a token was supplied, which cannot be refreshed.
     password: Option<Password>,
     token: watch::Sender<Token>,
 }
@@ -53,7 +53,7 @@ struct Password {
 #[derive(Clone, Debug, PartialEq)]
 enum Token {
     Unknown,
-    /// The cluster does not ask who its clients are.
+    /// Authentication is disabled.
     NotNeeded,
     Known(http::HeaderValue),
 }
@@ -72,7 +72,7 @@ impl Login {
         Login::with(Some(Password { user, password }), Token::Unknown)
     }
 
-    /// For a token that another service has given; `None` if it cannot be one.
+    /// Uses an externally issued token; `None` if it is malformed.
     pub(crate) fn with_token(token: &str) -> Option<Arc<Login>> {
         Some(Login::with(None, Token::Known(token.parse().ok()?)))
     }
@@ -88,8 +88,7 @@ impl Login {
         self.token.borrow().clone()
     }
 
-    /// The token. If there is none yet, the first that a server gives: this one, or another one that
-    /// is asked by another call.
+    /// Returns the token, or else the first from a login: at this server, or by another call.
     async fn token(self: Arc<Self>, server: Server) -> Result<Token, Status> {
         let known = self.known();
         if known != Token::Unknown {
@@ -143,7 +142,7 @@ impl Login {
         Ok(token)
     }
 
-    /// Notes that a server does not accept this token.
+    /// Records that a server rejected this token.
     fn refused(&self, used: &Token) -> AuthFailure {
         if self.password.is_none() {
             return AuthFailure::Refused;
@@ -163,7 +162,7 @@ impl Login {
 struct Server {
     channel: transport::Channel,
     contact: Contact,
-    /// Held during a login, so that a server checks one at a time.
+    /// Held during a login, so that each server handles one at a time.
     login_turn: Arc<Mutex<()>>,
 }
 
@@ -176,7 +175,7 @@ impl Server {
     }
 }
 
-/// The answer to a call. If the server has refused every connection, its error says why.
+/// A response future. If the server has rejected every connection, its error says why.
 pub(crate) struct Answer {
     answer: transport::channel::ResponseFuture,
     contact: Contact,
@@ -198,7 +197,7 @@ impl Future for Answer {
     }
 }
 
-/// The connection to a server, perhaps in the name of a user.
+/// A connection to a server, optionally authenticated as a user.
 #[derive(Clone, Debug)]
 pub(crate) struct Channel {
     server: Server,
@@ -222,14 +221,14 @@ impl Channel {
         }
     }
 
-    /// The same connection, for calls that need no user.
+    /// The same connection, for unauthenticated calls.
     pub(crate) fn without_login(mut self) -> Channel {
         self.login = None;
         self
     }
 
-    /// Takes the error of a call on a stream that is open. If it says that the login is over, marks
-    /// it, and the next stream logs in again. Returns whether it does.
+    /// Inspects the error of a call on an open stream. If the login is no longer valid, tags the
+    /// error and returns whether the next stream logs in again.
     pub(crate) fn note_refusal(&self, status: &mut Status) -> bool {
         let Some(login) = self.login.as_ref().filter(|_| is_login_needed(status)) else {
             return false;
@@ -253,7 +252,7 @@ impl Service<http::Request<Body>> for Channel {
         let Some(login) = self.login.clone() else {
             return Either::Left(self.server.call(request));
         };
-        // The clone has not been made ready, and this one has.
+        // Use the instance that was polled ready, and leave the clone behind.
         let fresh = self.server.clone();
         let mut server = std::mem::replace(&mut self.server, fresh);
         Either::Right(Box::pin(async move {
@@ -274,13 +273,13 @@ impl Service<http::Request<Body>> for Channel {
     }
 }
 
-/// A call that is refused has its status among the headers.
+/// A rejected call has its status in the headers.
 fn is_login_refused(response: &http::Response<Body>) -> bool {
     let status = Status::from_header_map(response.headers());
     status.is_some_and(|status| is_login_needed(&status))
 }
 
-/// Whether the server refused a call because it does not know who makes it.
+/// Whether the server rejected a call as unauthenticated.
 fn is_login_needed(status: &Status) -> bool {
     match status.code() {
         Code::Unauthenticated => true,

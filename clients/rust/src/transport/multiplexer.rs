@@ -1,6 +1,5 @@
-//! Sends all calls to one server on a shared stream (`Channel.Connect`). Calls that begin together
-//! go into one message. The first call opens the stream; after it breaks, the next call opens
-//! another.
+//! Multiplexes the calls to one server on a shared stream (`Channel.Connect`), batching concurrent
+//! calls into one message. The stream is opened on demand, and again after it breaks.
 
 use std::{
     collections::BTreeMap,
@@ -20,22 +19,21 @@ use tonic::{Code, Status};
 
 use crate::{error::AuthFailure, transport::login::Channel};
 
-/// The most calls in one message. A server accepts 2 MiB, and most calls have a few KiB at most.
+/// The maximum calls per message. A server accepts 2 MiB; most calls are a few KiB at most.
 const FRAME_CALLS_MAX: usize = 256;
-/// The most bytes in one message, unless a single call is longer.
+/// The maximum message size, unless a single call is larger.
 const FRAME_BYTES_MAX: usize = 1 << 20;
 
 /// A request that can be sent on the stream.
 pub(crate) trait Call {
     type Answer;
 
-    /// Whether the request or its answer can be long. Such calls use another stream, so that they
-    /// delay no renewal.
+    /// Whether the call can be large. Such calls use a separate stream, to not delay renewals.
     const IS_LONG: bool = false;
 
     fn into_request(self) -> Request;
 
-    /// The answer; `None` if it belongs to another kind of request.
+    /// Extracts the response; `None` if it belongs to another kind of request.
     fn answer(outcome: Outcome) -> Option<Self::Answer>;
 }
 
@@ -70,8 +68,7 @@ calls!(
     ResignRequest => ResignResponse as Resign,
 );
 
-/// Implements [`Call`] for requests that are sent with the name of their method. After `long`, it
-/// lists those that can be long.
+/// Implements [`Call`] for requests sent by method name. `long` marks those that can be large.
 macro_rules! named_calls {
     ($($method:literal: $request:ident => $answer:ident),* $(,)?) => {
         $crate::transport::multiplexer::named_calls!(false; $($method: $request => $answer,)*);
@@ -97,8 +94,8 @@ macro_rules! named_calls {
 }
 pub(crate) use named_calls;
 
-/// A request that may go under the name of a newer method. Members that would drop some of its
-/// fields reject that name.
+/// A request optionally sent under a newer method name, so that old members reject it instead of
+/// dropping some of its fields.
 pub(crate) struct Renamed<C>(pub(crate) Option<&'static str>, pub(crate) C);
 
 impl<C: Call + prost::Message> Call for Renamed<C> {
@@ -132,7 +129,7 @@ pub(crate) fn answer<T: prost::Message + Default>(outcome: Outcome) -> Option<T>
     }
 }
 
-/// The calls to one server. See the module.
+/// The multiplexed calls to one server.
 pub(crate) struct Calls {
     channel: Channel,
     runtime: Handle,
@@ -147,10 +144,10 @@ struct Line(Mutex<State>);
 struct State {
     phase: Phase,
     last_tag: u64,
-    /// The callers that wait for an answer, by the tag of their call.
+    /// The callers awaiting a response, by call tag.
     waiting: BTreeMap<u64, oneshot::Sender<Result<Outcome, Status>>>,
     unsent: Vec<v1::Call>,
-    /// Wakes the task that sends, while it waits for calls.
+    /// Wakes the sending task while it waits for calls.
     sender: Option<Waker>,
 }
 
@@ -159,7 +156,7 @@ enum Phase {
     #[default]
     Unused,
     Open,
-    /// The stream takes no more calls.
+    /// The stream accepts no more calls.
     Ended,
 }
 
@@ -172,8 +169,7 @@ impl Calls {
         }
     }
 
-    /// Sends a request and waits for its answer. If the future is dropped, the request may still
-    /// take effect.
+    /// Sends a request and awaits its response. It may take effect even if the future is dropped.
     pub(crate) async fn call<C: Call>(&self, request: C) -> Result<C::Answer, Status> {
         let (tag, line, answer) = self.begin(request.into_request());
         let waiting = Caller { line, tag };
@@ -221,14 +217,13 @@ impl Drop for Calls {
 }
 
 impl Line {
-    /// Runs the stream until it ends, and then fails the calls that still wait.
+    /// Runs the stream until it ends, and then fails the outstanding calls.
     async fn run(self: Arc<Self>, client: ChannelClient<Channel>) {
         let status = match self.carry(client).await {
             Ok(()) => Status::unavailable("the server ended the stream of calls"),
             // No call was sent.
             Err(status) if AuthFailure::of(&status).is_some() => status,
-            // The status concerns the stream and not its calls, so their error must not look like a
-            // refusal.
+            // The status is about the stream, so it must not look like a rejection of the calls.
             Err(status) if status.code() != Code::Unavailable => {
                 Status::unavailable(format!("the stream of calls broke: {}", status.message()))
             }
@@ -241,7 +236,7 @@ impl Line {
             std::mem::take(&mut state.waiting)
         };
         for caller in waiting.into_values() {
-            // Sending fails only if the caller no longer waits.
+            // Sending fails only if the caller has stopped waiting.
             caller.send(Err(status.clone())).ok();
         }
     }
@@ -285,12 +280,12 @@ impl State {
                 Some(outcome) => Ok(outcome),
                 None => Err(Status::internal("an answer of an unknown kind")),
             };
-            // Sending fails only if the caller no longer waits.
+            // Sending fails only if the caller has stopped waiting.
             caller.send(result).ok();
         }
     }
 
-    /// The next message, or `None` if no calls wait to be sent.
+    /// The next message, or `None` if no calls are queued.
     fn frame(&mut self) -> Option<ClientFrame> {
         if self.unsent.is_empty() {
             return None;
@@ -338,7 +333,7 @@ impl Stream for Sending {
     }
 }
 
-/// A waiting caller. Dropping it removes its call if that was not sent yet.
+/// A waiting caller. Dropping it removes its call if still unsent.
 struct Caller {
     line: Arc<Line>,
     tag: u64,

@@ -2,8 +2,8 @@
 
 use crate::error::Error;
 
-/// Reads all pages. `page` reads the items after a key, and says whether there are more; `key` is
-/// that of an item. The first page is after the default key.
+/// Reads all pages, starting after the default key. `page` returns the items after a key and
+/// whether there are more; `key` extracts an item's key.
 pub(crate) async fn all<T, K, P>(
     key: impl Fn(&T) -> K,
     page: impl Fn(K) -> P,

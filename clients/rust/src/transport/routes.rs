@@ -17,7 +17,7 @@ const ADDRESSES_MAX: usize = 64;
 const HOST_BYTES_MAX: usize = 253;
 const DEFAULT_PORT: u16 = 2379;
 
-/// The known servers, and the one to use.
+/// The known servers, and the current one.
 #[derive(Debug)]
 pub(crate) struct Routes {
     servers: Vec<Server>,
@@ -35,8 +35,7 @@ struct Server {
 }
 
 impl Routes {
-    /// Creates routes to these addresses, which come from [`normalize`]. The first one is used
-    /// first. There must be at least one.
+    /// Creates routes to addresses from [`normalize`], starting at the first. Panics if empty.
     pub(crate) fn new(addresses: Vec<String>) -> Routes {
         assert!(!addresses.is_empty(), "there is at least one address");
         let mut routes = Routes {
@@ -54,8 +53,7 @@ impl Routes {
         self.current
     }
 
-    /// The server for another attempt while the `silent` ones have not answered: the current one,
-    /// or else the next that is not silent.
+    /// The server for a hedged attempt: the current one, or else the next that is not `silent`.
     pub(crate) fn beside(&self, silent: &[usize], now: Micros) -> usize {
         let count = self.servers.len();
         let mut others = (0..count)
@@ -65,13 +63,13 @@ impl Routes {
         trusted.or_else(|| others.next()).unwrap_or(self.current)
     }
 
-    /// All known addresses. An address never changes its position.
+    /// All known addresses. Their indexes are stable.
     pub(crate) fn addresses(&self) -> impl ExactSizeIterator<Item = &str> {
         self.servers.iter().map(|server| server.address.as_str())
     }
 
-    /// Notes that the server at `index` could not be reached or did not answer. If it is the
-    /// current server, moves on to the next. Returns whether another server is current now.
+    /// Records that the server at `index` was unreachable or unresponsive, and fails over if it is
+    /// the current one. Returns whether another server is now current.
     pub(crate) fn failed(&mut self, index: usize, now: Micros) -> bool {
         if self.is_trusted(index, now) {
             let server = &mut self.servers[index];
@@ -81,8 +79,7 @@ impl Routes {
         self.pass_over(index, now)
     }
 
-    /// Notes that the server at `index` runs but cannot carry out a call now. Moves on like
-    /// [`Routes::failed`], but without distrusting the server.
+    /// Like [`Routes::failed`], but without distrust: the server is up but cannot serve right now.
     pub(crate) fn pass_over(&mut self, index: usize, now: Micros) -> bool {
         if self.current == index {
             let count = self.servers.len();
@@ -94,15 +91,14 @@ impl Routes {
         self.current != index
     }
 
-    /// Notes that the server at `index` answered, and which member it is.
+    /// Records that the server at `index` responded, and its member ID.
     pub(crate) fn answered(&mut self, index: usize, member: u64) {
         self.servers[index].failures = 0;
         self.servers[index].distrusted_until = 0;
         self.members.insert(member, index);
     }
 
-    /// Notes that the leader serves at this address, and moves there unless it has just failed.
-    /// Returns whether it is the current server now.
+    /// Follows a leader hint, unless that address has just failed. Returns whether it is current.
     pub(crate) fn prefer(&mut self, address: &str, now: Micros) -> bool {
         let Some(address) = self.usable(address) else {
             return false;
@@ -119,8 +115,7 @@ impl Routes {
         Some(self.prefer_index(index, now))
     }
 
-    /// Notes the address of a member: the first of its URLs that is already known, or else the
-    /// first one.
+    /// Records a member's address: the first of its URLs that is already known, or else the first.
     pub(crate) fn learn(&mut self, member: u64, urls: &[String]) {
         let urls: Vec<String> = urls.iter().filter_map(|url| self.usable(url)).collect();
         let known = urls.iter().find(|url| self.position(url).is_some());
@@ -131,9 +126,8 @@ impl Routes {
         }
     }
 
-    /// An address that the cluster tells, if this client can use it: it talks to all servers either
-    /// over TLS or in plain text. A known server may be told with the other scheme, if its port
-    /// speaks both.
+    /// An advertised address, if usable: a client uses either TLS or plaintext for all servers. A
+    /// known server whose port accepts both may be advertised with the other scheme.
     fn usable(&self, address: &str) -> Option<String> {
         let uses_tls = self.servers[0].address.starts_with(TLS);
         let address = normalize(address, uses_tls).ok()?;
@@ -178,12 +172,11 @@ impl Routes {
     }
 }
 
-/// What an address with TLS begins with.
+/// The prefix of a TLS address.
 pub(crate) const TLS: &str = "https://";
 
-/// Turns an address as users write it into `host:port`, or `https://host:port` for one with TLS. If
-/// it has no scheme, `prefers_tls` decides. The default port is 2379. The path of a Unix socket
-/// keeps its `unix://`.
+/// Normalizes an address to `host:port`, or `https://host:port` for TLS. Without a scheme,
+/// `prefers_tls` decides. The default port is 2379. A Unix socket path keeps its `unix://`.
 pub(crate) fn normalize(address: &str, prefers_tls: bool) -> Result<String, Error> {
     let invalid = |problem: &'static str| Error::InvalidEndpoint {
         endpoint: address.to_owned(),
@@ -232,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoint_addresses_are_normalized_or_refused() {
+    fn endpoints_are_normalized_or_rejected() {
         let good = [
             ("127.0.0.1:2379", "127.0.0.1:2379"),
             ("http://node-1:22379/", "node-1:22379"),
@@ -265,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_with_tls_is_not_led_to_plain_text() {
+    fn a_tls_client_ignores_plaintext_hints() {
         let mut routes = Routes::new(vec!["https://a:1".to_owned()]);
         assert!(!routes.prefer("http://b:1", 0));
         routes.learn(7, &["http://b:1".to_owned(), "https://b:2".to_owned()]);
@@ -275,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_server_is_left_for_the_next_one_only_once() {
+    fn a_failed_server_causes_only_one_failover() {
         let mut routes = three();
         assert!(routes.failed(0, 10));
         assert_eq!(routes.current(), 1);
@@ -291,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn another_attempt_prefers_a_server_that_has_not_been_asked() {
+    fn a_hedged_attempt_prefers_an_untried_server() {
         let mut routes = three();
         assert_eq!(routes.beside(&[], 0), 0);
         assert_eq!(routes.beside(&[0], 0), 1);
