@@ -1,9 +1,8 @@
-//! The promises that must always hold, one a file.
+//! Checkers for the invariants that must always hold, one per file.
 //!
-//! A checker sees what happened, with true times that no part of the system under test can see. It
-//! does not know which environment feeds it, so the simulator and the real processes can share it.
-//! Each has a positive control beside it: a history that breaks the promise, which the checker must
-//! refuse.
+//! A checker sees events with their true times, which the system under test cannot see. Checkers
+//! are independent of the environment, so the simulator and the black-box tests share them. Each
+//! has a positive control: a test with an invalid history that the checker must reject.
 
 pub(crate) mod acknowledged;
 pub(crate) mod counted;
@@ -30,33 +29,33 @@ pub(crate) mod tokens_grow;
 pub(crate) mod wakeups;
 pub(crate) mod watched;
 
-/// Not in a file of its own: a node stops only if its disk failed.
+/// Checked inline: a node stops only if its disk failed.
 pub(crate) const STAYS_UP: &str = "stays_up";
 
-/// Not in a file of its own: a starting node has a whole checkpoint of the entries that its log no
-/// longer holds, unless its checkpoints were damaged at rest.
+/// Checked inline: a starting node has an intact checkpoint of the entries that its log no longer
+/// holds, unless its checkpoints were corrupted at rest.
 pub(crate) const WHOLE_CHECKPOINT: &str = "whole_checkpoint";
 
-/// Not in a file of its own: a member that needed a checkpoint continues from the log after it,
-/// even while clients write. No member fetches one without need.
+/// Checked inline: a member that needed a checkpoint continues from the log after it, even while
+/// clients write. No member fetches one unnecessarily.
 pub(crate) const CATCHES_UP: &str = "catches_up";
 
-/// Not in a file of its own: correct members send each other no message that the receiver refuses.
+/// Checked inline: correct members never reject each other's messages.
 pub(crate) const WELL_FORMED: &str = "well_formed";
 
-/// A promise that was broken.
+/// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Violation {
-    /// Which checker found it.
+    /// The name of the checker.
     pub(crate) checker: &'static str,
-    /// What it saw.
+    /// A description of the violation.
     pub(crate) what: String,
 }
 
 /// A checker's result for one observation.
 pub(crate) type Verdict = Result<(), Violation>;
 
-/// The verdict that a promise was broken.
+/// Returns a violation.
 pub(crate) fn broken(checker: &'static str, what: String) -> Verdict {
     Err(Violation { checker, what })
 }

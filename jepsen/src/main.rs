@@ -1,26 +1,26 @@
-//! Workloads, faults and checkers for Conclave. They run in two environments, which share the
-//! checkers: a deterministic simulator, and real processes ([`real`]).
+//! Workloads, faults and checkers for Conclave. Two environments share the checkers: a
+//! deterministic simulator, and real processes ([`real`]).
 //!
-//! One run of the simulator is one seed: three or five servers, clients and an operator in one
-//! thread, with simulated time. The replica with consensus, sessions and locks (`conclave_core`,
-//! `conclave_primitives`), the write-ahead log with its recovery, and the client library's logic of
-//! sessions and requests are the real code. Everything below them is a model:
+//! For each seed, the simulator runs three or five servers, clients and an operator on one thread,
+//! in simulated time. The replica with consensus, sessions and locks (`conclave_core`,
+//! `conclave_primitives`), the write-ahead log with its recovery, and the client library's session
+//! and request logic are the real code. Everything below them is modelled:
 //!
-//! - **network**: each message between servers, and each call, answer and event of a client, has
-//!   its own delay. Some are lost, doubled or reordered. Partitions split the cluster, isolate the
-//!   leader, or cut one direction. Connections break.
-//! - **disk**: writes that were not synced may be lost, sector by sector. Syncs take time, and may
-//!   be slow or fail, which ends the process. Checkpoints and logs may be damaged at rest.
-//! - **processes**: one server or all crash and restart, or pause while messages wait.
+//! - **network**: each peer message, and each client request, response and event, has its own
+//!   delay. Some are lost, duplicated or reordered. Partitions split the cluster, isolate the
+//!   leader, or block one direction. Connections break.
+//! - **disk**: unsynced writes may be lost, sector by sector. Syncs take time, and may be slow or
+//!   fail, which ends the process. Checkpoints and logs may be corrupted at rest.
+//! - **processes**: one server or all crash and restart, or pause while messages queue up.
 //! - **clocks**: each server and client has its own rate, within 5 % of true time, and its own
-//!   zero. A server's clock may start anew when its machine restarts.
+//!   offset. A server's clock may reset when its machine restarts.
 //!
-//! A run has three phases. First faults occur. Then they stop, and every client must be served
-//! again. Then clients finish, and nothing may be left over. The promises that are checked are in
-//! [`checkers`].
+//! A run has three phases. First, faults are injected. Then they stop, and every client must be
+//! served again. Finally, clients finish, and nothing may be left over. See [`checkers`] for the
+//! invariants.
 //!
-//! Not modelled: gRPC and its connections, threads, full disks, a server that loses its whole disk,
-//! restores, and processor time. Other tests cover those with real processes.
+//! Not modelled: gRPC and its connections, threads, full disks, the loss of an entire disk,
+//! restores, and CPU time. Other tests cover those with real processes.
 
 mod checkers;
 mod output;
@@ -37,7 +37,7 @@ use clap::{Parser, Subcommand};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Tests Conclave against its promises.
+/// Tests Conclave's guarantees under faults.
 #[derive(Debug, Parser)]
 #[command(name = "conclave-jepsen", version)]
 struct Arguments {
@@ -47,20 +47,20 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Simulates a row of seeds.
+    /// Simulates a range of seeds.
     ///
-    /// Exits with 0 if no promise was broken and (from 20 seeds) every fault and
-    /// operation occurred, 1 if one was broken, 2 for wrong usage, 3 if the
-    /// harness failed or something never occurred.
+    /// Exits with 0 if no invariant was violated and (with 20 seeds or more) every fault and
+    /// operation occurred, 1 on a violation, 2 on a usage error, 3 if the harness failed or a fault
+    /// or operation never occurred.
     Sim(runner::Options),
     /// Simulates every planted bug until a checker finds it. Needs the feature `plants`.
     ///
     /// Exits with 0 if each is found, 1 if one is not, 3 if the harness failed.
     Plants(plants::Options),
-    /// Hurts a cluster of real servers while real clients use it.
+    /// Injects faults into a cluster of real servers while real clients use it.
     #[command(after_help = real::HELP)]
     Real(real::Options),
-    /// Runs one worker that does jobs for `real` and reports them.
+    /// Runs one worker that processes jobs for `real` and reports them.
     #[command(hide = true)]
     Worker(real::worker::Options),
 }

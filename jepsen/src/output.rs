@@ -1,4 +1,4 @@
-//! Output that survives a closed pipe.
+//! Console output that tolerates a closed pipe.
 
 use std::io::Write as _;
 

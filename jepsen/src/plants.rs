@@ -1,7 +1,7 @@
-//! Planted bugs: proof that the checkers would notice.
+//! Planted bugs, which show that the checkers detect real faults.
 //!
-//! Each bug is a line of the real code. It is compiled only with the feature `plants`, and active
-//! only when chosen by name.
+//! Each bug is a line in the real code. It is compiled only with the feature `plants`, and active
+//! only when selected by name.
 
 use std::{
     process::{Command, ExitCode, Stdio},
@@ -12,24 +12,24 @@ use conclave_core::plant::{OF_MEMBERS, PLANTED};
 
 use crate::output::{say, warn};
 
-/// How to look for them.
+/// Options of the `plants` command.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Options {
-    /// How many seeds to try for each bug that its known seed does not find.
+    /// Number of seeds to try for each bug that its known seed does not find.
     #[arg(long, default_value_t = 2_000)]
     seeds: u64,
-    /// The first of them. If given, known seeds are not used.
+    /// First seed to try. If given, known seeds are not used.
     #[arg(long)]
     start: Option<u64>,
-    /// Threads.
+    /// Number of threads.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..))]
     jobs: u64,
-    /// Only this one.
+    /// Search only for this bug.
     #[arg(long, value_name = "NAME")]
     only: Option<String>,
 }
 
-/// Plants a bug in this process.
+/// Activates a planted bug in this process.
 #[cfg(feature = "plants")]
 pub(crate) fn plant(name: &str) -> Result<(), String> {
     match conclave_core::plant::choose(name) {
@@ -38,7 +38,7 @@ pub(crate) fn plant(name: &str) -> Result<(), String> {
     }
 }
 
-/// Says that this build has none.
+/// Always fails, since this build has no planted bugs.
 #[cfg(not(feature = "plants"))]
 pub(crate) fn plant(name: &str) -> Result<(), String> {
     match is_known(name) {
@@ -60,7 +60,7 @@ fn unknown(name: &str) -> String {
     format!("there is no planted bug `{name}`; there are {names}")
 }
 
-/// The command `plants`.
+/// Runs the `plants` command.
 pub(crate) fn run(options: &Options) -> ExitCode {
     if let Some(only) = options.only.as_ref().filter(|only| !is_known(only)) {
         say(&format!("{}\n", unknown(only)));
@@ -103,8 +103,8 @@ pub(crate) fn run(options: &Options) -> ExitCode {
     }
 }
 
-/// Looks for a bug with the seed that found it before. That may fail if clients behave differently
-/// since; then other seeds are tried.
+/// Searches for a bug with its known seed. Falls back to other seeds, since changes in client
+/// behaviour can invalidate that one.
 fn find(options: &Options, name: &str, seed: u64) -> Result<Option<String>, String> {
     if options.start.is_none() {
         if let Some(violation) = simulate(options, name, seed, 1)? {
@@ -118,7 +118,7 @@ fn find(options: &Options, name: &str, seed: u64) -> Result<Option<String>, Stri
     simulate(options, name, options.start.unwrap_or(1), options.seeds)
 }
 
-/// Runs the command `sim` with a bug, and returns the violation that it found.
+/// Runs the `sim` command with a planted bug, and returns the violation that it found.
 fn simulate(
     options: &Options,
     name: &str,

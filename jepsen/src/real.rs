@@ -1,20 +1,19 @@
-//! The black box: real clients use servers that run as processes of the built binary, with real
-//! disks and sockets. The harness controls everything between them.
+//! Black-box tests: real clients use server processes of the built binary, with real disks and
+//! sockets. The harness controls everything between them.
 //!
-//! In reading order: [`cluster`] runs the processes, [`endpoints`] is how clients reach them, [`proxy`] carries all their connections,
-//! [`shim`] disturbs their disks and clocks, and [`nemesis`] chooses the faults, changes of
-//! [`members`] among them. [`client`] uses
-//! locks and keys, and [`store`] is what the locks protect. [`crew`] puts jobs and hires those who
-//! do them, each a [`worker`] in a process of its own. [`bank`] counts the money that they move.
-//! [`history`] records what happens, and [`world`] feeds the checkers. [`disasters`] is a run of
-//! its own, with lost disks and restores, which [`ledger`] checks.
+//! In reading order: [`cluster`] runs the processes, [`endpoints`] connects clients, [`proxy`]
+//! carries all connections, [`shim`] injects disk and clock faults, and [`nemesis`] chooses the
+//! faults, including changes of [`members`]. [`client`] uses locks and keys, and [`store`] is the
+//! resource that the locks protect. [`crew`] enqueues jobs and spawns [`worker`] processes.
+//! [`bank`] audits their transfers. [`history`] records events, and [`world`] feeds the checkers.
+//! [`disasters`] is a separate run with lost disks and restores, which [`ledger`] checks.
 //!
-//! A run has the phases of the simulator: faults, recovery within a time limit, and an end at which
-//! nothing may be left over. Then the history is checked, with the simulator's checkers. A lock is
-//! checked as a register that holds the token of its holder.
+//! A run has the same phases as in the simulator: faults, recovery within a deadline, and a drain
+//! after which nothing may be left over. The simulator's checkers then check the history. A lock is
+//! checked as a register that holds its holder's token.
 //!
-//! A seed draws the faults and what clients do, but not when threads run, so a run cannot be
-//! repeated exactly. To analyse a violation, begin with the history and the servers' logs.
+//! The seed determines faults and client operations, but not thread scheduling, so a run is not
+//! exactly reproducible. To analyse a violation, start with the history and the server logs.
 
 mod bank;
 mod client;
@@ -92,60 +91,59 @@ Exit codes:
   0 no violation   1 violation   2 usage
   3 the harness failed, a fault never took place, or a search found no end";
 
-/// How long after the last fault every client must have been served. Longer than in the simulator,
-/// since servers restart first and other programs may use the machine.
+/// The deadline for serving every client after the last fault. Longer than in the simulator, since
+/// servers restart first and the machine may be shared.
 const RECOVERY: Duration = Duration::from_secs(20);
-/// How long to wait for the first leader, and for each condition at the end.
+/// Timeout for the first election, and for each condition at the end.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// How often such a condition is checked.
+/// Polling interval for these conditions.
 const LOOK: Duration = Duration::from_millis(200);
-/// Between two messages about progress.
+/// Interval between progress messages.
 const PROGRESS: Duration = Duration::from_secs(60);
 
-/// What to run.
+/// Options of the `real` command.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Options {
-    /// How long faults go on; recovery and checks come on top. If it is too short
-    /// for all kinds, the exit code is 3.
+    /// Duration of the fault phase, excluding recovery and checks. If it is too short for all kinds
+    /// of faults, the exit code is 3.
     #[arg(long, default_value_t = 5.0, value_parser = minutes)]
     minutes: f64,
-    /// How many servers.
+    /// Number of servers.
     #[arg(long, default_value_t = 3, value_parser = nodes)]
     nodes: usize,
-    /// Only these faults, as the list at the end of a run names them.
+    /// Inject only these faults, named as in the summary of a run.
     #[arg(long, value_delimiter = ',', value_name = "A,B,C")]
     faults: Vec<Fault>,
-    /// How far the rates of the servers' clocks may be wrong, in percent. Sessions are safe up to
-    /// 5; far beyond that, the checkers must find violations.
+    /// Maximum drift of the servers' clocks, in percent. Sessions are safe up to 5; far beyond
+    /// that, the checkers must find violations.
     #[arg(long, default_value_t = 5, value_name = "PERCENT", value_parser = clap::value_parser!(u16).range(1..=1_000))]
     drift: u16,
-    /// How many clients.
+    /// Number of clients.
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(8..=1_000))]
     clients: u16,
-    /// How many locks the clients compete for at a time.
+    /// Number of locks that the clients contend for at a time.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=100))]
     locks: u16,
-    /// How many workers do jobs, each a process that is killed or stopped every few
-    /// seconds.
+    /// Number of job workers. Each is a process that is killed or paused every few seconds.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(0..=1_000))]
     workers: u16,
-    /// The servers have TLS, and serve only users.
+    /// Enable TLS and authentication.
     #[arg(long)]
     secure: bool,
-    /// Members are removed, added and replaced, too: there are between one and --nodes.
+    /// Also remove, add and replace members; the cluster size varies between one and --nodes.
     #[arg(long)]
     members: bool,
-    /// Instead of the usual faults and clients: lost disks, restores and forced clusters, with old
-    /// members that come back. Runs each kind at least once.
+    /// Instead of the usual faults and clients, test lost disks, restores and forced clusters, with
+    /// old members that come back. Runs each kind at least once.
     #[arg(long, conflicts_with_all = ["secure", "members", "faults"])]
     disasters: bool,
-    /// Seed for faults and clients; otherwise drawn from the date.
+    /// Seed for faults and clients; by default derived from the current time.
     #[arg(long)]
     seed: Option<u64>,
-    /// The binary of the servers; otherwise cargo builds it.
+    /// Server binary; by default built with cargo.
     #[arg(long, value_name = "PATH")]
     binary: Option<PathBuf>,
-    /// Where to keep the run; otherwise a new one among temporary files.
+    /// Output directory; by default a new one in the temporary directory.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }
@@ -174,7 +172,7 @@ struct Report {
     undecided: Vec<u64>,
 }
 
-/// The command `real`.
+/// Runs the `real` command.
 pub(crate) fn run(options: &Options) -> ExitCode {
     let seed = options.seed.unwrap_or_else(seed_of_date);
     match prepare_and_run(options, seed) {
@@ -230,7 +228,7 @@ fn prepare_and_run(options: &Options, seed: u64) -> io::Result<ExitCode> {
     })
 }
 
-/// All phases of a run.
+/// Runs all phases.
 async fn rehearse(
     options: &Options,
     seed: u64,
@@ -275,7 +273,7 @@ async fn rehearse(
     })
 }
 
-/// After the end of faults: everybody is served, and nothing is left over.
+/// Checks that, after the faults, every client is served and nothing is left over.
 async fn recover(
     cluster: &mut Cluster,
     world: &World,
@@ -322,7 +320,7 @@ async fn first_start(cluster: &mut Cluster) -> io::Result<()> {
     Ok(())
 }
 
-/// The first good verdict, or the last bad one.
+/// Polls `verdict` until it succeeds or the timeout expires, and returns the last result.
 async fn until(patience: Duration, verdict: impl AsyncFn() -> Verdict) -> Verdict {
     let began = Instant::now();
     loop {
@@ -334,7 +332,7 @@ async fn until(patience: Duration, verdict: impl AsyncFn() -> Verdict) -> Verdic
     }
 }
 
-/// Whether no lock is held any more, and all servers have applied the same entries.
+/// Checks that no lock is held, and that all servers have applied the same entries.
 async fn drained(cluster: &Cluster, client: &Client, world: &World) -> Verdict {
     let locks = match client.locks().await {
         Ok(locks) => locks,

@@ -1,4 +1,4 @@
-//! The one source of chance: everything random in a run comes from its seed.
+//! The seeded random number generator, the only source of randomness in a run.
 
 /// SplitMix64 (Steele, Lea, Flood, "Fast Splittable Pseudorandom Number
 /// Generators", 2014): small, fast, and the same on every platform.
@@ -10,7 +10,7 @@ pub(crate) struct Rng {
 impl Rng {
     pub(crate) fn new(seed: u64) -> Self {
         let mut rng = Self { state: seed };
-        // Neighbouring seeds must not make neighbouring streams.
+        // Adjacent seeds must not produce correlated streams.
         rng.state = rng.next() ^ seed.rotate_left(32);
         rng
     }
@@ -29,22 +29,22 @@ impl Rng {
         (wide >> 64) as u64
     }
 
-    /// A number from `low` to `high`, both included.
+    /// A number in `low..=high`.
     pub(crate) fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high - low + 1)
     }
 
-    /// A place in something of this length, which must not be 0.
+    /// An index below `length`, which must not be 0.
     pub(crate) fn index(&mut self, length: usize) -> usize {
         self.below(length as u64) as usize
     }
 
-    /// True in this many of a million cases.
+    /// Returns true with a probability of `per_million` per million.
     pub(crate) fn chance(&mut self, per_million: u64) -> bool {
         per_million > 0 && self.below(1_000_000) < per_million
     }
 
-    /// Mostly near `typical`, sometimes several times that: what queues do.
+    /// Usually near `typical`, sometimes several times that, like a queueing delay.
     pub(crate) fn skewed(&mut self, typical: u64) -> u64 {
         let base = self.below(typical + 1) + self.below(typical + 1);
         if self.chance(100_000) {

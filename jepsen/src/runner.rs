@@ -1,4 +1,4 @@
-//! Runs seeds, on several threads if wanted, and reports.
+//! Runs simulator seeds on one or more threads, and reports the results.
 
 use std::{
     cell::Cell,
@@ -17,9 +17,9 @@ use crate::{
     sim::{Outcome, Tally, World},
 };
 
-/// From this many seeds on, every fault and operation must have occurred.
+/// With this many seeds or more, every fault and operation must occur.
 const COMPLETE_FROM_SEEDS: u64 = 20;
-/// Between two messages about progress.
+/// Interval between progress messages.
 const PROGRESS: Duration = Duration::from_secs(10);
 
 thread_local! {
@@ -27,31 +27,31 @@ thread_local! {
     static SEED: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// What to simulate.
+/// Options of the `sim` command.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Options {
-    /// How many seeds.
+    /// Number of seeds.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) seeds: u64,
-    /// The first seed.
+    /// First seed.
     #[arg(long, default_value_t = 1)]
     pub(crate) start: u64,
-    /// Simulated seconds for each seed; the last 15 are for recovery.
+    /// Simulated seconds per seed; the last 15 are for recovery.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(25..))]
     pub(crate) sim_seconds: u64,
-    /// Threads.
+    /// Number of threads.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) jobs: u64,
-    /// The cluster has users, which are added and turned off and on.
+    /// Add users, and repeatedly enable and disable authentication.
     #[arg(long)]
     pub(crate) users: bool,
-    /// Members are added, promoted and removed among all other faults.
+    /// Add, promote and remove members during the other faults.
     #[arg(long)]
     pub(crate) members: bool,
-    /// Plants a bug; only in a build with the feature `plants`.
+    /// Activate a planted bug; needs the feature `plants`.
     #[arg(long, value_name = "NAME")]
     pub(crate) plant: Option<String>,
-    /// Prints everything that happens.
+    /// Print every event.
     #[arg(long)]
     pub(crate) trace: bool,
 }
@@ -63,7 +63,7 @@ struct Report {
     tally: Tally,
 }
 
-/// The command `sim`.
+/// Runs the `sim` command.
 pub(crate) fn run(options: &Options) -> ExitCode {
     if let Some(name) = &options.plant
         && let Err(problem) = plants::plant(name)
@@ -146,8 +146,7 @@ fn replay(options: &Options, seed: u64) -> String {
     )
 }
 
-/// A panic in a node is a broken promise like any other. The process cannot go
-/// on after it.
+/// Reports a panic in a node as a violation, and exits.
 fn report_panics(options: Options) {
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {

@@ -1,10 +1,10 @@
-//! The simulated world, in reading order: [`world`] runs the events, [`node`] is a server.
-//! [`client`], [`counter`], [`jobs`], [`limited`], [`scheduler`], [`register`], [`kv`], [`lease`],
-//! [`timestamps`], [`watch`] and [`operator`] call the servers, most of them at a [`pace`], and
-//! perhaps as [`users`].
-//! [`faults`] causes trouble, [`members`] adds and removes servers,
-//! [`context`] is what all of them share, and [`checks`] tells the checkers what happened, with
-//! [`replay`] for what was committed.
+//! The deterministic simulator.
+//!
+//! In reading order: [`world`] runs the events, and [`node`] is a server. [`client`], [`counter`],
+//! [`jobs`], [`limited`], [`scheduler`], [`register`], [`kv`], [`lease`], [`timestamps`], [`watch`]
+//! and [`operator`] are workloads, mostly driven by [`pace`], optionally as [`users`]. [`faults`]
+//! injects faults, [`members`] adds and removes servers, and [`context`] is the shared state.
+//! [`checks`] feeds the checkers, using [`replay`] for committed entries.
 
 mod alarm;
 mod checks;

@@ -1,4 +1,4 @@
-//! How clients identify servers, and themselves.
+//! TLS and user credentials for clients and servers.
 
 use std::{fs, path::PathBuf};
 
@@ -6,10 +6,10 @@ use etcd_client::{Certificate, Client, ConnectOptions, Error, Identity, TlsOptio
 
 use crate::Arguments;
 
-/// What `--certs` and `--user` say.
+/// The values of `--certs` and `--user`.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
-    /// Of `conclave certs`.
+    /// A directory created by `conclave certs`.
     certs: Option<PathBuf>,
     /// A name and a password.
     pub user: Option<(String, String)>,
@@ -25,7 +25,7 @@ impl Access {
         }
     }
 
-    /// For servers that have no users yet.
+    /// The same TLS settings, for servers that have no users yet.
     pub fn without_user(&self) -> Self {
         Self {
             user: None,
@@ -62,7 +62,7 @@ impl Access {
         Client::connect(endpoints, Some(self.options()?)).await
     }
 
-    /// etcd's flags for a server that wants certificates of its clients and of other servers.
+    /// The etcd flags for a server that requires client and peer certificates.
     pub fn server_flags(&self) -> Vec<String> {
         let Some(certs) = &self.certs else {
             return Vec::new();
@@ -80,7 +80,7 @@ impl Access {
         ]
     }
 
-    /// Makes the user one who may do all, and has the servers ask for users.
+    /// Creates the user with the root role, and enables authentication.
     pub async fn enable_users(&self, endpoints: &[String]) -> Result<(), Error> {
         let Some((name, password)) = &self.user else {
             return Ok(());

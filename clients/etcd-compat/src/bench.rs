@@ -1,7 +1,7 @@
-//! Workloads: each client has one request in flight, and a session where it needs one.
+//! Benchmark workloads. Each client has one request in flight, and a session if it needs one.
 //!
-//! What is counted is what ended between the start and the end of the measured time;
-//! an operation of two calls (lock and unlock, campaign and resign) counts once.
+//! Only operations within the measurement window are counted. An operation of two calls (lock and
+//! unlock, campaign and resign) counts once.
 
 use std::{
     cell::RefCell,
@@ -19,7 +19,7 @@ use crate::{Arguments, access::Access};
 
 type Failure = Box<dyn Error>;
 
-/// Those that run if none is named.
+/// The default workloads.
 const WORKLOADS: [&str; 8] = [
     "put",
     "get",
@@ -30,23 +30,23 @@ const WORKLOADS: [&str; 8] = [
     "keep-alive",
     "watch",
 ];
-/// Before the measured time: connections are made, caches are warm.
+/// Time to establish connections and warm caches before measuring.
 const WARM_UP: Duration = Duration::from_millis(500);
 const LEASE_SECONDS: i64 = 120;
 const VALUE: [u8; 128] = [b'v'; 128];
-/// How many clients log in all the time while others put.
+/// The number of clients that log in continuously during `put-and-logins`.
 const LOGINS_BESIDE: usize = 4;
-/// How many keys a transaction makes, before the measured time.
+/// Keys per transaction when preloading.
 const KEYS_OF_TXN: usize = 100;
 
-/// What all clients of a workload share.
+/// State shared by the clients of a workload.
 struct Plan {
     clients: Vec<Client>,
     count: usize,
     name: String,
-    /// Puts and gets are of one of so many keys, drawn evenly; of one a client if none.
+    /// Puts and gets choose uniformly among this many keys; 0 means one key per client.
     keys: usize,
-    /// Who logs in.
+    /// The credentials for logins.
     user: (String, String),
     begin: Instant,
     end: Instant,
@@ -69,7 +69,7 @@ impl Plan {
     }
 }
 
-/// What came of one workload.
+/// The result of one workload.
 #[derive(Clone, Debug)]
 pub struct Measured {
     name: String,
@@ -78,15 +78,15 @@ pub struct Measured {
     seconds: usize,
     keys: usize,
     ops: usize,
-    /// In microseconds, as are the others.
+    /// Median latency, in microseconds.
     pub p50_us: u64,
     pub p99_us: u64,
     max_us: u64,
-    /// Of all servers for one operation, if their process ids are known.
+    /// CPU time of all servers per operation, if their process IDs are known.
     pub server_cpu_us: Option<u64>,
 }
 
-/// What to measure, and how.
+/// Benchmark options.
 #[derive(Clone, Debug)]
 pub struct Bench {
     pub names: Vec<String>,
@@ -265,9 +265,9 @@ impl Measured {
     }
 }
 
-/// What these processes have used so far, in user and system mode.
+/// The user and system CPU time of these processes so far.
 fn processor_time(pids: &[String]) -> Duration {
-    /// Of the clock of /proc, everywhere.
+    /// The unit of CPU times in /proc.
     const TICKS_PER_SECOND: u64 = 100;
     let ticks = pids.iter().map(|pid| {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
@@ -285,7 +285,7 @@ impl Plan {
     }
 }
 
-/// Makes the keys that are drawn from, unless they are there.
+/// Preloads the keys, unless they exist.
 async fn fill(clients: &[Client], keys: usize) -> Result<(), Failure> {
     let range = GetOptions::new().with_prefix().with_count_only();
     let mut client = clients[0].clone();
@@ -320,7 +320,7 @@ fn drawn_key(keys: usize, key: impl Display) -> String {
     format!("bench/of-{keys}/{key:0>8}")
 }
 
-/// The keys that a client puts or gets, one after the other.
+/// Returns a generator of the keys that a client puts or gets.
 fn keys_of(plan: &Plan, number: usize) -> impl FnMut() -> String {
     let (own, keys) = (format!("{}/{number}", plan.name), plan.keys as u64);
     let mut drawn = number as u64;
@@ -418,9 +418,9 @@ async fn keep_alive(plan: &Plan, number: usize, lease: i64) -> Result<(), Failur
     Ok(())
 }
 
-/// From the put's call to the event's arrival at one watcher of its key.
+/// Measures the latency from a put to its event at one watcher of the key.
 async fn watch(plan: &Plan, number: usize) -> Result<(), Failure> {
-    /// Few enough that no queue forms: what is measured is the way.
+    /// Keeps the rate low enough that the latency includes no queueing.
     const PAUSE: Duration = Duration::from_millis(20);
     let mut client = plan.client(number);
     let key = format!("{}/{number}", plan.name);

@@ -1,4 +1,4 @@
-//! Every call of the crate once, in an order in which each can be checked.
+//! Exercises every call of the `etcd-client` crate, in an order that lets each be checked.
 
 use std::{error::Error, time::Duration};
 
@@ -15,19 +15,18 @@ use crate::access::Access;
 
 type Checked = Result<(), Box<dyn Error>>;
 
-/// Nothing takes as long unless it does not end.
+/// Only a hung call takes this long.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 struct Calls {
     access: Access,
     client: Client,
     made: Vec<&'static str>,
-    /// What the server said no to, with its words.
+    /// Rejected calls, with the server's error messages.
     refused: Vec<(&'static str, String)>,
 }
 
-/// Makes all calls; those that are refused must be among `may_refuse`, and all of
-/// `may_refuse` must be.
+/// Makes all calls. The server must reject exactly those in `may_refuse`.
 pub async fn run(endpoints: &[String], access: Access, may_refuse: &[String]) -> Checked {
     let mut calls = Calls {
         client: crate::connect(endpoints, &access).await?,
@@ -70,7 +69,7 @@ fn check(holds: bool, what: &str) -> Checked {
     if holds { Ok(()) } else { Err(what.into()) }
 }
 
-/// gRPC's codes for what a server will not do, other than for what went wrong.
+/// Whether a gRPC code means a deliberate rejection rather than a failure.
 fn says_no(code: i32) -> bool {
     const INVALID_ARGUMENT: i32 = 3;
     const NOT_FOUND: i32 = 5;
@@ -90,7 +89,7 @@ async fn next(stream: &mut WatchStream) -> Result<WatchResponse, Box<dyn Error>>
 }
 
 impl Calls {
-    /// Notes a call; what it gave, unless the server refused it.
+    /// Records a call. Returns its result, or `None` if the server rejected it.
     fn done<T>(
         &mut self,
         name: &'static str,
@@ -441,7 +440,7 @@ impl Calls {
         Ok(())
     }
 
-    /// To another member if there is one, asked of the one that leads.
+    /// Asks the leader to transfer leadership, to another member if there is one.
     async fn move_leader(&mut self, endpoints: &[String]) -> Checked {
         let members = self.client.member_list().await?;
         let leader = self.client.status().await?.leader();
@@ -480,7 +479,7 @@ impl Calls {
             .member_update(id.unwrap_or(1), [String::from("http://127.0.0.1:2")])
             .await;
         self.done("member_update", updated)?;
-        // No server of it runs: nobody may promote it.
+        // The learner has no running server, so its promotion must fail.
         let promoted = self.client.member_promote(id.unwrap_or(1)).await;
         check(promoted.is_err(), "a member that is not there is promoted")?;
         self.made.push("member_promote");

@@ -1,5 +1,4 @@
-//! Drives servers of the etcd v3 API, whichever they are, with the crate
-//! `etcd-client` as it is published:
+//! Tests and benchmarks any etcd v3 API server with the unmodified `etcd-client` crate:
 //!
 //! ```sh
 //! etcd-compat calls --endpoints A,B,C [--may-refuse NAME,NAME]
@@ -11,15 +10,14 @@
 //!     [--pids P,P,P] [idle]
 //! ```
 //!
-//! Servers with TLS and users: `--certs DIR`, as `conclave certs DIR` has made it, and
-//! `--user NAME:PASSWORD`. `versus` starts its servers with both, and the user is `root`.
+//! For TLS and authentication, pass `--certs DIR` (created by `conclave certs DIR`) and `--user
+//! NAME:PASSWORD`. `versus` configures its servers with both; its user is `root`.
 //!
-//! `calls` makes every call that the crate has, and checks what comes back. `bench`
-//! prints one line of JSON for each workload; with the servers' process ids it also
-//! says how much processor time they took. `versus` does that to three members of Conclave
-//! and three of etcd, in turn, or to those of two builds at once, and compares. `watchers`
-//! opens many watchers of one key, or idle ones of a key each, and says what one takes in
-//! memory and when the last is told.
+//! `calls` makes every call in the crate and checks the responses. `bench` prints one JSON line per
+//! workload, including server CPU time if `--pids` is given. `versus` benchmarks three-member
+//! clusters: Conclave and etcd in turn, or two Conclave builds concurrently. `watchers` opens many
+//! watchers on one key, or idle ones on a key each, and reports the memory per watcher and the time
+//! until the last is notified.
 
 mod access;
 mod bench;
@@ -42,7 +40,7 @@ etcd-compat versus --conclave PATH --etcd|--against PATH [--rounds N] [--clients
                      [--connections N] [--seconds S] [--keys N] [NAME...]
 all take: [--certs DIR] [--user NAME:PASSWORD]";
 
-/// Options that are numbers, and all others.
+/// Numeric options; `OTHERS` has the rest.
 const NUMBERS: [&str; 7] = [
     "clients",
     "connections",
@@ -63,7 +61,7 @@ const OTHERS: [&str; 8] = [
     "user",
 ];
 
-/// What the command line says: options with their values, and names.
+/// The parsed command line: options and positional names.
 struct Arguments {
     options: BTreeMap<String, String>,
     names: Vec<String>,
@@ -100,7 +98,7 @@ impl Arguments {
     }
 }
 
-/// A client with a connection to each endpoint, once they serve.
+/// Connects to the endpoints, and waits until they serve requests.
 async fn connect(endpoints: &[String], access: &Access) -> Result<Client, Error> {
     const TRIES: u32 = 100;
     let mut client = access.connect(endpoints).await?;

@@ -1,9 +1,9 @@
-//! Conclave beside etcd, or beside another build of itself: three members of each on this
-//! machine, and the same client program.
+//! Compares Conclave with etcd or another Conclave build, using three local members of each and the
+//! same client.
 //!
-//! With etcd it is workload after workload in turn, as who chooses would see them. Two builds
-//! run at the same time: each gets half of the machine, and whatever else that does happens
-//! to both, so that differences of a few hundredths show.
+//! Against etcd, the systems take turns on each workload, so each is measured alone. Two builds run
+//! concurrently: each gets half of the machine and background load affects both, which makes
+//! differences of a few percent visible.
 
 use std::{
     collections::BTreeMap,
@@ -27,12 +27,12 @@ use crate::{
 type Failure = Box<dyn Error>;
 
 const MEMBERS: u16 = 3;
-/// The first port; each system takes ten for clients and ten for its members.
+/// The first port; each system uses ten for clients and ten for peers.
 const PORT: u16 = 23_790;
-/// To whom the clients speak.
+/// The members that clients connect to.
 const TO: [&str; 2] = ["all", "leader"];
 
-/// Members that run until this is dropped.
+/// Member processes, which are killed on drop.
 struct Cluster {
     name: &'static str,
     access: Access,
@@ -43,7 +43,7 @@ struct Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         for member in &mut self.members {
-            // It may have ended by itself.
+            // It may have exited already.
             member.kill().ok();
             member.wait().ok();
         }
@@ -51,7 +51,7 @@ impl Drop for Cluster {
 }
 
 impl Cluster {
-    /// Starts members of a system that takes etcd's flags.
+    /// Starts a cluster of a binary that accepts etcd's flags.
     fn start(
         name: &'static str,
         binary: &str,
@@ -127,7 +127,7 @@ impl Cluster {
     }
 }
 
-/// A directory that goes with what runs in it.
+/// A temporary directory, removed on drop.
 struct Scratch(PathBuf);
 
 impl Drop for Scratch {
@@ -195,7 +195,7 @@ pub async fn run(arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A system, its endpoints, and its process ids.
+/// A system's name, endpoints and process IDs.
 type Run = (&'static str, Vec<String>, Vec<String>);
 
 async fn in_turn(
@@ -211,7 +211,7 @@ async fn in_turn(
     Ok(come)
 }
 
-/// Each on a thread of its own.
+/// Benchmarks all systems concurrently, one thread each.
 fn at_once(
     bench: &Bench,
     workload: &str,
@@ -234,7 +234,7 @@ fn at_once(
     })
 }
 
-/// Medians by place of the workload, to whom its clients spoke, and system.
+/// Prints the medians. `measured` is keyed by workload index, target members and system.
 fn print(
     names: &[String],
     rival: &'static str,
@@ -279,7 +279,7 @@ fn print(
     }
 }
 
-/// What goes on, in a line of its own that the next one replaces.
+/// Shows a progress line, which replaces the previous one.
 fn progress(what: &str) {
     if io::stderr().is_terminal() {
         eprint!("\r\x1b[K{what}");

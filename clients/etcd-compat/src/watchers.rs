@@ -1,4 +1,4 @@
-//! Many watchers at a time: what they take in memory, and how soon all of them know.
+//! Measures the memory use and notification latency of many concurrent watchers.
 
 use std::{
     error::Error,
@@ -13,12 +13,12 @@ use crate::{Arguments, access::Access};
 
 type Failure = Box<dyn Error>;
 
-/// Puts whose events are waited for, one after the other.
+/// The number of sequential puts to measure.
 const ROUNDS: usize = 21;
-/// What servers put off is done.
+/// Time for servers to finish deferred work.
 const REST: Duration = Duration::from_secs(2);
 
-/// Opens the watchers, and prints what came of it as a line of JSON.
+/// Opens the watchers, and prints the results as one JSON line.
 pub async fn run(endpoints: &[String], arguments: &Arguments) -> Result<(), Failure> {
     let access = Access::new(arguments);
     let connections = arguments.number("connections", 4);
@@ -39,7 +39,7 @@ pub async fn run(endpoints: &[String], arguments: &Arguments) -> Result<(), Fail
 struct Many {
     count: usize,
     streams: usize,
-    /// Each watches a key of its own, which nobody writes; else all watch one key.
+    /// Each watcher has its own key, which is never written; otherwise all watch one key.
     is_idle: bool,
 }
 
@@ -96,7 +96,7 @@ impl Many {
         self.count * stream / self.streams
     }
 
-    /// Once every watcher has its event.
+    /// Waits until every watcher has received its event.
     async fn received(&self, streams: Vec<WatchStream>) -> Result<Vec<WatchStream>, Failure> {
         let mut waiting = Vec::new();
         for (number, mut stream) in streams.into_iter().enumerate() {
@@ -118,7 +118,7 @@ impl Many {
     }
 }
 
-/// A stream with so many watchers, all of them confirmed.
+/// Opens a stream with these watchers, and waits until all are confirmed.
 async fn open(
     mut client: Client,
     watchers: std::ops::Range<usize>,
@@ -138,7 +138,7 @@ async fn open(
     Ok(stream)
 }
 
-/// What these processes have in memory, in bytes.
+/// The resident memory of these processes, in bytes.
 fn memory(pids: &[String]) -> u64 {
     let kib = pids.iter().map(|pid| {
         let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();

@@ -1,9 +1,9 @@
-//! Nothing acknowledged is lost.
+//! Checks that no acknowledged operation is lost.
 //!
-//! A session whose opening was acknowledged is alive in the end, or its end is on record. A grant
-//! that was released stays released. A grant that its client still trusts exists: a check of its
-//! token succeeds, and its first release is not refused. No new request is told that its owner
-//! still contends with a released token. (`linearizable` checks the same for plain keys.)
+//! A session that was opened is alive at the end, or its end is recorded. A released grant stays
+//! released. A grant that its client still trusts exists: a check of its token succeeds, and so
+//! does its first release. No new request is rejected because its owner still contends with a
+//! released token. (`linearizable` checks the same for plain keys.)
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,35 +11,33 @@ use super::{Verdict, broken};
 
 const NAME: &str = "acknowledged";
 
-/// What is promised about a session.
+/// The last acknowledged operation on a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Promise {
     Opened,
     Closed,
 }
 
-/// What the state says of a session.
+/// A session's status in the replicated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Known {
-    /// It lives.
     Alive,
-    /// It ended, and why is on record.
+    /// It ended, and the reason is recorded.
     Ended,
     /// There is no record of it.
     Nothing,
 }
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Acknowledged {
     sessions: BTreeMap<i64, Promise>,
-    /// With the revision at which each was released.
+    /// The release revision of each token.
     released: BTreeMap<u64, u64>,
     forced: BTreeSet<u64>,
 }
 
 impl Acknowledged {
-    /// A node acknowledges the opening of a session.
+    /// A node acknowledges that a session was opened.
     pub(crate) fn opened(&mut self, session: i64) {
         self.sessions.entry(session).or_insert(Promise::Opened);
     }
@@ -49,8 +47,8 @@ impl Acknowledged {
         self.sessions.insert(session, Promise::Closed);
     }
 
-    /// A node acknowledges a release, or does so again for a copy of the request. A
-    /// second release of the same grant is stale and must not be acknowledged.
+    /// A node acknowledges a release, or a duplicate of that request. A second release of the same
+    /// grant is stale and must not be acknowledged.
     pub(crate) fn released(&mut self, token: u64, revision: u64) -> Verdict {
         let released = *self.released.entry(token).or_insert(revision);
         if released == revision {
@@ -59,12 +57,12 @@ impl Acknowledged {
         broken(NAME, format!("token {token} released twice"))
     }
 
-    /// An operator took a grant away.
+    /// An operator force-released a grant.
     pub(crate) fn forced(&mut self, token: u64) {
         self.forced.insert(token);
     }
 
-    /// A node answers "granted": not at a revision at which it was released.
+    /// Checks that a token is not granted at or after the revision of its release.
     pub(crate) fn granted(&self, token: u64, revision: u64) -> Verdict {
         if self
             .released
@@ -76,7 +74,7 @@ impl Acknowledged {
         Ok(())
     }
 
-    /// A client that still trusts its grant hears that it is not held.
+    /// A client that still trusts its grant learns that it is not held.
     pub(crate) fn denied(&self, token: u64, how: &str) -> Verdict {
         if self.forced.contains(&token) {
             return Ok(());
@@ -87,7 +85,7 @@ impl Acknowledged {
         )
     }
 
-    /// A client is told that it still contends with a token it gave up.
+    /// A node reports that a client still contends with a token that it gave up.
     pub(crate) fn stumbled(&self, token: u64) -> Verdict {
         if self.released.contains_key(&token) {
             return broken(
@@ -98,7 +96,7 @@ impl Acknowledged {
         Ok(())
     }
 
-    /// Checks what the state says of sessions in the end, and the tokens of all live keys.
+    /// Checks the final status of all sessions, and the tokens of all live keys.
     pub(crate) fn in_the_end(
         &self,
         known: impl Fn(i64) -> Known,
@@ -161,7 +159,7 @@ mod tests {
         let mut checker = Acknowledged::default();
         checker.released(5, 9).unwrap();
         checker.released(6, 10).unwrap();
-        // The answer to a copy of the request.
+        // The response to a duplicate request.
         checker.released(5, 9).unwrap();
         assert!(checker.released(5, 11).is_err());
     }

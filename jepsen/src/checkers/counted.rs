@@ -1,8 +1,7 @@
-//! Each addition to a counter counts once, and a client that waits for a value is told when it is
-//! reached, neither early nor late.
+//! Checks that each counter increment counts once, and that waits end neither early nor late.
 //!
-//! All clients add 1. So each addition has a sum of its own, which is higher than any that was
-//! returned before its call, and no sum is higher than the number of additions that were begun.
+//! All clients add 1. Each increment therefore returns a unique sum, higher than any returned
+//! before its call, and no sum exceeds the number of increments that were started.
 
 use std::collections::BTreeSet;
 
@@ -10,30 +9,29 @@ use super::{Verdict, broken};
 
 const NAME: &str = "counted";
 
-/// Clocks of servers are wrong by less than this, in percent.
+/// Upper bound on server clock drift, in percent.
 const CLOCKS_ARE_RIGHT_TO: u64 = 10;
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Counted {
     begun: i64,
     sums: BTreeSet<i64>,
-    /// Each new highest value in an answer, and when it was told.
+    /// The time and value of each new maximum in a response.
     reported: Vec<(u64, i64)>,
 }
 
 impl Counted {
-    /// The highest value in any answer.
+    /// The highest value in any response.
     pub(crate) fn known(&self) -> i64 {
         self.reported.last().map_or(0, |(_, value)| *value)
     }
 
-    /// A client begins to add 1.
+    /// A client starts an increment.
     pub(crate) fn begins(&mut self) {
         self.begun += 1;
     }
 
-    /// An addition has returned this sum; `known` was the highest value when it was called.
+    /// An increment returned `sum`; `known` was the highest value when it was called.
     pub(crate) fn added(&mut self, now_us: u64, known: i64, sum: i64) -> Verdict {
         if !self.sums.insert(sum) {
             return broken(NAME, format!("two additions came to {sum}"));
@@ -46,7 +44,7 @@ impl Counted {
         Ok(())
     }
 
-    /// A wait for a value has ended with this one.
+    /// A wait for `at_least` returned `value`.
     pub(crate) fn reached(&mut self, now_us: u64, at_least: i64, value: i64) -> Verdict {
         if value < at_least {
             return broken(NAME, format!("a wait for {at_least} ended with {value}"));
@@ -56,8 +54,7 @@ impl Counted {
         Ok(())
     }
 
-    /// A wait for a value, first called at `called_us`, has timed out after `wait_ms` by the
-    /// servers' clocks.
+    /// A wait, first called at `called_us`, timed out after `wait_ms` by the servers' clocks.
     pub(crate) fn timed_out(&self, called_us: u64, wait_ms: u64, at_least: i64) -> Verdict {
         let patience_us = wait_ms * 1_000 * (100 - CLOCKS_ARE_RIGHT_TO) / 100;
         let later = self

@@ -1,19 +1,18 @@
-//! No session expires early.
+//! Checks that no session expires early.
 //!
-//! Let a renewal (or the opening) of a session be acknowledged, and let S be the true time at which
-//! its client sent it. The leader counts the session's TTL from no earlier than the arrival of that
-//! request, so not from before S. So does every later leader, since each begins with a full TTL
-//! after the round that confirmed the renewal. Two bounds follow for the true time T at which any
-//! node has applied the expiry:
+//! Let S be the true time at which a client sent an acknowledged renewal (or open request). The
+//! leader counts the TTL from no earlier than the arrival of that request, so not from before S. So
+//! does every later leader, since each starts with a full TTL after the round that confirmed the
+//! renewal. This gives two bounds on the true time T at which any node has applied the expiry:
 //!
 //! 1. A leader's clock runs at most 5 % fast, so `T - S >= TTL / 1.05`.
-//! 2. A leader's own stall expires nobody: in each turn, its session clock adds the time since the
-//!    turn before, but at most two heartbeats. Let `A(t)` be that sum up to `t`, by the clock of
-//!    the node that proposed the expiry. The turn that has not come yet also counts for at most two
-//!    heartbeats. Then `A(T) - A(S) >= TTL`. `A` must never go back: it stands still while the node
-//!    is down and continues when it starts, after which the leader counts every TTL from no earlier
-//!    than its start. The checker cannot see who proposed the expiry, only who led between S and T.
-//!    It reports a violation if the bound holds for none of them.
+//! 2. A leader's own stall expires no session: each event loop iteration advances its session clock
+//!    by the time since the previous one, capped at two heartbeats. Let `A(t)` be that sum up to
+//!    `t`, by the clock of the node that proposed the expiry, with the same cap on the pending
+//!    iteration. Then `A(T) - A(S) >= TTL`. `A` must be monotonic: it pauses while the node is down
+//!    and resumes at its restart, after which the leader counts every TTL from no earlier than that
+//!    restart. The checker cannot see which node proposed the expiry, so it reports a violation if
+//!    the bound holds for none of those that led between S and T.
 //!
 //! Both bounds allow for [`SLACK_US`], since session clocks count in milliseconds. A client trusts
 //! its session for 0.85 TTL by its own clock, which is at most 0.85 / 0.95 = 0.895 TTL in true
@@ -28,13 +27,12 @@ const NAME: &str = "early_expiry";
 /// Rounding to milliseconds on the way in and out, twice.
 const SLACK_US: u64 = 4_000;
 
-/// The nodes a cluster may have at most.
+/// The maximum cluster size.
 pub(crate) const NODES_MAX: usize = 16;
 
-/// A point in time, as the checker counts it.
+/// A point in time on all clocks that the checker uses.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Moment {
-    /// True time.
     pub(crate) true_us: u64,
     /// `A` for each node, by its own clock.
     pub(crate) stall_free_us: [u64; NODES_MAX],
@@ -48,16 +46,15 @@ struct Watched {
     expired: Option<(Moment, [bool; NODES_MAX])>,
 }
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct EarlyExpiry {
     sessions: BTreeMap<i64, Watched>,
-    /// Sessions that expired before the answer to their opening was seen.
+    /// Sessions that expired before the response to their open request was seen.
     unknown: BTreeMap<i64, (Moment, [bool; NODES_MAX])>,
 }
 
 impl EarlyExpiry {
-    /// A node acknowledges a renewal or an opening that was sent at `sent`.
+    /// A node acknowledges a renewal or open request that was sent at `sent`.
     pub(crate) fn renewed(&mut self, session: i64, sent: Moment, ttl_ms: u64) -> Verdict {
         let unknown = self.unknown.remove(&session);
         let watched = self.sessions.entry(session).or_insert(Watched {
@@ -71,8 +68,7 @@ impl EarlyExpiry {
         watched.verdict(session)
     }
 
-    /// A node has applied the expiry; `led` are the nodes that led since `since`
-    /// (see [`EarlyExpiry::renewed_at`]).
+    /// A node applied the expiry. `led` marks the nodes that led since [`EarlyExpiry::renewed_at`].
     pub(crate) fn expired(&mut self, session: i64, at: Moment, led: [bool; NODES_MAX]) -> Verdict {
         let Some(watched) = self.sessions.get_mut(&session) else {
             self.unknown.entry(session).or_insert((at, led));

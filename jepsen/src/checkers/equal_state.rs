@@ -1,5 +1,5 @@
-//! Equal state at equal index: two nodes that have applied the same entries
-//! hold the same, and an index derived from keys equals the one kept up to date.
+//! Checks that nodes at the same applied index have the same state, and that an incrementally
+//! maintained index equals one rebuilt from the keys.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -7,10 +7,9 @@ use super::{Verdict, broken};
 
 const NAME: &str = "equal_state";
 
-/// Positions remembered for nodes that lag.
+/// The number of digests retained for lagging nodes.
 const REMEMBERED: usize = 200_000;
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct EqualState {
     /// By applied index: the first node to reach it, and the digest of its state.
@@ -18,7 +17,7 @@ pub(crate) struct EqualState {
 }
 
 impl EqualState {
-    /// A node has applied up to `index` and its state has this digest.
+    /// Records a node's state digest after it applied `index`.
     pub(crate) fn applied(&mut self, node: usize, index: u64, digest: u64) -> Verdict {
         let (first, expected) = *self.digests.entry(index).or_insert((node, digest));
         if self.digests.len() > REMEMBERED {
@@ -34,7 +33,7 @@ impl EqualState {
     }
 }
 
-/// Two values that must be equal, such as an index and the same rebuilt.
+/// Checks that two values are equal, such as an index and its rebuilt copy.
 pub(crate) fn same<T: PartialEq + fmt::Debug>(what: &str, left: &T, right: &T) -> Verdict {
     if left == right {
         return Ok(());

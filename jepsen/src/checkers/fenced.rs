@@ -1,10 +1,9 @@
-//! What a lock protects is safe, if it is guarded by the token.
+//! Checks that a resource guarded by fencing tokens is safe.
 //!
-//! Whatever the lock protects accepts a read or a write only with a token at
-//! least as high as the highest it has seen. Then, for each lock: tokens that it
-//! accepts never go down; one token is used by one client; a client that still
-//! trusts its grant is never refused, since nobody can have a newer one; what was
-//! acknowledged is there in the end, once; and nothing is there that was refused.
+//! The resource accepts a read or write only if its token is at least the highest seen so far.
+//! Then, for each lock: accepted tokens never decrease; each token is used by one client; a client
+//! that still trusts its grant is never rejected, since no newer grant can exist; and the final
+//! state has each acknowledged write once, and no rejected write.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +11,6 @@ use super::{Verdict, broken};
 
 const NAME: &str = "fenced";
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Fenced {
     locks: BTreeMap<u64, Guarded>,
@@ -28,7 +26,7 @@ struct Guarded {
 }
 
 impl Fenced {
-    /// A read or a write of this client was accepted.
+    /// The resource accepted a read or write by `client`.
     pub(crate) fn accepted(&mut self, lock: u64, token: u64, client: usize) -> Verdict {
         let guarded = self.locks.entry(lock).or_default();
         if token < guarded.newest {
@@ -55,7 +53,7 @@ impl Fenced {
         guarded.acknowledged.insert(element);
     }
 
-    /// A client was refused. `trusts`: afterwards it still trusted its grant.
+    /// The resource rejected a client. `trusts`: the client still trusted its grant afterwards.
     pub(crate) fn refused(&mut self, lock: u64, token: u64, trusts: bool) -> Verdict {
         if !trusts {
             return Ok(());
@@ -66,12 +64,12 @@ impl Fenced {
         )
     }
 
-    /// This element was refused.
+    /// The write of `element` was rejected.
     pub(crate) fn refused_element(&mut self, lock: u64, element: u64) {
         self.locks.entry(lock).or_default().refused.insert(element);
     }
 
-    /// Checks the elements that are there in the end.
+    /// Checks the final list of elements.
     pub(crate) fn in_the_end(&self, lock: u64, elements: &[u64]) -> Verdict {
         let Some(guarded) = self.locks.get(&lock) else {
             return Ok(());
@@ -116,14 +114,14 @@ mod tests {
     }
 
     #[test]
-    fn finds_a_refused_write_of_the_current_holder() {
+    fn finds_a_rejected_write_by_the_current_holder() {
         let mut checker = Fenced::default();
         checker.refused(0, 5, false).unwrap();
         assert!(checker.refused(0, 5, true).is_err());
     }
 
     #[test]
-    fn finds_lost_duplicate_and_refused_elements_in_the_final_list() {
+    fn finds_lost_duplicate_and_rejected_elements() {
         let mut checker = Fenced::default();
         checker.acknowledged(0, 50);
         checker.acknowledged(0, 51);

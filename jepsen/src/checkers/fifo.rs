@@ -1,14 +1,13 @@
-//! First come, first served.
+//! Checks that locks are granted in FIFO order.
 //!
-//! When a lock is granted, no contender that came before is still alive: the
-//! one granted has the lowest create revision among the keys of the lock.
+//! When a lock is granted, no earlier contender is still alive: the new holder has the lowest
+//! create revision among the lock's keys.
 
 use super::{Verdict, broken};
 
 const NAME: &str = "fifo";
 
-/// A node answers "granted". `alive` are the create revisions of the lock's
-/// keys at the revision of the answer.
+/// A node grants a lock. `alive` has the create revisions of its keys at the response's revision.
 pub(crate) fn answered(lock: usize, token: u64, alive: &[u64]) -> Verdict {
     if !alive.contains(&token) {
         return broken(

@@ -1,5 +1,5 @@
-//! Promises about jobs, checked by what clients are told: numbers, tokens of claims, and outcomes.
-//! Each job has a body of its own.
+//! Checks the guarantees of job queues against what clients observe: job numbers, claim tokens and
+//! outcomes. Each job has a unique body.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,36 +7,36 @@ use super::{Verdict, broken};
 
 /// A job whose put was acknowledged stays until a worker acknowledges it.
 const KEPT: &str = "jobs_kept";
-/// At most one claim of a job counts. Only its worker, its timeout or its session can end it.
+/// At most one claim of a job is valid. Only its worker, its timeout or its session can end it.
 const ONE_CLAIM: &str = "jobs_one_claim";
-/// Higher priorities go first, and earlier jobs of the same one.
+/// Jobs run by priority, and in FIFO order within a priority.
 const ORDER: &str = "jobs_order";
-/// Jobs of a group run one after the other.
+/// Jobs of a group run sequentially.
 const GROUP: &str = "jobs_group";
-/// No job runs before its time.
+/// No job runs before it is due.
 const DELAY: &str = "jobs_delay";
-/// No job runs too often.
+/// No job exceeds its attempt limit.
 const ATTEMPTS: &str = "jobs_attempts";
 /// No two jobs with one key are alive at once.
 const KEY: &str = "jobs_key";
-/// A job's end and its following job are applied together, or not at all.
+/// Finishing a job and enqueuing its follow-up job are atomic.
 const NEXT: &str = "jobs_next";
 
-/// How often a job may run, unless said otherwise.
+/// The default attempt limit.
 pub(crate) const ATTEMPTS_MAX: u32 = 4;
-/// Clocks of servers are wrong by less than this, in percent.
+/// Upper bound on server clock drift, in percent.
 const CLOCKS_ARE_RIGHT_TO: u64 = 10;
-/// How far the cluster's date may be ahead of the true one, while most clocks are right: for a
-/// minute, it may follow elapsed time alone.
+/// How far the cluster's wall clock may be ahead of true time while most clocks are correct. It may
+/// follow elapsed time alone for a minute.
 pub(super) const DATES_ARE_RIGHT_TO_US: u64 = 6_000_000;
 
-/// The settings of a new job; 0 for none.
+/// The options of a new job; 0 means unset.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Spec {
     pub(crate) queue: usize,
     pub(crate) priority: i32,
     pub(crate) delay_ms: u64,
-    /// A date, as true time.
+    /// The wall-clock due time, as true time.
     pub(crate) due_us: u64,
     pub(crate) group: u64,
     pub(crate) key: u64,
@@ -49,7 +49,6 @@ pub(crate) struct Claim {
     pub(crate) token: u64,
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct Jobs {
     attempts_max: u32,
@@ -63,9 +62,9 @@ pub(crate) struct Jobs {
 struct Put {
     spec: Spec,
     called_us: u64,
-    /// The claim whose end puts this job.
+    /// The claim whose ack enqueues this job.
     after: Option<Claim>,
-    /// Its number, and the revision of the answer.
+    /// The job number, and the revision of the response.
     done: Option<(u64, u64)>,
     is_refused: bool,
 }
@@ -73,12 +72,12 @@ struct Put {
 #[derive(Debug, Default)]
 struct Job {
     body: Option<u64>,
-    /// The attempt of each claim, by token, if an answer said it.
+    /// The attempt of each claim, by token, if a response included it.
     claims: BTreeMap<u64, Option<u32>>,
     acked: Option<u64>,
-    /// How many acks have no answer yet.
+    /// The number of acks without a response yet.
     may_be_acked: u32,
-    /// The claim that failed last, and until when the job waits after that, in true time.
+    /// The token of the last failed claim, and the true time at which its backoff ends.
     failed: (u64, u64),
 }
 
@@ -106,7 +105,7 @@ impl Jobs {
         }
     }
 
-    /// A client begins to put a job, perhaps by the end of another one.
+    /// A client starts to put a job, optionally as the follow-up of the claim `after`.
     pub(crate) fn begins(&mut self, now_us: u64, body: u64, spec: Spec, after: Option<Claim>) {
         let put = Put {
             spec,
@@ -118,7 +117,7 @@ impl Jobs {
         self.puts.insert(body, put);
     }
 
-    /// A job was put under this number, and existed at this revision.
+    /// A put returned `number`, and the job existed at `revision`.
     pub(crate) fn put(&mut self, body: u64, number: u64, revision: u64) -> Verdict {
         let Some(put) = self.puts.get_mut(&body) else {
             return broken(KEPT, format!("a job {body} that nobody put has a number"));
@@ -133,14 +132,14 @@ impl Jobs {
         Ok(())
     }
 
-    /// A put was refused, so its job must never exist.
+    /// A put was rejected, so its job must never exist.
     pub(crate) fn refused(&mut self, body: u64) {
         if let Some(put) = self.puts.get_mut(&body) {
             put.is_refused = true;
         }
     }
 
-    /// A client has claimed a job. A repeated answer does not say the attempt and the body.
+    /// A client claimed a job. The response to a retry omits the attempt and the body.
     pub(crate) fn taken(&mut self, now_us: u64, claim: Claim, told: Option<(u32, u64)>) -> Verdict {
         let Claim { number, token } = claim;
         let job = self.jobs.entry(number).or_default();
@@ -176,12 +175,12 @@ impl Jobs {
         Ok(())
     }
 
-    /// A client begins to acknowledge a claim, and may never get an answer.
+    /// A client starts to acknowledge a claim, and may never get a response.
     pub(crate) fn begins_to_ack(&mut self, claim: Claim) {
         self.jobs.entry(claim.number).or_default().may_be_acked += 1;
     }
 
-    /// The cluster refused the ack.
+    /// The cluster rejected the ack.
     pub(crate) fn not_acked(&mut self, claim: Claim) {
         self.jobs.entry(claim.number).or_default().may_be_acked -= 1;
     }
@@ -199,19 +198,19 @@ impl Jobs {
         Ok(())
     }
 
-    /// The cluster accepted that this claim has failed, as a client had reported at `called_us`.
+    /// The cluster accepted the failure of a claim, which a client reported at `called_us`.
     pub(crate) fn failed(&mut self, claim: Claim, called_us: u64, delay_ms: u64) {
         let job = self.jobs.entry(claim.number).or_default();
         job.failed = (claim.token, called_us + at_least_us(delay_ms));
     }
 
-    /// A claim does not count any more, although neither its timeout nor its session has ended it.
+    /// A claim became stale, although neither its timeout nor its session ended it.
     pub(crate) fn stale(claim: Claim) -> Verdict {
         let what = format!("the claim of job {} ended by itself", claim.number);
         broken(ONE_CLAIM, what)
     }
 
-    /// Checks the jobs that are left in the end: bodies by numbers.
+    /// Checks the final state. `left` maps the numbers of the remaining jobs to their bodies.
     pub(crate) fn in_the_end(&self, left: &BTreeMap<u64, u64>) -> Verdict {
         let heard_of = self.jobs.values().filter_map(|job| job.body);
         let bodies: BTreeSet<u64> = heard_of.chain(left.values().copied()).collect();
@@ -223,7 +222,7 @@ impl Jobs {
         self.keys_are_alone()
     }
 
-    /// `is_put`: an answer has shown the job, or it is left.
+    /// `is_put`: the job appeared in a response or in `left`.
     fn nothing_is_lost(&self, put: &Put, left: &BTreeMap<u64, u64>, is_put: bool) -> Verdict {
         if let Some((number, _)) = put.done {
             let job = &self.jobs[&number];
@@ -333,7 +332,7 @@ impl Jobs {
     }
 }
 
-/// The shortest true time that servers may take for this one.
+/// The shortest true duration that a server's clock may measure as `ms`.
 pub(super) fn at_least_us(ms: u64) -> u64 {
     ms * 1_000 * (100 - CLOCKS_ARE_RIGHT_TO) / 100
 }
@@ -355,7 +354,7 @@ mod tests {
         Claim { number, token }
     }
 
-    /// Puts jobs of these kinds, with their numbers as bodies, at revisions of ten times that.
+    /// Puts one job per spec. Job n has body n and revision 10 * n.
     fn put(specs: &[Spec]) -> Jobs {
         let mut jobs = Jobs::default();
         for (number, spec) in (1..).zip(specs) {

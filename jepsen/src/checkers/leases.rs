@@ -1,17 +1,17 @@
-//! Leases last as long as they must, and not beyond their end.
+//! Checks that leases last as long as they must, and no longer.
 //!
-//! An id may be granted again when its lease is over. So the checker follows each opening, in the
-//! order in which openings and ends were committed. Replay checks that the keys of a lease go with
-//! it, in the same revision. This checker demands:
+//! An ID may be granted again after its lease has ended, so the checker tracks each incarnation in
+//! commit order. Replay checks that a lease's keys are deleted with it, in the same revision. This
+//! checker requires:
 //!
-//! - An id is granted only while no lease has it, and an id that the server makes was never used.
-//! - An answer that a lease is alive, or over, was true at some moment between call and answer. So
-//!   a lease that was over never lives again.
-//! - No lease expires early, by the rule of [`EarlyExpiry`].
-//! - The time left is never more than the TTL. If the same member has led since long before the
-//!   last renewal was answered, the time since then by that member's clock is subtracted, except
-//!   for how late it may have applied the grant. This does not hold while a renewal may be in
-//!   flight: one that a member passes on may arrive twice, and late.
+//! - An ID is granted only while no lease has it, and a server-generated ID was never used before.
+//! - A response that a lease is alive, or has ended, was true at some point during the call. An
+//!   ended lease therefore never comes back.
+//! - No lease expires early, as defined by [`EarlyExpiry`].
+//! - The remaining time never exceeds the TTL. If the same member has led since long before the
+//!   last renewal's response, the bound shrinks by the time since then on that member's clock, less
+//!   its possible delay in applying the grant. This does not hold while a renewal may be in flight:
+//!   a forwarded one may arrive twice, and late.
 
 use std::collections::BTreeMap;
 
@@ -25,23 +25,23 @@ use super::{
 
 pub(crate) const NAME: &str = "leases";
 
-/// For milliseconds that were rounded, and a turn of the leader.
+/// Allows for rounding to milliseconds, and one iteration of the leader's event loop.
 const SLACK_US: u64 = 5_000;
-/// How late a leader may apply what a quorum has saved, by its own clock. It must save the entry
-/// itself, after another save. During each save its turns go on for a while. Then it stands still,
-/// which its clock counts as two heartbeats of 100 ms at most.
+/// How late, by its own clock, a leader may apply an entry that a quorum has saved. It must save
+/// the entry itself, after another save. During each save its event loop runs for a while and then
+/// blocks, which its clock counts as at most two heartbeats of 100 ms.
 const APPLIES_US: u64 = 2 * (limits::TURNS_DURING_SAVE_US + 2 * 100_000) + SLACK_US;
-/// By then, a new leader has got all messages that were in flight when it began to lead.
+/// After this long, a new leader has received all messages that were in flight at its election.
 const SETTLES_US: u64 = 10_000_000;
 
-/// When some nodes were last seen to lead.
+/// When each node was last seen as leader.
 pub(crate) type Led = [Option<u64>; NODES_MAX];
 
-/// A call about a lease.
+/// A request about a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Call {
     Renew(i64),
-    /// Binds a key to it, which renews it, too.
+    /// Attaches a key to the lease, which also renews it.
     Bind(i64),
     TimeLeft(i64),
     Revoke(i64),
@@ -54,13 +54,13 @@ impl Call {
     }
 }
 
-/// What the answer says.
+/// The response to a [`Call`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reported {
     Renewed {
         ttl_ms: u64,
     },
-    /// A key was bound to it.
+    /// A key was attached.
     Bound,
     Left {
         ttl_ms: u64,
@@ -70,7 +70,7 @@ pub(crate) enum Reported {
     Over,
 }
 
-/// Who leads, and since when.
+/// The current leader, and when it took over.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Leader {
     pub(crate) node: usize,
@@ -79,16 +79,16 @@ pub(crate) struct Leader {
 
 #[derive(Debug)]
 struct Opening {
-    /// Identifies the opening.
+    /// Identifies this incarnation of the lease ID.
     number: i64,
     ttl_ms: u64,
     opened_us: u64,
     ended_us: Option<u64>,
-    /// Renewals in flight, perhaps sent for an earlier opening. Those without an answer may still
+    /// Renewals in flight, possibly for an earlier incarnation. Those without a response may still
     /// arrive.
     renewing: u64,
-    /// When the last of them was answered, or else the grant; and how much later the leader may
-    /// have begun to count.
+    /// The time of the response to the last renewal, or else to the grant, and how much later the
+    /// leader may have started to count.
     settled: Option<(Moment, u64)>,
 }
 
@@ -102,21 +102,20 @@ impl Opening {
     }
 }
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
-    /// By id, in order.
+    /// The incarnations of each ID, in order.
     openings: BTreeMap<i64, Vec<Opening>>,
     count: i64,
-    /// Grants that were committed and not answered: id, number and TTL.
+    /// Committed grants without a response yet: ID, number and TTL.
     granted: BTreeMap<Origin, (i64, i64, u64)>,
     early_expiry: EarlyExpiry,
-    /// Renewals that were sent while no lease had the id.
+    /// Renewals that were sent while no lease had the ID.
     in_vain: BTreeMap<i64, u64>,
 }
 
 impl Leases {
-    /// A grant was committed that opened a lease.
+    /// A committed grant created a lease.
     pub(crate) fn opened(
         &mut self,
         origin: Option<Origin>,
@@ -153,7 +152,7 @@ impl Leases {
         Ok(())
     }
 
-    /// The first node has applied the end of a lease; `led` if it expired.
+    /// The first node applied the end of a lease. `led` is `Some` if it expired.
     pub(crate) fn ended(&mut self, id: i64, at: Moment, led: Option<&Led>) -> Verdict {
         let Some(last) = self.openings.get_mut(&id).and_then(|all| all.last_mut()) else {
             return Ok(());
@@ -166,7 +165,8 @@ impl Leases {
         self.early_expiry.expired(number, at, led)
     }
 
-    /// A grant that was sent at `sent` is answered: `Some` with id and TTL if it opened a lease.
+    /// A grant sent at `sent` got its response. `reported` has the ID and TTL if it created a
+    /// lease.
     pub(crate) fn grant_answered(
         &mut self,
         origin: Origin,
@@ -190,18 +190,18 @@ impl Leases {
         self.early_expiry.renewed(number, sent, ttl_ms)
     }
 
-    /// A client sends a renewal. `to_another`: to a node that is not known to lead.
+    /// A client sends a renewal. `to_another`: the target is not known to be the leader.
     pub(crate) fn renewing(&mut self, id: i64, to_another: bool) {
         let count = 1 + u64::from(to_another);
         let last = self.openings.get_mut(&id).and_then(|all| all.last_mut());
         match last.filter(|last| last.ended_us.is_none()) {
-            // One that is passed on may arrive twice, so it always counts as in flight.
+            // A forwarded renewal may arrive twice, so it always counts as in flight.
             Some(last) => last.renewing += count,
             None => *self.in_vain.entry(id).or_default() += 1,
         }
     }
 
-    /// A call about a lease is answered.
+    /// Checks the response to a lease request.
     pub(crate) fn answered(
         &mut self,
         call: Call,
@@ -230,7 +230,7 @@ impl Leases {
             );
         };
         if second.is_some() {
-            // Either of two openings may be meant.
+            // The response may refer to either of two incarnations.
             return Ok(());
         }
         let granted_ms = opening.ttl_ms;
@@ -267,7 +267,7 @@ impl Leases {
 }
 
 impl Opening {
-    /// The most time that may be left for a call of this moment.
+    /// The upper bound on the remaining time for a request sent at `asked`.
     fn left_ms_max(&self, asked: Moment, leader: Leader) -> u64 {
         let settled = self.settled.filter(|(settled, _)| {
             self.renewing == 0 && leader.since_us + SETTLES_US < settled.true_us
@@ -294,7 +294,7 @@ mod tests {
         }
     }
 
-    /// Granted for two seconds at 10 ms, by a leader of long ago.
+    /// A two-second lease, granted at 10 ms by a long-standing leader.
     fn granted() -> Leases {
         let mut leases = Leases::default();
         leases.opened(Some(ORIGIN), (7, 7), 2_000, at(10)).unwrap();
@@ -345,14 +345,14 @@ mod tests {
     }
 
     #[test]
-    fn finds_an_early_lease_expiry_even_by_a_later_answer() {
+    fn finds_an_early_lease_expiry_from_a_late_response() {
         assert!(granted().ended(7, at(1_000), Some(&EXPIRED)).is_err());
         let mut leases = granted();
         leases.renewing(7, false);
         leases.ended(7, at(2_010), Some(&EXPIRED)).unwrap();
         let verdict = ask(&mut leases, Call::Renew(7), RENEWED, (1_000, 2_020));
         assert_eq!(verdict.unwrap_err().checker, "early_expiry");
-        // The next one of that id has a life of its own.
+        // The next lease with that ID is tracked separately.
         let mut leases = granted();
         leases.ended(7, at(2_010), Some(&EXPIRED)).unwrap();
         leases.opened(None, (7, 7), 2_000, at(2_020)).unwrap();
@@ -368,7 +368,7 @@ mod tests {
         };
         let mut leases = granted();
         let call = Call::TimeLeft(7);
-        // A leader of late may have begun anew.
+        // A recently elected leader may have restarted the TTL.
         ask(&mut leases, call, left(2_000), (900, 910)).unwrap();
         assert!(ask(&mut leases, call, left(2_001), (20, 30)).is_err());
         let from = SETTLES_US / 1_000;

@@ -1,10 +1,10 @@
-//! Registers are linearizable: each operation takes effect at one instant
-//! between its call and its return.
+//! Checks that registers are linearizable: each operation takes effect at one instant between its
+//! call and its return.
 //!
-//! The search is the one of Wing and Gong, with Lowe's cache of what was tried ("Testing for
-//! linearizability", 2017). It takes one key at a time, since a history is linearizable if it is
-//! for each key alone. Every write has a value of its own. So a write with an unknown outcome did
-//! happen if its value was seen, and can be ignored otherwise.
+//! The search is that of Wing and Gong, with Lowe's memoization ("Testing for linearizability",
+//! 2017). It checks one key at a time, since a history is linearizable if each key's history is.
+//! Every write has a unique value, so a write with an unknown outcome took effect if its value was
+//! seen, and can be ignored otherwise.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -12,39 +12,33 @@ use super::{Verdict, Violation, broken};
 
 const NAME: &str = "linearizable";
 
-/// The value of a key that is not there.
+/// The value of a missing key.
 pub(crate) const ABSENT: u64 = 0;
 
-/// What an operation did, as its client knows.
+/// An operation's effect, as observed by its client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Saw this value.
     Read(u64),
-    /// Wrote this value.
     Write(u64),
-    /// Wrote `new` in place of `old`, or if the outcome is unknown, maybe did not.
+    /// Replaced `old` with `new`; if the outcome is unknown, possibly not.
     Swap { old: u64, new: u64 },
 }
 
 /// One operation on one key.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Operation {
-    /// When its client sent it.
     pub(crate) called_us: u64,
-    /// When its client heard the outcome; never, if it is unknown.
+    /// `None` if the outcome is unknown.
     pub(crate) returned_us: Option<u64>,
-    /// What it did.
     pub(crate) action: Action,
 }
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Linearizable {
     keys: BTreeMap<u64, Vec<Operation>>,
 }
 
 impl Linearizable {
-    /// Takes note of an operation.
     pub(crate) fn record(&mut self, key: u64, operation: Operation) {
         self.keys.entry(key).or_default().push(operation);
     }
@@ -54,13 +48,12 @@ impl Linearizable {
         self.keys.keys().copied()
     }
 
-    /// The verdict on all that was recorded, however long it takes.
+    /// Checks the recorded history, without a step limit.
     pub(crate) fn verdict(&self) -> Verdict {
         self.verdict_within(u64::MAX).map(|_| ())
     }
 
-    /// The same with a limit on the steps of the search for each key. Returns the keys that stay
-    /// undecided.
+    /// Checks the history with at most `steps` search steps per key. Returns the undecided keys.
     pub(crate) fn verdict_within(&self, steps: u64) -> Result<Vec<u64>, Violation> {
         let mut undecided = Vec::new();
         for (key, operations) in &self.keys {
@@ -77,7 +70,7 @@ impl Linearizable {
     }
 }
 
-/// Without unknown writes whose value nobody saw; in order of their calls.
+/// Drops writes with an unknown outcome whose value was never seen, and sorts by call time.
 fn relevant(operations: &[Operation]) -> Vec<Operation> {
     let seen: BTreeSet<u64> = operations
         .iter()
@@ -106,7 +99,7 @@ fn relevant(operations: &[Operation]) -> Vec<Operation> {
     kept
 }
 
-/// Whether an unknown swap may have built on this value.
+/// Whether a swap with an unknown outcome may have read `value`.
 fn feeds_a_swap(value: u64, operations: &[Operation]) -> bool {
     operations.iter().any(|operation| {
         operation.returned_us.is_none()
@@ -114,7 +107,7 @@ fn feeds_a_swap(value: u64, operations: &[Operation]) -> bool {
     })
 }
 
-/// What a register holds after an action, if the action fits what it held.
+/// The register's value after `action`, or `None` if the action is impossible in `state`.
 fn after(state: u64, action: Action) -> Option<u64> {
     match action {
         Action::Read(value) => (value == state).then_some(state),
@@ -123,7 +116,7 @@ fn after(state: u64, action: Action) -> Option<u64> {
     }
 }
 
-/// `None` if the search takes more steps than this.
+/// Returns `None` if the search exceeds `steps`.
 fn is_linearizable(operations: &[Operation], steps: u64) -> Option<bool> {
     let mut steps_left = steps;
     let mut history = History::new(operations);
@@ -151,7 +144,7 @@ fn is_linearizable(operations: &[Operation], steps: u64) -> Option<bool> {
                 }
                 at = history.next[at];
             }
-            // An operation returns that was not chosen yet: undo the last choice.
+            // Reached the return of an operation that is not linearized yet: backtrack.
             Moment::Return | Moment::End => {
                 let Some((operation, before)) = chosen.pop() else {
                     return Some(false);
@@ -168,14 +161,14 @@ fn is_linearizable(operations: &[Operation], steps: u64) -> Option<bool> {
 
 #[derive(Clone, Copy)]
 enum Moment {
-    /// Before the first and after the last.
+    /// The sentinel at both ends of the list.
     End,
     Call(usize),
     Return,
 }
 
-/// Calls and returns in order of time, as a list from which operations can be
-/// lifted and put back in reverse order.
+/// A linked list of calls and returns in time order. Operations can be unlinked, and relinked in
+/// reverse order.
 struct History {
     events: Vec<Moment>,
     next: Vec<usize>,
@@ -371,9 +364,9 @@ mod tests {
         assert_eq!(checker.verdict_within(10_000), Ok(vec![3]));
     }
 
-    /// Every order of operations against the search, on small random histories.
+    /// Compares the search with brute force on small random histories.
     #[test]
-    fn the_search_agrees_with_trying_all_orders() {
+    fn the_search_agrees_with_brute_force() {
         let mut rng = crate::rng::Rng::new(1);
         let mut refused = 0;
         for _ in 0..3_000 {

@@ -1,10 +1,9 @@
-//! Every client is served again after faults.
+//! Checks that every client is served again after faults.
 //!
-//! While faults last, only safety is promised. Once they stop, every living client must complete
-//! its current operation and then a new one, within a time limit (in the simulator
-//! [`RECOVERY_US`]). In the end, after clients were told to begin nothing new, no request is
-//! unanswered, no lock is held or waited for, and all nodes have applied what any had applied a
-//! moment before.
+//! During faults, only safety is guaranteed. Once they stop, every live client must complete its
+//! current operation and then a new one within a deadline ([`RECOVERY_US`] in the simulator). At
+//! the end, after clients stop starting operations, no request is pending, no lock is held or
+//! awaited, and all nodes have applied what any had applied a moment earlier.
 
 use std::collections::BTreeMap;
 
@@ -12,20 +11,19 @@ use super::{Verdict, broken};
 
 const NAME: &str = "liveness";
 
-/// How long recovery may take after the last fault: a few election timeouts, the longest time a
-/// client waits before it tries again, the longest TTL in use, and the longest queue.
+/// The recovery deadline after the last fault. It covers a few election timeouts, the longest
+/// client backoff, the longest TTL in use, and the longest queue.
 pub(crate) const RECOVERY_US: u64 = 10_000_000;
 
-/// From the moment at which clients begin nothing new, to the end.
+/// The time from when clients stop starting operations to the end of the run.
 pub(crate) const DRAIN_US: u64 = 5_000_000;
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Liveness {
     healed_us: Option<u64>,
-    /// For each client: when its current operation began.
+    /// The start time of each client's current operation.
     began: BTreeMap<usize, u64>,
-    /// Clients that completed something they began after the end of faults.
+    /// Clients that completed an operation started after the faults stopped.
     served: BTreeMap<usize, u64>,
 }
 
@@ -35,12 +33,10 @@ impl Liveness {
         self.healed_us = Some(at_us);
     }
 
-    /// A client begins an operation.
     pub(crate) fn begins(&mut self, client: usize, at_us: u64) {
         self.began.insert(client, at_us);
     }
 
-    /// A client has completed its operation.
     pub(crate) fn completes(&mut self, client: usize, at_us: u64) {
         let began = self.began.remove(&client);
         if self
@@ -56,7 +52,7 @@ impl Liveness {
         self.began.remove(&client);
     }
 
-    /// Checks that each of these clients, which are all that live, was served.
+    /// Checks that every live client was served.
     pub(crate) fn recovered(
         &self,
         clients: impl IntoIterator<Item = usize>,
@@ -74,7 +70,7 @@ impl Liveness {
     }
 
     /// Checks the end of the run: no contender is left, and each node has applied `upto`. Some node
-    /// had applied that a moment before; newer entries may still be in flight.
+    /// had applied that a moment earlier; newer entries may still be in flight.
     pub(crate) fn drained(
         &self,
         contenders: &[String],
@@ -110,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn finds_a_client_that_gets_no_answer_after_recovery() {
+    fn finds_a_client_that_is_not_served_after_recovery() {
         let mut checker = Liveness::default();
         checker.begins(1, 50);
         checker.healed(100);
@@ -123,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn finds_leftover_contenders_unanswered_calls_and_lagging_nodes() {
+    fn finds_leftover_contenders_pending_calls_and_lagging_nodes() {
         let mut checker = Liveness::default();
         checker.drained(&[], &[Some(7), Some(7)], 7).unwrap();
         assert!(checker.drained(&["a/1".into()], &[Some(7)], 7).is_err());

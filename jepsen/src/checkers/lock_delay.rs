@@ -1,11 +1,10 @@
-//! Nobody is granted a lock within the delay of a holder that was lost.
+//! Checks that no lock is granted during the lock delay of a lost holder.
 //!
-//! Let a client hold a lock with a delay, and let it have sent its newest
-//! acknowledged renewal at true time S. Its session expires no earlier than
-//! `S + TTL / 1.05` (see `early_expiry`), and the delay counts in log time from
-//! then, which no leader's clock lets pass more than 5 % too fast. So unless the
-//! holder begins a release, or an operator takes the lock by force, no later token
-//! is granted before `S + (TTL + delay) / 1.05`, less [`SLACK_US`].
+//! Let S be the true time at which the holder of a lock with a delay sent its newest acknowledged
+//! renewal. Its session expires no earlier than `S + TTL / 1.05` (see `early_expiry`). The delay
+//! then counts in log time, which runs at most 5 % fast under any leader. So unless the holder
+//! starts a release or an operator forces one, no later token is granted before `S + (TTL + delay)
+//! / 1.05`, less [`SLACK_US`].
 
 use std::collections::BTreeMap;
 
@@ -21,12 +20,11 @@ struct Guard {
     /// The client whose renewals extend it.
     client: Option<usize>,
     token: u64,
-    /// Counted from the sending of a renewal.
+    /// Counted from when a renewal is sent.
     lasts_us: u64,
     until_us: u64,
 }
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct LockDelay {
     /// By lock.
@@ -34,8 +32,7 @@ pub(crate) struct LockDelay {
 }
 
 impl LockDelay {
-    /// A client holds a lock with a delay; its newest acknowledged renewal was sent
-    /// at `sent_us`.
+    /// A client holds a lock with a delay, and sent its newest acknowledged renewal at `sent_us`.
     pub(crate) fn holds(
         &mut self,
         lock: usize,
@@ -53,7 +50,7 @@ impl LockDelay {
         });
     }
 
-    /// A renewal of a client that was sent at `sent_us` is acknowledged.
+    /// A renewal that `client` sent at `sent_us` is acknowledged.
     pub(crate) fn renewed(&mut self, client: usize, sent_us: u64) {
         for guard in self.guards.values_mut().flatten() {
             if guard.client == Some(client) {
@@ -62,14 +59,14 @@ impl LockDelay {
         }
     }
 
-    /// A holder gives its lock up.
+    /// A holder releases its lock.
     pub(crate) fn gives_up(&mut self, lock: usize, token: u64) {
         if let Some(guards) = self.guards.get_mut(&lock) {
             guards.retain(|guard| guard.token != token);
         }
     }
 
-    /// The session of a client is over. Returns whether it held a lock with a delay.
+    /// A client's session ended. Returns whether it held a lock with a delay.
     pub(crate) fn lost(&mut self, client: usize) -> bool {
         let mut has_held = false;
         for guard in self.guards.values_mut().flatten() {
@@ -81,8 +78,8 @@ impl LockDelay {
         has_held
     }
 
-    /// A node answers "granted" at true time `at_us`. `is_forced`: whether an operator took the
-    /// grant with a token away, by the node's state.
+    /// A node grants a lock at true time `at_us`. `is_forced` returns whether a token was
+    /// force-released, according to the node's state.
     pub(crate) fn answered(
         &mut self,
         at_us: u64,
@@ -135,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn accepts_late_answers_and_grants_after_a_release_or_forced_release() {
+    fn accepts_late_responses_and_grants_after_a_release() {
         granted(&mut holding(), 600_000, 5).unwrap();
         granted(&mut holding(), 600_000, 4).unwrap();
         let mut checker = holding();

@@ -1,9 +1,9 @@
-//! Majorities are those of the voters.
+//! Checks that quorums consist of voters.
 //!
-//! An entry is applied only after most voters of one roster have put it into their logs. That is
-//! the roster of the leader that proposed it, or a later one. Learners and removed members do not
-//! count. And no two members use different rosters under one version, as they would if one took a
-//! roster that is not committed.
+//! An entry is applied only after a majority of the voters of one cluster configuration has logged
+//! it: the proposing leader's configuration, or a later one. Learners and removed members do not
+//! count. No two members use different configurations with the same version, as they would if one
+//! adopted an uncommitted configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,17 +16,16 @@ use super::{Verdict, broken};
 
 const NAME: &str = "majority";
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Majority {
     /// By version.
     rosters: BTreeMap<u64, Roster>,
-    /// For each entry that is not applied: the version of its leader's roster, and who has it.
+    /// For each unapplied entry: its leader's configuration version, and the nodes that logged it.
     logged: BTreeMap<(Index, Term), (u64, BTreeSet<NodeId>)>,
 }
 
 impl Majority {
-    /// A member uses this roster, or the committed log has it.
+    /// Records a configuration that a member uses or that the committed log contains.
     pub(crate) fn uses(&mut self, roster: &Roster) -> Verdict {
         let first = self.rosters.entry(roster.version);
         match first.or_insert_with(|| roster.clone()) {
@@ -35,7 +34,7 @@ impl Majority {
         }
     }
 
-    /// A member with this version of the roster logs an entry. The leader does so first.
+    /// A member with this configuration version logs an entry. The leader does so first.
     pub(crate) fn logs(&mut self, node: NodeId, version: u64, entry: (Index, Term)) {
         let logged = self.logged.entry(entry);
         let (_, holders) = logged.or_insert_with(|| (version, BTreeSet::new()));
@@ -64,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_majority_with_a_stranger_and_a_second_roster_are_violations() {
+    fn finds_a_non_member_in_a_quorum_and_conflicting_configs() {
         let mut majority = Majority::default();
         majority
             .uses(&Roster::of_voters((1..=3).map(NodeId)))

@@ -1,8 +1,8 @@
-//! A naive model of plain keys: every version that any key ever had, in lists.
+//! A naive reference model of plain keys, which stores every version of every key in lists.
 //!
-//! It runs the committed commands in order, and keeps what each revision did. It never drops
-//! compacted revisions, since old answers are judged by them. Keys of other clients, such as locks,
-//! are copied instead: see [`Model::others`].
+//! It executes the committed commands in order and records the events of each revision. It retains
+//! compacted revisions, since old responses are checked against them. The events of other clients'
+//! keys, such as locks, are copied instead: see [`Model::others`].
 
 mod txn;
 
@@ -22,35 +22,32 @@ use self::txn::Run;
 /// The result of a command on plain keys.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Outcome {
-    /// Of a transaction.
     Txn(Result<TxnReply, TxnError>),
-    /// Of a put or a delete.
+    /// A put or a delete.
     Operation(Result<OperationReply, TxnError>),
-    /// Of a compaction.
     Compacted(Result<(), RevisionError>),
-    /// Refused for lack of space.
+    /// Rejected for lack of space.
     NoSpace,
 }
 
-/// A part of a range that was read.
+/// The result of a range read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Seen {
     pub(crate) records: Vec<Record>,
     pub(crate) count: u64,
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct Model {
     revision: Revision,
     compacted: Revision,
     /// All versions of each key, with the revision of each change.
     keys: BTreeMap<Bytes, Vec<(Revision, Option<Record>)>>,
-    /// By revision, also of other clients' keys. Sorted by key, a delete before a put.
+    /// By revision, including other clients' keys. Sorted by key, with deletes before puts.
     events: BTreeMap<Revision, Vec<Event>>,
-    /// The sessions that are alive, with the keys that are bound to each.
+    /// The live sessions and their attached keys.
     pub(super) sessions: BTreeMap<SessionId, Vec<Bytes>>,
-    /// Whether the alarm for space is raised.
+    /// Whether the no-space alarm is active.
     pub(crate) is_out_of_space: bool,
 }
 
@@ -78,14 +75,14 @@ impl Model {
         self.compacted
     }
 
-    /// What a key was at a revision.
+    /// A key's record at a revision.
     pub(super) fn get(&self, key: &[u8], at: Revision) -> Option<&Record> {
         let versions = self.keys.get(key)?;
         let behind = versions.partition_point(|(since, _)| *since <= at);
         versions[..behind].last()?.1.as_ref()
     }
 
-    /// What the keys of a range were at a revision.
+    /// The records of a range at a revision.
     pub(super) fn range(&self, start: &[u8], end: &[u8], at: Revision) -> Vec<&Record> {
         let from = (Bound::Included(start), Bound::Unbounded);
         let all = self.keys.range::<[u8], _>(from);
@@ -94,7 +91,7 @@ impl Model {
         inside.filter_map(|(key, _)| self.get(key, at)).collect()
     }
 
-    /// The first `limit` keys of a range at a revision, and how many it has.
+    /// The first `limit` records of a range at a revision, and the total count.
     pub(crate) fn seen(&self, start: &[u8], end: &[u8], at: Revision, limit: usize) -> Seen {
         let all = self.range(start, end, at);
         Seen {
@@ -103,7 +100,7 @@ impl Model {
         }
     }
 
-    /// The events of a range from one revision to another, both included, in order.
+    /// The matching events in `from..=upto`, in order.
     pub(crate) fn events(
         &self,
         (from, upto): (Revision, Revision),
@@ -146,29 +143,27 @@ impl Model {
         Outcome::Compacted(outcome)
     }
 
-    /// Adds a revision of commands that are not run here.
+    /// Appends a revision produced by commands that the model does not execute.
     pub(crate) fn others(&mut self, mut events: Vec<Event>) {
         in_order(&mut events);
         self.revision += 1;
         self.events.insert(self.revision, events);
     }
 
-    /// A session begins.
     pub(crate) fn opened(&mut self, session: SessionId) {
         self.sessions.insert(session, Vec::new());
     }
 
-    /// Whether a session is alive.
     pub(crate) fn is_alive(&self, session: SessionId) -> bool {
         self.sessions.contains_key(&session)
     }
 
-    /// The keys that are bound to a session, in order.
+    /// The keys attached to a session, in order.
     pub(crate) fn keys_of(&self, session: SessionId) -> Vec<Bytes> {
         self.sessions.get(&session).cloned().unwrap_or_default()
     }
 
-    /// The keys that were bound to it at a revision.
+    /// The keys attached to a session at a revision.
     pub(super) fn bound(&self, session: SessionId, at: Revision) -> Vec<Bytes> {
         let is_bound = |record: &&Record| record.lease == Some(session);
         let all = self.range(b"\0", b"\0", at);
@@ -176,7 +171,7 @@ impl Model {
         bound.map(|record| record.key.clone()).collect()
     }
 
-    /// A session ends, with its keys. Returns whether it had any.
+    /// Ends a session and deletes its keys. Returns whether it had any.
     pub(crate) fn ended(&mut self, session: SessionId) -> bool {
         let mut run = Run::new(self);
         for key in self.keys_of(session) {
@@ -189,7 +184,7 @@ impl Model {
         had_keys
     }
 
-    /// Makes a revision of what was written, if anything was.
+    /// Commits `writes` as a new revision, unless it is empty.
     fn keep(&mut self, writes: BTreeMap<Bytes, Option<Record>>) {
         if writes.is_empty() {
             return;
@@ -236,7 +231,7 @@ pub(crate) fn in_order(events: &mut [Event]) {
     events.sort_by(|a, b| (&a.key, a.after.is_some()).cmp(&(&b.key, b.after.is_some())));
 }
 
-/// The rule of the API: a range does not show the service's own keys, unless it begins among them.
+/// As in the API, a range excludes reserved keys unless it starts within the reserved prefix.
 pub(super) fn covers(key: &[u8], start: &[u8], end: &[u8]) -> bool {
     let leaves_out = key.starts_with(b"_conclave/") && !start.starts_with(b"_conclave");
     is_between(key, start, end) && !leaves_out

@@ -1,8 +1,8 @@
-//! All observers of an election are told the same complete history.
+//! Checks that all observers of an election see the same complete history.
 //!
-//! The history says, by revision, who led and what it proclaimed. An observer on any node gets all
-//! of it from the revision at which it begins. Terms grow, and every acknowledged proclamation is
-//! in it.
+//! The history records the leader and its proclaimed value by revision. An observer on any node
+//! receives all of it from its start revision. Terms increase, and every acknowledged proclamation
+//! is included.
 
 use std::collections::BTreeMap;
 
@@ -10,35 +10,33 @@ use super::{Verdict, broken};
 
 const NAME: &str = "observed";
 
-/// The leader's term and its proclaimed value; `None` if nobody leads.
+/// The leader's term and proclaimed value; `None` if there is no leader.
 pub(crate) type Said = Option<(u64, u64)>;
 
-/// What one observer was told: all changes after the first revision, up to the second.
+/// The revisions that one observer has received: `after + 1..=upto`.
 #[derive(Clone, Copy, Debug)]
 struct Reported {
     after: u64,
     upto: u64,
 }
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Observed {
     /// By election and revision.
     history: BTreeMap<(usize, u64), Said>,
     /// By node and election.
     reported: BTreeMap<(usize, usize), Reported>,
-    /// By election and revision: what an observer found that began where none had been told
-    /// everything yet.
+    /// By election and revision: the initial state of an observer that started outside `stretches`.
     found: BTreeMap<(usize, u64), Said>,
-    /// By election and revision: an observer was told everything after this revision, up to another
-    /// one. Between these stretches, none was.
+    /// By election and start revision: the end of an interval in which some observer received every
+    /// change. No observer covered the gaps between the intervals.
     stretches: BTreeMap<(usize, u64), u64>,
     /// Acknowledged proclamations, with their revisions.
     proclaimed: Vec<(usize, u64, Said)>,
 }
 
 impl Observed {
-    /// An observer at this node begins anew at a revision, and finds this.
+    /// An observer on `node` starts or restarts at `revision`, with the initial state `said`.
     pub(crate) fn begins(
         &mut self,
         node: usize,
@@ -61,8 +59,8 @@ impl Observed {
         self.is_so(election, revision, revision + 1, said)
     }
 
-    /// Checks `said` against the newest change up to a revision, among those that were reported,
-    /// and those found below `found_below`.
+    /// Checks `said` against the newest state up to `revision`, among reported changes and initial
+    /// states below `found_below`.
     fn is_so(&self, election: usize, revision: u64, found_below: u64, said: Said) -> Verdict {
         let reported = self
             .history
@@ -82,7 +80,7 @@ impl Observed {
         }
     }
 
-    /// An observer is told that this is so from `revision` on.
+    /// An observer is notified that `said` holds from `revision` on.
     pub(crate) fn reported(
         &mut self,
         node: usize,
@@ -129,7 +127,7 @@ impl Observed {
         Ok(())
     }
 
-    /// An observer has been told everything up to here.
+    /// An observer has received all changes up to `revision`.
     pub(crate) fn passed(&mut self, node: usize, election: usize, revision: u64) {
         let Some(reported) = self.reported.get_mut(&(node, election)) else {
             return;
@@ -147,8 +145,8 @@ impl Observed {
         self.stretches.insert((election, from), upto);
     }
 
-    /// An observer was told of changes at these revisions, after `behind` and up to `upto`. None
-    /// may be missing, and what others have found there must agree.
+    /// Checks that `reported` has every change in `behind + 1..=upto`, and that it is consistent
+    /// with the initial states of other observers in that interval.
     pub(crate) fn left_out(
         &self,
         node: usize,
@@ -172,12 +170,11 @@ impl Observed {
         found.try_for_each(|((_, at), said)| self.is_so(election, *at, *at, *said))
     }
 
-    /// A proclamation is acknowledged.
     pub(crate) fn proclaimed(&mut self, election: usize, revision: u64, said: (u64, u64)) {
         self.proclaimed.push((election, revision, Some(said)));
     }
 
-    /// No acknowledged proclamation is missing from the history.
+    /// Checks that no acknowledged proclamation is missing from the history.
     pub(crate) fn in_the_end(&self) -> Verdict {
         for (election, revision, said) in &self.proclaimed {
             let is_observed = self.reported.iter().any(|((_, of), reported)| {
@@ -217,7 +214,7 @@ mod tests {
         observed.in_the_end().unwrap();
         observed.begins(1, 1, 8, Some((6, 1))).unwrap();
         observed.left_out(0, 1, 5, 9, &[6, 8, 9]).unwrap();
-        // Of another election.
+        // A different election.
         observed.reported(0, 2, 7, Some((2, 0))).unwrap();
     }
 
@@ -247,7 +244,7 @@ mod tests {
     fn accepts_a_new_observer_that_sees_a_leader_which_others_skipped() {
         let mut observed = observed();
         observed.begins(1, 1, 15, Some((14, 0))).unwrap();
-        // This observer lost its state, and finds a leader that no other was told of.
+        // This observer lost its state, and finds a leader that no other observer saw.
         observed.begins(0, 1, 12, Some((11, 0))).unwrap();
         assert!(observed.begins(2, 1, 12, None).is_err());
         observed.reported(0, 1, 14, Some((14, 0))).unwrap();

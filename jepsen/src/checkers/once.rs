@@ -1,8 +1,8 @@
-//! A numbered request runs at most once, and its answer never changes.
+//! Checks that a request with an ID executes at most once, and that its response never changes.
 //!
-//! All nodes give the same answer to a request of a live session: the same result, decided at the
-//! same revision. If a request ran again, its revision would differ. No request is refused as
-//! finished before its client has said so, and no request of an older attachment runs.
+//! All nodes return the same result and revision for a request of a live session; a second
+//! execution would have a different revision. No request is rejected as finished before its client
+//! has marked it so, and no request from an older attachment is executed.
 
 use std::collections::BTreeMap;
 
@@ -10,15 +10,14 @@ use super::{Verdict, broken};
 
 const NAME: &str = "once";
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Once {
-    /// By session and number.
+    /// By session and request ID.
     answers: BTreeMap<(i64, u64), (u64, String)>,
 }
 
 impl Once {
-    /// A node answers a request. Returns whether it was answered before.
+    /// A node responds to a request. Returns whether there was an earlier response.
     pub(crate) fn answered(
         &mut self,
         session: i64,
@@ -41,13 +40,13 @@ impl Once {
         broken(NAME, what).map(|()| true)
     }
 
-    /// A client repeats a request of its own attachment, and is refused as if it were finished.
+    /// A retry from the current attachment is rejected as if the request were finished.
     pub(crate) fn refused(&self, session: i64, why: &str) -> Verdict {
         let what = format!("a request of session {session:x} is not over, and refused as {why}");
         broken(NAME, what)
     }
 
-    /// A request of an older attachment was executed.
+    /// A request from an older attachment was executed.
     pub(crate) fn served(&self, session: i64, what: &str) -> Verdict {
         let what = format!("session {session:x}: {what} for an attachment that is over");
         broken(NAME, what)
@@ -59,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn finds_a_repeated_request_with_a_different_answer() {
+    fn finds_a_retry_with_a_different_response() {
         let mut checker = Once::default();
         let granted = || "granted 5".to_owned();
         assert_eq!(checker.answered(1, 1, 5, granted()), Ok(false));
@@ -72,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn finds_a_refused_valid_request_and_an_executed_outdated_one() {
+    fn finds_a_rejected_valid_request_and_an_executed_stale_one() {
         let checker = Once::default();
         assert!(checker.refused(1, "over").is_err());
         assert!(checker.served(1, "renewed").is_err());

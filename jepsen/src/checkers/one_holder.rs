@@ -1,15 +1,13 @@
-//! At most one holder.
+//! Checks that a lock has at most one holder.
 //!
-//! By the log: when a node answers that a lock is granted, no other contender
-//! whose key was alive at that revision had been told the same.
+//! In the log: when a node grants a lock, no other contender whose key is alive at that revision
+//! has been granted it.
 //!
-//! By the clock: between clients that trust nothing but their own deadline, the
-//! times during which they believe to hold one lock never overlap, as long as
-//! clock rates stay within 5 % of true. A client believes from hearing
-//! "granted" until it begins to release, dies, is told of a loss, or its own
-//! deadline passes. A grant that an operator forced away ends for this checker
-//! when the force is applied: its old holder cannot know yet, and only the
-//! token protects.
+//! In real time: for clients that rely only on their own deadline, the intervals in which they
+//! believe they hold a lock never overlap, provided that clock drift stays within 5 %. An interval
+//! starts when the client receives the grant. It ends when the client starts to release, dies, is
+//! notified of a loss, or reaches its deadline. A force-released grant ends when the release is
+//! applied: its old holder cannot know yet, and only the fencing token protects the resource.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,15 +19,14 @@ const NAME: &str = "one_holder";
 struct Belief {
     client: usize,
     token: u64,
-    /// The true time at which the client's own clock says it is over.
+    /// The true time at which the client's own deadline passes.
     until_us: u64,
 }
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct OneHolder {
-    /// Tokens that some client was told it holds, with the lowest revision of
-    /// such an answer. Nodes that lag answer late, so not in order.
+    /// Granted tokens, with the lowest revision of a response that granted each. Lagging nodes
+    /// respond late, so out of order.
     reported: BTreeMap<u64, u64>,
     forced: BTreeSet<u64>,
     /// By lock.
@@ -37,8 +34,8 @@ pub(crate) struct OneHolder {
 }
 
 impl OneHolder {
-    /// A node answers "granted". `alive` are the create revisions of the lock's
-    /// keys at the revision of the answer.
+    /// A node grants a lock. `alive` has the create revisions of its keys at the response's
+    /// revision.
     pub(crate) fn answered(
         &mut self,
         lock: usize,
@@ -63,7 +60,7 @@ impl OneHolder {
         Ok(())
     }
 
-    /// A client hears "granted" and begins to believe.
+    /// A client receives a grant and now believes that it holds the lock.
     pub(crate) fn believes(
         &mut self,
         at_us: u64,
@@ -94,7 +91,7 @@ impl OneHolder {
         other.map_or(Ok(()), |what| broken(NAME, what))
     }
 
-    /// A renewal moved a client's own deadline on.
+    /// A renewal extended a client's own deadline.
     pub(crate) fn renewed(&mut self, client: usize, until_us: u64) {
         for belief in self.beliefs.values_mut().flatten() {
             if belief.client == client {
@@ -103,21 +100,21 @@ impl OneHolder {
         }
     }
 
-    /// A client stops believing: it gives the lock up, or was told of the loss.
+    /// A client releases the lock, or is notified of its loss.
     pub(crate) fn gives_up(&mut self, lock: usize, token: u64) {
         if let Some(beliefs) = self.beliefs.get_mut(&lock) {
             beliefs.retain(|belief| belief.token != token);
         }
     }
 
-    /// A client is gone, with all it believed.
+    /// A client is gone, and holds no locks.
     pub(crate) fn gone(&mut self, client: usize) {
         for beliefs in self.beliefs.values_mut() {
             beliefs.retain(|belief| belief.client != client);
         }
     }
 
-    /// An operator took a grant away.
+    /// An operator force-released a grant.
     pub(crate) fn forced(&mut self, token: u64) {
         if self.forced.insert(token) {
             for beliefs in self.beliefs.values_mut() {
@@ -141,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn finds_two_clients_that_believe_to_hold_the_lock() {
+    fn finds_two_clients_that_believe_they_hold_the_lock() {
         let mut checker = OneHolder::default();
         checker.believes(100, 0, 1, 5, 1_000).unwrap();
         checker.renewed(1, 2_000);
@@ -149,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn accepts_a_hand_over_after_expiry_release_or_force() {
+    fn accepts_a_handoff_after_expiry_release_or_force() {
         let mut checker = OneHolder::default();
         checker.believes(100, 0, 1, 5, 1_000).unwrap();
         checker.believes(150, 1, 2, 6, 1_000).unwrap();

@@ -1,5 +1,5 @@
-//! Promises of a queue with a policy, checked by what clients are told. Tokens and the revisions of
-//! answers put claims and reports in one order.
+//! Checks the guarantees of a queue policy against what clients observe. Tokens and response
+//! revisions give claims and reports a total order.
 
 use std::collections::BTreeMap;
 
@@ -8,15 +8,15 @@ use super::{
     jobs::{Claim, at_least_us},
 };
 
-/// No more claims are live at once than the queue allows.
+/// Live claims never exceed the queue's concurrency limit.
 const CONCURRENCY: &str = "jobs_concurrency";
-/// No more claims begin in any span of time than its rate and burst allow.
+/// New claims never exceed the queue's rate and burst limits in any interval.
 const RATE: &str = "jobs_rate";
 /// No extension gives an attempt more time than its timeout.
 const TIMEOUT: &str = "jobs_timeout";
-/// Nobody claims a job or reports on it after it was cancelled.
+/// A cancelled job is never claimed or reported on.
 const CANCEL: &str = "jobs_cancel";
-/// A kept job has the result of its worker, or says that it was dropped.
+/// A retained job has its worker's result, or indicates that the result was dropped.
 const RESULT: &str = "jobs_result";
 /// A snoozed job waits for its delay.
 const SNOOZE: &str = "jobs_snooze";
@@ -27,7 +27,6 @@ pub(crate) const RATE_MAX: u32 = 4;
 pub(crate) const BURST_MAX: u32 = 2;
 pub(crate) const ATTEMPT_TIMEOUT_MS: u64 = 1_000;
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Policies {
     /// By token and number.
@@ -38,10 +37,10 @@ pub(crate) struct Policies {
 
 #[derive(Debug)]
 struct Seen {
-    /// The claim began between these two.
+    /// The claim started between `called_us` and `answered_us`.
     called_us: u64,
     answered_us: u64,
-    /// It was live before this revision, at least.
+    /// The claim was live at least until this revision.
     live_until: u64,
     /// The job must not run again before this time.
     snoozed_until_us: u64,
@@ -58,7 +57,7 @@ impl Policies {
         self.claims.insert((claim.token, claim.number), seen);
     }
 
-    /// The cluster accepted a report at this revision. With a delay it was a snooze.
+    /// The cluster accepted a report at `revision`. A nonzero delay means a snooze.
     pub(crate) fn reported(&mut self, claim: Claim, revision: u64, called_us: u64, delay_ms: u64) {
         if let Some(seen) = self.claims.get_mut(&(claim.token, claim.number)) {
             seen.live_until = revision;
@@ -74,7 +73,7 @@ impl Policies {
         self.cancelled.insert(number, revision);
     }
 
-    /// A claim has so much time left.
+    /// Checks the remaining time of a claim.
     pub(crate) fn time_left(number: u64, left_ms: Option<u64>) -> Verdict {
         match left_ms.is_some_and(|left_ms| left_ms <= ATTEMPT_TIMEOUT_MS + 1) {
             true => Ok(()),
@@ -85,7 +84,7 @@ impl Policies {
         }
     }
 
-    /// A job is kept with this result; `None` if that was dropped.
+    /// Checks the result of a retained job; `kept` is `None` if the result was dropped.
     pub(crate) fn result(number: u64, kept: Option<&[u8]>, acked: &[u8]) -> Verdict {
         match kept.is_none_or(|kept| kept == acked) {
             true => Ok(()),
@@ -144,7 +143,7 @@ mod tests {
         verdict.map_or_else(|violation| violation.checker, |()| "")
     }
 
-    /// Claims of the jobs 1, 2, … with tokens of ten times that, so many milliseconds apart.
+    /// Claims jobs 1 to `count`, `apart_ms` apart. Job n has token 10 * n.
     fn claimed(count: u64, apart_ms: u64) -> Policies {
         let mut policies = Policies::default();
         for number in 1..=count {

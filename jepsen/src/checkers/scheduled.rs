@@ -1,25 +1,24 @@
-//! Promises of a schedule with an interval, checked by the jobs that it has put.
+//! Checks the guarantees of an interval schedule against the jobs that it enqueued.
 
 use std::collections::BTreeMap;
 
 use super::{Verdict, broken, jobs::DATES_ARE_RIGHT_TO_US};
 
-/// Each date puts one job at most, and not before its time.
+/// Each scheduled time enqueues at most one job, and never early.
 const ONCE: &str = "schedule_once";
-/// The dates are whole intervals apart, however often the schedule is declared.
+/// Scheduled times are multiples of the interval apart, however often the schedule is declared.
 const STEADY: &str = "schedule_steady";
 
 pub(crate) const EVERY_MS: u64 = 2_000;
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Scheduled {
-    /// The numbers of jobs by their dates.
+    /// Job numbers by scheduled time.
     jobs: BTreeMap<u64, u64>,
 }
 
 impl Scheduled {
-    /// A job for the date `date_ms` exists at the true date `now_ms`.
+    /// A job scheduled for `date_ms` exists at the true wall-clock time `now_ms`.
     pub(crate) fn seen(&mut self, number: u64, date_ms: u64, now_ms: u64) -> Verdict {
         let first = self.jobs.keys().next().copied().unwrap_or(date_ms);
         if *self.jobs.entry(date_ms).or_insert(number) != number {
@@ -43,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn finds_dates_that_repeat_come_early_or_drift() {
+    fn finds_duplicate_early_and_drifting_runs() {
         let mut scheduled = Scheduled::default();
         for (number, date_ms) in [(1, 1_000), (1, 1_000), (2, 5_000)] {
             assert_eq!(scheduled.seen(number, date_ms, 5_000), Ok(()));

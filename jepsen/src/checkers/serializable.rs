@@ -1,15 +1,15 @@
-//! Commands and reads of plain keys are strictly serializable.
+//! Checks that commands and reads on plain keys are strictly serializable.
 //!
-//! The committed commands, in their order, are one history, and a model ([`Model`]) runs it. Every
-//! write and every answer has a revision, so its place in the history is known without a search:
+//! The committed commands form one history, which a [`Model`] executes. Every write and every
+//! response has a revision, so its position in the history is known without a search:
 //!
-//! - A committed command changes the keys as in the model, and gets the model's answer at the same
-//!   revision. A command that was reported as not applied is not in the history.
-//! - A read returns what existed at the revision of its answer.
-//! - That revision is not below the newest one that any member knew to be committed at the time of
-//!   the call, so not below that of any completed operation. It is not above the newest one at the
-//!   return. Only reads of what one member has applied may be older than their call.
-//! - A past revision is read as it was, until it is compacted and refused.
+//! - A committed command has the same effect, response and revision as in the model. A command that
+//!   was reported as not applied is not in the history.
+//! - A read returns the state at the revision of its response.
+//! - That revision is at least the newest that any member knew to be committed at the time of the
+//!   call, and so at least that of any completed operation. It is at most the newest at the return.
+//!   Only local reads of a member's applied state may be older than their call.
+//! - A past revision reads as it was until it is compacted, and is rejected afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +27,7 @@ use super::{
 
 const NAME: &str = "serializable";
 
-/// Identifies a command: its node, the start of its process, and its number there.
+/// Identifies a command by node, process start, and sequence number within that process.
 pub(crate) type Origin = (u64, u64, u64);
 
 /// A range to read.
@@ -40,18 +40,17 @@ pub(crate) struct Asked {
     pub(crate) limit: usize,
 }
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Serializable {
     pub(crate) model: Model,
-    /// Results of committed commands without an answer yet.
+    /// Results of committed commands without a response yet.
     outcomes: BTreeMap<Origin, (Revision, Outcome)>,
     refused: BTreeSet<Origin>,
 }
 
 impl Serializable {
-    /// A command on plain keys was committed. It led the replayed state to this revision; `events`
-    /// returns what a revision did there.
+    /// A command on plain keys was committed, and brought the replayed state to `revision`.
+    /// `events` returns the events of a revision in that state.
     pub(crate) fn committed(
         &mut self,
         origin: Option<Origin>,
@@ -95,8 +94,7 @@ impl Serializable {
         )
     }
 
-    /// A command was answered at this revision; `None` if the answer is not one to a command on
-    /// plain keys.
+    /// Checks the response to a command. `reported` is `None` unless it concerns plain keys.
     pub(crate) fn answered(
         &mut self,
         origin: Origin,
@@ -112,7 +110,7 @@ impl Serializable {
         broken(NAME, format!("{reported:?} is told where it was {known:?}"))
     }
 
-    /// A client is told that a command certainly has not been and will not be applied.
+    /// A client is notified that a command has not been applied and never will be.
     pub(crate) fn refused(&mut self, origin: Origin) -> Verdict {
         if self.outcomes.contains_key(&origin) {
             return broken(NAME, format!("{origin:?} is refused, and was applied"));
@@ -121,8 +119,7 @@ impl Serializable {
         Ok(())
     }
 
-    /// An operation that was called when `floor` was the newest revision returns with
-    /// this one.
+    /// Checks the revision of an operation that was called when `floor` was the newest revision.
     pub(crate) fn in_real_time(&self, floor: Revision, revision: Revision) -> Verdict {
         if revision < floor {
             return broken(
@@ -133,7 +130,7 @@ impl Serializable {
         self.exists(revision)
     }
 
-    /// The same for a read that may be old.
+    /// Checks the revision of a read that may be stale.
     pub(crate) fn exists(&self, revision: Revision) -> Verdict {
         let newest = self.model.revision();
         if revision > newest {
@@ -145,8 +142,8 @@ impl Serializable {
         Ok(())
     }
 
-    /// A range was read, and answered at this revision. `compacted` is the newest compaction that
-    /// had to be known when it was called.
+    /// Checks a range read that returned at `revision`. `compacted` is the newest compaction that
+    /// had to be visible at the time of the call.
     pub(crate) fn read(
         &self,
         asked: &Asked,
@@ -187,7 +184,7 @@ impl Serializable {
         }
     }
 
-    /// Checks the keys that were bound to a session at a revision, in order.
+    /// Checks the sorted keys that were attached to a session at a revision.
     pub(crate) fn bound(
         &self,
         session: SessionId,
@@ -204,7 +201,7 @@ impl Serializable {
         )
     }
 
-    /// Compares were made at a revision, which is that of the answer.
+    /// Checks the result of compares at the revision of their response.
     pub(crate) fn compared(&self, compares: &[Compare], revision: Revision, held: bool) -> Verdict {
         if self.model.compare(compares, revision) == held {
             return Ok(());
@@ -320,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn finds_an_answer_that_does_not_match_the_applied_command() {
+    fn finds_a_response_that_does_not_match_the_applied_command() {
         let reported = || Some(Outcome::Operation(Ok(OperationReply::Put(None))));
         history().answered((1, 1, 3), 3, reported()).unwrap();
         assert!(history().answered((1, 1, 3), 4, reported()).is_err());
@@ -334,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn finds_a_refused_command_that_was_applied() {
+    fn finds_a_rejected_command_that_was_applied() {
         let mut checker = history();
         assert!(checker.refused((1, 1, 2)).is_err());
         checker.refused((1, 1, 9)).unwrap();
@@ -371,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn finds_a_read_that_is_refused_without_a_reason() {
+    fn finds_a_wrongly_rejected_read() {
         let mut checker = history();
         let gone = |asked, compacted| Err(RevisionError::Compacted { asked, compacted });
         assert!(checker.read(&asked(Some(2)), 4, 0, &gone(2, 3)).is_err());

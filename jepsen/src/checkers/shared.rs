@@ -1,16 +1,16 @@
-//! A grant that several acquires share lasts until each of them is released, and no longer.
+//! Checks that a reentrant grant lasts until all of its acquires are released, and no longer.
 //!
-//! After a release, by the state at the revision of its answer, the grant exists exactly if others
-//! still share it. So an acquire counts once however often it was sent, none is forgotten, and a
-//! release ends only one. No acquire can be released twice, and a grant is shared only if the first
-//! acquire and the next both ask for that.
+//! At the revision of a release's response, the grant exists if and only if other acquires still
+//! share it. So an acquire counts once however often it was sent, none is lost, and a release ends
+//! only one. No acquire can be released twice, and a grant is shared only if both the first acquire
+//! and the next request it.
 
 use super::{Verdict, broken};
 
 const NAME: &str = "shared";
 
 /// A node acknowledges a release by a live session, after which `left` acquires share the grant.
-/// `is_there`: the key of the grant exists at the revision of the answer.
+/// `is_there`: the grant's key exists at the revision of the response.
 pub(crate) fn released(token: u64, left: usize, is_there: bool) -> Verdict {
     if is_there == (left > 0) {
         return Ok(());

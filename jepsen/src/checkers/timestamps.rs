@@ -1,4 +1,4 @@
-//! Timestamps are unique, and higher than all that any client had when they were asked for.
+//! Checks that timestamps are unique, and higher than any received before they were requested.
 
 use std::collections::BTreeMap;
 
@@ -6,10 +6,9 @@ use super::{Verdict, broken};
 
 const NAME: &str = "timestamps";
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Timestamps {
-    /// All that clients have got: the first and the last of each row.
+    /// The first and last timestamp of each range that clients have received.
     given: BTreeMap<u64, u64>,
     highest: u64,
 }
@@ -19,7 +18,7 @@ impl Timestamps {
         self.highest
     }
 
-    /// A client has got `count` in a row; `known` was the highest when it asked.
+    /// A client received `count` consecutive timestamps; `known` was the highest at its request.
     pub(crate) fn got(&mut self, known: u64, first: u64, count: u64) -> Verdict {
         let last = first + count - 1;
         if first <= known {

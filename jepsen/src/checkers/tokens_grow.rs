@@ -1,8 +1,8 @@
-//! Fencing tokens only grow.
+//! Checks that fencing tokens strictly increase.
 //!
-//! One token names one grant, in all answers. Each client that believes it holds a lock has a
-//! greater token than all before it, so that whatever the lock protects can refuse old holders.
-//! Grants that were forced away are left out, since a client may hear of them late.
+//! A token identifies the same grant in all responses. Each client that believes it holds a lock
+//! has a higher token than all earlier ones, so that the protected resource can reject stale
+//! holders. Force-released grants are excluded, since a client may receive them late.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,18 +10,17 @@ use super::{Verdict, broken};
 
 const NAME: &str = "tokens_grow";
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct TokensGrow {
     /// The lock and the session of each token.
     owners: BTreeMap<u64, (usize, i64)>,
     forced: BTreeSet<u64>,
-    /// The greatest that a client believed in, by lock.
+    /// The highest token that a client has accepted, by lock.
     newest: BTreeMap<usize, u64>,
 }
 
 impl TokensGrow {
-    /// A node answers "granted" with this token.
+    /// A node grants a lock with this token.
     pub(crate) fn answered(&mut self, lock: usize, session: i64, token: u64) -> Verdict {
         let owner = *self.owners.entry(token).or_insert((lock, session));
         if owner == (lock, session) {
@@ -36,7 +35,7 @@ impl TokensGrow {
         )
     }
 
-    /// A client believes in a new grant.
+    /// A client accepts a new grant.
     pub(crate) fn believes(&mut self, lock: usize, token: u64) -> Verdict {
         if self.forced.contains(&token) {
             return Ok(());
@@ -49,7 +48,7 @@ impl TokensGrow {
         }
     }
 
-    /// An operator took a grant away.
+    /// An operator force-released a grant.
     pub(crate) fn forced(&mut self, token: u64) {
         self.forced.insert(token);
     }

@@ -1,12 +1,11 @@
-//! No lost wake-up.
+//! Checks that no wake-up is lost.
 //!
-//! After each turn of a node, no client may still wait there that is first in line by the applied
-//! state. This is exact and needs no time limit: the entry that makes a waiter the holder answers
-//! it in the same turn.
+//! After each iteration of a node's event loop, no client that is first in line in the applied
+//! state may still be waiting there. This check is exact and needs no timeout: the entry that makes
+//! a waiter the holder triggers its response in the same iteration.
 //!
-//! Only requests that were sent once are checked. After a repetition, the key may come from one
-//! attempt while the other is in flight or lost. `liveness` checks that such a client is served in
-//! the end.
+//! Only requests that were sent once are checked. After a retry, the key may come from one attempt
+//! while the other is in flight or lost. `liveness` checks that such a client is eventually served.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,17 +19,16 @@ struct Waiter {
     request: u64,
 }
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Wakeups {
-    /// By node and lock, then by the number of the call.
+    /// By node and lock, then by call number.
     waiting: BTreeMap<(usize, usize), BTreeMap<u64, Waiter>>,
-    /// Session and request. The first attempt may arrive after another.
+    /// The session and ID of each retried request. The first attempt may arrive after a retry.
     repeated: BTreeSet<(i64, u64)>,
 }
 
 impl Wakeups {
-    /// A node takes the first attempt of an acquire.
+    /// A node receives the first attempt of an acquire.
     pub(crate) fn arrived(
         &mut self,
         node: usize,
@@ -49,7 +47,7 @@ impl Wakeups {
             .insert(number, waiter);
     }
 
-    /// A node takes another attempt of this acquire.
+    /// A node receives a retry of an acquire.
     pub(crate) fn repeated(&mut self, lock: usize, session: i64, request: u64) {
         self.repeated.insert((session, request));
         for ((_, at), waiters) in &mut self.waiting {
@@ -59,14 +57,14 @@ impl Wakeups {
         }
     }
 
-    /// An acquire no longer waits at a node, whatever the answer.
+    /// An acquire stops waiting at a node, with any response.
     pub(crate) fn answered(&mut self, node: usize, lock: usize, number: u64) {
         if let Some(waiters) = self.waiting.get_mut(&(node, lock)) {
             waiters.remove(&number);
         }
     }
 
-    /// A node stopped, and with it all calls to it.
+    /// A node stopped, which ends all calls to it.
     pub(crate) fn stopped(&mut self, node: usize) {
         self.waiting.retain(|(at, _), _| *at != node);
     }
@@ -78,8 +76,7 @@ impl Wakeups {
             .is_some_and(|waiters| !waiters.is_empty())
     }
 
-    /// A turn of a node is over; by its state, this session with this request is
-    /// first in line.
+    /// Checks a node after an event loop iteration, given the request that is first in line there.
     pub(crate) fn after_turn(
         &self,
         node: usize,
@@ -126,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn ignores_repeated_requests() {
+    fn ignores_retried_requests() {
         let mut checker = Wakeups::default();
         checker.arrived(0, 2, 11, 77, 1);
         checker.repeated(2, 77, 1);

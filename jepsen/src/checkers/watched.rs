@@ -1,11 +1,10 @@
-//! Watchers get the true events, all of them, and once.
+//! Checks that watchers receive all of their events exactly once, and no others.
 //!
-//! A watcher is followed over all its streams: after a break, it continues on any node from the
-//! revision that it had reached. Up to each revision, it gets exactly the events of the model's
-//! history ([`Model`]) for its keys and its filter: in the order of revisions, none missing, none
-//! twice, each with the version before. So all events of a revision come at once, and progress to a
-//! revision means that no event is left up to there. A watcher is cancelled only if its next events
-//! are compacted.
+//! A watcher is tracked across streams: after a disconnect, it resumes on any node from the
+//! revision it had reached. It must receive exactly the events in the [`Model`] that match its keys
+//! and filter, in revision order, each with the previous version. So the events of a revision
+//! arrive together, and progress to a revision means that no event up to it is outstanding. A
+//! watcher is cancelled only if its next events are compacted.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +18,7 @@ use super::{
 
 const NAME: &str = "watched";
 
-/// What a watcher asks for.
+/// A watcher's key range and event filter.
 #[derive(Clone, Debug)]
 pub(crate) struct Wanted {
     pub(crate) start: Bytes,
@@ -41,18 +40,17 @@ impl Wanted {
 #[derive(Debug)]
 struct Watcher {
     wanted: Wanted,
-    /// The lowest revision of which it has not been told; `None` until its begin is known.
+    /// The lowest revision not yet delivered; `None` until the start revision is known.
     next: Option<Revision>,
 }
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Watched {
     watchers: BTreeMap<u64, Watcher>,
 }
 
 impl Watched {
-    /// A watcher begins with a revision, or with future events (`None`).
+    /// A watcher starts at a revision, or with future events (`None`).
     pub(crate) fn begins(&mut self, watcher: u64, wanted: Wanted, next: Option<Revision>) {
         self.watchers.insert(watcher, Watcher { wanted, next });
     }
@@ -61,13 +59,13 @@ impl Watched {
         self.watchers.remove(&watcher);
     }
 
-    /// Up to where a watcher has been told everything.
+    /// The revision up to which a watcher has received all events.
     pub(crate) fn upto(&self, watcher: u64) -> Option<Revision> {
         let next = self.watchers.get(&watcher)?.next?;
         Some(next - 1)
     }
 
-    /// The client creates its watcher again, from a revision on.
+    /// The client recreates its watcher, starting at `from`.
     pub(crate) fn resumes(
         &mut self,
         watcher: u64,
@@ -80,7 +78,7 @@ impl Watched {
         let is_good = match (known.next, from) {
             (None, None) => true,
             (Some(next), Some(from)) => {
-                // The client may ask again for revisions that have no events for it.
+                // The client may request revisions again if they have no matching events.
                 let between = model.events((from, next - 1), |event| known.wanted.takes(event));
                 from <= next && between.is_empty()
             }
@@ -111,7 +109,7 @@ impl Watched {
         Ok(())
     }
 
-    /// A watcher is told of events, and with them of everything up to a revision.
+    /// A watcher receives `events`, which must be complete up to `upto`.
     pub(crate) fn reported(
         &mut self,
         watcher: u64,
@@ -143,10 +141,10 @@ impl Watched {
         Ok(())
     }
 
-    /// A watcher is told that no event is left for it up to a revision.
+    /// A watcher receives a progress notification.
     pub(crate) fn progress(&mut self, watcher: u64, upto: Revision, model: &Model) -> Verdict {
         match self.upto(watcher) {
-            // It begins later, or has been told more.
+            // The watcher starts later, or is already further ahead.
             Some(reported) if upto <= reported => Ok(()),
             Some(_) => self.reported(watcher, upto, &[], model),
             None => broken(
@@ -183,8 +181,8 @@ impl Watched {
     }
 }
 
-/// Within a revision, any order is right. At the compacted revision, the versions before may be
-/// gone.
+/// Events within a revision may be in any order. At the compacted revision, previous versions may
+/// be missing.
 fn is_same(reported: &[Event], expected: &[&Event], compacted: Revision) -> bool {
     let is_ordered = reported.is_sorted_by_key(|event| event.revision);
     let mut ordered = Vec::with_capacity(reported.len());
@@ -225,7 +223,7 @@ mod tests {
         }
     }
 
-    /// Revision 2 makes `a` and `b`, 3 makes `c`, 4 deletes `a` and makes `b` again.
+    /// Revision 2 puts `a` and `b`, 3 puts `c`, 4 deletes `a` and puts `b` again.
     fn history() -> Model {
         let mut model = Model::default();
         let revisions = [
@@ -267,7 +265,7 @@ mod tests {
         let mut checker = watcher(Some(2));
         checker.created(1, 4, &model).unwrap();
         checker.reported(1, 3, &all(&model, 2, 3), &model).unwrap();
-        // The client knows of the events only.
+        // The client knows only the revisions of the events.
         checker.resumes(1, Some(3), &model).unwrap();
         checker.reported(1, 4, &all(&model, 3, 4), &model).unwrap();
         checker.progress(1, 4, &model).unwrap();

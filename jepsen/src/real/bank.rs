@@ -1,5 +1,5 @@
-//! The bank among the examples of the Rust client: workers move money in transactions, and are
-//! killed in the middle of them.
+//! The bank workload, from the Rust client's examples: workers transfer money in transactions, and
+//! are killed in the middle of them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,10 +16,10 @@ mod example;
 use example::{Store, TOTAL, open, total, transfer};
 
 const NAME: &str = "bank";
-/// Between two transfers of a worker, and two counts.
+/// Interval between a worker's transfers, and between audits.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Moves money as long as this process lives.
+/// Transfers money until the process ends.
 pub(crate) async fn tell(client: Client) {
     let store = enter(client).await;
     loop {
@@ -37,7 +37,7 @@ async fn enter(client: Client) -> Store {
     store
 }
 
-/// Counts the money of all accounts again and again.
+/// Checks the total of all accounts in a loop.
 pub(crate) async fn audit(world: Arc<World>) {
     let client = world
         .endpoints
@@ -54,7 +54,7 @@ pub(crate) async fn audit(world: Arc<World>) {
     }
 }
 
-/// Whether all money is there in the end, and the bank answers.
+/// Checks that the bank responds and that its final total is correct.
 pub(crate) async fn is_whole(client: &Client) -> Verdict {
     match total(&Store::new(vec![client.clone()])).await {
         Ok(TOTAL) => Ok(()),

@@ -1,5 +1,5 @@
-//! Clients: each is a task with its own connections and session. It does one thing after the other
-//! until the world stops.
+//! The client workload. Each client is a task with its own connections and session, and runs one
+//! operation at a time until the run ends.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,33 +15,31 @@ use super::{
 };
 use crate::rng::Rng;
 
-/// How long a lock is used before another one replaces it, so that each has few operations with an
-/// unknown outcome.
+/// How long a lock is used before another replaces it. This limits the number of operations with an
+/// unknown outcome per lock.
 const LOCK_US: u64 = 20_000_000;
-/// How often a visitor looks for its session, at most.
+/// How often a visitor lists sessions, at most.
 const LISTS: u64 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
-    /// Takes locks and writes what they protect.
+    /// Acquires locks and writes to the protected store.
     Worker,
     /// Opens, lists and closes sessions.
     Visitor,
     /// Lists locks.
     Reader,
-    /// Takes timestamps.
+    /// Requests timestamps.
     Timekeeper,
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct Caller {
     world: Arc<World>,
-    /// Its place among all.
     index: usize,
-    /// How many there are.
+    /// The total number of clients.
     count: usize,
-    /// Its number in the history, which changes with each unknown outcome.
+    /// The process number in the history, which changes after each unknown outcome.
     process: u64,
     rng: Rng,
     client: Client,
@@ -50,14 +48,14 @@ pub(crate) struct Caller {
     elements: u64,
 }
 
-/// An operation under way.
+/// An operation in progress.
 #[derive(Clone, Copy, Debug)]
 struct Call {
     operation: &'static str,
     called_us: u64,
 }
 
-/// A lock that is used for a while.
+/// A lock that is used for one epoch.
 #[derive(Clone, Debug)]
 struct Lock {
     key: u64,
@@ -83,7 +81,7 @@ impl Caller {
         })
     }
 
-    /// Works until the world stops, and cleans up.
+    /// Runs operations until the run ends, then closes the session.
     pub(crate) async fn work(mut self) {
         let role = match self.index % 8 {
             0 => Role::Visitor,
@@ -103,7 +101,7 @@ impl Caller {
             sleep(Duration::from_micros(self.rng.skewed(10_000))).await;
         }
         if let Some(session) = self.session.take() {
-            // If no server answers, the session expires.
+            // If no server responds, the session expires.
             session.close().await.ok();
         }
     }
@@ -139,7 +137,7 @@ impl Caller {
         (called_us, now_us)
     }
 
-    /// The session, or a new one.
+    /// Returns the current session, or opens a new one.
     async fn session(&mut self) -> Option<Session> {
         let alive = self
             .session
@@ -155,7 +153,7 @@ impl Caller {
 
     async fn open(&mut self) -> Option<(Session, (u64, u64))> {
         if self.rng.chance(300_000) {
-            // New connections, as a new process has them.
+            // Use new connections, as a new process would.
             self.client = self.world.endpoints.client().ok()?;
         }
         let ttl = Duration::from_millis(self.rng.between(1_000, 4_000));
@@ -199,7 +197,7 @@ impl Caller {
         }
     }
 
-    /// Takes one lock, from acquire to release. Returns whether that was served.
+    /// Acquires, uses and releases one lock. Returns whether the client was served.
     async fn take_lock(&mut self) -> bool {
         let Some(session) = self.session().await else {
             return false;
@@ -226,7 +224,7 @@ impl Caller {
                 self.world
                     .not_granted(lock.key, session.id(), call.called_us);
                 self.failed(call, &error, &value);
-                // Only this answer proves that a server lives: a wait also times out without any.
+                // Only this error proves that a server is alive: a wait also times out without one.
                 matches!(error, Error::LockHeld)
             }
             None => {
@@ -238,7 +236,7 @@ impl Caller {
         }
     }
 
-    /// Uses a lock and gives it up. Returns whether that went in order.
+    /// Uses a lock and releases it. Returns whether that succeeded.
     async fn hold(&mut self, lock: &Lock, guard: LockGuard, since_us: u64) -> bool {
         if guard.remaining().is_zero() {
             // The grant came too late to be trusted.
@@ -262,13 +260,13 @@ impl Caller {
         }
         self.world.believed(belief);
         match self.rng.below(100) {
-            // Dropped: released in the background.
+            // Drop the guard, which releases the lock in the background.
             0..5 => {
                 self.world
                     .abandoned(lock.key, guard.token(), belief.until_us);
                 true
             }
-            // The session ends with it.
+            // Close the session instead.
             5..10 => {
                 self.world
                     .abandoned(lock.key, guard.token(), belief.until_us);
@@ -281,7 +279,7 @@ impl Caller {
         }
     }
 
-    /// Notes until when the lock is known to be held.
+    /// Extends the interval in which the lock is known to be held.
     fn believe(&self, belief: &mut Belief, guard: &LockGuard) {
         let now_us = self.world.history.now_us();
         if !guard.remaining().is_zero() {
@@ -289,7 +287,7 @@ impl Caller {
         }
     }
 
-    /// Reads what the lock protects, and writes what follows from it.
+    /// Does a read-modify-write on the protected store.
     async fn write(&mut self, lock: &Lock, guard: &LockGuard) {
         self.elements += 1;
         let element = (self.index as u64) << 32 | self.elements;
@@ -410,7 +408,7 @@ impl Caller {
         }
     }
 
-    /// Reads who holds what: one lock, or all.
+    /// Reads the holder of one lock, or of all.
     async fn read(&mut self) -> bool {
         let one = self.lock();
         let epoch = one.key / self.world.locks;
@@ -429,7 +427,7 @@ impl Caller {
         self.saw_locks(call, result, locks.collect())
     }
 
-    /// Takes several in one call, or one in each of several concurrent calls.
+    /// Requests a batch of timestamps in one call, or single ones in concurrent calls.
     async fn take_timestamps(&mut self) -> bool {
         let known = self.world.highest_timestamp();
         if self.rng.chance(500_000) {

@@ -1,4 +1,4 @@
-//! The servers: processes of the built binary, each behind its proxies.
+//! Runs the servers as processes of the built binary, each behind its proxies.
 
 use std::{
     fs::{self, File},
@@ -28,19 +28,19 @@ use crate::{
     rng::Rng,
 };
 
-/// How often to check whether a process has ended.
+/// Polling interval for process exit.
 const LOOK: Duration = Duration::from_millis(20);
-/// How long a server may take to stop.
+/// Timeout for stopping a server.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// See the module. Kills all servers when dropped.
+/// The server processes, which are killed on drop.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     binary: PathBuf,
     directory: PathBuf,
     servers: Vec<Server>,
     network: Arc<Network>,
-    /// If the servers have TLS.
+    /// The certificate directory, if TLS is enabled.
     certificates: Option<PathBuf>,
 }
 
@@ -52,7 +52,7 @@ struct Server {
     seat: Seat,
 }
 
-/// How a server belongs to the cluster.
+/// How a server became a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Seat {
     Founded,
@@ -71,8 +71,8 @@ struct Ports {
 }
 
 impl Cluster {
-    /// Prepares the servers, but starts none. The library, if any, is preloaded into each. If there
-    /// are certificates, all connections have TLS.
+    /// Prepares the servers without starting them. `library` is preloaded into each. With
+    /// `certificates`, all connections use TLS.
     pub(crate) async fn new(
         binary: PathBuf,
         directory: &Path,
@@ -108,7 +108,7 @@ impl Cluster {
         })
     }
 
-    /// How many servers there are.
+    /// The number of servers, including non-members.
     pub(crate) fn size(&self) -> usize {
         self.servers.len()
     }
@@ -125,7 +125,7 @@ impl Cluster {
         members[rng.index(members.len())]
     }
 
-    /// Where the other servers dial this one.
+    /// The URL at which peers reach this server.
     pub(crate) fn peer_url(&self, node: usize) -> String {
         url(
             self.servers[node].ports.proxied_peers,
@@ -133,7 +133,7 @@ impl Cluster {
         )
     }
 
-    /// Where this server listens for clients.
+    /// The URL at which this server listens for clients.
     pub(crate) fn client_url(&self, node: usize) -> String {
         url(
             self.servers[node].ports.clients,
@@ -141,13 +141,13 @@ impl Cluster {
         )
     }
 
-    /// These servers as the value of `--initial-cluster`.
+    /// Formats `nodes` as the value of `--initial-cluster`.
     pub(crate) fn listed(&self, nodes: impl IntoIterator<Item = usize>) -> String {
         let entry = |node| format!("{}={}", name(node), self.peer_url(node));
         Vec::from_iter(nodes.into_iter().map(entry)).join(",")
     }
 
-    /// Runs the binary in the directory of the run, with the words of a line.
+    /// Runs the binary in the run's directory, with the space-separated arguments in `line`.
     pub(crate) async fn run(&self, line: &str) -> io::Result<()> {
         let mut command = tokio::process::Command::new(&self.binary);
         command
@@ -166,13 +166,13 @@ impl Cluster {
         self.directory.join(format!("{}.conclave", name(node)))
     }
 
-    /// Deletes the data of a server that does not run. It stays down until it joins.
+    /// Deletes the data of a stopped server. It stays down until it joins.
     pub(crate) fn wipe(&mut self, node: usize) -> io::Result<()> {
         self.servers[node].seat = Seat::None;
         fs::remove_dir_all(self.data_dir(node))
     }
 
-    /// Starts a server that is no member, with `--join`.
+    /// Starts a non-member with `--join`.
     pub(crate) fn join(&mut self, node: usize) -> io::Result<()> {
         self.servers[node].seat = Seat::Joined;
         self.start(node)
@@ -183,7 +183,7 @@ impl Cluster {
         &self.network
     }
 
-    /// Where clients find the servers.
+    /// The proxied endpoints for clients.
     pub(crate) fn endpoints(&self) -> Endpoints {
         self.endpoints_at(|ports| ports.proxied_clients)
     }
@@ -194,7 +194,7 @@ impl Cluster {
         Endpoints::new(addresses, self.certificates.as_deref())
     }
 
-    /// Asks which server leads.
+    /// Returns an observer, which bypasses the proxies.
     pub(crate) fn observer(&self) -> Observer {
         Observer(self.endpoints_at(|ports| ports.clients))
     }
@@ -204,12 +204,12 @@ impl Cluster {
         self.servers[node].shim.as_mut()
     }
 
-    /// Starts a member that does not run.
+    /// Starts a member, unless it is running.
     pub(crate) fn start(&mut self, node: usize) -> io::Result<()> {
         self.start_with(node, &[])
     }
 
-    /// The same with these flags in place of those that name the other members.
+    /// Like `start`, with `flags` in place of those that name the other members.
     pub(crate) fn start_with(&mut self, node: usize, flags: &[&str]) -> io::Result<()> {
         if self.servers[node].child.is_some() || self.servers[node].seat == Seat::None {
             return Ok(());
@@ -264,7 +264,7 @@ impl Cluster {
         command
     }
 
-    /// Kills a server with SIGKILL. Returns whether it ran.
+    /// Kills a server with SIGKILL. Returns whether it was running.
     pub(crate) fn kill(&mut self, node: usize) -> io::Result<bool> {
         let Some(mut child) = self.servers[node].child.take() else {
             return Ok(false);
@@ -275,15 +275,14 @@ impl Cluster {
         Ok(true)
     }
 
-    /// Asks a server to stop, and waits for that. Returns whether it exited with 0.
+    /// Stops a server with SIGTERM and waits for it. Returns whether it exited with 0.
     pub(crate) async fn stop(&mut self, node: usize) -> io::Result<bool> {
         self.signal(node, Signal::TERM)?;
         let code = self.ended(node, PATIENCE).await?;
         Ok(code == Some(0))
     }
 
-    /// Sends a signal to a server that runs. One that ended by itself is for
-    /// [`Cluster::all_run`] to find.
+    /// Signals a running server. Unexpected exits are left for [`Cluster::all_run`] to detect.
     pub(crate) fn signal(&self, node: usize, signal: Signal) -> io::Result<()> {
         let Some(child) = &self.servers[node].child else {
             return Ok(());
@@ -294,8 +293,8 @@ impl Cluster {
         }
     }
 
-    /// Waits for a server to end. Returns its exit code, or 128+n after signal n; `None` if it
-    /// still runs.
+    /// Waits for a server to exit. Returns its exit code, 128+n after signal n, or `None` on
+    /// timeout.
     pub(crate) async fn ended(
         &mut self,
         node: usize,
@@ -326,7 +325,7 @@ impl Cluster {
         }))
     }
 
-    /// Checks that no server has ended by itself.
+    /// Checks that no server has exited unexpectedly.
     pub(crate) fn all_run(&mut self) -> io::Result<Verdict> {
         for node in 0..self.size() {
             if let Some(code) = self.exit_code(node)? {
@@ -351,28 +350,28 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         for node in 0..self.size() {
-            // It may have ended by itself.
+            // It may have exited already.
             self.kill(node).ok();
         }
     }
 }
 
-/// Asks servers for their status, without the proxies.
+/// Queries the status of servers, bypassing the proxies.
 #[derive(Clone, Debug)]
 pub(crate) struct Observer(Endpoints);
 
 impl Observer {
-    /// A client that may change members.
+    /// A client with permission to change the membership.
     pub(crate) fn operator(&self) -> Result<Client, Error> {
         self.0.operator()
     }
 
-    /// The leader, if a server says that it leads.
+    /// The server that reports itself as leader, if any.
     pub(crate) async fn leader(&self) -> Option<usize> {
         let mut leader: Option<(u64, usize)> = None;
         for node in 0..self.0.count() {
             let header = self.status(node).await.and_then(|status| status.header);
-            // Two servers may say so. The one with the newer term is right.
+            // If two servers claim leadership, the one with the newer term is right.
             if let Some(header) = header
                 && header.leader_id == header.member_id
                 && leader.is_none_or(|(term, _)| term < header.term)
@@ -383,7 +382,7 @@ impl Observer {
         leader.map(|(_, node)| node)
     }
 
-    /// What a server says about itself, if it answers.
+    /// A server's status, if it responds.
     pub(crate) async fn status(&self, node: usize) -> Option<StatusResponse> {
         let client = self.0.client_of(node).ok()?;
         client.status().await.pop()?.status.ok()
@@ -404,14 +403,14 @@ fn pid(child: &Child) -> io::Result<Pid> {
     id.ok_or_else(|| io::Error::other("a process without a number"))
 }
 
-/// An unused port. It is below those that the system assigns, so that no connection takes it while
-/// its server is down.
+/// Returns an unused port below the ephemeral range, so that no connection takes it while its
+/// server is down.
 fn free_port() -> io::Result<u16> {
     use std::sync::atomic::{AtomicU16, Ordering};
     const FIRST: u16 = 10_000;
     const COUNT: u16 = 20_000;
     static NEXT: AtomicU16 = AtomicU16::new(0);
-    // Other runs on this machine begin elsewhere.
+    // Concurrent runs on this machine start at different ports.
     let start = std::process::id().wrapping_mul(131) % u32::from(COUNT);
     for _ in 0..COUNT {
         let next = u32::from(NEXT.fetch_add(1, Ordering::Relaxed));

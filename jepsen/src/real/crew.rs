@@ -1,5 +1,4 @@
-//! Job queues: a client that puts jobs, and workers that do them. Workers are killed, or stopped
-//! for a while, again and again.
+//! The job queue workload: one producer, and workers that are repeatedly killed or paused.
 
 use std::{
     io::{self, PipeReader, PipeWriter},
@@ -32,18 +31,18 @@ use crate::{
     rng::Rng,
 };
 
-/// No more jobs are put while this many are left.
+/// The producer waits while this many jobs are outstanding.
 const BACKLOG: u64 = 500;
-/// How often that is checked.
+/// Polling interval for the backlog.
 const LOOK: Duration = Duration::from_millis(50);
-/// How long a worker works before something happens to it.
+/// How long a worker runs before it is killed or paused.
 const LIFE_MS: (u64, u64) = (500, 10_000);
-/// How long it is stopped: longer than its session lives.
+/// How long a worker is paused: longer than its session TTL.
 const STOP_MS: (u64, u64) = (2_500, 5_000);
 /// Added to a job's number, so that the job is checked as a lock.
 const JOBS: u64 = 1 << 62;
 
-/// Starts the workers, a task that puts jobs, and the audit of the bank.
+/// Starts the workers, the producer, and the bank audit.
 pub(crate) fn hire(world: &Arc<World>, workers: u16, rng: &mut Rng) -> io::Result<JoinSet<()>> {
     let mut crew = JoinSet::new();
     if workers == 0 {
@@ -68,7 +67,7 @@ fn complain(world: &World, result: io::Result<()>) {
     }
 }
 
-/// Whether all jobs are done.
+/// Checks that all jobs are done.
 pub(crate) async fn are_done(client: &Client) -> Verdict {
     match client.queues().list().await {
         Ok(queues) if left(&queues) == 0 => Ok(()),
@@ -105,7 +104,7 @@ async fn put_jobs(world: Arc<World>, mut rng: Rng) {
                 _ => sleep(LOOK).await,
             }
         }
-        // If no server answers, the session expires.
+        // If no server responds, the session expires.
         session.close().await.ok();
     }
 }
@@ -164,7 +163,7 @@ fn spec(rng: &mut Rng) -> Spec {
     spec
 }
 
-/// Runs one worker after the other, until this is dropped.
+/// Spawns one worker after another, until the future is dropped.
 async fn employ(world: &World, place: u16, output: PipeWriter, mut rng: Rng) -> io::Result<()> {
     for count in 0..=u16::MAX {
         // Not 0: a worker's bodies begin at its serial << 32, and `put_jobs` uses lower ones.
@@ -201,8 +200,8 @@ fn signal(worker: &Child, signal: Signal) -> io::Result<()> {
     }
 }
 
-/// Tells the checkers what workers report. All write to one pipe, so what a worker announces is
-/// read before others report the effects.
+/// Passes the workers' reports to the checkers. All workers write to one pipe, so an announcement
+/// is read before other workers report its effects.
 async fn listen(world: &World, output: PipeReader) -> io::Result<()> {
     let output = Receiver::from_owned_fd(output.into())?;
     let mut lines = BufReader::new(output).lines();
@@ -232,7 +231,7 @@ fn hear(world: &World, worker: u64, verb: &str, claim: Claim, more: &[u64]) {
         }
         ("ends", &[next, since_us, until_us]) => {
             world.believed(Belief {
-                // For its worker, a job is a lock, too.
+                // A claim is also checked as a lock that its worker holds.
                 lock: JOBS | claim.number,
                 client: usize::try_from(worker).expect("a small number"),
                 token: claim.token,

@@ -1,7 +1,7 @@
-//! Lost disks, restores and forced clusters, with old members that come back.
+//! Disaster recovery tests: lost disks, restores and forced clusters, with old members returning.
 //!
-//! Each round begins with a healthy cluster. A disaster leaves some *strays*: servers whose data
-//! belongs to another history. Clients then use all servers while leaders change. At last an
+//! Each round starts with a healthy cluster. A disaster leaves some *strays*: servers whose data
+//! belongs to another history. Clients then use all servers while leaders change. Finally, an
 //! operator replaces the strays. They are always a minority: nothing can stop an old majority.
 
 use std::{fs, io, process::ExitCode, time::Duration};
@@ -19,13 +19,13 @@ use crate::{checkers::Violation, output::say, rng::Rng};
 
 #[derive(Clone, Copy, Debug)]
 enum Disaster {
-    /// A member comes back empty, with the flags of the first start.
+    /// A member restarts without data, with the flags of its first start.
     LostDisk,
-    /// The same with flags that name no other member.
+    /// Like `LostDisk`, with flags that name no other member.
     LostDiskAlone,
-    /// One file is restored twice, with all members as founders.
+    /// One snapshot is restored twice, with all members as founders.
     RestoreAll,
-    /// One file is restored twice on one member, and the others join.
+    /// One snapshot is restored twice on one member, and the others join.
     RestoreOne,
     Force,
 }
@@ -47,7 +47,7 @@ struct Run {
     ledger: Ledger,
 }
 
-/// Runs all disasters in random order, again and again until the time is over.
+/// Runs all disasters in random order, repeatedly, until `length` has elapsed.
 pub(super) async fn run(cluster: Cluster, rng: Rng, length: Duration) -> io::Result<ExitCode> {
     let mut run = Run {
         cluster,
@@ -92,7 +92,7 @@ impl Run {
         match disaster {
             Disaster::LostDisk => self.lose_disk(one, &all).await,
             Disaster::LostDiskAlone => self.lose_disk(one, &[one]).await,
-            // A first start needs all of three founders, and four of five.
+            // Bootstrapping needs all of three founders, or four of five.
             Disaster::RestoreAll => self.restore_twice(&all, (all.len() - 3) / 2).await,
             Disaster::RestoreOne => self.restore_twice(&[one], all.len() / 2).await,
             Disaster::Force => self.force(one).await,
@@ -137,7 +137,7 @@ impl Run {
     }
 
     async fn force(&mut self, survivor: usize) -> Result<(), Stop> {
-        // So that its disk has all acknowledged writes: a snapshot waits for that.
+        // A snapshot waits until the survivor's disk has all acknowledged writes.
         let endpoint = self.cluster.client_url(survivor);
         self.cluster
             .run(&format!("snapshot save unused --endpoints {endpoint}"))
@@ -152,7 +152,7 @@ impl Run {
         self.regrow(&[survivor], &strays).await
     }
 
-    /// Kills all servers, and chooses those that keep their data. Some come back at once.
+    /// Kills all servers and chooses the strays, which keep their data. Some restart immediately.
     fn power_off(&mut self, founder: usize, strays: usize) -> io::Result<Vec<usize>> {
         for node in self.all_but(&[]) {
             self.cluster.kill(node)?;
@@ -217,7 +217,7 @@ impl Run {
         read.unwrap_or(Ok(())).map_err(Stop::Violation)
     }
 
-    /// Waits until a member votes, and checks what it serves.
+    /// Waits until a member is a voter, and checks the data that it serves.
     async fn serves(&self, node: usize) -> Result<(), Stop> {
         let until = Instant::now() + PATIENCE;
         loop {
@@ -263,7 +263,7 @@ impl Run {
     }
 }
 
-/// Pauses before the next call to a member, or reports that its time is over.
+/// Sleeps before the next call to a member, and reports a violation after the deadline.
 async fn pause_or_give_up(until: Instant, node: usize) -> Result<(), Stop> {
     sleep(LOOK).await;
     match Instant::now() < until {

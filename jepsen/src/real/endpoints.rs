@@ -1,4 +1,4 @@
-//! Where the servers are, and what clients need to be let in.
+//! Server addresses and client credentials.
 
 use std::{
     ffi::OsString,
@@ -9,18 +9,17 @@ use std::{
 
 use conclave_client::{Access, Client, ClientBuilder, Error, KeyRange, Resource};
 
-/// The user of all clients, which may use every key and primitive, but not administer. So it is
-/// refused when it lists sessions.
+/// The user of all clients. It has access to every key and primitive but is not an administrator,
+/// so its requests to list sessions are rejected.
 const USER: &str = "client";
 const PASSWORD: &str = "a password";
 
-/// See the module.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Endpoints {
-    /// Where the servers are.
+    /// Server addresses.
     #[arg(required = true)]
     addresses: Vec<String>,
-    /// The certificates, if the servers have TLS and users.
+    /// Certificate directory, if TLS and authentication are enabled.
     #[arg(long, value_name = "DIR")]
     certificates: Option<PathBuf>,
 }
@@ -52,7 +51,7 @@ impl Endpoints {
         self.log_in("root", Client::builder(&self.addresses))
     }
 
-    /// The flags of a server that joins these.
+    /// The flags for a server that joins this cluster.
     pub(crate) fn join_flags(&self) -> Vec<OsString> {
         let mut flags = vec!["--join".into(), self.addresses.join(",").into()];
         if let Some(files) = &self.certificates {
@@ -84,7 +83,7 @@ impl Endpoints {
         }
     }
 
-    /// Has the cluster ask for users, if it has TLS.
+    /// Creates the users and enables authentication, if the cluster uses TLS.
     pub(crate) async fn add_users(&self) -> Result<(), Error> {
         if self.certificates.is_none() {
             return Ok(());
@@ -101,7 +100,7 @@ impl Endpoints {
         users.enable().await
     }
 
-    /// The same as arguments for a process that has this type among its options.
+    /// The command-line arguments that pass `self` to a child process.
     pub(crate) fn arguments(&self) -> Vec<OsString> {
         let mut arguments: Vec<OsString> = self.addresses.iter().map(OsString::from).collect();
         if let Some(files) = &self.certificates {
@@ -111,7 +110,7 @@ impl Endpoints {
     }
 }
 
-/// Has the binary make certificates for servers on this machine and their clients.
+/// Generates certificates for local servers and their clients with `conclave certs`.
 pub(crate) fn make_certificates(binary: &Path, directory: &Path) -> io::Result<PathBuf> {
     let files = directory.join("certificates");
     let made = Command::new(binary)
@@ -125,7 +124,7 @@ pub(crate) fn make_certificates(binary: &Path, directory: &Path) -> io::Result<P
     }
 }
 
-/// The flags of a server for these certificates.
+/// The server flags for these certificates.
 pub(crate) fn server_flags(files: &Path) -> impl Iterator<Item = OsString> {
     let flags = [
         ("cert-file", "server.pem"),

@@ -1,6 +1,6 @@
-//! What clients and faults did, in the form that Jepsen reads: one map a line, with the invocation
-//! and the completion of each operation. `:info` completes one with an unknown outcome. Its process
-//! then continues under a new number, as Jepsen requires.
+//! Records operations and faults in Jepsen's history format: one map per line, for the invocation
+//! and the completion of each operation. `:info` marks an unknown outcome, after which the process
+//! continues under a new number, as Jepsen requires.
 
 use std::{
     fs::File,
@@ -11,24 +11,23 @@ use std::{
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// A clock that all processes of a machine have in common.
+/// Reads a clock that all processes on the machine share.
 pub(crate) fn monotonic_us() -> u64 {
     let now = clock_gettime(ClockId::Monotonic);
     (now.tv_sec * 1_000_000 + now.tv_nsec / 1_000).cast_unsigned()
 }
 
-/// How an operation ended.
+/// The outcome of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
-    /// It happened.
+    /// It took effect.
     Ok,
-    /// It certainly did not.
+    /// It definitely did not take effect.
     Fail,
     /// The outcome is unknown.
     Info,
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct History {
     started_us: u64,
@@ -44,7 +43,7 @@ struct Lines {
 }
 
 impl History {
-    /// A new history in this file.
+    /// Creates the history file.
     pub(crate) fn create(path: &Path) -> io::Result<Self> {
         Ok(Self {
             started_us: monotonic_us(),
@@ -56,24 +55,24 @@ impl History {
         })
     }
 
-    /// Microseconds since the beginning.
+    /// Microseconds since the start of the run.
     pub(crate) fn now_us(&self) -> u64 {
         self.at_us(monotonic_us())
     }
 
-    /// The same for a time that another process has read.
+    /// Converts another process's clock reading to microseconds since the start of the run.
     pub(crate) fn at_us(&self, monotonic_us: u64) -> u64 {
         monotonic_us.saturating_sub(self.started_us)
     }
 
-    /// A process begins an operation. Returns the time.
+    /// Records the invocation of an operation. Returns the time.
     pub(crate) fn invoke(&self, process: u64, operation: &str, value: &str) -> u64 {
         let now_us = self.now_us();
         self.line(&process.to_string(), ":invoke", operation, value, now_us);
         now_us
     }
 
-    /// A process learns at this time how its operation ended.
+    /// Records the completion of an operation at `now_us`.
     pub(crate) fn complete(
         &self,
         process: u64,
@@ -90,12 +89,12 @@ impl History {
         self.line(&process.to_string(), kind, operation, value, now_us);
     }
 
-    /// A fault begins or ends, or a worker says something.
+    /// Records the start or end of a fault, or a worker's report.
     pub(crate) fn fault(&self, fault: &str, value: &str) {
         self.line(":nemesis", ":info", fault, value, self.now_us());
     }
 
-    /// Writes what is buffered, or reports a write that failed.
+    /// Flushes the file, or returns the first write error.
     pub(crate) fn close(&self) -> io::Result<()> {
         let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
         match lines.trouble.take() {

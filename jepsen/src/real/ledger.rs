@@ -1,5 +1,5 @@
-//! What clients know across disasters. Whichever server responds must show one history: every
-//! acknowledged write, none that a restore has undone, and no number twice.
+//! Checks that there is one history across disasters. Any server that responds must show every
+//! acknowledged write and no write that a restore has undone, and must never reissue a number.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -11,16 +11,15 @@ use crate::checkers::{Verdict, broken};
 
 const NAME: &str = "one_history";
 const PREFIX: &str = "ledger/";
-/// Servers that are kept out never respond.
+/// Servers that the cluster has excluded never respond.
 const RESPONDS_WITHIN: Duration = Duration::from_millis(700);
 const NUMBERS: [&str; 4] = ["token", "timestamp", "job", "sequence number"];
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     attempts: u64,
     acknowledged: BTreeSet<Bytes>,
-    /// What was acknowledged when the snapshot was saved.
+    /// The writes that were acknowledged when the snapshot was saved.
     saved: BTreeSet<Bytes>,
     undone: BTreeSet<Bytes>,
     newest: [u64; NUMBERS.len()],
@@ -47,7 +46,7 @@ impl Ledger {
         matches!(put, Ok(Ok(_))) && self.acknowledged.insert(key)
     }
 
-    /// Compares a linearizable read; `None` if there is no response.
+    /// Checks a linearizable read. Returns `None` if there is no response.
     pub(super) async fn read(&self, client: &Client, server: &str) -> Option<Verdict> {
         let kv = client.kv();
         let found = timeout(RESPONDS_WITHIN, kv.get(Get::new(KeyRange::prefix(PREFIX)))).await;
@@ -62,7 +61,7 @@ impl Ledger {
         })
     }
 
-    /// Draws one of each kind of number, which must be above all before.
+    /// Requests one of each of `NUMBERS`, and checks that it exceeds all earlier ones.
     pub(super) async fn count(&mut self, client: &Client) -> Result<Verdict, Error> {
         let session = client.session(SessionOptions::default()).await?;
         let lock = session.lock("fence").wait(super::PATIENCE).await?;

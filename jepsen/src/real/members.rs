@@ -1,5 +1,5 @@
-//! Adds, removes and replaces members as an operator would, while a server is killed in the middle
-//! of each change. Faults of the network go on meanwhile.
+//! Adds, removes and replaces members as an operator would. A server is killed in the middle of
+//! each change, and network faults continue.
 
 use std::{io, time::Duration};
 
@@ -16,10 +16,10 @@ use crate::{
     rng::Rng,
 };
 
-/// How long a change may take among the faults.
+/// Timeout for a membership change under faults.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Removes a running member, which must end by itself.
+/// Removes a running member, which must then exit on its own.
 pub(crate) async fn remove(
     node: usize,
     cluster: &mut Cluster,
@@ -37,7 +37,7 @@ pub(crate) async fn remove(
     Ok(())
 }
 
-/// A member loses its disk, and a new one takes its name and addresses.
+/// Wipes a member's disk, and replaces it with a new member of the same name and addresses.
 pub(crate) async fn replace(
     node: usize,
     cluster: &mut Cluster,
@@ -50,7 +50,7 @@ pub(crate) async fn replace(
     add(node, cluster, world, rng).await
 }
 
-/// Starts a server with an empty directory, and waits until it votes.
+/// Starts a server with an empty directory, and waits until it is a voter.
 pub(crate) async fn add(
     node: usize,
     cluster: &mut Cluster,
@@ -69,7 +69,7 @@ pub(crate) async fn add(
             world.note(broken("liveness", format!("{} never votes", name(node))));
         }
         match cluster.ended(node, LOOK).await? {
-            // It gives up if it reaches no majority for some seconds.
+            // A joining server exits if it reaches no majority for a few seconds.
             Some(1 | 69) if !cluster.data_dir(node).exists() => cluster.start(node)?,
             Some(code) => world.note(broken(
                 STAYS_UP,

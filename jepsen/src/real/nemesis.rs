@@ -1,6 +1,6 @@
-//! Which faults occur, and when. Two series of faults run side by side: one hurts machines
-//! (processes, disks, clocks), the other the network between them. Each draws its kinds like cards,
-//! all of them before any comes again. A fault without effect goes back into the deck.
+//! Schedules and injects faults. Two series run concurrently: one for machines (processes, disks,
+//! clocks) and one for the network. Each draws from a shuffled deck, so every kind occurs before
+//! any repeats. A fault that had no effect goes back into the deck.
 
 use std::{collections::BTreeMap, io, str::FromStr, sync::Arc, time::Duration};
 
@@ -19,12 +19,12 @@ use crate::{
     rng::Rng,
 };
 
-/// The least and the most time that a series has for one fault.
+/// Bounds on the time slot for one fault.
 const SLOT_MIN: Duration = Duration::from_secs(3);
 const SLOT_MAX: Duration = Duration::from_secs(8);
 /// Longer than an election timeout.
 const PAUSE_MIN: Duration = Duration::from_millis(1_200);
-/// A server whose disk fails must end by then.
+/// A server must exit within this time after its disk fails.
 const END_WITHIN: Duration = Duration::from_secs(5);
 
 macro_rules! faults {
@@ -81,16 +81,16 @@ impl FromStr for Fault {
     }
 }
 
-/// Which faults there may be.
+/// Selects the faults of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     /// Only these kinds; empty for all.
     pub(crate) only: Vec<Fault>,
-    /// Whether members change, too.
+    /// Whether to include membership changes.
     pub(crate) members: bool,
-    /// How long they go on.
+    /// The duration of the fault phase.
     pub(crate) length: Duration,
-    /// How far the rates of clocks may be wrong, in parts per million.
+    /// Maximum clock drift, in parts per million.
     pub(crate) drift_ppm: u64,
 }
 
@@ -131,7 +131,7 @@ const OF_NETWORK: &[Fault] = &[
     Fault::RepliesHeld,
 ];
 
-/// How often each enabled fault took place.
+/// How often each enabled fault took effect.
 #[derive(Debug, Default)]
 pub(crate) struct Tally(BTreeMap<Fault, u64>);
 
@@ -140,7 +140,7 @@ impl Tally {
         self.0.values().sum()
     }
 
-    /// Faults that were enabled and never took place.
+    /// Enabled faults that never took effect.
     pub(crate) fn missing(&self) -> Vec<&'static str> {
         let never = self.0.iter().filter(|(_, count)| **count == 0);
         never.map(|(fault, _)| fault.word()).collect()
@@ -151,7 +151,7 @@ impl Tally {
     }
 }
 
-/// Causes the planned faults. Some may last until [`heal`] is called.
+/// Injects the planned faults. Some may last until [`heal`] is called.
 pub(crate) async fn trouble(
     cluster: &mut Cluster,
     world: &World,
@@ -163,7 +163,7 @@ pub(crate) async fn trouble(
         kinds.extend(OF_MACHINES);
     }
     if plan.members || plan.only.iter().any(|it| OF_MEMBERS.contains(it)) {
-        // Several of each in the deck, so that the size wanders.
+        // Several copies of each, so that the cluster size varies.
         kinds.extend(OF_MEMBERS.repeat(4));
     }
     let mut machines = Row::new(&kinds, plan, rng);
@@ -183,7 +183,7 @@ pub(crate) async fn trouble(
     Ok(machines.tally)
 }
 
-/// Ends all faults except wrong dates, and starts every server that is down.
+/// Ends all faults, and starts every member that is down.
 pub(crate) fn heal(cluster: &mut Cluster) -> io::Result<()> {
     cluster.network().heal();
     for node in 0..cluster.size() {
@@ -212,7 +212,7 @@ struct Row {
 impl Row {
     fn new(kinds: &[Fault], plan: &Plan, rng: &mut Rng) -> Self {
         let kinds = plan.enabled(kinds);
-        // Less than its share, so that there is time to repeat faults without effect.
+        // Use less than an equal share, to leave time for retrying faults that had no effect.
         let count = u32::try_from(kinds.len().max(1)).expect("a few kinds");
         let share = plan.length * 7 / 10 / count;
         Self {
@@ -368,7 +368,7 @@ impl Row {
         Ok(!victims.is_empty())
     }
 
-    /// A server whose disk fails must end, by itself and without a crash.
+    /// Injects a disk failure. The server must exit on its own, without crashing.
     async fn break_disk(
         &mut self,
         fault: Fault,
@@ -390,7 +390,7 @@ impl Row {
         }
         let code = cluster.ended(node, END_WITHIN).await?;
         if code.is_none() {
-            // Otherwise it might end later, which would count as a crash.
+            // Otherwise it might exit later, which would count as a crash.
             cluster.kill(node)?;
         }
         if let Some(code) = code.filter(|code| *code == 0 || *code >= 101) {
@@ -407,7 +407,7 @@ impl Row {
         Ok(code.is_some() && count(cluster, node, counter)? > before)
     }
 
-    /// Slow disks and wrong clocks.
+    /// Injects a slow disk or a clock fault.
     async fn disturb(
         &mut self,
         fault: Fault,
@@ -441,7 +441,7 @@ impl Row {
                 // Drift stays until the next one, since clocks take time to drift apart.
                 Fault::Drift => shim.drift(rate)?,
                 Fault::SlowSync if other == node => shim.slow_syncs(delay)?,
-                // One at a time: the date of the cluster follows most clocks.
+                // One node at a time: the cluster's wall clock follows the majority.
                 Fault::DateStep => shim.shift_date(if other == node { ahead_ms } else { 0 })?,
                 _ => {}
             }
@@ -499,7 +499,7 @@ fn edn(nodes: &[usize]) -> String {
     format!("[{}]", names.join(" "))
 }
 
-/// What faults of the network need.
+/// The handles for injecting network faults.
 #[derive(Debug)]
 struct Wires {
     network: Arc<Network>,
@@ -512,7 +512,7 @@ impl Wires {
         self.network.links().map(Link::disturbed).sum()
     }
 
-    /// Cuts connections again and again. Returns whether there were any.
+    /// Drops connections repeatedly. Returns whether there were any.
     async fn cut(&self, fault: Fault, span: Duration) -> bool {
         const TIMES: u32 = 5;
         let mut ended = 0;
@@ -531,11 +531,11 @@ impl Wires {
         ended > 0
     }
 
-    /// Begins a fault, and returns the servers that it hurts.
+    /// Starts a fault, and returns the affected servers.
     async fn disturb(&self, fault: Fault, rng: &mut Rng) -> Vec<usize> {
         let leader = self.observer.leader().await;
         let one = match fault {
-            // Without a leader, no server is hurt.
+            // Without a leader, no server is affected.
             Fault::IsolatedLeader => leader,
             _ if rng.chance(500_000) => leader,
             _ => None,
@@ -585,7 +585,7 @@ impl Wires {
             .collect()
     }
 
-    /// Sets the links from this side to the others, and those back.
+    /// Sets the links from `side` to the other servers to `out`, and the reverse links to `into`.
     fn part(&self, side: &[usize], out: Way, into: Way) {
         for inner in side {
             for outer in (0..self.nodes).filter(|node| !side.contains(node)) {
@@ -595,7 +595,7 @@ impl Wires {
         }
     }
 
-    /// Sometimes clients do not reach this side either.
+    /// Sometimes also partitions clients from `side`.
     fn part_clients(&self, side: &[usize], bad: Way, rng: &mut Rng) {
         if rng.chance(500_000) {
             for node in side {

@@ -1,9 +1,9 @@
-//! All connections of the cluster go through these proxies: between servers, and from clients to
-//! servers. Each direction of each link can be slow, be held (what was sent arrives when the link
-//! opens again, as after a pause of TCP) or lose data. Connections can also be cut.
+//! Fault-injecting TCP proxies for all peer and client connections. Each direction of a link can
+//! delay data, hold it (it arrives when the link reopens, as after a TCP stall) or drop it.
+//! Connections can also be closed.
 //!
 //! All members must agree on each other's addresses, so there is one proxy in front of each server.
-//! It asks the system which process owns the other end, to know which server connects.
+//! It identifies the connecting server by looking up which process owns the other socket.
 
 use std::{
     fs, io,
@@ -25,31 +25,30 @@ use tokio::{
     time::sleep,
 };
 
-/// How much is read, and delayed, at once.
+/// The unit in which data is read and delayed.
 const CHUNK_BYTES: usize = 16 << 10;
 
-/// What one direction of a link does with what is sent.
+/// How one direction of a link treats data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Way {
-    /// Passes it on.
+    /// Forwards it.
     Open,
-    /// Passes it on, late.
+    /// Forwards it after a delay.
     Late(Duration),
-    /// Keeps it until the way is open again.
+    /// Holds it until the link reopens.
     Held,
-    /// Loses it. A connection that has lost something ends when the way opens.
+    /// Drops it. A connection that lost data is closed when the link reopens.
     Lost,
 }
 
-/// One link: all connections from one place to one server.
+/// All connections from one source to one server.
 #[derive(Debug)]
 pub(crate) struct Link {
-    /// From the side that connects.
+    /// From the connecting side.
     forth: watch::Sender<Way>,
-    /// To the side that connects.
+    /// To the connecting side.
     back: watch::Sender<Way>,
     cuts: watch::Sender<u64>,
-    /// Pieces that were late, held or lost.
     disturbed: AtomicU64,
 }
 
@@ -69,13 +68,13 @@ impl Link {
         self.back.send_replace(back);
     }
 
-    /// Ends all connections, and returns how many there were.
+    /// Closes all connections, and returns how many there were.
     pub(crate) fn cut(&self) -> u64 {
         self.cuts.send_modify(|cuts| *cuts += 1);
         self.cuts.receiver_count() as u64
     }
 
-    /// How many pieces were late, held or lost so far.
+    /// The number of chunks delayed, held or dropped so far.
     pub(crate) fn disturbed(&self) -> u64 {
         self.disturbed.load(Ordering::Relaxed)
     }
@@ -84,11 +83,11 @@ impl Link {
 /// All links of a cluster.
 #[derive(Debug)]
 pub(crate) struct Network {
-    /// By the server that connects, then by its target.
+    /// Indexed by source, then by target.
     peers: Vec<Vec<Arc<Link>>>,
     /// From all clients to each server.
     clients: Vec<Arc<Link>>,
-    /// The processes of the servers that run.
+    /// The process IDs of running servers.
     processes: Mutex<Vec<Option<u32>>>,
 }
 
@@ -113,7 +112,7 @@ impl Network {
         &self.clients[to]
     }
 
-    /// All links, also those of servers to themselves, which nobody uses.
+    /// All links, including the unused ones from each server to itself.
     pub(crate) fn links(&self) -> impl Iterator<Item = &Link> {
         let links = self.peers.iter().flatten().chain(&self.clients);
         links.map(|link| &**link)
@@ -126,7 +125,7 @@ impl Network {
         }
     }
 
-    /// Notes the process of a server; `None` if it is down.
+    /// Records a server's process ID; `None` if it is down.
     pub(crate) fn is_process(&self, node: usize, process: Option<u32>) {
         let mut processes = self
             .processes
@@ -145,7 +144,7 @@ impl Network {
         stand_before(port, move |_, _| Some(Arc::clone(&link))).await
     }
 
-    /// The same for other servers.
+    /// Starts a proxy for peers in front of a server's port. Returns the proxy's port.
     pub(crate) async fn stand_before_peers(
         self: &Arc<Self>,
         node: usize,
@@ -172,9 +171,8 @@ impl Network {
     }
 }
 
-/// Starts a proxy in front of a port, and returns its own port. `link` finds the link of a
-/// connection by the port that connects and the proxy's port; `None` if the connecting side has
-/// ended.
+/// Starts a proxy in front of `port`, and returns the proxy's port. `link` maps a connection's
+/// source port and the proxy's port to its link, or to `None` if the source is gone.
 async fn stand_before(
     port: u16,
     link: impl Fn(u16, u16) -> Option<Arc<Link>> + Send + 'static,
@@ -190,7 +188,7 @@ async fn stand_before(
     Ok(outside)
 }
 
-/// A listener at a free port of this machine.
+/// Binds a free local port.
 async fn listen() -> io::Result<(TcpListener, u16)> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let port = listener.local_addr()?.port();
@@ -217,13 +215,13 @@ fn has_open(process: u32, socket: &str) -> bool {
         .any(|target| target.as_os_str() == socket)
 }
 
-/// Carries one connection until either side ends it, or it is cut.
+/// Forwards one connection until either side or a fault closes it.
 async fn carry(outer: TcpStream, port: u16, link: Arc<Link>) {
     let mut cuts = link.cuts.subscribe();
     let Ok(inner) = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await else {
         return;
     };
-    // Without this option, the connection works, but is slower.
+    // Errors are ignored: without this option, the connection is only slower.
     outer.set_nodelay(true).ok();
     inner.set_nodelay(true).ok();
     let (outer_read, outer_write) = outer.into_split();
@@ -279,7 +277,7 @@ async fn pump(
 mod tests {
     use super::*;
 
-    /// Two ends of a link, with a server that sends back what it gets.
+    /// Connects to an echo server through a proxy.
     async fn echo(network: &Arc<Network>) -> TcpStream {
         let (server, port) = listen().await.unwrap();
         tokio::spawn(async move {

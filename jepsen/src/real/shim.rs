@@ -1,4 +1,4 @@
-//! The preloaded C library between a server and its disk and clocks, and the file that controls it.
+//! Builds and controls the preloaded C library that injects disk and clock faults into a server.
 
 use std::{
     fs::{self, File},
@@ -12,7 +12,7 @@ use std::{
 use rustix::time::{ClockId, clock_gettime};
 
 const SOURCE: &str = include_str!("shim.c");
-/// Room for `struct control`.
+/// The size of the control file, which holds `struct control`.
 const CONTROL_BYTES: u64 = 4096;
 
 /// The fields of `struct control` in `shim.c`, eight bytes each.
@@ -42,7 +42,7 @@ const SYNC_AS_USUAL: i64 = 0;
 const SYNC_SLOW: i64 = 1;
 const SYNC_FAILS: i64 = 2;
 
-/// Compiles the library, or says why that fails.
+/// Compiles the library.
 pub(crate) fn compile(directory: &Path) -> Result<PathBuf, String> {
     let source = directory.join("shim.c");
     let library = directory.join("shim.so");
@@ -59,7 +59,7 @@ pub(crate) fn compile(directory: &Path) -> Result<PathBuf, String> {
     }
 }
 
-/// The control of one server's library.
+/// Controls the library of one server.
 #[derive(Debug)]
 pub(crate) struct Shim {
     library: PathBuf,
@@ -68,8 +68,8 @@ pub(crate) struct Shim {
     boot: BootClock,
 }
 
-/// How far the boot clock of the server is ahead of the true one: `ahead_ns` at
-/// `anchor_ns`, and since then more by `rate_ppm`.
+/// The offset of the server's boot clock from true time: `ahead_ns` at `anchor_ns`, growing at
+/// `rate_ppm` since then.
 #[derive(Clone, Copy, Debug, Default)]
 struct BootClock {
     anchor_ns: i64,
@@ -78,7 +78,7 @@ struct BootClock {
 }
 
 impl BootClock {
-    /// The same clock, at another rate from now on, without a step.
+    /// Changes the rate at `now_ns`, without a step.
     fn at_rate(self, now_ns: i64, rate_ppm: i64) -> Self {
         let gained = (now_ns - self.anchor_ns) / 1_000_000 * self.rate_ppm;
         Self {
@@ -115,34 +115,34 @@ impl Shim {
             .env("SHIM_CONTROL", &self.path);
     }
 
-    /// From now on every sync takes longer by this.
+    /// Delays every later sync by `delay`.
     pub(crate) fn slow_syncs(&self, delay: Duration) -> io::Result<()> {
         self.write(Field::SyncDelay, delay.as_millis() as i64)?;
         self.write(Field::SyncMode, SYNC_SLOW)
     }
 
-    /// From now on every sync fails.
+    /// Makes every later sync fail.
     pub(crate) fn fail_syncs(&self) -> io::Result<()> {
         self.write(Field::SyncMode, SYNC_FAILS)
     }
 
-    /// From now on nothing can be written.
+    /// Simulates a full disk.
     pub(crate) fn fill_disk(&self) -> io::Result<()> {
         self.write(Field::DiskIsFull, 1)
     }
 
-    /// Ends all faults of the disk.
+    /// Ends all disk faults.
     pub(crate) fn mend_disk(&self) -> io::Result<()> {
         self.write(Field::SyncMode, SYNC_AS_USUAL)?;
         self.write(Field::DiskIsFull, 0)
     }
 
-    /// The date is wrong by this from now on.
+    /// Sets the offset of the wall clock.
     pub(crate) fn shift_date(&self, ahead_ms: i64) -> io::Result<()> {
         self.write(Field::DateAhead, ahead_ms * 1_000_000)
     }
 
-    /// The clock of elapsed time runs faster by this from now on.
+    /// Sets the drift of the boot clock.
     pub(crate) fn drift(&mut self, rate_ppm: i64) -> io::Result<()> {
         self.boot = self.boot.at_rate(boot_ns(), rate_ppm);
         let version = self.read(Field::Version as u64)?;
@@ -153,7 +153,7 @@ impl Shim {
         self.write(Field::Version, version + 2)
     }
 
-    /// How often something happened.
+    /// Reads one of the library's counters.
     pub(crate) fn count(&self, counter: Counter) -> io::Result<i64> {
         self.read(counter as u64)
     }

@@ -1,10 +1,9 @@
-//! What the locks protect: a tiny storage that checks nothing but fencing tokens. It refuses every
-//! token lower than the highest it has seen, for reads too, since a write depends on an earlier
-//! read.
+//! The resource that the locks protect: a minimal store that checks only fencing tokens. It rejects
+//! any token below the highest it has seen, even for reads, since each write depends on a read.
 
 use std::collections::BTreeMap;
 
-/// The token is not the newest.
+/// The token is stale.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Fenced;
 
@@ -21,13 +20,12 @@ struct List {
 }
 
 impl Store {
-    /// How many elements there are.
     pub(crate) fn length(&mut self, lock: u64, token: u64) -> Result<usize, Fenced> {
         Ok(self.list(lock, token)?.elements.len())
     }
 
-    /// Puts an element at a place, and drops what was there and after it. So an element that
-    /// another holder has added unseen is lost.
+    /// Truncates the list at `place` and appends `element`. This loses any element that another
+    /// holder has added since the read.
     pub(crate) fn put(
         &mut self,
         lock: u64,
@@ -41,7 +39,7 @@ impl Store {
         Ok(())
     }
 
-    /// All lists, for the last check.
+    /// All lists, for the final check.
     pub(crate) fn lists(&self) -> impl Iterator<Item = (u64, &[u64])> {
         self.lists
             .iter()

@@ -1,6 +1,5 @@
-//! A worker of job queues, which also moves money of the bank. It is a process of its own, so that
-//! it can be killed. It reports what it does on its standard output, a line each, and
-//! [`super::crew`] reads that.
+//! A job worker, which also runs bank transfers. It is a separate process so that it can be killed.
+//! It reports each action as a line on standard output, which [`super::crew`] reads.
 
 use std::{convert::Infallible, process::ExitCode, time::Duration};
 
@@ -13,24 +12,24 @@ use crate::{
     rng::Rng,
 };
 
-/// Finishing a job of the first queue puts one into the second.
+/// Finishing a job in the first queue enqueues one in the second.
 pub(crate) const QUEUES: [&str; 2] = ["in", "out"];
-/// After this time, others get the jobs of a killed worker.
+/// After this time, other workers get the jobs of a killed worker.
 const TTL: Duration = Duration::from_secs(2);
-/// How long it waits for jobs of one queue, and after a failure.
+/// How long to wait for jobs on one queue, and the backoff after a failure.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Who it is.
+/// Options of the `worker` command.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Options {
     #[command(flatten)]
     endpoints: Endpoints,
-    /// A number that no other worker has; also its seed.
+    /// Unique worker number, also used as its seed.
     #[arg(long)]
     serial: u32,
 }
 
-/// Works until it is killed.
+/// Runs until the process is killed.
 pub(crate) fn run(options: &Options) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -88,7 +87,7 @@ async fn work(options: &Options) -> Result<Infallible, Error> {
     }
 }
 
-/// Finishes a job, and may put a following one. Reports no outcome if it is unknown.
+/// Finishes a job, optionally with a follow-up job. An unknown outcome is not reported.
 async fn finish(
     serial: u32,
     session: &Session,
@@ -98,7 +97,7 @@ async fn finish(
 ) {
     let claimed = named(serial, &claim);
     let now_us = monotonic_us();
-    // Until when the worker was sure to have the job.
+    // The last time at which the worker was certain to hold the claim.
     let until_us = match session.remaining().is_zero() {
         true => since_us,
         false => now_us,
@@ -119,7 +118,7 @@ async fn finish(
     }
 }
 
-/// Names the worker, its job and its claim.
+/// Formats the worker, job number and claim token.
 fn named(serial: u32, claim: &Claim) -> String {
     format!("{serial} {} {}", claim.number(), claim.token())
 }

@@ -1,5 +1,5 @@
-//! What clients and faults of a run share: the history, the storage that the
-//! locks protect, and the evidence for the checkers.
+//! State shared by the clients and faults of a run: the history, the protected store, and the
+//! checkers' input.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,19 +27,16 @@ use crate::checkers::{
     tokens_grow::TokensGrow,
 };
 
-/// How often a job may run in a queue without settings.
+/// The attempt limit of a queue with default settings.
 const ATTEMPTS_MAX: u32 = 25;
 /// The value of a live session's register.
 const ALIVE: u64 = 1;
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct World {
-    /// What happened, in Jepsen's form.
     pub(crate) history: History,
-    /// Where the servers are, for clients.
     pub(crate) endpoints: Endpoints,
-    /// Locks in use at a time.
+    /// The number of locks in use at a time.
     pub(crate) locks: u64,
     evidence: Mutex<Evidence>,
     stops: AtomicBool,
@@ -50,16 +47,15 @@ pub(crate) struct World {
 pub(crate) struct Belief {
     pub(crate) lock: u64,
     pub(crate) client: usize,
-    /// The token of its grant.
     pub(crate) token: u64,
-    /// When it heard of the grant.
+    /// When the client received the grant.
     pub(crate) since_us: u64,
-    /// The last time at which it looked and still held.
+    /// The last time at which the client confirmed that it still held the lock.
     pub(crate) until_us: u64,
 }
 
-/// An acquire that was not granted as far as its client knows. It may have been granted for a
-/// while, and other clients may have seen that.
+/// An acquire whose client saw no grant. It may still have been granted for a while, and other
+/// clients may have seen that.
 #[derive(Clone, Copy, Debug)]
 struct Maybe {
     lock: u64,
@@ -67,7 +63,7 @@ struct Maybe {
     called_us: u64,
 }
 
-/// A list of locks named this holder.
+/// A holder that appeared in a lock listing.
 #[derive(Clone, Copy, Debug)]
 struct Sighting {
     lock: u64,
@@ -76,7 +72,7 @@ struct Sighting {
     returned_us: u64,
 }
 
-/// The checkers, and what is recorded for them.
+/// The checkers and their recorded input.
 #[derive(Debug, Default)]
 struct Evidence {
     store: Store,
@@ -92,7 +88,7 @@ struct Evidence {
     maybes: Vec<Maybe>,
     sightings: Vec<Sighting>,
     beliefs: Vec<Belief>,
-    /// Completions by operation and how they ended.
+    /// Completions by operation and outcome.
     completed: BTreeMap<(&'static str, &'static str), u64>,
     unknown: u64,
     broken: Option<Violation>,
@@ -112,17 +108,16 @@ impl World {
         }
     }
 
-    /// Tells clients to begin nothing new.
+    /// Stops clients from starting new operations.
     pub(crate) fn stop(&self) {
         self.stops.store(true, Ordering::Relaxed);
     }
 
-    /// Whether clients begin nothing new.
     pub(crate) fn is_stopping(&self) -> bool {
         self.stops.load(Ordering::Relaxed) || self.is_broken()
     }
 
-    /// Whether a promise was broken.
+    /// Whether a violation was found.
     pub(crate) fn is_broken(&self) -> bool {
         self.evidence().broken.is_some()
     }
@@ -131,13 +126,12 @@ impl World {
         self.evidence().note(verdict);
     }
 
-    /// A client begins an operation.
     pub(crate) fn begins(&self, client: usize) {
         let now_us = self.history.now_us();
         self.evidence().liveness.begins(client, now_us);
     }
 
-    /// A client's operation is over: done, or given up.
+    /// A client completed or abandoned its operation.
     pub(crate) fn ends(&self, client: usize, is_done: bool) {
         let now_us = self.history.now_us();
         let liveness = &mut self.evidence().liveness;
@@ -148,39 +142,39 @@ impl World {
         }
     }
 
-    /// All faults are over.
+    /// All faults have ended.
     pub(crate) fn healed(&self) {
         let now_us = self.history.now_us();
         self.evidence().liveness.healed(now_us);
     }
 
-    /// Whether these clients were served since faults were over.
+    /// Checks that all clients were served after the faults ended.
     pub(crate) fn recovered(&self, clients: usize, within_us: u64) -> Verdict {
         self.evidence().liveness.recovered(0..clients, within_us)
     }
 
-    /// Checks that no lock is held or waited for, and that all servers have applied the same.
+    /// Checks that no lock is held or awaited, and that all servers have the same applied index.
     pub(crate) fn drained(&self, contenders: &[String], applied: &[Option<u64>]) -> Verdict {
-        // The caller repeats this until they agree.
+        // The caller polls until they agree.
         let newest = applied.iter().flatten().max().copied().unwrap_or(0);
         self.evidence()
             .liveness
             .drained(contenders, applied, newest)
     }
 
-    /// Reports to the checker of jobs.
+    /// Reports to the jobs checker.
     pub(crate) fn tell_of_jobs(&self, tell: impl FnOnce(&mut Jobs) -> Verdict) {
         let mut evidence = self.evidence();
         let verdict = tell(&mut evidence.jobs);
         evidence.note(verdict);
     }
 
-    /// The highest timestamp that any client has got.
+    /// The highest timestamp that any client has received.
     pub(crate) fn highest_timestamp(&self) -> u64 {
         self.evidence().timestamps.highest()
     }
 
-    /// A client has got these; `known` was the highest when it asked.
+    /// A client received these timestamps; `known` was the highest at its request.
     pub(crate) fn got_timestamps(&self, known: u64, got: Range<u64>) {
         let mut evidence = self.evidence();
         let count = got.end - got.start;
@@ -196,7 +190,7 @@ impl World {
         evidence.unknown += u64::from(ending == Ending::Info);
     }
 
-    /// A client hears that it holds a lock.
+    /// A client receives a grant.
     pub(crate) fn granted(&self, lock: u64, session: i64, token: u64, when: (u64, u64)) {
         let mut evidence = self.evidence();
         let index = usize::try_from(lock).expect("a small number");
@@ -232,21 +226,20 @@ impl World {
         self.evidence().locks.record(lock, lost);
     }
 
-    /// A check said that this grant holds.
+    /// A check confirmed that this grant is held.
     pub(crate) fn holds(&self, lock: u64, token: u64, when: (u64, u64)) {
         let seen = operation(when, Action::Read(token));
         self.evidence().locks.record(lock, seen);
     }
 
-    /// A check or a release said that a grant does not hold, and its client
-    /// trusts it.
+    /// A check or release reported that a grant is not held, although its client trusts it.
     pub(crate) fn denied(&self, token: u64, how: &str) {
         let mut evidence = self.evidence();
         let verdict = evidence.acknowledged.denied(token, how);
         evidence.note(verdict);
     }
 
-    /// A list named the holder of a lock, or nobody.
+    /// A listing showed the holder of a lock, or that it is free.
     pub(crate) fn listed(&self, lock: u64, holder: Option<(u64, i64)>, when: (u64, u64)) {
         let mut evidence = self.evidence();
         let token = holder.map_or(ABSENT, |(token, _)| token);
@@ -263,9 +256,10 @@ impl World {
         }
     }
 
-    /// A client knew that it held a lock for a while.
+    /// Records an interval in which a client knew that it held a lock.
     pub(crate) fn believed(&self, belief: Belief) {
-        // A client that was stopped before it read the clock was never sure, and its time is late.
+        // A client that was paused before it read the clock was never certain, and its time is
+        // late.
         if belief.until_us > belief.since_us {
             self.evidence().beliefs.push(belief);
         }
@@ -293,14 +287,14 @@ impl World {
         self.evidence().sessions.record(register(session), left);
     }
 
-    /// A list had this session, or did not.
+    /// A listing showed whether this session exists.
     pub(crate) fn saw(&self, session: i64, is_there: bool, when: (u64, u64)) {
         let action = Action::Read(if is_there { ALIVE } else { ABSENT });
         let seen = operation(when, action);
         self.evidence().sessions.record(register(session), seen);
     }
 
-    /// Reads from the storage how many elements a lock protects.
+    /// Reads the length of a lock's list from the store.
     pub(crate) fn length(&self, lock: u64, token: u64, client: usize) -> Result<usize, Refused> {
         let mut evidence = self.evidence();
         let length = evidence.store.length(lock, token)?;
@@ -309,7 +303,7 @@ impl World {
         Ok(length)
     }
 
-    /// Writes an element to the storage, where its client believes the end to be.
+    /// Writes an element at the position that its client believes to be the end of the list.
     pub(crate) fn put(
         &self,
         lock: u64,
@@ -333,19 +327,19 @@ impl World {
         put
     }
 
-    /// The storage refused a client, which still trusted its grant afterwards or did not.
+    /// The store rejected a client. `trusts`: the client still trusted its grant afterwards.
     pub(crate) fn refused(&self, lock: u64, token: u64, trusts: bool) {
         let mut evidence = self.evidence();
         let verdict = evidence.fenced.refused(lock, token, trusts);
         evidence.note(verdict);
     }
 
-    /// Asks all checkers at the end. Returns a violation, and the keys that could not be decided.
+    /// Runs the final checks. Returns the first violation, if any, and the undecided keys.
     pub(crate) fn conclude(&self) -> (Option<Violation>, Vec<u64>) {
         self.evidence().conclude()
     }
 
-    /// Completed operations, unknown outcomes, and each kind.
+    /// Returns the number of known outcomes and of unknown ones, and a breakdown by kind.
     pub(crate) fn counts(&self) -> (u64, u64, String) {
         let evidence = self.evidence();
         let all: u64 = evidence.completed.values().sum();
@@ -391,7 +385,7 @@ impl Evidence {
         (self.broken.clone(), undecided)
     }
 
-    /// Checks that clients held each lock one at a time by the clock, and that tokens grew.
+    /// Checks that the holders of each lock did not overlap in real time, and that tokens grew.
     fn beliefs_agree(&mut self) -> Verdict {
         self.beliefs.sort_by_key(|belief| belief.since_us);
         let mut holders = OneHolder::default();
@@ -410,8 +404,8 @@ impl Evidence {
         Ok(())
     }
 
-    /// If a list named a holder that no client knows of, it must be an acquire whose client gave
-    /// up. The first possible one is assumed, since it allows the most orders.
+    /// Attributes each listed holder that no client knows of to an abandoned acquire. The earliest
+    /// candidate is assumed, since it allows the most orders.
     fn explain_sightings(&mut self) {
         for sighting in std::mem::take(&mut self.sightings) {
             if self.granted.contains(&sighting.token) {
@@ -433,7 +427,7 @@ impl Evidence {
     }
 }
 
-/// How many steps the search for an order may take for one key.
+/// The step limit of the linearizability search, per key.
 const SEARCH_STEPS_MAX: u64 = 20_000_000;
 
 fn operation((called_us, returned_us): (u64, u64), action: Action) -> Operation {
@@ -467,7 +461,7 @@ fn register(session: i64) -> u64 {
 mod tests {
     use super::*;
 
-    /// A world without servers, to be told what happened.
+    /// A world without servers.
     fn world() -> World {
         let history = History::create(std::path::Path::new("/dev/null")).unwrap();
         World::new(history, Endpoints::new(Vec::new(), None), 1)
@@ -478,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn accepts_a_hand_over_after_a_lost_holder_and_a_late_list() {
+    fn accepts_a_handoff_after_a_lost_holder_and_a_late_list() {
         let world = world();
         world.granted(0, 1, 5, (0, 10));
         world.listed(0, Some((5, 1)), (11, 12));
@@ -520,7 +514,7 @@ mod tests {
     }
 
     #[test]
-    fn accepts_an_unknown_holder_only_after_an_acquire_without_an_answer() {
+    fn accepts_an_unknown_holder_only_after_an_abandoned_acquire() {
         let explained = world();
         explained.not_granted(0, 1, 5);
         explained.listed(0, Some((7, 1)), (8, 9));
@@ -553,7 +547,7 @@ mod tests {
     }
 
     #[test]
-    fn the_store_fences_old_tokens_and_finds_a_current_holder_that_was_refused() {
+    fn fences_old_tokens_and_finds_a_rejected_current_holder() {
         let world = world();
         assert_eq!(world.length(0, 6, 1), Ok(0));
         assert_eq!(world.put(0, 6, 1, (0, 60)), Ok(()));

@@ -1,16 +1,15 @@
-//! The one alarm of a node or a client: when it must act next.
+//! The single timer of a node or client, which determines when it acts next.
 
 use super::context::{Event, SimContext};
 
-/// Whose alarm it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Owner {
     Node(usize),
     Actor(usize),
 }
 
-/// See the module. Scheduled events stay in the queue. So an alarm that is set to a later time
-/// waits for the event that is already there, and then schedules the next.
+/// Scheduled events cannot be removed from the queue. An alarm that is set to a later time
+/// therefore waits for its existing event, and then schedules the next.
 #[derive(Debug)]
 pub(crate) struct Alarm {
     owner: Owner,
@@ -38,7 +37,7 @@ impl Alarm {
         }
     }
 
-    /// Called for each event of this alarm. Whether the alarm is due.
+    /// Handles an event of this alarm. Returns whether the alarm is due.
     pub(crate) fn rings(&mut self, context: &mut SimContext) -> bool {
         let place = self.places.pop();
         assert_eq!(place, Some(context.now_us), "places are reached in order");

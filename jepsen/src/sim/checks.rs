@@ -1,4 +1,4 @@
-//! All checkers of a run. Nodes and clients report here what they do.
+//! Passes the observations of simulated nodes and clients to the checkers.
 
 mod histories;
 
@@ -53,7 +53,6 @@ use crate::checkers::{
     watched::Watched,
 };
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Checks {
     pub(crate) one_holder: OneHolder,
@@ -67,7 +66,7 @@ pub(crate) struct Checks {
     pub(crate) lock_delay: LockDelay,
     pub(crate) once: Once,
     pub(crate) counted: Counted,
-    /// The numbers of a sequence, checked like the additions to a counter.
+    /// Sequence numbers, checked like counter increments.
     pub(crate) numbered: Counted,
     pub(crate) jobs: Jobs,
     pub(crate) policies: Policies,
@@ -84,7 +83,7 @@ pub(crate) struct Checks {
 }
 
 impl Checks {
-    /// Takes a verdict. The first violation ends the run.
+    /// Records a verdict. The first violation ends the run.
     pub(crate) fn note(&mut self, verdict: Verdict) {
         if let Err(violation) = verdict {
             self.violation.get_or_insert(violation);
@@ -95,18 +94,18 @@ impl Checks {
         self.violation.as_ref()
     }
 
-    /// A node stopped although its disk did nothing wrong.
+    /// A node stopped without an injected disk fault.
     pub(crate) fn node_failed(&mut self, node: usize, why: &dyn std::fmt::Display) {
         self.note(broken(STAYS_UP, format!("node {node} stopped: {why}")));
     }
 
-    /// A node starts and finds no whole checkpoint, although none was damaged.
+    /// A node starts without an intact checkpoint, although none was corrupted.
     pub(crate) fn checkpoint_missing(&mut self, node: usize) {
         let what = format!("node {node} starts without a whole checkpoint of what it cut off");
         self.note(broken(WHOLE_CHECKPOINT, what));
     }
 
-    /// A node asks for a checkpoint although the leader has all the log that it lacks.
+    /// A node requests a checkpoint although the leader has all the entries that it lacks.
     pub(crate) fn needless_fetch(&mut self, node: usize, applied: u64, log_begins_behind: u64) {
         let what = format!(
             "node {node} has applied {applied} and asks for a checkpoint, but the leader's log \
@@ -115,25 +114,25 @@ impl Checks {
         self.note(broken(CATCHES_UP, what));
     }
 
-    /// Faults have stopped some time ago, and a node still waits for a checkpoint.
+    /// A node still waits for a checkpoint well after the faults stopped.
     pub(crate) fn still_behind(&mut self, node: usize) {
         let what = format!("node {node} does not get on from its checkpoint while clients write");
         self.note(broken(CATCHES_UP, what));
     }
 
-    /// A node continues from a checkpoint.
+    /// A node restores its state from a checkpoint.
     pub(crate) fn restored(&mut self, node: usize, state: &State<Primitives>) {
         let verdict = self.replay.restored(node, state.keyspace());
         self.note(verdict);
     }
 
-    /// A node has dropped a malformed message of another one.
+    /// A node dropped a malformed peer message.
     pub(crate) fn malformed(&mut self, node: usize, why: &str) {
         let what = format!("node {node} has dropped a message of another one that {why}");
         self.note(broken(WELL_FORMED, what));
     }
 
-    /// A node takes a call and numbers it.
+    /// A node receives a call and assigns it a number.
     pub(crate) fn arrived(&mut self, node: usize, number: u64, call: &Call) {
         match call.about {
             About::Acquire {
@@ -156,7 +155,7 @@ impl Checks {
         }
     }
 
-    /// A call no longer waits at a node: it was answered or dropped.
+    /// A node responded to a call or dropped it.
     pub(crate) fn dropped(&mut self, node: usize, number: u64, about: About) {
         if let About::Acquire { lock, .. } = about {
             self.wakeups.answered(node, lock, number);
@@ -170,7 +169,7 @@ impl Checks {
         at: Moment,
         led_since: impl Fn(u64) -> [bool; NODES_MAX],
     ) {
-        // By value: then primitives without events need no arm.
+        // Match by value, so that primitives without events need no arm.
         match event.body.clone() {
             SessionEventBody::SessionEnded(EndReason::Expired) => {
                 let session = event.session.0;
@@ -198,7 +197,7 @@ impl Checks {
         self.acknowledged.forced(token);
     }
 
-    /// A node answers a call. Returns whether it had answered this numbered request before.
+    /// A node responds to a call. Returns whether this request ID had an earlier response.
     pub(crate) fn answered(
         &mut self,
         about: About,
@@ -250,7 +249,7 @@ impl Checks {
         is_again
     }
 
-    /// Skips sessions that have ended, since nothing is remembered of their requests.
+    /// Skips ended sessions, whose requests are no longer recorded.
     fn answered_once(
         &mut self,
         about: About,
@@ -294,7 +293,7 @@ impl Checks {
         self.acknowledged.granted(token, revision)?;
         self.tokens_grow.answered(lock, session, token)?;
         if keyspace.check_readable(revision).is_err() {
-            // The keys of that revision are compacted, so nobody can tell who was alive.
+            // That revision is compacted, so its live contenders are unknown.
             return Ok(());
         }
         let alive: Vec<u64> = keyspace
@@ -305,8 +304,8 @@ impl Checks {
         fifo::answered(lock, token, &alive)
     }
 
-    /// A lost holder's key stays during its lock delay, and any release removes it. So `shared`
-    /// does not check lost holders.
+    /// `shared` skips lost holders: their key stays during the lock delay, and any release removes
+    /// it.
     fn released(&mut self, about: About, revision: u64, state: &State<Primitives>) -> Verdict {
         let is_lost = |token, session| {
             let is_forced = state.system().forced_release(token).is_some();
@@ -339,7 +338,7 @@ impl Checks {
         }
     }
 
-    /// A node has applied entries in a turn.
+    /// A node applied entries in an event loop iteration.
     pub(crate) fn applied(&mut self, node: usize, locks: usize, replica: &Replica<Primitives>) {
         let state = replica.state();
         let verdict = self
@@ -361,7 +360,7 @@ impl Checks {
         }
     }
 
-    /// Shows new events to the observer of an election at this node.
+    /// Passes new events to the election observer on this node.
     fn observe(&mut self, node: usize, election: usize, keyspace: &Keyspace) {
         let name = lock_name(election);
         let of = Interest {
@@ -371,8 +370,7 @@ impl Checks {
         };
         let now = keyspace.revision();
         let known = self.observers.get_mut(&(node, election));
-        // After a restart or an install, the node may be behind its observer, or lack the events
-        // between.
+        // After a restart or an install, the node may lag its observer or lack intervening events.
         let known =
             known.filter(|(reported, _)| *reported <= now && keyspace.knows_all(&of, reported + 1));
         let Some((behind, observer)) = known else {
@@ -401,7 +399,7 @@ impl Checks {
         self.observed.passed(node, election, now);
     }
 
-    /// Compares a node's index with one that is rebuilt.
+    /// Compares a node's index with one rebuilt from its state.
     pub(crate) fn rebuilt(&mut self, replica: &Replica<Primitives>) {
         let state = replica.state();
         let anew = Primitives::rebuild(state.keyspace(), state.records());
@@ -412,7 +410,7 @@ impl Checks {
         ));
     }
 
-    /// The end of a run: what is left, and whether all nodes have applied this entry.
+    /// Runs the final checks: nothing is left over, and all nodes have applied `upto`.
     pub(crate) fn in_the_end(
         &mut self,
         now_us: u64,
@@ -512,7 +510,7 @@ impl Checks {
     }
 }
 
-/// The bodies of all jobs, by their numbers.
+/// The bodies of all jobs, by job number.
 fn jobs_of(state: &State<Primitives>) -> BTreeMap<u64, u64> {
     let mut jobs = BTreeMap::new();
     for queue in QUEUES {
@@ -551,7 +549,7 @@ pub(crate) fn register_key(key: u64) -> Bytes {
     format!("register/{key}").into()
 }
 
-/// The value in a register, as its client wrote it.
+/// Parses the value of a register.
 pub(crate) fn register_value(bytes: &[u8]) -> u64 {
     std::str::from_utf8(bytes)
         .ok()

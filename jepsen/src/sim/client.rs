@@ -1,6 +1,6 @@
-//! A client that uses locks and elections. It opens a session, then acquires, holds and releases,
-//! with the session and request logic of the client library. It may withdraw, repeat calls, send
-//! stale ones, close its session, or die and return to its session with the secret.
+//! The lock and election workload. A client opens a session, then acquires, holds and releases,
+//! using the client library's session and request logic. It may cancel, retry, send stale requests,
+//! close its session, or crash and reattach with the session secret.
 
 mod acquire;
 mod comeback;
@@ -36,7 +36,6 @@ use acquire::Acquiring;
 use comeback::{Attaching, Before, lock_of};
 use hold::{Aside, Holding, Releasing};
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct LockClient {
     link: Link,
@@ -46,17 +45,17 @@ pub(crate) struct LockClient {
     ttl_ms: u64,
     session: Option<Session>,
     step: Step,
-    /// The call of this step.
+    /// The current step's call.
     pending: Option<Pending>,
     /// The step makes no call before this time.
     retry_us: u64,
-    /// Renewals without an answer.
+    /// Renewals in flight.
     renewals: Vec<(u64, Attempt)>,
     /// An extra call that the step does not wait for.
     aside: Option<(u64, Aside)>,
-    /// The lock and token that it released last.
+    /// The lock and token of the last release.
     released: Option<(usize, u64)>,
-    /// The token of the grant that it lost last. Late answers that share this grant do not count.
+    /// The token of the last lost grant. Late responses that share this grant are ignored.
     lost: Option<u64>,
     opening: Option<Opening>,
 }
@@ -66,7 +65,7 @@ pub(crate) struct LockClient {
 struct Opening {
     secret: Bytes,
     first_sent: Moment,
-    /// The same by the client's clock.
+    /// When it was first sent, by the client's clock.
     sent: u64,
 }
 
@@ -90,12 +89,12 @@ enum Step {
     Hold(Holding),
     Release(Releasing),
     Close,
-    /// Its process died. Later it returns to its session, or opens another.
+    /// The process crashed. Later it reattaches to its session, or opens another.
     Gone {
         until_us: u64,
         before: Option<Before>,
     },
-    /// It returns to its session.
+    /// Reattaching to its session.
     Attach(Attaching),
     /// Nothing more to do.
     Rest,
@@ -133,7 +132,7 @@ impl LockClient {
         self.link.actor
     }
 
-    /// Called for each alarm event, also for one that is no longer wanted.
+    /// Called for each alarm event, including obsolete ones.
     pub(crate) fn wake(&mut self, context: &mut SimContext) {
         if !self.alarm.rings(context) {
             return;
@@ -147,7 +146,7 @@ impl LockClient {
         self.go_on(context);
     }
 
-    /// Something arrives from a server.
+    /// Handles a response or event from a server.
     pub(crate) fn hear(&mut self, id: u64, reply: Reply, context: &mut SimContext) {
         if self.is_gone() {
             return;
@@ -192,7 +191,7 @@ impl LockClient {
 
     // --- the session ------------------------------------------------------
 
-    /// Renews the session when that is due, or notices that it is lost.
+    /// Renews the session if due, or detects its loss.
     fn renew(&mut self, context: &mut SimContext) {
         let now = self.clock.local(context.now_us);
         let Some(session) = &mut self.session else {
@@ -203,7 +202,7 @@ impl LockClient {
         let id = session.id;
         if let Some(attempt) = poll.renew {
             if !self.renewals.is_empty() && context.rng.chance(500_000) {
-                // An earlier renewal has no answer yet, so another server may be better.
+                // An earlier renewal is still pending, so try another server.
                 self.link.move_on(None, context);
                 context.attach(id, self.link.actor, self.link.node);
             }
@@ -253,7 +252,7 @@ impl LockClient {
         }
     }
 
-    /// A session event arrives.
+    /// Handles a session event.
     fn reported(
         &mut self,
         of: i64,
@@ -284,7 +283,7 @@ impl LockClient {
         }
     }
 
-    /// The session is lost, with its grants and requests.
+    /// Drops the session, with its grants and requests.
     fn lose_session(&mut self, context: &mut SimContext) {
         self.session = None;
         self.renewals.clear();
@@ -307,7 +306,7 @@ impl LockClient {
         self.retry_us = context.now_us;
     }
 
-    /// The process dies; its session must expire.
+    /// Crashes the client without closing its session.
     fn die(&mut self, context: &mut SimContext) {
         context.tally.fault(Fault::ClientDeath);
         context.trace(format_args!("client {} dies", self.actor()));
@@ -329,7 +328,7 @@ impl LockClient {
 
     // --- the steps --------------------------------------------------------
 
-    /// Does what is due, if anything is.
+    /// Performs the next action, if one is due.
     fn act(&mut self, context: &mut SimContext) {
         match &mut self.step {
             Step::Gone { until_us, before } if *until_us <= context.now_us => {
@@ -369,7 +368,7 @@ impl LockClient {
         }
     }
 
-    /// The call of this step has ended.
+    /// Handles the result of the current step's call.
     fn step_ended(&mut self, reply: Reply, context: &mut SimContext) {
         let Some(pending) = self.pending.take() else {
             return;
@@ -403,8 +402,7 @@ impl LockClient {
             Step::Acquire(acquiring) if acquiring.is_withdrawn() => {
                 self.cancel_ended(outcome, context);
             }
-            // The server keeps this refusal as the answer to the request, so repeating it is
-            // useless.
+            // The server stores this rejection as the request's response, so a retry is useless.
             Step::Acquire(_) if !has_space => self.request_over(context),
             Step::Acquire(_) => self.acquire_ended(outcome, context),
             Step::Release(_) => self.release_ended(outcome, context),
@@ -414,7 +412,7 @@ impl LockClient {
     }
 
     fn rest_a_little(&mut self, context: &mut SimContext) {
-        // During a long rest, late messages of earlier steps can arrive.
+        // A long idle period lets late messages from earlier steps arrive.
         let rest_us = match context.rng.chance(20_000) {
             true => context.rng.between(100_000, 2_000_000),
             false => context.rng.skewed(10_000),
@@ -427,7 +425,7 @@ impl LockClient {
 
     fn open(&mut self, context: &mut SimContext) {
         self.link.begins(context);
-        // An old opening is not repeated: the session might end before the answer arrives.
+        // Do not retry an old open request: the session might end before the response arrives.
         let now = self.clock.local(context.now_us);
         let is_old = |opening: &Opening| now > opening.sent + self.ttl_ms * 500;
         let opening = self.opening.take().filter(|opening| !is_old(opening));
@@ -452,7 +450,7 @@ impl LockClient {
         self.pending = Some(self.link.call(call, about, patience_us, context));
     }
 
-    /// Sometimes sends a copy of a call, which must not be executed twice.
+    /// Sometimes duplicates a call, which must still execute only once.
     fn copy_sometimes(&mut self, body: &command::Body, about: About, context: &mut SimContext) {
         if is_copied(context) {
             self.link.send_copy(body.clone(), about, context);
@@ -462,7 +460,7 @@ impl LockClient {
     fn opened(&mut self, outcome: &CallOutcome, context: &mut SimContext) {
         let answered = match outcome {
             Outcome::Answered(answer) => answer,
-            // The session ended before the client got the answer.
+            // The session ended before the client got the response.
             Outcome::Refused(_) => {
                 self.opening = None;
                 return;
@@ -487,7 +485,6 @@ impl LockClient {
         self.rest_a_little(context);
     }
 
-    /// Chooses the next step.
     fn choose(&mut self, context: &mut SimContext) {
         if context.draining {
             self.step = Step::Rest;
@@ -536,7 +533,7 @@ fn secret(context: &mut SimContext) -> Bytes {
     halves.map(u64::to_le_bytes).concat().into()
 }
 
-/// The request number in the form that a server logs.
+/// Converts a request ID to its log format.
 fn internal(number: RequestNumber) -> Request {
     let RequestNumber {
         attachment,
@@ -561,7 +558,7 @@ fn without_answer(outcome: CallOutcome) -> Outcome<(), Refusal> {
     }
 }
 
-/// The client library's word for the end of a session.
+/// Converts a session's end reason to the client library's type.
 fn loss(reason: EndReason) -> LossReason {
     match reason {
         // No record of it: it ended long ago.

@@ -1,16 +1,16 @@
-//! Clocks that run at their own rate.
+//! Simulated clocks that drift from true time.
 
 use crate::rng::Rng;
 
-/// Rates differ from true time by at most this many parts in a million.
+/// Maximum drift, in parts per million.
 const RATE_ERROR_PPM: u64 = 50_000;
 
-/// The rate of a machine's clock, in parts of a million.
+/// A random clock rate, in parts per million of true time.
 pub(crate) fn draw_rate(rng: &mut Rng) -> u64 {
     rng.between(1_000_000 - RATE_ERROR_PPM, 1_000_000 + RATE_ERROR_PPM)
 }
 
-/// A clock as one machine sees it, in microseconds.
+/// A machine's local clock, in microseconds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
     origin_true_us: u64,
@@ -28,12 +28,12 @@ impl Clock {
         }
     }
 
-    /// The same clock after its machine started again.
+    /// The same clock after a reboot.
     pub(crate) fn restarted(self, true_us: u64, local_us: u64) -> Self {
         Self::new(true_us, local_us, self.rate_ppm)
     }
 
-    /// What it shows at a true time.
+    /// The reading at a true time.
     pub(crate) fn local(&self, true_us: u64) -> u64 {
         self.origin_local_us + (true_us - self.origin_true_us) * self.rate_ppm / 1_000_000
     }

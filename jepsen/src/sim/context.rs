@@ -1,5 +1,4 @@
-//! What everything in a simulated world shares: time, randomness, the queue of events, the network,
-//! and the checkers.
+//! The shared state of a simulation: time, randomness, the event queue, network and checkers.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -33,10 +32,10 @@ use crate::{
     rng::Rng,
 };
 
-/// Something that happens at a time.
+/// A scheduled event.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// A message between nodes arrives.
+    /// A peer message arrives.
     Peer {
         from: usize,
         to: usize,
@@ -54,13 +53,12 @@ pub(crate) enum Event {
     Install { node: usize, step: Step },
     /// A node that was down starts.
     Start { node: usize },
-    /// A node resumes after a pause.
     Resume { node: usize, pause: u64 },
     /// A node's disk is fast again.
     DiskRecovers { node: usize },
-    /// A call of a client arrives.
+    /// A client call arrives.
     Call { node: usize, call: Box<Call> },
-    /// A node learns that a client waits no longer.
+    /// A node learns that a client has abandoned a call.
     Abandoned { node: usize, actor: usize, id: u64 },
     /// A node withdraws a call whose client is gone, unless the node has restarted since.
     Withdraw {
@@ -68,7 +66,7 @@ pub(crate) enum Event {
         process: u64,
         plain: Plain,
     },
-    /// A request of a watcher arrives on its stream.
+    /// A watcher's request arrives on its stream.
     Asked {
         node: usize,
         stream: StreamId,
@@ -82,9 +80,9 @@ pub(crate) enum Event {
     },
     /// A node notices that a stream is broken.
     StreamClosed { node: usize, stream: StreamId },
-    /// An answer arrives at a client.
+    /// A response arrives at a client.
     Reply { actor: usize, id: u64, reply: Reply },
-    /// Machines and links follow the roster.
+    /// Machines and links are updated to match the cluster configuration.
     Members,
     /// The next fault is due.
     Trouble,
@@ -92,24 +90,23 @@ pub(crate) enum Event {
     NetworkHeals { since: u64 },
     /// All faults stop.
     Heal,
-    /// Clients begin nothing new. Each must have been served since the faults stopped.
+    /// Clients stop starting operations. Each must have been served since the faults stopped.
     Drain,
 }
 
-/// A call of a client.
+/// A client call.
 #[derive(Debug)]
 pub(crate) struct Call {
     pub(crate) actor: usize,
-    /// Unique among the calls of the client.
+    /// Unique per client.
     pub(crate) id: u64,
-    /// When it was sent.
     pub(crate) sent: Moment,
     pub(crate) body: CallBody,
     /// For the checkers.
     pub(crate) about: About,
 }
 
-/// What a call asks.
+/// The request of a call.
 #[derive(Debug)]
 pub(crate) enum CallBody {
     Command(command::Body),
@@ -122,12 +119,11 @@ pub(crate) enum CallBody {
     Timestamps(u64),
 }
 
-/// What a call means to the checkers.
+/// The metadata of a call, for the checkers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum About {
     Open {
-        /// When the first call for this session was sent. Repeated calls open the same session,
-        /// which is as old as the first.
+        /// When the first attempt was sent. Retries open the same session, which dates from then.
         first_sent: Moment,
     },
     Attach,
@@ -158,16 +154,16 @@ pub(crate) enum About {
         token: u64,
         said: u64,
     },
-    /// Repeats the release of a hold that is already released.
+    /// A second release of the same hold.
     UndoneRelease {
         token: u64,
         session: i64,
     },
-    /// An acquire of etcd's lock service, which has no request number.
+    /// An acquire through etcd's lock service, which has no request ID.
     PlainLock(Plain),
-    /// An unlock of etcd's lock service.
+    /// An unlock through etcd's lock service.
     PlainUnlock,
-    /// A server withdraws a call of etcd's lock service whose client is gone.
+    /// A server withdraws an etcd lock call whose client is gone.
     Withdrawal(Plain),
     /// Grants a lease.
     Grant,
@@ -178,7 +174,6 @@ pub(crate) enum About {
 /// What a client receives.
 #[derive(Debug)]
 pub(crate) enum Reply {
-    /// The node's answer.
     Answer(Box<Answer<Primitives>>),
     /// The node could not serve the call.
     Failure(Failure),
@@ -186,20 +181,20 @@ pub(crate) enum Reply {
     Refused,
     /// The connection broke.
     Broken,
-    /// Pushed, not asked for: a session event.
+    /// A session event, pushed by the server.
     Event {
         session: i64,
         body: SessionEventBody<PrimitiveEvent>,
     },
 }
 
-/// A node's time without its own stalls, as its session clock may count it. It stands still while
-/// the node is down and never goes back.
+/// A node's elapsed time excluding its own stalls, as its session clock may count it. It is
+/// monotonic, and pauses while the node is down.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StallFree {
     clock: Clock,
     counted_us: u64,
-    /// When its last turn began, by its clock; `None` while it is down.
+    /// The local start time of the last event loop iteration; `None` while the node is down.
     turn_us: Option<u64>,
 }
 
@@ -220,7 +215,7 @@ impl StallFree {
         self.counted_us + passed.min(2 * HEARTBEAT_MS * 1_000)
     }
 
-    /// The node begins a turn.
+    /// The node starts an event loop iteration.
     pub(crate) fn turn(&mut self, true_us: u64) {
         self.counted_us = self.at(true_us);
         self.turn_us = Some(self.clock.local(true_us));
@@ -239,7 +234,7 @@ impl StallFree {
     }
 }
 
-/// A readable log of the run, if one is wanted.
+/// An optional human-readable log of the run.
 #[derive(Debug, Default)]
 pub(crate) struct Trace {
     lines: Option<String>,
@@ -270,7 +265,6 @@ impl Trace {
     }
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct SimContext {
     pub(crate) now_us: u64,
@@ -281,23 +275,23 @@ pub(crate) struct SimContext {
     pub(crate) tally: Tally,
     pub(crate) trace: Trace,
     pub(crate) stall_free: Vec<StallFree>,
-    /// For each node: when a turn last ended with it leading.
+    /// For each node: when it last ended an event loop iteration as leader.
     pub(crate) led_us: [Option<u64>; NODES_MAX],
-    /// The newest term in which a node was seen to lead.
+    /// The newest term with an observed leader.
     pub(crate) term: Term,
     pub(crate) leader: leases::Leader,
     /// The nodes that are members, as far as clients know.
     pub(crate) servers: Vec<usize>,
-    /// Which actor is the operator.
+    /// The operator's actor index.
     pub(crate) operator: usize,
-    /// Which actor supplies the dates of schedules. It needs the same permissions.
+    /// The actor that supplies the run times of schedules. It needs the operator's permissions.
     pub(crate) scheduler: usize,
-    /// Whether clients have been told to begin nothing new.
+    /// Whether clients have stopped starting operations.
     pub(crate) draining: bool,
-    /// The node whose checkpoints were all damaged, until it has a new one. Only one node at a
-    /// time, since a majority must never be without a state.
+    /// The node whose checkpoints were all corrupted, until it has a new one. Limited to one node
+    /// at a time, since a majority must never lose its state.
     pub(crate) without_state: Option<usize>,
-    /// Fetches of checkpoints so far.
+    /// The number of checkpoint fetches so far.
     pub(crate) fetches: u64,
     pub(super) streams: Streams,
     /// Which client listens for a session's events, and at which node.
@@ -306,7 +300,7 @@ pub(crate) struct SimContext {
 }
 
 impl SimContext {
-    /// In whose name a client or the operator calls.
+    /// The identity of a client or the operator.
     pub(crate) fn caller(&self, is_operator: bool) -> Caller {
         match self.settings.users {
             true => users::caller(is_operator),
@@ -357,7 +351,7 @@ impl SimContext {
         self.queue.push(at_us.max(self.now_us), event);
     }
 
-    /// Moves time on to the next event.
+    /// Advances time to the next event.
     pub(crate) fn advance(&mut self) -> Option<Event> {
         let (at_us, event) = self.queue.pop()?;
         self.now_us = at_us;
@@ -368,7 +362,7 @@ impl SimContext {
         self.trace.line(self.now_us, what);
     }
 
-    /// This moment, as `early_expiry` counts it.
+    /// The current time, as `early_expiry` counts it.
     pub(crate) fn moment(&self) -> Moment {
         let mut stall_free_us = [0; NODES_MAX];
         for (slot, node) in stall_free_us.iter_mut().zip(&self.stall_free) {
@@ -380,7 +374,7 @@ impl SimContext {
         }
     }
 
-    /// Sends a message between nodes. The network may drop, double or delay it.
+    /// Sends a peer message. The network may drop, duplicate or delay it.
     pub(crate) fn send_peer(&mut self, from: usize, to: usize, message: PeerMessage) {
         if to >= self.settings.nodes || self.network.is_cut(from, to) {
             return;
@@ -409,7 +403,7 @@ impl SimContext {
         self.schedule(at_us, Event::Peer { from, to, message });
     }
 
-    /// When something that leaves now arrives.
+    /// The arrival time of a message sent now.
     pub(crate) fn arrival(&mut self) -> u64 {
         let weather = self.network.weather();
         let usual = 20 + self.rng.skewed(weather.delay_us);
@@ -420,7 +414,6 @@ impl SimContext {
         self.now_us + usual
     }
 
-    /// Sends a call to a node.
     pub(crate) fn send_call(&mut self, node: usize, call: Call) {
         if self.network.is_client_cut(call.actor, node) {
             return;
@@ -440,7 +433,7 @@ impl SimContext {
         );
     }
 
-    /// Tells a node that a client hung up.
+    /// Notifies a node that a client abandoned a call.
     pub(crate) fn send_abandon(&mut self, node: usize, actor: usize, id: u64) {
         if !self.network.is_client_cut(actor, node) {
             let at_us = self.arrival();
@@ -448,7 +441,7 @@ impl SimContext {
         }
     }
 
-    /// Sends an answer or an event to a client.
+    /// Sends a response or an event to a client.
     pub(crate) fn send_reply(&mut self, node: usize, actor: usize, id: u64, reply: Reply) {
         if self.network.is_client_cut(actor, node) {
             return;
@@ -462,7 +455,7 @@ impl SimContext {
         self.schedule(at_us, Event::Reply { actor, id, reply });
     }
 
-    /// From now on, the client listens at this node for its session's events.
+    /// Subscribes a client to its session's events at this node.
     pub(crate) fn attach(&mut self, session: i64, actor: usize, node: usize) {
         self.attached.insert(session, (actor, node));
     }
@@ -482,7 +475,7 @@ impl SimContext {
         }
     }
 
-    /// Whether faults still happen.
+    /// Whether the fault phase is still active.
     pub(crate) fn troubled(&self) -> bool {
         self.now_us < self.settings.heal_us
     }

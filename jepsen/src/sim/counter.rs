@@ -1,5 +1,5 @@
-//! A client that adds to a shared counter, waits for a value, and puts numbered keys. It repeats
-//! its numbered requests until it gets an answer or its session ends.
+//! The counter and sequence workload. A client increments a shared counter, waits for a value, and
+//! puts sequence keys. It retries each request until it gets a response or its session ends.
 
 use conclave_client::requests::{Outcome, Requests};
 use conclave_core::{ids::SessionId, replica::AnswerBody, requests::NotRun};
@@ -16,10 +16,9 @@ use super::{
     tally::Operation,
 };
 
-/// Long enough for a session that only its calls renew.
+/// Long enough for a session that is renewed only by its calls.
 const TTL_MS: u64 = 8_000;
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct CounterClient {
     pace: Pace<()>,
@@ -27,11 +26,11 @@ pub(crate) struct CounterClient {
     asks: Option<Ask>,
 }
 
-/// A numbered request without an answer.
+/// A request with an ID and no response yet.
 #[derive(Clone, Copy, Debug)]
 struct Ask {
     number: u64,
-    /// When it was called first.
+    /// The time of the first attempt.
     called_us: u64,
     what: What,
 }
@@ -46,7 +45,7 @@ enum What {
         at_least: i64,
         wait_ms: u64,
     },
-    /// Puts the next key of a sequence, which may be bound to the session.
+    /// Puts the next key of a sequence, optionally attached to the session.
     Next {
         known: i64,
         is_bound: bool,
@@ -127,7 +126,7 @@ impl CounterClient {
         self.pace.call(body, about, (), context);
     }
 
-    /// Repeats the request without an answer, or begins a new one.
+    /// Retries the pending request, or starts a new one.
     fn ask(&mut self, context: &mut SimContext) {
         let Some((session, requests)) = &mut self.session else {
             return;
@@ -154,7 +153,7 @@ impl CounterClient {
         self.pace.call(body, About::Other, (), context);
     }
 
-    /// The request was applied or refused.
+    /// The request was applied or rejected.
     fn decided(&mut self, result: Result<i64, &Rejection>, context: &mut SimContext) {
         let Some(ask) = self.asks.take() else { return };
         if let Some((_, requests)) = &mut self.session {
@@ -183,7 +182,7 @@ impl CounterClient {
         context.checks.note(verdict);
     }
 
-    /// The session is over. The outcome of the last request stays unknown.
+    /// The session has ended. The outcome of the last request stays unknown.
     fn lost(&mut self) {
         self.session = None;
         self.asks = None;
@@ -202,7 +201,7 @@ impl Paced for CounterClient {
         match self.session {
             None => self.open(context),
             Some(_) if self.asks.is_none() && context.rng.chance(5_000) => {
-                // Like a program that crashes: its keys go when the session expires.
+                // Simulate a crash: the keys are deleted when the session expires.
                 self.lost();
                 self.open(context);
             }
@@ -212,7 +211,7 @@ impl Paced for CounterClient {
 
     fn ended(&mut self, (): (), _: Pending, reply: Reply, context: &mut SimContext) {
         if has_no_space(&reply) {
-            // The server keeps this refusal as the answer to the request.
+            // The server stores this rejection as the request's response.
             if let (Some(ask), Some((_, requests))) = (self.asks.take(), &mut self.session) {
                 requests.end(ask.number);
             }

@@ -1,4 +1,4 @@
-//! Which faults occur, and when: one every second or so, until all faults stop.
+//! Injects a random fault about once per second during the fault phase.
 
 use super::{
     context::{Event, Reply, SimContext},
@@ -46,7 +46,7 @@ enum Kind {
     CutClient,
 }
 
-/// Causes one fault, and schedules the next.
+/// Injects one fault, and schedules the next.
 pub(crate) fn trouble(nodes: &mut [Node], actors: usize, context: &mut SimContext) {
     if !context.troubled() {
         return;
@@ -266,8 +266,7 @@ fn pause(kind: Kind, nodes: &mut [Node], context: &mut SimContext) {
 }
 
 impl Node {
-    /// Breaks the connections of a client to this node. Its calls go on, but the client gets no
-    /// answer.
+    /// Breaks a client's connections to this node. Its calls continue, but get no response.
     fn hang_up(&self, actor: usize, context: &mut SimContext) {
         context.break_streams(self.index(), Some(actor));
         for id in self.calls_of(actor) {

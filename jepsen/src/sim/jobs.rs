@@ -1,5 +1,5 @@
-//! A client that puts jobs, and does those that it gets. It repeats its numbered requests until it
-//! gets an answer or its session ends.
+//! The job queue workload. A client enqueues, claims and finishes jobs. It retries each request
+//! until it gets a response or its session ends.
 
 use conclave_client::requests::{Outcome, Requests};
 use conclave_core::{ids::SessionId, replica::AnswerBody, requests::NotRun};
@@ -21,19 +21,18 @@ use super::{
 };
 use crate::checkers::jobs::{ATTEMPTS_MAX, Claim, Jobs, Spec};
 
-/// Long enough for a session that only its calls renew.
+/// Long enough for a session that is renewed only by its calls.
 const TTL_MS: u64 = 8_000;
 /// How long a job waits after its first failure.
 const BACKOFF_MS: u64 = 100;
-/// The queues. Finishing a job of the first may put one into the second.
+/// Finishing a job in the first queue may enqueue one in the second.
 pub(crate) const QUEUES: [&str; 2] = ["in", "out"];
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct JobClient {
     pace: Pace<()>,
     session: Option<(i64, Requests)>,
-    /// How many queues it has set up.
+    /// The number of queues configured so far.
     set_up: usize,
     claims: Vec<Claimed>,
     asks: Option<Ask>,
@@ -44,15 +43,15 @@ struct Claimed {
     claim: Claim,
     queue: usize,
     attempt: u32,
-    /// It has a timeout.
+    /// Whether the claim has a timeout.
     ends: bool,
 }
 
-/// A numbered request without an answer.
+/// A request with an ID and no response yet.
 #[derive(Clone, Debug)]
 struct Ask {
     number: u64,
-    /// When it was called first.
+    /// The time of the first attempt.
     called_us: u64,
     what: What,
 }
@@ -76,7 +75,7 @@ enum What {
 
 #[derive(Clone, Copy, Debug)]
 enum End {
-    /// May put a following job.
+    /// With an optional follow-up job.
     Acked(Option<(u64, Spec)>),
     Failed {
         delay_ms: Option<u64>,
@@ -107,7 +106,6 @@ impl JobClient {
         self.pace.call(body, about, (), context);
     }
 
-    /// Chooses the next request.
     fn choose(&mut self, context: &mut SimContext) -> What {
         if self.set_up < QUEUES.len() {
             return What::SetUp;
@@ -171,7 +169,7 @@ impl JobClient {
         (body, spec)
     }
 
-    /// Repeats the request without an answer, or begins a new one.
+    /// Retries the pending request, or starts a new one.
     fn ask(&mut self, context: &mut SimContext) {
         if self.asks.is_none() {
             let what = self.choose(context);
@@ -263,7 +261,7 @@ impl JobClient {
         context.checks.note(verdict);
     }
 
-    /// The request was refused, and nothing was done.
+    /// The request was rejected without effect.
     fn refused(&mut self, is_stale: bool, context: &mut SimContext) {
         let Some(ask) = self.end_ask() else { return };
         let jobs = &mut context.checks.jobs;
@@ -295,7 +293,7 @@ impl JobClient {
         self.claims.retain(|other| other.claim != claim);
     }
 
-    /// The session is over, with its claims. The outcome of the last request stays unknown.
+    /// The session and its claims have ended. The outcome of the last request stays unknown.
     fn lost(&mut self) {
         self.asks = None;
         self.session = None;
@@ -378,7 +376,7 @@ pub(crate) fn body(bytes: &[u8]) -> u64 {
     u64::from_be_bytes(bytes)
 }
 
-/// A taken job, with its attempt and body if the answer has them.
+/// A claimed job, with its attempt and body if the response includes them.
 fn claimed(taken: &Taken, queue: usize, timeout_ms: u64) -> (Claimed, Option<(u32, u64)>) {
     let claimed = Claimed {
         claim: Claim {
@@ -393,7 +391,7 @@ fn claimed(taken: &Taken, queue: usize, timeout_ms: u64) -> (Claimed, Option<(u3
     (claimed, told.map(|job| (taken.attempt, body(&job.body))))
 }
 
-/// The claim's ack was not applied, so its following job was not put.
+/// The ack was not applied, so its follow-up job was not enqueued.
 fn not_acked(jobs: &mut Jobs, claimed: Claimed, end: End) {
     if let End::Acked(next) = end {
         jobs.not_acked(claimed.claim);
@@ -418,7 +416,7 @@ fn finished(
             }
         }
         End::Failed { delay_ms } => {
-            // A repeated answer does not say the attempt. Then the shortest backoff is assumed.
+            // The response to a retry omits the attempt; then the shortest backoff is assumed.
             let doubled = BACKOFF_MS << claimed.attempt.saturating_sub(1);
             let delay_ms = delay_ms.unwrap_or(doubled);
             jobs.failed(claimed.claim, called_us, delay_ms);
@@ -445,7 +443,7 @@ impl Paced for JobClient {
 
     fn ended(&mut self, (): (), _: Pending, reply: Reply, context: &mut SimContext) {
         if has_no_space(&reply) {
-            // The server keeps this refusal as the answer to the request.
+            // The server stores this rejection as the request's response.
             self.refused(false, context);
             context.did(Operation::NoSpace);
             self.pace.link.served(context);

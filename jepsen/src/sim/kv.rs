@@ -1,5 +1,5 @@
-//! A client of plain keys. It writes, reads, compacts and runs transactions of all forms on a few
-//! keys, and each answer is checked.
+//! The key-value workload. A client runs writes, reads, compactions and all forms of transactions
+//! on a few keys, and checks each response.
 
 mod generate;
 
@@ -22,7 +22,6 @@ use super::{
 };
 use crate::checkers::{Verdict, serializable::Asked};
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct KvClient {
     pace: Pace<InFlight>,
@@ -43,9 +42,9 @@ pub(crate) enum InFlight {
 pub(crate) struct Reading {
     /// What this call reads.
     asked: Asked,
-    /// Reads what one member has applied.
+    /// Whether to read a member's applied state locally.
     is_local: bool,
-    /// When a call reaches its limit, the next one continues at the revision of the first.
+    /// Whether to paginate: after the limit, the next call continues at the revision of the first.
     in_pieces: bool,
     pieces: u32,
 }
@@ -136,7 +135,7 @@ fn query_of(query: Query<Primitives>, is_local: bool) -> CallBody {
     }
 }
 
-/// Checks an answer. For a command only its time, since the rest was checked at the node.
+/// Checks a response. For a command, only its revision: the rest was checked at the node.
 fn judge(
     in_flight: &InFlight,
     pending: Pending,
@@ -186,7 +185,7 @@ fn counted(in_flight: &InFlight, answer: &Answer<Primitives>) -> Counted {
     }
 }
 
-/// The next piece, read locally at the same member.
+/// The next page, read locally at the same member.
 fn next_piece(reading: Reading, piece: &Piece, revision: Revision) -> Option<Reading> {
     let last = piece.records.last()?;
     if !reading.in_pieces || piece.records.len() < reading.asked.limit {

@@ -1,5 +1,5 @@
-//! A client of leases: grants with chosen and made ids, renewals, revocations, times left,
-//! and keys that are bound to them. It keeps some alive and lets others expire.
+//! The lease workload: grants with client-chosen and generated IDs, renewals, revocations, TTL
+//! queries and attached keys. A client keeps some leases alive and lets others expire.
 
 use bytes::Bytes;
 use conclave_client::requests::Outcome;
@@ -22,18 +22,17 @@ use super::{
 };
 use crate::checkers::leases::Call;
 
-/// Ids that clients choose: few, so that they repeat.
+/// The number of client-chosen IDs; small, so that they are reused.
 const CHOSEN: u64 = 6;
-/// Leases that a client has at a time.
+/// The maximum number of leases per client.
 const LEASES_MAX: usize = 3;
-/// The longest TTL that clients ask for. The server raises it to its minimum.
+/// The longest TTL that clients request. The server raises short ones to its minimum.
 const TTL_MS_MAX: u64 = 4_000;
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct LeaseClient {
     pace: Pace<InFlight>,
-    /// The leases that it may have.
+    /// The leases that may still be alive.
     leases: Vec<i64>,
 }
 
@@ -94,7 +93,7 @@ impl LeaseClient {
         self.pace.call(body, about, in_flight, context);
     }
 
-    /// Some keys are those that clients of plain keys write.
+    /// A random key, which may be one that the key-value workload also writes.
     fn key(context: &mut SimContext) -> Bytes {
         let number = context.rng.below(12);
         match context.rng.chance(500_000) {
@@ -113,7 +112,7 @@ impl LeaseClient {
         }
     }
 
-    /// Binds a key to a lease, or unbinds it if it is bound to that lease.
+    /// Attaches a key to a lease, or detaches it if it is already attached to that lease.
     fn txn(&mut self, id: i64, context: &mut SimContext) -> Txn {
         let bound = self.put(id, context);
         let free = Put {
@@ -145,7 +144,7 @@ impl LeaseClient {
     ) {
         let checker = &context.checks.serializable;
         let verdict = match (in_flight, &answer.body) {
-            // These answers have the revision that the member knows, which may be old.
+            // These responses carry the member's local revision, which may be stale.
             (InFlight::Of(Call::Renew(_) | Call::TimeLeft(_)), _) => Ok(()),
             (InFlight::KeysOf(id), AnswerBody::Keys(keys)) => checker
                 .in_real_time(pending.newest, answer.revision)
@@ -239,7 +238,7 @@ impl Paced for LeaseClient {
         let (outcome, hint) = outcome(reply);
         match outcome {
             Outcome::Answered(answer) => self.answered(in_flight, pending, &answer, context),
-            // The lease is over.
+            // The lease has ended.
             Outcome::Refused(Refusal::Rejected(_)) => {
                 if let InFlight::Of(
                     Call::Renew(id) | Call::Bind(id) | Call::TimeLeft(id) | Call::Revoke(id),

@@ -1,5 +1,5 @@
-//! A client without a session on a queue with limits, timeouts and results. It retries nothing:
-//! claims that it does not learn of time out.
+//! The queue policy workload: a client without a session uses a queue with limits, timeouts and
+//! results. It never retries, so claims whose response is lost time out.
 
 use bytes::Bytes;
 use conclave_client::requests::Outcome;
@@ -25,10 +25,9 @@ use crate::checkers::{
 };
 
 const QUEUE: &str = "limited";
-/// Longer than an attempt may take.
+/// Longer than the attempt timeout.
 const CLAIM_MS: u64 = 3 * ATTEMPT_TIMEOUT_MS;
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct LimitedClient {
     pace: Pace<(What, u64)>,
@@ -212,7 +211,7 @@ fn set_up() -> Command {
     })
 }
 
-/// A command of queues without a session.
+/// A queue command without a session.
 pub(super) fn command(command: Command) -> CallBody {
     CallBody::Command(primitives::command(QueueCommand {
         command: Some(command),
@@ -224,7 +223,7 @@ pub(super) fn read(query: Query) -> CallBody {
     CallBody::Read(Read::Machine(primitives::Query::Queue(query)))
 }
 
-/// The revision and body of an answer, if the call succeeded. Either way the client rests then.
+/// Returns the revision and body of a successful response. The client then idles in any case.
 pub(super) fn answered<C>(
     pace: &mut Pace<C>,
     reply: Reply,

@@ -1,4 +1,4 @@
-//! What all clients share: the server in use, and numbered calls.
+//! The connection logic of simulated clients: server selection, call IDs and outcomes.
 
 use super::{
     context::{About, Call, CallBody, Reply, SimContext},
@@ -13,7 +13,7 @@ use conclave_core::{
 use conclave_primitives::{self as primitives, Primitives, contention::Rejection};
 use conclave_proto::internal::command;
 
-/// A client's way to the servers.
+/// A client's connection to the cluster.
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) actor: usize,
@@ -22,14 +22,14 @@ pub(crate) struct Link {
     calls: u64,
 }
 
-/// A call that has no answer yet.
+/// A call in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Pending {
     pub(crate) id: u64,
     pub(crate) node: usize,
     /// When it was sent, in true time.
     pub(crate) sent_us: u64,
-    /// When the client gives it up.
+    /// When the call times out.
     pub(crate) until_us: u64,
     /// The newest revision that was committed when it was sent, as far as any node knew.
     pub(crate) newest: Revision,
@@ -47,12 +47,12 @@ impl Link {
         }
     }
 
-    /// Sends a call to the server in use and says under which number.
+    /// Sends a call to the current server, and returns its ID.
     pub(crate) fn send(&mut self, body: CallBody, about: About, context: &mut SimContext) -> u64 {
         self.send_to(self.node, body, about, context)
     }
 
-    /// Sends a copy of a numbered call to any server, without waiting for the answer.
+    /// Sends a duplicate of a request to a random server, without waiting for the response.
     pub(crate) fn send_copy(
         &mut self,
         body: command::Body,
@@ -87,7 +87,7 @@ impl Link {
         self.calls
     }
 
-    /// Sends a call, and notes for how long the client waits for the answer.
+    /// Sends a call with a timeout.
     pub(crate) fn call(
         &mut self,
         body: CallBody,
@@ -108,17 +108,17 @@ impl Link {
         }
     }
 
-    /// Hangs up on a call.
+    /// Notifies the server that a call was abandoned.
     pub(crate) fn abandon(&self, pending: Pending, context: &mut SimContext) {
         context.send_abandon(pending.node, self.actor, pending.id);
     }
 
-    /// From now on its client must be served in time.
+    /// Reports the start of an operation to the liveness checker.
     pub(crate) fn begins(&self, context: &mut SimContext) {
         context.checks.liveness.begins(self.actor, context.now_us);
     }
 
-    /// Its client was served.
+    /// Reports its completion.
     pub(crate) fn served(&self, context: &mut SimContext) {
         context
             .checks
@@ -126,12 +126,12 @@ impl Link {
             .completes(self.actor, context.now_us);
     }
 
-    /// Its client gives up or is gone. The checker no longer waits for its operation.
+    /// Reports that the client gave up or is gone, so the checker stops waiting for its operation.
     pub(crate) fn gone(&self, context: &mut SimContext) {
         context.checks.liveness.gone(self.actor);
     }
 
-    /// Switches to another server: mostly to the leader, if a reply named it.
+    /// Switches to another server, usually the leader if a response named it.
     pub(crate) fn move_on(&mut self, hint: Option<usize>, context: &mut SimContext) {
         self.node = match hint {
             Some(leader) if context.rng.chance(700_000) => leader,
@@ -140,10 +140,10 @@ impl Link {
     }
 }
 
-/// The outcome of a call: an answer, a final refusal, or whether it may have been applied.
+/// The outcome of a call: a response, a final rejection, or whether it may have been applied.
 pub(crate) type CallOutcome = Outcome<Answer<Primitives>, Refusal>;
 
-/// A final refusal: the same call would be refused again.
+/// A final rejection: a retry would be rejected too.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Refusal {
     /// By the primitives.
@@ -152,7 +152,7 @@ pub(crate) enum Refusal {
     NotRun(NotRun),
 }
 
-/// The outcome that a reply means, and the leader if the reply names it.
+/// Classifies a reply, and returns the leader if the reply names it.
 pub(crate) fn outcome(reply: Reply) -> (CallOutcome, Option<usize>) {
     let answer = match reply {
         Reply::Answer(answer) => *answer,
@@ -164,8 +164,8 @@ pub(crate) fn outcome(reply: Reply) -> (CallOutcome, Option<usize>) {
         Reply::Broken | Reply::Event { .. } => return (Outcome::Unknown, None),
     };
     let outcome = match answer.body {
-        // Temporary: other requests must end or space be freed first. The client tries again, as it
-        // does when servers are overloaded.
+        // Temporary, until other requests end or space is freed. The client retries, as on
+        // overload.
         AnswerBody::NoSpace => Outcome::NotApplied,
         AnswerBody::NotRun(NotRun::TooMany)
         | AnswerBody::Machine(Err(primitives::Rejection::Contention(Rejection::TooManyRequests))) => {
@@ -182,10 +182,10 @@ pub(crate) fn outcome(reply: Reply) -> (CallOutcome, Option<usize>) {
     (outcome, None)
 }
 
-/// How long a client waits after it was refused for lack of space.
+/// The backoff after a rejection for lack of space.
 pub(crate) const NO_SPACE_REST_US: u64 = 200_000;
 
-/// Whether a call was refused because the state is at its quota.
+/// Whether a call was rejected because the state is at its quota.
 pub(crate) fn has_no_space(reply: &Reply) -> bool {
     matches!(reply, Reply::Answer(answer) if matches!(answer.body, AnswerBody::NoSpace))
 }

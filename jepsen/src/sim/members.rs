@@ -1,4 +1,4 @@
-//! Changes of members: an operator who asks for them, and what machines and links do about them.
+//! Membership changes: an operator that requests them, and their effect on machines and links.
 
 use std::sync::Arc;
 
@@ -22,11 +22,11 @@ use super::{
 };
 use crate::checkers::{Verdict, broken, early_expiry::NODES_MAX};
 
-/// An operator who grows and shrinks the cluster while faults last, without regard for them.
+/// An operator that grows and shrinks the cluster throughout the fault phase, ignoring faults.
 #[derive(Debug)]
 pub(crate) struct Resizer {
     pace: Pace<Operation>,
-    /// The number of members that it works towards.
+    /// The target cluster size.
     size: usize,
 }
 
@@ -59,7 +59,7 @@ impl Resizer {
             return (id(context.settings.nodes), add, Operation::MemberAdded);
         }
         let any = id(context.any_server());
-        // A member without a state cannot lead, so the others must stay a majority.
+        // A member without state cannot lead, so the others must remain a majority.
         match self.size < members && context.without_state.is_none() {
             true => (any, Change::Remove(true), Operation::MemberRemoved),
             false => (
@@ -114,8 +114,8 @@ impl Paced for Resizer {
     }
 }
 
-/// Starts a machine for a member that was added, and turns off those of removed ones. Members
-/// exchange their rosters, as they do on each new connection.
+/// Starts a machine for an added member, and shuts down those of removed ones. Members exchange
+/// their cluster configurations, as on each new connection.
 pub(crate) fn tend(nodes: &mut Vec<Node>, context: &mut SimContext) {
     let next_us = context.now_us + context.rng.between(20_000, 600_000);
     context.schedule(next_us, Event::Members);
@@ -155,7 +155,7 @@ fn greeting(roster: &Roster) -> PeerMessage {
     PeerMessage { message }
 }
 
-/// Some time after the last fault, every member that was added to vote does.
+/// Checks that, some time after the last fault, every member added as a voter has been promoted.
 pub(crate) fn all_are_promoted(roster: &Roster) -> Verdict {
     let mut seats = roster.seats.iter();
     match seats.find(|(_, seat)| seat.suffrage == Suffrage::Staging) {

@@ -1,12 +1,11 @@
-//! Which links are cut, and how reliable the others are.
+//! The simulated network: partitions, and the reliability of the remaining links.
 
 use std::collections::BTreeSet;
 
 use super::settings::{Settings, Weather};
 use crate::checkers::early_expiry::NODES_MAX;
 
-/// See the module. Directions are cut one by one, so that a link can fail one
-/// way.
+/// Each direction is blocked separately, so that a link can fail one way.
 #[derive(Debug)]
 pub(crate) struct Network {
     /// From node to node.
@@ -45,7 +44,7 @@ impl Network {
         self.client_cut.contains(&(actor, node))
     }
 
-    /// Notes when a message arrives. Whether it overtakes one that was sent earlier.
+    /// Records a message's arrival time. Returns whether it overtakes an earlier message.
     pub(crate) fn overtakes(&mut self, from: usize, to: usize, at_us: u64) -> bool {
         let latest = &mut self.latest[from * NODES_MAX + to];
         let overtakes = at_us < *latest;
@@ -53,7 +52,7 @@ impl Network {
         overtakes
     }
 
-    /// Begins a network fault, which replaces the current one. Returns the number that ends it.
+    /// Starts a network fault, which replaces the current one. Returns its number, for `end`.
     pub(crate) fn begin(&mut self) -> u64 {
         self.since += 1;
         self.heal();

@@ -1,5 +1,5 @@
-//! One server: the real replica over the real log, on a disk that can crash. It is driven as the
-//! product's own thread drives it. Syncs, pauses and restarts take time.
+//! A simulated server: the real replica and log, on a disk that can crash. It is driven as the
+//! server's event loop drives it. Syncs, pauses and restarts take simulated time.
 //!
 //! In reading order: [`start`], [`requests`], [`turn`] with [`streams`] and [`leases`],
 //! [`checkpoints`], [`install`], then [`faults`] and [`damage`].
@@ -47,30 +47,29 @@ const LAYOUT: Layout = Layout {
     step_bytes: 2 << 10,
 };
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct Node {
     index: usize,
     disk: SimDisk,
     checkpoints: SimCheckpoints,
-    /// The roster on its disk.
+    /// The cluster configuration on disk.
     roster: Arc<Roster>,
-    /// It was removed, and never starts again.
+    /// The member was removed, and never restarts.
     is_retired: bool,
     clock: Clock,
-    /// How far its date is ahead of the true one.
+    /// The offset of its wall clock from true time.
     wrong_ms: i64,
     running: Option<Running>,
-    /// Counts starts.
+    /// The number of starts.
     boot: u64,
-    /// Counts pauses; `paused` while one lasts.
+    /// The number of pauses.
     pauses: u64,
     paused: bool,
     paused_us: u64,
     /// Syncs take this many times longer than usual.
     slowness: u64,
     fails_next_sync: bool,
-    /// When a turn is due.
+    /// Triggers the next event loop iteration.
     alarm: Alarm,
 }
 
@@ -85,15 +84,15 @@ struct Running {
     checkpoint: Option<Index>,
     /// The parts of the frozen view read so far, for the next checkpoint.
     parts: Vec<Part>,
-    /// The checkpoint that it is fetching from another node.
+    /// The checkpoint that is being fetched from another node.
     receiving: Option<Receiving>,
-    /// The ended fetch, until its checkpoint is installed.
+    /// The finished fetch, until its checkpoint is installed.
     received: Option<Receiving>,
     /// A fetch has ended, but the replica has not taken its result yet.
     has_received: bool,
     /// A fetched checkpoint that the log already continues from, but that is not renamed yet.
     adopts: Option<Index>,
-    /// Checkpoints sent to other nodes, each with the time until which the log behind it is kept.
+    /// Checkpoints sent to other nodes, and until when the log after each is retained.
     sent: Vec<(Index, u64)>,
     inbox: Vec<Input<Primitives>>,
     sync: Option<Sync>,
@@ -102,7 +101,7 @@ struct Running {
     /// How many batches have been written to the log before these.
     handed: u64,
     callers: BTreeMap<u64, Caller>,
-    /// Calls that were given up before they arrived.
+    /// Calls that were abandoned before they arrived.
     hung_up: BTreeSet<(usize, u64)>,
     calls: u64,
     applied: u64,
@@ -112,13 +111,13 @@ struct Running {
 #[derive(Clone, Copy, Debug)]
 struct Sync {
     since_us: u64,
-    /// No turn runs until it ends.
+    /// The event loop blocks until it ends.
     blocks: bool,
     /// It ended while the node was paused.
     is_unnoticed: bool,
 }
 
-/// The client that waits for an answer.
+/// The client that waits for a response.
 #[derive(Clone, Copy, Debug)]
 struct Caller {
     actor: usize,
@@ -154,17 +153,17 @@ impl Node {
     }
 }
 
-/// The true date.
+/// The true wall-clock time.
 pub(crate) fn date_ms(now_us: u64) -> u64 {
     1_800_000_000_000 + now_us / 1_000
 }
 
-/// The member with this index.
+/// The member ID for a node index.
 pub(crate) fn id(index: usize) -> NodeId {
     NodeId(index as u64 + 1)
 }
 
-/// The index of a member.
+/// The node index for a member ID.
 pub(crate) fn index(id: NodeId) -> usize {
     usize::try_from(id.0 - 1).expect("members are few")
 }

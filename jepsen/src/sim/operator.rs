@@ -1,5 +1,4 @@
-//! An operator, who sometimes lists locks, takes one from its holder, compacts history, or changes
-//! users.
+//! A simulated operator that lists and force-releases locks, compacts history, and changes users.
 
 use conclave_client::requests::Outcome;
 use conclave_core::replica::{Answer, AnswerBody, Query};
@@ -21,13 +20,12 @@ use super::{
 };
 use crate::rng::Rng;
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct Operator {
     pace: Pace<()>,
-    /// The revision of the last answer.
+    /// The revision of the last response.
     revision: u64,
-    /// Changes of users so far.
+    /// The number of user changes so far.
     changes: u64,
     /// Whether it has compacted history, so that it clears the space alarm next.
     made_room: bool,
@@ -38,7 +36,7 @@ impl Operator {
         context.operator = actor;
         let settings = &context.settings;
         let until_us = match settings.is_scarce() {
-            // Clients cannot finish without space, so the operator works longer.
+            // Clients cannot finish without space, so the operator runs longer.
             true => settings.end_us.saturating_sub(2_000_000),
             false => settings.drain_us,
         };
@@ -87,7 +85,7 @@ impl Paced for Operator {
                 }),
             })
         } else if context.rng.chance(200_000) {
-            // Sometimes this revision is already compacted, and the server refuses.
+            // Sometimes this revision is already compacted, and the server rejects the request.
             let revision = self.revision.saturating_sub(context.rng.below(300));
             CallBody::Command(command::Body::Compact(Compact { revision }))
         } else if context.rng.chance(100_000) {

@@ -1,4 +1,4 @@
-//! Clients with one call at a time and rests between them.
+//! Drives clients that make one call at a time and idle between calls.
 
 use super::{
     alarm::{Alarm, Owner},
@@ -7,25 +7,25 @@ use super::{
     tally::Operation,
 };
 
-/// What such a client calls, and how it handles replies.
+/// The workload-specific behaviour of such a client.
 pub(crate) trait Paced {
-    /// What it knows of the call that is under way.
+    /// The client's state for the call in flight.
     type Call;
 
     fn pace(&mut self) -> &mut Pace<Self::Call>;
 
-    /// Whether it goes on calling once faults have stopped.
+    /// Whether the client keeps calling after faults have stopped.
     fn must_be_served(&self) -> bool {
         true
     }
 
-    /// Begins a call.
+    /// Starts a call.
     fn begin(&mut self, context: &mut SimContext);
 
-    /// A call has ended. If the client gave it up, the reply is [`Reply::Broken`].
+    /// Handles the result of a call. After a timeout, the reply is [`Reply::Broken`].
     fn ended(&mut self, call: Self::Call, pending: Pending, reply: Reply, context: &mut SimContext);
 
-    /// Called for each alarm event, also for one that is no longer wanted.
+    /// Called for each alarm event, including obsolete ones.
     fn wake(&mut self, context: &mut SimContext) {
         match self.pace().due(context) {
             Some(Due::GiveUp(call, pending)) => self.ended(call, pending, Reply::Broken, context),
@@ -34,7 +34,7 @@ pub(crate) trait Paced {
         }
     }
 
-    /// Something arrives from a server.
+    /// Handles a reply from a server.
     fn hear(&mut self, id: u64, reply: Reply, context: &mut SimContext) {
         let in_flight = &mut self.pace().in_flight;
         if let Some((call, pending)) = in_flight.take_if(|(_, pending)| pending.id == id) {
@@ -43,36 +43,35 @@ pub(crate) trait Paced {
     }
 }
 
-/// When such a client calls, and whom.
+/// The timing and server selection of such a client.
 #[derive(Debug)]
 pub(crate) struct Pace<C> {
     pub(crate) link: Link,
     alarm: Alarm,
     in_flight: Option<(C, Pending)>,
-    /// When it begins the next call.
+    /// When the next call starts.
     next_us: u64,
-    /// From when on it begins nothing new.
+    /// No new calls start from this time on.
     until_us: u64,
-    /// Values made so far.
+    /// The number of values generated so far.
     values: u64,
 }
 
-/// What is due.
 enum Due<C> {
-    /// Give up the call in flight.
+    /// The call in flight timed out.
     GiveUp(C, Pending),
-    /// Begin the next call.
+    /// The next call is due.
     Begin,
 }
 
 impl<C> Pace<C> {
-    /// A client that begins soon, and begins nothing new once clients drain.
+    /// A client that starts soon, and stops at the drain phase.
     pub(crate) fn new(actor: usize, context: &mut SimContext) -> Self {
         let begin_us = context.rng.below(500_000);
         Self::within(actor, begin_us, context.settings.drain_us, context)
     }
 
-    /// A client that begins at `next_us`, and begins nothing new from `until_us` on.
+    /// A client that starts at `next_us`, and makes no new calls from `until_us` on.
     pub(crate) fn within(
         actor: usize,
         next_us: u64,
@@ -108,7 +107,7 @@ impl<C> Pace<C> {
         None
     }
 
-    /// Sometimes switches to another server without a reason.
+    /// Occasionally switches to another server at random.
     pub(crate) fn wander(&mut self, context: &mut SimContext) {
         if context.rng.chance(50_000) {
             self.link.move_on(None, context);
@@ -121,13 +120,13 @@ impl<C> Pace<C> {
         (self.link.actor as u64 + 1) << 32 | self.values
     }
 
-    /// Sends a call, which must be served in time.
+    /// Sends a call with a random timeout. The liveness checker tracks it.
     pub(crate) fn call(&mut self, body: CallBody, about: About, call: C, context: &mut SimContext) {
         let patience_us = context.rng.between(200_000, 1_500_000);
         self.call_for(patience_us, body, about, call, context);
     }
 
-    /// The same, with the time for which the client waits.
+    /// Like `call`, with an explicit timeout.
     pub(crate) fn call_for(
         &mut self,
         patience_us: u64,
@@ -142,13 +141,13 @@ impl<C> Pace<C> {
         self.rearm(context);
     }
 
-    /// Its call was not served. It tries another server.
+    /// Switches to another server after a call was not served.
     pub(crate) fn not_served(&mut self, hint: Option<usize>, context: &mut SimContext) {
         self.link.gone(context);
         self.link.move_on(hint, context);
     }
 
-    /// The same for a call that may have been applied, with a rest.
+    /// Like `not_served`, with a backoff, for a call that may have been applied.
     pub(crate) fn failed(&mut self, hint: Option<usize>, context: &mut SimContext) {
         context.did(Operation::Unknown);
         self.not_served(hint, context);
@@ -156,7 +155,7 @@ impl<C> Pace<C> {
         self.rest(rest_us, context);
     }
 
-    /// Begins the next call after a rest.
+    /// Schedules the next call after `rest_us`.
     pub(crate) fn rest(&mut self, rest_us: u64, context: &mut SimContext) {
         self.next_us = context.now_us + rest_us;
         self.rearm(context);

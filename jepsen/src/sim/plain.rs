@@ -1,6 +1,5 @@
-//! A client of etcd's lock service. Its calls have no request numbers: if it gets no answer, it
-//! asks again with the same lease. The server withdraws calls whose client is gone, sooner or
-//! later.
+//! The workload for etcd's lock service. Its calls have no request IDs: without a response, the
+//! client retries with the same lease. The server eventually withdraws calls whose client is gone.
 
 use bytes::Bytes;
 use conclave_client::requests::Outcome;
@@ -23,15 +22,15 @@ use super::{
     tally::Operation,
 };
 
-/// How many locks it takes with one lease at most. Then the lease expires, with any key that a lost
-/// call has left behind.
+/// The maximum number of locks taken with one lease. The lease then expires, along with any key
+/// that a lost call left behind.
 const LOCKS_MAX: u64 = 4;
-/// Which part of a lease's TTL it trusts, in percent. Clocks are wrong by 5 at most.
+/// The share of a lease's TTL that the client trusts, in percent. Clocks drift by at most 5 %.
 const TRUSTED: u64 = 90;
-/// How long a server may take to notice that a client hung up.
+/// How long a server may take to notice that a client disconnected.
 const NOTICED_US: u64 = 1_000_000;
 
-/// What identifies a call without a request number, so that it can be withdrawn.
+/// Identifies a call without a request ID, so that it can be withdrawn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Plain {
     pub(crate) lock: usize,
@@ -51,7 +50,7 @@ impl Plain {
         conclave_primitives::command(primitive_command::Contention::LockAcquire(command))
     }
 
-    /// What a server sends when the client is gone.
+    /// The command that a server sends when the client is gone.
     pub(crate) fn withdrawal(self) -> command::Body {
         let command = LockCancel {
             name: lock_name(self.lock),
@@ -63,7 +62,6 @@ impl Plain {
     }
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct PlainClient {
     pace: Pace<InFlight>,
@@ -74,10 +72,10 @@ pub(crate) struct PlainClient {
 struct Lease {
     id: i64,
     ttl_us: u64,
-    /// Until when it trusts the lease, in true time.
+    /// The true time until which the client trusts the lease.
     until_us: u64,
     locks_left: u64,
-    /// The lock that it has asked for without an answer.
+    /// The lock that was requested without a response.
     wants: Option<usize>,
     holds: Option<Held>,
 }
@@ -113,7 +111,7 @@ impl Lease {
 impl PlainClient {
     pub(crate) fn new(actor: usize, context: &mut SimContext) -> Self {
         let begin_us = context.rng.below(500_000);
-        // Its last lease must be over before the run ends.
+        // The last lease must expire before the run ends.
         let until_us = context.settings.drain_us.saturating_sub(2_000_000);
         Self {
             pace: Pace::within(actor, begin_us, until_us, context),
@@ -240,8 +238,7 @@ impl PlainClient {
         match in_flight {
             InFlight::Open => {}
             InFlight::Lock(_) => {
-                // The server notices at some time that the client is gone, whether or not it hangs
-                // up.
+                // The server eventually notices that the client is gone, even without a disconnect.
                 let at_us = context.now_us + context.rng.below(NOTICED_US);
                 let (node, actor, id) = (pending.node, self.pace.link.actor, pending.id);
                 context.schedule(at_us, Event::Abandoned { node, actor, id });
@@ -292,7 +289,7 @@ impl Paced for PlainClient {
         context: &mut SimContext,
     ) {
         if has_no_space(&reply) {
-            // Others may use all the space for long.
+            // Other clients may use up the quota for a long time.
             context.did(Operation::NoSpace);
             self.pace.link.served(context);
             return self.pace.rest(NO_SPACE_REST_US, context);
@@ -303,7 +300,7 @@ impl Paced for PlainClient {
                 self.pace.link.served(context);
             }
             (Outcome::Refused(Refusal::Rejected(_) | Refusal::NotRun(_)), _) => {
-                // The lease has ended, or its key was taken away.
+                // The lease has ended, or its key was removed.
                 self.lease = None;
                 self.pace.link.served(context);
             }

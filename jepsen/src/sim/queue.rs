@@ -1,8 +1,8 @@
-//! The scheduled events, in order of time, then of scheduling.
+//! The event queue, ordered by time and then by insertion.
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
-/// See the module. The heap sorts indexes, so that events need not move.
+/// The heap holds indexes, so that events need not move.
 #[derive(Debug)]
 pub(crate) struct Queue<T> {
     heap: BinaryHeap<Reverse<(u64, u64, usize)>>,

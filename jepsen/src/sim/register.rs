@@ -1,6 +1,6 @@
-//! A client that reads and writes plain keys, for the check of linearizability.
+//! The register workload: reads and writes plain keys for the linearizability checker.
 //!
-//! Each key is used for a few seconds only, so that it has few operations with an unknown outcome.
+//! Each key is used for only a few seconds, so that it has few operations with an unknown outcome.
 
 use bytes::Bytes;
 use conclave_client::requests::Outcome;
@@ -29,11 +29,10 @@ use crate::checkers::linearizable::{ABSENT, Action, Operation};
 /// How long a key is in use.
 const KEY_US: u64 = 4_000_000;
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct RegisterClient {
     pace: Pace<(u64, Action)>,
-    /// Which register it uses. Several clients share one.
+    /// The client's register. Several clients share one.
     register: u64,
     /// The key and value last seen.
     seen: (u64, u64),
@@ -50,7 +49,7 @@ impl RegisterClient {
 }
 
 impl Paced for RegisterClient {
-    /// A key, and what is done to it.
+    /// A key and the operation on it.
     type Call = (u64, Action);
 
     fn pace(&mut self) -> &mut Pace<Self::Call> {
@@ -165,7 +164,7 @@ fn counted(asked: Action, done: Action) -> Counted {
     }
 }
 
-/// Checks that an answer is not older than its call.
+/// Checks that a response is not older than its call.
 fn judge(outcome: &CallOutcome, pending: Pending, context: &mut SimContext) {
     if let Outcome::Answered(answer) = outcome {
         let checker = &context.checks.serializable;
@@ -231,7 +230,7 @@ fn put_of(key: u64, value: u64) -> Put {
     }
 }
 
-/// Deletes a key, alone or as the one in a range.
+/// Deletes a key, either directly or as a single-key range.
 fn delete(key: u64, alone: bool) -> CallBody {
     let key = register_key(key);
     let end = match alone {

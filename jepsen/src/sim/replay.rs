@@ -1,8 +1,9 @@
-//! Applies the committed log once more, to a state of its own. Each entry is applied when the first
-//! node has applied it. The models of plain keys and leases are told what each command did.
+//! Replays the committed log into a separate state, and reports each command's effect to the key
+//! and lease models. An entry is replayed as soon as the first node has applied it.
 //!
-//! Locks, elections and native sessions write keys, too, which take revisions. The models do not
-//! run those. They are told apart by name, since clients of plain keys write only under [`PLAIN`].
+//! Locks, elections and native sessions also write keys and consume revisions. The models do not
+//! execute those writes. They are distinguished by prefix, since plain keys are all under
+//! [`PLAIN`].
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -33,7 +34,7 @@ use crate::checkers::{
     serializable::{Origin, Serializable},
 };
 
-/// Where clients of plain keys write.
+/// The prefixes of plain keys.
 pub(crate) const PLAIN: [&[u8]; 2] = [b"kv/", b"register/"];
 
 /// The models, and the current time.
@@ -45,7 +46,6 @@ pub(crate) struct Histories<'a> {
     pub(crate) led: &'a leases::Led,
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct Replay {
     state: State<Primitives>,
@@ -55,11 +55,11 @@ pub(crate) struct Replay {
     log_time: u64,
     /// When each session was opened, in log time.
     opened_at: BTreeMap<SessionId, u64>,
-    /// Members that raised the alarm for space.
+    /// Members that raised the no-space alarm.
     alarms: Vec<u64>,
     /// How many leases with keys have expired.
     leases_expired: u64,
-    /// From this revision on, checkpoints hold the order of writes.
+    /// From this revision on, checkpoints preserve the order of writes.
     ordered_from: Option<Revision>,
 }
 
@@ -85,7 +85,7 @@ impl Replay {
         self.logs(node, entries);
     }
 
-    /// A node adds entries to its log. They replace its entries from the same index on.
+    /// A node appends entries to its log, replacing its entries from the same index on.
     pub(crate) fn logs(&mut self, node: usize, entries: &[LogEntry]) {
         let log = self.logs.entry(node).or_default();
         if let Some(first) = entries.first() {
@@ -96,7 +96,7 @@ impl Replay {
         log.extend(new.map(|entry| (entry.index, entry.clone())));
     }
 
-    /// A node continues from a checkpoint. Its events must be in the order of the writes.
+    /// Checks that the events of a restored checkpoint are in write order.
     pub(crate) fn restored(&self, node: usize, restored: &Keyspace) -> Verdict {
         let Some(ordered_from) = self.ordered_from else {
             return Ok(());
@@ -273,7 +273,7 @@ impl Replay {
         Ok(())
     }
 
-    /// A grant opens a lease, unless its id exists or there is no space.
+    /// A grant creates a lease, unless its ID exists or there is no space.
     fn granted(
         &mut self,
         origin: Option<Origin>,
@@ -302,7 +302,7 @@ impl Replay {
             .opened(origin, (chosen.0, session.0), ttl_ms, histories.at)
     }
 
-    /// A session has ended, and all its keys in the same revision. `led` is given if it expired.
+    /// Ends a session, with all its keys in one revision. `led` is `Some` if it expired.
     fn ended(
         &mut self,
         session: SessionId,
@@ -324,7 +324,7 @@ impl Replay {
         Ok(())
     }
 
-    /// Tells the model of revisions that other clients made, up to this one.
+    /// Copies other clients' revisions into the model, up to `upto`.
     fn others(&self, upto: Revision, histories: &mut Histories<'_>) {
         while histories.keys.model.revision() < upto {
             let events = self.events_of(histories.keys.model.revision() + 1);

@@ -1,5 +1,5 @@
-//! Declares a schedule again and again, supplies its dates as the leader's server does, and takes
-//! away the jobs that it puts.
+//! The schedule workload: repeatedly declares a schedule, supplies its run times as the leader's
+//! server does, and deletes the jobs that it enqueues.
 
 use conclave_core::{APPLY_VERSION, replica::AnswerBody};
 use conclave_primitives::{
@@ -20,10 +20,9 @@ use super::{
 };
 use crate::checkers::scheduled::EVERY_MS;
 
-/// Of the schedule and of its queue.
+/// The name of the schedule and of its queue.
 const NAME: &str = "ticks";
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct Scheduler {
     pace: Pace<()>,
@@ -78,7 +77,7 @@ fn follow_up(found: QueryResult, context: &mut SimContext) -> Option<Command> {
             let (name, schedule) = schedules.pop()?;
             let mut more =
                 more_dates(name, &schedule, &Interval(EVERY_MS), date_ms, APPLY_VERSION)?;
-            // So few that they run out during faults.
+            // Supply few enough that they run out during faults.
             more.dates.truncate(2);
             Some(Command::Dates(more))
         }

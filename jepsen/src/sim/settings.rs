@@ -1,5 +1,5 @@
-//! What a seed draws before the run. Not every seed has every fault: some bugs need calm in one
-//! place and trouble in another.
+//! The parameters of a run, derived from its seed. Not every seed enables every fault: some bugs
+//! need faults in one area and none in another.
 
 use conclave_core::{limits, replica::Retention};
 
@@ -10,31 +10,31 @@ use crate::{
 
 /// Heartbeat interval and election timeout of the nodes, with the defaults of `conclave serve`.
 pub(crate) const HEARTBEAT_MS: u64 = 100;
-/// How long a watcher hears nothing before it takes its stream for broken.
+/// How long a watcher waits for a message before it considers its stream broken.
 pub(crate) const PATIENCE_US: u64 = 1_500_000;
 
 /// See [`HEARTBEAT_MS`].
 pub(crate) const ELECTION_MS: u64 = 500;
 
-/// What leaders keep of the history: little, so that they compact in each run.
+/// History retention; short, so that leaders compact in every run.
 pub(crate) const RETENTION: Retention = Retention {
     revisions: 200,
     ms: 5_000,
     bytes: 256 << 10,
 };
 
-/// How reliable and fast the network is while faults last.
+/// Network reliability and latency during the fault phase.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Weather {
-    /// In a million.
+    /// Per million messages.
     pub(crate) lost: u64,
-    /// In a million.
+    /// Per million messages.
     pub(crate) doubled: u64,
-    /// In a million: late by much more than the usual.
+    /// Per million messages; these take much longer than usual.
     pub(crate) late: u64,
-    /// The usual time a message takes.
+    /// The typical latency.
     pub(crate) delay_us: u64,
-    /// How late a late message is at most.
+    /// The maximum extra delay of a late message.
     pub(crate) late_us: u64,
 }
 
@@ -48,10 +48,9 @@ impl Weather {
     };
 }
 
-/// See the module.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
-    /// How many nodes there are or were.
+    /// The number of nodes, including removed ones.
     pub(crate) nodes: usize,
     pub(crate) lock_clients: usize,
     pub(crate) register_clients: usize,
@@ -65,29 +64,29 @@ pub(crate) struct Settings {
     pub(crate) locks: usize,
     pub(crate) registers: u64,
     pub(crate) weather: Weather,
-    /// The usual time a sync takes.
+    /// The typical sync latency.
     pub(crate) sync_us: u64,
     /// Entries between two checkpoints of a node.
     pub(crate) checkpoint_every: u64,
-    /// Bytes of log that are kept for nodes that lag behind.
+    /// Bytes of log retained for lagging nodes.
     pub(crate) log_bytes_max: u64,
     /// The quota for the size of the state.
     pub(crate) quota_bytes: u64,
-    /// How many bytes of events wait for one watch stream at most.
+    /// The maximum bytes of events queued for one watch stream.
     pub(crate) watch_queue_bytes: u64,
     /// Members stay at the apply version of the first release.
     pub(crate) hold_upgrade: bool,
-    /// The cluster has users at times. Not drawn, so that the seeds without users stay the same.
+    /// Authentication is enabled at times. Not random, so that seeds without users stay the same.
     pub(crate) users: bool,
-    /// Members are added and removed. Not drawn either.
+    /// Members are added and removed. Not random either.
     pub(crate) members: bool,
-    /// The usual time between two faults.
+    /// The typical interval between faults.
     pub(crate) fault_gap_us: u64,
-    /// Faults a seed leaves out, as a set of bits by kind.
+    /// The disabled kinds of faults, as a bit set.
     pub(crate) left_out: u64,
     /// When faults stop.
     pub(crate) heal_us: u64,
-    /// When clients begin nothing new.
+    /// When clients stop starting operations.
     pub(crate) drain_us: u64,
     pub(crate) end_us: u64,
 }
@@ -98,7 +97,7 @@ impl Settings {
         self.quota_bytes < limits::QUOTA_BYTES_DEFAULT
     }
 
-    /// The settings of a seed.
+    /// Generates the settings for a seed.
     pub(crate) fn draw(rng: &mut Rng, sim_seconds: u64) -> Self {
         let end_us = sim_seconds * 1_000_000;
         // Recovery and draining get the times that `liveness` allows.
@@ -127,7 +126,7 @@ impl Settings {
             sync_us: *pick(rng, &[100, 300, 1_000]),
             checkpoint_every: *pick(rng, &[30, 100, 500, 1_000_000]),
             log_bytes_max: *pick(rng, &[16 << 10, 64 << 10, 1 << 30]),
-            // Clients reach a small quota again and again.
+            // Clients hit a small quota repeatedly.
             quota_bytes: match rng.chance(150_000) {
                 true => *pick(rng, &[40 << 10, 60 << 10]),
                 false => limits::QUOTA_BYTES_DEFAULT,

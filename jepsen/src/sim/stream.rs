@@ -1,5 +1,4 @@
-//! Streams between watchers and nodes: connections that keep messages in order, and break instead
-//! of losing one.
+//! Simulated watch streams, which preserve message order and break instead of losing a message.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +9,12 @@ use super::{
     tally::Fault,
 };
 
-/// How late a client notices that its stream has broken, at most. Some never do.
+/// The maximum delay until a client notices a broken stream. Some clients never do.
 const NOTICED_US_MAX: u64 = 1_000_000;
-/// How late the node notices, at most.
+/// The maximum delay until the node notices.
 const CLOSED_US_MAX: u64 = 2_000_000;
 
-/// All streams that are not broken.
+/// All open streams.
 #[derive(Debug, Default)]
 pub(crate) struct Streams {
     names: u64,
@@ -26,13 +25,13 @@ pub(crate) struct Streams {
 struct Line {
     actor: usize,
     node: usize,
-    /// When the newest request and the newest notice arrive; later ones must not overtake them.
+    /// The arrival times of the newest request and notice; later ones must not overtake them.
     asked_us: u64,
     reported_us: u64,
 }
 
 impl SimContext {
-    /// A new name.
+    /// Returns a new unique ID.
     pub(crate) fn stream_name(&mut self) -> u64 {
         self.streams.names += 1;
         self.streams.names

@@ -1,4 +1,4 @@
-//! How often each fault and operation occurred. A run proves nothing about one that never did.
+//! Coverage counters for faults and operations. A run proves nothing about those that never occur.
 
 use std::fmt;
 
@@ -19,7 +19,7 @@ macro_rules! counted {
 }
 
 counted! {
-    /// What is done to the system.
+    /// Injected faults.
     Fault {
         MessageLost = "message_lost",
         MessageDoubled = "message_doubled",
@@ -61,7 +61,7 @@ counted! {
 }
 
 counted! {
-    /// What clients completed, by its outcome.
+    /// Completed operations, by outcome.
     Operation {
         MemberAdded = "member_added",
         MemberPromoted = "member_promoted",
@@ -168,7 +168,7 @@ counted! {
     }
 }
 
-/// Counts of one seed or of many.
+/// The counts for one or more seeds.
 #[derive(Clone, Debug)]
 pub(crate) struct Tally {
     faults: Vec<u64>,
@@ -200,7 +200,7 @@ impl Tally {
         pairs.for_each(|(mine, theirs)| *mine += theirs);
     }
 
-    /// How many faults were injected, without lost, doubled and late messages.
+    /// The number of injected faults, excluding lost, duplicated and late messages.
     pub(crate) fn faults(&self) -> u64 {
         let weather = [
             Fault::MessageLost,
@@ -217,8 +217,8 @@ impl Tally {
         injected.map(|fault| self.faults[*fault as usize]).sum()
     }
 
-    /// How many operations clients completed. Renewals, unknown outcomes, refusals for space, and
-    /// what servers do by themselves do not count.
+    /// The number of operations that clients completed, excluding renewals, unknown outcomes,
+    /// no-space rejections and server-initiated actions.
     pub(crate) fn operations(&self) -> u64 {
         let others = [
             Operation::Renewed,
@@ -243,7 +243,7 @@ impl Tally {
             .sum()
     }
 
-    /// What never happened.
+    /// The faults and operations that never occurred.
     pub(crate) fn missing(&self) -> Vec<&'static str> {
         let faults = Fault::ALL
             .iter()

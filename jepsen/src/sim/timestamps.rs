@@ -1,4 +1,4 @@
-//! A client that asks for timestamps.
+//! The timestamp workload.
 
 use conclave_client::requests::Outcome;
 use conclave_core::replica::AnswerBody;
@@ -10,7 +10,6 @@ use super::{
     tally::Operation,
 };
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct TimestampClient {
     pace: Pace<Ask>,
@@ -19,7 +18,7 @@ pub(crate) struct TimestampClient {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ask {
     count: u64,
-    /// The highest that any client had at that time.
+    /// The highest timestamp that any client had at the time of the request.
     known: u64,
 }
 
@@ -58,7 +57,7 @@ impl Paced for TimestampClient {
                 let verdict = context.checks.timestamps.got(ask.known, first, ask.count);
                 context.checks.note(verdict);
             }
-            // Refused until all members are upgraded.
+            // Rejected until all members are upgraded.
             (Outcome::Refused(_), _) => context.did(Operation::NotUpgraded),
             (Outcome::NotApplied | Outcome::Unknown, hint) => {
                 return self.pace.failed(hint, context);

@@ -1,6 +1,6 @@
-//! Users in the simulated cluster: clients are one user, which may read and write everything, and
-//! the operator is root. It adds them while clients work, and then turns them off and on. Nobody
-//! may ever be refused.
+//! Authentication in the simulator. All clients share one user with full read and write access, and
+//! the operator is root. The operator adds the users while clients run, then repeatedly enables and
+//! disables authentication. No request may ever be denied.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use conclave_proto::internal::{
 
 const CLIENT: &str = "client";
 
-/// In whose name a client or the operator calls. It has proved that with a certificate.
+/// The identity of a client or the operator, as authenticated by a certificate.
 pub(crate) fn caller(is_operator: bool) -> Caller {
     let user = if is_operator { ROOT } else { CLIENT };
     Caller::User(Arc::new(Login {
@@ -21,7 +21,7 @@ pub(crate) fn caller(is_operator: bool) -> Caller {
     }))
 }
 
-/// The operator's change after so many others.
+/// The operator's change number `number`, counting from 0.
 pub(crate) fn change(number: u64) -> ChangeAuth {
     let user = |name: &str| AddUser {
         name: name.to_owned(),

@@ -1,8 +1,8 @@
-//! A client that watches keys, with a few watchers on one stream. When the stream breaks, they
-//! resume on another one, mostly at another node. The client library decides from which revision.
+//! The watch workload: a client has a few watchers on one stream. When the stream breaks, they
+//! resume on a new one, usually at another node, from a revision that the client library chooses.
 //!
-//! The client has a goal: the newest revision at some time. It is served when each watcher has got
-//! all events up to that.
+//! For liveness, the client periodically takes the newest revision as its goal. It counts as served
+//! when each watcher has received all events up to that revision.
 
 mod wire;
 
@@ -26,13 +26,12 @@ use crate::{
     rng::Rng,
 };
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct WatchClient {
     link: Link,
     alarm: Alarm,
     stream: Option<StreamId>,
-    /// When it connects again.
+    /// When to reconnect.
     connects_us: u64,
     heard_us: u64,
     watches: Vec<Watching>,
@@ -40,17 +39,17 @@ pub(crate) struct WatchClient {
     goal: Option<Revision>,
     /// When the next goal is set.
     next_us: u64,
-    /// Bytes of events that the node does not know to be read.
+    /// Bytes of events not yet reported to the node as consumed.
     unread: u64,
-    /// Until when it reads slowly, and tells the node nothing.
+    /// Until this time, the client is a slow reader and reports no consumed bytes.
     slow_until_us: u64,
 }
 
 #[derive(Debug)]
 struct Watching {
-    /// Its name for the checker.
+    /// Its ID for the checker.
     name: u64,
-    /// Its name on the stream.
+    /// Its ID on the stream.
     watcher: WatcherId,
     wanted: Wanted,
     state: WatchState,
@@ -90,7 +89,7 @@ impl WatchClient {
         match self.stream {
             None if self.connects_us <= now_us => self.connect(context),
             Some(stream) if alive_us + PATIENCE_US < now_us => {
-                // No notice says that the stream has broken.
+                // The stream broke without a notification.
                 context.break_stream(stream);
                 self.broken(context);
             }
@@ -130,12 +129,12 @@ impl WatchClient {
         self.stream = None;
         self.connects_us = context.now_us + context.rng.between(1_000, 300_000);
         self.link.move_on(None, context);
-        // No server serves the goal any more.
+        // No server is working towards the goal any more.
         self.goal = None;
         self.link.gone(context);
     }
 
-    /// Tells the node what was read. In the product, the server does this for its streams.
+    /// Reports consumed bytes to the node. In production, the server does this for its streams.
     fn say_what_is_read(&mut self, stream: StreamId, context: &mut SimContext) {
         if self.unread > 0 && self.slow_until_us <= context.now_us {
             let bytes = std::mem::take(&mut self.unread);
@@ -148,7 +147,7 @@ impl WatchClient {
         self.say_what_is_read(stream, context);
         let over = self.watches.iter_mut();
         for watch in over.filter(|watch| watch.is_created && watch.until_us <= now_us) {
-            // A notice will confirm this, so ask only once.
+            // A notice will confirm the cancellation, so request it only once.
             watch.until_us = u64::MAX;
             let watcher = watch.watcher;
             context.ask(stream, Request::Cancel { watcher });
@@ -161,7 +160,7 @@ impl WatchClient {
         }
     }
 
-    /// A notice arrives, or `None` if the stream has broken.
+    /// Handles a notice, or a broken stream (`None`).
     pub(crate) fn reported(
         &mut self,
         stream: StreamId,
@@ -263,7 +262,7 @@ impl WatchClient {
                 context.did(Operation::WatchEnded);
             }
         }
-        // A new watcher takes its place, mostly from the revision that the refusal names.
+        // A new watcher replaces it, usually starting at the reported compaction revision.
         let mut next = Watching::draw(compacted, context);
         next.begin(stream, context);
         if let Some(watch) = self.find(watcher) {
@@ -360,7 +359,7 @@ fn wanted(rng: &mut Rng) -> Wanted {
         2..4 => (key(first), key(first + rng.between(1, 5))),
         4..6 => ("kv/".into(), "kv0".into()),
         6 => ("register/".into(), "register0".into()),
-        // All keys, also those of locks and elections.
+        // All keys, including those of locks and elections.
         _ => ("\0".into(), "\0".into()),
     };
     let filter = rng.below(10);

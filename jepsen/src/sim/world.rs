@@ -1,4 +1,4 @@
-//! A simulated world: nodes, clients, and the events that happen to them, in order of time.
+//! The simulator's main loop, which dispatches events to nodes and clients in time order.
 
 use std::{fmt, sync::Arc};
 
@@ -38,7 +38,6 @@ use crate::{
 /// The leader may still propose entries meanwhile, such as a compaction.
 const SETTLES_US: u64 = 1_000_000;
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct World {
     context: SimContext,
@@ -50,13 +49,13 @@ pub(crate) struct World {
 
 /// A simulated client, or the operator.
 trait Actor: fmt::Debug {
-    /// Called for each alarm event, also for one that is no longer wanted.
+    /// Called for each alarm event, including obsolete ones.
     fn wake(&mut self, context: &mut SimContext);
 
-    /// An answer arrives.
+    /// Handles a response.
     fn hear(&mut self, id: u64, reply: Reply, context: &mut SimContext);
 
-    /// A notice arrives on a watch stream, or `None` if the stream has broken.
+    /// Handles a notice on a watch stream, or a broken stream (`None`).
     fn reported(&mut self, _stream: StreamId, _notice: Option<Notice>, _context: &mut SimContext) {}
 
     /// Whether it has to be served once faults have stopped.
@@ -191,7 +190,7 @@ impl World {
         }
     }
 
-    /// The same with users.
+    /// Enables the authentication workload.
     pub(crate) fn with_users(mut self) -> Self {
         self.context.settings.users = true;
         self
@@ -363,8 +362,8 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_refused_while_users_are_added_and_turned_off_and_on() {
-        // In some seeds, faults keep the operator from getting that far.
+    fn no_request_is_denied_while_authentication_is_toggled() {
+        // In some seeds, faults prevent the operator from getting that far.
         let turned_on_and_off = (1..=12).filter(|&seed| {
             let outcome = World::new(seed, 40, false, true).with_users().run();
             assert_eq!(outcome.violation, None, "seed {seed}");

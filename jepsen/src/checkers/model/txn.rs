@@ -1,4 +1,4 @@
-//! How the model runs what clients write.
+//! Execution of client commands in the model.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ use conclave_proto::internal::{
 use super::{Model, Outcome, covers};
 
 impl Model {
-    /// Runs a command on plain keys; `None` for any other.
+    /// Executes a command on plain keys. Returns `None` for other commands.
     pub(crate) fn execute(&mut self, body: &command::Body) -> Option<Outcome> {
         let (kind, txn) = match body {
             command::Body::Txn(txn) => (None, txn.clone()),
@@ -40,12 +40,12 @@ impl Model {
         })
     }
 
-    /// Whether compares hold for what there was at a revision.
+    /// Whether all compares hold at a revision.
     pub(crate) fn compare(&self, compares: &[Compare], at: Revision) -> bool {
         compares.iter().all(|compare| self.holds(compare, at))
     }
 
-    /// `None` if there is no space for it.
+    /// Returns `None` if the command is rejected for lack of space.
     fn run(&mut self, txn: &Txn, is_alone: bool) -> Option<Result<TxnReply, TxnError>> {
         if let Err(error) = self.possible(txn, is_alone) {
             return Some(Err(error));
@@ -60,8 +60,8 @@ impl Model {
         Some(Ok(reply))
     }
 
-    /// Checks the operations that run against the state before: all puts, then all ranges. A put on
-    /// its own checks its session first, others last.
+    /// Validates the selected operations against the prior state: all puts, then all ranges. A
+    /// standalone put checks its session first; a put in a transaction checks it last.
     fn possible(&self, txn: &Txn, is_alone: bool) -> Result<(), TxnError> {
         let mut running = Vec::new();
         self.leaves(txn, &mut running);
@@ -93,7 +93,7 @@ impl Model {
         Ok(())
     }
 
-    /// The operations that run, with those of inner transactions in their places.
+    /// Collects the selected operations, flattening nested transactions.
     fn leaves<'a>(&self, txn: &'a Txn, running: &mut Vec<&'a Kind>) {
         for operation in self.chosen(txn).1 {
             match &operation.operation {
@@ -122,7 +122,7 @@ impl Model {
     }
 }
 
-/// A key that is not there has zeros, and no value at all.
+/// A missing key has zero in all numeric fields, and no value.
 fn holds_for(record: Option<&Record>, compare: &Compare) -> bool {
     let number = |of: fn(&Record) -> u64| record.map_or(0, of).cast_signed();
     let ordering = match &compare.target {
@@ -147,7 +147,7 @@ fn holds_for(record: Option<&Record>, compare: &Compare) -> bool {
     }
 }
 
-/// A command that is under way: what it has written so far, on top of the model.
+/// A command in progress: its writes so far, layered over the model.
 pub(super) struct Run<'a> {
     model: &'a Model,
     written: BTreeMap<Bytes, Option<Record>>,
@@ -245,7 +245,7 @@ impl<'a> Run<'a> {
     }
 }
 
-/// What a range request returns, given all records in the range.
+/// The result of a range request, given all records in the range.
 fn select(mut records: Vec<Record>, range: &Range) -> Found {
     let count = records.len() as u64;
     if range.count_only {

@@ -1,4 +1,4 @@
-//! Reports what was committed and answered to the checkers of keys and leases.
+//! Reports committed entries and responses to the key and lease checkers.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use crate::{
     sim::{node::id, replay::Histories},
 };
 
-/// The replayed state's index among the nodes, for `equal_state`.
+/// The node index of the replayed state, for `equal_state`.
 const REPLAY: usize = NODES_MAX;
 
 impl Checks {
@@ -30,18 +30,18 @@ impl Checks {
         self.replay.starts(node, entries);
     }
 
-    /// The roster of the committed log.
+    /// The cluster configuration in the committed log.
     pub(crate) fn roster(&self) -> &Arc<Roster> {
         self.replay.roster()
     }
 
-    /// A node uses this roster.
+    /// A node uses this cluster configuration.
     pub(crate) fn uses(&mut self, roster: &Roster) {
         let verdict = self.replay.majority.uses(roster);
         self.note(verdict);
     }
 
-    /// A node with this version of the roster adds a batch to its log.
+    /// A node with this configuration version appends a batch to its log.
     pub(crate) fn logs(&mut self, node: usize, version: u64, batch: &Batch) {
         for entry in &batch.entries {
             self.replay
@@ -54,7 +54,7 @@ impl Checks {
         self.replay.logs(node, &batch.entries);
     }
 
-    /// A node has applied its log up to an index. Must be reported before the node's answers.
+    /// A node applied its log up to `upto`. Must be reported before the node's responses.
     pub(crate) fn committed(&mut self, node: usize, upto: Index, at: Moment, led: &leases::Led) {
         let equal_state = &mut self.equal_state;
         let mut histories = Histories {
@@ -76,7 +76,7 @@ impl Checks {
         self.replay.leases_expired()
     }
 
-    /// A node answers a call about a lease.
+    /// A node responds to a lease request.
     pub(crate) fn lease_answered(
         &mut self,
         call: leases::Call,
@@ -97,7 +97,7 @@ impl Checks {
         self.note(verdict);
     }
 
-    /// A node answers a grant.
+    /// A node responds to a lease grant.
     pub(crate) fn grant_answered(
         &mut self,
         origin: Origin,
@@ -112,7 +112,7 @@ impl Checks {
         self.note(verdict);
     }
 
-    /// A node answers a command.
+    /// A node responds to a command.
     pub(crate) fn command_answered(
         &mut self,
         origin: Origin,

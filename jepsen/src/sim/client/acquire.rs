@@ -1,4 +1,4 @@
-//! Acquiring a lock, sometimes one that the client holds already.
+//! Lock acquisition, including reentrant acquires.
 
 use conclave_client::requests::{Acquire, Granted, Message, Next, Outcome};
 use conclave_core::replica::{Answer, AnswerBody};
@@ -19,21 +19,20 @@ use crate::{
     },
 };
 
-/// How often an acquire may share a grant, in a million.
+/// The probability that an acquire is reentrant, per million.
 const REENTRANT: u64 = 500_000;
 
-/// See the module.
 #[derive(Debug)]
 pub(super) struct Acquiring {
     pub(super) lock: usize,
     pub(super) acquire: Acquire,
     pub(super) wait_ms: Option<u64>,
     pub(super) delay_ms: u64,
-    /// Whether it may share a grant; `None` if the client died since and does not know.
+    /// `None` if the client has crashed since and does not know.
     pub(super) is_reentrant: Option<bool>,
     pub(super) attempts: u32,
     pub(super) withdraw_us: u64,
-    /// The grant of this lock that the client holds meanwhile.
+    /// The grant of this lock that the client already holds.
     pub(super) holding: Option<Holding>,
 }
 
@@ -49,7 +48,7 @@ impl Acquiring {
 }
 
 impl LockClient {
-    /// Acquires any lock, or again the one that the client holds.
+    /// Acquires a random lock, or reacquires the one in `holding`.
     pub(super) fn begin_acquire(&mut self, holding: Option<Holding>, context: &mut SimContext) {
         let Some(session) = &mut self.session else {
             return;
@@ -85,15 +84,15 @@ impl LockClient {
         self.acquire(context);
     }
 
-    /// Sends an acquire or its cancel.
+    /// Sends an acquire or its cancellation.
     pub(super) fn acquire(&mut self, context: &mut SimContext) {
         let (Step::Acquire(acquiring), Some(session)) = (&mut self.step, &self.session) else {
             return;
         };
         acquiring.attempts += 1;
         let attachment = session.requests.attachment();
-        // `wakeups` must know which call is the first to wait. It cannot with two copies, or if an
-        // earlier attachment may have used the same number.
+        // `wakeups` must know which call waits first. That is ambiguous with duplicates, or if an
+        // earlier attachment may have used the same request ID.
         let is_copied = is_copied(context);
         let is_first = acquiring.attempts == 1 && !is_copied && attachment == 1;
         let (name, owner) = (lock_name(acquiring.lock), self.owner.clone());
@@ -123,7 +122,7 @@ impl LockClient {
                     request,
                     first: is_first,
                 },
-                // The client may give up a call while it still waits for the lock.
+                // The call may time out while the client still waits for the lock.
                 context.rng.between(300_000, 3_000_000),
             ),
             Message::Cancel => (
@@ -285,7 +284,7 @@ impl LockClient {
         self.guard(lock, token, delay_ms, context);
     }
 
-    /// From now on it believes to hold a lock.
+    /// Reports that the client now believes it holds the lock.
     pub(super) fn believe(&self, lock: usize, token: u64, context: &mut SimContext) {
         let Some(session) = &self.session else { return };
         let until_us = self.clock.true_at(session.state.deadline());
@@ -297,7 +296,7 @@ impl LockClient {
         context.checks.note(verdict);
     }
 
-    /// If the client asked for a lock delay, nobody else may be granted the lock during it.
+    /// Reports the lock delay, if any, during which no other client may be granted the lock.
     fn guard(&self, lock: usize, token: u64, delay_ms: u64, context: &mut SimContext) {
         let Some(session) = self.session.as_ref().filter(|_| delay_ms > 0) else {
             return;

@@ -1,5 +1,5 @@
-//! A client that died returns. It asks for its session with the id and the secret, attaches, and
-//! renews. Then it continues with what it holds.
+//! Reattachment after a client crash. The client queries its session with the ID and secret,
+//! attaches, renews, and resumes its grants and waits.
 
 use bytes::Bytes;
 use conclave_client::{
@@ -24,14 +24,14 @@ use crate::sim::{
     tally::{Fault, Operation},
 };
 
-/// What a client remembers when it returns.
+/// The state that survives a client crash.
 #[derive(Debug)]
 pub(super) struct Before {
     pub(super) id: i64,
     pub(super) secret: Bytes,
 }
 
-/// A client that returns, and its progress.
+/// A reattachment in progress.
 #[derive(Debug)]
 pub(super) struct Attaching {
     before: Before,
@@ -70,7 +70,7 @@ impl Attaching {
 }
 
 impl LockClient {
-    /// Sends the call of this stage.
+    /// Sends the current stage's call.
     pub(super) fn attach(&mut self, context: &mut SimContext) {
         let Step::Attach(attaching) = &self.step else {
             return;
@@ -112,7 +112,7 @@ impl LockClient {
         self.pending = Some(self.link.call(body, about, patience_us, context));
     }
 
-    /// The call of this stage has ended.
+    /// Handles the result of the current stage's call.
     pub(super) fn attach_ended(
         &mut self,
         pending: Pending,
@@ -121,7 +121,7 @@ impl LockClient {
     ) {
         let body = match outcome {
             Outcome::Answered(Answer { body, .. }) => body,
-            // The session is over.
+            // The session has ended.
             Outcome::Refused(_) => {
                 self.step = Step::Open;
                 return;
@@ -189,7 +189,7 @@ impl LockClient {
         let sent = self.clock.local(pending.sent_us);
         let state = SessionState::opened(sent, has.ttl_ms * 1_000);
         if state.lost_at(self.clock.local(context.now_us)).is_some() {
-            // The session may have expired before the answer arrived.
+            // The session may have expired before the response arrived.
             self.step = Step::Open;
             return;
         }

@@ -1,5 +1,5 @@
-//! Every second lock is an election: its holder leads, and proclaims values. So the checkers of
-//! locks check elections, too.
+//! Elections. Every other lock is an election whose holder is the leader and proclaims values, so
+//! the lock checkers also cover elections.
 
 use conclave_proto::internal::{
     ElectCampaign, ElectProclaim, ElectResign, command, primitive_command::Contention as Command,
@@ -11,7 +11,7 @@ use crate::sim::{
     context::{About, CallBody, SimContext},
 };
 
-/// The value of a candidate that has proclaimed nothing yet.
+/// A candidate's value before its first proclamation.
 const FIRST_WORD: u64 = 0;
 
 impl LockClient {
@@ -52,7 +52,7 @@ impl LockClient {
         Some(conclave_primitives::command(resign))
     }
 
-    /// Proclaims a value as the leader, without waiting for the answer.
+    /// Proclaims a value as the leader, without waiting for the response.
     pub(super) fn proclaim(&mut self, lock: usize, token: u64, context: &mut SimContext) {
         let Some(session) = self.session.as_ref().filter(|_| is_election(lock)) else {
             return;

@@ -1,4 +1,4 @@
-//! Holding a lock, checking the grant, and releasing it as often as it was acquired.
+//! Holding a lock, checking the grant, and releasing it once per acquire.
 
 use conclave_client::requests::{Next, Outcome};
 use conclave_core::replica::{Answer, AnswerBody, Query};
@@ -16,18 +16,16 @@ use crate::sim::{
     tally::Operation,
 };
 
-/// How many acquires share a grant at most.
+/// The maximum number of acquires that share a grant.
 const SHARED_MAX: usize = 4;
 
-/// A lock that it holds.
 #[derive(Clone, Debug)]
 pub(super) struct Holding {
     pub(super) lock: usize,
     pub(super) token: u64,
-    /// Whether other acquires may share the grant; `None` if the client died since and does not
-    /// know.
+    /// `None` if the client has crashed since and does not know.
     pub(super) is_reentrant: Option<bool>,
-    /// The request numbers of the acquires that share it, in order.
+    /// The request IDs of the acquires that share the grant, in order.
     pub(super) entries: Vec<u64>,
     /// The acquire that was released last.
     pub(super) undone: Option<u64>,
@@ -37,16 +35,16 @@ pub(super) struct Holding {
 /// A release of one of the acquires that share a grant.
 #[derive(Debug)]
 pub(super) struct Releasing {
-    /// What it holds afterwards; without entries if the grant was lost.
+    /// The state after the release; it has no entries if the grant was lost.
     holding: Holding,
-    /// The request number of the acquire to release; 0 for the newest.
+    /// The request ID of the acquire to release; 0 for the newest.
     entry: u64,
     request: u64,
-    /// How many share the grant afterwards.
+    /// How many acquires share the grant afterwards.
     left: usize,
 }
 
-/// What an extra call is for.
+/// The purpose of an extra call.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Aside {
     Check {
@@ -77,7 +75,7 @@ impl LockClient {
         self.step = Step::Hold(holding);
     }
 
-    /// The token of the grant that it believes in.
+    /// The token of the grant that the client believes it holds.
     fn held(&self) -> Option<u64> {
         let holding = match &self.step {
             Step::Hold(holding) => Some(holding),
@@ -90,7 +88,7 @@ impl LockClient {
         holding.map(|holding| holding.token)
     }
 
-    /// The client no longer believes in a grant. Returns whether it did.
+    /// Drops a grant. Returns whether the client believed that it held it.
     pub(super) fn lose_grant(&mut self, token: u64, context: &mut SimContext) -> bool {
         if self.held() != Some(token) {
             return false;
@@ -131,8 +129,8 @@ impl LockClient {
             .is_some_and(|session| session.state.lost_at(now).is_none())
     }
 
-    /// Sometimes makes an extra call while holding: proclaims, checks the token, or sends a stale
-    /// release, which must be refused.
+    /// Sometimes makes an extra call while holding: a proclamation, a token check, or a stale
+    /// release that must be rejected.
     fn ask_aside(&mut self, holding: &Holding, context: &mut SimContext) {
         if self.aside.is_some() {
             return;
@@ -233,7 +231,7 @@ impl LockClient {
         if !context.draining && holding.entries.len() < SHARED_MAX && context.rng.chance(again) {
             return self.begin_acquire(Some(holding), context);
         }
-        // Names the acquire by its number, or releases the newest.
+        // Release a specific acquire by its ID, or the newest.
         let place = context.rng.index(holding.entries.len());
         let entry = match context.rng.chance(500_000) {
             true => holding.entries.remove(place),

@@ -1,4 +1,4 @@
-//! What the client of plain keys asks next.
+//! Generates random requests for the key-value workload.
 
 use bytes::Bytes;
 use conclave_core::{
@@ -16,7 +16,7 @@ use conclave_proto::internal::{
 
 use crate::{checkers::serializable::Asked, rng::Rng, sim::tally::Operation as Counted};
 
-/// How many keys there are: few, so that clients meet.
+/// The number of keys; small, so that clients conflict.
 const KEYS: u64 = 12;
 
 #[derive(Debug)]
@@ -33,7 +33,7 @@ pub(super) enum Drawn {
     },
 }
 
-/// `value` is what it writes. Past revisions are counted back from `newest`.
+/// Generates a request that may write `value`. Past revisions are relative to `newest`.
 pub(super) fn draw(rng: &mut Rng, value: u64, newest: Revision) -> Drawn {
     let mut draw = Draw {
         rng,
@@ -97,7 +97,7 @@ fn key(number: u64) -> Bytes {
     format!("kv/{number:02}").into()
 }
 
-/// Behind all keys.
+/// The range end for all keys.
 fn end() -> Bytes {
     Bytes::from_static(b"kv0")
 }
@@ -122,7 +122,7 @@ impl Draw<'_> {
         }
     }
 
-    /// A past revision, mostly one that can be read.
+    /// A past revision, usually a readable one.
     fn past(&mut self) -> Revision {
         match self.rng.below(20) {
             0 => self.newest + self.rng.below(3),
@@ -298,7 +298,7 @@ impl Draw<'_> {
             false => Vec::new(),
         };
         let mut branch = || match depth == 0 && self.rng.chance(100_000) {
-            // A range delete stands alone, since it could hit keys that are put beside it.
+            // A range delete gets its own branch, since it could overlap the puts there.
             true => {
                 let delete = self.delete_range();
                 vec![operation(Kind::DeleteRange(delete))]
@@ -324,7 +324,7 @@ impl Draw<'_> {
         })
     }
 
-    /// A transaction with others inside. Their compares do not see earlier writes.
+    /// A nested transaction. Inner compares do not see earlier writes.
     fn nested(&mut self) -> Txn {
         let mut txn = self.txn(1);
         for _ in 0..self.rng.between(1, 2) {

@@ -1,4 +1,4 @@
-//! The checkpoints that a node writes, and the compaction of its log.
+//! Checkpoint writing and log compaction on a simulated node.
 
 use std::mem;
 
@@ -7,8 +7,8 @@ use conclave_core::checkpoint::{self, Part};
 use super::Node;
 use crate::sim::context::{Event, SimContext};
 
-/// How many versions and sessions one turn copies for a checkpoint, at most. Few, so that reading
-/// the frozen view takes many turns.
+/// The most versions and sessions that one event loop iteration copies for a checkpoint. Small, so
+/// that reading the frozen view takes many iterations.
 const READ_PER_TURN_MAX: u64 = 64;
 
 impl Node {
@@ -22,7 +22,7 @@ impl Node {
         let (applied, state_bytes) = (state.applied(), state.bytes());
         let is_due = running.schedule.is_due(applied, written_bytes, state_bytes);
         if is_due {
-            // The thread that writes checkpoints works in order, so it renames a fetched one first.
+            // The checkpoint thread works in order, so it renames a fetched checkpoint first.
             self.adopt(context);
         }
         let Some(running) = &mut self.running else {
@@ -76,7 +76,7 @@ impl Node {
         }
     }
 
-    /// A checkpoint is written.
+    /// Completes a checkpoint write.
     pub(crate) fn checkpoint_written(&mut self, boot: u64, context: &mut SimContext) {
         let Some(running) = &mut self.running else {
             return;

@@ -1,4 +1,4 @@
-//! Damage at rest: checkpoints and logs that were written whole, and are damaged at the next start.
+//! Corruption at rest: checkpoints and logs that were written intact are corrupt at the next start.
 
 use conclave_core::{
     checkpoint::{self, CheckpointStore as _, Slot},
@@ -9,21 +9,21 @@ use conclave_core::{
 use super::{LAYOUT, Node};
 use crate::sim::{context::SimContext, tally::Fault};
 
-/// How often a start also tests a damaged copy of the log, in a million.
+/// The probability that a start also tests a corrupted copy of the log, per million.
 const LOG_DAMAGES: u64 = 200_000;
-/// How often a start finds its newest checkpoint damaged, in a million.
+/// The probability that a start finds its newest checkpoint corrupt, per million.
 const DAMAGES: u64 = 50_000;
-/// How often it finds all of them damaged, in a million.
+/// The probability that a start finds all checkpoints corrupt, per million.
 const LOSSES: u64 = 50_000;
 
 impl Node {
-    /// Damages checkpoints at rest: the newest, if an older one is whole, or all, if no other node
+    /// Corrupts the newest checkpoint, if an older one is intact, or all of them, if no other node
     /// has lost its state.
     pub(super) fn damage_checkpoint(&mut self, context: &mut SimContext) {
         let Ok(stored) = self.checkpoints.list() else {
             return;
         };
-        // The others must stay a majority, even if a removal is under way.
+        // The others must remain a majority, even during a removal.
         let is_spare = !context.settings.members || context.checks.roster().voters().count() > 4;
         let may_lose = context.without_state.is_none() && is_spare && !stored.is_empty();
         if may_lose && context.rng.chance(LOSSES) {
@@ -50,8 +50,8 @@ impl Node {
         }
     }
 
-    /// Opens a damaged copy of the log. The log must refuse it, or recover the same, unless no
-    /// later record attests the damaged bytes.
+    /// Opens a corrupted copy of the log. Opening must fail or recover the same contents, unless no
+    /// later record attests the corrupted bytes.
     pub(super) fn damage_log(&mut self, context: &mut SimContext) {
         let Ok(Some(whole)) = Log::inspect(&self.disk) else {
             return;
@@ -76,8 +76,8 @@ impl Node {
                 context.tally.fault(Fault::LogDamaged);
             }
             Ok(Some((_, found))) if found == whole.recovered || !is_attested => {}
-            // A log with one segment has no other file that shows the damage. The server notices by
-            // the directory of checkpoints.
+            // With one segment, no other log file reveals the corruption. The server detects it
+            // from the checkpoint directory.
             Ok(None) if whole.segments.len() == 1 => {}
             found => {
                 let what = format!("{name} was damaged at {at}, and a start found {found:?}");

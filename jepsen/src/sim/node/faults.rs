@@ -1,4 +1,4 @@
-//! Crashes, pauses, and a disk that is slow or fails.
+//! Node faults: crashes, pauses, and slow or failing disks.
 
 use std::fmt;
 
@@ -12,13 +12,13 @@ use crate::sim::{
 };
 
 impl Node {
-    /// Loses power, and with it any part of what was not synced.
+    /// Simulates a power loss, which may drop any part of the unsynced data.
     pub(crate) fn crash(&mut self, context: &mut SimContext) {
         let Some(running) = self.running.take() else {
             return;
         };
         context.trace(format_args!("node {} crashes", self.index));
-        // A server writes each roster before anything else happens.
+        // A server persists each cluster configuration before it does anything else.
         self.roster = running.replica.roster().clone();
         context.stall_free[self.index].stop(context.now_us);
         if running.sync.is_some_and(|sync| !sync.is_unnoticed) {
@@ -51,7 +51,7 @@ impl Node {
         }
     }
 
-    /// Turns the machine off for good, if its member has said that it was removed.
+    /// Shuts the machine down permanently if its member reports that it was removed.
     pub(crate) fn retire_if_removed(&mut self, context: &mut SimContext) {
         if self.replica().is_some_and(|it| it.status().is_removed) {
             self.crash(context);
@@ -60,7 +60,7 @@ impl Node {
         }
     }
 
-    /// Stops the node. A failure of the disk that was not injected is a violation.
+    /// Stops the node. A disk failure that was not injected is a violation.
     pub(super) fn disk_failed(&mut self, error: &dyn fmt::Display, context: &mut SimContext) {
         if !self.fails_next_sync {
             return context.checks.node_failed(self.index, error);
@@ -69,14 +69,14 @@ impl Node {
         self.crash_for_a_while(context);
     }
 
-    /// Crashes, and starts again soon.
+    /// Crashes the node, and schedules a restart.
     pub(super) fn crash_for_a_while(&mut self, context: &mut SimContext) {
         self.crash(context);
         let later = context.now_us + context.rng.between(50_000, 1_000_000);
         context.schedule(later, Event::Start { node: self.index });
     }
 
-    /// Pauses the node. What arrives waits in its inbox.
+    /// Pauses the node. Inputs queue up in its inbox.
     pub(crate) fn pause(&mut self, until_us: u64, context: &mut SimContext) {
         self.pauses += 1;
         self.paused = true;
@@ -104,7 +104,7 @@ impl Node {
                 .into_iter()
                 .any(|input| matches!(input, Input::Peer { .. }))
         {
-            // By now another node leads, and all old messages of peers arrive at once.
+            // By now another node leads, and all stale peer messages arrive at once.
             context.tally.fault(Fault::PacketsAfterPause);
         }
         let Some(running) = &self.running else {

@@ -1,9 +1,8 @@
-//! How a node fetches a checkpoint from another one and installs it.
+//! Fetching and installing a checkpoint from another node.
 //!
-//! The sender streams chunks in order. Any failure breaks the stream. The receiver writes the
-//! chunks as they arrive, syncs and verifies them, and hands the state to its replica. Once the log
-//! records the install, the checkpoint is renamed. Each step takes time, so a crash can come in
-//! between.
+//! The sender streams chunks in order, and any failure breaks the stream. The receiver writes the
+//! chunks as they arrive, syncs and verifies them, and passes the state to its replica. Once the
+//! log records the install, the checkpoint is renamed. A crash can occur between any two steps.
 
 use bytes::Bytes;
 use conclave_core::{
@@ -20,27 +19,25 @@ use crate::sim::{
     tally::{Fault, Operation},
 };
 
-/// How often a node crashes while it fetches a checkpoint, in a million; and as often before the
-/// installed one is renamed.
+/// The probability of a crash during a fetch, and again before the rename, per million.
 const CRASHES: u64 = 250_000;
-/// How often the leader resigns while it sends one, in a million.
+/// The probability that the leader resigns while it sends a checkpoint, per million.
 const RESIGNS: u64 = 400_000;
-/// How often sending a checkpoint takes the maximum time, in a million.
+/// The probability that sending a checkpoint takes the maximum time, per million.
 const LONG: u64 = 500_000;
-/// The maximum time to send a checkpoint, for each byte of log that is kept: clients write less in
-/// that time. With little log, it is shorter than the time between two checkpoints, otherwise
+/// The maximum time to send a checkpoint, per byte of retained log; clients write less in that
+/// time. It is shorter than the checkpoint interval if little log is retained, and otherwise
 /// longer.
 const TAKES_US_PER_KEPT_BYTE: u64 = 12;
 const TAKES_US_MAX: u64 = 4_000_000;
-/// For how long the sender keeps its log behind a checkpoint that it has sent.
+/// How long the sender retains the log after a checkpoint that it has sent.
 const KEEPS_LOG_US: u64 = 2_000_000;
-/// How long after the last fault its consequences may last.
+/// How long the effects of the last fault may last.
 const SETTLED_US: u64 = 2_000_000;
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) enum Step {
-    /// A node is asked for its newest checkpoint.
+    /// A node receives a request for its newest checkpoint.
     Asked {
         by: usize,
         fetch: u64,
@@ -56,7 +53,7 @@ pub(crate) enum Step {
     Adopted { boot: u64 },
     /// A crash during a fetch or an install. Random crashes rarely hit these.
     Crash { boot: u64 },
-    /// The sender hands leadership over.
+    /// The sender transfers leadership.
     Resign,
 }
 
@@ -64,7 +61,7 @@ pub(crate) enum Step {
 #[derive(Debug)]
 pub(crate) struct Chunk {
     from: usize,
-    /// Which start of the sender sent it.
+    /// The sender's boot number.
     from_boot: u64,
     fetch: u64,
     records: Vec<Bytes>,
@@ -110,7 +107,7 @@ pub(crate) fn happens(nodes: &mut [Node], node: usize, step: Step, context: &mut
     }
 }
 
-/// Once all is calm, only a node that lacks compacted entries of the leader may fetch a checkpoint.
+/// After recovery, only a node that lacks entries the leader has compacted may fetch a checkpoint.
 fn check_need(by: &Node, leader: &Node, context: &mut SimContext) {
     let is_calm = context.now_us >= context.settings.heal_us + SETTLED_US;
     let (Some(by_replica), Some(leader)) = (by.replica(), leader.replica()) else {
@@ -139,7 +136,7 @@ fn break_stream(receiver: usize, fetch: u64, context: &mut SimContext) {
 }
 
 impl Node {
-    /// Asks another node for a checkpoint.
+    /// Requests a checkpoint from another node.
     pub(super) fn fetch(&mut self, fetch: Fetch, context: &mut SimContext) {
         let Some(running) = &mut self.running else {
             return;
@@ -238,8 +235,7 @@ impl Node {
         let receiving = running.and_then(|running| running.receiving.as_mut());
         let is_begun = receiving.map(|receiving| std::mem::replace(&mut receiving.is_begun, true));
         if is_begun == Some(false) {
-            // The thread that writes checkpoints works in order, so it renames the installed one
-            // first.
+            // The checkpoint thread works in order, so it renames the installed one first.
             self.adopt(context);
             self.checkpoints.begin(Slot::Incoming, std::iter::empty());
         }
@@ -271,8 +267,7 @@ impl Node {
             return;
         }
         self.checkpoints.sync(Slot::Incoming);
-        // Reading fails if a chunk was lost and the last one came before the broken stream was
-        // noticed.
+        // Fails if a chunk was lost and the last one arrived before the break was detected.
         let frozen = checkpoint::read(&self.checkpoints, Slot::Incoming).ok();
         self.hand_over(frozen.map(State::restore), context);
     }
@@ -332,7 +327,7 @@ impl Node {
         }
     }
 
-    /// Renames the installed checkpoint, if that is still to be done.
+    /// Renames the installed checkpoint, if the rename is pending.
     pub(super) fn adopt(&mut self, context: &mut SimContext) {
         let Some(running) = &mut self.running else {
             return;

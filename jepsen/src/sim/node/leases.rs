@@ -1,4 +1,4 @@
-//! What a node tells the checker of leases.
+//! Reports a node's activity to the lease checker.
 
 use conclave_core::{ids::Index, replica::AnswerBody};
 use conclave_primitives::Primitives;
@@ -20,7 +20,7 @@ impl Running {
         }
     }
 
-    /// The node answers a call, which may be about a lease.
+    /// The node responds to a call, which may concern a lease.
     pub(super) fn lease_answered(
         &self,
         node: usize,

@@ -1,4 +1,4 @@
-//! What arrives at a node, and waits for its next turn.
+//! Queues a node's incoming messages and calls for its next event loop iteration.
 
 use conclave_core::{auth, replica::Input};
 use conclave_primitives::Primitives;
@@ -53,7 +53,7 @@ impl Node {
                 && !matches!(call.about, About::PlainUnlock),
         };
         running.callers.insert(number, caller);
-        // Some clients compact, or change members, which only operators may.
+        // Compaction and membership changes need the operator's permissions.
         let operates = matches!(
             call.body,
             CallBody::Command(command::Body::Compact(_) | command::Body::ChangeMembers(_))
@@ -94,7 +94,7 @@ impl Node {
         self.take_in(input, context);
     }
 
-    /// A client hung up. If no turn has taken its call yet, the server may drop it in time.
+    /// A client abandoned a call. The server may drop it if the event loop has not taken it yet.
     pub(crate) fn abandoned(&mut self, actor: usize, id: u64, context: &mut SimContext) {
         let Some(running) = &mut self.running else {
             return;
@@ -138,7 +138,7 @@ impl Node {
         }
     }
 
-    /// Withdraws a call of etcd's lock service whose client is gone, through the node that took it.
+    /// Withdraws an etcd lock call whose client is gone, through the node that received it.
     pub(crate) fn withdraw(&mut self, process: u64, plain: Plain, context: &mut SimContext) {
         let running = self.running.as_mut();
         let Some(running) = running.filter(|running| running.process == process) else {
@@ -147,7 +147,7 @@ impl Node {
         running.calls += 1;
         let number = running.calls;
         let caller = Caller {
-            // No client gets the answer, since clients number their calls from 1.
+            // No client gets the response, since call IDs start at 1.
             actor: 0,
             id: 0,
             sent: context.moment(),
@@ -164,7 +164,7 @@ impl Node {
         self.take_in(input, context);
     }
 
-    /// The calls of a client that wait for an answer here.
+    /// A client's pending calls at this node.
     pub(crate) fn calls_of(&self, actor: usize) -> Vec<u64> {
         let callers = self
             .running

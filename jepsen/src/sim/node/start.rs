@@ -1,4 +1,4 @@
-//! Creates nodes, and starts them from what their disks hold.
+//! Creates nodes, and starts them from their disks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,12 +23,12 @@ use crate::sim::{
     tally::{Fault, Operation},
 };
 
-/// How wrong a node's date may be. Only a minority has a wrong date.
+/// Possible wall-clock offsets. Only a minority of nodes has a wrong wall clock.
 const WRONG_MS: [i64; 4] = [0, 3_600_000, -3_600_000, 100_000_000_000];
 
 fn wrong_ms(index: usize, context: &mut SimContext) -> i64 {
     let drawn = WRONG_MS[context.rng.index(WRONG_MS.len())];
-    // Any member may be the only one once members change.
+    // With membership changes, any member may become the only one.
     match index < (context.settings.nodes - 1) / 2 && !context.settings.members {
         true => drawn,
         false => 0,
@@ -36,7 +36,7 @@ fn wrong_ms(index: usize, context: &mut SimContext) -> i64 {
 }
 
 impl Node {
-    /// A node with a new data directory, that will start soon.
+    /// Creates a node with a new data directory, and schedules its start.
     pub(crate) fn new(index: usize, roster: Arc<Roster>, context: &mut SimContext) -> Self {
         let rate = clock::draw_rate(&mut context.rng);
         let clock = Clock::new(0, context.rng.below(1 << 40), rate);
@@ -75,13 +75,13 @@ impl Node {
         }
     }
 
-    /// Starts from what the disk holds.
+    /// Recovers from the disk and starts the node.
     pub(crate) fn start(&mut self, context: &mut SimContext) {
         if self.running.is_some() || self.is_retired {
             return;
         }
         if self.boot > 0 && context.rng.chance(300_000) {
-            // The machine, not only the process, was started again.
+            // The machine rebooted, not only the process.
             context.tally.fault(Fault::Reboot);
             self.clock = self
                 .clock
@@ -167,13 +167,12 @@ impl Node {
         }
     }
 
-    /// Whether the node may start. Without a state it may only if its checkpoints were damaged at
-    /// rest.
+    /// A node may start without state only if its checkpoints were corrupted at rest.
     fn may_start(&self, has_state: bool, context: &mut SimContext) -> bool {
         let is_damaged = context.without_state == Some(self.index);
         if has_state {
             if is_damaged {
-                // The log was complete, so the state did not need them.
+                // The log was complete, so the checkpoints were not needed.
                 context.without_state = None;
             }
             return true;

@@ -1,4 +1,4 @@
-//! A node's end of watch streams.
+//! The server side of watch streams.
 
 use conclave_core::{
     replica::{Input, Role},

@@ -1,4 +1,5 @@
-//! The two halves of a turn, the sync between or beside them, and what the turn sends.
+//! One iteration of a node's event loop: its two halves, the log sync between or concurrent with
+//! them, and its outputs.
 
 use std::mem;
 
@@ -22,16 +23,16 @@ use crate::{
     },
 };
 
-/// How often the index is rebuilt and compared, in a million turns that apply something.
+/// How often the index is rebuilt and compared, per million iterations that apply entries.
 const REBUILDS: u64 = 200;
-/// How often no turn runs during a sync, in a million.
+/// The probability that a sync blocks the event loop, per million.
 const BLOCKS: u64 = 500_000;
-/// How long a server waits before it repeats a withdrawal.
+/// The backoff before a server retries a withdrawal.
 const WITHDRAW_PAUSE_US: u64 = 500_000;
 
 impl Node {
-    /// Runs the first half of a turn, if one is due. The second half follows at once, unless a sync
-    /// that blocks comes first.
+    /// Runs the first half of an iteration, if one is due. The second half follows immediately, or
+    /// after a blocking sync.
     pub(crate) fn turn(&mut self, context: &mut SimContext) {
         if !self.alarm.rings(context) {
             return;
@@ -50,7 +51,7 @@ impl Node {
         let mut taken = inputs.iter();
         if taken.any(|input| matches!(input, Input::Fetched(_))) {
             if !running.is_at_rest() {
-                // An install may begin the log anew, so all earlier batches must be saved first.
+                // An install may reset the log, so all earlier batches must be saved first.
                 running.inbox = inputs;
                 return self.write(true, context);
             }
@@ -95,7 +96,7 @@ impl Node {
         self.finish(context);
     }
 
-    /// Writes the waiting batches to the log, and begins to sync it.
+    /// Writes the pending batches to the log, and starts a sync.
     fn write(&mut self, blocks: bool, context: &mut SimContext) {
         let Some(running) = &mut self.running else {
             return;
@@ -117,7 +118,7 @@ impl Node {
         context.schedule(at_us, Event::Synced { node, boot });
     }
 
-    /// A sync ends.
+    /// Completes a sync.
     pub(crate) fn synced(&mut self, boot: u64, context: &mut SimContext) {
         let paused = self.paused;
         let running = self.running.as_mut().filter(|_| boot == self.boot);
@@ -150,7 +151,7 @@ impl Node {
         }
     }
 
-    /// The second half of a turn.
+    /// Runs the second half of an iteration.
     fn finish(&mut self, context: &mut SimContext) {
         let index = self.index;
         let Some(running) = &mut self.running else {
@@ -200,12 +201,12 @@ impl Node {
 }
 
 impl Running {
-    /// Whether a turn can take this input now. A fetched checkpoint waits until the log is free.
+    /// Whether the event loop can take this input now. A fetched checkpoint waits for the sync.
     fn can_take(&self, input: &Input<Primitives>) -> bool {
         self.sync.is_none() || !matches!(input, Input::Fetched(_))
     }
 
-    /// Takes the inputs for this turn.
+    /// Takes the inputs for this iteration.
     fn take_inbox(&mut self) -> Vec<Input<Primitives>> {
         let arrived = mem::take(&mut self.inbox);
         let (now, later) = arrived.into_iter().partition(|input| self.can_take(input));
@@ -213,8 +214,7 @@ impl Running {
         now
     }
 
-    /// By when waiting batches must be on their way to the disk. `None` if there are none, or a
-    /// sync is in progress.
+    /// The deadline for writing pending batches; `None` if there are none, or during a sync.
     fn save_by_us(&self) -> Option<u64> {
         let can_save = self.sync.is_none() && !self.unsaved.is_empty();
         can_save.then(|| self.replica.save_by_us()).flatten()
@@ -224,8 +224,8 @@ impl Running {
         self.sync.is_none() && self.unsaved.is_empty()
     }
 
-    /// Withdraws a call of etcd's lock service that failed but may have been applied. Repeats that
-    /// until the withdrawal is answered.
+    /// Withdraws an etcd lock call that failed but may have been applied. Retries until the
+    /// withdrawal gets a response.
     fn withdraw(
         &self,
         node: usize,
@@ -248,8 +248,8 @@ impl Running {
         context.schedule(context.now_us + later_us, event);
     }
 
-    /// The checkers get events before answers: they must know that a holder was forced out before
-    /// they see the next grant.
+    /// The checkers get events before responses: they must learn of a forced release before they
+    /// see the next grant.
     fn deliver(&mut self, node: usize, finished: Finished<Primitives>, context: &mut SimContext) {
         send(node, self.replica.roster(), finished.messages, context);
         let applied = self.replica.state().applied();
@@ -324,7 +324,7 @@ impl Running {
     }
 }
 
-/// A member cannot reach one that it has never heard of.
+/// Sends peer messages. A member cannot reach one that it has never heard of.
 fn send(
     from: usize,
     roster: &Roster,

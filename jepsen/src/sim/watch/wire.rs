@@ -1,4 +1,4 @@
-//! Notices as the client library gets them, over the etcd API.
+//! Converts notices to the etcd watch responses that the client library receives.
 
 use conclave_core::{
     ids::Revision,
