@@ -1,4 +1,4 @@
-//! Everything that clients can call: the `native` API, the `etcd` API, `health` and `http`.
+//! The client-facing APIs: `native`, `etcd`, `health` and `http`.
 //!
 //! A request arrives on one of the `connections`; `routes` and `services` find its handler, and
 //! `deadline` enforces its timeout.

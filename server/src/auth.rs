@@ -1,5 +1,4 @@
-//! Authentication: passwords, tokens, and the identity that they prove. The replica checks
-//! permissions.
+//! Authentication: passwords, tokens and identities. Authorization is done by the replica.
 
 pub(crate) mod identity;
 pub(crate) mod jwt;

@@ -1,4 +1,4 @@
-//! The settings of a server. [`options`] validates them; the other modules parse one kind each.
+//! Server configuration. [`options`] validates it; each other module parses one kind of setting.
 
 pub(crate) mod address;
 pub(crate) mod backups;

@@ -1,4 +1,4 @@
-//! Durations in the form of Go and etcd's flags, with days and spaces: `1.5s`, `1h30m`, `2d 12h`.
+//! Parses Go-style durations, plus days and spaces: `1.5s`, `1h30m`, `2d 12h`.
 
 use std::time::Duration;
 

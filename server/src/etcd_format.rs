@@ -1,13 +1,12 @@
-//! What the API, snapshots and metrics have in common with etcd's formats.
+//! etcd format details shared by the API, snapshots and metrics.
 
-/// The version of etcd whose API this is. Clients use it to choose which features they use.
+/// The etcd version whose API is implemented. Clients use it for feature detection.
 pub(crate) const VERSION: &str = "3.7.0";
 
-/// A number as etcd's messages have it. Revisions, versions and counts never get near the limit.
+/// Converts to etcd's signed integers. Revisions, versions and counts never approach the limit.
 pub(crate) fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-/// Stored in place of a hash, so that no password logs in. An empty hash would also keep the user
-/// from ever getting a password.
+/// A stored hash that matches no password. An empty hash would also prevent setting one later.
 pub(crate) const LOCKED: &str = "!";

@@ -1,6 +1,6 @@
 //! The Conclave server.
 //!
-//! Each folder imports only from those listed after it:
+//! Each module imports only from those listed after it:
 //!
 //! - [`server`]: starts and stops everything else.
 //! - `api`: the native API, the etcd API, health checks and metrics over HTTP.
@@ -10,10 +10,9 @@
 //! - [`storage`]: the data directory, snapshots and restores.
 //! - `auth`: passwords and tokens.
 //! - `metrics`: counters and histograms in the Prometheus format.
-//! - `config`: the [`options`] of a server, and their validation.
+//! - `config`: the server's [`options`] and their validation.
 //!
-//! This crate keeps no replicated state and decides nothing about locks: the replica does, behind a
-//! [`Handle`].
+//! Replicated state and lock logic live in the replica, behind a [`Handle`], not in this crate.
 //!
 //! [`Handle`]: conclave_core::node::Handle
 

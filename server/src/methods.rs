@@ -1,4 +1,4 @@
-//! The table of all calls, for metrics and for calls by name on a channel.
+//! The table of all RPC methods, used for metrics and for calls by name on a channel.
 
 use std::{collections::HashSet, sync::LazyLock};
 
@@ -8,7 +8,7 @@ macro_rules! define_methods {
         wants { $($Unary:ident $unary_label:literal => $work:path,)* }
         others { $($Other:ident $label:literal needs $Needs:ident,)* }
     ) => {
-        /// A call.
+        /// An RPC method.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub(crate) enum Method {
             $($Freeing,)*
@@ -20,7 +20,7 @@ macro_rules! define_methods {
             pub(crate) const ALL: &[Self] =
                 &[$(Self::$Freeing,)* $(Self::$Unary,)* $(Self::$Other,)*];
 
-            /// The name of the call. Dashboards rely on it.
+            /// The method name. Dashboards rely on it.
             pub(crate) fn label(self) -> &'static str {
                 match self {
                     $(Self::$Freeing => $freeing_label,)*
@@ -29,7 +29,7 @@ macro_rules! define_methods {
                 }
             }
 
-            /// What a caller needs to make this call, once users count.
+            /// The access level required when authentication is enabled.
             pub(crate) fn needs(self) -> Needs {
                 match self {
                     $(Self::$Freeing)|* | $(Self::$Unary)|* => Needs::Permissions,
@@ -38,8 +38,7 @@ macro_rules! define_methods {
             }
         }
 
-        /// Whether a call by this name frees something. Such calls are accepted even under
-        /// overload.
+        /// Whether the named call releases a resource, and so is accepted even under overload.
         pub(crate) fn gives_back(name: &str) -> bool {
             [$($freeing_label),*].contains(&name)
         }
@@ -47,7 +46,7 @@ macro_rules! define_methods {
 }
 
 impl Method {
-    /// Whether this is a call with one response that can wait for long.
+    /// Whether this is a unary call that can block for a long time.
     pub(crate) fn may_wait(self) -> bool {
         matches!(
             self,
@@ -63,8 +62,8 @@ impl Method {
     }
 }
 
-/// Whether a call to this path may be logged with the address of its client: those of operators,
-/// logins, and all over HTTP and JSON, which are not looked at here.
+/// Whether a call to this path may be logged with its client address: admin calls, logins, and all
+/// JSON calls, which are not classified here.
 pub(crate) fn is_logged(path: &str) -> bool {
     static LOGGED: LazyLock<HashSet<&str>> = LazyLock::new(|| {
         let methods = Method::ALL.iter().copied();
@@ -79,21 +78,21 @@ pub(crate) fn is_logged(path: &str) -> bool {
         || LOGGED.contains(call.strip_prefix("conclave.v1.").unwrap_or(call))
 }
 
-/// What a caller needs to make a call, once users count.
+/// The access level that a call requires when authentication is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Needs {
-    /// Nothing: it shows nothing, or is how users log in.
+    /// None: the call reveals nothing or is a login.
     Nobody,
-    /// To be any user.
+    /// Any authenticated user.
     User,
-    /// The role root.
+    /// The root role.
     Root,
-    /// What the replica asks for when it reads or changes something for the call.
+    /// The permissions that the replica checks when it reads or writes for the call.
     Permissions,
 }
 
-/// Passes the table to the macro `$with`. Calls in the first two groups have one request and one
-/// short response, so clients can also make them by name, on a channel. Each names its handler.
+/// Passes the table to the macro `$with`. The first two groups are unary calls with short
+/// responses, which clients can also make by name on a channel. Each names its handler.
 macro_rules! with_methods {
     ($with:ident) => {
         $with! {

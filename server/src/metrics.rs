@@ -1,6 +1,6 @@
-//! Metrics in the text format of Prometheus.
+//! Metrics in the Prometheus text format.
 //!
-//! Dashboards rely on the names, so all of them are in one list, and those of etcd in another.
+//! Dashboards rely on the names, so they are all listed here, and etcd's in `etcd`.
 
 mod etcd;
 mod histogram;
@@ -27,7 +27,7 @@ use tonic::Code;
 use self::histogram::Histogram;
 use crate::{config::tls::Port, methods::Method};
 
-/// One time series, or several that differ in their labels.
+/// A metric family: one or more series that differ in their labels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Metric {
     name: &'static str,
@@ -234,12 +234,12 @@ pub(crate) struct Metrics {
     /// Open connections without TLS, by port.
     plain: [AtomicU64; Port::ALL.len()],
     started: SystemTime,
-    /// From and to clients.
+    /// Client traffic.
     pub(crate) received_bytes: AtomicU64,
     pub(crate) sent_bytes: AtomicU64,
-    /// Writes of the log, each with its sync.
+    /// Durations of log writes, including the sync.
     pub(crate) syncs: Histogram,
-    /// In seconds since 1970.
+    /// In Unix seconds.
     pub(crate) backup_saved: AtomicU64,
     pub(crate) backups_failed: AtomicU64,
     times_calls: bool,
@@ -270,7 +270,7 @@ impl Metrics {
         }
     }
 
-    /// The same, with or without a histogram of the times of each method.
+    /// Enables or disables per-method latency histograms.
     pub(crate) fn timing_calls(self, times_calls: bool) -> Self {
         Self {
             times_calls,
@@ -284,7 +284,7 @@ impl Metrics {
         OpenPlain(Arc::clone(self), port)
     }
 
-    /// Counts a request as in progress until the returned value is dropped.
+    /// Counts a request as in flight until the returned guard is dropped.
     pub(crate) fn begin(self: &Arc<Self>, method: Method) -> InFlight {
         let counters = &self.methods[method as usize];
         counters.started.fetch_add(1, Ordering::Relaxed);
@@ -308,7 +308,7 @@ impl Drop for OpenPlain {
     }
 }
 
-/// A request in progress. If it is dropped without [`InFlight::end`], it counts as cancelled.
+/// An in-flight request. Counts as cancelled if dropped without [`InFlight::end`].
 #[derive(Debug)]
 pub(crate) struct InFlight {
     metrics: Arc<Metrics>,
@@ -322,7 +322,7 @@ impl InFlight {
         self.code = code;
     }
 
-    /// Keeps counting until this stream ends, and uses the stream's code.
+    /// Counts the request until `stream` ends, and records the stream's status code.
     pub(crate) fn stream<S>(self, stream: S) -> Counted<S> {
         let call = Some(self);
         Counted { stream, call }
@@ -340,7 +340,7 @@ impl Drop for InFlight {
     }
 }
 
-/// A stream that is counted as a request in progress.
+/// A stream that counts as an in-flight request.
 #[derive(Debug)]
 pub(crate) struct Counted<S> {
     stream: S,
@@ -385,7 +385,7 @@ pub(crate) struct LinkReport {
     pub(crate) counters: Arc<LinkCounters>,
 }
 
-/// Values that are not counted by this process but read when metrics are requested.
+/// Values that are sampled at scrape time.
 #[derive(Debug)]
 pub(crate) struct Snapshot<'a> {
     pub(crate) status: &'a Status,
@@ -397,12 +397,12 @@ pub(crate) struct Snapshot<'a> {
     pub(crate) quota_bytes: u64,
     pub(crate) links: Vec<LinkReport>,
     pub(crate) queues: &'a [QueueInfo],
-    /// When the certificates end, in seconds since 1970.
+    /// Certificate expiry times, in Unix seconds.
     pub(crate) certificates: Vec<(Port, i64)>,
 }
 
 impl Metrics {
-    /// All metrics in the text format of Prometheus, version 0.0.4.
+    /// Renders all metrics in the Prometheus text format, version 0.0.4.
     pub(crate) fn render(&self, snapshot: &Snapshot<'_>) -> String {
         let mut page = Page::default();
         self.render_requests(&mut page);
@@ -571,7 +571,7 @@ fn resident_bytes() -> Option<u64> {
     Some(pages * rustix::param::page_size() as u64)
 }
 
-/// The text that is built. Writing to a string cannot fail.
+/// The output being rendered.
 #[derive(Default)]
 struct Page {
     text: String,

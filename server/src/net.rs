@@ -1,5 +1,4 @@
-//! Sockets: listens, accepts connections and hands them to the threads that serve them, and limits
-//! the number of client connections.
+//! Sockets: listens, accepts connections, distributes them to threads, and limits their number.
 
 pub(crate) mod acceptor;
 pub(crate) mod authority;
@@ -33,29 +32,26 @@ use tokio_stream::{Stream, StreamExt as _, wrappers::ReceiverStream};
 use self::acceptor::Acceptor;
 use crate::config::options::{Address, Url};
 
-/// Connections that may wait to be accepted. After a restart, all clients of the cluster connect at
-/// once.
+/// The listen backlog. After a restart, all of the cluster's clients connect at once.
 const BACKLOG: u32 = 1_024;
-/// Accepted connections that may wait for one thread.
+/// Accepted connections buffered per thread.
 const ACCEPTED_MAX: usize = 256;
-/// Open files that are reserved for the log, checkpoints and links to other members. Without them
-/// the member cannot work.
+/// File descriptors reserved for the log, checkpoints and peer links.
 const FILES_RESERVED: usize = 256;
-/// The pause after a failed accept. The usual reason is the limit of open files.
+/// Backoff after a failed accept, usually caused by the open file limit.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// TCP keepalive probes a connection after this much silence, and again at the same interval.
-/// HTTP/1 has no pings, and a client that has vanished may have open streams.
+/// TCP keepalive idle time and interval. HTTP/1 has no pings, and dead clients may hold streams.
 const SILENT_FOR: Duration = Duration::from_secs(10);
-/// A connection is closed after this many probes without an answer.
+/// Unacknowledged probes before a connection is closed.
 const SIGNS_ASKED: u32 = 3;
 
-/// An address that is reserved, but accepts no connections yet.
+/// An address that is reserved but not yet listening.
 #[derive(Debug)]
 pub(crate) enum Bound {
     Tcp(Url, TcpSocket),
-    /// Was free when checked, but is bound only when the server listens. A socket that is bound
-    /// without listening looks stale to other processes, which would remove it.
+    /// Free when checked, but bound only on listen: other processes would remove a bound socket
+    /// that is not listening as stale.
     Unix(Address, PathBuf),
 }
 
@@ -73,7 +69,7 @@ pub(crate) fn bind(address: &Address) -> Result<Bound, BindError> {
 }
 
 impl Bound {
-    /// Starts to accept connections. Must be called inside a runtime.
+    /// Starts listening. Must be called inside a runtime.
     pub(crate) fn listen(self) -> Result<StdListener, BindError> {
         let (address, socket) = match self {
             Self::Tcp(url, socket) => (Address::Http(url), Ok(socket)),
@@ -97,7 +93,7 @@ fn resolve(url: &Url) -> Result<SocketAddr, BindError> {
     address.ok_or_else(|| unknown(io::ErrorKind::AddrNotAvailable.into()))
 }
 
-/// A socket whose connections end if the other side vanishes.
+/// Binds a socket with TCP keepalive enabled.
 pub fn bind_tcp(address: SocketAddr) -> io::Result<TcpSocket> {
     let socket = if address.is_ipv4() {
         TcpSocket::new_v4()
@@ -115,8 +111,8 @@ pub fn bind_tcp(address: SocketAddr) -> io::Result<TcpSocket> {
     Ok(socket)
 }
 
-/// Returns a Unix socket in a type for TCP. That type takes any stream socket, so both kinds of
-/// connections can be served by the same code.
+/// Binds a Unix socket as a `TcpSocket`, which wraps any stream socket, so both share one code
+/// path.
 fn bind_unix(path: &Path) -> io::Result<TcpSocket> {
     let socket = socket(AddressFamily::UNIX, SocketType::STREAM, None)?;
     fcntl_setfd(&socket, FdFlags::CLOEXEC)?;
@@ -125,8 +121,8 @@ fn bind_unix(path: &Path) -> io::Result<TcpSocket> {
     Ok(TcpSocket::from_std_stream(socket.into()))
 }
 
-/// Removes the socket file of a process that has ended, since its name cannot be bound before.
-/// Fails for any other file, and for a socket that is in use.
+/// Removes a dead process's socket file so that the path can be bound. Fails for a socket in use
+/// and for any other file.
 fn remove_stale(path: &Path) -> io::Result<()> {
     match fs::symlink_metadata(path) {
         Ok(file) if !file.file_type().is_socket() => {
@@ -142,25 +138,23 @@ fn remove_stale(path: &Path) -> io::Result<()> {
 #[derive(Debug)]
 pub(crate) struct Connection<S = TcpStream> {
     pub(crate) stream: S,
-    /// Through which it has come, and which may have to do a handshake first.
+    /// The acceptor of its listener, which may need to run a handshake first.
     pub(crate) acceptor: Arc<Acceptor>,
-    /// Its permit, if it counts against the limit for clients.
+    /// Its permit, if it counts against the client connection limit.
     pub(crate) place: Option<OwnedSemaphorePermit>,
 }
 
-/// The sending end of the channel that brings connections to one thread.
+/// Sends accepted connections to one thread.
 pub(crate) type ConnectionSender = mpsc::Sender<Connection<StdStream>>;
-/// The receiving end of that channel.
+/// Receives one thread's connections.
 pub(crate) type ConnectionReceiver = mpsc::Receiver<Connection<StdStream>>;
 
-/// A channel for the connections of one thread.
 pub(crate) fn connections() -> (ConnectionSender, ConnectionReceiver) {
     mpsc::channel(ACCEPTED_MAX)
 }
 
-/// Limits client connections to the number of files that this process may open, minus
-/// some for its own use. First raises the soft limit to the hard one. The soft limit is usually low
-/// for the sake of programs that use `select`, which this server does not.
+/// Returns a semaphore that limits client connections to the open file limit minus a reserve. First
+/// raises the soft limit to the hard limit; it is usually low only to protect users of `select`.
 pub fn places_for_clients() -> Arc<Semaphore> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = Rlimit {
@@ -178,7 +172,6 @@ pub fn places_for_clients() -> Arc<Semaphore> {
     Arc::new(Semaphore::new(places.min(Semaphore::MAX_PERMITS)))
 }
 
-/// A listener on an address of either kind.
 enum Listener {
     Tcp(TcpListener),
     Unix(UnixListener),
@@ -208,8 +201,8 @@ impl Listener {
     }
 }
 
-/// Accepts connections for ever and hands them to the threads in turn. If there is a limit and it
-/// is reached, new connections are closed at once, so that clients can try another member.
+/// Accepts connections forever and distributes them round-robin. At the limit, closes new
+/// connections immediately so that clients can try another member.
 pub(crate) async fn accept(
     listener: StdListener,
     acceptor: Arc<Acceptor>,
@@ -281,7 +274,7 @@ pub(crate) fn incoming(
     })
 }
 
-/// Why the server cannot listen on an address.
+/// The server cannot listen on an address.
 #[derive(Debug, thiserror::Error)]
 #[expect(
     missing_docs,

@@ -1,13 +1,13 @@
-//! The links between members.
+//! Connections between members.
 //!
-//! Each member dials every other one and sends on its own connection. What arrives on accepted
-//! connections goes to the replica. Both sides first send a greeting; if the greetings do not
-//! match, the connection ends with a reason. Greetings come with the roster, so a member that was
-//! away learns who the members are now, even if it is refused. `handshake` and `lineage` keep out
-//! members of another history. `wire` has the format.
+//! Each member dials every other one and sends on that connection; messages on accepted connections
+//! go to the replica. Both sides start with a greeting, and a mismatch closes the connection with a
+//! reason. Greetings carry the cluster configuration, so a returning member learns the current
+//! membership even if it is rejected. `handshake` and `lineage` reject members from a different
+//! history. `wire` defines the format.
 //!
-//! All of this runs on the node's thread, between its turns, so that a message costs no thread
-//! switch. The node only puts messages into a queue, so it never waits for the network.
+//! All of this runs on the node thread between event loop iterations, so a message costs no context
+//! switch. The node only enqueues messages and never waits for the network.
 
 mod accept;
 mod dial;
@@ -53,7 +53,7 @@ pub(crate) use dialler::Dialler;
 use lineage::LineageFile;
 use outbox::Outbox;
 
-/// The version of the protocol between members.
+/// The peer protocol version.
 const PROTOCOL: u32 = 2;
 
 #[derive(Debug)]
@@ -63,17 +63,17 @@ pub(crate) struct Peers {
     data_dir: PathBuf,
     /// Whether this member's state began with a restore or a forced start.
     is_restored: bool,
-    /// When this process began with an empty log, if it did.
+    /// When this process started, if its log was empty.
     began_empty: Option<Instant>,
     known: watch::Sender<Known>,
     lineage: Mutex<LineageFile>,
     replaced: SetOnce<NodeId>,
     dialler: Arc<Dialler>,
-    /// Whether this leader refuses commands that other members forward.
+    /// Whether this leader rejects forwarded commands.
     refuses_commands: AtomicBool,
 }
 
-/// The newest durable roster, and a link for each other member in it.
+/// The latest durable cluster configuration, and a link to each peer in it.
 #[derive(Debug, Default)]
 struct Known {
     roster: Roster,
@@ -87,7 +87,7 @@ struct Link {
 }
 
 impl Peers {
-    /// Links that do not run yet.
+    /// Creates the links without starting them.
     pub(crate) fn new(settings: &Settings, storage: &Storage, boot: u64, dialler: Dialler) -> Self {
         let (topology, log) = (&settings.topology, &storage.recovered);
         let greeting = PeerGreeting {
@@ -113,7 +113,7 @@ impl Peers {
         peers
     }
 
-    /// Has links to these members from now on, and to no others.
+    /// Replaces the links with those to the peers in `topology`.
     pub(crate) fn follow(&self, topology: &Topology) {
         self.known.send_modify(|known| {
             let links = topology.others().map(|member| {
@@ -134,13 +134,13 @@ impl Peers {
         self.known.borrow().links.get(&peer).cloned()
     }
 
-    /// Resolves once the members are such.
+    /// Resolves once the membership satisfies `is_so`.
     async fn until(&self, is_so: impl FnMut(&Known) -> bool) {
-        // Fails only without the sender, which is in `self`.
+        // Cannot fail, since `self` owns the sender.
         self.known.subscribe().wait_for(is_so).await.ok();
     }
 
-    /// Refuses a member that has lost its directory, and with it its votes.
+    /// Rejects a member that has lost its data directory, and thus its votes.
     fn check_directory(&self, theirs: &PeerGreeting) -> Result<(), String> {
         let node = NodeId(theirs.node);
         match self
@@ -156,15 +156,13 @@ impl Peers {
         }
     }
 
-    /// From now on refuses commands that other members forward to this leader, with the same answer
-    /// as the node's own. The other members can send refused commands to the next leader. Without
-    /// this, a change of leadership would leave them unsure whether the commands were applied.
+    /// Starts rejecting forwarded commands, as the node itself would. Peers can then resend them to
+    /// the next leader; otherwise the leader change would leave their outcome unknown.
     pub(crate) fn refuse_commands(&self) {
         self.refuses_commands.store(true, Ordering::Relaxed);
     }
 
-    /// Queues messages for other members. Never waits; returns the messages that a link cannot
-    /// take.
+    /// Queues messages for peers without blocking. Returns those that could not be queued.
     pub(crate) fn send(&self, messages: Vec<(NodeId, PeerMessage)>) -> Vec<(NodeId, PeerMessage)> {
         let links = &self.known.borrow().links;
         let mut unsent = Vec::new();
@@ -179,8 +177,8 @@ impl Peers {
         unsent
     }
 
-    /// Fetches a checkpoint from another member, see
-    /// [`Outlets::fetch`](conclave_core::node::Outlets::fetch). Never waits.
+    /// Fetches a checkpoint from a peer without blocking; see
+    /// [`Outlets::fetch`](conclave_core::node::Outlets::fetch).
     pub(crate) fn fetch(&self, fetch: Fetch, sink: Sink) {
         if let Some(link) = self.link(fetch.from) {
             fetch::start(&link, &self.dialler, self.greeting, fetch, sink);
@@ -198,8 +196,7 @@ impl Peers {
         self.known.borrow().links.values().map(report).collect()
     }
 
-    /// Dials the other members and serves their connections, for ever. The tasks end with the
-    /// runtime.
+    /// Dials peers and serves their connections forever. The tasks end with the runtime.
     pub(crate) async fn run(
         self: Arc<Self>,
         handle: Handle<Primitives>,

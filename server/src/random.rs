@@ -1,12 +1,12 @@
 //! Random numbers from the operating system.
 
-/// A random number other than 0.
+/// A nonzero random number.
 pub(crate) fn random() -> u64 {
     let number = getrandom::u64().expect("the operating system provides random numbers");
     number.max(1)
 }
 
-/// A new key to sign login tokens with.
+/// A new signing key for login tokens.
 pub(crate) fn random_key() -> bytes::Bytes {
     (0..4).flat_map(|_| random().to_be_bytes()).collect()
 }

@@ -1,9 +1,9 @@
-//! Starts a server, runs it, and stops its parts in the right order.
+//! Starts a server, runs it, and shuts it down in order.
 //!
-//! Threads: `conclave-loop` runs the node and carries messages between members; `conclave-log`
-//! writes the log while the node goes on; `conclave-io-N` serve clients, or `conclave-loop` does if
-//! the machine has too few cores; `conclave-checkpoint` writes checkpoints. The thread that calls
-//! [`Server::wait`] accepts connections and watches the others.
+//! Threads: `conclave-loop` runs the node and the peer links; `conclave-log` writes the log
+//! concurrently; `conclave-io-N` serve clients (`conclave-loop` does on machines with few cores);
+//! `conclave-checkpoint` writes checkpoints. The control thread, which calls [`Server::wait`],
+//! accepts connections and supervises the others.
 
 mod backups;
 mod error;
@@ -56,23 +56,21 @@ use crate::{
     },
 };
 
-/// How often the control thread checks the node's thread and who leads.
+/// How often the control thread checks the node thread and the leader.
 const WATCH_EVERY: Duration = Duration::from_millis(100);
-/// How often the health service learns whether this member serves.
+/// How often the health status is refreshed.
 const HEALTH_EVERY: Duration = Duration::from_secs(1);
-/// When the server stops, clients have this long to move to another member, and leases granted for
-/// waiting calls have this long to be given back. A round trip fits. Calls that wait for a lock
-/// would not end by themselves.
+/// Grace period on shutdown for clients to move to another member and for leases of waiting calls
+/// to be revoked. Enough for a round trip. Calls that wait for a lock would never end on their own.
 const LEAVE_WITHIN: Duration = Duration::from_secs(1);
-/// How long requests have to finish when the server stops.
+/// How long requests may take to finish on shutdown.
 const DRAIN_WITHIN: Duration = Duration::from_secs(3);
-/// How often the control thread checks whether the other threads have ended.
+/// How often the control thread checks whether the other threads have exited.
 const END_EVERY: Duration = Duration::from_millis(10);
-/// How long the threads have to end after [`DRAIN_WITHIN`].
+/// How long the threads may take to exit after [`DRAIN_WITHIN`].
 const END_WITHIN: Duration = Duration::from_secs(2);
 
-/// Runs a server until it is asked to stop or cannot go on. The caller must report the error; it is
-/// not logged.
+/// Runs a server until it is stopped or fails. Errors are returned, not logged.
 pub fn run(options: &Options, shutdown: Shutdown) -> Result<(), ServerError> {
     Server::start(options)?.wait(shutdown)
 }
@@ -81,18 +79,17 @@ pub fn run(options: &Options, shutdown: Shutdown) -> Result<(), ServerError> {
 #[derive(Debug)]
 pub struct Server {
     context: Arc<ServiceContext>,
-    /// The runtime that accepts connections and watches the threads; runs only inside
-    /// [`Server::wait`].
+    /// The control thread's runtime. Runs only inside [`Server::wait`].
     control: Runtime,
     clients: Vec<Listener>,
     client_threads: Vec<ConnectionSender>,
-    /// Done when no thread has a client connection any more.
+    /// Completes when all client connections are closed.
     clients_served: TaskTracker,
     /// Limits the number of client connections.
     places: Arc<Semaphore>,
     metrics: Vec<Listener>,
     addresses: Addresses,
-    /// Tells the health service whether this member serves.
+    /// Publishes to the health service whether this member is serving.
     serves: watch::Sender<bool>,
     phase: watch::Sender<Phase>,
     replica: LoopThread,
@@ -100,14 +97,14 @@ pub struct Server {
     io: Vec<JoinHandle<()>>,
 }
 
-/// Its result says why the node ended.
+/// The node thread. Its result is the reason that it exited.
 type LoopThread = JoinHandle<Result<(), Fatal>>;
 
-/// How far a server has come in stopping.
+/// The server's shutdown phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
     Serving,
-    /// No new connections; requests in progress finish.
+    /// No new connections; in-flight requests finish.
     Draining,
     Stopped,
 }
@@ -118,7 +115,7 @@ impl Server {
         Self::start_with(options, &ExtraOptions::default())
     }
 
-    /// Like [`Server::start`], with further options.
+    /// Like [`Server::start`], with additional options.
     pub fn start_with(options: &Options, extra: &ExtraOptions) -> Result<Self, ServerError> {
         let _lock = storage::lock_if_exists(&options.data_dir())?;
         let mut settings = startup::settings(options)?;
@@ -127,8 +124,8 @@ impl Server {
         let logins = Logins::new(settings.bcrypt_cost, jwt).with_ttl(extra.auth_token_ttl);
         let control = runtime()?;
         let inside = control.enter();
-        // Binding comes first: if an address is taken, the start fails before it creates a data
-        // directory. Listening comes last: nobody can connect before the log was read.
+        // Bind first, so that an address in use fails before a data directory is created. Listen
+        // last, so that nobody connects before the log has been read.
         let clients = bind_all(&settings.listen_client)?;
         let peers = bind_all(&settings.listen_peer)?;
         let metrics = bind_all(&settings.listen_metrics)?;
@@ -186,8 +183,8 @@ impl Server {
         })
     }
 
-    /// Checks what can be checked of a first start without the other members: options, the files
-    /// that they name, and that the addresses are free. Creates no data directory.
+    /// Checks a first start without contacting other members: the options, the files that they
+    /// name, and that the addresses are free. Creates no data directory.
     pub fn check(options: &Options) -> Result<(), ServerError> {
         let (settings, _) = options.split_cluster()?;
         startup::check_files(&settings)?;
@@ -201,7 +198,7 @@ impl Server {
         &self.addresses
     }
 
-    /// Serves until asked to stop, or until the replica cannot go on.
+    /// Serves until shutdown is requested or the replica fails.
     pub fn wait(mut self, shutdown: Shutdown) -> Result<(), ServerError> {
         let control = std::mem::replace(&mut self.control, runtime()?);
         let peers = Arc::clone(&self.context.peers);
@@ -217,7 +214,7 @@ impl Server {
         self.context.hub.close();
         self.phase.send_replace(Phase::Stopped);
         if !matches!(served, Ok(false)) {
-            // A timeout is no error here: the code below checks which threads have ended.
+            // Ignore a timeout: the code below checks which threads have exited.
             control.block_on(async { time::timeout(END_WITHIN, self.drained()).await.ok() });
         }
         served?;
@@ -231,7 +228,7 @@ impl Server {
         }
     }
 
-    /// Logs what is left unfinished when the process ends now. None of it is needed.
+    /// Logs the work that is left unfinished if the process exits now. None of it is needed.
     fn log_unfinished(&self) {
         if self.log_is_closed.load(Ordering::Relaxed) {
             tracing::info!(
@@ -246,7 +243,7 @@ impl Server {
         }
     }
 
-    /// Returns whether the threads should get time to end.
+    /// Returns whether to wait for the threads to exit.
     async fn serve(&mut self, shutdown: Shutdown) -> Result<bool, ServerError> {
         let mut shutdown = shutdown.listen().map_err(ServerError::Signals)?;
         let own = &self.context.settings.topology.own().peer_url;
@@ -274,7 +271,7 @@ impl Server {
         }
     }
 
-    /// Begins to accept connections. The tasks end with the runtime.
+    /// Starts accepting connections. The tasks end with the runtime.
     fn accept(&mut self) {
         for (listener, acceptor) in self.clients.drain(..) {
             let context = Arc::clone(&self.context);
@@ -296,11 +293,11 @@ impl Server {
                 self.phase.subscribe(),
             ));
         }
-        // Drops these senders, so that the I/O threads notice when no more connections can come.
+        // Drop the senders, so that the I/O threads notice when no more connections can arrive.
         self.client_threads.clear();
     }
 
-    /// Runs until the loop thread ends; logs changes of leader, term and role.
+    /// Logs leader, term and role changes until the node thread exits.
     async fn watch_replica(&self) {
         let mut seen = Status::default();
         while !self.replica.is_finished() {
@@ -325,8 +322,7 @@ impl Server {
         );
     }
 
-    /// Stops as [`Server::leave`] does. Returns false if a second request to stop came meanwhile,
-    /// which means "at once".
+    /// Runs [`Server::leave`]. Returns false if a second shutdown request forces an immediate stop.
     async fn drain(&self, shutdown: &mut Requests) -> bool {
         tracing::info!("stopping");
         systemd::notify(systemd::STOPPING);
@@ -336,9 +332,8 @@ impl Server {
         }
     }
 
-    /// Tells clients to go elsewhere, and keeps serving them until they have left. Only then does
-    /// the node refuse work and hand leadership over, because clients do not repeat writes that
-    /// were refused.
+    /// Tells clients to reconnect elsewhere and serves them until they have left. Only then does
+    /// the node reject work and transfer leadership, because clients do not retry rejected writes.
     async fn leave(&self) {
         self.phase.send_replace(Phase::Draining);
         self.context.hub.close();
@@ -352,9 +347,8 @@ impl Server {
         time::timeout(DRAIN_WITHIN, self.drained()).await.ok();
     }
 
-    /// Lets a leader finish the commands that other members have forwarded, before it gives up
-    /// leadership. Otherwise these commands fail, and their clients cannot know whether they were
-    /// applied.
+    /// Lets a leader finish forwarded commands before it steps down. Otherwise they would fail with
+    /// an unknown outcome.
     async fn finish_for_others(&self) {
         let ServiceContext {
             handle,
@@ -365,8 +359,7 @@ impl Server {
         let status = handle.status();
         if status.role == Role::Leader && status.roster.seats.len() > 1 {
             peers.refuse_commands();
-            // The next heartbeat tells the other members at the latest which commands were
-            // committed.
+            // The peers learn of the commits with the next heartbeat at the latest.
             time::sleep(Duration::from_millis(2 * settings.heartbeat_ms)).await;
         }
     }
@@ -385,7 +378,7 @@ pub(crate) fn runtime() -> Result<Runtime, ServerError> {
         .map_err(ServerError::Thread)
 }
 
-/// The service for one thread's share of the clients, and the channel that brings it connections.
+/// Returns the connection channel and the service for one thread's share of the clients.
 fn serve_clients(
     context: &ServiceContext,
     mailbox: &Arc<Mailbox>,
@@ -404,7 +397,7 @@ fn serve_clients(
     (sender, serve)
 }
 
-/// Starts a thread with a runtime of its own that runs until the future is done.
+/// Spawns a thread that runs `work` on its own runtime.
 fn spawn<T: Send + 'static>(
     name: String,
     work: impl Future<Output = T> + Send + 'static,
@@ -412,7 +405,7 @@ fn spawn<T: Send + 'static>(
     let runtime = runtime()?;
     let run = move || {
         let result = runtime.block_on(work);
-        // A blocking name lookup may still run; do not wait for it.
+        // Do not wait for a blocking DNS lookup that may still be running.
         runtime.shutdown_background();
         result
     };
@@ -422,7 +415,7 @@ fn spawn<T: Send + 'static>(
         .map_err(ServerError::Thread)
 }
 
-/// Serves connections until there are no more, or the server stops.
+/// Serves connections until the channel closes or the server stops.
 async fn serve_connections(
     routes: Routes,
     connections: ConnectionReceiver,
@@ -435,7 +428,7 @@ async fn serve_connections(
     until(phases, Phase::Stopped, served).await;
 }
 
-/// Runs a future until it is done, or until the server has reached `phase`.
+/// Runs `work` until it completes or the server reaches `phase`.
 async fn until<T>(mut phases: watch::Receiver<Phase>, phase: Phase, work: impl Future<Output = T>) {
     tokio::select! {
         _ = work => {}

@@ -1,16 +1,15 @@
-//! Opens the data directory, which only one process may use, and checks that it belongs to this
-//! member.
+//! Opens and locks the data directory, and checks that it belongs to this member.
 //!
 //! ```text
 //! NAME.conclave/
 //!     log/            the write-ahead log, locked
-//!     checkpoints/    the state at two moments, from which the log goes on; created
-//!                     after the log, so if this directory exists, there was a log
-//!     members.json    the members of the cluster, see `members`
+//!     checkpoints/    two states from which the log continues; created after
+//!                     the log, so if this directory exists, there was a log
+//!     members.json    the cluster's members, see `members`
 //!     lineage         the data directories of all members, see `peers::lineage`
-//!     replaced        this directory stands in for a lost one, and must not start
-//!     restore.*, before-force/, forced    of a restore or a forced start, see `restore`
-//!     fixtures/       certificates that the server made for itself
+//!     replaced        marks a directory that replaced a lost one and must not start
+//!     restore.*, before-force/, forced    from a restore or a forced start, see `restore`
+//!     fixtures/       self-signed certificates
 //! ```
 
 pub mod inspect;
@@ -48,10 +47,10 @@ pub(crate) const LOG: &str = "log";
 pub(crate) const CHECKPOINTS: &str = "checkpoints";
 pub(crate) const LINEAGE: &str = "lineage";
 pub(crate) const REPLACED: &str = "replaced";
-/// The folder in which etcd keeps its data.
+/// The subdirectory in which etcd stores its data.
 const OF_ETCD: &str = "member";
 
-/// The contents of a data directory when it was opened, and the stores for what follows.
+/// An open data directory: its recovered contents and its stores.
 #[derive(Debug)]
 pub(crate) struct Storage {
     pub(crate) log: Log<FileDisk>,
@@ -61,7 +60,7 @@ pub(crate) struct Storage {
     pub(crate) checkpoints: FjallCheckpoints,
 }
 
-/// Whether a start would find nothing in this directory, and begin anew.
+/// Whether this directory has no data, so that a server would start from scratch.
 pub fn is_new(data_dir: &Path) -> bool {
     let signs = [
         CHECKPOINTS,
@@ -85,7 +84,7 @@ impl Storage {
         Ok(storage)
     }
 
-    /// Opens what the directory has; `None` if it never had a log.
+    /// Opens the directory's contents; `None` if it never had a log.
     pub(crate) fn load(settings: &Settings) -> Result<Option<Self>, StorageError> {
         let path = &settings.data_dir;
         let opened = match path.join(LOG).exists() {
@@ -125,7 +124,7 @@ impl Storage {
         let state = Some(State::new(identity.cluster));
         make_durable(path).map_err(failed(path))?;
         let disk = disk(path)?;
-        // Before the log, since no flag says which id a member that joins has.
+        // Before the log, since a joining member's ID cannot be derived from flags.
         members::write(path, &settings.topology).map_err(failed(path))?;
         let log = Log::create(disk, identity, membership).map_err(unusable(path))?;
         Ok(Self {
@@ -142,8 +141,8 @@ pub(crate) fn open_checkpoints(data_dir: &Path) -> Result<FjallCheckpoints, Stor
     FjallCheckpoints::open(data_dir.join(CHECKPOINTS)).map_err(failed(data_dir))
 }
 
-/// Keeps out other starts and restores, and fails if a server runs. A running server holds only
-/// the lock of the log, which is not enough here: a restore moves the log.
+/// Locks out other starts and restores, and fails if a server is running. A running server holds
+/// only the log's lock, which is not enough here because a restore moves the log.
 pub(crate) fn lock_if_exists(data_dir: &Path) -> Result<Option<File>, StorageError> {
     if !data_dir.is_dir() {
         return Ok(None);
@@ -164,7 +163,7 @@ pub(crate) fn read_log(data_dir: &Path) -> Result<Option<Recovered>, StorageErro
         .map(|log| log.recovered))
 }
 
-/// Only the founder of a new cluster and a member that was just added may begin without a log.
+/// Only a new cluster's founder or a newly added member may start without a log.
 fn check_may_begin(settings: &Settings) -> Result<(), StorageError> {
     let (path, topology) = (settings.data_dir.clone(), &settings.topology);
     match settings.cluster_state {
@@ -175,12 +174,12 @@ fn check_may_begin(settings: &Settings) -> Result<(), StorageError> {
     }
 }
 
-/// Opens the directory of the log and locks it for this process.
+/// Opens and locks the log directory.
 pub(crate) fn disk(data_dir: &Path) -> Result<FileDisk, StorageError> {
     FileDisk::open(data_dir.join(LOG)).map_err(|error| not_locked(data_dir, error))
 }
 
-/// The same for reading; `None` if it does not exist.
+/// Like [`disk`], but for reading; `None` if the directory does not exist.
 pub(crate) fn disk_to_read(data_dir: &Path) -> Result<Option<FileDisk>, StorageError> {
     let log = data_dir.join(LOG);
     let disk = log.is_dir().then(|| FileDisk::open_to_read(&log));
@@ -220,8 +219,7 @@ pub(crate) fn first_contents(topology: &Topology, incarnation: u64) -> Recovered
             incarnation,
         },
         hard_state: Default::default(),
-        // A cluster's only member is admitted at once: no other member can remember an older
-        // directory of it.
+        // A sole member is admitted immediately: no peer can remember an older directory of it.
         membership: Membership {
             admitted: voters == [node],
             voters,
@@ -242,8 +240,7 @@ fn check_identity(
     let path = path.to_owned();
     let Identity { cluster, node, .. } = recovered.identity;
     let own = topology.own().id;
-    // A member's id is a hash of its address and the token. So if the id matches but the cluster's
-    // does not, only the other members differ.
+    // A member ID hashes the address and token, so if only it matches, the other members differ.
     match (cluster == topology.cluster, node == own) {
         (true, true) => Ok(()),
         (true, false) => Err(StorageError::OtherMember {
@@ -260,7 +257,7 @@ fn check_identity(
     }
 }
 
-/// Writes a file durably. A crash leaves the old file or the new one.
+/// Replaces a file atomically and durably.
 pub(crate) fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let new = path.with_added_extension("new");
     let mut file = File::create(&new)?;
@@ -275,8 +272,8 @@ pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     File::open(to.with_file_name("."))?.sync_all()
 }
 
-/// Creates a directory, with its parents, and syncs their names. Otherwise a crash could remove the
-/// directory with all acknowledged commands.
+/// Creates a directory and its parents durably. Otherwise a crash could lose the directory with all
+/// acknowledged commands.
 pub(crate) fn make_durable(path: &Path) -> io::Result<()> {
     let parent = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
@@ -291,8 +288,8 @@ pub(crate) fn make_durable(path: &Path) -> io::Result<()> {
     };
     match File::open(parent).and_then(|parent| parent.sync_all()) {
         Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => Err(error),
-        // The parent cannot be read by this user, or cannot be synced on its own. Syncing the whole
-        // file system delays everybody who uses it, so do that only for a new directory.
+        // The parent is unreadable or cannot be synced on its own. Syncing the whole file system
+        // stalls its other users, so do that only for a new directory.
         #[cfg(target_os = "linux")]
         Err(_) if is_new => Ok(rustix::fs::syncfs(File::open(path)?)?),
         Err(error) if is_new && cfg!(not(target_os = "linux")) => Err(error),
@@ -413,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn a_data_directory_is_locked_and_refused_with_another_cluster_token() {
+    fn a_data_directory_is_locked_and_tied_to_its_cluster_token() {
         let scratch = Scratch::new("storage");
         let path = scratch.join("data");
         let options = Options {
@@ -445,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn a_data_directory_without_its_log_is_refused() {
+    fn a_data_directory_without_its_log_is_rejected() {
         let scratch = Scratch::new("storage");
         let path = scratch.join("data");
         let options = Options {
@@ -492,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn a_data_directory_of_etcd_is_refused_and_not_changed() {
+    fn an_etcd_data_directory_is_rejected_and_left_unchanged() {
         let scratch = Scratch::new("storage");
         let path = scratch.join("data");
         fs::create_dir_all(path.join("member/wal")).unwrap();

@@ -1,6 +1,6 @@
-//! Sends checkpoints to members and clients. A blocking thread reads them at a limited rate, and
-//! gives up if the receiver takes nothing for too long. The checkpoint stays on disk meanwhile, and
-//! further receivers wait for their turn.
+//! Throttles checkpoint transfers to members and clients. A blocking thread reads at a limited rate
+//! and aborts if the receiver stalls, since a transfer pins its checkpoint on disk and holds up
+//! other receivers.
 
 use std::{
     thread,
@@ -9,12 +9,11 @@ use std::{
 
 use tokio::sync::mpsc::{self, error::TrySendError};
 
-/// The most bytes of a checkpoint that are sent in a second. This leaves a third of one processor,
-/// and of a usual disk, to clients that wait for locks.
+/// Maximum transfer rate. Leaves a third of one CPU, and of a typical disk, for lock clients.
 const BYTES_PER_S: u64 = 48 << 20;
-/// How often a full queue is checked for room.
+/// Polling interval while the queue is full.
 const ROOM_AFTER: Duration = Duration::from_millis(2);
-/// How long a receiver may take nothing before the sender gives up.
+/// How long a receiver may stall before the transfer is aborted.
 pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(30);
 
 /// Limits the rate at which a blocking thread reads a checkpoint.
@@ -40,19 +39,19 @@ impl Pace {
     }
 }
 
-/// Why sending ended early.
+/// Why a transfer ended early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Untaken {
-    /// The receiver or its connection has gone.
+    /// The receiver disconnected.
     #[error("nobody receives it any more")]
     Gone,
-    /// The receiver is connected but took nothing for too long.
+    /// The receiver is connected but stalled.
     #[error("it is not received any more")]
     Stalled,
 }
 
-/// Puts a message into a queue. Blocks while the queue is full, but no longer than `patience`. This
-/// works without a running runtime, so a runtime that shuts down cannot block it for ever.
+/// Enqueues a message, blocking for at most `patience`. Needs no runtime, so a runtime shutdown
+/// cannot block it forever.
 pub(crate) fn put<T>(
     to: &mpsc::Sender<T>,
     mut message: T,

@@ -1,7 +1,7 @@
-//! Client connections, on the thread that serves them: HTTP/2, which gRPC needs, or HTTP/1.
+//! Serves client connections over HTTP/2 (required by gRPC) or HTTP/1.
 //!
-//! This uses hyper directly. tonic's own server wraps each call in eight layers that are not needed
-//! here, and copies most of them for every call.
+//! Uses hyper directly: tonic's server wraps each call in eight layers that are not needed here,
+//! and clones most of them per call.
 
 use std::{io, pin::pin, sync::Arc, time::Duration};
 
@@ -25,31 +25,30 @@ use crate::{
     node::caller::ClientAddress,
 };
 
-/// Disables hyper's own timeout for ping answers; see `keepalive`.
+/// Disables hyper's own ping timeout; see `keepalive`.
 const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
-/// Streams that one connection may have open, which includes calls that wait. As many as the
-/// replica accepts, since all of them may be calls of one client.
+/// Maximum open streams per connection, including blocked calls. At least the replica's limit on
+/// pending commands, since one client may have sent them all.
 const STREAMS_MAX: u32 = 1 << 17;
-/// Calls that a client may cancel in one burst.
+/// Maximum calls that a client may cancel in one burst.
 const RESETS_MAX: usize = 4_096;
-/// How many calls of one connection may fail, over its life, while the client still sends. Clients
-/// that repeat their requests while there is no leader get to thousands.
+/// Maximum calls per connection lifetime that may fail while the client is still sending. Clients
+/// that retry while there is no leader reach thousands.
 const FAILED_EARLY_MAX: usize = 1 << 20;
-/// How much a client may send on a stream before the service has read it. Renewals pile up while
-/// there is no leader. h2 counts each small unread message as 256 bytes. If these reach half of the
-/// connection's window, h2 closes the connection with all its calls. So a stream full of the
-/// smallest messages, which have 7 bytes, must stop before that.
+/// Flow-control window per stream. Renewals pile up unread while there is no leader. h2 counts each
+/// small unread message as 256 bytes and closes the connection when they reach half of the
+/// connection window, so a stream full of minimal (7-byte) messages must block before that.
 const STREAM_WINDOW_BYTES: u32 = 96 << 10;
-/// The same limit for all streams of a connection together.
+/// Flow-control window per connection.
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
-/// Headers of one call, by HTTP/2's way of counting: enough for any token that clients send.
+/// Maximum header list size, as HTTP/2 counts it. Large enough for any token.
 const HEADERS_BYTES_MAX: u32 = 64 << 10;
 
 const _: () = assert!(STREAMS_MAX as usize >= limits::PENDING_COMMANDS_MAX);
 const _: () = assert!(STREAM_WINDOW_BYTES / 7 * 256 < CONNECTION_WINDOW_BYTES / 2);
 
-/// Serves connections until there are no more, or until `draining` resolves. Then it lets open
-/// connections finish their calls. Each may have `streams_max` calls open; 0 is no limit.
+/// Serves connections until the channel closes or `draining` resolves, then lets open calls finish.
+/// `streams_max` limits the open calls per connection; 0 means unlimited.
 pub(crate) async fn serve(
     routes: Routes,
     connections: ConnectionReceiver,
@@ -138,7 +137,7 @@ async fn serve_one(
 
 fn builder(keepalive: Keepalive, streams_max: u32) -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
-    // This timeout would also close idle connections, which clients keep for their next request.
+    // This timeout would also close idle connections that clients keep for reuse.
     builder.http1().header_read_timeout(None);
     builder
         .http2()
@@ -154,7 +153,7 @@ fn builder(keepalive: Keepalive, streams_max: u32) -> auto::Builder<TokioExecuto
         .max_local_error_reset_streams(FAILED_EARLY_MAX)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        // gRPC servers send no date either, and the header would cost bytes in every call.
+        // gRPC servers omit the `Date` header, and it would add bytes to every call.
         .auto_date_header(false);
     builder
 }

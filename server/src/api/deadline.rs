@@ -1,5 +1,5 @@
-//! Enforces the timeouts that clients send with their calls (`grpc-timeout`). A call that exceeds
-//! its timeout fails with DEADLINE_EXCEEDED, even if its answer has begun.
+//! Enforces client timeouts (`grpc-timeout`). A call that exceeds its timeout fails with
+//! DEADLINE_EXCEEDED, even if its response has started.
 
 use std::{
     convert::Infallible,
@@ -25,7 +25,7 @@ const HEADER: &str = "grpc-timeout";
 /// The limit in gRPC's specification.
 const DIGITS_MAX: usize = 8;
 
-/// Serves a request within the timeout that its client has sent, if any.
+/// Serves a request within its timeout, if it has one.
 pub(crate) fn within<F>(
     request: Request<Body>,
     serve: impl FnOnce(Request<Body>) -> F,
@@ -48,7 +48,7 @@ where
     }))
 }
 
-/// The timeout of a request; `None` if there is none or it is malformed.
+/// Parses the request's timeout. Returns `None` if it is missing or malformed.
 fn asked(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get(HEADER)?.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
@@ -71,7 +71,7 @@ fn exceeded() -> Status {
     Status::deadline_exceeded("context deadline exceeded")
 }
 
-/// The format of an answer.
+/// The response format.
 #[derive(Clone, Copy, Debug)]
 enum Form {
     Grpc,
@@ -92,7 +92,7 @@ impl Form {
         }
     }
 
-    /// The answer if the time is over before there was any.
+    /// The response if the deadline expires before the handler responds.
     fn refused(self) -> Response<Body> {
         match self {
             Self::Grpc => exceeded().into_http(),
@@ -101,8 +101,7 @@ impl Form {
         }
     }
 
-    /// Limits the time for the rest of an answer. A plain HTTP answer is complete as soon as it has
-    /// begun.
+    /// Applies the deadline to a streamed body. A plain HTTP response is already complete.
     fn bounded(self, answer: Response<Body>, timer: Pin<Box<Sleep>>) -> Response<Body> {
         let form = self;
         match self {
@@ -113,12 +112,12 @@ impl Form {
         }
     }
 
-    /// The last part of a stream that exceeds its timeout.
+    /// The final frame of a stream that timed out.
     fn last(self) -> Frame<Bytes> {
         match self {
             Self::Grpc => {
                 let mut trailers = HeaderMap::new();
-                // Fails only for texts that are not allowed in a header.
+                // Fails only if the message is not a valid header value.
                 exceeded().add_header(&mut trailers).ok();
                 Frame::trailers(trailers)
             }
@@ -127,7 +126,7 @@ impl Form {
     }
 }
 
-/// The rest of an answer, with its time limit.
+/// A response body with a deadline.
 struct Bounded {
     body: Body,
     timer: Pin<Box<Sleep>>,
@@ -202,7 +201,6 @@ mod tests {
         answer.expect("an end in time").unwrap()
     }
 
-    /// The next part of the answer.
     async fn frame(answer: &mut Response<Body>) -> Option<Frame<Bytes>> {
         let frame = poll_fn(|context| Pin::new(answer.body_mut()).poll_frame(context));
         let frame = time::timeout(LONG, frame).await.expect("a part in time");

@@ -1,20 +1,19 @@
-//! The etcd v3 API, on the same keyspace, sessions and locks as the native one.
-//! `docs/reference/etcd.md` says what differs from etcd, and why.
+//! The etcd v3 API, on the same keyspace, sessions and locks as the native API.
+//! `docs/reference/etcd.md` explains the differences from etcd.
 //!
 //! In reading order:
 //!
-//! - this file: what all of its services share;
+//! - this file: code shared by all services;
 //! - `kv`: keys, transactions, compaction;
-//! - `lock`, `election`: etcd's services of these names, over `contention`, on native locks and
-//!   elections;
-//! - `watch`: events of keys;
+//! - `lock`, `election`: built on native locks and elections through `contention`;
+//! - `watch`: key events;
 //! - `lease`: sessions as leases;
-//! - `cluster`, `maintenance` with `snapshot`, `auth`: the calls of operators;
+//! - `cluster`, `maintenance` with `snapshot`, `auth`: administration;
 //! - `json`: all services over HTTP and JSON;
-//! - `status`: every error, with etcd's code and text.
+//! - `status`: all errors, with etcd's codes and messages.
 //!
-//! A service validates a request as etcd does, in etcd's order. Then it uses the [`ServiceContext`] to the
-//! replica, like the native services.
+//! A service validates a request with etcd's checks, in etcd's order. It then calls the replica
+//! through the [`ServiceContext`], as the native services do.
 
 mod auth;
 mod cluster;
@@ -69,14 +68,14 @@ use crate::{
     },
 };
 
-/// Bytes that etcd's log adds to a request, and that count against the size limit.
+/// Bytes that etcd's log adds to a request. They count against the size limit.
 const ENTRY_OVERHEAD_BYTES: usize = 18;
-/// How long a request waits for a leader; the same as in etcd.
+/// How long a request waits for a leader, as in etcd.
 const LEADER_WITHIN: Duration = Duration::from_secs(7);
-/// The pause between two attempts to reach the leader.
+/// Backoff between attempts to reach the leader.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
-/// The [`ServiceContext`] with what only this API needs.
+/// The [`ServiceContext`], extended with helpers for this API.
 #[derive(Clone, Debug)]
 pub(crate) struct Etcd(pub(crate) Arc<ServiceContext>);
 
@@ -88,7 +87,7 @@ impl Deref for Etcd {
     }
 }
 
-/// Adds the services of this API. A request message may have `bytes_max` bytes.
+/// Registers this API's services. `bytes_max` limits the size of a request message.
 pub(crate) fn add_services(
     services: Services,
     context: &Arc<ServiceContext>,
@@ -111,15 +110,15 @@ pub(crate) fn add_services(
     )
 }
 
-/// The same requests as those of the [`ServiceContext`], except that each waits for a leader. Clients of
-/// etcd do not repeat writes, so without this they would see every election as an error.
+/// Wrappers around the [`ServiceContext`] requests that wait for a leader. etcd clients do not
+/// retry writes, so they would otherwise see every election as an error.
 impl Etcd {
     async fn command(&self, command: impl Into<ClientCommand>) -> Result<Answer, Error> {
         let command = command.into();
         patiently(is_untaken, || self.0.command(command.clone())).await
     }
 
-    /// Replicates a command that frees something, ahead of other commands.
+    /// Replicates a command that releases a resource, ahead of other commands.
     async fn priority_command(&self, command: impl Into<ClientCommand>) -> Result<Answer, Error> {
         let command = command.into();
         patiently(is_untaken, || self.0.priority_command(command.clone())).await
@@ -139,9 +138,8 @@ impl Etcd {
     }
 }
 
-/// Repeats an attempt that fails with a refusal that `may_repeat` accepts, until [`LEADER_WITHIN`]
-/// has passed. A running attempt is never cut off, because its request may already have been
-/// accepted.
+/// Retries `attempt` on errors that `may_repeat` accepts, for up to [`LEADER_WITHIN`]. Never
+/// cancels a running attempt, because its request may already have been accepted.
 async fn patiently<T, F>(
     may_repeat: fn(&Refusal) -> bool,
     attempt: impl Fn() -> F,
@@ -163,12 +161,12 @@ where
     }
 }
 
-/// Whether no member has accepted the request, so that it can never be applied.
+/// Whether no member accepted the request, so it can never be applied.
 fn is_untaken(refusal: &Refusal) -> bool {
     matches!(refusal, Refusal::Failed(Failure::NotLeader { .. }))
 }
 
-/// Whether there was no answer. A request that changes nothing can then be repeated.
+/// Whether the request got no response. A read-only request can then be retried.
 fn is_unanswered(refusal: &Refusal) -> bool {
     is_untaken(refusal) || matches!(refusal, Refusal::Failed(Failure::OutcomeUnknown))
 }
@@ -184,7 +182,7 @@ impl Etcd {
         })
     }
 
-    /// Runs a call: checks its metadata, counts it, and turns an error into a gRPC status.
+    /// Runs a call: checks its metadata, records metrics, and maps errors to a gRPC status.
     pub(crate) async fn serve<A, T, F>(
         &self,
         method: Method,
@@ -198,7 +196,7 @@ impl Etcd {
         let (metadata, _, request) = request.into_parts();
         let outcome = match self.admit_all(method, &metadata).await {
             Ok(_) if method.may_wait() => {
-                // The dropped call is withdrawn, so it has had no effect.
+                // Dropping the call withdraws it, so it has no effect.
                 let waited = caller::while_logged_in(self, pin!(work(request))).await;
                 waited.unwrap_or(Err(Error::Refused(Refusal::Denied(Denied::LoginOver))))
             }
@@ -218,8 +216,8 @@ impl Etcd {
         }
     }
 
-    /// Opens a stream: checks its metadata, and counts it until it ends. `open` is told whether the
-    /// client requires a known leader as long as the stream lasts.
+    /// Opens a stream: checks its metadata and tracks it in the metrics until it ends. `open`
+    /// receives whether the client requires a known leader throughout the stream.
     pub(crate) async fn stream<A, S, F>(
         &self,
         method: Method,
@@ -251,9 +249,8 @@ impl Etcd {
         Ok(wants_leader)
     }
 
-    /// Refuses a call if its metadata demands it. Otherwise returns whether the client requires a
-    /// known leader as long as the call lasts. A stream must then end when [`ServiceContext::wait_closed`]
-    /// resolves.
+    /// Checks a call's metadata. Returns whether the client requires a known leader throughout the
+    /// call. If so, a stream must end when [`ServiceContext::wait_closed`] resolves.
     pub(crate) fn admit(&self, metadata: &MetadataMap) -> Result<bool, Error> {
         if let Some(version) = metadata.get("client-api-version")
             && str::from_utf8(version.as_encoded_bytes()).is_err()
@@ -277,7 +274,7 @@ impl Etcd {
         }
     }
 
-    /// Refuses a request that is too large for the log; `bytes` is its size.
+    /// Rejects a request of `bytes` bytes if it is too large for the log.
     pub(crate) fn check_size(&self, bytes: usize) -> Result<(), Error> {
         if bytes + ENTRY_OVERHEAD_BYTES > self.settings.max_request_bytes {
             return Err(Error::RequestTooLarge);

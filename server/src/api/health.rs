@@ -1,4 +1,4 @@
-//! `grpc.health.v1.Health`: whether this member serves.
+//! `grpc.health.v1.Health`: reports whether this member is serving.
 
 use std::{pin::Pin, sync::Arc};
 
@@ -20,7 +20,7 @@ use crate::{
 /// The service name for which `Check` runs the checks of `/readyz`.
 const READYZ: &str = "readyz";
 
-/// Follows whether this member serves. Streams end when the sender is dropped.
+/// Tracks whether this member is serving. Streams end when the sender is dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct HealthService {
     pub(crate) serves: watch::Receiver<bool>,
@@ -44,8 +44,8 @@ impl Health for HealthService {
 
     type WatchStream = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
 
-    /// Sends the current status and each change. The protocol demands that the stream stays open
-    /// for an unknown service, because the service may appear later.
+    /// Streams the current status and each change. The protocol requires the stream to stay open
+    /// for an unknown service, which may appear later.
     async fn watch(
         &self,
         request: Request<HealthCheckRequest>,
@@ -62,7 +62,7 @@ impl Health for HealthService {
     }
 }
 
-/// The standard message has no field for a reason, so that goes into the metadata.
+/// The standard response has no reason field, so the reason goes into the metadata.
 async fn readiness(context: &ServiceContext) -> Response<HealthCheckResponse> {
     let ready = checks::ready(context).await;
     let mut response = Response::new(response(status(ready.is_ok())));

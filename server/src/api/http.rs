@@ -1,5 +1,4 @@
-//! Plain HTTP for people and their tools: health, metrics and version, on the same addresses as
-//! gRPC.
+//! HTTP endpoints for health, metrics and version, served on the same addresses as gRPC.
 
 pub(crate) mod browsers;
 pub(crate) mod checks;
@@ -29,7 +28,7 @@ use crate::{
     node::{caller, context::ServiceContext},
 };
 
-/// How long a health check waits for an answer from the replica.
+/// Timeout for the replica to respond to a health check.
 pub(crate) const READY_WITHIN: Duration = Duration::from_secs(1);
 
 pub(crate) fn routes(context: Arc<ServiceContext>) -> Router {
@@ -60,7 +59,7 @@ pub(crate) async fn is_ready(context: &ServiceContext) -> Result<(), String> {
     }
 }
 
-/// Answers like etcd's `/health`.
+/// Compatible with etcd's `/health`.
 async fn health(State(context): State<Arc<ServiceContext>>, uri: Uri) -> Response {
     let (status, health, reason) = match illness(&context, uri.query().unwrap_or_default()).await {
         None => (StatusCode::OK, "true", String::new()),
@@ -71,8 +70,8 @@ async fn health(State(context): State<Arc<ServiceContext>>, uri: Uri) -> Respons
     (status, body.to_string()).into_response()
 }
 
-/// The reason why the member is unhealthy, in etcd's words. The query can exclude alarms. With
-/// `serializable=true`, only this member's own state counts.
+/// Why the member is unhealthy, in etcd's wording. The query can exclude alarms, and
+/// `serializable=true` checks only local state.
 async fn illness(context: &ServiceContext, query: &str) -> Option<String> {
     let has = |parameter: &str| query.split('&').any(|given| given == parameter);
     let status = context.handle.status();
@@ -91,7 +90,7 @@ async fn illness(context: &ServiceContext, query: &str) -> Option<String> {
 
 async fn metrics(State(context): State<Arc<ServiceContext>>) -> Response {
     let status = context.handle.status();
-    // If a local read hangs, the other metrics are still shown.
+    // Report the other metrics even if the local read hangs.
     let queues = time::timeout(READY_WITHIN, caller::as_member(queue::largest(&context))).await;
     let mut queues = queues.unwrap_or_default();
     if !shows_queue_names(&context) {
@@ -120,7 +119,7 @@ fn shows_queue_names(context: &ServiceContext) -> bool {
     }
 }
 
-/// The metrics of these queues as those of one without a name, so that alerts still fire.
+/// Aggregates the queues into one unnamed queue, so that alerts still fire.
 fn total(mut queues: Vec<QueueInfo>) -> Option<QueueInfo> {
     let mut total = queues.pop()?;
     total.name.clear();
@@ -143,7 +142,7 @@ fn total(mut queues: Vec<QueueInfo>) -> Option<QueueInfo> {
     Some(total)
 }
 
-/// When the certificate of each port ends.
+/// The expiry time of each port's certificate.
 fn certificates(settings: &Settings) -> Vec<(Port, i64)> {
     let ports = [
         (Port::Clients, &settings.client_tls),
@@ -156,7 +155,7 @@ fn certificates(settings: &Settings) -> Vec<(Port, i64)> {
     ports.into_iter().filter_map(ends_at).collect()
 }
 
-/// Answers like etcd's `/version`, and adds Conclave's own name and version.
+/// etcd's `/version` response, plus Conclave's name and version.
 async fn version() -> Response {
     let body = json!({
         "etcdserver": VERSION,

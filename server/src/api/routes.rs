@@ -42,13 +42,13 @@ use crate::{
 
 /// How much larger than its largest field a request may be.
 pub(crate) const REQUEST_OVERHEAD_BYTES: usize = 512 << 10;
-/// How much of a rejected request is read, and for how long.
+/// Size and time limits for draining the body of a rejected request.
 const DRAIN_BYTES_MAX: usize = 64 << 10;
 const DRAIN_WITHIN: Duration = Duration::from_secs(1);
-/// The paths of gRPC's health service.
+/// The path prefix of the gRPC health service.
 const HEALTH: &str = "/grpc.health.v1.Health/";
 
-/// The handlers of one address: gRPC services and HTTP paths.
+/// The handlers of one listener: gRPC services and HTTP paths.
 #[derive(Clone, Debug)]
 pub(crate) struct Routes {
     services: Services,
@@ -79,7 +79,7 @@ impl Routes {
         }
     }
 
-    /// The handlers of addresses that serve only health and metrics.
+    /// The handlers for listeners that serve only health and metrics.
     pub(crate) fn of_metrics(context: &Arc<ServiceContext>) -> Self {
         Self {
             services: Services::default(),
@@ -104,7 +104,7 @@ impl Routes {
         Self { is_tls, ..self }
     }
 
-    /// Answers a request, within the timeout that its client has sent.
+    /// Handles a request within the client's timeout.
     pub(crate) fn answer(
         &self,
         request: Request<Body>,
@@ -118,7 +118,7 @@ impl Routes {
         Either::Right(deadline::within(request, |mut request| {
             if http::is_grpc(request.headers()) {
                 if request.uri().path().starts_with(HEALTH) {
-                    // Health needs no user, and verifying one can need a leader.
+                    // Health checks need no user, and verifying one may require a leader.
                     request.extensions_mut().remove::<CertifiedUser>();
                 }
                 return Either::Left(self.services.answer(request));
@@ -133,8 +133,7 @@ impl Routes {
     }
 }
 
-/// Responding before the body has arrived resets an HTTP/2 stream, and `curl` then drops the
-/// response.
+/// Drains the body first: an early response resets the HTTP/2 stream, and `curl` then discards it.
 async fn after_body(body: Body, response: Response<Body>) -> Result<Response<Body>, Infallible> {
     let read = axum::body::to_bytes(axum::body::Body::new(body), DRAIN_BYTES_MAX);
     time::timeout(DRAIN_WITHIN, read).await.ok();
@@ -168,7 +167,7 @@ fn native_services(
     )
 }
 
-/// Finishes the router once, so that this is not repeated for each request.
+/// Finalizes the router once instead of on every request.
 fn prepared(router: Router) -> Router {
     router.fallback(http::unknown).with_state(())
 }

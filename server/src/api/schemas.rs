@@ -1,11 +1,11 @@
-//! The schemas that clients may see.
+//! The protobuf schemas exposed to clients.
 
 use std::{collections::BTreeSet, sync::LazyLock};
 
 use prost::Message as _;
 use prost_types::FileDescriptorSet;
 
-/// The protocol between members, which reflection hides from clients.
+/// The peer protocol, which is hidden from reflection.
 const INTERNAL_PACKAGE: &str = "conclave.internal";
 
 /// The full names of all services.

@@ -1,11 +1,10 @@
-//! The gRPC services of a thread, found by name.
+//! Dispatches gRPC calls to a thread's services by name.
 //!
-//! Some errors come from tonic itself: a message that is too long, an unknown method. They are
-//! reworded to etcd's texts, since clients of etcd compare them.
+//! tonic's own errors (oversized message, unknown method) are reworded to match etcd, because etcd
+//! clients compare the messages.
 //!
-//! Clients may compress their requests and then get compressed answers, as from etcd. Most clients
-//! only announce that they could read compressed answers. These clients get plain ones, since
-//! compression costs more than the rest of a call.
+//! As in etcd, a response is compressed only if the request was. Most clients merely advertise
+//! support and get uncompressed responses, since compression costs more than the rest of a call.
 
 use std::{
     collections::BTreeMap,
@@ -37,33 +36,33 @@ use crate::{
     },
 };
 
-/// The paths of the native API. Its clients take RESOURCE_EXHAUSTED for overload and would repeat a
-/// message that is too long, so they get tonic's own error.
+/// The native API's path prefix. Its clients treat RESOURCE_EXHAUSTED as overload and would retry
+/// an oversized message, so they get tonic's original error.
 const NATIVE: &str = "/conclave.";
-/// The header that says how the messages of a call are compressed.
+/// The header that names a call's compression.
 const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 
-/// How tonic's services answer a call.
+/// The future returned by tonic's services.
 type Work = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 type Serve = dyn Fn(Request<Body>) -> Work + Send + Sync;
 
-/// See the module. Cheap to clone, which happens for each connection and each call over JSON.
+/// The services by name. Cheap to clone, which happens per connection and per JSON call.
 #[derive(Clone, Default)]
 pub(crate) struct Services {
     by_name: Arc<BTreeMap<&'static str, Forms>>,
-    /// Knows the users.
+    /// Used to authenticate callers.
     context: Option<Arc<ServiceContext>>,
 }
 
-/// One service in two forms: for calls with plain messages, and for calls with compressed ones.
+/// Two instances of a service: for uncompressed and for compressed calls.
 #[derive(Clone)]
 struct Forms {
     plain: Arc<Serve>,
     compressing: Arc<Serve>,
 }
 
-/// Adds tonic's services to `$services`. A message may have `$bytes_max` bytes after decompression.
-/// This is a macro because tonic has no trait for the settings of a service.
+/// Adds tonic services to `$services`. `$bytes_max` limits the decompressed message size. This is a
+/// macro because tonic has no trait for service settings.
 macro_rules! with_all {
     ($services:expr, $bytes_max:expr, [$($service:expr),+ $(,)?]) => {{
         let gzip = tonic::codec::CompressionEncoding::Gzip;
@@ -79,14 +78,13 @@ macro_rules! with_all {
 pub(crate) use with_all;
 
 impl Services {
-    /// Adds a service in both of its forms.
+    /// Adds the uncompressed and compressed instances of a service.
     pub(crate) fn with<S>(mut self, plain: S, compressing: S) -> Self
     where
         S: Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future = Work>,
         S: NamedService + Clone + Send + Sync + 'static,
     {
-        // Each call gets its own clone, since `call` needs `&mut`. tonic's services are always
-        // ready, so `poll_ready` is skipped.
+        // Clone per call because `call` needs `&mut`. Skip `poll_ready`: tonic is always ready.
         let serve =
             |service: S| -> Arc<Serve> { Arc::new(move |request| service.clone().call(request)) };
         let forms = Forms {
@@ -97,7 +95,7 @@ impl Services {
         self
     }
 
-    /// Services that know the users of the cluster.
+    /// Creates an empty set of services that authenticates its callers.
     pub(crate) fn for_users_of(context: &Arc<ServiceContext>) -> Self {
         Self {
             by_name: Arc::default(),
@@ -105,7 +103,7 @@ impl Services {
         }
     }
 
-    /// Answers a call, in the name of the user that its token or its connection names.
+    /// Handles a call as the user identified by its token or client certificate.
     pub(crate) fn answer(&self, request: Request<Body>) -> PendingAnswer {
         let path = request.uri().path_and_query().cloned();
         let claim = Claim::of(&request);
@@ -164,7 +162,7 @@ fn service(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(service, _)| service)
 }
 
-/// For callers within the process, such as the JSON gateway.
+/// For in-process callers, such as the JSON gateway.
 impl Service<Request<Body>> for Services {
     type Response = Response<Body>;
     type Error = Infallible;
@@ -200,8 +198,7 @@ impl Future for PendingAnswer {
     }
 }
 
-/// Replaces tonic's own errors with etcd's. Only an answer without any message has its status among
-/// the headers.
+/// Replaces tonic's errors with etcd's. Only a trailers-only response has a status in its headers.
 fn reworded(response: Response<Body>, path: &str) -> Response<Body> {
     let Some(status) = Status::from_header_map(response.headers()) else {
         return response;

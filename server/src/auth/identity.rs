@@ -1,31 +1,31 @@
-//! The identity of a caller, and for how long it is valid.
+//! The caller's identity and its validity.
 
 use std::{sync::Arc, time::SystemTime};
 
 use bytes::Bytes;
 use conclave_core::auth::{Auth, Caller};
 
-/// A caller, and until when it is one.
+/// An authenticated caller and its expiry.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Identity {
     pub(crate) caller: Caller,
-    /// `None` for as long as the caller likes.
+    /// `None` if it never expires.
     pub(crate) until: Option<SystemTime>,
-    /// The key of the cluster that signed its token, if that did.
+    /// The cluster key that signed the token, if any.
     pub(crate) key: Option<Bytes>,
-    /// The auth revision at which the claim was verified.
+    /// The auth revision at which the credentials were verified.
     pub(crate) verified_at: u64,
 }
 
 impl Identity {
-    /// Whether this identity is not accepted, or no longer.
+    /// Whether this identity is invalid, expired or revoked.
     pub(crate) fn is_invalid(&self, auth: &Auth) -> bool {
         let is_expired = || self.until.is_some_and(|until| SystemTime::now() >= until);
         let is_revoked = || {
             auth.permit(&self.caller).is_err()
                 || self.key.as_ref().is_some_and(|key| key != auth.key())
         };
-        // The status that a member publishes may be older than the read that verified the claim.
+        // The published status may be older than the read that verified the credentials.
         auth.is_enabled() && (is_expired() || auth.revision() >= self.verified_at && is_revoked())
     }
 }
@@ -39,6 +39,6 @@ impl From<Caller> for Identity {
     }
 }
 
-/// The common name in the certificate of a client, where it names the user.
+/// The common name of a client certificate that identifies a user.
 #[derive(Clone, Debug)]
 pub(crate) struct CertifiedUser(pub(crate) Arc<str>);

@@ -1,5 +1,5 @@
-//! Login tokens as JWT, with etcd's settings (`--auth-token jwt,...`) and claims. So a cluster can
-//! accept users that another service has logged in.
+//! JWT login tokens with etcd's settings (`--auth-token jwt,...`) and claims. They let a cluster
+//! accept users authenticated by another service.
 
 use std::{
     fmt, fs,
@@ -25,7 +25,7 @@ use crate::{
     config::jwt::{JwtOptions, family},
 };
 
-/// Why the keys cannot be used.
+/// The JWT keys cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("--auth-token: {}: {what}", path.display())]
 pub struct JwtError {
@@ -33,11 +33,11 @@ pub struct JwtError {
     what: String,
 }
 
-/// Makes and reads tokens.
+/// Issues and verifies tokens.
 pub(crate) struct Jwt {
     header: Header,
     ttl: Duration,
-    /// `None` if tokens are only read.
+    /// `None` if tokens are only verified.
     signs_with: Option<EncodingKey>,
     reads_with: DecodingKey,
     validation: Validation,
@@ -67,7 +67,7 @@ impl Jwt {
         let mut validation = Validation::new(options.method);
         validation.leeway = 0;
         validation.validate_nbf = true;
-        // Tokens of another service may be for others, too; etcd does not look at this.
+        // Like etcd, ignore the audience: external tokens may target other services too.
         validation.validate_aud = false;
         let (signs_with, reads_with) = match (own, given) {
             (Some((own, public)), given) => (Some(own), given.map_or(public, |(_, key)| key)),
@@ -89,7 +89,7 @@ impl Jwt {
         }
     }
 
-    /// A token for a user who has just logged in; `None` if there is no key to sign it.
+    /// Issues a token for a user. `None` if there is no signing key.
     pub(crate) fn token(&self, user: &str, revision: u64) -> Option<String> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).ok()?;
         let claims = json!({
@@ -100,8 +100,7 @@ impl Jwt {
         encode(&self.header, &claims, self.signs_with.as_ref()?).ok()
     }
 
-    /// The user that a token proves, or why it proves none. Without a revision it is good until it
-    /// ends, whatever happens to the password.
+    /// Verifies a token. One without a revision survives password changes until it expires.
     pub(crate) fn login(&self, token: &str) -> Result<Identity, String> {
         let read: JwtResult<TokenData<Value>> = decode(token, &self.reads_with, &self.validation);
         let claims = read.map_err(|error| error.to_string())?.claims;
@@ -153,7 +152,7 @@ fn private_key(method: Algorithm, file: &[u8]) -> JwtResult<EncodingKey> {
     }
 }
 
-/// A key as `openssl ecparam -genkey` writes it.
+/// Parses a key written by `openssl ecparam -genkey`.
 fn ec_key(method: Algorithm, file: &[u8]) -> Option<EncodingKey> {
     let der = PrivateKeyDer::from_pem_slice(file).ok()?;
     let pair = EcdsaKeyPair::from_private_key_der(curve(method), der.secret_der()).ok()?;
@@ -176,7 +175,7 @@ fn public_key(family: AlgorithmFamily, file: &[u8]) -> JwtResult<DecodingKey> {
     }
 }
 
-/// What checks the signatures of a private key.
+/// Derives the verification key from a private key.
 fn public_part(method: Algorithm, key: &EncodingKey) -> Option<DecodingKey> {
     let der = key.as_bytes();
     Some(match method {
@@ -209,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_settings_are_named() {
+    fn errors_name_the_invalid_setting() {
         for (text, named) in [
             ("", "priv-key"),
             (
@@ -231,7 +230,7 @@ mod tests {
         assert_eq!(good.ttl, Duration::from_secs(600));
     }
 
-    /// Runs openssl; `false` if there is none.
+    /// Runs openssl; `false` if it is missing or fails.
     fn openssl(directory: &Path, line: &str) -> bool {
         let made = Command::new("openssl")
             .args(line.split(' '))
@@ -241,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_read_by_whoever_has_the_public_key() {
+    fn the_public_key_verifies_a_token() {
         let directory = conclave_testkit::Scratch::new("jwt");
         let file = |name: &str| directory.join(name).display().to_string();
         for (method, make) in [

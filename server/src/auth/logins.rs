@@ -1,8 +1,8 @@
-//! How users prove who they are: with a password, and from then on with a token.
+//! Password checks and login tokens.
 //!
-//! A token names the user and the auth revision of the login, signed with a key of the cluster. So
-//! it is good on every member, also after a restart, until the password changes or its
-//! [`TokenTtl`] has passed.
+//! A token holds the user and the auth revision at login, signed with the cluster's key. It is
+//! valid on every member, even after a restart, until the password changes or its [`TokenTtl`]
+//! expires.
 
 use std::{
     collections::BTreeMap,
@@ -32,34 +32,32 @@ use crate::{
     random,
 };
 
-/// Passwords that were checked lately; with more, all are forgotten.
+/// Capacity of the cache of verified passwords, which is cleared when full.
 const CHECKED_MAX: usize = 10_000;
-/// bcrypt reads no more of a password.
+/// bcrypt ignores anything beyond this length.
 const PASSWORD_BYTES_MAX: usize = 72;
-/// Precedes the revision in a token whose password was not empty. Earlier releases, which also gave
-/// tokens for the empty password, read it as a leading zero.
+/// Prefixes the revision in a token issued for a non-empty password. Earlier releases, which also
+/// issued tokens for empty passwords, read it as a leading zero.
 const NOT_EMPTY: char = '0';
 
-/// Checks and hashes passwords. That is slow on purpose, so it runs on threads of its own, and not
-/// on all processors at once.
+/// Verifies and hashes passwords on a limited number of blocking threads, since bcrypt is slow.
 #[derive(Debug)]
 pub(crate) struct Logins {
     cost: u32,
-    /// What tokens are, if not [`token`].
+    /// Issues JWTs instead of simple [`token`]s, if set.
     jwt: Option<Jwt>,
     ttl: Option<TokenTtl>,
     threads: Semaphore,
-    /// Random, for the hashes in `checked`.
+    /// Random salt for the hashes in `checked`.
     salt: [u8; 16],
-    /// For each user: the hash of the password in the replicated state, and a fast hash of what was
-    /// found to fit it.
+    /// Per user: the stored password hash, and a fast hash of the password that matched it.
     checked: Mutex<BTreeMap<String, (String, Vec<u8>)>>,
-    /// For the hashes behind tokens without [`NOT_EMPTY`]: whether the empty password fits.
+    /// Whether the empty password matches a hash. Cached for tokens without [`NOT_EMPTY`].
     of_empty: Mutex<BTreeMap<String, Shared<BoxFuture<'static, bool>>>>,
 }
 
 impl Logins {
-    /// `cost` is that of bcrypt for new passwords.
+    /// `cost` is the bcrypt cost for new passwords.
     pub(crate) fn new(cost: u32, jwt: Option<Jwt>) -> Self {
         let processors = thread::available_parallelism().map_or(1, NonZero::get);
         let mut salt = [0; 16];
@@ -77,13 +75,13 @@ impl Logins {
         }
     }
 
-    /// Lets simple tokens expire when they are not used.
+    /// Sets the idle timeout of simple tokens.
     pub(crate) fn with_ttl(mut self, ttl: Option<Duration>) -> Self {
         self.ttl = ttl.map(TokenTtl::new);
         self
     }
 
-    /// The token for a user who has just logged in.
+    /// Issues a token for a user who has just logged in.
     pub(crate) fn token(&self, auth: &Auth, user: &str, apply_version: u32) -> String {
         let issued_ms = (apply_version >= DATED_TOKENS_SINCE).then(now_ms);
         let jwt = self.jwt.as_ref();
@@ -92,15 +90,14 @@ impl Logins {
             .unwrap_or_else(|| token(auth, user, issued_ms))
     }
 
-    /// The user that a token was given for, or why it proves none. Either kind is accepted, so
-    /// that the settings of members can be changed one by one.
+    /// Verifies a token. Accepts both kinds, so that members can be reconfigured one at a time.
     pub(crate) async fn login(
         self: &Arc<Self>,
         auth: &Auth,
         token: &str,
         apply_version: u32,
     ) -> Result<Identity, String> {
-        // Anybody could sign with the empty key that a state has until its restore is finished.
+        // The key is empty until a restore completes, and anyone could sign with that.
         let own = login(auth, token).filter(|_| !auth.key().is_empty());
         match (own, &self.jwt) {
             (Some((login, issued_ms)), _) => {
@@ -151,7 +148,7 @@ impl Logins {
         fits.await
     }
 
-    /// The hash that is kept of a password; `None` if it is too long.
+    /// Hashes a password for storage. `None` if it is too long.
     pub(crate) async fn hash(&self, password: String) -> Option<String> {
         if password.len() > PASSWORD_BYTES_MAX {
             return None;
@@ -168,7 +165,7 @@ impl Logins {
         hash.await.ok()
     }
 
-    /// Whether this is the password that the hash was made of. The empty one never is.
+    /// Whether the password matches the hash. The empty password never does.
     pub(crate) async fn check(&self, user: &str, password: String, hash: &str) -> bool {
         if is_empty(&password) {
             return false;
@@ -207,7 +204,7 @@ impl Logins {
     }
 }
 
-/// Whether bcrypt takes this for the empty password. It appends a zero byte and repeats the result.
+/// Whether bcrypt treats this as the empty password: it appends a zero byte and cycles the result.
 fn is_empty(password: &str) -> bool {
     password
         .bytes()
@@ -229,7 +226,7 @@ fn token(auth: &Auth, user: &str, issued_ms: Option<u64>) -> String {
     format!("{token}.{}", hex(signature.as_ref()))
 }
 
-/// The login and its time; `None` if this cluster has not given the token.
+/// Parses a token into its login and issue time. `None` if this cluster did not issue it.
 fn login(auth: &Auth, token: &str) -> Option<(Login, Option<u64>)> {
     let (signed, given) = token.rsplit_once('.')?;
     let given = bytes(given)?;
@@ -320,7 +317,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_right_password_fits_its_hash() {
+    async fn only_the_right_password_matches() {
         let logins = Logins::new(4, None);
         let hash = logins.hash("secret".to_owned()).await.unwrap();
         assert!(hash.starts_with("$2a$04$"), "{hash}");
@@ -332,13 +329,13 @@ mod tests {
         assert!(!logins.check("a", "secret".to_owned(), &other).await);
         assert!(!logins.check("a", "secret".to_owned(), "").await);
         assert_eq!(logins.hash("x".repeat(73)).await, None);
-        // As etcd 3.5 has stored the password `pw`.
+        // The password `pw` as stored by etcd 3.5.
         let hash = "$2a$10$yaqXURTWSnkMYmRpTsy.xuDICUxXIlRCmDPUsXnzrpGJ8PLTw5eGO";
         assert!(!logins.check("b", "wp".to_owned(), hash).await);
     }
 
     #[test]
-    fn a_token_that_was_changed_is_not_accepted() {
+    fn a_tampered_token_is_rejected() {
         let auth = Auth::default();
         let token = token(&auth, "jo.hn\u{e9}", Some(7));
         let (found, _) = login(&auth, &token).unwrap();

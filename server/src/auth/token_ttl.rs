@@ -1,7 +1,7 @@
-//! `--auth-token-ttl`: a simple token expires when it is not used.
+//! `--auth-token-ttl`: expires idle simple tokens.
 //!
-//! As in etcd, each member counts only the uses that it sees. A token carries the time of its
-//! login, which counts as a use on every member.
+//! As in etcd, each member counts only the uses that it sees. A token carries its issue time, which
+//! counts as a use on every member.
 
 use std::{
     collections::BTreeMap,
@@ -9,7 +9,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-/// The apply version from which every member can read a token with a time.
+/// The first apply version at which every member can parse timestamped tokens.
 pub(crate) const DATED_TOKENS_SINCE: u32 = 5;
 
 /// Tracks when tokens were last used.
@@ -21,7 +21,7 @@ pub(crate) struct TokenTtl {
 
 #[derive(Debug, Default)]
 struct Uses {
-    /// By time of login and user.
+    /// Keyed by issue time and user.
     last_ms: BTreeMap<(u64, String), u64>,
     pruned_ms: u64,
 }
@@ -51,7 +51,7 @@ impl TokenTtl {
     }
 }
 
-/// Milliseconds since 1970.
+/// Milliseconds since the Unix epoch.
 pub(crate) fn now_ms() -> u64 {
     millis(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default())
 }
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_lasts_while_it_is_used_and_a_new_login_does_not_revive_it() {
+    fn an_idle_token_expires_and_stays_expired() {
         let ttl = TokenTtl::new(Duration::from_millis(10));
         for now in [109, 118, 127] {
             assert!(ttl.renew("a", 100, now));

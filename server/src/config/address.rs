@@ -1,5 +1,5 @@
-//! Addresses in the form of etcd's flags: `http://host:port`, or `unix://path` for a Unix socket.
-//! `https` and `unixs` stand for TLS.
+//! Parses addresses in etcd's flag format: `http://host:port`, or `unix://path` for a Unix socket.
+//! `https` and `unixs` select TLS.
 
 use std::{
     fmt,
@@ -18,7 +18,7 @@ pub enum Address {
     Http(Url),
     /// A Unix socket at this path.
     Unix(PathBuf),
-    /// The same with TLS.
+    /// A Unix socket at this path, with TLS.
     Unixs(PathBuf),
 }
 
@@ -46,7 +46,7 @@ impl Address {
         }
     }
 
-    /// Whether TLS is spoken there.
+    /// Whether the address uses TLS.
     pub(crate) fn is_tls(&self) -> bool {
         match self {
             Self::Http(url) => url.is_tls,
@@ -55,7 +55,7 @@ impl Address {
         }
     }
 
-    /// The same place, with or without TLS.
+    /// The same address with TLS on or off.
     pub(crate) fn with_tls(self, is_tls: bool) -> Self {
         match self {
             Self::Http(url) => Self::Http(url.with_tls(is_tls)),
@@ -75,8 +75,8 @@ impl fmt::Display for Address {
     }
 }
 
-/// An address as `http://host:port` or `https://host:port`. That of a member may also be a Unix
-/// socket, whose host is `localhost`.
+/// An `http://host:port` or `https://host:port` address. A peer address may also be a Unix socket,
+/// whose host is `localhost`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Url {
     is_tls: bool,
@@ -87,7 +87,7 @@ pub struct Url {
 }
 
 impl Url {
-    /// A port on this machine, reachable only from here.
+    /// A loopback address.
     pub(crate) fn localhost(port: u16) -> Self {
         Self {
             is_tls: false,
@@ -97,7 +97,7 @@ impl Url {
         }
     }
 
-    /// Parses the address of a member.
+    /// Parses a peer address.
     pub(crate) fn parse_peer(flag: &'static str, text: &str) -> Result<Self, OptionsError> {
         let address = Address::parse(flag, text)?;
         let is_tls = address.is_tls();
@@ -117,7 +117,7 @@ impl Url {
         self.is_socket.then(|| Path::new(&self.host))
     }
 
-    /// The same place, to listen on.
+    /// Converts to a listen address.
     pub(crate) fn to_address(&self) -> Address {
         match self.socket() {
             Some(path) => Address::Unix(path.to_owned()).with_tls(self.is_tls),
@@ -125,7 +125,7 @@ impl Url {
         }
     }
 
-    /// The form in rosters. Whether members talk over TLS is a setting, and no part of it.
+    /// The form stored in the cluster configuration. It omits TLS, which is a local setting.
     pub(crate) fn recorded(&self) -> String {
         self.with_tls(false).to_string()
     }
@@ -143,12 +143,12 @@ impl Url {
         self.port
     }
 
-    /// Whether TLS is spoken there.
+    /// Whether the address uses TLS.
     pub fn is_tls(&self) -> bool {
         self.is_tls
     }
 
-    /// The same place, with or without TLS.
+    /// The same address with TLS on or off.
     pub(crate) fn with_tls(&self, is_tls: bool) -> Self {
         Self {
             is_tls,
@@ -156,13 +156,12 @@ impl Url {
         }
     }
 
-    /// Whether both are the same host and port.
+    /// Whether both have the same host and port.
     pub(crate) fn is_same_place(&self, other: &Self) -> bool {
         self.with_tls(other.is_tls) == *other
     }
 
-    /// Whether it stands for all addresses of the machine. Other machines cannot dial such an
-    /// address.
+    /// Whether this is a wildcard address, which other machines cannot dial.
     pub(crate) fn is_wildcard(&self) -> bool {
         let address = self.host().parse();
         address.is_ok_and(|address: IpAddr| address.is_unspecified())
@@ -225,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn urls_are_parsed_and_normalized_or_refused() {
+    fn urls_are_normalized_or_rejected() {
         let good = [
             ("http://[::1]:2379", "http://[::1]:2379"),
             ("http://10.0.0.1:0", "http://10.0.0.1:0"),

@@ -1,4 +1,4 @@
-//! The settings of periodic snapshots.
+//! Settings for periodic snapshots.
 
 use std::{num::NonZeroUsize, path::PathBuf, time::Duration};
 
@@ -7,8 +7,8 @@ use std::{num::NonZeroUsize, path::PathBuf, time::Duration};
 pub struct Backups {
     /// The directory; it is created if it does not exist.
     pub directory: PathBuf,
-    /// The pause between two snapshots.
+    /// The interval between snapshots.
     pub interval: Duration,
-    /// How many of this member's files stay.
+    /// How many of this member's snapshots to retain.
     pub keep: NonZeroUsize,
 }

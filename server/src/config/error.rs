@@ -1,4 +1,4 @@
-//! Why the options of a server are rejected.
+//! Errors from validating server options.
 
 use conclave_core::limits::{self, VOTERS_MAX};
 
@@ -10,7 +10,7 @@ use crate::config::{
     },
 };
 
-/// Why options are refused.
+/// An invalid server option.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(
     missing_docs,

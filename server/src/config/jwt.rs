@@ -6,10 +6,10 @@ use jsonwebtoken::{Algorithm, AlgorithmFamily};
 
 use crate::duration;
 
-/// For how long a token is good, unless the settings say it.
+/// Default token lifetime.
 const TTL_DEFAULT: Duration = Duration::from_secs(5 * 60);
 
-/// What stands behind `jwt,`.
+/// The settings that follow `jwt,` in `--auth-token`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JwtOptions {
     pub(crate) method: Algorithm,
@@ -19,9 +19,9 @@ pub struct JwtOptions {
 }
 
 impl JwtOptions {
-    /// Parses `sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m`. The error says what is wrong.
+    /// Parses `sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m`.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        // Later errors quote paths, and must not print a key.
+        // Later errors quote paths and must never print a key.
         if text.contains("-----BEGIN") {
             return Err(
                 "priv-key and pub-key take the path of a file, not its contents".to_owned(),

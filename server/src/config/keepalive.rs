@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
-/// When a silent gRPC client is sent a ping, and when its connection is closed. TCP keepalive finds
-/// a client whose machine is gone much sooner.
+/// When to ping and disconnect an idle gRPC client. TCP keepalive detects a dead host much sooner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Keepalive {
-    /// A client that has sent nothing for this long is sent a ping; 0: never.
+    /// Idle time before a client is pinged; 0 disables pings.
     pub interval: Duration,
-    /// The connection is closed if nothing arrives for this long after the ping; 0: no ping is
-    /// sent.
+    /// Time after a ping until a still silent connection is closed; 0 disables pings.
     pub timeout: Duration,
 }
 

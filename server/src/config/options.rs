@@ -1,9 +1,7 @@
-//! The options of a server: plain data, checked once and turned into the [`Settings`] that the rest
-//! of the crate uses.
+//! Server options: plain data that is validated once and turned into [`Settings`].
 //!
-//! Names and meanings are those of etcd's flags, so that a start script carries over. Known
-//! differences: each member has exactly one peer address, and an address that is not given is
-//! derived where that is unambiguous.
+//! Names and meanings follow etcd's flags, so startup scripts carry over. Known differences: each
+//! member has exactly one peer address, and omitted addresses are derived where unambiguous.
 
 mod extra;
 
@@ -31,14 +29,14 @@ use crate::config::{
     tls::{Port, Tls},
 };
 
-/// The name of a member that is given none.
+/// The default member name.
 pub(crate) const DEFAULT_NAME: &str = "default";
 const MEMBER_NAME_BYTES_MAX: usize = 1_024;
-/// Below this, the precision of the operating system's timers matters more than the setting.
+/// Below this, OS timer precision matters more than the setting.
 pub(super) const HEARTBEAT_MS_MIN: u64 = 10;
-/// What etcd uses if the option is 0. It does not mean "never".
+/// etcd's value if the option is 0, which does not mean "never".
 const WATCH_PROGRESS_MS_DEFAULT: u64 = 10 * 60 * 1_000;
-/// The minimum that etcd enforces, too: more frequent notifications are useless traffic.
+/// etcd's minimum. More frequent notifications only waste traffic.
 const WATCH_PROGRESS_MS_MIN: u64 = 100;
 /// A single late heartbeat must not start an election.
 pub(super) const HEARTBEATS_PER_ELECTION_MIN: u64 = 5;
@@ -48,103 +46,100 @@ const ELECTION_MS_DEFAULT: u64 = 500;
 pub(super) const ELECTION_MS_MAX: u64 = 50_000;
 /// Above this, no allowed election timeout would be long enough.
 pub(super) const HEARTBEAT_MS_MAX: u64 = ELECTION_MS_MAX / HEARTBEATS_PER_ELECTION_MIN;
-/// A smaller limit would refuse requests with the longest names.
+/// A smaller limit would reject requests with maximum-length names.
 pub(super) const REQUEST_BYTES_MIN: usize = 64 << 10;
-/// As in etcd: some 50 ms.
+/// As in etcd; takes about 50 ms.
 const BCRYPT_COST_DEFAULT: u32 = 10;
-/// Login tokens that the cluster signs.
+/// Login tokens signed by the cluster.
 const SIMPLE: &str = "simple";
-/// What a certificate that the server makes is valid for, besides its addresses.
+/// Additional hosts in a self-signed certificate.
 const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
-/// More threads than this only compete for processor time.
+/// More threads would only compete for CPU time.
 pub(super) const IO_THREADS_MAX: usize = 64;
 
-/// How a server is to run. [`Options::default`] is a cluster of one member on this machine. Empty
-/// lists and `None` are derived from the other options.
+/// Server configuration. [`Options::default`] is a single-member cluster on localhost. Empty lists
+/// and `None` are derived from the other options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     /// The member's name; must be one of those in `initial_cluster`.
     pub name: String,
-    /// Where the member keeps its log; by default `NAME.conclave`.
+    /// Where the member stores its log; by default `NAME.conclave`.
     pub data_dir: Option<PathBuf>,
-    /// Where to listen for clients, as `http://host:port`, `https://host:port` or `unix://path`; by default
-    /// `http://localhost:2379`.
+    /// Where to listen for clients, as `http://host:port`, `https://host:port` or `unix://path`; by
+    /// default `http://localhost:2379`.
     pub listen_client_urls: Vec<String>,
-    /// More addresses to listen on for clients. Etcd serves only HTTP there, and only gRPC on the
-    /// others; this server serves both on all of them.
+    /// Additional client addresses. etcd serves only HTTP on these and only gRPC on the others;
+    /// this server serves both on all.
     pub listen_client_http_urls: Vec<String>,
-    /// The addresses that clients are told to dial; by default `listen_client_urls`.
+    /// The addresses advertised to clients; by default `listen_client_urls`.
     pub advertise_client_urls: Vec<String>,
     /// Where to listen for the other members; by default `http://localhost:2380`.
     pub listen_peer_urls: Vec<String>,
-    /// The address that the other members dial: exactly one, and the same as in `initial_cluster`,
-    /// which is also the default.
+    /// The single address that peers dial. Must match `initial_cluster`, which is the default.
     pub initial_advertise_peer_urls: Vec<String>,
-    /// Every member as `name=url`; by default this one alone. Must be the same on all members.
-    /// Counts only for a new data directory, as everything that begins with `initial_` does.
+    /// Every member as `name=url`; by default only this one. Must be the same on all members. Like
+    /// all `initial_` options, it applies only to a new data directory.
     pub initial_cluster: Vec<String>,
     /// Whether an empty data directory may start a cluster.
     pub initial_cluster_state: ClusterState,
     /// Distinguishes clusters that have the same members.
     pub initial_cluster_token: String,
-    /// Whether this member makes a new cluster of its data, with itself as the only member.
+    /// Whether to form a new single-member cluster from this member's data.
     pub force_new_cluster: bool,
-    /// How many members may be added as learners that do not vote.
+    /// Maximum number of learners (non-voting members).
     pub max_learners: u32,
-    /// Whether this member saves snapshots from time to time.
+    /// Periodic snapshots, if enabled.
     pub backups: Option<Backups>,
-    /// How many calls one connection of a client may have open; 0 means as many as possible.
+    /// Maximum open calls per client connection; 0 means as many as possible.
     pub max_concurrent_streams: u32,
-    /// Whether metrics show how long calls take.
+    /// Whether metrics include call latencies.
     pub times_calls: bool,
-    /// The time between two heartbeats of the leader, in milliseconds.
+    /// The leader's heartbeat interval in milliseconds.
     pub heartbeat_interval_ms: u64,
-    /// How long a member waits for a heartbeat before it campaigns, in milliseconds. 0 means 500,
-    /// or five heartbeats if that is longer.
+    /// Election timeout in milliseconds. 0 means 500, or five heartbeats if that is longer.
     pub election_timeout_ms: u64,
     /// Where to serve metrics and health in addition to the client addresses.
     pub listen_metrics_urls: Vec<String>,
-    /// The largest request of a client, in bytes.
+    /// Maximum client request size in bytes.
     pub max_request_bytes: usize,
-    /// The most operations that a transaction of the etcd API may have in each of its lists.
+    /// Maximum operations in each list of an etcd transaction.
     pub max_txn_ops: usize,
     /// The unit of `auto_compaction_retention`.
     pub auto_compaction_mode: CompactionMode,
-    /// How much history automatic compaction keeps, as text; `0` keeps everything. By default the
-    /// newest 1,000,000 revisions and 10 minutes.
+    /// How much history automatic compaction retains; `0` retains everything. By default the newest
+    /// 1,000,000 revisions and 10 minutes.
     pub auto_compaction_retention: Option<String>,
-    /// The size of the state, in bytes, above which commands that grow it are refused. 0 means 2
-    /// GiB, a negative number no limit.
+    /// State size in bytes above which commands that grow it are rejected. 0 means 2 GiB; a
+    /// negative number means unlimited.
     pub quota_backend_bytes: i64,
-    /// Entries of the log between two checkpoints; 0 means the default.
+    /// Log entries between checkpoints; 0 means the default.
     pub snapshot_count: u64,
-    /// Bytes of log that are kept for members that are offline. A member that needs older entries
-    /// gets a checkpoint instead. 0 means 1 GiB.
+    /// Bytes of log retained for offline members. A member that needs older entries gets a
+    /// checkpoint instead. 0 means 1 GiB.
     pub log_retention_bytes: u64,
-    /// How often a quiet watcher with `progress_notify` is sent the current revision, in
-    /// milliseconds. 0 means 10 minutes; the minimum is 100.
+    /// Progress notification interval for idle watchers with `progress_notify`, in milliseconds. 0
+    /// means 10 minutes; the minimum is 100.
     pub watch_progress_notify_interval_ms: u64,
-    /// When the server closes connections of silent clients.
+    /// When to close idle client connections.
     pub keepalive: Keepalive,
-    /// TLS on the addresses for clients that begin with `https`.
+    /// TLS for `https` client addresses.
     pub client_tls: TlsOptions,
     /// TLS between members.
     pub peer_tls: TlsOptions,
-    /// Whether members talk over TLS; by default as `listen_peer_urls` begin.
+    /// Whether peer connections use TLS; by default follows the schemes of `listen_peer_urls`.
     pub peer_tls_mode: Option<PeerTls>,
-    /// The versions and cipher suites of TLS on all ports.
+    /// TLS versions and cipher suites for all ports.
     pub tls_protocol: Protocol,
-    /// For how many years certificates are valid that the server makes for itself.
+    /// Validity of self-signed certificates, in years.
     pub self_signed_cert_validity: u32,
-    /// How slowly passwords are hashed: the exponent of bcrypt, from 4 to 31.
+    /// The bcrypt cost for hashing passwords, from 4 to 31.
     pub bcrypt_cost: u32,
-    /// What login tokens are: `simple`, or `jwt,` with settings as in etcd.
+    /// The token type: `simple`, or `jwt,` followed by settings as in etcd.
     pub auth_token: String,
-    /// Whether the cluster stays able to go back to the previous version.
+    /// Whether to keep a rollback to the previous version possible.
     pub hold_upgrade: bool,
-    /// The number of threads that serve clients; with 0 the node's thread serves them, too. The
-    /// default is 0 on one or two processors, where switching threads costs more than it gains. On
-    /// more, it is half the number of processors, up to 4.
+    /// Threads that serve clients; with 0, the node thread does. Defaults to 0 on one or two CPUs,
+    /// where context switches cost more than they gain, and otherwise to half the CPUs, up to 4.
     pub io_threads: Option<usize>,
 }
 
@@ -191,23 +186,22 @@ impl Default for Options {
     }
 }
 
-/// What an empty data directory means.
+/// How to treat an empty data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterState {
     /// The cluster is new, so an empty directory is expected.
     New,
-    /// The cluster already runs, and has a vacant seat for this member.
+    /// The cluster is already running, and this member was added to it but has not started yet.
     Existing,
 }
 
 impl Options {
-    /// Checks everything that can be checked without touching the file system or the network, for a
-    /// new data directory.
+    /// Validates the options for a new data directory, without file system or network access.
     pub fn validate(&self) -> Result<Settings, OptionsError> {
         self.validate_with(None)
     }
 
-    /// Whether the options list other members than the data directory does. Then the latter counts.
+    /// Whether the options list different members than the data directory, which takes precedence.
     pub(crate) fn lists_others(&self, recorded: &Topology) -> bool {
         let is_same = |settings: Settings| settings.topology.is_same_list(recorded);
         recorded.version == 0
@@ -215,21 +209,20 @@ impl Options {
             && !self.validate().is_ok_and(is_same)
     }
 
-    /// The members of a new cluster, by the name and the options that begin with `initial_` alone.
+    /// The members of a new cluster, derived only from the name and the `initial_` options.
     pub(crate) fn founders(&self) -> Result<Topology, OptionsError> {
         check_name(&self.name)?;
         self.topology(&[Url::localhost(2380)])
     }
 
-    /// Where other members will reach this one. Checks all options but the list of the others.
+    /// This member's peer URL. Validates all options except the list of other members.
     pub fn peer_url(&self) -> Result<Url, OptionsError> {
         let (alone, _) = self.split_cluster()?;
         Ok(alone.topology.own().peer_url.clone())
     }
 
-    /// The settings of this member without the others, and the addresses of those. A member that
-    /// joins needs no more of `initial_cluster`, in which members that have not started have no
-    /// name.
+    /// Splits the options into this member's settings and the other members' addresses. That is all
+    /// a joining member needs from `initial_cluster`, where unstarted members have no name.
     pub(crate) fn split_cluster(&self) -> Result<(Settings, Vec<Url>), OptionsError> {
         let mut alone = self.clone();
         let is_other = |it: &mut String| it.split_once('=').is_some_and(|it| it.0 != self.name);
@@ -239,14 +232,13 @@ impl Options {
         Ok((alone.validate()?, others))
     }
 
-    /// Where the member keeps its data.
+    /// Where the member stores its data.
     pub fn data_dir(&self) -> PathBuf {
         let given = self.data_dir.clone();
         given.unwrap_or_else(|| format!("{}.conclave", self.name).into())
     }
 
-    /// Like [`Options::validate`], with the members that the data directory names. They count
-    /// instead of the options that begin with `initial_`.
+    /// Like [`Options::validate`], but members from the data directory override `initial_` options.
     pub(crate) fn validate_with(
         &self,
         recorded: Option<Topology>,
@@ -402,7 +394,7 @@ impl Options {
         }
     }
 
-    /// TLS for clients; `None` if no address has it.
+    /// Client TLS settings; `None` if no address uses TLS.
     fn client_tls(
         &self,
         listen: &[Address],
@@ -418,7 +410,7 @@ impl Options {
         self.tls(&self.client_tls, Port::Clients, urls).map(Some)
     }
 
-    /// TLS between members; `None` if they talk in plain text.
+    /// Peer TLS settings; `None` if peers use plaintext.
     fn peer_tls(
         &self,
         mode: PeerTls,
@@ -461,7 +453,7 @@ impl Options {
                 listen: Url::clone(url),
             }),
             None if urls.is_empty() => Ok(listen.to_vec()),
-            // A Unix socket is of no use to clients on other machines.
+            // Omit Unix sockets, which remote clients cannot reach.
             None => Ok(urls.into_iter().cloned().map(Address::Http).collect()),
         }
     }
@@ -519,7 +511,7 @@ impl Options {
     }
 }
 
-/// Options that were checked and completed.
+/// Validated options, with defaults filled in.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// See [`Options::name`].
@@ -536,7 +528,7 @@ pub struct Settings {
     pub listen_peer: Vec<Address>,
     /// May be empty.
     pub listen_metrics: Vec<Address>,
-    /// The members of the cluster at the start of this process.
+    /// The cluster's members at process start.
     pub topology: Topology,
     /// See [`Options::heartbeat_interval_ms`].
     pub heartbeat_ms: u64,
@@ -546,31 +538,31 @@ pub struct Settings {
     pub max_request_bytes: usize,
     /// See [`Options::max_txn_ops`].
     pub max_txn_ops: usize,
-    /// How much history automatic compaction keeps; `None`: everything.
+    /// How much history automatic compaction retains; `None` retains everything.
     pub retention: Option<Retention>,
-    /// The size of the state, in bytes, above which commands that grow it are refused.
+    /// State size in bytes above which commands that grow it are rejected.
     pub quota_bytes: u64,
-    /// Entries between two checkpoints, at least 1.
+    /// Entries between checkpoints, at least 1.
     pub snapshot_count: u64,
-    /// Bytes of log that are kept for members that are offline, at least 1.
+    /// Bytes of log retained for offline members, at least 1.
     pub log_retention_bytes: u64,
     /// See [`Options::watch_progress_notify_interval_ms`].
     pub watch_progress_ms: u64,
     /// See [`Options::keepalive`].
     pub keepalive: Keepalive,
-    /// TLS for clients; `None` if they are served in plain text only.
+    /// Client TLS settings; `None` for plaintext only.
     pub client_tls: Option<Tls>,
-    /// TLS between members; `None` if they talk in plain text only.
+    /// Peer TLS settings; `None` for plaintext only.
     pub peer_tls: Option<Tls>,
-    /// Whether members talk over TLS.
+    /// Whether peer connections use TLS.
     pub peer_mode: PeerTls,
-    /// Whether there are TLS settings for clients, but no address with TLS.
+    /// Whether client TLS is configured but no address uses it.
     pub(crate) idle_client_tls: bool,
-    /// The same for the other members.
+    /// Whether peer TLS is configured but unused.
     pub(crate) idle_peer_tls: bool,
     /// See [`Options::bcrypt_cost`].
     pub bcrypt_cost: u32,
-    /// What login tokens are as JWT; `None` if they are not.
+    /// JWT settings; `None` for simple tokens.
     pub jwt: Option<JwtOptions>,
     /// See [`Options::hold_upgrade`].
     pub hold_upgrade: bool,
@@ -587,8 +579,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Advertised addresses that are wildcards. Other machines cannot dial them: such an address
-    /// leads each machine to itself.
+    /// The advertised addresses that are wildcards. A machine that dials one reaches itself.
     pub(crate) fn advertised_wildcards(&self) -> impl Iterator<Item = &Url> {
         let clients = self.advertise_client.iter().filter_map(Address::url);
         let advertised = clients.chain([&self.topology.own().peer_url]);
@@ -601,7 +592,6 @@ fn addresses(flag: &'static str, texts: &[String]) -> Result<Vec<Address>, Optio
     addresses.collect()
 }
 
-/// Parses the addresses that a flag lists for members.
 fn peer_urls(flag: &'static str, texts: &[String]) -> Result<Vec<Url>, OptionsError> {
     texts
         .iter()
@@ -619,7 +609,7 @@ fn member(entry: &str) -> Result<(String, Url), OptionsError> {
     Ok((name.to_owned(), Url::parse_peer("initial-cluster", url)?))
 }
 
-/// Checks the name of a member.
+/// Validates a member name.
 pub fn check_name(name: &str) -> Result<(), OptionsError> {
     let fits = (1..=MEMBER_NAME_BYTES_MAX).contains(&name.len());
     if fits && !name.contains(|c: char| c.is_control() || matches!(c, '=' | ',')) {
@@ -630,7 +620,7 @@ pub fn check_name(name: &str) -> Result<(), OptionsError> {
     })
 }
 
-/// Where to listen for other members: each address once. A `mode` overrides the schemes.
+/// The deduplicated peer listen addresses. `mode` overrides their schemes.
 fn places(listen: Vec<Url>, mode: Option<PeerTls>) -> Vec<Address> {
     let mut places: Vec<Address> = Vec::new();
     for url in listen {
@@ -643,7 +633,7 @@ fn places(listen: Vec<Url>, mode: Option<PeerTls>) -> Vec<Address> {
     places
 }
 
-/// Within a list, one place may be given with and without TLS: then it speaks both.
+/// Rejects duplicate listen addresses. Within one list, an address may appear with and without TLS.
 fn check_distinct(lists: &[&[Address]]) -> Result<(), OptionsError> {
     let mut seen: BTreeSet<(Address, usize, bool)> = BTreeSet::new();
     for (list, addresses) in lists.iter().enumerate() {
@@ -663,7 +653,6 @@ fn check_distinct(lists: &[&[Address]]) -> Result<(), OptionsError> {
     Ok(())
 }
 
-/// 0 stands for the default.
 fn given_or(number: u64, default: u64) -> u64 {
     match number {
         0 => default,
@@ -773,7 +762,7 @@ mod tests {
         assert_eq!([0, 1, 5_000].map(progress_ms), [600_000, 100, 5_000]);
     }
 
-    /// Spoils valid options in one way and returns the name of the resulting error.
+    /// Applies one invalid change to valid options and returns the name of the error.
     fn refused(spoil: impl FnOnce(&mut Options)) -> String {
         let mut options = three();
         spoil(&mut options);

@@ -16,13 +16,13 @@ pub enum CompactionMode {
 
 const HOUR_MS: u64 = 60 * 60 * 1_000;
 
-/// By default, history takes at most this fraction of the quota. Otherwise commands would be
-/// refused for lack of space that compaction could free.
+/// By default, history may use at most this fraction of the quota, so that commands are not
+/// rejected for lack of space that compaction could free.
 const QUOTA_PART: u64 = 4;
 
-/// The retention that the two flags stand for. A value of 0 means `None`: history is kept for ever.
-/// Without a value, [`Retention::default`] applies, with a smaller limit in bytes if the quota is
-/// small. An operator's own value has no limit in bytes except the quota.
+/// Parses the two flags. 0 yields `None`, which retains all history. The default is
+/// [`Retention::default`], with a lower byte limit for a small quota. An explicit value has no byte
+/// limit except the quota.
 pub(crate) fn retention(
     mode: CompactionMode,
     text: Option<&str>,
@@ -52,7 +52,7 @@ pub(crate) fn retention(
     }))
 }
 
-/// A time in milliseconds; a bare number is hours.
+/// Parses a duration into milliseconds; a bare number is hours.
 fn milliseconds(text: &str) -> Option<u64> {
     match text.parse::<u64>() {
         Ok(hours) => hours.checked_mul(HOUR_MS),

@@ -1,7 +1,7 @@
-//! TLS of a port: etcd's flags, and what follows from them.
+//! Per-port TLS settings, derived from etcd's flags.
 //!
-//! As in etcd, each port has its own files. Clients must present a certificate as soon as the
-//! server has a list of authorities for it.
+//! As in etcd, each port has its own files, and configuring a trusted CA makes client certificates
+//! mandatory.
 
 use std::{
     fmt, fs,
@@ -18,50 +18,47 @@ use conclave_tls::{
 
 use crate::config::error::OptionsError;
 
-/// HTTP/2, which gRPC needs.
+/// The ALPN name of HTTP/2, which gRPC requires.
 pub(crate) const HTTP_2: &str = "h2";
-/// The frames of `peers`.
+/// The ALPN name of the `peers` frame protocol.
 pub(crate) const FRAMES: &str = "conclave-frames";
 const DAYS_PER_YEAR: u32 = 365;
-/// A certificate that a server has made for itself is replaced at a start if it ends before.
+/// A self-signed certificate is replaced at startup if it expires within this time.
 const RENEWED_BEFORE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
-/// The TLS settings of one port, with the names of etcd's flags. Those for the port of other members
-/// begin with `peer-`.
+/// The TLS settings of one port, named after etcd's flags (prefixed with `peer-` for peers).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsOptions {
-    /// The certificate that is presented.
+    /// The certificate to present.
     pub cert_file: Option<PathBuf>,
-    /// Its key.
+    /// The private key for `cert_file`.
     pub key_file: Option<PathBuf>,
-    /// The certificate that is presented when this side dials; by default `cert_file`.
+    /// The certificate to present when dialing; by default `cert_file`.
     pub client_cert_file: Option<PathBuf>,
-    /// Its key.
+    /// The private key for `client_cert_file`.
     pub client_key_file: Option<PathBuf>,
-    /// The authorities whose certificates are accepted; by default those of the system.
+    /// The trusted CAs; by default the system's.
     pub trusted_ca_file: Option<PathBuf>,
-    /// Lists of revoked certificates.
+    /// Certificate revocation lists.
     pub crl_file: Option<PathBuf>,
-    /// Whether the other side must present a certificate. It must, too, if there is a
-    /// `trusted_ca_file`.
+    /// Whether the other side must present a certificate. Implied by `trusted_ca_file`.
     pub client_cert_auth: bool,
-    /// If there are any, the other side's certificate must be valid for one of these hosts.
+    /// If not empty, the other side's certificate must be valid for one of these hosts.
     pub allowed_hostnames: Vec<String>,
-    /// If there are any, it must have one of these common names.
+    /// If not empty, the other side's certificate must have one of these common names.
     pub allowed_common_names: Vec<String>,
-    /// Whether the server makes a certificate for itself if it is given none.
+    /// Whether to generate a self-signed certificate if none is given.
     pub auto_tls: bool,
 }
 
-/// How members talk to each other.
+/// The TLS mode of peer connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerTls {
-    /// In plain text.
+    /// Plaintext only.
     Off,
-    /// Over TLS with the members that speak it, and in plain text with the others. For the time in
-    /// which a cluster changes from one to the other.
+    /// TLS with peers that support it, plaintext with the rest. Used to migrate between the two.
     Both,
-    /// Over TLS.
+    /// TLS only.
     Only,
 }
 
@@ -88,27 +85,27 @@ impl fmt::Display for PeerTls {
     }
 }
 
-/// The TLS settings of a port that speaks it, checked and completed.
+/// The validated TLS settings of a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tls {
     own: Own,
-    /// What this side presents when it dials.
+    /// The certificate to present when dialing.
     pub(crate) dials_with: Option<Pair>,
-    /// What the certificates of the other side must fulfil.
+    /// Requirements for the other side's certificate.
     pub(crate) trust: Trust,
-    /// Whether the other side must present a certificate when it dials.
+    /// Whether incoming connections must present a certificate.
     pub(crate) demands: bool,
-    /// Whether the common name in the certificate of a client is that of a user.
+    /// Whether a client certificate's common name identifies a user.
     pub(crate) names_users: bool,
     protocol: Protocol,
-    /// What is spoken over the connections, by the names that TLS has for it.
+    /// ALPN protocols.
     speaks: &'static [&'static str],
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Own {
     Files(Pair),
-    /// A certificate that the server makes, in this folder of its data directory.
+    /// A self-signed certificate in this subdirectory of the data directory.
     Made {
         folder: &'static str,
         hosts: Vec<String>,
@@ -116,7 +113,7 @@ enum Own {
     },
 }
 
-/// Which port.
+/// The client port or the peer port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Port {
     Clients,
@@ -126,7 +123,7 @@ pub(crate) enum Port {
 impl Port {
     pub(crate) const ALL: [Self; 2] = [Self::Clients, Self::Peers];
 
-    /// Its name in metrics.
+    /// The label used in metrics.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Clients => "clients",
@@ -148,7 +145,7 @@ impl Port {
         }
     }
 
-    /// Its name in flags and paths.
+    /// The name used in flags and paths.
     fn side(self) -> &'static str {
         match self {
             Self::Clients => "client",
@@ -158,7 +155,7 @@ impl Port {
 }
 
 impl TlsOptions {
-    /// Checks the settings of a port that speaks TLS at these hosts.
+    /// Validates the settings of a port that serves TLS for these hosts.
     pub(crate) fn check(
         &self,
         port: Port,
@@ -240,7 +237,7 @@ impl TlsOptions {
         Some(format!("--{start}{end}"))
     }
 
-    /// Fails if a restriction would keep out nobody, or all members.
+    /// Fails if a restriction would have no effect or would lock out all members.
     fn check_enforceable(&self, port: Port) -> Result<(), OptionsError> {
         let Some(flag) = self.restriction(port) else {
             return Ok(());
@@ -263,8 +260,7 @@ impl TlsOptions {
         Err(OptionsError::TlsSettings { what })
     }
 
-    /// Checks the settings of a port without TLS: unused certificates are harmless, but an ignored
-    /// restriction is not.
+    /// Validates a plaintext port: unused certificates are harmless, ignored restrictions are not.
     pub(crate) fn check_unused(&self, port: Port) -> Result<(), OptionsError> {
         let Some(flag) = self.restriction(port) else {
             return Ok(());
@@ -276,7 +272,7 @@ impl TlsOptions {
         Err(OptionsError::TlsSettings { what })
     }
 
-    /// What is presented when accepting, and when dialling.
+    /// The key pairs for accepting and for dialing.
     pub(crate) fn pairs(&self, port: Port) -> Result<(Option<Pair>, Option<Pair>), OptionsError> {
         let prefix = port.prefix();
         let accepting = pair(prefix, &self.cert_file, &self.key_file)?;
@@ -285,7 +281,7 @@ impl TlsOptions {
         Ok((accepting, dialling))
     }
 
-    /// Whether anything here is set.
+    /// Whether any option is set.
     pub(crate) fn is_given(&self) -> bool {
         *self != Self::default()
     }
@@ -311,7 +307,7 @@ impl Tls {
         !self.trust.hosts.is_empty() || !self.trust.common_names.is_empty()
     }
 
-    /// Reads the files that were given, so that a start fails before it changes anything.
+    /// Loads the configured files, so that startup fails before it changes anything.
     pub(crate) fn check_files(&self) -> Result<(), Error> {
         match &self.own {
             Own::Files(pair) => {
@@ -322,7 +318,7 @@ impl Tls {
         }
     }
 
-    /// What accepts connections. Makes a certificate in the data directory if none was given.
+    /// Builds the acceptor. Generates a certificate in the data directory if none was given.
     pub(crate) fn acceptor(&self, data_dir: &Path) -> Result<Acceptor, Error> {
         let pair = self.pair(data_dir);
         match &self.own {
@@ -332,11 +328,11 @@ impl Tls {
         self.accept_with(pair)
     }
 
-    /// What this side presents.
+    /// The key pair to present.
     pub(crate) fn pair(&self, data_dir: &Path) -> Pair {
         match &self.own {
             Own::Files(pair) => pair.clone(),
-            // etcd's place for it.
+            // The same location as in etcd.
             Own::Made { folder, .. } => {
                 let folder = data_dir.join("fixtures").join(folder);
                 Pair {
@@ -352,7 +348,7 @@ impl Tls {
         Acceptor::new(pair, clients, self.protocol.clone(), self.speaks)
     }
 
-    /// What dials others. As in etcd, members that make their own certificates accept any.
+    /// Builds the connector. As in etcd, members with self-signed certificates accept any server.
     pub(crate) fn connector(&self) -> Result<Connector, Error> {
         let servers = match self.own {
             Own::Files(_) => Servers::Trusted(self.trust.clone()),
@@ -362,7 +358,7 @@ impl Tls {
     }
 }
 
-/// Makes a certificate for this server itself, unless there is a usable one that lasts.
+/// Generates a self-signed certificate, unless a usable one exists that does not expire soon.
 fn make(pair: &Pair, hosts: &[String], days: u32) -> Result<(), Error> {
     let soon = SystemTime::now() + RENEWED_BEFORE;
     let soon = soon.duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -402,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn each_mistake_in_tls_settings_is_named() {
+    fn errors_name_the_invalid_tls_flag() {
         let file = |name: &str| Some(PathBuf::from(name));
         let whole = TlsOptions {
             cert_file: file("c"),

@@ -1,5 +1,4 @@
-//! The members of the cluster: from the flags at a member's first start, and from then on from
-//! its data directory.
+//! Cluster membership: from the flags on first start, and from the data directory afterwards.
 
 use std::collections::BTreeSet;
 
@@ -12,17 +11,17 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::config::{address::Url, error::OptionsError};
 
-/// The members of the cluster, and which of them this one is.
+/// The cluster's members, and which of them is this one.
 ///
-/// Ids are given once, at a member's first start, and do not change when addresses do. The first
-/// ids are hashes of the peer address and the token. So members with the same `initial-cluster` and
-/// token compute the same ids without talking to each other.
+/// IDs are assigned at a member's first start and survive address changes. Initial IDs hash the
+/// peer address and the token, so members with the same `initial-cluster` and token compute the
+/// same IDs independently.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Topology {
-    /// The cluster's id; never 0.
+    /// The cluster ID; never 0.
     pub cluster: u64,
     own: NodeId,
-    /// With this member, even if it was removed.
+    /// Includes this member, even if it was removed.
     members: Vec<Member>,
     /// See [`Roster::version`].
     pub(crate) version: u64,
@@ -32,11 +31,11 @@ pub struct Topology {
 /// One member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its id.
+    /// The member ID.
     pub id: NodeId,
-    /// Its name, unique in the cluster; empty until a member that was added has started.
+    /// The name, unique in the cluster. Empty until an added member has started.
     pub name: String,
-    /// The address at which the other members reach it.
+    /// The address that peers dial.
     pub peer_url: Url,
     /// Whether it votes.
     pub suffrage: Suffrage,
@@ -45,7 +44,7 @@ pub struct Member {
 }
 
 impl Member {
-    /// `None` if the address cannot be read, which no member lets into a roster.
+    /// `None` if the address is invalid, which members never admit into a cluster configuration.
     pub(crate) fn of(id: NodeId, seat: &Seat) -> Option<Self> {
         Some(Self {
             id,
@@ -67,7 +66,7 @@ impl Member {
 }
 
 impl Topology {
-    /// The members that the flags of a new cluster list.
+    /// Builds a new cluster's topology from the flags.
     pub(crate) fn new(
         own: &str,
         members: Vec<(String, Url)>,
@@ -116,8 +115,8 @@ impl Topology {
         })
     }
 
-    /// The members of a roster, as one of them sees them, or one that was removed. `own` keeps its
-    /// name, and says whether members talk over TLS.
+    /// The topology of `roster` as seen by `own`, which may have been removed. `own` keeps its name
+    /// and determines whether peers use TLS.
     pub(crate) fn of(cluster: u64, own: &Member, roster: &Roster) -> Self {
         let seats = roster.seats.iter();
         let mut members: Vec<_> = seats.filter_map(|(id, it)| Member::of(*id, it)).collect();
@@ -136,7 +135,7 @@ impl Topology {
         topology
     }
 
-    /// The same cluster with another roster.
+    /// The same cluster with a different configuration.
     pub(crate) fn with(&self, roster: &Roster) -> Self {
         Self::of(self.cluster, self.own(), roster)
     }
@@ -149,7 +148,7 @@ impl Topology {
         }
     }
 
-    /// All members, without this one if it was removed.
+    /// All members, excluding this one if it was removed.
     pub(crate) fn seated(&self) -> impl Iterator<Item = &Member> {
         self.members
             .iter()
@@ -161,7 +160,7 @@ impl Topology {
         self.member(self.own).expect("a topology has its own id")
     }
 
-    /// Whether both have the same members at the same places, with whatever ids.
+    /// Whether both have the same peer addresses, ignoring IDs.
     pub(crate) fn is_same_list(&self, other: &Self) -> bool {
         self.members.len() == other.members.len()
             && self.members.iter().all(|member| {
@@ -170,14 +169,14 @@ impl Topology {
             })
     }
 
-    /// Notes whether the members talk over TLS, which is a setting and no part of their addresses.
+    /// Sets whether peers use TLS. This is a local setting, not part of their stored addresses.
     pub(crate) fn turn_to_tls(&mut self, is_tls: bool) {
         for member in &mut self.members {
             member.peer_url = member.peer_url.with_tls(is_tls);
         }
     }
 
-    /// Gives this member another name.
+    /// Renames this member.
     pub(crate) fn rename(&mut self, name: &str) {
         let own = self.own;
         let is_own = |member: &&mut Member| member.id == own;
@@ -186,7 +185,7 @@ impl Topology {
         }
     }
 
-    /// All members in order of id.
+    /// All members, ordered by ID.
     pub fn members(&self) -> &[Member] {
         &self.members
     }
@@ -196,14 +195,14 @@ impl Topology {
         self.members.iter().filter(|member| member.id != self.own)
     }
 
-    /// The member with this id, if there is one.
+    /// The member with this ID, if any.
     pub fn member(&self, id: NodeId) -> Option<&Member> {
         self.members.iter().find(|member| member.id == id)
     }
 }
 
-/// A hash of the given parts that must never change: directories without a list of members are
-/// recognized by it. Never 0, which means "nobody".
+/// Hashes `parts` to a nonzero ID (0 means "none"). Must never change: it identifies data
+/// directories that have no member list.
 fn stable_id<'a>(parts: impl Iterator<Item = &'a [u8]>) -> u64 {
     let mut bytes = Vec::new();
     for part in parts {
@@ -213,7 +212,7 @@ fn stable_id<'a>(parts: impl Iterator<Item = &'a [u8]>) -> u64 {
     xxh3_64(&bytes).max(1)
 }
 
-/// The same with and without TLS, so that a cluster that had no list of members can turn to it.
+/// Independent of TLS, so that a cluster without a stored member list can enable it.
 fn member_id(peer_url: &Url, token: &str) -> NodeId {
     let url = peer_url.recorded();
     NodeId(stable_id([url.as_bytes(), token.as_bytes()].into_iter()))

@@ -1,5 +1,5 @@
-//! The metrics that dashboards and alerts for etcd use, with etcd's names, types and labels. What
-//! has no counterpart here, such as commits of a database, is left out.
+//! etcd's metrics, with its names, types and labels, for existing dashboards and alerts. Those
+//! without a counterpart, such as database commits, are omitted.
 
 use std::sync::atomic::AtomicU64;
 

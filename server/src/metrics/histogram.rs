@@ -7,14 +7,13 @@ use std::{
 
 use super::{Metric, Page, load};
 
-/// The first bound. Each further one is twice the one before, up to 8 s, so that etcd's bounds for
-/// disks are among them.
+/// The first bucket bound. Bounds double up to 8 s, so they include etcd's disk buckets.
 const FIRST_US: u64 = 125;
 const BOUNDS: usize = 17;
 
 #[derive(Debug, Default)]
 pub(crate) struct Histogram {
-    /// The last one counts what is beyond all bounds.
+    /// The last bucket is `+Inf`.
     buckets: [AtomicU64; BOUNDS + 1],
     sum_us: AtomicU64,
 }

@@ -1,5 +1,4 @@
-//! What is spoken at an address: plain text, TLS, or both. Opens accepted connections accordingly,
-//! and logs those that are refused.
+//! Opens accepted connections in the listener's TLS mode, and logs rejected ones.
 
 pub(crate) mod peer_check;
 
@@ -23,24 +22,24 @@ use crate::{
     metrics::{Metrics, OpenPlain},
 };
 
-/// How long a handshake may take, as in etcd.
+/// Handshake timeout, as in etcd.
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
-/// The same refusal is logged again after this time.
+/// Minimum interval between log lines for the same rejection.
 const LOGGED_EVERY: Duration = Duration::from_secs(600);
-/// Different refusals that are remembered. Further ones are logged only when these are forgotten.
+/// Maximum distinct rejections tracked. Others are not logged until these expire.
 const REMEMBERED_MAX: usize = 64;
-/// For people who open an address with `http://` instead of `https://`.
+/// The response to `http://` requests on an `https://` port.
 const NEEDS_TLS: &[u8] = b"HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain\r\n\
     Connection: close\r\n\r\nThis port speaks TLS only: use https://\n";
 
-/// See the module.
+/// Performs the handshakes of one listener.
 #[derive(Debug)]
 pub(crate) struct Acceptor {
     mode: TlsMode,
-    /// `None` if only plain text is spoken.
+    /// `None` for plaintext only.
     tls: Option<Arc<TlsAcceptor>>,
     port: Port,
-    /// Whether the common name in a client's certificate is that of a user.
+    /// Whether a client certificate's common name identifies a user.
     pub(crate) names_users: bool,
     /// `None` for clients.
     peer_check: Option<PeerCheck>,
@@ -48,12 +47,12 @@ pub(crate) struct Acceptor {
     pub(crate) metrics: Arc<Metrics>,
 }
 
-/// What is spoken at an address.
+/// The listener's TLS mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TlsMode {
     Plain,
     Tls,
-    /// Either, as the first byte of a connection tells.
+    /// Either, detected from the connection's first byte.
     Both,
 }
 
@@ -68,7 +67,7 @@ impl From<PeerTls> for TlsMode {
 }
 
 impl Acceptor {
-    /// Without `tls`, only plain text is accepted.
+    /// Without `tls`, accepts only plaintext.
     pub(crate) fn new(
         port: Port,
         mode: TlsMode,
@@ -89,7 +88,7 @@ impl Acceptor {
         }
     }
 
-    /// The acceptor of a peer address. An `https` address never accepts plain text.
+    /// The acceptor of a peer address. An `https` address never accepts plaintext.
     pub(crate) fn for_peers(
         settings: &Settings,
         mode: TlsMode,
@@ -108,26 +107,25 @@ impl Acceptor {
         }
     }
 
-    /// Lets in clients that speak plain text.
+    /// Accepts plaintext clients.
     #[cfg(test)]
     pub(crate) fn plain() -> Arc<Self> {
         let metrics = Arc::new(Metrics::new());
         Arc::new(Self::new(Port::Clients, TlsMode::Plain, None, metrics))
     }
 
-    /// The user that a client's certificate names, if users are named so.
+    /// The user named by the client certificate, if certificates identify users.
     pub(crate) fn user_of(&self, stream: &Stream) -> Option<CertifiedUser> {
         let name = stream.common_name().filter(|_| self.names_users)?;
         Some(CertifiedUser(name.into()))
     }
 
-    /// Counts a connection until the returned value is dropped, if it has no TLS.
+    /// Counts a plaintext connection until the returned guard is dropped.
     pub(crate) fn count(&self, stream: &Stream) -> Option<OpenPlain> {
         (!stream.is_tls()).then(|| self.metrics.connected_plain(self.port))
     }
 
-    /// Lets a connection in, after a handshake if it is to have TLS. If not, logs why and returns
-    /// `None`.
+    /// Runs the TLS handshake, if any. On failure, logs the reason and returns `None`.
     pub(crate) async fn open(&self, stream: TcpStream) -> Option<Stream> {
         let Some(tls) = &self.tls else {
             return Some(Stream::Plain(stream));
@@ -136,7 +134,7 @@ impl Acceptor {
         let opened = time::timeout(HANDSHAKE_WITHIN, self.greet(tls, stream));
         match opened.await {
             Ok(Ok(stream)) => return Some(stream),
-            // Somebody has only looked whether the port is open.
+            // Just a port probe.
             Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {}
             Ok(Err(error)) => {
                 let reason = explain(&error).unwrap_or_else(|| error.to_string());
@@ -166,13 +164,13 @@ impl Acceptor {
         if self.mode == TlsMode::Both {
             return Ok(Stream::Plain(stream));
         }
-        // Whether it reads the answer does not matter.
+        // Best effort.
         stream.write_all(NEEDS_TLS).await.ok();
         stream.shutdown().await.ok();
         Err(io::Error::other("it speaks plain text, and this port TLS"))
     }
 
-    /// Logs that a connection from this address is refused.
+    /// Logs a rejected connection.
     pub(crate) fn refuse(&self, from: &str, reason: &str) {
         if self
             .refusals
@@ -187,18 +185,18 @@ impl Acceptor {
     }
 }
 
-/// The IP address of the other side; empty for a Unix socket.
+/// The remote IP address; empty for a Unix socket.
 pub(crate) fn address(stream: &TcpStream) -> String {
     let address = stream.peer_addr();
     address.map_or_else(|_| String::new(), |address| address.ip().to_string())
 }
 
-/// Remembers what was logged, so that a program that tries again and again does not fill the log.
+/// Deduplicates logged rejections, so that a retrying client cannot flood the log.
 #[derive(Debug, Default)]
 pub(crate) struct Refusals(Mutex<BTreeMap<String, Instant>>);
 
 impl Refusals {
-    /// Whether this refusal is to be logged.
+    /// Whether this rejection should be logged.
     pub(crate) fn is_new(&self, refusal: String, now: Instant) -> bool {
         let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         logged.retain(|_, at| now.duration_since(*at) < LOGGED_EVERY);
@@ -215,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_refusal_is_logged_once_in_ten_minutes() {
+    fn a_rejection_is_logged_once_per_ten_minutes() {
         let refusals = Refusals::default();
         let now = Instant::now();
         let is_new = |reason: &str, now| refusals.is_new(reason.to_owned(), now);

@@ -1,13 +1,12 @@
-//! Replaces the `:authority` header of requests, which nothing in this server reads.
+//! Rewrites the `:authority` header of requests, which this server never reads.
 //!
-//! The HTTP/2 library resets requests whose `:authority` is not valid in a URI. Some clients of
-//! etcd send such values: Go's client when it dials an endpoint with its scheme, as `etcdctl
-//! endpoint status` does, and gRPC's C core when it has several addresses. So this code overwrites
-//! the value with a valid one before the library sees it. The new value has as many bytes as the
-//! old one, so the library's header table (RFC 7541, section 2.3) stays in step with the client's.
-//! This file reads the frames, and `fields` the headers in them.
+//! The HTTP/2 library resets requests whose `:authority` is not valid in a URI. Some etcd clients
+//! send such values: the Go client when the endpoint has a scheme (`etcdctl endpoint status`), and
+//! gRPC's C core when it has several addresses. The value is overwritten before the library sees
+//! it, with a valid one of the same length so that both header tables (RFC 7541, section 2.3) stay
+//! in sync. This file parses frames; `fields` parses the headers in them.
 //!
-//! An empty value leaves no room for a valid one, so the library still refuses it.
+//! An empty value cannot be overwritten, so the library still rejects it.
 
 mod fields;
 
@@ -21,11 +20,11 @@ const CONTINUATION: u8 = 9;
 const PADDED: u8 = 0x8;
 const WITH_PRIORITY: u8 = 0x20;
 
-/// Replaces the names in the bytes of a connection, which may arrive in pieces of any length.
+/// Rewrites `:authority` in a connection's bytes, which may arrive in chunks of any size.
 #[derive(Debug, Default)]
 pub(crate) struct Names {
     at: At,
-    /// The state of the header blocks of requests; a block may continue in the next frame.
+    /// The header block parser; a block may continue in the next frame.
     fields: Fields,
 }
 
@@ -38,15 +37,15 @@ enum At {
     Other,
     /// In the header of a frame, with this many bytes read.
     Head([u8; 9], usize),
-    /// Before the length of the padding.
+    /// Before the padding length.
     Padding { flags: u8, left: usize },
-    /// In a frame with headers: the number of bytes before, in and after the header block.
+    /// In a header frame: the bytes remaining before, in and after the header block.
     Headers {
         before: usize,
         left: usize,
         behind: usize,
     },
-    /// In bytes that are no headers, with this many left.
+    /// In non-header bytes, with this many left.
     Skipped(usize),
 }
 
@@ -57,7 +56,7 @@ impl Default for At {
 }
 
 impl Names {
-    /// Whether no byte has passed yet.
+    /// Whether no bytes have been processed yet.
     pub(crate) fn is_new(&self) -> bool {
         matches!(self.at, At::Preface(0))
     }
@@ -74,7 +73,7 @@ impl Names {
         }
     }
 
-    /// Reads some of the bytes and returns how many.
+    /// Consumes some of the bytes and returns how many.
     fn step(&mut self, bytes: &mut [u8]) -> usize {
         let length = bytes.len();
         match self.at {
@@ -151,7 +150,7 @@ fn begun(head: [u8; 9]) -> At {
     }
 }
 
-/// The position in a frame with headers that has this many bytes left, padding included.
+/// The position in a header frame with `left` bytes remaining, including padding.
 fn headers(flags: u8, left: usize, padding: usize) -> At {
     let before = if flags & WITH_PRIORITY != 0 { 5 } else { 0 };
     match left.checked_sub(before + padding) {
@@ -180,7 +179,7 @@ mod tests {
         [&length[1..], &[kind, flags, 0, 0, 0, 1], payload].concat()
     }
 
-    /// The stream after replacement, if it arrives in pieces of this length.
+    /// Rewrites the stream in chunks of this size.
     fn passed(stream: &[u8], piece: usize) -> Vec<u8> {
         let mut stream = stream.to_vec();
         let mut names = Names::default();
@@ -192,7 +191,7 @@ mod tests {
     fn block(authority: &[u8]) -> Vec<u8> {
         let before: [&[u8]; 5] = [
             b"\x83\x3f\xe1\x1f",
-            // Values whose names are text, an index of the static table, and a large index.
+            // Fields with a literal name, a static table index, and a large index.
             b"\x40\x04name\x05value",
             b"\x04\x05/path",
             b"\x1f\x80\x01\x03far",
@@ -207,7 +206,7 @@ mod tests {
         let long_after = [b"\x01\x7f\x49".as_slice(), &[LETTER; 200]].concat();
         let cases: [(&[u8], &[u8]); 5] = [
             (b"\x41\x0ahttp://a:1", b"\x41\x0aaaaaaaaaaa"),
-            // In Huffman code.
+            // Huffman-coded.
             (b"\x41\x83\x9d\x29\xae", b"\x41\x03aaa"),
             (b"\x11\x03a,b", b"\x11\x03aaa"),
             (b"\x41\x00", b"\x41\x00"),

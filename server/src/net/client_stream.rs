@@ -1,5 +1,5 @@
-//! The byte stream of a client connection. It replaces invalid `:authority` headers before the HTTP
-//! library sees them, and fails if the client is silent for too long, or speaks TLS here.
+//! Wraps a client connection's byte stream. Rewrites `:authority` headers before the HTTP library
+//! sees them, and fails if the client is idle for too long or sends TLS to a plaintext port.
 
 use std::{
     io::{self, IoSlice},
@@ -17,12 +17,11 @@ use crate::{
     net::{authority::Names, keepalive::Silence},
 };
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct ClientStream<S> {
     stream: S,
     names: Names,
-    /// `None` if the client may be silent for ever.
+    /// `None` if there is no idle timeout.
     silence: Option<Silence>,
     metrics: Arc<Metrics>,
 }

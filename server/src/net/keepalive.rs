@@ -1,8 +1,7 @@
-//! Decides when a silent client is sent an HTTP/2 ping, and when its connection is closed.
+//! Decides when to send an idle client an HTTP/2 ping, and when to close its connection.
 //!
-//! hyper sends the pings, but its own timeout does not fit. It ignores window updates and bytes
-//! that still wait in a socket, so it would close the connection of a client that reads slowly.
-//! Here every byte that arrives is a sign of life, as in etcd.
+//! hyper sends the pings, but its timeout ignores window updates and unread socket data, so it
+//! would disconnect slow readers. Here, as in etcd, any received byte counts as activity.
 
 use std::{io, pin::Pin, task::Context, time::Duration};
 
@@ -11,7 +10,7 @@ use tokio::time::{self, Instant, Sleep};
 use crate::config::keepalive::Keepalive;
 
 impl Keepalive {
-    /// How long a client may be silent before it is sent a ping.
+    /// Idle time before a client is pinged.
     pub(crate) fn ping_after(self) -> Option<Duration> {
         let is_on = !self.interval.is_zero() && !self.timeout.is_zero();
         is_on.then_some(self.interval)
@@ -24,20 +23,20 @@ impl Keepalive {
     }
 }
 
-/// How often a connection is checked within the longest silence that is allowed.
+/// Checks per idle timeout.
 const LOOKS: u32 = 4;
 
-/// Measures how long nothing has arrived on a connection. A silent connection is closed up to a
-/// quarter of the limit late. In return, a request only sets a flag and does not read the clock.
+/// A connection's idle timer. It may fire up to a quarter of the timeout late, so that a request
+/// only needs to set a flag instead of reading the clock.
 #[derive(Debug)]
 pub(crate) struct Silence {
     look_every: Duration,
     timer: Pin<Box<Sleep>>,
     /// Whether the timer will wake the connection's task.
     is_set: bool,
-    /// Whether something has arrived since the last check.
+    /// Whether data has arrived since the last check.
     is_broken: bool,
-    /// How many checks in a row found that nothing had arrived.
+    /// Consecutive checks without activity.
     looks: u32,
 }
 
@@ -53,12 +52,12 @@ impl Silence {
         }
     }
 
-    /// Notes that something has arrived.
+    /// Records activity.
     pub(crate) fn broken(&mut self) {
         self.is_broken = true;
     }
 
-    /// Notes that there is nothing to read now. Fails if the silence has lasted too long.
+    /// Called when there is nothing to read. Fails if the idle timeout has expired.
     pub(crate) fn goes_on(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         if self.is_set && !self.timer.is_elapsed() {
             return Ok(());

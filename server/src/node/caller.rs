@@ -1,8 +1,8 @@
-//! In whose name a call is made. All that a call asks of the replica is asked in that name.
+//! The caller's identity, which is attached to every request that a call makes to the replica.
 //!
-//! The name goes with the task that serves the call. A task that it starts in the background has
-//! none, and may then do nothing once users are needed: it must be started with [`spawn`], or run
-//! [`as_member`] if it does the member's own work.
+//! The identity is task-local. A plain background task has none, so it is denied everything when
+//! authentication is enabled. Start it with [`spawn`], or run it [`as_member`] if it does the
+//! member's own work.
 
 use std::{
     future::{Future, poll_fn},
@@ -32,7 +32,7 @@ use crate::{
 
 tokio::task_local! {
     static CALLER: Identity;
-    /// Known only for calls that are logged.
+    /// Set only for calls that are logged.
     static ADDRESS: ClientAddress;
 }
 
@@ -40,7 +40,7 @@ tokio::task_local! {
 #[derive(Clone, Debug)]
 pub(crate) struct ClientAddress(pub(crate) Arc<str>);
 
-/// Who makes the present call.
+/// The caller of the current task.
 pub(crate) fn current() -> Caller {
     identity().caller
 }
@@ -49,7 +49,7 @@ fn identity() -> Identity {
     CALLER.try_with(Identity::clone).unwrap_or_default()
 }
 
-/// Rejects a user whose login has ended since its stream began.
+/// Rejects a user whose login has ended since the stream was opened.
 pub(crate) fn check_login(context: &ServiceContext) -> Result<(), Denied> {
     let has_ended = |identity: &Identity| {
         identity.caller.user().is_some() && identity.is_invalid(&context.handle.status().auth)
@@ -60,9 +60,9 @@ pub(crate) fn check_login(context: &ServiceContext) -> Result<(), Denied> {
     }
 }
 
-/// Runs `work`, which may wait for long, unless the login of the caller ends first.
+/// Runs long-lived `work` until it completes or the caller's login ends.
 ///
-/// A token that expires ends the work at once. Any other end is noticed when the work is next
+/// Token expiry ends the work immediately. Any other invalidation is detected when the work is next
 /// woken, before it can deliver anything.
 pub(crate) async fn while_logged_in<F: Future>(
     context: &ServiceContext,
@@ -71,7 +71,7 @@ pub(crate) async fn while_logged_in<F: Future>(
     let identity = identity();
     let is_invalid = || identity.is_invalid(&context.handle.status().auth);
     if identity.caller == Caller::Nobody && is_invalid() {
-        // There is no login to end. The replica rejects the work, and says that one is needed.
+        // There is no login to end. The replica rejects the work as unauthenticated.
         return Ok(work.await);
     }
     let left = identity
@@ -88,29 +88,29 @@ pub(crate) async fn while_logged_in<F: Future>(
     .await
 }
 
-/// From where the present call comes, for the log.
+/// The current client's address, for logging.
 pub(crate) fn address() -> Arc<str> {
     ADDRESS
         .try_with(|address| Arc::clone(&address.0))
         .unwrap_or_default()
 }
 
-/// Does work for a client at this address.
+/// Runs `work` with this client address.
 pub(crate) fn at<F: Future>(address: ClientAddress, work: F) -> impl Future<Output = F::Output> {
     ADDRESS.scope(address, work)
 }
 
-/// Does work in the name of a caller.
+/// Runs `work` as `identity`.
 pub(crate) fn scope<F: Future>(identity: Identity, work: F) -> impl Future<Output = F::Output> {
     CALLER.scope(identity, work)
 }
 
-/// Does work that this member does on its own account, which needs no permission.
+/// Runs `work` as this member, which needs no permissions.
 pub(crate) fn as_member<F: Future>(work: F) -> impl Future<Output = F::Output> {
     scope(Caller::Member.into(), work)
 }
 
-/// Starts a task that goes on with the present call.
+/// Spawns a task that inherits the caller's identity.
 pub(crate) fn spawn<F>(work: F) -> JoinHandle<F::Output>
 where
     F: Future<Output: Send> + Send + 'static,
@@ -118,7 +118,7 @@ where
     tokio::spawn(scope(identity(), work))
 }
 
-/// Who a client says that it is.
+/// A client's unverified credentials.
 #[derive(Debug)]
 pub(crate) enum Claim {
     Token(String),
@@ -126,14 +126,14 @@ pub(crate) enum Claim {
 }
 
 impl Claim {
-    /// `None` if the client does not say it. A token counts more than a certificate.
+    /// Extracts the request's credentials, if any. A token takes precedence over a certificate.
     pub(crate) fn of(request: &Request<Body>) -> Option<Self> {
-        // Clients send their expired token along when they log in again.
+        // Clients still send their expired token when they log in again.
         if request.uri().path() == "/etcdserverpb.Auth/Authenticate" {
             return None;
         }
         let headers = request.headers();
-        // The second one comes over HTTP and JSON.
+        // The JSON gateway uses `authorization`.
         let token = headers
             .get("token")
             .or_else(|| headers.get("authorization"));
@@ -146,13 +146,13 @@ impl Claim {
         certified.cloned().map(Self::Certificate)
     }
 
-    /// The caller, if the claim is true. As in etcd, a bad token is ignored while auth is disabled.
+    /// Verifies the credentials. As in etcd, a bad token is ignored while auth is disabled.
     pub(crate) async fn verify(self, context: &ServiceContext) -> Result<Identity, Refusal> {
         let mut auth = Arc::clone(&context.handle.status().auth);
         let mut found = self.identity(context, &auth).await;
         if found.is_err() {
-            // This member may not know yet that users count, or under which key. A true claim
-            // needs no majority, or a member without one could serve no snapshot and no status.
+            // This member's auth state or key may be stale. Valid credentials skip this quorum
+            // read, so that a member without a quorum can still serve snapshots and status.
             let answer = context.read(Query::Auth).await?;
             if let AnswerBody::Auth(newest) = answer.body {
                 auth = newest;
@@ -160,7 +160,7 @@ impl Claim {
             found = self.identity(context, &auth).await;
         }
         let identity = match found {
-            // Also while auth is disabled, so that open streams survive `auth enable`.
+            // Even while auth is disabled, so that open streams survive `auth enable`.
             Ok(identity) => Identity {
                 verified_at: auth.revision(),
                 ..identity
@@ -172,7 +172,7 @@ impl Claim {
             }
         };
         match auth.permit(&identity.caller) {
-            // A stream would not notice it before its first call.
+            // Reject it now; a stream would not notice before its first call.
             Err(Denied::LoginOver) => Err(Refusal::Denied(Denied::LoginOver)),
             _ => Ok(identity),
         }
@@ -195,7 +195,7 @@ impl Claim {
     }
 }
 
-/// The answer to a call. What is still to be done for it is done in the caller's name, too.
+/// A response body that is polled with the caller's identity.
 pub(crate) struct Answer {
     pub(crate) identity: Identity,
     pub(crate) body: Body,

@@ -1,4 +1,4 @@
-//! What all services share: the connection to the replica.
+//! The context shared by all services, through which they call the replica.
 
 use std::{
     future::Future,
@@ -39,12 +39,12 @@ use crate::{
     random,
 };
 
-/// What the replica answers.
+/// A response from the replica.
 pub(crate) type Answer = replica::Answer<Primitives>;
 
 /// A stream that needs a leader ends after this many election timeouts without one.
 const TIMEOUTS_WITHOUT_LEADER: u32 = 3;
-/// A request waits two seconds for a new cluster, which is less than clients wait for it.
+/// Waits 2 s for a new cluster to agree on an apply version, less than clients' timeouts.
 const AGREED_WITHIN_TRIES: u32 = 40;
 const AGREED_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -58,17 +58,17 @@ pub(crate) struct ServiceContext {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) snapshots: Arc<SnapshotSource>,
     pub(crate) logins: Arc<Logins>,
-    /// Receives the answers for this thread, where `deliver` must run.
+    /// Receives this thread's responses. Its `deliver` must run on this thread.
     pub(crate) mailbox: Arc<Mailbox>,
     /// The mailboxes of all threads; the control thread's is the first.
     mailboxes: Arc<[Arc<Mailbox>]>,
     next_tag: Arc<AtomicU64>,
-    /// Tracks what this member must give back before it stops: leases that it granted for waiting
-    /// calls, and jobs that it claimed for clients that have gone.
+    /// Tracks what this member must release before it stops: leases granted for waiting calls, and
+    /// jobs claimed for disconnected clients.
     pub(crate) on_loan: TaskTracker,
 }
 
-/// What a [`ServiceContext`] is made of.
+/// The components of a [`ServiceContext`].
 pub(crate) struct Parts {
     pub(crate) handle: Handle<Primitives>,
     pub(crate) settings: Arc<Settings>,
@@ -124,12 +124,12 @@ impl ServiceContext {
         }
     }
 
-    /// A reader for a stream of events that this thread serves.
+    /// Opens a watch stream served by this thread.
     pub(crate) fn reader(&self) -> WatchStream {
         WatchStream::new(&self.readers, self.handle.clone(), &self.mailbox)
     }
 
-    /// Whether this member counts for majorities.
+    /// Whether this member is a voter.
     pub(crate) fn votes(&self) -> bool {
         self.handle
             .status()
@@ -137,7 +137,7 @@ impl ServiceContext {
             .is_voter(self.settings.topology.own().id)
     }
 
-    /// A tag for a request that the client did not number.
+    /// A unique tag for a request without a request ID.
     pub(crate) fn tag(&self) -> u64 {
         self.next_tag.fetch_add(1, Ordering::Relaxed) | (limits::REQUEST_NUMBER_MAX + 1)
     }
@@ -149,7 +149,7 @@ impl ServiceContext {
         self.ask_once_agreed(command.into(), Request::Command).await
     }
 
-    /// Replicates a command that frees something, ahead of other commands.
+    /// Replicates a command that releases a resource, ahead of other commands.
     pub(crate) async fn priority_command(
         &self,
         command: impl Into<ClientCommand>,
@@ -163,7 +163,7 @@ impl ServiceContext {
         self.ask(Request::Read(query)).await
     }
 
-    /// Runs a query on what this member has applied.
+    /// Runs a query on this member's applied state.
     pub(crate) async fn read_local(&self, query: Query<Primitives>) -> Result<Answer, Refusal> {
         self.ask(Request::LocalRead(query)).await
     }
@@ -173,7 +173,7 @@ impl ServiceContext {
         self.ask(Request::Renew(of)).await
     }
 
-    /// Asks the leader how long a session has left.
+    /// Queries the leader for a session's remaining TTL.
     pub(crate) async fn time_left(&self, session: SessionId) -> Result<Answer, Refusal> {
         self.admit_user()?;
         self.ask(Request::TimeLeft(session)).await
@@ -186,13 +186,13 @@ impl ServiceContext {
         self.ask_once_agreed(count, Request::Timestamps).await
     }
 
-    /// Gets a hash of all keys of this member, at a revision or now.
+    /// Hashes this member's keys at a revision, by default the latest.
     pub(crate) async fn hash(&self, at: Option<Revision>) -> Result<Answer, Refusal> {
         self.ask(Request::Hash(at)).await
     }
 
-    /// A new cluster rejects newer kinds of requests until its members have agreed on an apply
-    /// version. That takes a moment if they all run, so the request waits.
+    /// Retries while a new cluster agrees on an apply version, which is quick if all members are
+    /// up. Until then it rejects newer request types.
     async fn ask_once_agreed<T: Clone>(
         &self,
         what: T,
@@ -210,8 +210,8 @@ impl ServiceContext {
         self.ask(request(what)).await
     }
 
-    /// Waits for the answer to a request. If the loop thread ends without an answer, the request
-    /// may have been applied.
+    /// Submits a request and waits for the response. If the node thread exits without responding,
+    /// the request may have been applied.
     async fn ask(&self, request: Request<Primitives>) -> Result<Answer, Refusal> {
         let (sender, receiver) = oneshot::channel();
         let mailbox = Arc::clone(&self.mailbox);
@@ -254,8 +254,8 @@ impl ServiceContext {
         }
     }
 
-    /// Waits until this member must end a stream or a long wait, and returns the reason. Either the
-    /// member stops, or it has lost the leader and the client has asked to know.
+    /// Resolves with the reason when a stream or long wait must end: on shutdown or, with
+    /// `wants_leader`, when the leader is lost.
     pub(crate) async fn wait_closed(self: Arc<Self>, wants_leader: bool) -> Failure {
         tokio::select! {
             () = self.hub.closed() => Failure::ShuttingDown,
@@ -263,7 +263,7 @@ impl ServiceContext {
         }
     }
 
-    /// Resolves when no leader was known at three checks in a row, an election timeout apart.
+    /// Resolves after three consecutive checks without a leader, an election timeout apart.
     async fn leader_is_lost(&self) {
         let timeout = Duration::from_millis(self.settings.election_ms);
         let mut without = 0;
@@ -287,8 +287,7 @@ impl ServiceContext {
         })
     }
 
-    /// Whether the present caller may make this call at all. What it needs for keys, locks and the
-    /// like is checked where the replica reads or changes them.
+    /// Checks that the caller may use this method. The replica checks per-resource permissions.
     pub(crate) async fn admit_caller(&self, method: Method) -> Result<(), Refusal> {
         caller::check_login(self)?;
         match method.needs() {
@@ -311,9 +310,9 @@ impl ServiceContext {
         if !self.handle.status().auth.is_enabled() {
             return Ok(());
         }
-        // This member may lag behind, and not know yet that the user has lost the role.
+        // Read linearizably: a lagging member may not know that the user has lost the role.
         let answer = match self.read(Query::Auth).await {
-            // A stale snapshot is checked against the users that are in it.
+            // A stale snapshot is authorized against the users that it contains.
             Err(Refusal::Failed(_)) if method == Method::Snapshot => {
                 self.read_local(Query::Auth).await?
             }
@@ -337,7 +336,7 @@ impl ServiceContext {
         permit.map_err(Refusal::Denied)
     }
 
-    /// Runs a call, counts it, and turns a refusal into a gRPC status.
+    /// Runs a call, records metrics, and maps errors to a gRPC status.
     pub(crate) async fn serve<T>(
         &self,
         method: Method,
@@ -364,7 +363,7 @@ impl ServiceContext {
         }
     }
 
-    /// Opens a stream, counts it until it ends, and turns a refusal into a gRPC status.
+    /// Opens a stream, tracks it in the metrics, and maps errors to a gRPC status.
     pub(crate) async fn stream<S>(
         &self,
         method: Method,
@@ -385,7 +384,7 @@ impl ServiceContext {
         }
     }
 
-    /// The gRPC status for a refusal, with the leader's address if that may help.
+    /// The gRPC status for an error, with the leader's address where useful.
     pub(crate) fn status_of(&self, refusal: Refusal) -> tonic::Status {
         if let Refusal::Internal(what) = refusal {
             tracing::error!(what, "a defect: the replica gave an answer of another kind");

@@ -1,5 +1,5 @@
-//! The thread that runs the node. It also serves the links to other members, so that a message
-//! costs no thread switch on either side.
+//! The node thread's event loop. It also serves the peer links, so that a message costs no context
+//! switch on either side.
 
 use std::{
     pin::Pin,
@@ -27,16 +27,15 @@ use crate::{
     node::wal_writer::{WalWriter, timed},
 };
 
-/// How often a turn yields after it has sent its messages, so that the links can write them to
-/// sockets. If anything arrives meanwhile, another thread writes the log.
+/// Yields per iteration after sending messages, so that the links can write them to their sockets.
 const STEPS_BACK: usize = 3;
 
-/// Runs turns until the node stops or cannot go on. The node's inbox notifies `arrived`.
-/// `log_is_closed` is set once nothing more is written to the log. After that it can take seconds
-/// to free a large state, and to finish a checkpoint of it.
+/// Runs the event loop until the node stops or fails. The node's inbox notifies `arrived`.
+/// `log_is_closed` is set after the last log write; freeing a large state and finishing its
+/// checkpoint can take seconds longer.
 ///
-/// If nothing else has arrived, this thread writes the log itself, which saves a thread switch.
-/// Otherwise another thread writes it, and turns go on.
+/// If no other input has arrived, this thread writes the log itself to save a context switch.
+/// Otherwise the WAL writer thread does, and the loop continues.
 pub(crate) async fn run(
     mut node: Node<Primitives, FileDisk>,
     arrived: Arc<Notify>,
@@ -78,9 +77,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Wakes a turn in time, or at most once too early. Setting a timer that is due before all others
-/// wakes the runtime, at the cost of a write, a read and a pass of its own. So a timer that is
-/// already set for earlier stays.
+/// Wakes the loop on time, or at most once too early. An earlier deadline is kept, because setting
+/// the runtime's earliest timer wakes it, which costs a write, a read and an extra pass.
 struct Alarm(Pin<Box<Sleep>>);
 
 impl Alarm {

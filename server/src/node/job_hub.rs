@@ -1,4 +1,4 @@
-//! Wakes the calls that wait for a job to change. Nothing of it is replicated.
+//! Wakes calls that wait for a job to change. This state is not replicated.
 
 use std::{
     collections::BTreeMap,
@@ -8,11 +8,11 @@ use std::{
 use conclave_primitives::queue::{End, Event, JobNumber};
 use tokio::sync::watch;
 
-/// The jobs that calls wait for, each with how it ended, if it was deleted.
+/// The watched jobs, each with its outcome once it is deleted.
 #[derive(Debug, Default)]
 pub(crate) struct JobHub(Mutex<BTreeMap<JobNumber, watch::Sender<Option<End>>>>);
 
-/// One call's interest in a job.
+/// One call's subscription to a job.
 pub(crate) struct JobWatch<'a> {
     hub: &'a JobHub,
     number: JobNumber,
@@ -20,7 +20,7 @@ pub(crate) struct JobWatch<'a> {
 }
 
 impl JobHub {
-    /// Call it before reading the job, so that no change is missed in between.
+    /// Call this before reading the job, so that no change is missed in between.
     pub(crate) fn watch(&self, number: JobNumber) -> JobWatch<'_> {
         JobWatch {
             hub: self,
@@ -38,7 +38,7 @@ impl JobHub {
         }
     }
 
-    /// This member has missed events, so every call must read its job again.
+    /// Makes every call reread its job, because this member has missed events.
     pub(crate) fn missed(&self) {
         self.jobs().values().for_each(|it| it.send_modify(|_| ()));
     }
@@ -63,7 +63,7 @@ impl JobWatch<'_> {
 impl Drop for JobWatch<'_> {
     fn drop(&mut self) {
         let mut jobs = self.hub.jobs();
-        // Drop the receiver under the lock, or two last watches could each count the other.
+        // Drop the receiver under the lock, or the last two watches could each see the other.
         self.changes = watch::channel(None).1;
         if jobs.get(&self.number).is_some_and(watch::Sender::is_closed) {
             jobs.remove(&self.number);

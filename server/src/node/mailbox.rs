@@ -1,8 +1,8 @@
-//! Carries answers and stream events from the loop thread to the threads that wait for them.
+//! Carries responses and stream events from the node thread to the I/O threads.
 //!
-//! One turn of the loop answers many requests at once. Each I/O thread has a mailbox. The loop
-//! thread puts all answers for that thread in and then wakes it once, because a wake-up costs more
-//! than an answer. Besides, answers that arrive together leave in one write for each connection.
+//! One event loop iteration completes many requests. The node thread batches the responses in each
+//! I/O thread's mailbox and wakes that thread once, because a wakeup costs more than a response.
+//! Batched responses also share one write per connection.
 
 use std::{
     fmt, mem,
@@ -16,7 +16,7 @@ use crate::node::context::Answer;
 
 pub(crate) type Outcome = Result<Answer, Failure>;
 
-/// See the module.
+/// One thread's pending responses and events.
 #[derive(Default)]
 pub(crate) struct Mailbox {
     letters: Mutex<Vec<Letter>>,
@@ -35,7 +35,7 @@ impl fmt::Debug for Mailbox {
 }
 
 impl Mailbox {
-    /// Adds an answer. It is delivered only after [`Mailbox::post`].
+    /// Adds a response. It is delivered only after [`Mailbox::post`].
     pub(crate) fn put(&self, to: oneshot::Sender<Outcome>, outcome: Outcome) {
         self.letters().push(Letter::Answer(to, outcome));
     }
@@ -45,20 +45,20 @@ impl Mailbox {
         self.letters().push(Letter::Notice(to, notice));
     }
 
-    /// Wakes the thread that delivers, if there is anything to deliver.
+    /// Wakes the owning thread if there is anything to deliver.
     pub(crate) fn post(&self) {
         if !self.letters().is_empty() {
             self.posted.notify_one();
         }
     }
 
-    /// Delivers for ever. Must run on the thread that owns the mailbox.
+    /// Delivers forever. Must run on the thread that owns the mailbox.
     pub(crate) async fn deliver(&self) {
         loop {
             self.posted.notified().await;
             let letters = mem::take(&mut *self.letters());
             for letter in letters {
-                // An error means that the receiver has gone.
+                // An error means that the receiver was dropped.
                 match letter {
                     Letter::Answer(to, outcome) => drop(to.send(outcome)),
                     Letter::Notice(to, notice) => drop(to.send(notice)),
@@ -68,7 +68,7 @@ impl Mailbox {
     }
 
     fn letters(&self) -> MutexGuard<'_, Vec<Letter>> {
-        // No code panics while the list is half changed.
+        // Ignore poisoning: nothing panics in the middle of an update.
         self.letters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

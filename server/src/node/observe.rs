@@ -26,16 +26,15 @@ struct Observing {
     context: Arc<ServiceContext>,
     observer: Observer,
     reader: WatchStream,
-    /// The revision up to which the client has been told everything.
+    /// The revision up to which all changes were reported.
     reported: Revision,
     ready: VecDeque<Observation>,
     is_over: Pin<Box<dyn Future<Output = Failure> + Send>>,
 }
 
-/// Streams the state of an election and then every change. If `after` is not 0, streams only the
-/// changes after that revision. The stream ends only with an error. If the client requires a known
-/// leader, losing the leader is such an error, because a member that is cut off learns of no
-/// changes.
+/// Streams an election's state and then every change; if `after` is not 0, only the changes after
+/// that revision. Ends only with an error. With `wants_leader`, losing the Raft leader is such an
+/// error, because a partitioned member sees no changes.
 pub(crate) async fn observe(
     context: &Arc<ServiceContext>,
     name: &str,
@@ -85,7 +84,7 @@ pub(crate) async fn observe(
     }))
 }
 
-/// Reads the keys of a range at a revision, or the newest one. Also returns that revision.
+/// Reads a range at a revision, by default the latest. Also returns that revision.
 async fn read(
     context: &ServiceContext,
     range: KeyRange,
@@ -142,8 +141,7 @@ impl Observing {
                 self.ready.extend(self.observer.take(&events));
                 self.reported = revision;
                 let stream = self.reader.id();
-                // If this is refused, the stream ends, and the client can continue after the last
-                // revision that it got.
+                // If this fails, the stream ends and the client can resume from its last revision.
                 self.reader.ask(Request::Consumed { stream, bytes })?;
             }
             Notice::Canceled {

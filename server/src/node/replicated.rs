@@ -1,4 +1,4 @@
-//! Runs commands and queries of primitives for the services of the native API.
+//! Runs commands and queries on the primitives for the native API.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,20 +21,19 @@ use crate::node::{
     status::{Invalid, Refusal},
 };
 
-/// How long the server tries to withdraw an abandoned call. After that, the call keeps its place in
-/// the queue until the session ends.
+/// How long to try withdrawing an abandoned call. It then stays queued until its session ends.
 const WITHDRAW_FOR: Duration = Duration::from_secs(60);
-/// The pause between two attempts.
+/// Backoff between attempts.
 const WITHDRAW_PAUSE: Duration = Duration::from_millis(500);
 
 const ANOTHER_KIND: Refusal = Refusal::Internal("primitive");
-/// The client has reused a request number for another request.
+/// The client reused a request ID for a different request.
 pub(crate) const ANOTHER_REQUEST: Invalid =
     Invalid::Argument("number: it is that of another request");
 
 pub(crate) type Header = Option<v1::ResponseHeader>;
 
-/// Replicates a command. Commands that free something go ahead of others.
+/// Replicates a command. Commands that release a resource have priority.
 pub(crate) async fn run(
     context: &ServiceContext,
     command: impl Into<Guarded>,
@@ -42,7 +41,7 @@ pub(crate) async fn run(
     run_renewing(context, command.into(), None).await
 }
 
-/// The same, and renews a session if one is given.
+/// Like [`run`], but also renews the given session.
 async fn run_renewing(
     context: &ServiceContext,
     command: Guarded,
@@ -61,9 +60,8 @@ async fn run_renewing(
     Ok((context.header(answer.revision, answer.term), reply))
 }
 
-/// Lets a client without a request number enter a queue. Such a client cannot cancel its call. So
-/// the server withdraws the call if it is dropped, or if its outcome is unknown. The tag, which is
-/// assigned here, identifies the call for that.
+/// Runs a queueing command that has no request ID, so its client cannot cancel it. The server tags
+/// it, and withdraws it by that tag if the call is dropped or its outcome is unknown.
 pub(crate) async fn run_unnumbered(
     context: &Arc<ServiceContext>,
     (name, session_id, owner): (String, i64, String),
@@ -88,7 +86,7 @@ pub(crate) async fn run_unnumbered(
     outcome
 }
 
-/// Withdraws a call in the background when it is dropped, unless `cancel` is `None`.
+/// Withdraws a call in the background on drop, unless `cancel` is `None`.
 struct Abandoned {
     context: Arc<ServiceContext>,
     cancel: Option<LockCancel>,
@@ -103,8 +101,8 @@ impl Drop for Abandoned {
     }
 }
 
-/// Repeats a cancellation until it is answered. It must not overtake the call. So it does not use
-/// the priority queue, and this member passes both to the leader in order.
+/// Retries a cancellation until it gets a response. It must not overtake the call, so it avoids the
+/// priority queue; this member forwards both to the leader in order.
 async fn withdraw(context: Arc<ServiceContext>, cancel: LockCancel) {
     let until = Instant::now() + WITHDRAW_FOR;
     while Instant::now() < until {
@@ -130,9 +128,9 @@ pub(crate) async fn query(
     Ok((context.header(answer.revision, answer.term), found))
 }
 
-/// Reads pages of a list until one has entries or the list ends, since clients continue after the
-/// last entry that they got. `read` returns a page and where the list continues. The page is cut
-/// to what gRPC clients accept. The result says whether more entries may follow.
+/// Reads pages until one is non-empty or the list ends, since clients resume after their last
+/// entry. `read` returns a page and the next cursor. Truncates the page to the size that gRPC
+/// clients accept, and returns whether more entries may follow.
 pub(crate) async fn filled_page<C, T: prost::Message, F>(
     mut after: C,
     read: impl Fn(C) -> F,

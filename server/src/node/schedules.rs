@@ -1,5 +1,5 @@
-//! Keeps schedules supplied with dates. The replicated state has the next dates of each schedule;
-//! the leader adds more before they run out.
+//! Computes the run times of recurring jobs. The replicated state holds each schedule's next run
+//! times; the leader adds more before they run out.
 
 mod cron;
 
@@ -17,21 +17,21 @@ use tokio::time;
 use self::cron::{CronLine, translate};
 use crate::node::{context::ServiceContext, status::Refusal};
 
-/// How often the leader checks for schedules that need dates.
+/// How often the leader checks for schedules that need run times.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// How many schedules get dates at the same time.
+/// Maximum schedules extended concurrently.
 const EXTENDING_MAX: usize = 32;
-/// The shortest time between two jobs of a schedule.
+/// The minimum interval of a schedule.
 const EVERY_MS_MIN: u64 = 1_000;
 
-/// Some schedules by name, and the date of the newest entry.
+/// A page of schedules, and the wall-clock time of the newest log entry.
 pub(crate) struct Page {
     pub(crate) schedules: Vec<(String, JobSchedule)>,
     next: Option<String>,
     date_ms: u64,
 }
 
-/// The dates of a stored schedule, or an error that says what is wrong with it.
+/// Parses a stored schedule into its calendar.
 pub(crate) fn calendar(schedule: &JobSchedule) -> Result<Box<dyn Calendar + Send>, Refusal> {
     let calendar: Result<Box<dyn Calendar + Send>, String> =
         match (schedule.cron.trim(), schedule.every_ms) {
@@ -44,7 +44,7 @@ pub(crate) fn calendar(schedule: &JobSchedule) -> Result<Box<dyn Calendar + Send
     calendar.map_err(Refusal::Wrong)
 }
 
-/// A new schedule as it is stored, if it has a date after `now_ms`.
+/// Converts a new schedule to its stored form. Fails if it has no run after `now_ms`.
 pub(crate) fn checked(mut schedule: JobSchedule, now_ms: u64) -> Result<JobSchedule, Refusal> {
     let written = schedule.cron.clone();
     let wrong = |why: &str| Refusal::Wrong(format!("cron: `{written}`: {why}"));
@@ -58,7 +58,7 @@ pub(crate) fn checked(mut schedule: JobSchedule, now_ms: u64) -> Result<JobSched
     }
 }
 
-/// Reads schedules from what this member has applied.
+/// Reads schedules from this member's applied state.
 pub(crate) async fn read(context: &ServiceContext, query: Query) -> Option<Page> {
     let query = Asked::Machine(primitives::Query::Queue(query));
     match context.read_local(query).await.ok()?.body {
@@ -76,7 +76,7 @@ pub(crate) async fn read(context: &ServiceContext, query: Query) -> Option<Page>
     }
 }
 
-/// Adds dates to schedules while this member leads.
+/// Adds run times to schedules while this member is the leader.
 pub(crate) async fn keep(context: Arc<ServiceContext>) {
     loop {
         time::sleep(LOOK_EVERY).await;
@@ -91,7 +91,7 @@ pub(crate) async fn keep(context: Arc<ServiceContext>) {
     }
 }
 
-/// Returns the name after which the next page begins.
+/// Returns the cursor of the next page.
 async fn extend_page(context: &ServiceContext, query: Query) -> Option<String> {
     let Page {
         schedules,
@@ -133,7 +133,7 @@ mod tests {
 
     use super::*;
 
-    /// The day before clocks go forward in Europe, a Saturday.
+    /// The Saturday before daylight saving time starts in Europe.
     const NOON: &str = "2026-03-28T12:00Z";
     const HOUR_MS: u64 = 60 * 60 * 1_000;
 
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn fixed_times_come_once_when_clocks_change() {
+    fn fixed_times_fire_once_across_dst_changes() {
         for line in ["30 2,14 * * *", "30 2-14/12 * * *"] {
             let mut twice = declared(line, "Europe/Berlin");
             assert_next(&twice, NOON, ["2026-03-28T13:30Z", "2026-03-29T01:00Z"]);
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn new_lines_mean_what_they_do_in_vixie_cron_and_stored_ones_what_they_did() {
+    fn new_expressions_follow_vixie_cron_and_stored_ones_are_stable() {
         let quarters = ["2026-03-28T12:05Z", "2026-03-28T12:20Z"];
         assert_next(&declared("5/15 * * * *", ""), NOON, quarters);
         let months = ["2026-04-01T00:00Z", "2026-07-01T00:00Z"];
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_schedule_is_refused_with_the_reason() {
+    fn an_invalid_schedule_is_rejected_with_the_reason() {
         for (cron, zone, every_ms, reason) in [
             ("", "", 0, "one of them is needed"),
             ("", "", 10, "at least 1000"),

@@ -1,4 +1,4 @@
-//! Passes the events of sessions from the event loop to the streams that follow them.
+//! Routes session events from the event loop to the streams that follow them.
 
 use crate::node::{context::Answer, job_hub::JobHub, status::Refusal};
 use conclave_core::{
@@ -16,13 +16,12 @@ use tokio::sync::{
     watch,
 };
 
-/// Notes that may wait for one stream. A client with many sessions can lose all of them at once
-/// after a long partition; this has room for that.
+/// Queue capacity per stream. Allows for losing many sessions at once after a long partition.
 pub(crate) const QUEUED_MAX: usize = 16_384;
 
 #[derive(Debug, Default)]
 pub(crate) struct SessionHub {
-    /// Gets the events that belong to no session.
+    /// Receives the events that belong to no session.
     pub(crate) jobs: JobHub,
     registry: Mutex<Registry>,
     /// Changes only while the registry is locked.
@@ -35,7 +34,7 @@ struct Registry {
 }
 
 impl SessionHub {
-    /// Sends events to the streams that follow their sessions. Never waits.
+    /// Sends events to the streams that follow their sessions. Never blocks.
     pub(crate) fn publish(&self, events: Vec<SessionEvent<primitives::Event>>) {
         if events.is_empty() {
             return;
@@ -69,7 +68,7 @@ impl SessionHub {
         }
     }
 
-    /// Ends every stream, and any that is opened later.
+    /// Ends all current and future streams.
     pub(crate) fn close(&self) {
         let mut registry = self.registry();
         self.closed.send_replace(true);
@@ -90,8 +89,7 @@ impl SessionHub {
         }
     }
 
-    /// Ends every stream, because this member has missed events. Clients must attach again and get
-    /// a fresh snapshot.
+    /// Ends all streams because this member missed events. Clients must reattach for a snapshot.
     pub(crate) fn missed(&self) {
         self.jobs.missed();
         for inbox in std::mem::take(&mut self.registry().followers)
@@ -130,12 +128,12 @@ impl SessionHub {
     }
 
     fn registry(&self) -> MutexGuard<'_, Registry> {
-        // No code panics while the registry is half changed.
+        // Ignore poisoning: nothing panics in the middle of an update.
         self.registry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The queue in which the loop thread puts everything for one stream.
+/// One stream's queue, filled by the node thread.
 #[derive(Debug)]
 pub(crate) struct Inbox {
     notes: mpsc::Sender<Note>,
@@ -162,7 +160,7 @@ impl Inbox {
         }
     }
 
-    /// Ends the stream. Only the first reason counts.
+    /// Ends the stream. The first reason wins.
     pub(crate) fn end(&self, reason: Refusal) {
         if self.end.set(reason).is_ok() {
             self.ended.notify_one();
@@ -187,9 +185,9 @@ pub(crate) struct Note {
 
 #[derive(Debug)]
 pub(crate) enum NoteBody {
-    /// The answer to a query for the session's locks and places in queues.
+    /// The response to a query for the session's locks and queue positions.
     Grants(Result<Answer, Failure>),
-    /// The answer to the query whether the session is alive.
+    /// The response to a session liveness query.
     Liveness(Result<Answer, Failure>),
     Happened(Revision, SessionEventBody<primitives::Event>),
 }

@@ -1,11 +1,11 @@
-//! The checkpoints that snapshots are made of.
+//! The checkpoint store from which snapshots are made.
 
 use std::sync::Arc;
 
 use conclave_core::checkpoint::FjallCheckpoints;
 use tokio::sync::Semaphore;
 
-/// Sends snapshots, one at a time.
+/// The checkpoint store, and a permit that allows one snapshot at a time.
 #[derive(Debug)]
 pub(crate) struct SnapshotSource {
     pub(crate) store: FjallCheckpoints,

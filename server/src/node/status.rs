@@ -1,12 +1,10 @@
-//! Every error of the native API, and what the client is told. This is the only place that turns
-//! one into a gRPC status.
+//! Maps every error of the native API to a gRPC status. No other module does this.
 //!
-//! Besides the code, each status has a `google.rpc.ErrorInfo` with the domain [`DOMAIN`], a reason
-//! that never changes, and metadata:
+//! Each status carries a `google.rpc.ErrorInfo` with the domain [`DOMAIN`], a stable reason, and
+//! metadata:
 //!
-//! - `may_have_applied`: `true` or `false`, whether the request may have been applied; present if
-//!   the state machine gave no answer;
-//! - `leader`: the client address of the leader, if that may help;
+//! - `may_have_applied`: `true` or `false`; present if the state machine did not respond;
+//! - `leader`: the leader's client address, where useful;
 //! - `token`, `forced`, `loss`, `detail`, `attachment`: depend on the reason.
 #![deny(clippy::wildcard_enum_match_arm)]
 
@@ -27,32 +25,32 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 /// The domain of every reason.
 pub(crate) const DOMAIN: &str = "conclave.dev";
 
-/// Why a request is not served.
+/// Why a request failed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub(crate) enum Refusal {
-    /// The request itself is invalid; nothing was tried.
+    /// The request is invalid and was not submitted.
     #[error(transparent)]
     Invalid(#[from] Invalid),
-    /// The same, with a text that is made for this request.
+    /// Like `Invalid`, with a message built for this request.
     #[error("{0}")]
     Wrong(String),
-    /// The session named is not alive.
+    /// The session is not alive.
     #[error("{}", session_ended(*.0).text)]
     SessionEnded(EndReason),
-    /// The request was not run, because of the state of its session's requests.
+    /// The request was not run because of its session's request state.
     #[error("{}", not_run(*.0))]
     NotRun(NotRun),
-    /// The caller may not do this.
+    /// Authentication or authorization failed.
     #[error(transparent)]
     Denied(#[from] Denied),
     /// The login ended while a call waited or a stream was open. Unlike [`Denied::LoginOver`], the
     /// request may have taken effect, and clients retry it.
     #[error("the login ended while the call was open: log in again and retry")]
     LoginEnded,
-    /// The state machine refused the request.
+    /// The state machine rejected the request.
     #[error("{}", .0.describe().text)]
     Rejected(Rejection),
-    /// The same, after the request had waited in a queue. Its place there is lost.
+    /// Like `Rejected`, after waiting in a queue. The queue position is lost.
     #[error("{}", .0.describe().text)]
     WaitEnded(Rejection),
     /// A revision that cannot be read or compacted.
@@ -63,10 +61,10 @@ pub(crate) enum Refusal {
         "the state is at its quota: compact, or delete counters or end sessions, then clear the alarm"
     )]
     NoSpace,
-    /// This attempt got no answer from the state machine.
+    /// This attempt got no response from the state machine.
     #[error(transparent)]
     Failed(#[from] Failure),
-    /// The client read a stream too slowly, so too many events queued up.
+    /// The client read a stream too slowly and its queue overflowed.
     #[error("the stream was read too slowly and missed events")]
     SlowReader,
     /// A bug in this server.
@@ -160,7 +158,6 @@ fn invalid_reason(invalid: Invalid) -> &'static str {
     }
 }
 
-/// gRPC's code for a kind of refusal.
 fn code_of(kind: Kind) -> Code {
     match kind {
         Kind::InvalidArgument => Code::InvalidArgument,
@@ -303,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_tell_whether_the_request_may_have_been_applied() {
+    fn failures_report_whether_the_request_may_have_applied() {
         let not_leader = Failure::NotLeader {
             leader: Some(NodeId(1)),
         };
@@ -406,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_of_the_state_machine_have_stable_reasons() {
+    fn state_machine_rejections_have_stable_reasons() {
         let described = |rejection| described(rejected(rejection));
         let not_holder = |forced| described(R::NotHolder { forced });
         let contending = described(R::AlreadyContending { token: 5 });

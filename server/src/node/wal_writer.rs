@@ -1,4 +1,4 @@
-//! The thread that writes the log while turns go on.
+//! The thread that writes the log while the event loop continues.
 
 use std::{
     io,
@@ -23,10 +23,10 @@ const GOES_ON_FOR: Duration = Duration::from_micros(limits::TURNS_DURING_SAVE_US
 
 const LIVES: &str = "the thread that writes the log lives as long as who gives it work";
 
-/// See the module. Dropping it waits until a save in progress is done.
+/// A handle to the writer thread. Dropping it waits for the save in progress.
 #[derive(Debug)]
 pub(crate) struct WalWriter {
-    /// `None` when the thread is to end.
+    /// `None` tells the thread to exit.
     to: Option<Sender<Save<FileDisk>>>,
     from: Receiver<Saved<FileDisk>>,
     /// When the save in progress began.
@@ -55,15 +55,14 @@ impl WalWriter {
         })
     }
 
-    /// Begins a save. There must be none in progress.
+    /// Starts a save. No other save may be in progress.
     pub(crate) fn save(&mut self, save: Save<FileDisk>) {
         self.since = Some(Instant::now());
         let to = self.to.as_ref().expect("it is not to end");
         assert!(to.send(save).is_ok(), "{LIVES}");
     }
 
-    /// The result of the save in progress, if it is done. If the save has taken longer than
-    /// [`GOES_ON_FOR`], this blocks until it is done.
+    /// Returns the result of a finished save. Blocks once the save has exceeded [`GOES_ON_FOR`].
     pub(crate) fn saved(&mut self) -> Option<Saved<FileDisk>> {
         let is_late = self.since?.elapsed() > GOES_ON_FOR;
         let saved = match is_late {
@@ -78,7 +77,7 @@ impl WalWriter {
     }
 }
 
-/// Runs a save on this thread, and notes how long its sync took.
+/// Runs a save on this thread and records its duration.
 pub(crate) fn timed(save: Save<FileDisk>, metrics: &Metrics) -> Saved<FileDisk> {
     let began = (!save.is_empty()).then(Instant::now);
     let saved = save.run();
@@ -92,7 +91,7 @@ impl Drop for WalWriter {
     fn drop(&mut self) {
         self.to = None;
         if let Some(thread) = self.thread.take() {
-            // The thread panics only if the log does, and the panic was reported then.
+            // The thread panics only if the log does, which has already been reported.
             thread.join().ok();
         }
     }

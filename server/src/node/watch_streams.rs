@@ -1,9 +1,8 @@
-//! Delivers events of keys to the streams that watch them.
+//! Delivers key events to watch streams.
 //!
-//! The loop thread sorts the notices into the mailboxes of the threads that serve the streams. So
-//! it wakes each thread only once a turn, however many streams get something. Two limits bound the
-//! queues here: the node counts what each stream has not consumed, and each stream has a limited
-//! number of requests in progress.
+//! The node thread puts notices into the mailboxes of the streams' threads, so it wakes each thread
+//! only once per iteration. The queues are bounded indirectly: the node tracks each stream's
+//! unconsumed bytes, and each stream limits its in-flight requests.
 
 use std::{
     collections::BTreeMap,
@@ -38,11 +37,11 @@ struct Destination {
 }
 
 impl WatchStreams {
-    /// Delivers notices. Never waits.
+    /// Delivers notices. Never blocks.
     pub(crate) fn notify(&self, notices: Vec<(StreamId, Notice)>) {
         let streams = self.streams();
         for (stream, notice) in notices {
-            // A stream that is missing here was closed.
+            // A missing stream was closed.
             if let Some(destination) = streams.get(&stream) {
                 destination
                     .mailbox
@@ -56,12 +55,12 @@ impl WatchStreams {
     }
 
     fn streams(&self) -> MutexGuard<'_, BTreeMap<StreamId, Destination>> {
-        // No code panics while the map is half changed.
+        // Ignore poisoning: nothing panics in the middle of an update.
         self.streams.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// One stream. Dropping this closes it.
+/// A watch stream, closed on drop.
 #[derive(Debug)]
 pub(crate) struct WatchStream {
     id: StreamId,
@@ -71,7 +70,7 @@ pub(crate) struct WatchStream {
 }
 
 impl WatchStream {
-    /// Opens a stream that is served by the thread of this mailbox.
+    /// Opens a stream served by the thread that owns `mailbox`.
     pub(crate) fn new(
         all: &Arc<WatchStreams>,
         handle: Handle<Primitives>,
@@ -113,7 +112,7 @@ impl WatchStream {
 impl Drop for WatchStream {
     fn drop(&mut self) {
         self.all.streams().remove(&self.id);
-        // This fails if the node is stopping, and then it does not matter.
+        // Fails only if the node is stopping, which is harmless.
         self.ask(Request::Close { stream: self.id }).ok();
     }
 }

@@ -1,4 +1,4 @@
-//! Connections that other members open to this one.
+//! Serves incoming peer connections.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -34,9 +34,9 @@ use crate::net::{
     acceptor::{Acceptor, Refusals},
 };
 
-/// How long a new connection may send nothing. Members send their greeting at once.
+/// Timeout for the greeting, which members send immediately.
 const GREETING_WITHIN: Duration = Duration::from_secs(2);
-/// Serves connections of other members, for ever.
+/// Serves peer connections forever.
 pub(super) async fn serve(
     peers: Arc<Peers>,
     handle: Handle<Primitives>,
@@ -82,7 +82,7 @@ impl Peer for PeerService {
 }
 
 impl PeerService {
-    /// Serves a connection that carries frames, or one with HTTP.
+    /// Serves one connection, using either the frame protocol or HTTP/2.
     async fn serve_one(self: Arc<Self>, stream: TcpStream, acceptor: Arc<Acceptor>) {
         let Some(stream) = acceptor.open(stream).await else {
             return;
@@ -109,13 +109,13 @@ impl PeerService {
         }
     }
 
-    /// Passes the messages of a member to the replica, until the connection ends.
+    /// Passes a peer's messages to the replica until the connection ends.
     async fn read(&self, mut wire: Wire) {
         let Ok(Ok(Some(first))) = time::timeout(GREETING_WITHIN, wire.next()).await else {
             return;
         };
         let (answer, from) = self.greet(&first);
-        // If the member has gone, the next read fails.
+        // If the peer has disconnected, the next read fails.
         wire.send(&answer).await.ok();
         let Some(from) = from else {
             return;
@@ -123,20 +123,20 @@ impl PeerService {
         let (echo, echoes) = mpsc::channel(1);
         let deliver = |frame: PeerFrame| match frame.ping_us {
             0 => self.deliver(from, frame),
-            // A ping that gets no answer is only one measurement less.
+            // A dropped ping only loses one measurement.
             _ => drop(echo.try_send(frame)),
         };
         tokio::select! {
             ended = wire.carry(ReceiverStream::new(echoes), deliver) => {
                 tracing::debug!(peer = %from, ?ended, "the connection of a peer ended");
             }
-            // The member dials again, and the refusal tells it why.
+            // The peer redials and learns of its removal from the rejection.
             () = self.peers.until(|known| known.roster.removed.contains(&from)) => {}
         }
         self.handle.peer_lost(from);
     }
 
-    /// The answer to the first frame of a connection, and the member if it is accepted.
+    /// Returns the response to a connection's first frame, and the peer if it is accepted.
     fn greet(&self, first: &PeerFrame) -> (PeerFrame, Option<NodeId>) {
         let own = self.peers.greeting;
         let mut answer = PeerFrame::default();
@@ -148,7 +148,7 @@ impl PeerService {
         let met = match first.greeting.filter(|it| it.cluster_id == own.cluster_id) {
             Some(theirs) => {
                 self.peers.introduce(&mut answer);
-                // Before the check: a new member that is rejected now is known when it dials again.
+                // Runs before the check, so a new member rejected now is known when it redials.
                 self.peers.meet(&self.handle, NodeId(theirs.node), first)
             }
             None => {
@@ -164,7 +164,7 @@ impl PeerService {
     }
 
     fn deliver(&self, from: NodeId, frame: PeerFrame) {
-        // An empty frame is only a sign of life.
+        // An empty frame is a keepalive.
         if frame.messages.is_empty() {
             return;
         }
@@ -180,11 +180,11 @@ impl PeerService {
         let (messages, refusals) = without_commands(frame.messages);
         self.handle.peer(from, messages);
         let refusals = refusals.into_iter().map(|refusal| (from, refusal));
-        // A refusal that cannot be sent is treated like a lost message.
+        // A rejection that cannot be sent is treated as a lost message.
         self.peers.send(refusals.collect());
     }
 
-    /// The member that has sent the greeting, or why it is refused. Logs refusals.
+    /// Identifies the sender of a greeting, or logs and returns why it is rejected.
     fn check(&self, greeting: Option<PeerGreeting>) -> Result<NodeId, String> {
         self.identify(greeting)
             .inspect_err(|refusal| self.log_refusal(refusal))
@@ -227,8 +227,8 @@ impl PeerService {
     }
 }
 
-/// Separates forwarded commands from other messages, and makes refusals for the commands. A message
-/// arrives at most once, so none of these commands has been proposed.
+/// Separates forwarded commands from other messages and builds rejections for them. Delivery is at
+/// most once, so none of these commands has been proposed.
 fn without_commands(messages: Vec<PeerMessage>) -> (Vec<PeerMessage>, Vec<PeerMessage>) {
     let mut others = Vec::new();
     let mut refusals = Vec::new();
@@ -255,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_overloaded_member_refuses_forwarded_commands_and_accepts_other_messages() {
+    fn forwarded_commands_are_rejected_and_other_messages_pass() {
         let message = |message| PeerMessage {
             message: Some(message),
         };

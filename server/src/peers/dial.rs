@@ -1,4 +1,4 @@
-//! Keeps a connection to each other member.
+//! Maintains an outgoing connection to each peer.
 
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
@@ -20,15 +20,15 @@ use crate::config::{
     tls::FRAMES,
 };
 
-/// The first pause between two attempts. It is short, because a restarted member is back soon.
+/// Initial reconnect backoff. Short, because a restarted member is back soon.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
-/// The longest pause between two attempts, for a member that stays away.
+/// Maximum reconnect backoff.
 pub(super) const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// How often the round trip to a member is measured.
+/// Interval between round-trip time measurements.
 const PING_EVERY: Duration = Duration::from_secs(1);
 
-/// Keeps a link to each member that there is or will be.
+/// Maintains a link to every current and future peer.
 pub(super) async fn keep_links(peers: Arc<Peers>, handle: Handle<Primitives>) {
     let mut dialled = BTreeSet::new();
     loop {
@@ -41,7 +41,7 @@ pub(super) async fn keep_links(peers: Arc<Peers>, handle: Handle<Primitives>) {
     }
 }
 
-/// Connects to one member again and again, until it is removed.
+/// Reconnects to one peer until it is removed.
 async fn keep_link(peers: Arc<Peers>, peer: NodeId, handle: Handle<Primitives>) {
     let mut reported = Reported::Nothing;
     let mut pause = PAUSE_MIN;
@@ -73,7 +73,7 @@ async fn keep_link(peers: Arc<Peers>, peer: NodeId, handle: Handle<Primitives>) 
     }
 }
 
-/// Sends frames, with pings among them, until the connection ends.
+/// Sends frames and pings until the connection ends.
 async fn carry(link: &Link, wire: Wire, frames: Frames) -> io::Result<()> {
     let began = Instant::now();
     let mut every = time::interval(PING_EVERY);
@@ -93,7 +93,7 @@ async fn carry(link: &Link, wire: Wire, frames: Frames) -> io::Result<()> {
     wire.carry(frames.merge(pings), answered).await
 }
 
-/// A connection on which both sides have greeted, and the stream of frames to send on it.
+/// Dials and exchanges greetings. Returns the connection and the frames to send on it.
 async fn connect(
     link: &Link,
     peers: &Peers,
@@ -119,13 +119,13 @@ async fn connect(
     let own = peers.greeting.node;
     match answer.greeting {
         Some(_) => Ok((wire, frames)),
-        // The server reports its removal itself, and nothing is to be put right.
+        // Not a misconfiguration; the server reports its own removal.
         None if answer.roster.iter().any(|it| it.removed.contains(&own)) => Err(LinkError::Closed),
         None => Err(LinkError::Refused(answer.refusal)),
     }
 }
 
-/// Asks a member for the id of its cluster, and for its roster.
+/// Queries a member for its cluster ID and cluster configuration.
 pub(crate) async fn ask_for_roster(
     dialler: &Dialler,
     url: &Url,
@@ -147,7 +147,7 @@ async fn dial(dialler: &Dialler, url: &Url) -> Result<Wire, LinkError> {
     stream.map(Wire::new).map_err(LinkError::in_dialling)
 }
 
-/// Sends the first frame of a connection, and waits for that of the other side.
+/// Sends a connection's first frame and waits for the peer's.
 async fn exchange(wire: &mut Wire, first: &PeerFrame) -> Result<PeerFrame, LinkError> {
     let answer = async {
         wire.send(first).await.map_err(LinkError::Broken)?;
@@ -168,13 +168,13 @@ pub(crate) enum LinkError {
     Closed,
     #[error("the connection broke: {0}")]
     Broken(io::Error),
-    /// Retries cannot succeed until somebody changes the configuration.
+    /// Retries cannot succeed until the configuration changes.
     #[error("{0}")]
     Refused(String),
 }
 
 impl LinkError {
-    /// A certificate that one side refuses stays refused until somebody changes it.
+    /// A rejected certificate stays rejected until it is replaced.
     fn in_dialling(error: io::Error) -> Self {
         match explain(&error) {
             Some(reason) => Self::Refused(reason),
@@ -182,8 +182,7 @@ impl LinkError {
         }
     }
 
-    /// Malformed data instead of a greeting means that something else listens at this address.
-    /// Retries will not change that.
+    /// A malformed greeting means that another service listens there, so retries will not help.
     fn in_greeting(error: io::Error) -> Self {
         match (explain(&error), error.kind()) {
             (Some(reason), _) => Self::Refused(reason),
@@ -195,7 +194,7 @@ impl LinkError {
     }
 }
 
-/// Logs the state of a link, once for each change and not for each attempt.
+/// Logs a link's state changes rather than every attempt.
 struct LinkLog<'a> {
     link: &'a Link,
     reported: Reported,

@@ -1,4 +1,4 @@
-//! Connects to other members, over TLS or in plain text.
+//! Dials peers over TLS or plaintext.
 
 use std::{io, net::SocketAddr, os::fd::OwnedFd, time::Duration};
 
@@ -13,14 +13,13 @@ use crate::config::{
     tls::Tls,
 };
 
-/// How long each of these may take: a name lookup, a connection attempt, a handshake, a greeting.
+/// Timeout for each step: DNS lookup, connect, handshake and greeting.
 pub(super) const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct Dialler {
     mode: PeerTls,
-    /// `None` if members talk in plain text.
+    /// `None` if peers use plaintext.
     connector: Option<Connector>,
 }
 
@@ -30,8 +29,8 @@ impl Dialler {
         Ok(Self { mode, connector })
     }
 
-    /// Connects to a member. With [`PeerTls::Both`], a member that does not speak TLS is talked to in
-    /// plain text. One that refuses a certificate is not: that would hide the mistake.
+    /// Connects to a peer. With [`PeerTls::Both`], falls back to plaintext if the peer does not
+    /// support TLS, but not after a certificate error, which that would hide.
     pub(super) async fn dial(&self, url: &Url, speaks: &str) -> io::Result<Stream> {
         let Some(connector) = &self.connector else {
             return connect(url).await.map(Stream::Plain);
@@ -51,10 +50,10 @@ impl Dialler {
     }
 }
 
-/// Tries all addresses of a host, IPv4 first, since members prefer to listen on that.
+/// Tries all addresses of a host, IPv4 first, since members prefer to listen on IPv4.
 async fn connect(url: &Url) -> io::Result<TcpStream> {
     if let Some(path) = url.socket() {
-        // The type for TCP takes any stream socket.
+        // `TcpStream` can wrap any stream socket.
         let stream = UnixStream::connect(path).await?.into_std()?;
         return TcpStream::from_std(OwnedFd::from(stream).into());
     }

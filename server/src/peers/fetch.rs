@@ -1,9 +1,8 @@
-//! Sends checkpoints from one member to another, on separate connections.
+//! Transfers checkpoints between members on separate connections.
 //!
-//! A member that needs a checkpoint fetches it on a thread with a runtime of its own, so that
-//! neither the node nor its links wait. The sending member reads the checkpoint on another thread,
-//! too, and at a limited rate, so that clients hardly notice. Memory is bounded on both sides: the
-//! sender waits for the network, and the receiver for its disk.
+//! The receiver uses its own thread and runtime, so neither the node nor its links are blocked. The
+//! sender also reads on a separate thread, rate-limited to protect clients. Backpressure bounds
+//! memory on both sides: the sender waits for the network, and the receiver for its disk.
 
 use std::{error::Error, io, sync::Arc, thread, time::Duration};
 
@@ -38,24 +37,24 @@ use crate::{
     throttle::{self, Pace, STALLED_AFTER, Untaken},
 };
 
-/// The interval and timeout of HTTP/2 pings, which find a dead machine.
+/// Interval and timeout of the HTTP/2 pings that detect a dead host.
 pub(super) const KEEPALIVE: Duration = Duration::from_secs(2);
-/// The HTTP/2 window: some chunks can be sent without waiting for a round trip.
+/// The HTTP/2 window, large enough for several chunks in flight.
 pub(super) const WINDOW_BYTES: u32 = 4 << 20;
-/// The largest message: a chunk, or one record that is larger than a chunk. A value that was
-/// restored from etcd may have any size that protobuf allows.
+/// Maximum message size. A single record can exceed a chunk, and a value restored from etcd may
+/// have any size that protobuf allows.
 const MESSAGE_BYTES_MAX: usize = 2 << 30;
 /// How long the receiver waits for the next chunk.
 const CHUNK_WITHIN: Duration = Duration::from_secs(10);
-/// How often the receiver checks for room while its disk is slower than the network.
+/// The receiver's polling interval while its disk is slower than the network.
 const ROOM_AFTER: Duration = Duration::from_millis(2);
-/// Chunks that may wait for the network.
+/// Chunks buffered for the network.
 const QUEUED_MAX: usize = 8;
-/// How long the log behind a sent checkpoint is kept, at least. The receiver first verifies the
-/// checkpoint, which is faster than sending it, and then needs the entries that follow.
+/// Minimum time to retain the log after a sent checkpoint. The receiver verifies the checkpoint,
+/// which is faster than sending it, and then needs the following entries.
 const KEEPS_LOG: Duration = Duration::from_secs(60);
 
-/// Fetches a checkpoint on a new thread. The sink is dropped at the end in any case; the records
+/// Fetches a checkpoint on a new thread. The sink is always dropped at the end; the records
 /// themselves show whether they are complete.
 pub(super) fn start(
     link: &Link,
@@ -118,7 +117,7 @@ async fn receive(
 }
 
 fn endpoint(member: &Member) -> Result<Endpoint, FetchError> {
-    // The dialler does TLS, and tonic must not ask for its own.
+    // The dialler handles TLS, so tonic must see a plaintext URL.
     let url = match member.peer_url.socket() {
         Some(_) => "http://localhost".to_owned(),
         None => member.peer_url.recorded(),
@@ -145,7 +144,7 @@ enum FetchError {
     Refused(#[from] Status),
 }
 
-/// The last source of an error; the rest of the chain adds nothing.
+/// The root cause of an error; the rest of the chain adds nothing.
 fn root<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
     let mut root = error;
     while let Some(source) = root.source() {
@@ -161,7 +160,7 @@ async fn next(
     Ok(next.map_err(|_| FetchError::Silent)??)
 }
 
-/// Passes records on. Waits without blocking, since the connection must answer pings.
+/// Passes records to the sink. Does not block the thread, which must still acknowledge pings.
 async fn put(sink: &Sink, mut records: Vec<Bytes>) -> Result<(), FetchError> {
     use std::sync::mpsc::TrySendError;
     loop {
@@ -193,8 +192,7 @@ impl Sender {
         })
     }
 
-    /// Begins to send the newest checkpoint, if it includes entry `at_least`. Otherwise requests a
-    /// new one and fails.
+    /// Starts sending the latest checkpoint. Requests a new one and fails if it lacks `at_least`.
     pub(super) fn send(self: &Arc<Self>, at_least: Index, peer: &str) -> Result<Chunks, Status> {
         let busy = |_| Status::unavailable("another member is being sent a checkpoint");
         let turn = Arc::clone(&self.turn).try_acquire_owned().map_err(busy)?;
@@ -231,8 +229,8 @@ impl Sender {
     }
 }
 
-/// Reads a checkpoint on a blocking thread and sends it. Gives up if the receiver takes nothing for
-/// `patience`. Returns whether everything was sent. Afterwards no file of the checkpoint is open.
+/// Reads a checkpoint on a blocking thread and sends it, aborting if the receiver stalls for
+/// `patience`. Returns whether all of it was sent. No checkpoint file stays open afterwards.
 async fn read(
     store: FjallCheckpoints,
     at: Index,

@@ -1,5 +1,5 @@
-//! What both sides of a new connection do with the first frame of the other: reject members of
-//! another history, learn from those of their own, and notice that this member has lost its data.
+//! Handles a peer's first frame, on both sides of a connection: rejects members from a different
+//! history, learns from the others, and detects that this member has lost its data.
 
 use std::{
     sync::{MutexGuard, PoisonError},
@@ -18,17 +18,17 @@ use super::{
 };
 use crate::{config::options::Url, storage};
 
-/// For this long after its first start, a member has next to nothing to lose by stopping.
+/// For this long after its first start, a member loses almost nothing by stopping.
 const NEW_FOR: Duration = Duration::from_secs(10);
 
 impl Peers {
-    /// Adds what this member knows of the cluster to its first frame.
+    /// Adds the cluster configuration and lineage to this member's first frame.
     pub(super) fn introduce(&self, frame: &mut PeerFrame) {
         frame.roster = Some(self.known.borrow().roster.to_schema());
         frame.lineage = self.lineage().get().to_schema();
     }
 
-    /// Takes the first frame of a member with this cluster's id, or says why it is rejected.
+    /// Handles the first frame of a peer with this cluster's ID, or returns why it is rejected.
     pub(super) fn meet(
         &self,
         handle: &Handle<Primitives>,
@@ -38,7 +38,7 @@ impl Peers {
         let (own, theirs) = (NodeId(self.greeting.node), Lineage::of_sender(frame));
         let is_removed = frame.roster.iter().any(|it| it.removed.contains(&own.0));
         if !self.lineage().get().is_compatible(&theirs) {
-            // A restored directory never gives way: the other side is probably a leftover.
+            // A restored member never yields: the peer is probably left from the old cluster.
             let is_joining = !self.is_restored && handle.status().role == Role::Joining;
             if is_joining && is_removed {
                 deliver_roster(handle, from, frame);
@@ -54,7 +54,7 @@ impl Peers {
         if let Some(greeting) = &frame.greeting {
             self.check_directory(greeting)?;
         }
-        // A roster that has never listed this member is outdated, or that of a stranger.
+        // A configuration that never listed this member is outdated or from another cluster.
         let mut seats = frame.roster.iter().flat_map(|roster| &roster.seats);
         if is_removed || seats.any(|seat| seat.node == own.0) {
             let merged = self.lineage().merge(theirs);
@@ -64,9 +64,9 @@ impl Peers {
         Ok(())
     }
 
-    /// Takes the first frame of a member of another cluster. The ids of a restored cluster and of
-    /// added members do not follow from flags, so a member that lost its directory has other ones
-    /// now. It is recognized by its name and address.
+    /// Handles the first frame of another cluster's member. IDs of restored clusters and added
+    /// members are not derived from flags, so a member that lost its directory now has different
+    /// ones and is recognized by name and address.
     pub(super) fn meet_foreigner(&self, frame: &PeerFrame) {
         // Without a leader, the sender may have missed that this machine was removed and reused.
         if !frame.has_leader && self.began_empty.is_none_or(|at| at.elapsed() > NEW_FOR) {
@@ -80,8 +80,8 @@ impl Peers {
         }
     }
 
-    /// A new sole founder cannot tell a first start from a lost disk. If it has had peers, this
-    /// gives them time to dial it.
+    /// Gives former peers time to dial a new sole founder, which cannot otherwise distinguish a
+    /// first start from a lost disk.
     pub(crate) async fn wait_for_former_peers(&self, own: &Url) {
         let is_reachable = own.host() != "localhost" && own.port() != 0;
         if self.began_empty.is_some() && is_reachable && self.is_sole_founder() {
@@ -90,7 +90,7 @@ impl Peers {
         }
     }
 
-    /// Whether this member has bootstrapped a cluster from nothing, with nobody's consent.
+    /// Whether this member bootstrapped a cluster alone, from an empty state.
     fn is_sole_founder(&self) -> bool {
         let roster = &self.known.borrow().roster;
         !self.is_restored && roster.version == 0 && roster.seats.len() == 1
@@ -100,7 +100,7 @@ impl Peers {
         if !theirs.contradicts(node, self.greeting.incarnation) {
             return;
         }
-        // Any other member serves nothing before it is admitted, so it may try again.
+        // Other members serve nothing until they are admitted, so they may try again.
         if self.is_sole_founder()
             && let Err(error) = storage::mark_replaced(&self.data_dir, node)
         {
@@ -109,8 +109,8 @@ impl Peers {
         self.replaced.set(node).ok();
     }
 
-    /// Resolves, with this member's id there, once a cluster turns out to know it with another data
-    /// directory. The server must stop at once.
+    /// Resolves when a cluster turns out to know this member with a different data directory, and
+    /// returns its ID in that cluster. The server must then stop immediately.
     pub(crate) async fn replaced(&self) -> NodeId {
         *self.replaced.wait().await
     }

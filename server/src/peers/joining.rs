@@ -1,5 +1,5 @@
-//! The first start of a member that was added to a running cluster. It asks the other members for
-//! the roster, and finds its id there by its address.
+//! The first start of a member that was added to a running cluster. It fetches the cluster
+//! configuration from its peers and looks up its own ID by address.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -12,11 +12,11 @@ use crate::{
     peers::{self, Dialler},
 };
 
-/// How long members may be out of reach, or lag behind the change that added this one.
+/// How long to retry while peers are unreachable or have not yet seen this member's addition.
 const PATIENCE: Duration = Duration::from_secs(5);
 const ASK_EVERY: Duration = Duration::from_millis(200);
 
-/// The cluster that has a vacant seat at the address of `own`.
+/// Finds the cluster that has an unstarted member at the address of `own`.
 pub(crate) async fn find_seat(
     own: &Member,
     others: &[Url],
@@ -48,8 +48,8 @@ async fn newest_roster(
     choose(own, rosters).ok_or(JoinError::Unreached { reasons })
 }
 
-/// Versions compare only within a cluster. A machine that is left from before a restore may have
-/// a higher one, so a cluster that expects this member goes first.
+/// Prefers a cluster that expects this member. Versions are comparable only within a cluster, and a
+/// machine left from before a restore may have a higher one.
 fn choose(own: &Member, rosters: Vec<(u64, Roster)>) -> Option<(u64, Roster)> {
     let expecting: BTreeSet<u64> = rosters
         .iter()
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leftover_with_a_higher_version_does_not_hide_the_cluster_that_added_this_member() {
+    fn the_expecting_cluster_wins_over_a_higher_version() {
         let own = Member {
             id: NodeId(0),
             name: "d".to_owned(),

@@ -1,9 +1,9 @@
-//! Tells apart clusters that have the same id: two restores of one snapshot, or two bootstraps with
+//! Distinguishes clusters with the same ID: two restores of one snapshot, or two bootstraps with
 //! the same flags.
 //!
-//! A member's *lineage* is the incarnation of every data directory that it has heard of. Members
-//! compare lineages in the handshake, and store their union before they exchange any message.
-//! `docs/internals/decisions/lineage.md` says why that keeps two histories apart.
+//! A member's *lineage* is the incarnation of every data directory that it knows of. Members
+//! compare lineages in the handshake and persist their union before exchanging any message.
+//! `docs/internals/decisions/lineage.md` explains why this keeps two histories apart.
 
 use std::{
     collections::BTreeMap,
@@ -18,12 +18,12 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::storage::{self, LINEAGE};
 
-/// The first incarnation that was learned for each member.
+/// The first known incarnation of each member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Lineage(BTreeMap<NodeId, u64>);
 
 impl Lineage {
-    /// What the sender of a first frame knows. Older versions send only a roster.
+    /// The lineage of a first frame's sender. Older versions send only the cluster configuration.
     pub(super) fn of_sender(frame: &PeerFrame) -> Self {
         let seats = frame.roster.iter().flat_map(|roster| &roster.seats);
         Self::from_schema(&frame.lineage).with(seats.map(|it| (NodeId(it.node), it.incarnation)))
@@ -52,13 +52,13 @@ impl Lineage {
         self
     }
 
-    /// Whether this knows the member with another data directory.
+    /// Whether the member is known with a different data directory.
     pub(super) fn contradicts(&self, node: NodeId, incarnation: u64) -> bool {
         self.0.get(&node).is_some_and(|known| *known != incarnation)
     }
 
-    /// Whether both can belong to one cluster. Agreement on most members outweighs a contradiction:
-    /// a member may have met a founder only after that one had lost its directory.
+    /// Whether both can belong to one cluster. Agreement on most members outweighs a conflict: a
+    /// member may have first seen a founder after that founder lost its directory.
     pub(super) fn is_compatible(&self, other: &Self) -> bool {
         let shared = || self.0.iter().filter(|(id, _)| other.0.contains_key(id));
         let equal = shared().filter(|(id, it)| other.0[id] == **it).count();
@@ -67,17 +67,17 @@ impl Lineage {
     }
 }
 
-/// This member's lineage, and the file that holds it.
+/// This member's lineage and its file.
 #[derive(Debug)]
 pub(super) struct LineageFile {
     path: PathBuf,
-    /// Seeds the checksum, so that the file is valid only next to the log that it was written for.
+    /// Seeds the checksum, so that the file is valid only with the log it was written for.
     incarnation: u64,
     lineage: Lineage,
 }
 
 impl LineageFile {
-    /// Without a valid file, starts from what the log and the roster know. Peers supply the rest.
+    /// Without a valid file, starts from the log and cluster configuration. Peers supply the rest.
     pub(super) fn open(data_dir: &Path, log: &Recovered, roster: &Roster) -> Self {
         let (node, incarnation) = (log.identity.node, log.identity.incarnation);
         let path = data_dir.join(LINEAGE);
@@ -85,9 +85,9 @@ impl LineageFile {
         if stored.is_none() && path.exists() {
             tracing::warn!(file = %path.display(), "ignoring a corrupt file; it will be rebuilt");
         }
-        // Several directories may apply for a vacant seat, and the leader chooses one.
+        // Several directories may compete for an unstarted member's ID; the leader picks one.
         let own = roster.is_voter(node).then_some((node, incarnation));
-        // One of these may be an emptied directory, so they count only if the rest outweighs it.
+        // One of these may be a wiped directory, so use them only if the rest outweigh it.
         let met = &log.membership.incarnations;
         let met = (2 * met.len() > log.membership.voters.len()).then(|| met.clone());
         let lineage = Lineage::default()
@@ -106,7 +106,7 @@ impl LineageFile {
         &self.lineage
     }
 
-    /// Durably adds what another member knows. Writes only if that is news.
+    /// Durably merges a peer's lineage. Writes only if it changes.
     pub(super) fn merge(&mut self, theirs: Lineage) -> io::Result<()> {
         let merged = self.lineage.clone().with(theirs.0);
         if merged != self.lineage {

@@ -1,4 +1,4 @@
-//! Messages that wait to be sent to one member.
+//! The queue of outgoing messages to one peer.
 
 use std::{
     collections::VecDeque,
@@ -14,14 +14,14 @@ use tokio_stream::Stream;
 use super::wire::FRAME_BYTES_MAX;
 use crate::metrics::LinkCounters;
 
-/// Messages that may wait for a slow member.
+/// Maximum queued messages.
 const QUEUED_MAX: usize = 8_192;
-/// Bytes that these messages may have together.
+/// Maximum total size of queued messages.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
 const _: () = assert!(QUEUED_BYTES_MAX > FRAME_BYTES_MAX);
-/// Messages in one frame.
+/// Maximum messages per frame.
 const FRAME_MESSAGES_MAX: usize = 256;
-/// A frame with this many bytes gets no more messages.
+/// Size at which a frame is full.
 const FRAME_BYTES_ENOUGH: usize = 1 << 20;
 
 /// A bounded queue. It accepts messages only while a stream drains it.
@@ -33,7 +33,7 @@ pub(super) struct Outbox {
 
 #[derive(Debug, Default)]
 struct Queue {
-    /// The number of the newest stream. An older one may still exist.
+    /// The number of the latest stream. An older one may still exist.
     stream: u64,
     open: bool,
     messages: VecDeque<(PeerMessage, usize)>,
@@ -70,8 +70,7 @@ impl Outbox {
         }
     }
 
-    /// Begins a stream: first the greeting, then everything that is queued from now on. Ends the
-    /// previous stream.
+    /// Starts a stream of the greeting and all messages queued from now on. Ends the previous one.
     pub(super) fn open(self: &Arc<Self>, greeting: PeerGreeting) -> Frames {
         let mut queue = self.queue();
         let stream = queue.stream + 1;
@@ -113,7 +112,7 @@ impl Outbox {
     }
 
     fn queue(&self) -> MutexGuard<'_, Queue> {
-        // No code panics while the queue is half changed.
+        // Ignore poisoning: nothing panics in the middle of an update.
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -190,7 +189,7 @@ mod tests {
         }
     }
 
-    /// The next frame, if it is available at once.
+    /// Polls for the next frame without waiting.
     fn next(frames: &mut Frames) -> Poll<Option<PeerFrame>> {
         Pin::new(frames).poll_next(&mut Context::from_waker(Waker::noop()))
     }

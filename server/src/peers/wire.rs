@@ -1,11 +1,10 @@
-//! Frames on a connection between two members. Each is a [`PeerFrame`] after its length, a
-//! big-endian number of four bytes.
+//! The peer wire format: each frame is a 4-byte big-endian length followed by a [`PeerFrame`].
 //!
-//! Frames share a port with HTTP/2, which carries checkpoints. HTTP/2 begins with the letter `P`. A
-//! frame cannot begin with that byte, because its length would exceed the maximum.
+//! Frames share a port with HTTP/2, which carries checkpoints. HTTP/2 starts with the letter `P`; a
+//! frame cannot, because its length would exceed the maximum.
 //!
-//! Both sides send at least an empty frame every second, so that each notices when the other has
-//! vanished. Elections do not depend on this.
+//! Both sides send at least an empty frame every second to detect a dead peer. Elections do not
+//! depend on this.
 
 use std::{io, mem, time::Duration};
 
@@ -23,14 +22,14 @@ use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 
 use crate::config::tls::FRAMES;
 
-/// How often each side sends something.
+/// The keepalive interval.
 const BEAT: Duration = Duration::from_secs(1);
-/// The connection ends after this many intervals without anything from the other side.
+/// Keepalive intervals without input before the connection is closed.
 const SILENT_BEATS_MAX: u32 = 4;
-/// The largest frame: a batch of messages, or one message that is larger than a batch.
+/// Maximum frame size: a batch of messages, or a single larger message.
 pub(super) const FRAME_BYTES_MAX: usize = limits::LARGE_COMMAND_BYTES_MAX + (8 << 20);
 const READ_BYTES: usize = 64 << 10;
-/// The most memory that the encoding buffer keeps between frames.
+/// Maximum capacity that the encoding buffer retains between frames.
 const BUFFER_BYTES_KEPT: usize = 2 << 20;
 
 #[derive(Debug)]
@@ -69,8 +68,8 @@ impl Wire {
         self.to.send(frame).await
     }
 
-    /// Sends these frames and delivers incoming ones until the connection ends. It is no error if
-    /// the other side closes the connection, or if `frames` ends.
+    /// Sends `frames` and delivers incoming ones until the connection ends. Returns `Ok` if the
+    /// peer closes the connection or `frames` ends.
     pub(super) async fn carry(
         mut self,
         mut frames: impl tokio_stream::Stream<Item = PeerFrame> + Unpin,
@@ -103,7 +102,7 @@ impl Wire {
                         deliver(frame);
                     }
                     _ = beats.tick() => {
-                        // A long frame on a slow link is no silence.
+                        // A partly received frame counts as activity.
                         let before = mem::replace(&mut begun_bytes, self.from.read_buffer().len());
                         silent = if begun_bytes == before { silent + 1 } else { 0 };
                     }
@@ -142,21 +141,19 @@ async fn next(
     let Some(bytes) = from.next().await.transpose()? else {
         return Ok(None);
     };
-    // Decoding from a slice copies the contents. Log entries stay in memory for long, and would
-    // otherwise keep the whole read buffer alive.
+    // Decode from a slice to copy: long-lived log entries would otherwise pin the read buffer.
     Ok(Some(PeerFrame::decode(&bytes[..])?))
 }
 
-/// `Delay` prevents a burst of ticks after this process has stalled. The burst would look like
-/// silence, although frames wait to be read.
+/// `Delay` avoids a burst of ticks after a process stall, which would look like a silent peer.
 fn beats() -> time::Interval {
     let mut beats = time::interval(BEAT);
     beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
     beats
 }
 
-/// Whether an accepted connection carries frames. With TLS, both sides have agreed on that;
-/// otherwise the first byte tells, since the member that dials always sends first.
+/// Whether an accepted connection carries frames. With TLS, ALPN decides; otherwise the first byte
+/// does, since the dialing side always sends first.
 pub(super) async fn carries_frames(stream: &Stream) -> io::Result<bool> {
     const HTTP: &[u8] = b"P";
     let mut first = [0];
@@ -195,7 +192,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn frames_arrive_whole_and_in_order() {
+    async fn frames_arrive_intact_and_in_order() {
         let (one, other) = pair().await;
         let sent = [frame(0), frame(5_000_000), frame(1), frame(70_000)];
         let frames = tokio_stream::iter(sent.clone()).chain(tokio_stream::pending());
@@ -229,7 +226,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_frame_above_the_size_limit_is_refused_before_it_is_read() {
+    async fn an_oversized_frame_is_rejected_before_it_is_read() {
         let (mut one, other) = pair().await;
         one.write_all(&[0x7f, 0, 0, 0]).await.unwrap();
         let other = Stream::Plain(other);

@@ -1,5 +1,5 @@
-//! Saves snapshots to a directory from time to time, as `NAME-20261225T031500Z.db`, and deletes the
-//! oldest. A member touches only files with its own name, so members may share the directory.
+//! Periodically saves snapshots as `NAME-20261225T031500Z.db` and deletes the oldest. A member
+//! touches only files with its own name, so members can share the directory.
 
 use std::{
     fs,
@@ -27,17 +27,17 @@ use crate::{
 const DATE: &str = "%Y%m%dT%H%M%SZ";
 const WHOLE: &str = ".db";
 const UNFINISHED: &str = ".db.part";
-/// The longest pause after a failure.
+/// Maximum delay before retrying a failed save.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
 impl Backups {
-    /// So that a wrong path shows at the start, and not when a backup is needed.
+    /// Detects an unusable directory at startup rather than when a backup is needed.
     pub(crate) fn check_directory(&self) -> io::Result<()> {
         storage::make_durable(&self.directory)?;
         Ok(access(self.directory.join("."), Access::WRITE_OK)?)
     }
 
-    /// A member's files with this ending, the oldest first.
+    /// A member's files with this suffix, oldest first.
     fn files(&self, prefix: &str, ending: &str) -> io::Result<Vec<(Timestamp, PathBuf)>> {
         let dated = |entry: fs::DirEntry| {
             let name = entry.file_name();
@@ -53,7 +53,7 @@ impl Backups {
         Ok(files)
     }
 
-    /// Old files go only once the new one is durable. Blocks.
+    /// Saves a snapshot, blocking. Old files are deleted only once the new one is durable.
     fn save(&self, context: &ServiceContext, at: Index) -> io::Result<PathBuf> {
         let (prefix, now) = (prefix(context), Timestamp::now());
         for (_, unfinished) in self.files(&prefix, UNFINISHED)? {
@@ -72,7 +72,7 @@ impl Backups {
         part.file.write_all(&hash)?;
         part.finish()?;
         note_saved(context, now);
-        // If the clock went back, the new file is not the last.
+        // If the clock went backwards, the new file does not sort last.
         let others = self.files(&prefix, WHOLE)?.into_iter().rev();
         for (_, old) in others.filter(|it| it.1 != path).skip(self.keep.get() - 1) {
             fs::remove_file(old)?;
@@ -81,8 +81,8 @@ impl Backups {
     }
 }
 
-/// Runs for ever, if this member saves snapshots. The schedule continues from the newest file, so
-/// that frequent restarts neither prevent snapshots nor push out old ones.
+/// Saves snapshots forever, if enabled. The schedule resumes from the newest file, so frequent
+/// restarts neither prevent snapshots nor evict old ones.
 pub(crate) async fn keep_saving(context: Arc<ServiceContext>) {
     let Some(backups) = &context.settings.backups else {
         return;

@@ -1,4 +1,4 @@
-//! Why a server did not start, or stopped.
+//! Errors from starting or running a server.
 
 use crate::{
     auth::jwt::JwtError,
@@ -10,7 +10,7 @@ use crate::{
 use conclave_core::replica::Fatal;
 use std::io;
 
-/// Why a server did not start, or could not go on.
+/// A server failed to start or to keep running.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
     /// The options are invalid.
@@ -19,13 +19,13 @@ pub enum ServerError {
     /// The data directory cannot be used.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The server has an empty data directory, and cannot join the cluster.
+    /// The data directory is empty, and the server cannot join the cluster.
     #[error(transparent)]
     Join(#[from] JoinError),
-    /// The server cannot make a new cluster of its data.
+    /// The server cannot form a new cluster from its data.
     #[error(transparent)]
     Restore(#[from] RestoreError),
-    /// The directory for snapshots cannot be written.
+    /// The snapshot directory is not writable.
     #[error("--snapshot-dir cannot be written")]
     Backups(#[source] io::Error),
     /// The server cannot listen on an address.
@@ -37,13 +37,13 @@ pub enum ServerError {
     /// A key for login tokens cannot be used.
     #[error(transparent)]
     Jwt(#[from] JwtError),
-    /// The system gave no thread or no runtime.
+    /// A thread or runtime could not be created.
     #[error("cannot start a thread")]
     Thread(#[source] io::Error),
-    /// Signals cannot be received.
+    /// Signal handlers could not be installed.
     #[error("cannot listen for signals")]
     Signals(#[source] io::Error),
-    /// The replica cannot go on.
+    /// The replica hit a fatal error.
     #[error(transparent)]
     Fatal(#[from] Fatal),
     /// A bug in the replica.

@@ -1,4 +1,4 @@
-//! What anybody on the network may do with this member, for a warning at its start.
+//! Detects insecure network exposure, for warnings at startup.
 
 use std::net::SocketAddr;
 
@@ -14,7 +14,7 @@ use crate::{
     server::listeners::Addresses,
 };
 
-/// Each danger of these settings, in words. `has_users`: whether clients are asked who they are.
+/// Describes each risk of these settings. `has_users` is whether authentication is enabled.
 pub(crate) fn dangers(
     settings: &Settings,
     addresses: &Addresses,
@@ -41,7 +41,7 @@ pub(crate) fn dangers(
     dangers
 }
 
-/// Where certificates are required, but keep out less than the settings suggest.
+/// Describes where required certificates restrict access less than the settings suggest.
 pub(crate) fn certificate_gaps(settings: &Settings) -> Vec<String> {
     let clients = settings.client_tls.as_ref().filter(|tls| tls.demands);
     let peers = settings.peer_tls.as_ref().filter(|tls| tls.demands);

@@ -1,4 +1,4 @@
-//! Binds the addresses of a server, and chooses TLS or plain text for each.
+//! Binds a server's addresses and selects the TLS mode of each.
 
 use crate::{
     config::{
@@ -19,21 +19,21 @@ use std::{
     sync::Arc,
 };
 
-/// A listener, and what is spoken there.
+/// A listening socket and its acceptor.
 pub(crate) type Listener = (StdListener, Arc<Acceptor>);
 
-/// The addresses at which a server listens, with the ports that the system chose.
+/// A server's listen addresses, including ports chosen by the OS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Addresses {
-    /// For clients.
+    /// Client addresses.
     pub clients: Vec<SocketAddr>,
-    /// For the other members.
+    /// Peer addresses.
     pub peers: Vec<SocketAddr>,
-    /// Those that serve only metrics and health.
+    /// Addresses that serve only metrics and health.
     pub metrics: Vec<SocketAddr>,
 }
 
-/// Reserves each address. One that is given with and without TLS is one socket that speaks both.
+/// Binds each address. An address listed with and without TLS gets one socket that accepts both.
 pub(crate) fn bind_all(addresses: &[Address]) -> Result<Vec<(Bound, TlsMode)>, ServerError> {
     let mut bound: Vec<(Bound, TlsMode)> = Vec::new();
     for (index, address) in addresses.iter().enumerate() {
@@ -73,7 +73,7 @@ pub(crate) fn local_addresses(listeners: &[Listener]) -> Vec<SocketAddr> {
     addresses.filter_map(Result::ok).collect()
 }
 
-/// What lets clients in at an address, by what is spoken there.
+/// Returns a factory for client acceptors by TLS mode.
 pub(crate) fn client_acceptors(
     settings: &Settings,
     metrics: &Arc<Metrics>,
@@ -92,7 +92,7 @@ pub(crate) fn client_acceptors(
     })
 }
 
-/// What lets in the other members.
+/// Returns a factory for peer acceptors by TLS mode.
 pub(crate) fn peer_acceptors(
     settings: &Settings,
     metrics: &Arc<Metrics>,

@@ -1,4 +1,4 @@
-//! What a server logs about its settings and its role.
+//! Log messages about a server's settings and role.
 
 use crate::{
     api::{http, native::cluster::role_name},
@@ -10,7 +10,7 @@ use conclave_core::replica::{Role, Status};
 use std::{sync::Arc, time::Duration};
 use tokio::time;
 
-/// A new member with a wrong address reaches the others, so nothing else in its log looks wrong.
+/// A new member with a wrong address can still dial out, so nothing else in its log looks wrong.
 pub(crate) async fn warn_if_unreached(context: Arc<ServiceContext>) {
     time::sleep(Duration::from_millis(10 * context.settings.election_ms)).await;
     if !context.votes() && context.handle.status().leader.is_none() {
@@ -24,7 +24,7 @@ pub(crate) async fn warn_if_unreached(context: Arc<ServiceContext>) {
     }
 }
 
-/// Once this member knows whether the cluster has users.
+/// Logs security warnings once this member knows whether authentication is enabled.
 pub(crate) async fn warn_of_dangers(context: Arc<ServiceContext>, addresses: Addresses) {
     while http::is_ready(&context).await.is_err() {
         time::sleep(HEALTH_EVERY).await;
@@ -58,7 +58,7 @@ pub(crate) fn log_start(settings: &Settings, addresses: &Addresses) {
     }
 }
 
-/// As in etcd, certificates that no address uses are no error.
+/// As in etcd, unused certificates are only a warning.
 fn log_idle_tls(settings: &Settings) {
     for (is_idle, port) in [
         (settings.idle_client_tls, "client"),

@@ -1,4 +1,4 @@
-//! Requests to stop, from signals or from the program that runs the server.
+//! Shutdown requests, from signals or from the embedding application.
 
 use std::{future::pending, io};
 
@@ -7,8 +7,7 @@ use tokio::{
     sync::mpsc,
 };
 
-/// The source of requests to stop. The first request stops the server gracefully, the second one at
-/// once.
+/// A source of shutdown requests. The first stops the server gracefully, the second immediately.
 #[derive(Debug)]
 pub struct Shutdown(Source);
 
@@ -18,23 +17,23 @@ enum Source {
     Stopper(mpsc::UnboundedReceiver<()>),
 }
 
-/// Asks a server to stop. Dropping it has no effect.
+/// A handle that requests shutdown. Dropping it has no effect.
 #[derive(Clone, Debug)]
 pub struct Stopper(mpsc::UnboundedSender<()>);
 
 impl Shutdown {
-    /// Treats SIGTERM and SIGINT as requests to stop.
+    /// Treats SIGTERM and SIGINT as shutdown requests.
     pub fn on_signals() -> Self {
         Self(Source::Signals)
     }
 
-    /// Treats each [`Stopper::stop`] as a request to stop.
+    /// Treats each [`Stopper::stop`] as a shutdown request.
     pub fn on_request() -> (Stopper, Self) {
         let (sender, receiver) = mpsc::unbounded_channel();
         (Stopper(sender), Self(Source::Stopper(receiver)))
     }
 
-    /// Starts to listen for requests. Must be called inside a runtime.
+    /// Starts listening for requests. Must be called inside a runtime.
     pub(crate) fn listen(self) -> io::Result<Requests> {
         Ok(match self.0 {
             Source::Signals => Requests::Signals {
@@ -47,7 +46,7 @@ impl Shutdown {
 }
 
 impl Stopper {
-    /// Asks the server to stop. The second call makes it stop at once.
+    /// Requests a graceful shutdown. A second call stops the server immediately.
     pub fn stop(&self) {
         // An error means that the server has already stopped.
         self.0.send(()).ok();

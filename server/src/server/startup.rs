@@ -1,5 +1,4 @@
-//! Finds out which member of which cluster a starting server is: from its data directory, from the
-//! members that it joins, or from its flags.
+//! Determines a server's member and cluster from its data directory, its peers or its flags.
 
 use std::{panic, thread};
 
@@ -15,8 +14,8 @@ use crate::{
     storage::{self, StorageError, members, restore},
 };
 
-/// Completes the options with the members, and reads the files that they name. The caller holds
-/// the lock of the data directory.
+/// Resolves the membership, validates the options and checks the files that they name. The caller
+/// holds the data directory lock.
 pub(crate) fn settings(options: &Options) -> Result<Settings, ServerError> {
     let data_dir = options.data_dir();
     restore::move_in(&data_dir)?;
@@ -54,8 +53,8 @@ pub(crate) fn check_files(settings: &Settings) -> Result<(), ServerError> {
     Ok(())
 }
 
-/// Makes this member the only one of a new cluster, if the flag is given and was not at the last
-/// start: left in a unit file, it would split the cluster at each restart.
+/// Applies `--force-new-cluster`, unless the last start also had it: a flag left in a unit file
+/// would split the cluster on every restart.
 pub(crate) fn force_if_asked(
     options: &Options,
     settings: &mut Settings,
@@ -77,8 +76,8 @@ pub(crate) fn force_if_asked(
     Ok(())
 }
 
-/// Stands in for `members.json` if this member needs nobody's address: it is the only voter, or is
-/// about to be. The log has its ids.
+/// Recovers the IDs from the log without `members.json`. Works only if this member needs no peer
+/// addresses, because it is or is about to be the only voter.
 fn from_log(options: &Options, forces: bool) -> Result<Option<Topology>, ServerError> {
     let Some(log) = storage::read_log(&options.data_dir())? else {
         return Ok(None);
@@ -119,7 +118,7 @@ fn join(options: &Options) -> Result<Option<Topology>, ServerError> {
         let seat = joining::find_seat(alone.topology.own(), &others, &dialler);
         Ok(Some(runtime()?.block_on(seat)?))
     };
-    // The caller's thread may have a runtime already, and then cannot block on another.
+    // The caller's thread may already be in a runtime and thus unable to block on another.
     let found = thread::scope(|scope| scope.spawn(find).join());
     found.unwrap_or_else(|panic| panic::resume_unwind(panic))
 }

@@ -1,4 +1,4 @@
-//! Reports the state of the server to systemd, for units with `Type=notify`, like those of etcd.
+//! Reports the server's state to systemd, for `Type=notify` units such as etcd's.
 
 use std::{
     env,
@@ -12,7 +12,7 @@ use std::{
 
 /// Clients and members can connect.
 pub const READY: &str = "READY=1";
-/// The server has begun to stop.
+/// The server is shutting down.
 pub const STOPPING: &str = "STOPPING=1";
 
 /// Sends a state to the socket in `NOTIFY_SOCKET`. Does nothing if that is not set.

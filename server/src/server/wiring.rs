@@ -31,7 +31,7 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// Opens the node. The returned future runs its turns.
+/// Opens the node. The returned future runs its event loop.
 pub(crate) fn open_node(
     settings: Settings,
     storage: Storage,
@@ -105,7 +105,7 @@ pub(crate) fn open_node(
     Ok((context, turns))
 }
 
-/// Writes each new roster to the data directory, and has the links follow it.
+/// Persists each new cluster configuration and updates the peer links.
 fn follow_roster(settings: &Settings, peers: &Arc<Peers>) -> RosterOutlet {
     let (at_start, data_dir) = (settings.topology.clone(), settings.data_dir.clone());
     let peers = Arc::clone(peers);
@@ -120,7 +120,7 @@ fn follow_roster(settings: &Settings, peers: &Arc<Peers>) -> RosterOutlet {
     })
 }
 
-/// The callbacks through which the node sends everything.
+/// The node's output callbacks.
 fn outlets(
     roster: RosterOutlet,
     arrived: &Arc<Notify>,
@@ -166,8 +166,7 @@ fn outlets(
     }
 }
 
-/// The work of the loop thread: the node's turns, the links to other members, and, if there are no
-/// I/O threads, clients.
+/// The node thread's work: the event loop, the peer links and, without I/O threads, clients.
 pub(crate) async fn run_node(
     turns: impl Future<Output = Result<(), Fatal>> + Send + 'static,
     links: impl Future<Output = ()> + Send + 'static,
@@ -176,15 +175,13 @@ pub(crate) async fn run_node(
     // The links end with the runtime.
     tokio::spawn(links);
     let clients = clients.map(tokio::spawn);
-    // Spawned as a task: waking the future that `block_on` runs costs a write and a read of an
-    // eventfd, even from the same thread.
+    // Spawn it: waking `block_on`'s future costs an eventfd write and read, even on this thread.
     match tokio::spawn(turns).await {
         Ok(ended) => ended?,
         Err(error) => panic::resume_unwind(error.into_panic()),
     }
     if let Some(clients) = clients {
-        // Clients still get their answers. The result is ignored, since a panic ends the process in
-        // release builds.
+        // Let clients get their responses. Ignore the result: a panic aborts release builds.
         clients.await.ok();
     }
     Ok(())

@@ -1,8 +1,8 @@
-//! Reports what the data directory of a stopped server holds, and whether a server would start from
-//! it. This never changes the directory.
+//! Inspects a stopped server's data directory without changing it: reports its contents and whether
+//! a server would start from it.
 //!
-//! The verdict comes from the same code as a start, up to the point where a start begins to write.
-//! Opening a checkpoint's database may write as well, so each checkpoint is verified in a copy.
+//! It runs the startup code up to the first write. Opening a checkpoint's database may also write,
+//! so each checkpoint is verified in a copy.
 
 use std::{
     fs::Permissions,
@@ -33,12 +33,11 @@ use crate::storage::{
 /// The contents of a data directory.
 #[derive(Debug)]
 pub struct Inspection {
-    /// The contents of the log, if it is undamaged.
+    /// The contents of the log, if it is intact.
     pub log: Option<log::Inspection>,
     /// Oldest first.
     pub checkpoints: Vec<Checkpoint>,
-    /// What a start would load, or why it would fail. Whether the server's flags fit the directory
-    /// is not checked.
+    /// What startup would load, or why it would fail. The server's flags are not checked.
     pub start: Result<Start, StorageError>,
 }
 
@@ -62,18 +61,18 @@ pub struct Content {
     pub term: u64,
     /// The hash of the history up to its newest entry, equal on all members.
     pub digest: u64,
-    /// How many versions of keys it holds.
+    /// The number of key versions.
     pub versions: usize,
-    /// How many sessions it holds.
+    /// The number of sessions.
     pub sessions: usize,
 }
 
-/// What a start would load.
+/// What startup would load.
 #[derive(Clone, Copy, Debug)]
 pub struct Start {
     /// The checkpoint; `None` if the log alone is enough.
     pub checkpoint: Option<Index>,
-    /// How many entries of the log follow the checkpoint.
+    /// The number of log entries after the checkpoint.
     pub entries: u64,
     /// Whether the state before these entries must come from another member.
     pub needs_leader: bool,
@@ -88,10 +87,10 @@ impl Inspection {
     }
 }
 
-/// Inspects a data directory, and locks it meanwhile so that no server can start. Checkpoints are
-/// copied, one at a time, to the system's directory for temporary files (`TMPDIR`).
+/// Inspects a data directory while holding its lock, so that no server can start. Copies one
+/// checkpoint at a time to `TMPDIR`.
 ///
-/// Fails if the directory cannot be read, or is in use ([`StorageError::InUse`]).
+/// Fails if the directory cannot be read or is in use ([`StorageError::InUse`]).
 pub fn inspect(data_dir: &Path) -> Result<Inspection, StorageError> {
     let failed = &storage::failed(data_dir);
     // Keeps the directory locked until the end of this function.
@@ -152,7 +151,7 @@ pub fn inspect(data_dir: &Path) -> Result<Inspection, StorageError> {
         .and_then(|()| storage::check_not_replaced(data_dir))
         .and_then(|()| members::load(data_dir))
         .and(start);
-    // Also verifies the checkpoints that a start would not have tried.
+    // Also verify the checkpoints that startup would not have tried.
     newest_first.for_each(drop);
     checkpoints.reverse();
     Ok(Inspection {
@@ -162,8 +161,8 @@ pub fn inspect(data_dir: &Path) -> Result<Inspection, StorageError> {
     })
 }
 
-/// Writes a snapshot of a stopped member, marked as possibly stale. It has the member's whole log,
-/// committed or not. Like [`inspect`], this changes nothing in the directory and needs room for a
+/// Writes a snapshot of a stopped member, marked as possibly stale. It includes the whole log,
+/// committed or not. Like [`inspect`], this leaves the directory unchanged and needs space for a
 /// checkpoint in `TMPDIR`.
 pub fn save_snapshot(data_dir: &Path, to: &mut PartFile) -> Result<(), restore::RestoreError> {
     let (path, directory) = (data_dir.to_owned(), data_dir.join(CHECKPOINTS));
@@ -191,7 +190,7 @@ pub fn save_snapshot(data_dir: &Path, to: &mut PartFile) -> Result<(), restore::
 }
 
 impl Start {
-    /// The start in an empty directory.
+    /// Startup from an empty directory.
     fn new() -> Self {
         Self {
             checkpoint: None,
@@ -200,7 +199,7 @@ impl Start {
         }
     }
 
-    /// The start with a log whose preceding entries are in no valid checkpoint.
+    /// Startup with a log whose preceding entries are in no valid checkpoint.
     fn without_state(log: &log::Inspection) -> Self {
         Self {
             checkpoint: None,
@@ -261,7 +260,7 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The size of the files on disk, without holes.
+/// Disk usage, excluding holes.
 fn bytes_below(path: &Path) -> io::Result<u64> {
     let metadata = fs::symlink_metadata(path)?;
     if !metadata.is_dir() {

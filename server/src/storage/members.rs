@@ -1,9 +1,8 @@
-//! `members.json` in the data directory: the members of the cluster, with their ids and addresses.
+//! Reads and writes `members.json`, which lists the cluster's members, IDs and addresses.
 //!
-//! It is written at a member's first start and at each change of members. It counts instead of the
-//! `initial-*` flags, as in etcd. So a directory stays usable when addresses, names or the token in
-//! the flags change. Version 0.1.0 neither writes nor reads this file: it computes the same ids from
-//! its flags.
+//! It is written on first start and on every membership change. As in etcd, it overrides the
+//! `initial-*` flags, so a directory stays usable when their addresses, names or token change.
+//! Version 0.1.0 ignores this file and computes the same IDs from its flags.
 
 use std::{fmt::Write as _, fs, io, path::Path};
 
@@ -24,14 +23,12 @@ use crate::{
 };
 
 pub(crate) const FILE: &str = "members.json";
-/// The version of the format. Newer ones are refused.
+/// The format version. Newer ones are rejected.
 const FORMAT: u64 = 1;
 
-/// Reads the members that the data directory names; `None` if it names none. `name` is this member's
-/// name by its flags, which may be a new one.
+/// Reads the stored members, if any. `name` comes from the flags and may rename this member.
 ///
-/// Fails if that is the name of another member, since the directory is then probably the other
-/// one's.
+/// Fails if `name` belongs to another member, since the directory is then probably the wrong one.
 pub(crate) fn read(data_dir: &Path, name: &str) -> Result<Option<Topology>, StorageError> {
     let Some(mut topology) = load(data_dir)? else {
         return Ok(None);
@@ -51,7 +48,7 @@ pub(crate) fn read(data_dir: &Path, name: &str) -> Result<Option<Topology>, Stor
     Ok(Some(topology))
 }
 
-/// The members as the file has them.
+/// Loads the members exactly as stored.
 pub(crate) fn load(data_dir: &Path) -> Result<Option<Topology>, StorageError> {
     let path = data_dir.join(FILE);
     let text = match fs::read(&path) {
@@ -63,8 +60,7 @@ pub(crate) fn load(data_dir: &Path) -> Result<Option<Topology>, StorageError> {
     parsed.map(Some).ok_or(StorageError::Members { path })
 }
 
-/// Writes the members, unless the directory names them already. A crash leaves the old file or the
-/// new one.
+/// Writes the members atomically, unless they are unchanged.
 pub(crate) fn write(data_dir: &Path, topology: &Topology) -> io::Result<()> {
     let path = data_dir.join(FILE);
     let text = format!("{:#}\n", describe(topology));
@@ -95,7 +91,7 @@ fn describe(topology: &Topology) -> Value {
     })
 }
 
-/// Of all that the file says, so that a damaged address or id is noticed.
+/// Covers all of the file's contents, to detect a corrupt address or ID.
 fn checksum(topology: &Topology) -> String {
     let mut text = format!("{FORMAT} {:x} {}", topology.cluster, topology.own().id);
     for member in topology.members() {
@@ -103,7 +99,7 @@ fn checksum(topology: &Topology) -> String {
         write!(text, "\n{} {} {url}", member.id, member.name).expect("a string takes all");
     }
     let mut bytes = text.into_bytes();
-    // Founders have nothing more.
+    // Founding members have no further fields.
     let is_founder = |it: &Member| it.suffrage == Suffrage::Voter && it.incarnation == 0;
     if topology.version > 0 || !topology.members().iter().all(is_founder) {
         bytes.extend(topology.roster().to_schema().encode_to_vec());
@@ -175,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_list_of_members_is_refused() {
+    fn a_corrupt_member_list_is_rejected() {
         let path = Scratch::new("members");
         let refused = |text: &str| {
             fs::write(path.join(FILE), text).unwrap();

@@ -1,10 +1,10 @@
-//! Makes the data directory of a new cluster from old data: from a snapshot, or from the directory
-//! of a member whose majority is lost.
+//! Creates a new cluster's data directory from a snapshot, or from the directory of a member that
+//! has lost its quorum.
 //!
-//! The new files are written to `restore.part/` inside the data directory, which may be a mount
-//! point and so cannot be renamed itself. Renaming that to `restore.ready/` decides: from then on,
-//! each start finishes moving them into place. The cluster gets a new id, so that no old member can
-//! talk to it. Two restores of one file have the same id, and `peers::lineage` keeps them apart.
+//! Files are staged in `restore.part/` inside the data directory, which may be a mount point and
+//! cannot itself be renamed. The rename to `restore.ready/` is the commit point: any later start
+//! finishes moving the files into place. The cluster gets a new ID, so no old member can connect.
+//! Two restores of one file get the same ID; `peers::lineage` keeps them apart.
 
 use std::{
     fs::{self, File},
@@ -40,23 +40,23 @@ use crate::{
 
 pub(crate) const UNFINISHED: &str = "restore.part";
 pub(crate) const READY: &str = "restore.ready";
-/// Keeps the files that a forced start replaced.
+/// Holds the files that a forced start replaced.
 const BEFORE: &str = "before-force";
 /// Exists from a forced start until the first start without the flag.
 pub(crate) const FORCED: &str = "forced";
 /// Exists from a restore until the first start.
 pub(crate) const UNSTARTED: &str = "restore.unstarted";
-/// Records that may wait for the disk.
+/// Records buffered for the disk.
 const QUEUED_MAX: usize = 128;
 
 /// Where the revisions of a restored cluster continue. Must be the same on all its members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Revisions {
-    /// With 14 digits, unless the snapshot's have more.
+    /// 14-digit revisions, unless the snapshot's are longer.
     #[default]
     Short,
-    /// With 15 digits, above those of any cluster that was restored under apply version 4.
+    /// 15-digit revisions, above those of any cluster restored under apply version 4.
     Large,
 }
 
@@ -76,9 +76,9 @@ pub fn check(options: &Options) -> Result<(), RestoreError> {
     }
 }
 
-/// Fills the empty data directory of one member. Of the options, only the name, the directory and
-/// those that begin with `initial_` count. Members that restore the same file with the same list
-/// and token form one cluster.
+/// Restores a snapshot into one member's empty data directory. Uses only the name, the directory
+/// and the `initial_` options. Members that restore the same file with the same member list and
+/// token form one cluster.
 pub fn from_snapshot(
     snapshot: &Snapshot,
     options: &Options,
@@ -97,7 +97,7 @@ pub fn from_snapshot_with(
         Revisions::Short => 0,
         Revisions::Large => LARGE_REVISIONS_FROM,
     };
-    // All that the first checkpoint depends on: members that differ in it must not form a cluster.
+    // Add every input of the first checkpoint: members that differ in one must not form a cluster.
     options.initial_cluster_token += &format!("{} {APPLY_VERSION} {floor}", snapshot.hash);
     let (topology, path) = (options.founders()?, options.data_dir());
     if !snapshot.is_verified() {
@@ -114,7 +114,7 @@ pub fn from_snapshot_with(
     Ok((topology, contents))
 }
 
-/// Whether a start with these options makes a new cluster.
+/// Whether starting with these options forces a new cluster.
 pub(crate) fn will_force(options: &Options) -> bool {
     options.force_new_cluster && !options.data_dir().join(FORCED).exists()
 }
@@ -129,8 +129,7 @@ pub(crate) fn clear_markers(options: &Options) -> Result<(), StorageError> {
         .map_err(failed(&data_dir))
 }
 
-/// Makes this member, at this address, the only one of a new cluster. The caller holds the lock of
-/// the data directory.
+/// Forms a new cluster of only this member at `peer_url`. The caller holds the directory lock.
 pub(crate) fn force(settings: &Settings, peer_url: Url) -> Result<Topology, RestoreError> {
     let (path, name) = (&settings.data_dir, &settings.name);
     let no_state = || RestoreError::NoState { path: path.clone() };
@@ -157,7 +156,7 @@ pub(crate) fn force(settings: &Settings, peer_url: Url) -> Result<Topology, Rest
     Ok(topology)
 }
 
-/// Renames what an earlier forced start has kept: it may be the only copy of the original data.
+/// Renames the files kept by an earlier forced start: they may be the only copy of the data.
 fn keep_earlier_files(data_dir: &Path) -> io::Result<()> {
     let before = data_dir.join(BEFORE);
     let mut names = (1..).map(|number: u32| before.with_extension(number.to_string()));
@@ -167,7 +166,7 @@ fn keep_earlier_files(data_dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Applies the whole log: the commit index on disk lags behind what clients were told.
+/// Applies the whole log, since the commit index on disk lags behind acknowledged writes.
 pub(crate) fn replay(
     data_dir: &Path,
     mut state: State<Primitives>,
@@ -187,7 +186,7 @@ pub(crate) fn replay(
     }
 }
 
-/// The state as the records of a checkpoint.
+/// Encodes the state as checkpoint records.
 pub(crate) fn records(state: &mut State<Primitives>) -> impl Iterator<Item = Bytes> {
     state.freeze();
     checkpoint::records(iter::from_fn(|| {
@@ -202,8 +201,8 @@ fn read_state(state: &mut State<Primitives>, sink: Sink<'_>) -> io::Result<Revis
     Ok(state.keyspace().revision())
 }
 
-/// Writes all files of a member to [`UNFINISHED`]. `read` gives the old records and their newest
-/// revision. After a failure the folder stays, empty, so that no server starts without the data.
+/// Writes all of a member's files to [`UNFINISHED`]. `read` yields the old records and their newest
+/// revision. A failure leaves that directory empty, so that no server starts without the data.
 fn stage<T>(
     data_dir: &Path,
     topology: &Topology,
@@ -242,7 +241,7 @@ fn write_checkpoint<T>(
         let writer = scope.spawn(|| store.write(at.into(), &mut records.into_iter()));
         (convert(), writer.join())
     });
-    // A failure of the disk makes the reader fail, too.
+    // Check the writer first: a disk failure also makes the reader fail.
     let written = written.unwrap_or_else(|panic| panic::resume_unwind(panic));
     written.map_err(failed(path))?;
     let result = converted.map_err(RestoreError::Snapshot)?;
@@ -251,7 +250,7 @@ fn write_checkpoint<T>(
     Ok(result)
 }
 
-/// An empty log that continues the first checkpoint.
+/// Writes an empty log that continues from the first checkpoint.
 fn write_log(path: &Path, topology: &Topology) -> Result<(), StorageError> {
     let first = storage::first_contents(topology, random::random());
     let (commit, term) = FirstCheckpoint::AT;
@@ -276,7 +275,7 @@ fn commit(data_dir: &Path, marker: &str) -> io::Result<()> {
     move_files(data_dir)
 }
 
-/// Finishes a restore or a forced start that was cut off after it was decided.
+/// Finishes a restore or forced start that was interrupted after its commit point.
 pub(crate) fn move_in(data_dir: &Path) -> Result<(), StorageError> {
     if !data_dir.join(READY).is_dir() {
         return Ok(());
@@ -284,7 +283,7 @@ pub(crate) fn move_in(data_dir: &Path) -> Result<(), StorageError> {
     move_files(data_dir).map_err(failed(data_dir))
 }
 
-/// Can be repeated after a crash at any point.
+/// Safe to rerun after a crash at any point.
 fn move_files(data_dir: &Path) -> io::Result<()> {
     let (ready, before) = (data_dir.join(READY), data_dir.join(BEFORE));
     // These describe the old cluster.
@@ -313,7 +312,7 @@ fn remove(directory: &Path) -> io::Result<()> {
     }
 }
 
-/// Why no new cluster was made.
+/// A restore or forced start failed.
 #[derive(Debug, thiserror::Error)]
 #[expect(
     missing_docs,
@@ -345,7 +344,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_start_finishes_a_move_that_was_cut_off_at_any_step() {
+    fn startup_finishes_a_move_interrupted_at_any_step() {
         let names = [members::FILE, CHECKPOINTS, LOG];
         for done in 0..=2 * names.len() {
             let scratch = Scratch::new("move");

@@ -1,9 +1,8 @@
-//! Snapshot files: etcd's database, followed by its SHA-256. etcd and its tools read them, and this
-//! server reads theirs.
+//! Snapshot files, interchangeable with etcd's: an etcd database followed by its SHA-256.
 //!
-//! `bolt` is the format of the database, and `schema` what is in it. `export` makes a file of a
-//! checkpoint, and `import` the records of a checkpoint of a file; `first_format` does that for the
-//! files of version 0.1.0. `audit` checks files without a valid hash.
+//! `bolt` implements the database format, and `schema` its contents. `export` turns a checkpoint
+//! into a file, and `import` a file into checkpoint records; `first_format` imports the files of
+//! version 0.1.0. `audit` checks files without a valid hash.
 
 mod audit;
 mod bolt;
@@ -27,11 +26,11 @@ pub(crate) use self::export::Export;
 pub use crate::config::backups::Backups;
 
 const HASH_BYTES: u64 = 32;
-/// Without the hash, the length of a file is a multiple of this.
+/// A file's length, excluding the hash, is a multiple of this.
 const BLOCK_BYTES: u64 = 512;
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// Takes the records of a checkpoint, one at a time.
+/// Receives checkpoint records one at a time.
 pub(crate) type Sink<'a> = &'a mut dyn FnMut(Record) -> io::Result<()>;
 
 /// A snapshot file that is open for reading.
@@ -40,53 +39,52 @@ pub struct Snapshot {
     file: File,
     /// The size of the file.
     pub bytes: u64,
-    /// The SHA-256 of the file without the hash at its end, in hexadecimal.
+    /// The hex SHA-256 of the file, excluding its trailing hash.
     pub hash: String,
-    /// Whether the file ends with that hash; `None` if it ends with none, like a copy of etcd's
-    /// `member/snap/db`.
+    /// Whether the trailing hash matches; `None` if there is none, as in etcd's `member/snap/db`.
     pub is_intact: Option<bool>,
-    /// Whether it was saved without a majority, and so may lack acknowledged writes.
+    /// Whether it was saved without a quorum and may lack acknowledged writes.
     pub is_possibly_stale: bool,
 }
 
-/// Who wrote a snapshot.
+/// The software that wrote a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     /// This server, in any version.
     Conclave,
     /// etcd.
     Etcd,
-    /// etcd, which was restored from a snapshot of Conclave, and has changed keys since. The
-    /// queues, counters and sequences in the file no longer fit the keys, and are left out.
+    /// An etcd that was restored from a Conclave snapshot and has since changed keys. The file's
+    /// queues, counters and sequences no longer match the keys and are skipped.
     EtcdAfterConclave,
 }
 
-/// What a snapshot holds.
+/// A summary of a snapshot's contents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Contents {
-    /// Who wrote it.
+    /// The software that wrote it.
     pub origin: Origin,
     /// The newest revision.
     pub revision: Revision,
-    /// The keys of clients that exist at that revision.
+    /// The number of client keys at that revision.
     pub keys: u64,
-    /// Leases and sessions.
+    /// The number of leases and sessions.
     pub leases: u64,
-    /// Users.
+    /// The number of users.
     pub users: u64,
-    /// The records of queues, counters and sequences.
+    /// The number of queue, counter and sequence records.
     pub records: u64,
 }
 
 impl Snapshot {
-    /// Opens a file, and reads it once for its hash.
+    /// Opens a file and reads it once to compute its hash.
     pub fn open(path: &Path) -> io::Result<Self> {
         if !fs::metadata(path)?.is_file() {
             return Err(invalid("it is no regular file"));
         }
         let file = File::open(path)?;
         let bytes = file.metadata()?.len();
-        // Also rejects another kind of file before all of it is read.
+        // This also rejects other file types before reading them in full.
         let is_possibly_stale =
             !first_format::is_one(&file) && is_marked_stale(&bolt::Reader::open(&file)?)?;
         let has_hash = bytes % BLOCK_BYTES == HASH_BYTES;
@@ -133,7 +131,7 @@ impl Snapshot {
         Ok(contents)
     }
 
-    /// Passes all records to the sink. Keeps the names of keys in memory, but no values.
+    /// Passes all records to the sink. Keeps key names in memory, but no values.
     pub(crate) fn read(&self, sink: Sink<'_>) -> io::Result<Contents> {
         let (mut keys, mut leases, mut users, mut records) = (0, 0, 0, 0);
         let mut counting = |record: Record| {
@@ -166,22 +164,22 @@ impl Snapshot {
     }
 }
 
-/// Whether a file begins like a snapshot.
+/// Whether a file starts like a snapshot.
 pub(crate) fn is_one(path: &Path) -> bool {
     let begins_so = |file: File| first_format::is_one(&file) || bolt::Reader::open(&file).is_ok();
     path.is_file() && File::open(path).is_ok_and(begins_so)
 }
 
-/// etcd copies the mark into its own snapshots, where it means nothing.
+/// etcd copies the stale marker into its own snapshots, where it is meaningless.
 fn is_marked_stale(file: &bolt::Reader<'_>) -> io::Result<bool> {
     Ok(file.get(schema::OWN_META, schema::STALE)?.is_some() && !import::has_been_in_etcd(file)?)
 }
 
-/// A snapshot file that is being written, as `NAME.part`. Only its owner can read it. It is removed
-/// if it is dropped unfinished, so a file with the final name is always whole.
+/// A snapshot being written as `NAME.part`, readable only by its owner. It is removed if dropped
+/// unfinished, so a file with the final name is always complete.
 #[derive(Debug)]
 pub struct PartFile {
-    /// Takes the bytes.
+    /// The file to write to.
     pub file: File,
     /// `None` once the file has its final name.
     part: Option<PathBuf>,
@@ -189,7 +187,7 @@ pub struct PartFile {
 }
 
 impl PartFile {
-    /// Begins a file, or takes over what a killed process left. Fails while another one writes it.
+    /// Creates the file, or reuses one left by a killed process. Fails if another is writing it.
     pub fn create(path: &Path) -> io::Result<Self> {
         if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
             return Err(invalid("it is no regular file"));
@@ -211,7 +209,7 @@ impl PartFile {
         })
     }
 
-    /// Reads the file back, makes it durable, and gives it its name.
+    /// Syncs and verifies the file, then renames it to its final name.
     pub fn finish(mut self) -> io::Result<Snapshot> {
         let part = self.part.as_ref().expect("it is finished once");
         self.file.sync_all()?;
@@ -229,7 +227,7 @@ impl PartFile {
 impl Drop for PartFile {
     fn drop(&mut self) {
         if let Some(part) = &self.part {
-            // The error that ended the writing matters more.
+            // Ignore this error in favor of the one that aborted the write.
             fs::remove_file(part).ok();
         }
     }

@@ -1,4 +1,4 @@
-//! Reasons not to start: the server would serve an empty or stale state in place of the real one.
+//! Startup checks that prevent serving an empty or stale state instead of the real one.
 
 use std::{
     fs, io,
@@ -13,7 +13,7 @@ use crate::{
     storage::{restore, snapshot},
 };
 
-/// Rejects a directory with data that the operator means to serve, and that a start would ignore.
+/// Rejects a directory with data that the operator intends to serve but startup would ignore.
 pub(crate) fn check_kind(data_dir: &Path) -> Result<(), StorageError> {
     let (has, path) = (|name| data_dir.join(name).is_dir(), data_dir.to_owned());
     match (has(CHECKPOINTS), has(OF_ETCD), has(restore::UNFINISHED)) {
@@ -29,7 +29,7 @@ pub(crate) fn check_kind(data_dir: &Path) -> Result<(), StorageError> {
     }
 }
 
-/// Rejects a data directory if the data that was meant for it is in one of its [`neighbours`].
+/// Rejects a data directory if its intended data is in one of its [`neighbours`].
 pub(crate) fn check_neighbours(options: &Options) -> Result<(), StorageError> {
     let data_dir = options.data_dir();
     let bootstraps = is_new(&data_dir) && options.initial_cluster_state == ClusterState::New;
@@ -65,7 +65,7 @@ pub(crate) fn check_neighbours(options: &Options) -> Result<(), StorageError> {
     })
 }
 
-/// The parent, the entries, and the directory that etcd would use with the same flags.
+/// The parent, the children, and the directory that etcd would use with the same flags.
 fn neighbours(options: &Options) -> impl Iterator<Item = PathBuf> {
     let data_dir = options.data_dir();
     let absolute = path::absolute(&data_dir).unwrap_or_default();
@@ -81,7 +81,7 @@ fn neighbours(options: &Options) -> impl Iterator<Item = PathBuf> {
         .chain(of_etcd)
 }
 
-/// Records that a cluster knows this member, as `node`, with another data directory.
+/// Records that a cluster knows this member as `node` with a different data directory.
 pub(crate) fn mark_replaced(data_dir: &Path, node: NodeId) -> io::Result<()> {
     let reason = format!("{}\n", Fatal::Replaced { node });
     replace_file(&data_dir.join(REPLACED), reason.as_bytes())

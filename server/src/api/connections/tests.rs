@@ -1,4 +1,4 @@
-//! Tests over real sockets, with clients that control every byte.
+//! Connection tests over real sockets, using raw clients.
 
 use std::future::pending;
 
@@ -25,7 +25,7 @@ const END_HEADERS: u8 = 4;
 /// `GET /` over `http`, as indexed fields.
 const GET_ROOT: &[u8] = b"\x82\x86\x84";
 
-/// A connection to a server that answers `GET /`.
+/// Connects to a new server that serves `GET /`.
 async fn connect(keepalive: Keepalive) -> TcpStream {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let client = TcpStream::connect(listener.local_addr().unwrap());
@@ -40,14 +40,14 @@ async fn connect(keepalive: Keepalive) -> TcpStream {
     sender.send(connection).await.unwrap();
     tokio::spawn(async move {
         let routes = Routes::of_http(Router::new().route("/", get(async || "here")));
-        // Without the sender, the server would let connections finish and end.
+        // Dropping the sender would shut the server down.
         let _sender = sender;
         serve(routes, connections, keepalive, STREAMS.into(), pending()).await;
     });
     client.unwrap()
 }
 
-/// A client that speaks HTTP/2 and controls every frame.
+/// A raw HTTP/2 client.
 struct Http2 {
     stream: TcpStream,
     last_id: u32,
@@ -70,7 +70,7 @@ impl Http2 {
         self.stream.write_all(&frame).await.unwrap();
     }
 
-    /// The type of the next frame, and its stream.
+    /// Returns the type and stream ID of the next frame.
     async fn next(&mut self) -> io::Result<(u8, u32)> {
         let mut head = [0; 9];
         self.stream.read_exact(&mut head).await?;
@@ -80,8 +80,7 @@ impl Http2 {
         Ok((kind, u32::from_be_bytes(id)))
     }
 
-    /// Sends a request with [`GET_ROOT`] and these headers. Returns the type of the answering
-    /// frame.
+    /// Sends [`GET_ROOT`] with these headers and returns the type of the response frame.
     async fn get(&mut self, headers: &[u8]) -> io::Result<u8> {
         self.last_id = (self.last_id + 1) | 1;
         let id = self.last_id;
@@ -102,11 +101,10 @@ async fn a_client_may_send_any_authority_header() {
     let mut client = Http2::connect(Keepalive::default()).await;
     let several = b"\x1b127.0.0.1:2379,127.0.0.1:23";
     let forms: [&[u8]; 6] = [
-        // As gRPC's C core sends it: the name as text, added to the dynamic table, and then by
-        // index.
+        // As gRPC's C core sends it: a literal name added to the dynamic table, then its index.
         b"\x40\x0a:authority",
         b"",
-        // The name by index, without adding the field, and by the index of an earlier field.
+        // An indexed name: with indexing, without, and referring to an earlier field.
         b"\x41",
         b"\x01",
         b"\x0f\x30",
@@ -151,8 +149,7 @@ async fn keepalive_accepts_any_frame_and_closes_silent_connections() {
         timeout: Duration::from_secs(1),
     })
     .await;
-    // The client answers no ping, as if the answer were stuck behind other data, but it still
-    // reads.
+    // The client stays active but acknowledges no ping, as if the ack were stuck behind data.
     for _ in 0..50 {
         time::sleep(Duration::from_millis(100)).await;
         client.send(8, 0, 0, &[0, 0, 0, 1]).await;
@@ -168,7 +165,7 @@ async fn keepalive_accepts_any_frame_and_closes_silent_connections() {
 }
 
 #[tokio::test]
-async fn clients_are_told_the_limit_of_streams() {
+async fn the_stream_limit_is_advertised() {
     const MAX_CONCURRENT_STREAMS: u8 = 3;
     let mut stream = Http2::connect(Keepalive::default()).await.stream;
     let mut head = [0; 9];

@@ -1,4 +1,4 @@
-//! `etcdserverpb.Auth`: users, their passwords and roles.
+//! `etcdserverpb.Auth`: users, passwords and roles.
 
 use std::sync::Arc;
 
@@ -46,11 +46,10 @@ use crate::{
 
 const ANOTHER_KIND: Error = Error::Refused(Refusal::Internal("Auth"));
 
-/// See the module.
 #[derive(Clone, Debug)]
 pub(super) struct AuthService(pub(super) Etcd);
 
-/// Defines the calls: each has a function that answers it.
+/// Implements each RPC by calling the function of the same name.
 macro_rules! calls {
     ($($name:ident($Request:ident) -> $Response:ident: $Method:ident,)*) => {
         #[async_trait]
@@ -123,7 +122,7 @@ async fn authenticate(
             return Err(AuthError::Disabled.into());
         }
         let Some(user) = auth.users().get(&name) else {
-            // What is no name may be a password in the wrong place, so the log has it not.
+            // Never log unknown usernames: they may be passwords.
             return Err(failed("", "there is no such user"));
         };
         if user.password_hash.is_empty() {
@@ -134,7 +133,7 @@ async fn authenticate(
         if !fits.await {
             return Err(failed(&name, "the password is wrong or empty"));
         }
-        // Checking takes long enough for the password to have changed.
+        // The check is slow, so the password may have changed in the meantime.
         let (_, now) = read(etcd).await?;
         let since = now.users().get(&name).map(|user| user.password_revision);
         if now.key() == auth.key() && since == Some(user.password_revision) {
@@ -144,7 +143,7 @@ async fn authenticate(
     }
 }
 
-/// Only the log says what is wrong with a login.
+/// Logs why a login failed. The client gets only a generic error.
 fn failed(user: &str, why: &str) -> Error {
     tracing::warn!(user, from = %caller::address(), why, "refused a login");
     AuthError::Failed.into()
@@ -244,7 +243,7 @@ async fn role_get(etcd: &Etcd, request: AuthRoleGetRequest) -> Result<AuthRoleGe
     let role = role.ok_or(Unchanged::RoleNotFound)?;
     let permissions = role.permissions.iter();
     let perm = match request.role == ROOT {
-        // The role needs no permissions; etcd shows this one.
+        // The root role needs no permissions; etcd reports this one.
         true => vec![granted(
             Kind::ReadWrite,
             Bytes::new(),
@@ -326,8 +325,8 @@ fn granted(kind: Kind, key: Bytes, range_end: Bytes) -> authpb::Permission {
     }
 }
 
-/// The hash to store. As in etcd, a password takes precedence over `given`, a bcrypt hash in base64,
-/// and with a malformed hash no password logs in.
+/// Returns the hash to store. As in etcd, a password takes precedence over `given`, a
+/// base64-encoded bcrypt hash, and a malformed hash matches no password.
 async fn hashed(etcd: &Etcd, password: String, given: &str) -> Result<String, Error> {
     if password.is_empty() {
         // The `base64` tool wraps a hash over two lines.
@@ -341,7 +340,7 @@ async fn hashed(etcd: &Etcd, password: String, given: &str) -> Result<String, Er
     hash.ok_or_else(|| AuthError::PasswordTooLong.into())
 }
 
-/// Users and roles as they are now.
+/// Reads users and roles linearizably.
 async fn read(etcd: &Etcd) -> Result<(Option<ResponseHeader>, Arc<Auth>), Error> {
     let answer = etcd.read(|| Query::Auth).await?;
     let AnswerBody::Auth(auth) = answer.body else {
@@ -350,7 +349,7 @@ async fn read(etcd: &Etcd) -> Result<(Option<ResponseHeader>, Arc<Auth>), Error>
     Ok((etcd.header(answer.revision, answer.term), auth))
 }
 
-/// A member that lags behind admits calls before it knows that authentication is enabled.
+/// Rechecks admin permission: a lagging member admits calls before it learns that auth is enabled.
 fn administers(auth: &Auth) -> Result<(), Error> {
     let current = caller::current();
     let permit = auth.permit(&current).map_err(Refusal::Denied)?;

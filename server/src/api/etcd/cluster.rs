@@ -1,5 +1,5 @@
-//! `etcdserverpb.Cluster`. The leader decides on each change; this service checks addresses, and
-//! asks again while a refusal may pass by itself.
+//! `etcdserverpb.Cluster`: membership changes. The leader decides each change; this service
+//! validates URLs and retries transient rejections.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,13 +21,11 @@ use tonic::{Request, Response, Status};
 use super::{Etcd, RETRY_AFTER, status::Error};
 use crate::{config::options::Url, methods::Method, node::status::Refusal, random};
 
-/// For how many election timeouts a change is repeated. A new leader has heard from all members by
-/// then.
+/// Retry period in election timeouts: long enough for a new leader to hear from all members.
 const PATIENCE_TIMEOUTS: u64 = 4;
-/// Host names have 253 bytes at most, and paths of sockets 108.
+/// Host names have at most 253 bytes, and socket paths 108.
 const URL_BYTES_MAX: usize = 512;
 
-/// See the module.
 #[derive(Clone, Debug)]
 pub(super) struct ClusterService(pub(super) Etcd);
 
@@ -107,7 +105,7 @@ async fn add(etcd: &Etcd, request: MemberAddRequest) -> Result<MemberAddResponse
 async fn remove(etcd: &Etcd, request: MemberRemoveRequest) -> Result<MemberRemoveResponse, Error> {
     let id = NodeId(request.id);
     let was_member = is_member(etcd, request.id);
-    // A member gets no entries after its own removal, perhaps not even the commit of that.
+    // A removed member receives no more entries and may never see its removal committed.
     let gone = async {
         while !etcd.handle.status().roster.removed.contains(&id) {
             time::sleep(RETRY_AFTER).await;
@@ -145,7 +143,7 @@ async fn promote(
     Ok(MemberPromoteResponse { header, members })
 }
 
-/// The roster after a change.
+/// Applies a membership change and returns the new cluster configuration.
 async fn change(etcd: &Etcd, node: u64, change: Change) -> Result<Arc<Roster>, Error> {
     let body = Body::ChangeMembers(ChangeMembers {
         node,
@@ -154,7 +152,7 @@ async fn change(etcd: &Etcd, node: u64, change: Change) -> Result<Arc<Roster>, E
     });
     let until = Instant::now() + patience(etcd);
     loop {
-        // With priority, since overload may be the reason for the change.
+        // Use priority, since overload may be the reason for the change.
         let error = match etcd.priority_command(body.clone()).await.map(|it| it.body) {
             Ok(AnswerBody::Members(Ok(roster))) => return Ok(roster),
             Ok(AnswerBody::Members(Err(why))) => Error::Members(why),
@@ -180,7 +178,7 @@ fn patience(etcd: &Etcd) -> Duration {
     Duration::from_millis(PATIENCE_TIMEOUTS * etcd.settings.election_ms)
 }
 
-/// As in etcd, a member that has never served has no name and no client addresses.
+/// As in etcd, a member that has never served has no name and no client URLs.
 fn described(etcd: &Etcd, roster: &Roster) -> (Option<ResponseHeader>, Vec<Member>) {
     let status = etcd.handle.status();
     let topology = etcd.settings.topology.with(roster);
@@ -204,7 +202,7 @@ pub(super) fn is_member(etcd: &Etcd, id: u64) -> bool {
     etcd.handle.status().roster.seats.contains_key(&NodeId(id))
 }
 
-/// The one address of a member, in the form of rosters.
+/// Validates a member's single peer URL and returns it in its stored form.
 fn peer_url(urls: &[String]) -> Result<String, Error> {
     let parse = |url: &String| {
         let is_plain = url.len() <= URL_BYTES_MAX && !url.trim().contains(char::is_control);

@@ -1,5 +1,5 @@
-//! What etcd's services for locks and elections share. The lease comes from the client, or the
-//! server grants one for the call. The contender's key is removed if the call is abandoned.
+//! Code shared by etcd's lock and election services. The server grants a lease if the client gives
+//! none. The contender's key is removed if the call is abandoned.
 
 use std::sync::Arc;
 
@@ -29,13 +29,13 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::{Etcd, is_untaken, patiently, status::Error};
 use crate::node::{caller, context::ServiceContext, replicated::run_unnumbered, status::Refusal};
 
-/// The TTL of a lease that is granted for a call without one. Nobody renews it, unless the client
-/// reads the lease id from the key.
+/// TTL of the lease granted for a call without one. It is renewed only if the client reads the
+/// lease ID from the key.
 const LEASE_TTL_MS: u64 = 60_000;
 
 const ANOTHER_KIND: Error = Error::Refused(Refusal::Internal("contention"));
 
-/// A contender's key that is now the first in its queue.
+/// A contender's key that has reached the front of its queue.
 pub(super) struct Granted {
     pub(super) header: Option<ResponseHeader>,
     pub(super) key: Bytes,
@@ -43,12 +43,11 @@ pub(super) struct Granted {
     pub(super) lease: i64,
 }
 
-/// The lease of a call.
 struct Lease {
     context: Arc<ServiceContext>,
     id: i64,
-    /// Set if the lease was granted for this call, and the call has not succeeded yet. The member
-    /// does not stop before it has given such a lease back.
+    /// Set while a lease granted for this call has not been handed to the client. Shutdown waits
+    /// until such leases are revoked.
     loan: Option<TaskTrackerToken>,
 }
 
@@ -71,7 +70,7 @@ impl Drop for Lease {
     }
 }
 
-/// The name of a lock or election. etcd allows any bytes here, Conclave only text.
+/// Validates a lock or election name. etcd allows any bytes, Conclave only UTF-8.
 pub(super) fn name_of(name: &Bytes) -> Result<String, Error> {
     let text = str::from_utf8(name).map_err(|_| Error::BadName)?;
     match name::validate_name(text) {
@@ -80,8 +79,8 @@ pub(super) fn name_of(name: &Bytes) -> Result<String, Error> {
     }
 }
 
-/// Puts a key into the queue of a name, unless this lease already has one there, and waits until
-/// the key is the first. If the call is dropped, a key that it created is removed.
+/// Enqueues a key under `name`, unless the lease already has one there, and waits until it is
+/// first. Dropping the call removes a key that it created.
 pub(super) async fn contend(
     etcd: &Etcd,
     name: String,
@@ -90,7 +89,7 @@ pub(super) async fn contend(
 ) -> Result<Granted, Error> {
     let mut lease = lease_of(etcd, lease).await?;
     let id = lease.id;
-    // As in etcd, a call with a lease from the client renews it, even if it does not get the lock.
+    // As in etcd, the call renews a client's lease even if it does not acquire the lock.
     let renews = lease.loan.is_none().then_some(SessionId(id));
     let outcome = patiently(is_untaken, || {
         let contender = (name.clone(), id, String::new());
@@ -99,7 +98,7 @@ pub(super) async fn contend(
     let outcome = tokio::select! {
         biased;
         outcome = outcome => outcome,
-        // Otherwise the lease would outlive the call, which nobody will answer any more.
+        // On shutdown, fail the call so that the lease does not outlive it.
         why = Arc::clone(&etcd.0).wait_closed(false), if lease.loan.is_some() => {
             Err(Refusal::from(why).into())
         }
@@ -119,7 +118,7 @@ pub(super) async fn contend(
 
 async fn lease_of(etcd: &Etcd, id: i64) -> Result<Lease, Error> {
     if id == 0 {
-        // This task goes on if the call is dropped. The unused lease is then given back.
+        // This task continues if the call is dropped, and then revokes the unused lease.
         let (sender, granted) = oneshot::channel();
         let etcd = etcd.clone();
         caller::spawn(async move { sender.send(grant(&etcd).await) });
@@ -148,8 +147,8 @@ async fn grant(etcd: &Etcd) -> Result<Lease, Error> {
     })
 }
 
-/// Runs an operation if the key was created at this revision. Returns the header of the answer, and
-/// whether the operation ran. Renews `lease`, unless it is 0.
+/// Runs an operation if the key was created at `revision`. Returns the response header and whether
+/// the operation ran. Renews `lease` unless it is 0.
 pub(super) async fn if_made_at(
     etcd: &Etcd,
     (key, revision): (Bytes, i64),
@@ -186,8 +185,8 @@ pub(super) async fn if_made_at(
     Ok((etcd.header(answer.revision, answer.term), reply.succeeded))
 }
 
-/// Converts the error of a contender. etcd reports every lost place in a queue as an expired
-/// session, except that a lease which was missing from the start is reported as not found.
+/// Maps a contender's error. etcd reports any lost queue position as an expired session, but a
+/// lease that was missing from the start as not found.
 fn place_lost(error: Error) -> Error {
     let rejection = match error {
         Error::Refused(Refusal::WaitEnded(AnyRejection::Contention(Rejection::SessionEnded(

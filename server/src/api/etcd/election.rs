@@ -1,9 +1,8 @@
-//! `v3electionpb.Election`, on the queue of native elections.
+//! `v3electionpb.Election`, built on native elections.
 //!
-//! The key of a candidate is `NAME/LEASE`, with the lease in lowercase hex. Its value is what the
-//! candidate proclaims. As in etcd, any candidate may proclaim; the request identifies it by the
-//! create revision of its key. Unlike in etcd, a candidate whose lease has ended never becomes
-//! leader.
+//! A candidate's key is `NAME/LEASE`, with the lease in lowercase hex, and holds the proclaimed
+//! value. As in etcd, any candidate may proclaim and is identified by its key's create revision.
+//! Unlike in etcd, a candidate whose lease has ended never becomes leader.
 
 use async_trait::async_trait;
 use conclave_core::replica::{AnswerBody, Query};
@@ -43,7 +42,6 @@ use crate::{
 
 const ANOTHER_KIND: Error = Error::Refused(Refusal::Internal("election"));
 
-/// See the module.
 #[derive(Clone, Debug)]
 pub(super) struct ElectionService(pub(super) Etcd);
 
@@ -127,7 +125,7 @@ async fn campaign(etcd: &Etcd, request: CampaignRequest) -> Result<CampaignRespo
     })
 }
 
-/// Changes the value of a candidate. If the request names no lease, the key keeps its lease.
+/// Updates a candidate's value. The key keeps its lease if the request names none.
 async fn proclaim(etcd: &Etcd, request: ProclaimRequest) -> Result<ProclaimResponse, Error> {
     let ProclaimRequest { leader, value } = request;
     let LeaderKey {
@@ -146,7 +144,7 @@ async fn proclaim(etcd: &Etcd, request: ProclaimRequest) -> Result<ProclaimRespo
     }
 }
 
-/// Removes a candidate. Succeeds even if the candidate has already gone.
+/// Removes a candidate. Succeeds even if it no longer exists.
 async fn resign(etcd: &Etcd, request: ResignRequest) -> Result<ResignResponse, Error> {
     let LeaderKey {
         key, rev, lease, ..

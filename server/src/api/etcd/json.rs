@@ -1,8 +1,7 @@
-//! The etcd API over HTTP and JSON, as grpc-gateway offers it. `curl` and Patroni use it.
+//! The etcd API over HTTP and JSON, compatible with grpc-gateway. Used by `curl` and Patroni.
 //!
-//! This module knows no message types. Each path stands for a method. The schemas tell how to turn
-//! JSON into the method's request, and its answer into JSON. In between, the gRPC service is called
-//! within the process, so both APIs share code, limits, metrics and errors.
+//! Each path maps to a method, whose messages are converted from and to JSON by reflection. The
+//! gRPC service is called in-process, so both APIs share code, limits, metrics and errors.
 
 mod forms;
 mod paths;
@@ -32,9 +31,9 @@ pub(crate) use self::forms::{error_line, refused};
 use self::{forms::Codec, paths::PATHS, splitter::Splitter};
 use crate::{auth::identity::CertifiedUser, node::caller::ClientAddress};
 
-/// The first part of every path. Clients of etcd 3.3 use `/v3beta/`.
+/// Path prefixes. etcd 3.3 clients use `/v3beta/`.
 const VERSIONS: [&str; 2] = ["v3", "v3beta"];
-/// How much longer a request may be as JSON, because of base64, field names and escapes.
+/// Size allowance for JSON over protobuf, for base64, field names and escapes.
 const JSON_FACTOR: usize = 2;
 /// Headers with this prefix become gRPC metadata, without the prefix.
 const METADATA_PREFIX: &str = "grpc-metadata-";
@@ -70,8 +69,7 @@ impl<S> Services for S where
 {
 }
 
-/// Routes for all methods of the etcd API, answered by these services. A request message may have
-/// `bytes_max` bytes.
+/// Routes all etcd methods to `services`. `bytes_max` limits the size of a request message.
 pub(crate) fn routes(services: &impl Services, bytes_max: usize) -> Router {
     let mut router = Router::new();
     for (name, path) in PATHS {
@@ -86,7 +84,7 @@ pub(crate) fn routes(services: &impl Services, bytes_max: usize) -> Router {
     router
 }
 
-/// Whether the method at this path answers with a stream of lines.
+/// Whether the method at this path responds with a stream of lines.
 pub(crate) fn is_stream(path: &str) -> bool {
     let below = |version: &&'static str| {
         path.strip_prefix('/')?
@@ -102,7 +100,6 @@ pub(crate) fn is_stream(path: &str) -> bool {
         .is_some_and(|method| method.streams_out)
 }
 
-/// A method of a service.
 #[derive(Clone, Debug)]
 struct Method {
     path: PathAndQuery,
@@ -161,8 +158,7 @@ impl Method {
         Ok(([(header::CONTENT_TYPE, forms::JSON)], json).into_response())
     }
 
-    /// Waits for the first message before it answers, so that an earlier error can still set the
-    /// HTTP code.
+    /// Waits for the first message before responding, so an early error can set the HTTP status.
     async fn stream(
         &self,
         mut grpc: Grpc<impl Services>,
@@ -193,7 +189,7 @@ impl Method {
     }
 }
 
-/// The messages of a request body: one JSON object after another.
+/// The messages in a request body: a sequence of JSON objects.
 struct Messages {
     body: BodyDataStream,
     splitter: Splitter,
@@ -201,7 +197,7 @@ struct Messages {
 }
 
 impl Messages {
-    /// The next message, as soon as it is complete; `None` at the end.
+    /// Returns the next message as soon as it is complete, or `None` at the end.
     async fn next(&mut self) -> Result<Option<DynamicMessage>, Status> {
         loop {
             if let Some(json) = self.splitter.take() {
@@ -220,8 +216,8 @@ impl Messages {
         }
     }
 
-    /// All messages, including the first one, which was already read. A malformed message ends the
-    /// stream silently: once the response has begun, there is no way to refuse a request.
+    /// Streams `first` and the remaining messages. A malformed message ends the stream silently,
+    /// because a request cannot be rejected once the response has started.
     fn rest(self, first: Option<DynamicMessage>) -> impl Stream<Item = DynamicMessage> + Send {
         let others = stream::unfold(self, |mut messages| async move {
             match messages.next().await {
@@ -238,7 +234,7 @@ impl Messages {
     }
 }
 
-/// The lines of a streamed answer. An error is always the last line.
+/// The lines of a streamed response. An error is always the last line.
 fn lines(
     first: Option<DynamicMessage>,
     answers: Streaming<DynamicMessage>,
@@ -258,10 +254,10 @@ fn lines(
     })
 }
 
-/// What goes with a call beside its message.
+/// Metadata and extensions to forward to the gRPC call.
 struct Metadata {
     pairs: Vec<(MetadataKey<Ascii>, MetadataValue<Ascii>)>,
-    /// The user that the connection names.
+    /// The user named by the client certificate.
     user: Option<CertifiedUser>,
     address: Option<ClientAddress>,
 }

@@ -1,4 +1,4 @@
-//! `etcdserverpb.KV`: `range` has the reads, `convert` the conversion of messages.
+//! `etcdserverpb.KV`. `range` implements reads, and `convert` converts messages.
 
 pub(crate) mod convert;
 mod range;
@@ -32,7 +32,6 @@ use crate::{
 
 const ANOTHER_KIND: Error = Error::Refused(Refusal::Internal("KV"));
 
-/// See the module.
 #[derive(Clone, Debug)]
 pub(super) struct KvService(pub(super) Etcd);
 

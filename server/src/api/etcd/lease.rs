@@ -34,12 +34,11 @@ use super::{
 use crate::{methods::Method, metrics::Counted, node::status::Refusal};
 
 const ANOTHER_KIND: Error = Error::Refused(Refusal::Internal("Lease"));
-/// The longest TTL in seconds.
+/// Maximum TTL in seconds.
 const TTL_MAX: i64 = (limits::LEASE_TTL_MS_MAX / 1_000).cast_signed();
-/// Renewals of one stream that may be in progress; no more are read meanwhile.
+/// Maximum in-flight renewals per stream. Reading pauses at the limit.
 const RENEWALS_MAX: usize = 1_024;
 
-/// See the module.
 #[derive(Clone, Debug)]
 pub(super) struct LeaseService(pub(super) Etcd);
 
@@ -164,7 +163,7 @@ async fn life(
             return Err(ANOTHER_KIND);
         };
         life.header = etcd.header(answer.revision, answer.term);
-        // Clients did not put the keys of the lock service.
+        // Hide the lock service's keys, which clients did not write.
         life.keys = keys;
         life.keys.retain(|key| !key.starts_with(RESERVED_PREFIX));
     }
@@ -183,8 +182,7 @@ async fn leases(etcd: &Etcd) -> Result<LeaseLeasesResponse, Error> {
     })
 }
 
-/// The TTL in seconds, as etcd counts. Clients take 0 for an expired lease, so a native session
-/// with a TTL below a second is reported with one second.
+/// The TTL in seconds, at least 1: clients treat 0 as expired, and native TTLs can be sub-second.
 fn granted_s(ttl_ms: u64) -> i64 {
     signed(ttl_ms / 1_000).max(1)
 }
@@ -197,14 +195,14 @@ fn current_header(etcd: &Etcd) -> Option<ResponseHeader> {
 type Renewing = Pin<Box<dyn Future<Output = Result<LeaseKeepAliveResponse, Error>> + Send>>;
 type Over = Pin<Box<dyn Future<Output = Failure> + Send>>;
 
-/// The answers to the requests of one stream, in order. All requests that have arrived are renewed
-/// together, so that they share one confirmation by the quorum.
+/// The in-order responses of a keepalive stream. Requests that have arrived are renewed together,
+/// so they share one quorum confirmation.
 pub(super) struct Renewals {
     etcd: Etcd,
-    /// `None` when the client sends no more.
+    /// `None` once the client has stopped sending.
     requests: Option<Streaming<LeaseKeepAliveRequest>>,
     renewing: FuturesOrdered<Renewing>,
-    /// Resolves when the stream must end, whatever is in progress.
+    /// Resolves when the stream must end, even with renewals in flight.
     is_over: Over,
 }
 
@@ -269,8 +267,7 @@ impl Stream for Renewals {
     }
 }
 
-/// Renews a lease. The header is made when the request arrives, so that its
-/// revision is not above the one at which the lease was renewed.
+/// Renews a lease. `header` is built on arrival, so its revision is no later than the renewal's.
 async fn renew(
     etcd: Etcd,
     id: i64,
@@ -281,7 +278,6 @@ async fn renew(
             AnswerBody::Renewed { ttl_ms } => granted_s(ttl_ms),
             _ => return Err(ANOTHER_KIND),
         },
-        // The lease has ended.
         Err(Error::Refused(Refusal::SessionEnded(_))) => 0,
         Err(error) => return Err(error),
     };

@@ -1,7 +1,7 @@
-//! `v3lockpb.Lock`, on the queue of native locks.
+//! `v3lockpb.Lock`, built on native locks.
 //!
-//! The key of a lock is `NAME/LEASE`, with the lease in lowercase hex, and has no value. If the
-//! lease already has such a key, a call joins its wait, or succeeds if that key holds the lock.
+//! A lock's key is `NAME/LEASE`, with the lease in lowercase hex, and has no value. If the lease
+//! already has such a key, a call joins its wait, or succeeds if that key holds the lock.
 
 use async_trait::async_trait;
 use conclave_core::keyspace::txn::TxnError;
@@ -20,7 +20,6 @@ use super::{
 };
 use crate::methods::Method;
 
-/// See the module.
 #[derive(Clone, Debug)]
 pub(super) struct LockService(pub(super) Etcd);
 
@@ -61,7 +60,7 @@ async fn lock(etcd: &Etcd, request: LockRequest) -> Result<LockResponse, Error> 
     })
 }
 
-/// Deletes the key, whoever owns it.
+/// Deletes the key, regardless of its owner.
 async fn unlock(etcd: &Etcd, request: UnlockRequest) -> Result<UnlockResponse, Error> {
     let UnlockRequest { key } = request;
     if key.is_empty() {

@@ -26,14 +26,13 @@ use super::{Etcd, cluster, signed, snapshot, status::Error};
 use crate::{etcd_format::VERSION, methods::Method, metrics::Counted, node::status::Refusal};
 
 const ANOTHER_KIND: Error = Error::Refused(Refusal::Internal("Maintenance"));
-/// The version of the cluster, as etcd reports it: [`VERSION`] without its last number.
+/// The cluster version in etcd's format: [`VERSION`] without the patch number.
 const CLUSTER_VERSION: &str = "3.7";
 /// The previous version, to which etcd would allow a downgrade.
 const PREVIOUS_VERSION: (u32, u32) = (3, 6);
-/// How often this code checks whether something has happened.
+/// Polling interval.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// See the module.
 #[derive(Clone, Debug)]
 pub(super) struct MaintenanceService(pub(super) Etcd);
 
@@ -112,7 +111,7 @@ impl Maintenance for MaintenanceService {
     }
 }
 
-/// As in etcd, a request that is unknown or cannot change anything gets an empty list.
+/// As in etcd, an unknown or no-op request returns an empty list.
 async fn alarm(etcd: &Etcd, request: AlarmRequest) -> Result<AlarmResponse, Error> {
     let AlarmRequest {
         action,
@@ -166,7 +165,7 @@ fn no_space(member: NodeId) -> AlarmMember {
     }
 }
 
-/// What this member knows about itself. The sizes are those of the state, which the quota limits.
+/// This member's local status. The sizes refer to the state, which the quota limits.
 fn status(etcd: &Etcd) -> StatusResponse {
     let status = etcd.handle.status();
     // Never 0, because `etcdctl endpoint status` divides by it.
@@ -194,21 +193,21 @@ fn status(etcd: &Etcd) -> StatusResponse {
     }
 }
 
-/// Waits for a new checkpoint. There are no database pages to defragment, but older checkpoints and
-/// log entries that are no longer needed can then be removed.
+/// Waits for a new checkpoint. There are no database pages to defragment, but obsolete checkpoints
+/// and log entries can then be removed.
 async fn defragment(etcd: &Etcd) -> Result<DefragmentResponse, Error> {
     let at = checkpoint(etcd).await?;
     tracing::info!(checkpoint = at, "defragmented");
     Ok(DefragmentResponse::default())
 }
 
-/// Waits for a checkpoint that includes everything that was acknowledged before this call.
+/// Waits for a checkpoint that covers every write acknowledged before this call.
 pub(crate) async fn checkpoint(etcd: &Etcd) -> Result<u64, Error> {
     etcd.read(|| Query::Barrier).await?;
     local_checkpoint(etcd).await
 }
 
-/// Waits for a checkpoint that includes everything that this member has applied.
+/// Waits for a checkpoint that covers everything this member has applied.
 pub(super) async fn local_checkpoint(etcd: &Etcd) -> Result<u64, Error> {
     let at_least = etcd.handle.status().applied;
     etcd.handle.want_checkpoint(at_least);
@@ -224,8 +223,7 @@ pub(super) async fn local_checkpoint(etcd: &Etcd) -> Result<u64, Error> {
     }
 }
 
-/// The hash of all keys and their history. It excludes sessions, which members compare on their
-/// own.
+/// Hashes all keys and their history. Excludes sessions, which members compare automatically.
 async fn hash(etcd: &Etcd) -> Result<HashResponse, Error> {
     let (header, hashed) = hashed(etcd, None).await?;
     Ok(HashResponse {
@@ -283,7 +281,7 @@ async fn move_leader(etcd: &Etcd, request: MoveLeaderRequest) -> Result<MoveLead
             time::sleep(LOOK_EVERY).await;
         }
     };
-    // Raft gives up a transfer after one election timeout.
+    // Raft aborts a transfer after one election timeout.
     let patience = 2 * Duration::from_millis(etcd.settings.election_ms);
     match time::timeout(patience, handed_over).await {
         Ok(()) => Ok(MoveLeaderResponse::default()),
@@ -291,8 +289,8 @@ async fn move_leader(etcd: &Etcd, request: MoveLeaderRequest) -> Result<MoveLead
     }
 }
 
-/// Refuses every downgrade, because there is no version to go back to. To cancel one succeeds, as
-/// in etcd when none is in progress.
+/// Rejects every downgrade: there is no earlier version. Cancelling succeeds, as it does in etcd
+/// when no downgrade is in progress.
 fn downgrade(etcd: &Etcd, request: &DowngradeRequest) -> Result<DowngradeResponse, Error> {
     match DowngradeAction::try_from(request.action) {
         Ok(DowngradeAction::Cancel) => {
@@ -331,7 +329,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_downgrade_is_refused_with_the_same_error_as_by_etcd() {
+    fn a_downgrade_is_rejected_with_etcds_errors() {
         assert_eq!(why_no_downgrade("3.6"), Error::NotCapable);
         assert_eq!(why_no_downgrade("3.6.12"), Error::NotCapable);
         for other in ["3.5", "3.7", "3.8.0", "2.6"] {

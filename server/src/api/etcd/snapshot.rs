@@ -1,5 +1,4 @@
-//! Sends a [snapshot file](crate::storage::snapshot) to a client, in the messages that clients of etcd
-//! expect.
+//! Streams a [snapshot file](crate::storage::snapshot) to a client in etcd's message format.
 
 use std::{io, sync::Arc};
 
@@ -24,21 +23,21 @@ use crate::{
 
 /// The size of one message, as in etcd.
 const BLOB_BYTES: usize = 32 << 10;
-/// Messages that may wait for the network.
+/// Messages buffered for the network.
 const QUEUED_MAX: usize = 8;
 
 pub(super) type Blobs = ReceiverStream<Result<SnapshotResponse, Status>>;
 type Sender = mpsc::Sender<Result<SnapshotResponse, Status>>;
 
-/// Whether a client takes a snapshot that no majority has confirmed. etcd's Go client, and so
-/// `etcdctl`, does: etcd never asks a majority.
+/// Whether the client accepts a snapshot that no quorum has confirmed. etcd's Go client, and thus
+/// `etcdctl`, does, because etcd never consults a quorum.
 pub(super) fn allows_stale(metadata: &MetadataMap) -> bool {
     metadata.contains_key(conclave_proto::ALLOW_STALE_HEADER)
         || metadata.contains_key("client-api-version")
 }
 
-/// Begins to send a snapshot that includes everything that was acknowledged before, or else, if
-/// that is allowed, one that is marked as possibly stale.
+/// Starts sending a snapshot that covers all acknowledged writes. With `allows_stale`, falls back
+/// to one marked as possibly stale.
 pub(super) fn begin(etcd: &Etcd, allows_stale: bool) -> Blobs {
     let (blobs, stream) = mpsc::channel(QUEUED_MAX);
     tokio::spawn(send(etcd.clone(), caller::current(), allows_stale, blobs));
@@ -65,7 +64,7 @@ async fn prepare(
     let turn = Arc::clone(&source.turn).acquire_owned().await;
     let turn = turn.map_err(|_| Error::Stopped)?;
     let (at, is_stale) = choose_checkpoint(etcd, allows_stale).await?;
-    // When the call was admitted, this member may not have had the users that it has now.
+    // Check again: this member's users may have changed since the call was admitted.
     let auth = Arc::clone(&etcd.handle.status().auth);
     auth.permit(caller)
         .and_then(|it| it.administer())
@@ -76,7 +75,7 @@ async fn prepare(
         "sends a snapshot"
     );
     let (store, to) = (source.store.clone(), blobs.clone());
-    // The turn ends only when nothing reads the checkpoint any more, even if the call is dropped.
+    // Hold the permit while the checkpoint is being read, even if the call is dropped.
     let work = move || {
         let _turn = turn;
         write(&store, at, is_stale, &to)
@@ -107,12 +106,12 @@ async fn choose_checkpoint(etcd: &Etcd, allows_stale: bool) -> Result<(Index, bo
     Ok((checkpoint(etcd).await?, false))
 }
 
-/// Sends the whole file; returns its size.
+/// Sends the file and returns its size.
 fn write(store: &FjallCheckpoints, at: Index, is_stale: bool, blobs: &Sender) -> io::Result<u64> {
     let export = Export::prepare(store, at, is_stale)?;
     let mut left = export.bytes();
     let mut send = |blob: Bytes| {
-        // The hash does not count.
+        // The remaining size excludes the hash.
         left = left.saturating_sub(blob.len() as u64);
         let response = SnapshotResponse {
             header: None,

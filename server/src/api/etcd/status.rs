@@ -1,10 +1,9 @@
-//! Every error of the etcd API, with etcd's code and text. This is the only place that turns one
-//! into a gRPC status. Clients of etcd compare the texts literally.
+//! Maps every error of the etcd API to a gRPC status with etcd's code and message. No other module
+//! does this. etcd clients compare the messages literally.
 //!
 //! `request timed out, possibly due to previous leader failure` means that the request may have
-//! been applied. All other texts here mean that it was not. Conclave's clients read the same from
-//! the details of the status. The Go client repeats reads on UNAVAILABLE, and writes on none of
-//! these errors.
+//! been applied; all other messages mean that it was not. Conclave's clients read this from the
+//! status details. The Go client retries reads on UNAVAILABLE, and retries writes on none of these.
 #![deny(clippy::wildcard_enum_match_arm)]
 
 use conclave_core::{
@@ -21,16 +20,16 @@ use crate::node::status::Refusal;
 
 const LEASE_NOT_FOUND: (Code, &str) = (Code::NotFound, "etcdserver: requested lease not found");
 
-/// Why a call fails.
+/// Why a call failed.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Error {
-    /// A read or write breaks a rule for transactions.
+    /// A read or write violates a transaction rule.
     Txn(TxnError),
-    /// A range stream was asked for an order other than that of keys.
+    /// A range stream requested an order other than by key.
     StreamSorted,
-    /// A range stream was asked for a filter.
+    /// A range stream requested a filter.
     StreamFiltered,
-    /// The metadata entry `client-api-version` is not text.
+    /// The `client-api-version` metadata is not UTF-8.
     InvalidClientVersion,
     /// No leader is known, and the client requires one.
     NoLeader,
@@ -38,27 +37,26 @@ pub(crate) enum Error {
     /// This member lags too far behind to serve.
     Behind,
     LeaseTtlTooLarge,
-    /// The client has chosen an id that another lease has.
+    /// The requested lease ID is in use.
     LeaseExists,
     /// No leader was reached in time.
     TimedOut,
     Stopped,
-    /// The leader has refused a change of members.
+    /// The leader rejected a membership change.
     Members(roster::Refusal),
     InvalidMemberUrls,
-    /// A member has one address here; a text of our own.
+    /// A member can have only one peer URL. Not an etcd error.
     SeveralPeerUrls,
-    /// Some member may not know changes of members; a text of our own.
+    /// Some member may not support membership changes. Not an etcd error.
     MembersTooOld,
     /// Only the leader can do this.
     NotLeader,
     /// Leadership cannot be moved to this member.
     BadTransferee,
     TransferTimedOut,
-    /// CORRUPT cannot be raised by hand, since a member that diverges stops instead; a text of our
-    /// own.
+    /// CORRUPT cannot be raised manually: a diverged member stops instead. Not an etcd error.
     NoSuchAlarm,
-    /// The checkpoint was removed meanwhile, or is damaged; a text of our own.
+    /// The checkpoint was removed or is corrupt. Not an etcd error.
     SnapshotFailed,
     /// A downgrade to the previous version, which is not supported.
     NotCapable,
@@ -68,22 +66,22 @@ pub(crate) enum Error {
     UnknownAction,
     Auth(AuthError),
     Revision(RevisionError),
-    /// The name of a lock or election is not allowed.
+    /// Invalid lock or election name.
     BadName,
     /// A waiting contender has lost its lease or its key.
     SessionExpired,
-    /// The lease is a candidate of this name and asks for the lock, or the other way round.
+    /// The lease contends for both a lock and an election of the same name.
     OtherContender,
-    /// The proclaimed value looks like that of a native lock; a text of our own.
+    /// The proclaimed value looks like a native lock's. Not an etcd error.
     ValueOfLock,
     NobodyElected,
-    /// The candidate does not take part, or no longer does.
+    /// The candidate is not, or no longer, in the election.
     NotElected,
-    /// The request does not say which leader it is for.
+    /// The request has no `leader` field.
     LeaderMissing,
-    /// An error of the services for locks and elections, to which etcd gives no code.
+    /// An error from the lock or election service, for which etcd sets no code.
     InRecipe(Box<Self>),
-    /// An error that native calls can have, too.
+    /// An error shared with the native API.
     Refused(Refusal),
 }
 
@@ -99,12 +97,12 @@ impl From<RevisionError> for Error {
     }
 }
 
-/// Errors of requests about users and roles.
+/// Authentication and user management errors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AuthError {
-    /// Nobody can log in before auth is enabled.
+    /// Login requires authentication to be enabled.
     Disabled,
-    /// There is no such user, or the password is wrong.
+    /// Unknown user or wrong password.
     Failed,
     /// The user has no password.
     NoPassword,
@@ -146,8 +144,7 @@ impl From<Refusal> for Error {
 }
 
 impl Error {
-    /// The form that etcd's services for locks and elections use: the code is UNKNOWN, except for
-    /// errors that allow a retry.
+    /// Wraps the error as etcd's lock and election services do: UNKNOWN, unless it is retryable.
     pub(super) fn in_recipe(self) -> Self {
         if matches!(
             self,
@@ -158,19 +155,19 @@ impl Error {
         Self::InRecipe(Box::new(self))
     }
 
-    /// The gRPC status. As in the native API, its details say whether the request may have been
-    /// applied. Conclave's clients read them; all others ignore them.
+    /// Converts to a gRPC status. As in the native API, the details report whether the request may
+    /// have been applied. Only Conclave's clients read them.
     pub(crate) fn into_status(self) -> Status {
         let (code, text) = self.code_and_text();
         let Some(failure) = self.failure() else {
             return Status::new(code, text);
         };
         let native = Refusal::Failed(failure).into_status(None);
-        // Go reads code and text from the details if there are any, so they are repeated there.
+        // Go prefers the code and message in the details, so they are duplicated there.
         Status::with_error_details(code, text, native.get_error_details())
     }
 
-    /// The reason why the state machine gave no answer, if it gave none.
+    /// Why the state machine did not respond, if that caused the error.
     fn failure(&self) -> Option<Failure> {
         if let Self::Refused(Refusal::Failed(failure)) = self {
             return Some(*failure);
@@ -182,7 +179,7 @@ impl Error {
             .or_else(|| is_stopping.then_some(Failure::ShuttingDown))
     }
 
-    /// The texts and codes that clients rely on.
+    /// The codes and messages that clients rely on.
     #[expect(clippy::too_many_lines, reason = "one table")]
     fn code_and_text(&self) -> (Code, &'static str) {
         match self {
@@ -326,7 +323,7 @@ fn auth(error: AuthError) -> (Code, &'static str) {
     }
 }
 
-/// Also the reason for which a watch ends.
+/// Also used as the cancel reason of a watch.
 pub(super) fn denied(why: Denied) -> (Code, &'static str) {
     match why {
         Denied::Nobody => (Code::InvalidArgument, "etcdserver: user name is empty"),
@@ -357,7 +354,7 @@ fn members(why: roster::Refusal) -> (Code, &'static str) {
     }
 }
 
-/// A text of our own.
+/// Not an etcd error.
 const UPGRADE_UNFINISHED: (Code, &str) = (
     Code::FailedPrecondition,
     "etcdserver: upgrade not finished: all members must have started with this version, without \
@@ -407,7 +404,7 @@ fn failed(failure: Failure) -> (Code, &'static str) {
     }
 }
 
-/// The error for a method that does not exist; `path` is the path that was called.
+/// The error for an unknown method at `path`.
 pub(crate) fn unknown_method(path: &str) -> Status {
     let (service, method) = path
         .trim_start_matches('/')
@@ -417,9 +414,8 @@ pub(crate) fn unknown_method(path: &str) -> Status {
     Status::unimplemented(text)
 }
 
-/// Rewords tonic's error for a message that is too long, as etcd words it. `None` for any other
-/// error. Calls with a single request get this automatically; code that reads a stream of requests
-/// must call it.
+/// Converts tonic's message-too-large error to etcd's wording; `None` for other errors. This is
+/// automatic for unary requests, but code that reads a request stream must call it.
 pub(crate) fn too_long(status: &Status) -> Option<Status> {
     too_long_as_sent(status).or_else(|| too_long_decompressed(status))
 }
@@ -458,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_of_key_requests_have_the_texts_of_etcd() {
+    fn kv_errors_match_etcd() {
         for (error, text) in [
             (TxnError::EmptyKey, "key is not provided"),
             (TxnError::DuplicateKey, "duplicate key given in txn request"),
@@ -485,7 +481,7 @@ mod tests {
 
     #[test]
     #[expect(clippy::too_many_lines, reason = "one table")]
-    fn errors_of_lease_and_operator_requests_have_the_texts_of_etcd() {
+    fn lease_and_admin_errors_match_etcd() {
         for (error, code, text) in [
             (
                 Error::LeaseTtlTooLarge,
@@ -588,7 +584,7 @@ mod tests {
     }
 
     #[test]
-    fn compacted_and_future_revisions_have_the_error_texts_of_etcd() {
+    fn revision_errors_match_etcd() {
         let (asked, compacted, newest) = (3, 4, 2);
         let gone = RevisionError::Compacted { asked, compacted };
         let future = RevisionError::Future { asked, newest };
@@ -603,7 +599,7 @@ mod tests {
     }
 
     #[test]
-    fn other_errors_have_the_codes_and_texts_of_etcd() {
+    fn other_errors_match_etcd() {
         let unavailable = Code::Unavailable;
         assert_reported(Error::NoLeader, unavailable, "no leader");
         assert_reported(
@@ -642,7 +638,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_tell_native_clients_whether_the_request_may_have_been_applied() {
+    fn details_report_whether_the_request_may_have_applied() {
         let no_leader = Failure::NotLeader { leader: None };
         for (error, reason, may_have_applied) in [
             (Error::NoLeader, "NOT_LEADER", "false"),
@@ -677,7 +673,7 @@ mod tests {
     }
 
     #[test]
-    fn error_texts_of_tonic_are_replaced_by_those_of_grpc_go() {
+    fn tonic_errors_are_reworded_to_match_grpc_go() {
         let tonic = Status::out_of_range(
             "Error, decoded message length too large: found 3000000 bytes, \
              the limit is: 2097152 bytes",

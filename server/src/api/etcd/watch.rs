@@ -1,8 +1,8 @@
-//! `etcdserverpb.Watch`: any number of watchers on a stream.
+//! `etcdserverpb.Watch`: multiplexes watchers on a stream.
 //!
-//! The node's thread decides what watchers are sent ([`conclave_core::watch`]); this file converts
-//! it to etcd's messages. Each stream is polled by the connection that sends it, so a slow client
-//! delays only its own stream.
+//! The node thread decides what each watcher receives ([`conclave_core::watch`]); this module
+//! converts it to etcd's messages. A stream is polled by its own connection, so a slow client
+//! delays only itself.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -41,20 +41,18 @@ use crate::{
     node::{caller, status::Refusal, watch_streams::WatchStream},
 };
 
-/// The watch id of responses that concern no watcher.
+/// The watch ID of responses that belong to no watcher.
 const NO_WATCHER: i64 = -1;
-/// Watchers of a stream that were requested but not created yet.
+/// Maximum pending watcher creations per stream.
 const CREATING_MAX: usize = 1_024;
-/// The pause after the node has refused a request because of overload.
+/// Backoff when the node is overloaded.
 const RETRY_AFTER: Duration = Duration::from_millis(10);
 
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
-/// Unlike the other texts, this one has the prefix `etcdserver:`, because clients compare it with
-/// that.
+/// Unlike the messages above, this one has the `etcdserver:` prefix, which clients match on.
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 
-/// See the module.
 #[derive(Clone, Debug)]
 pub(super) struct WatchService(pub(super) Etcd);
 
@@ -75,44 +73,42 @@ impl Watch for WatchService {
     }
 }
 
-/// One stream.
+/// The state of one watch stream.
 struct Serving {
     etcd: Etcd,
     reader: WatchStream,
-    /// `None` once the client has closed its half. The watchers stay.
+    /// `None` once the client has half-closed the stream. The watchers remain.
     requests: Option<Streaming<WatchRequest>>,
     watchers: BTreeMap<WatcherId, Watched>,
-    /// Watchers by their ids on the wire, until the client cancels them. If a compaction cancels a
-    /// watcher, its id stays taken.
+    /// Watchers by wire ID, until the client cancels them. A compaction does not free the ID.
     named: BTreeMap<i64, WatcherId>,
     next_name: i64,
-    /// Creations in the order of the requests, until they are answered. Clients match the answers
-    /// by their order.
+    /// Pending creations in request order. Clients match responses to requests by order.
     creating: VecDeque<Creating>,
     /// Responses to send, in order.
     ready: VecDeque<WatchResponse>,
     /// Bytes of events that were received but not yet reported as consumed.
     consumed: u64,
-    /// Set once a watcher wants progress notifications.
+    /// Set once a watcher requests progress notifications.
     progress: Option<Interval>,
     is_over: Pin<Box<dyn Future<Output = Failure> + Send>>,
 }
 
-/// The options of a watcher, as the client gave them.
+/// A watcher's options, as requested by the client.
 #[derive(Clone, Copy, Debug)]
 struct Watched {
     name: i64,
     prev_kv: bool,
     fragment: bool,
     progress_notify: bool,
-    /// Whether it was sent no events since the last progress check.
+    /// Whether it received no events since the last progress check.
     is_quiet: bool,
 }
 
 #[derive(Debug)]
 enum Creating {
     Asked(WatcherId),
-    /// Refused, but not answered before the earlier requests are.
+    /// Rejected. The response waits for those of earlier requests.
     Refused(WatchResponse),
 }
 
@@ -177,8 +173,7 @@ impl Serving {
                     Some(watcher) if self.watchers.contains_key(&watcher) => {
                         self.ask(watch::Request::Cancel { watcher })
                     }
-                    // As in etcd, a client can still cancel a watcher that a compaction has
-                    // cancelled.
+                    // As in etcd, a watcher cancelled by compaction can be cancelled again.
                     Some(_) => {
                         let revision = self.etcd.handle.status().revision;
                         let response = WatchResponse {
@@ -247,7 +242,7 @@ impl Serving {
         self.next_name - 1
     }
 
-    /// Refuses a creation. The response waits until all earlier creations are answered.
+    /// Rejects a creation. The response is queued behind those of earlier creations.
     fn refuse(&mut self, reason: &str) {
         let response = WatchResponse {
             created: true,
@@ -323,8 +318,8 @@ impl Serving {
         Ok(())
     }
 
-    /// As in etcd, a creation is answered with the whole text of the error. etcd never ends a watch
-    /// that has begun; here it ends when the user may no longer read the keys.
+    /// As in etcd, a denied creation reports the full error text. Unlike in etcd, a running watch
+    /// ends when its user loses read permission.
     fn denied(&mut self, watcher: WatcherId, why: Denied) {
         let (code, text) = status::denied(why);
         let reason = format!("rpc error: code = {code:?} desc = {text}");
@@ -335,7 +330,7 @@ impl Serving {
         let is_new = |it: &Creating| matches!(it, Creating::Asked(asked) if *asked == watcher);
         let revision = self.etcd.handle.status().revision;
         if let Some(at) = self.creating.iter().position(is_new) {
-            // The next watch gets its number, as in etcd.
+            // As in etcd, the next watch reuses the ID.
             if self.next_name == watched.name + 1 {
                 self.next_name = watched.name;
             }
@@ -379,7 +374,7 @@ impl Serving {
         }
     }
 
-    /// Reports consumed bytes, so that the node sends the events that it holds back.
+    /// Reports consumed bytes so that the node resumes sending events.
     fn consume(&mut self, bytes: u64) -> Result<(), Status> {
         self.consumed += bytes;
         if self.consumed < limits::WATCH_QUEUE_BYTES_MAX / 4 {
@@ -401,7 +396,7 @@ impl Serving {
         }
         for watcher in quiet {
             match self.reader.ask(watch::Request::ProgressOf { watcher }) {
-                // The next interval will do.
+                // On overload, wait for the next interval.
                 Ok(()) | Err(Failure::Overloaded) => {}
                 Err(failure) => return Err(failed(failure)),
             }
@@ -413,7 +408,7 @@ impl Serving {
         self.reader.ask(request).map_err(failed)
     }
 
-    /// Repeats a request while the node is overloaded. The stream stands still meanwhile.
+    /// Retries a request while the node is overloaded, which blocks the stream.
     async fn ask_patiently(&mut self, request: watch::Request) -> Result<(), Status> {
         loop {
             match self.reader.ask(request.clone()) {
@@ -423,8 +418,7 @@ impl Serving {
         }
     }
 
-    /// Adds up to a tenth to the configured interval. Otherwise streams that began together would
-    /// all be notified at the same time.
+    /// The progress interval plus up to 10% jitter, so that streams do not all fire together.
     fn interval(&self) -> Interval {
         let period = Duration::from_millis(self.etcd.settings.watch_progress_ms);
         let spread = u32::try_from(self.reader.id().0 % 64).unwrap_or_default();
@@ -455,7 +449,7 @@ fn failed(failure: Failure) -> Status {
     Error::Refused(Refusal::Failed(failure)).into_status()
 }
 
-/// Why a watcher cannot be created, as far as the request alone shows it.
+/// Validates a create request and returns the reason for rejecting it, if any.
 fn refused(create: &WatchCreateRequest) -> Option<&'static str> {
     if create.start_revision < 0 {
         return Some(COMPACTED);
@@ -464,7 +458,7 @@ fn refused(create: &WatchCreateRequest) -> Option<&'static str> {
     (!end.is_empty() && end != [0] && end <= key).then_some(EMPTY_RANGE)
 }
 
-/// The range that the client means: an empty key stands for the lowest possible key.
+/// The watched range. An empty key means the lowest possible key.
 fn range(create: &WatchCreateRequest) -> (&[u8], &[u8]) {
     let key = if create.key.is_empty() {
         &[0]
@@ -476,7 +470,7 @@ fn range(create: &WatchCreateRequest) -> (&[u8], &[u8]) {
 
 fn interest(create: WatchCreateRequest) -> Interest {
     let (key, end) = range(&create);
-    // Copied, since a watcher lives much longer than the message that contains its range.
+    // Copy the range, since the watcher far outlives the request buffer.
     let range = KeyRange::new(Bytes::copy_from_slice(key), Bytes::copy_from_slice(end));
     let leaves_out = |kind: FilterType| create.filters.contains(&kind.into());
     Interest {
@@ -506,8 +500,7 @@ fn wire(event: &Event, prev_kv: bool) -> mvccpb::Event {
     }
 }
 
-/// Splits a response into parts shorter than `bytes_max`. A single larger event gets a part of its
-/// own.
+/// Splits a response into fragments below `bytes_max`. An oversized event gets its own fragment.
 fn fragments(mut whole: WatchResponse, bytes_max: usize) -> Vec<WatchResponse> {
     let events = std::mem::take(&mut whole.events);
     whole.fragment = true;

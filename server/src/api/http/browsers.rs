@@ -1,8 +1,8 @@
-//! Keeps web pages from using a visitor's browser to reach the cluster.
+//! Prevents web pages from reaching the cluster through a visitor's browser.
 //!
-//! A browser sends a cross-site POST without asking the server first, and presents its client
-//! certificate. So it is not enough to leave out CORS headers: the request must be rejected. Other
-//! clients send no `Origin`.
+//! A browser sends a cross-site POST without a preflight and presents its client certificate, so
+//! omitting CORS headers is not enough: the request must be rejected. Other clients send no
+//! `Origin`.
 
 use std::net::IpAddr;
 
@@ -17,12 +17,12 @@ use crate::{api::etcd::json, config::options::Settings};
 
 const ANY: &str = "*";
 
-/// The origins and hosts that an address serves.
+/// The origins and hosts that a listener accepts.
 #[derive(Debug, Default)]
 pub(crate) struct Policy {
-    /// Those of `--cors`, and the server's own URLs; see [`canonical`].
+    /// `--cors` and the server's own URLs; see [`canonical`].
     origins: Vec<String>,
-    /// Empty if every host is served.
+    /// Empty if all hosts are allowed.
     hosts: Vec<String>,
     /// Whether every TLS connection has a client certificate.
     requires_certificates: bool,
@@ -49,8 +49,7 @@ impl Policy {
         policy
     }
 
-    /// The response to a request that must not reach a handler: a rejection, or the response to a
-    /// CORS preflight.
+    /// Returns a rejection or a CORS preflight response if the request must not reach a handler.
     pub(crate) fn intercept<B>(&self, request: &Request<B>, is_tls: bool) -> Option<Response> {
         if !is_tls && !self.allows_host(request) {
             let text = match request.version() {
@@ -75,7 +74,7 @@ impl Policy {
             || host(request).is_some_and(|host| self.hosts.contains(&without_port(host)))
     }
 
-    /// Like browsers, does not let a wildcard cover requests with credentials.
+    /// As in browsers, a wildcard does not cover requests with credentials.
     fn lists_origin(&self, origin: &str, is_tls: bool) -> bool {
         self.origins.iter().any(|listed| match listed.as_str() {
             ANY => !(is_tls && self.requires_certificates),
@@ -83,8 +82,7 @@ impl Policy {
         })
     }
 
-    /// A page can point its own DNS name at this server. So a name counts only if TLS or the
-    /// whitelist has confirmed it.
+    /// To prevent DNS rebinding, trusts a host name only if TLS or the whitelist confirms it.
     fn is_same_origin<B>(&self, origin: &str, request: &Request<B>, is_tls: bool) -> bool {
         let Some(host) = host(request) else {
             let site = request.headers().get("sec-fetch-site");
@@ -98,7 +96,7 @@ impl Policy {
     }
 }
 
-/// Lets a page of this origin read the response.
+/// Allows `origin` to read the response.
 pub(crate) fn share(mut response: Response, origin: HeaderValue) -> Response {
     let headers = response.headers_mut();
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
@@ -129,7 +127,7 @@ fn without_port(host: &str) -> String {
     name.trim_matches(['[', ']']).to_ascii_lowercase()
 }
 
-/// An origin as browsers write it: in lower case, without a slash or a default port.
+/// Normalizes an origin as browsers do: lowercase, no trailing slash, no default port.
 fn canonical(origin: &str) -> String {
     let origin = origin.trim_end_matches('/').to_ascii_lowercase();
     let port = match origin.starts_with("https:") {

@@ -1,5 +1,4 @@
-//! Health probes like those of etcd: `/livez` and `/readyz`. Each of their checks has a path of its
-//! own below, and `?exclude=NAME` and `?verbose` work, too.
+//! etcd's `/livez` and `/readyz` probes, with a subpath per check, `?exclude=NAME` and `?verbose`.
 
 use std::{fmt::Write as _, sync::Arc};
 
@@ -15,22 +14,20 @@ use conclave_core::replica::Role;
 use super::is_ready;
 use crate::node::context::ServiceContext;
 
-/// A check of a member's health.
 #[derive(Clone, Copy, Debug)]
 enum Check {
-    /// Passes as long as the process answers.
+    /// Passes whenever the process responds.
     None,
     /// Fails while the member waits for its state from another member.
     HasState,
     /// Fails if a linearizable read fails, for example without a majority.
     Linearizable,
-    /// Fails until a member that was added votes.
+    /// Fails while the member is a learner.
     Votes,
 }
 
-/// The path of each probe, and its checks with etcd's names. `/livez` ignores a missing state or
-/// leader, because restarting the member would not help. `data_corruption` always passes: a member
-/// with a corrupt state stops.
+/// Each probe's path and checks, with etcd's names. `/livez` ignores a missing state or leader,
+/// since a restart would not help. `data_corruption` always passes: a corrupt member stops.
 const PROBES: [(&str, &[(&str, Check)]); 2] = [
     ("/livez", &[("serializable_read", Check::None)]),
     ("/readyz", READY),
@@ -50,7 +47,7 @@ pub(crate) async fn ready(context: &ServiceContext) -> Result<(), String> {
     Ok(())
 }
 
-/// The names of the members to which this one has no connection.
+/// The names of the peers that this member is not connected to.
 pub(crate) fn missing_members(context: &ServiceContext) -> Vec<String> {
     let links = context.peers.reports().into_iter();
     let mut names = Vec::from_iter(links.filter(|it| !it.is_connected).map(|it| it.name));
@@ -58,7 +55,7 @@ pub(crate) fn missing_members(context: &ServiceContext) -> Vec<String> {
     names
 }
 
-/// Adds the likely cause to the reason why a read has failed.
+/// Appends the likely cause to a read error.
 fn with_cause(context: &ServiceContext, reason: String) -> String {
     let missing = missing_members(context).join(", ");
     match context.handle.status().role {

@@ -1,9 +1,8 @@
-//! `conclave.v1.Channel`: many calls on one stream.
+//! `conclave.v1.Channel`: multiplexes many calls on one stream.
 //!
-//! All work happens when the stream of answers is polled: it reads the calls that have arrived,
-//! runs them, and collects finished answers into one frame. So answers from one turn of the node
-//! leave in one message. And if a client does not read its answers, the server does not read its
-//! calls.
+//! Polling the response stream does all the work: it reads new calls, runs them, and batches
+//! finished responses into one frame. Responses from one event loop iteration thus share a message,
+//! and a client that stops reading responses gets backpressure on its calls.
 
 use std::{
     future::Future,
@@ -30,23 +29,19 @@ use crate::{
     },
 };
 
-/// The number of calls of one stream in progress above which new ones are refused, unless they free
-/// or renew something. The replica accepts as many.
+/// In-flight calls per stream above which new ones are rejected, except releases and renewals.
+/// Matches the replica's limit.
 const RUNNING_MAX: usize = limits::PENDING_COMMANDS_MAX;
-/// The number of calls in progress above which no more are read until answers have left. That does
-/// not take long, since not all of these calls can wait for locks, unless the client does not read
-/// its answers.
+/// In-flight calls above which reading pauses until responses are sent. Not all of them can be
+/// waiting for locks, so the pause is short unless the client stops reading.
 const TAKEN_MAX: usize = 2 * RUNNING_MAX;
-/// Frames that are read before other tasks on this thread may run. A client puts some hundred calls
-/// into one frame.
+/// Frames to read before yielding to other tasks. A frame holds up to a few hundred calls.
 const FRAMES_MAX: usize = 4;
-/// The most answers in one frame.
+/// Maximum responses per frame.
 const REPLIES_MAX: usize = 512;
-/// A frame with this many bytes gets no more answers. The largest answer has jobs of 1 MiB, and
-/// clients accept frames of 4 MiB.
+/// Size at which a frame is full. The largest response holds 1 MiB of jobs; clients accept 4 MiB.
 const REPLIES_BYTES_MAX: usize = 1 << 20;
 
-/// See the module.
 #[derive(Clone, Debug)]
 pub(crate) struct ChannelService(pub(crate) Arc<ServiceContext>);
 
@@ -72,10 +67,10 @@ impl Channel for ChannelService {
 
 type Running = Pin<Box<dyn Future<Output = v1::Reply> + Send>>;
 
-/// The answers to the calls of one stream.
+/// The response stream of a channel.
 pub(crate) struct Replies {
     context: Arc<ServiceContext>,
-    /// Resolves when the server stops; then no more calls are accepted.
+    /// Resolves on shutdown, after which no more calls are accepted.
     closed: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// `None` when no more frames will be read.
     frames: Option<Streaming<v1::ClientFrame>>,
@@ -89,9 +84,8 @@ impl Stream for Replies {
         let this = &mut *self;
         this.take_calls(cx)?;
         let (mut replies, mut bytes) = (Vec::new(), 0);
-        // tokio's budget lets a task receive 128 answers before it must yield. After that, every
-        // finished call looks pending. Polling on would visit all of them in vain each time, which
-        // is quadratic in their number.
+        // Stop when tokio's coop budget (128 responses) is exhausted. Finished calls then appear
+        // pending, and polling them all each time would take quadratic time.
         while replies.len() < REPLIES_MAX
             && bytes < REPLIES_BYTES_MAX
             && coop::has_budget_remaining()

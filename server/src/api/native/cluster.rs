@@ -18,7 +18,6 @@ use crate::{
 
 const ANOTHER_KIND: Refusal = Refusal::Internal("cluster");
 
-/// See the module.
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterService(pub(crate) Arc<ServiceContext>);
 

@@ -1,4 +1,4 @@
-//! Converts types of `core` and `primitives` to messages of the native API.
+//! Converts `core` and `primitives` types to native API messages.
 
 use conclave_core::{
     ids::SessionId,
@@ -62,8 +62,7 @@ pub(crate) fn grant_lost(lost: contention::Grant, reason: contention::LossReason
     }
 }
 
-/// Tells a session about a forced release that happened earlier. The key is not on record, but
-/// lock, owner and token identify the grant.
+/// Reports an earlier forced release. The key is not stored; lock, owner and token identify it.
 pub(crate) fn forced(record: ForcedRelease) -> v1::GrantLost {
     let ForcedRelease {
         session: _,

@@ -24,7 +24,6 @@ use crate::{
 const ANOTHER_KIND: Refusal = Refusal::Internal("counter");
 
 service! {
-    /// See the module.
     CounterService: Counter {
         add(AddCounterRequest) -> AddCounterResponse: CounterAdd,
         set(SetCounterRequest) -> SetCounterResponse: CounterSet,
@@ -131,7 +130,7 @@ pub(crate) async fn list(
 ) -> Result<v1::ListCountersResponse, Refusal> {
     let v1::ListCountersRequest { after, limit } = request;
     validate::listed(String::new(), &after)?;
-    // The primitive limits it, and takes 0 for its maximum.
+    // The primitive caps the limit and treats 0 as its maximum.
     let limit = limit as usize;
     let read = async |after| match ask(context, Query::List { after, limit }).await? {
         (header, QueryResult::Counters { counters, next, .. }) => {

@@ -1,4 +1,4 @@
-//! Connects calls to their handlers: by gRPC method, or by name on a channel.
+//! Dispatches calls to their handlers, by gRPC method or by name on a channel.
 
 use std::sync::Arc;
 
@@ -23,8 +23,7 @@ macro_rules! define_call {
         wants { $($Unary:ident $unary_label:literal => $work:path,)* }
         others $others:tt
     ) => {
-        /// Runs a call by name as its service would, from the encoded request to the encoded
-        /// answer. `None` if no such call can be made by name.
+        /// Runs the named method on an encoded request. `None` if it cannot be called by name.
         pub(crate) fn call(context: &Arc<ServiceContext>, name: &str, request: Bytes) -> Option<Running> {
             let context = Arc::clone(context);
             macro_rules! call {
@@ -49,9 +48,8 @@ macro_rules! define_call {
 
 with_methods!(define_call);
 
-/// Defines a service of the native API. Each call is counted, and answered by the function of the
-/// same name next to the service. Anything else, such as streams, is copied into the `impl` as it
-/// is.
+/// Defines a native API service. Each call is counted and handled by the function of the same name
+/// in the calling module. Other items, such as streams, are copied into the `impl` unchanged.
 macro_rules! service {
     (
         $(#[$doc:meta])*

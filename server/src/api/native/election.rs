@@ -36,7 +36,6 @@ use crate::{
 const ANOTHER_KIND: Refusal = Refusal::Internal("election");
 
 service! {
-    /// See the module.
     ElectionService: Election {
         campaign(CampaignRequest) -> CampaignResponse: ElectionCampaign,
         proclaim(ProclaimRequest) -> ProclaimResponse: ElectionProclaim,
@@ -193,7 +192,7 @@ async fn list(
 ) -> Result<v1::ListElectionsResponse, Refusal> {
     let v1::ListElectionsRequest { name, limit, after } = request;
     let name = validate::listed(name, &after)?;
-    // The primitive limits it, and takes 0 for its maximum.
+    // The primitive caps the limit and treats 0 as its maximum.
     let limit = limit as usize;
     let read = async |after| {
         let name = name.clone();

@@ -1,10 +1,8 @@
-//! Streams of session events: which stream follows which session, and what it is sent.
+//! Session event streams.
 //!
-//! The loop thread puts two things into one bounded queue per stream: the answers to the stream's
-//! queries, and the events of its sessions. So their order in the queue is the order in which they
-//! happened, and a comparison of revisions finds the events after a snapshot. If the queue is full
-//! because the client reads too slowly, the stream ends. The client then attaches again and gets a
-//! fresh snapshot.
+//! The node thread pushes query responses and session events into one bounded queue per stream.
+//! They are thus in causal order, and revisions identify the events that follow a snapshot. If a
+//! slow client fills the queue, the stream ends; the client reattaches and gets a fresh snapshot.
 
 use std::{
     collections::BTreeMap,
@@ -36,9 +34,9 @@ use crate::{
     },
 };
 
-/// Sessions of one stream whose snapshots are not there yet.
+/// Maximum sessions per stream that are waiting for their snapshot.
 const ATTACHING_MAX: usize = 1_024;
-/// Converted events that may wait for the connection.
+/// Converted events buffered for the connection.
 const BUFFERED: usize = 64;
 
 const _: () = assert!(2 * ATTACHING_MAX < QUEUED_MAX);
@@ -54,8 +52,7 @@ struct Attachments {
 struct Followed {
     /// The attachment that follows the session; 0 means the first.
     attachment: u64,
-    /// The revision of the snapshot that the stream was sent. Before that, events are dropped,
-    /// because the snapshot will include them.
+    /// The revision of the snapshot sent. Earlier events are dropped, since it includes them.
     since: Option<Revision>,
 }
 
@@ -82,7 +79,7 @@ impl Attachments {
         true
     }
 
-    /// Turns a note into the event that the client is sent, if any. An error ends the stream.
+    /// Converts a note to a client event, if any. An error ends the stream.
     fn take(&mut self, note: Note) -> Result<Option<v1::SessionEvent>, Refusal> {
         let Note { session, body } = note;
         match body {
@@ -153,8 +150,7 @@ impl Attachments {
         self.leave(session).then(|| ended(session, revision, end))
     }
 
-    /// The session now has this attachment. A stream that follows it for an older one is told that
-    /// its attachment has ended.
+    /// Handles a new attachment. A stream that follows an older one is notified that it has ended.
     fn superseded(
         &mut self,
         session: SessionId,
@@ -219,7 +215,7 @@ pub(crate) fn follow(
         inbox,
         attachments: Attachments::default(),
     };
-    // The task ends with the connection: either `requests` fails or `out` is closed.
+    // The task ends with the connection: `requests` fails or `out` is closed.
     caller::spawn(follower.run(requests, notes, out));
     events
 }
@@ -256,7 +252,7 @@ impl Follower {
                 .slow_readers
                 .fetch_add(1, Ordering::Relaxed);
         }
-        // The client may be gone by now.
+        // The client may have disconnected.
         out.send(Err(self.context.status_of(reason))).await.ok();
     }
 
@@ -298,8 +294,8 @@ impl Follower {
         }
     }
 
-    /// Turns a note into an event. Also stops following a session that has ended: if it ended
-    /// before the client asked for it, no later event would do that.
+    /// Converts a note to an event and unregisters an ended session. If the session ended before it
+    /// was requested, no later event would unregister it.
     fn take(&mut self, note: Note) -> Result<Option<v1::SessionEvent>, Refusal> {
         self.check_permission(&note)?;
         let session = note.session;
@@ -312,8 +308,8 @@ impl Follower {
         Ok(event)
     }
 
-    /// A lease may have been empty when the stream began to follow it, and hold another user's lock
-    /// now. If a session's owner is rejected here, the snapshot of its next stream has the loss.
+    /// Checks each event, since a lease that was empty at attach time may now hold another user's
+    /// lock. If the session's owner is rejected here, its next snapshot reports the loss.
     fn check_permission(&self, note: &Note) -> Result<(), Refusal> {
         let NoteBody::Happened(_, SessionEventBody::Machine(event)) = &note.body else {
             return Ok(());
@@ -328,7 +324,7 @@ impl Follower {
         Ok(primitives::see_grants(&status.auth.permit(&caller)?, lock)?)
     }
 
-    /// Registers before it queries, so that no event is missed in between.
+    /// Registers before querying, so no event is missed in between.
     fn attach(&mut self, request: v1::WatchSessionsRequest) -> Option<v1::SessionEvent> {
         let v1::WatchSessionsRequest {
             session_id: id,
@@ -339,7 +335,7 @@ impl Follower {
         };
         self.attachments.ask(Attachment { session, number });
         self.context.hub.register(session, &self.inbox);
-        // Liveness comes first. Otherwise an ended session would look like one without locks.
+        // Query liveness first, or an ended session would look like one without locks.
         self.ask(session, Query::Session(session), NoteBody::Liveness);
         let grants = contention::Query::GrantsOf(session);
         let grants = Query::Machine(primitives::Query::Contention(grants));
@@ -447,7 +443,7 @@ mod tests {
         }
     }
 
-    /// The names and revisions of the events that the client is sent.
+    /// The names and revisions of the events sent to the client.
     fn reported(
         attachments: &mut Attachments,
         notes: &mut mpsc::Receiver<Note>,

@@ -34,7 +34,6 @@ use crate::{
 const ANOTHER_KIND: Refusal = Refusal::Internal("keys");
 
 service! {
-    /// See the module.
     KeysService: Keys {
         write(WriteKeysRequest) -> WriteKeysResponse: KeysWrite,
         next(NextKeyRequest) -> NextKeyResponse: KeysNext,

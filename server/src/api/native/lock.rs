@@ -27,7 +27,6 @@ use crate::{
 const ANOTHER_KIND: Refusal = Refusal::Internal("lock");
 
 service! {
-    /// See the module.
     LockService: Lock {
         acquire(AcquireRequest) -> AcquireResponse: LockAcquire,
         release(ReleaseRequest) -> ReleaseResponse: LockRelease,
@@ -173,7 +172,7 @@ async fn list(
 ) -> Result<v1::ListLocksResponse, Refusal> {
     let v1::ListLocksRequest { name, limit, after } = request;
     let name = validate::listed(name, &after)?;
-    // The primitive limits it, and takes 0 for its maximum.
+    // The primitive caps the limit and treats 0 as its maximum.
     let limit = limit as usize;
     let read = async |after| {
         let name = name.clone();

@@ -21,11 +21,10 @@ use crate::{
 };
 
 const COUNT_MAX: u32 = 1_000_000;
-/// Requests of one stream that may be in progress; further ones are not read yet.
+/// Maximum in-flight requests per stream. Reading pauses at the limit.
 const UNDER_WAY_MAX: usize = 64;
 
 service! {
-    /// See the module.
     OracleService: Oracle {
         get(GetTimestampsRequest) -> GetTimestampsResponse: OracleGet,
     }
@@ -44,7 +43,7 @@ service! {
 
 type Answers = BoxStream<'static, Result<v1::GetTimestampsResponse, Status>>;
 
-/// Answers requests until the client sends no more or this server stops.
+/// Serves requests until the client stops sending or the server shuts down.
 fn answers(context: Arc<ServiceContext>, requests: Streaming<v1::GetTimestampsRequest>) -> Answers {
     let closed = Arc::clone(&context).wait_closed(false);
     let answers = requests
@@ -53,7 +52,7 @@ fn answers(context: Arc<ServiceContext>, requests: Streaming<v1::GetTimestampsRe
             move |request| answer(Arc::clone(&context), request)
         })
         .buffered(UNDER_WAY_MAX);
-    // `None` marks the end of the answers. Without it, the stream would wait for `closed` as well.
+    // `None` marks the last response. Without it, the stream would also wait for `closed`.
     let answers = answers.map(Some).chain(stream::iter([None]));
     let closed = closed.map(move |why| Some(Err(context.status_of(why.into()))));
     let either = stream::select(answers, closed.into_stream());

@@ -1,4 +1,4 @@
-//! `conclave.v1.Queue`: this file has the calls of workers, `operate` those of operators.
+//! `conclave.v1.Queue`. Worker calls are in this file, administrative calls in `operate`.
 
 mod abandoned;
 mod convert;
@@ -43,12 +43,10 @@ use crate::{
 
 const ANOTHER_KIND: Refusal = Refusal::Internal("queue");
 const TOO_MANY: Invalid = Invalid::Argument("jobs: there may be 1,000 in a call");
-/// How long a call without a number may wait. If its client vanishes unnoticed, the call stays in
-/// the queue no longer than that.
+/// Maximum wait for a call without a request ID. Bounds how long a vanished client stays queued.
 const UNNUMBERED_WAIT_MS_MAX: u64 = 60_000;
 
 service! {
-    /// See the module.
     QueueService: Queue {
         put(PutJobsRequest) -> PutJobsResponse: QueuePut,
         take(TakeJobsRequest) -> TakeJobsResponse: QueueTake,
@@ -83,7 +81,7 @@ service! {
     }
 }
 
-/// On whose behalf a command runs.
+/// The session, request ID and guard of a command.
 struct Caller {
     session_id: i64,
     number: Option<v1::RequestNumber>,
@@ -156,8 +154,8 @@ pub(crate) async fn take(
     Ok(v1::TakeJobsResponse { header, jobs })
 }
 
-/// The jobs that a call has taken. The answer to a repeated call has only their numbers and the
-/// token. So the jobs are read again, except for those whose claims have ended meanwhile.
+/// Returns the claimed jobs in full. The response to a retry has only job numbers and the token, so
+/// the jobs are read again, omitting those whose claims have ended.
 async fn whole(context: &ServiceContext, taken: Vec<Taken>) -> Result<Vec<v1::TakenJob>, Refusal> {
     let lack_jobs = taken.iter().filter(|taken| taken.job.is_none());
     let numbers: Vec<_> = lack_jobs.map(|taken| taken.number).collect();

@@ -29,7 +29,6 @@ use crate::{
 const ANOTHER_KIND: Refusal = Refusal::Internal("session");
 
 service! {
-    /// See the module.
     SessionService: Session {
         open(OpenSessionRequest) -> OpenSessionResponse: SessionOpen,
         renew(RenewSessionRequest) -> RenewSessionResponse: SessionRenew,
@@ -162,7 +161,7 @@ pub(crate) async fn close(
     Ok(v1::CloseSessionResponse { header })
 }
 
-/// Ends the wait of a request. This frees a place in a queue, so it goes ahead of other commands.
+/// Cancels a waiting request. This frees a queue slot, so it has priority over other commands.
 pub(crate) async fn withdraw(
     context: &ServiceContext,
     request: v1::WithdrawRequest,

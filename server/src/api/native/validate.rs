@@ -1,4 +1,4 @@
-//! Validates requests before anything is tried.
+//! Validates native API requests before they are submitted.
 
 use std::collections::HashMap;
 
@@ -31,7 +31,7 @@ pub(crate) fn guard(guard: Option<v1::Guard>) -> Result<Option<Guard>, Invalid> 
     Ok(Some(Guard { name, token }))
 }
 
-/// Validates what a list should show: one name, or all names after `after`.
+/// Validates a list filter: one name, or all names after `after`.
 pub(crate) fn listed(name: String, after: &str) -> Result<Option<String>, Invalid> {
     if after.len() > limits::NAME_BYTES_MAX {
         return Err(Invalid::Argument("after: it is longer than any name"));
@@ -43,7 +43,7 @@ pub(crate) fn listed(name: String, after: &str) -> Result<Option<String>, Invali
     Ok(Some(name))
 }
 
-/// Validates the time for which a lock stays blocked after its holder is lost.
+/// Validates how long a lock stays blocked after its holder is lost.
 pub(crate) fn lock_delay(delay_ms: u64) -> Result<(), Invalid> {
     if delay_ms > limits::LOCK_DELAY_MS_MAX {
         Err(Invalid::LockDelay)
@@ -63,7 +63,7 @@ pub(crate) fn reason(reason: &str) -> Result<(), Invalid> {
     Ok(name::validate_reason(reason)?)
 }
 
-/// The TTL for a request; 0 means the default.
+/// Validates a session TTL; 0 selects the default.
 pub(crate) fn ttl_ms(ttl_ms: u64) -> Result<u64, Invalid> {
     match ttl_ms {
         0 => Ok(limits::SESSION_TTL_MS_DEFAULT),
@@ -72,7 +72,7 @@ pub(crate) fn ttl_ms(ttl_ms: u64) -> Result<u64, Invalid> {
     }
 }
 
-/// Validates the name and metadata of a session, which only people read.
+/// Validates a session's name and metadata, which are informational only.
 pub(crate) fn session_info(name: &str, metadata: &HashMap<String, String>) -> Result<(), Invalid> {
     if name.len() > limits::SESSION_NAME_BYTES_MAX {
         return Err(Invalid::SessionName);
@@ -89,7 +89,7 @@ pub(crate) fn session_info(name: &str, metadata: &HashMap<String, String>) -> Re
     Ok(())
 }
 
-/// Validates the secret of a session; an empty one means none.
+/// Validates a session secret; empty means none.
 pub(crate) fn secret(secret: &[u8]) -> Result<(), Invalid> {
     if secret.is_empty() || secret.len() == limits::SECRET_BYTES {
         Ok(())
@@ -98,7 +98,7 @@ pub(crate) fn secret(secret: &[u8]) -> Result<(), Invalid> {
     }
 }
 
-/// Validates the numbers that make a request safe to repeat.
+/// Validates the request ID that makes a request idempotent.
 pub(crate) fn number(number: Option<v1::RequestNumber>) -> Result<Request, Invalid> {
     let v1::RequestNumber {
         attachment,
@@ -122,7 +122,7 @@ pub(crate) fn number(number: Option<v1::RequestNumber>) -> Result<Request, Inval
     })
 }
 
-/// Validates a session id. No session has the id 0.
+/// Validates a session ID. No session has ID 0.
 pub(crate) fn session(id: i64) -> Result<SessionId, Refusal> {
     if id == 0 {
         return Err(Refusal::SessionEnded(EndReason::Unknown));
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn session_id_zero_is_refused_as_unknown() {
+    fn session_id_zero_is_rejected_as_unknown() {
         for good in [1, -1, i64::MIN] {
             assert_eq!(session(good), Ok(SessionId(good)));
         }

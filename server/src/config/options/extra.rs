@@ -1,8 +1,8 @@
-//! Options that are not fields of [`Options`](super::Options), which programs build with a literal.
+//! Options kept out of [`Options`](super::Options), which applications build with a struct literal.
 
 use std::{str::FromStr, time::Duration};
 
-/// Further options of a server, for [`Server::start_with`](crate::Server::start_with). Begin with
+/// Additional options for [`Server::start_with`](crate::Server::start_with). Start from
 /// [`ExtraOptions::default`] and set fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -10,27 +10,26 @@ pub struct ExtraOptions {
     /// Origins of web pages that may send requests, as `scheme://host[:port]`. `*` allows every
     /// origin, except on connections with a client certificate.
     pub cors: Vec<String>,
-    /// Hosts that HTTP requests without TLS may name in their `Host` header. All, if the list is
-    /// empty or contains `*`.
+    /// Allowed `Host` headers of plaintext HTTP requests. Empty or `*` allows all.
     pub host_whitelist: Vec<String>,
     /// Do not serve the etcd API over HTTP and JSON.
     pub disable_grpc_gateway: bool,
-    /// Reject a simple login token that was not used at this member for this long.
+    /// Reject a simple token that has not been used at this member for this long.
     pub auth_token_ttl: Option<Duration>,
-    /// Whether `/metrics`, which needs no login, shows the names of queues.
+    /// Whether `/metrics`, which is unauthenticated, shows queue names.
     pub metrics_queue_names: QueueNames,
-    /// Accept a peer whose certificate does not name the address that it connects from.
+    /// Accept a peer whose certificate does not match its source address.
     pub peer_skip_client_san_verification: bool,
 }
 
-/// When metrics show the names of queues. Without names, the queues are reported as one.
+/// When metrics show queue names. Otherwise the queues are aggregated into one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum QueueNames {
     /// While authentication is disabled.
     #[default]
     Auto,
-    /// Also while authentication is enabled.
+    /// Even while authentication is enabled.
     Always,
     /// Never.
     Never,

@@ -1,7 +1,8 @@
-//! Decides whether a certificate from a trusted CA belongs to a member.
+//! Checks that a certificate from a trusted CA belongs to a member.
 //!
-//! As in etcd, a certificate that names hosts must name the address that it connects from. Two more
-//! rules protect clusters that use `ca.pem` and `server.pem` of `conclave certs` on the peer port.
+//! As in etcd, a certificate that names hosts must match the connection's source address. Two more
+//! rules protect clusters that use `ca.pem` and `server.pem` from `conclave certs` on the peer
+//! port.
 
 use std::{
     net::IpAddr,
@@ -22,10 +23,10 @@ use tokio::{net::lookup_host, task::JoinSet, time};
 use super::Refusals;
 use crate::config::tls::Tls;
 
-/// Shorter than a handshake may take, so that the log names the real cause.
+/// Shorter than the handshake timeout, so that the log names the real cause.
 const LOOKUPS_WITHIN: Duration = Duration::from_secs(5);
 
-/// The rules of one member's peer port.
+/// The certificate checks of the peer port.
 #[derive(Debug)]
 pub(super) struct PeerCheck {
     checks_address: bool,
@@ -69,7 +70,7 @@ impl PeerCheck {
         }
     }
 
-    /// Returns why the peer is rejected. `from` is `None` for a Unix socket.
+    /// Fails with the reason if the peer is rejected. `from` is `None` for a Unix socket.
     pub(super) async fn check(&self, names: Names, from: Option<IpAddr>) -> Result<(), String> {
         let kind = Kind::of(&names);
         if kind == Kind::Client && self.own != Kind::Client && !self.has_allowed_names {
@@ -116,7 +117,7 @@ async fn check_address(names: &Names, from: IpAddr) -> Result<(), String> {
     ))
 }
 
-/// All lookups run at once: certificates often list names that do not resolve, or only slowly.
+/// Runs all lookups concurrently: certificates often list names that resolve slowly or not at all.
 async fn is_in_dns(names: &[String], address: IpAddr) -> bool {
     let mut lookups = JoinSet::new();
     for name in names.iter().filter(|name| !name.starts_with("*.")) {
@@ -144,7 +145,7 @@ async fn resolves_to(name: String, address: IpAddr) -> bool {
     found.is_ok_and(|mut found| found.any(|it| it.ip().to_canonical() == address))
 }
 
-/// Uses a new resolver each time, so that no cache hides the record of a pod that has just started.
+/// Uses a new resolver each time, so that no cache hides the record of a newly started pod.
 async fn reverse_lookup(address: IpAddr) -> Option<Vec<String>> {
     let resolver = Resolver::builder_tokio().ok()?.build().ok()?;
     let found = resolver.reverse_lookup(Name::from(address)).await.ok()?;
@@ -158,8 +159,7 @@ async fn reverse_lookup(address: IpAddr) -> Option<Vec<String>> {
     Some(hosts.collect())
 }
 
-/// Whether a name in a certificate matches the result of a reverse lookup. As in etcd, a wildcard
-/// stands for any number of labels here.
+/// Matches a certificate name against a reverse lookup. As in etcd, `*` spans any number of labels.
 fn matches_reverse(name: &str, host: &str) -> bool {
     let name = name.to_ascii_lowercase();
     let host = host.trim_end_matches('.').to_ascii_lowercase();

@@ -1,29 +1,27 @@
-//! A reader of header blocks (RFC 7541) that finds the values of `:authority`, in every encoding
-//! that a client may use, and replaces them with valid ones.
+//! An HPACK (RFC 7541) parser that finds and overwrites `:authority` values in any encoding.
 
-/// Replaces every byte of the value: any HTTP library accepts a host name of such letters.
+/// The replacement byte. Every HTTP library accepts a host name made of it.
 pub(super) const LETTER: u8 = b'a';
 
 /// The index of `:authority` in HPACK's static table.
 const AUTHORITY: usize = 1;
-/// The index of the newest field in the dynamic table, which the client fills.
+/// The index of the newest field in the dynamic table.
 const NEWEST: usize = 62;
-/// The name as plain text, and in Huffman code. Huffman code has only one encoding for each text.
+/// The name in plain and in Huffman encoding, which is unique for each string.
 const NAME: &[u8] = b":authority";
 const HUFFMAN_NAME: &[u8] = b"\xb8\x3b\x53\x39\xec\x32\x7d\x7f";
-/// The bit of a length that marks Huffman-coded text.
+/// The length bit that marks a Huffman-coded string.
 const HUFFMAN: u8 = 0x80;
 
-/// See the module. Blocks may arrive in pieces of any length.
+/// The parser state. Blocks may arrive in chunks of any size.
 #[derive(Debug, Default)]
 pub(super) struct Fields {
     at: At,
     /// Whether the current field is added to the dynamic table.
     is_kept: bool,
-    /// Which fields of the dynamic table are an `:authority`: one bit each, with the newest in the
-    /// lowest bit. 128 bits are enough, because the table has 4,096 bytes and a field takes at
-    /// least 32. Fields that the client has evicted stay here, which is harmless: no client refers
-    /// to them.
+    /// One bit per dynamic table field, newest lowest, set for `:authority`. 128 bits suffice: the
+    /// table has 4,096 bytes and a field takes at least 32. Evicted fields stay, but no client
+    /// refers to them.
     authorities: u128,
 }
 
@@ -32,28 +30,27 @@ pub(super) struct Fields {
 enum At {
     #[default]
     Begins,
-    /// In an index whose next bits are those from `shift` on.
+    /// In a multi-byte index; the next bits go at `shift`.
     Index {
         has_value: bool,
         index: usize,
         shift: u32,
     },
-    /// Before the length of a text.
+    /// Before the length of a string.
     Length(Text),
-    /// In a length whose next bits are those from `shift` on.
+    /// In a multi-byte length; the next bits go at `shift`.
     LengthGoesOn {
         text: Text,
         length: usize,
         shift: u32,
     },
-    /// In a text, with this many bytes left.
+    /// In a string, with this many bytes left.
     Text(Text, usize),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Text {
-    /// The name of a field; its value follows. While the name may still be `:authority`, this has
-    /// the rest of that name.
+    /// A field name. Holds the unmatched rest of `:authority` while the name may still be that.
     Name(Option<&'static [u8]>),
     Value,
     /// The value of `:authority`, which is replaced.
@@ -61,7 +58,7 @@ enum Text {
 }
 
 impl Fields {
-    /// Reads the next piece of a block and replaces the names in it.
+    /// Parses the next chunk of a block and rewrites `:authority` values in it.
     pub(super) fn pass(&mut self, mut bytes: &mut [u8]) {
         while !bytes.is_empty() {
             let passed = self.step(bytes);
@@ -69,7 +66,7 @@ impl Fields {
         }
     }
 
-    /// Reads some of the bytes and returns how many.
+    /// Consumes some of the bytes and returns how many.
     fn step(&mut self, bytes: &mut [u8]) -> usize {
         let byte = &mut bytes[0];
         self.at = match self.at {
@@ -115,12 +112,12 @@ impl Fields {
         1
     }
 
-    /// What follows the first byte of a field.
+    /// The state after a field's first byte.
     fn begun(&mut self, first: u8) -> At {
         let (mask, has_value) = match first {
             0x80.. => (0x7f, false),
             0x40.. => (0x3f, true),
-            // A change of the dynamic table's size.
+            // A dynamic table size update.
             0x20.. => (0x1f, false),
             _ => (0x0f, true),
         };
@@ -135,8 +132,7 @@ impl Fields {
         }
     }
 
-    /// What follows an index. Index 0 means that the name follows as text. Otherwise the index
-    /// names a field of a table, and a value follows, if there is one.
+    /// The state after an index. 0 means that a literal name follows; others refer to a table.
     fn indexed(&mut self, has_value: bool, index: usize) -> At {
         match index {
             _ if !has_value => At::Begins,
@@ -154,7 +150,7 @@ impl Fields {
         }
     }
 
-    /// What follows the name of a field.
+    /// The state after a field name.
     fn named(&mut self, is_authority: bool) -> At {
         if self.is_kept {
             self.authorities = self.authorities << 1 | u128::from(is_authority);
@@ -165,13 +161,12 @@ impl Fields {
         })
     }
 
-    /// What follows the first byte of a text's length.
+    /// The state after the first byte of a string length.
     fn measured(&mut self, text: Text, byte: &mut u8) -> At {
         let text = match text {
             Text::Name(_) => Text::Name(expected(*byte)),
             Text::Authority => {
-                // Marks the value as plain text. Its length can stay, since the replacement has one
-                // letter for each byte.
+                // Clear the Huffman bit. The length stays: the replacement is byte for byte.
                 *byte &= !HUFFMAN;
                 text
             }
@@ -187,7 +182,7 @@ impl Fields {
         }
     }
 
-    /// The position with this many bytes of the text left, or behind the text if there are none.
+    /// The state with `left` bytes of a string remaining, or after it if that is 0.
     fn text(&mut self, text: Text, left: usize) -> At {
         match (left, text) {
             (0, Text::Name(missing)) => self.named(missing.is_some()),
@@ -198,7 +193,7 @@ impl Fields {
 }
 
 impl Text {
-    /// The text after these bytes. Replaces them if they belong to an `:authority`.
+    /// Advances past these bytes, overwriting them if they belong to an `:authority`.
     fn after(self, bytes: &mut [u8]) -> Self {
         match self {
             Self::Name(missing) => Self::Name(missing.and_then(|name| name.strip_prefix(&*bytes))),
@@ -220,8 +215,7 @@ fn expected(length: u8) -> Option<&'static [u8]> {
     (usize::from(length ^ code) == name.len()).then_some(name)
 }
 
-/// Adds the next seven bits to a number. Overlong numbers saturate; the HTTP library ends such a
-/// connection.
+/// Adds the next seven bits to a varint. Saturates; the HTTP library closes such connections.
 fn longer(number: usize, byte: u8, shift: u32) -> usize {
     let more = usize::from(byte & 0x7f).checked_shl(shift);
     number.saturating_add(more.unwrap_or(usize::MAX))
@@ -231,7 +225,7 @@ fn longer(number: usize, byte: u8, shift: u32) -> usize {
 mod tests {
     use super::*;
 
-    /// The blocks of one connection after replacement, checked in pieces of several lengths.
+    /// Rewrites one connection's blocks, checking several chunk sizes.
     fn passed(blocks: &[&[u8]]) -> Vec<u8> {
         let in_pieces = |length: usize| {
             let mut fields = Fields::default();
@@ -255,19 +249,18 @@ mod tests {
             b"\x41",
             b"\x01",
             b"\x11",
-            // The name as plain text and in Huffman code.
+            // The literal name, plain and Huffman-coded.
             b"\x40\x0a:authority",
             b"\x00\x0a:authority",
             b"\x10\x0a:authority",
             b"\x40\x88\xb8\x3b\x53\x39\xec\x32\x7d\x7f",
             b"\x00\x88\xb8\x3b\x53\x39\xec\x32\x7d\x7f",
-            // The name by the index of the newest field in the dynamic table, and of the one before
-            // that.
+            // The name by dynamic table index.
             b"\x40\x0a:authority\x01b\x40\x01n\x01v\x7f\x00",
             b"\x41\x01b\x40\x01n\x01v\x0f\x30",
         ];
         for form in forms {
-            // The value as plain text and in Huffman code.
+            // The value, plain and Huffman-coded.
             for value in [b"\x03a,b", b"\x83\x9d\x29\xae"] {
                 let after = passed(&[b"\x83", form, value, b"\x04\x05/path"]);
                 let end = b"\x03aaa\x04\x05/path";

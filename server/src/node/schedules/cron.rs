@@ -1,7 +1,7 @@
-//! Cron lines.
+//! Parses and evaluates cron expressions.
 //!
-//! Users write them as for Vixie cron. They are stored in the stricter syntax of `croner`, which
-//! every release evaluates alike. So a stored line keeps its meaning.
+//! Users write Vixie cron syntax. Expressions are stored in the stricter syntax of `croner`, which
+//! every release evaluates alike, so a stored expression keeps its meaning.
 
 use conclave_primitives::queue::Calendar;
 use croner::{
@@ -10,7 +10,7 @@ use croner::{
 };
 use jiff::{Timestamp, ZonedDateTime, tz::TimeZone};
 
-/// The name, the lowest and the highest value of each field of a line with all seven.
+/// The name, minimum and maximum of each of the seven fields.
 const FIELDS: [(&str, u32, u32); 7] = [
     ("seconds", 0, 59),
     ("minutes", 0, 59),
@@ -21,7 +21,7 @@ const FIELDS: [(&str, u32, u32); 7] = [
     ("years", 1, 5_000),
 ];
 
-/// The dates of a stored cron line in a time zone.
+/// A stored cron expression and its time zone.
 pub(super) struct CronLine {
     cron: Cron,
     zone: TimeZone,
@@ -29,7 +29,7 @@ pub(super) struct CronLine {
 
 impl CronLine {
     pub(super) fn new(line: &str, zone: &str) -> Result<Self, String> {
-        // As in Vixie cron, a time of day without `*` comes once on the days when clocks change.
+        // As in Vixie cron, a time of day without `*` fires once on days with a DST change.
         let mut time_of_day = line.split_whitespace().take(3 - first_field(line));
         let rule = match line.starts_with('@') || time_of_day.any(|it| it.starts_with('*')) {
             true => FixedTimeRule::SingleValue,
@@ -70,7 +70,7 @@ impl Calendar for CronLine {
     }
 }
 
-/// The line as it is stored, if that differs. Rejects steps that could never be taken.
+/// Returns the stored form of an expression, if it differs. Rejects steps larger than their range.
 pub(super) fn translate(line: &str) -> Result<Option<String>, String> {
     let (written, first) = (Vec::from_iter(line.split_whitespace()), first_field(line));
     if !(5..=7).contains(&written.len()) {
@@ -81,7 +81,7 @@ pub(super) fn translate(line: &str) -> Result<Option<String>, String> {
         let parts = field.split(',').map(|part| stepped(part, *bounds));
         fields.push(parts.collect::<Result<Vec<_>, _>>()?.join(","));
     }
-    // If one of the two begins with `*`, both must match; otherwise either.
+    // If days or weekdays start with `*`, both must match; otherwise either may.
     let (days, weekdays) = (written[3 - first], written[5 - first]);
     let is_any = |field| matches!(field, "*" | "?");
     let has_star = days.starts_with('*') || weekdays.starts_with('*');
@@ -112,7 +112,7 @@ fn stepped(part: &str, (name, lowest, highest): (&str, u32, u32)) -> Result<Stri
     })
 }
 
-/// The position in [`FIELDS`] of the line's first field.
+/// The index in [`FIELDS`] of the expression's first field.
 fn first_field(line: &str) -> usize {
     usize::from(line.split_whitespace().count() <= 5)
 }

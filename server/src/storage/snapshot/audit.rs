@@ -1,5 +1,5 @@
-//! Further checks for a file that no hash vouches for. They find corruption that loses data or
-//! would stop a server. A flipped bit inside a name or a value may pass.
+//! Integrity checks for snapshots without a valid hash. They detect corruption that would lose data
+//! or stop a server, but may miss a flipped bit in a name or value.
 
 use std::{collections::BTreeSet, io};
 
@@ -21,7 +21,7 @@ use super::{
     schema::{self, decode, ensure, number},
 };
 
-/// Checks that the database lacks nothing that etcd always writes.
+/// Checks that the database contains everything that etcd always writes.
 pub(super) fn check_complete(file: &Reader<'_>) -> io::Result<()> {
     if !file.has_both_metas {
         return Err(invalid(
@@ -48,7 +48,7 @@ pub(super) fn check_complete(file: &Reader<'_>) -> io::Result<()> {
     check_history(file)
 }
 
-/// Every revision since the last compaction has changed a key.
+/// Checks that every revision since the last compaction has a record.
 fn check_history(file: &Reader<'_>) -> io::Result<()> {
     let mut newest = import::compacted(file)?;
     file.each(schema::KEYS, Order::Ascending, |at, stored| {
@@ -65,7 +65,7 @@ fn check_history(file: &Reader<'_>) -> io::Result<()> {
     })
 }
 
-/// Does in memory what the first start after a restore does.
+/// Simulates the first start after a restore, in memory.
 pub(super) fn rehearse(snapshot: &Snapshot) -> io::Result<Contents> {
     let (mut first, mut reader) = (FirstCheckpoint::default(), checkpoint::Reader::default());
     let (mut bound_to, mut sessions, mut keys) = (BTreeSet::new(), BTreeSet::new(), 0);
@@ -86,7 +86,7 @@ pub(super) fn rehearse(snapshot: &Snapshot) -> io::Result<Contents> {
     }
     ensure(bound_to.is_subset(&sessions))?;
     let mut state = State::<Primitives>::restore(reader.finish().map_err(invalid)?);
-    // Fewer, if corruption has made two names equal.
+    // There are fewer if corruption has made two names equal.
     ensure(state.keyspace().len() + state.records().len() == keys)?;
     let (index, term) = FirstCheckpoint::AT;
     let entry = first_entry().encode_to_vec().into();

@@ -1,14 +1,13 @@
-//! The files of bbolt, etcd's database: named buckets, each a B+tree of pages. They are only read
-//! or written as a whole here. The crates for this format need a list of free pages, which etcd's
-//! files do not have.
+//! The file format of bbolt, etcd's database: named buckets, each a B+tree of pages. Files are only
+//! read or written as a whole. Existing crates require a freelist, which etcd's files lack.
 //!
-//! | part | fields, little-endian, with their bytes |
+//! | part | little-endian fields, with their sizes in bytes |
 //! |---|---|
-//! | page | id 8, kind 2, elements 2, further pages that belong to it 4; then the elements |
+//! | page | id 8, kind 2, elements 2, overflow pages 4; then the elements |
 //! | leaf element | flags 4, offset of the key from the element 4, key size 4, value size 4 |
 //! | branch element | offset 4, key size 4, child page 8 |
 //! | bucket, as a value in the root tree | root page 8, sequence 8; with root 0, a leaf follows |
-//! | meta, in pages 0 and 1 | magic 4, version 4, page size 4, flags 4, root bucket 16, free list 8, pages 8, transaction 8, checksum 8 |
+//! | meta, in pages 0 and 1 | magic 4, version 4, page size 4, flags 4, root bucket 16, freelist 8, pages 8, transaction 8, checksum 8 |
 
 mod read;
 mod write;
@@ -22,7 +21,7 @@ const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
 const HEADER_BYTES: usize = 16;
 const ELEMENT_BYTES: usize = 16;
-/// Of a meta, without its checksum.
+/// The size of a meta record, excluding its checksum.
 const META_BYTES: usize = 56;
 
 const BRANCH: u16 = 1;
@@ -93,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn no_damaged_header_makes_the_reader_panic_or_loop() {
+    fn no_corrupt_header_makes_the_reader_panic_or_loop() {
         let pairs = pairs(3, 9_000);
         let bytes = file(&pairs).metadata().unwrap().len();
         let mut refused = 0;

@@ -1,7 +1,7 @@
-//! Makes a snapshot file of a checkpoint. It has the existing keys, and no history.
+//! Exports a checkpoint as a snapshot file with the current keys and no history.
 //!
-//! etcd wants keys in order of revision, and a checkpoint has them in order of name. So a first
-//! pass notes where each is, and a second one fetches them. No value stays in memory.
+//! etcd orders keys by revision, and a checkpoint by name. A first pass therefore records each
+//! key's position, and a second fetches the keys. No values are kept in memory.
 
 use std::{collections::BTreeMap, io};
 
@@ -32,15 +32,15 @@ pub(crate) struct Export<'a> {
 #[derive(Debug)]
 enum Value {
     Here(Vec<u8>),
-    /// The key at this position of the checkpoint, as etcd stores it.
+    /// The key at this checkpoint position, in etcd's encoding.
     Key(u64),
-    /// The record at this position, as it is.
+    /// The record at this position, verbatim.
     Record(u64),
 }
 
 impl<'a> Export<'a> {
-    /// Reads and verifies the checkpoint of an entry. `is_stale` marks the file as one that may
-    /// lack acknowledged writes.
+    /// Reads and verifies the checkpoint at `at`. `is_stale` marks the file as possibly lacking
+    /// acknowledged writes.
     pub(crate) fn prepare(
         store: &'a FjallCheckpoints,
         at: Index,
@@ -66,7 +66,7 @@ impl<'a> Export<'a> {
         self.layout.bytes()
     }
 
-    /// Passes the database to `put` in pieces, at a limited rate. Returns the hash that must follow.
+    /// Passes the database to `put` in rate-limited chunks. Returns the hash to append.
     pub(crate) fn write(
         &self,
         mut put: impl FnMut(&[u8]) -> io::Result<()>,
@@ -93,7 +93,7 @@ impl<'a> Export<'a> {
     }
 }
 
-/// The items of the file, while they are collected.
+/// Collects the file's items.
 #[derive(Debug, Default)]
 struct Buckets {
     items: BTreeMap<&'static str, Vec<Item<Value>>>,
@@ -108,7 +108,7 @@ impl Buckets {
             Record::Order(_) | Record::Member(_) | Record::Roster(_) | Record::Manifest(_) => {}
             Record::Version(version) if is_for_etcd(&version) => self.key(version, position),
             Record::Session(session) => {
-                // Without a lease, etcd would keep the keys of a session for ever.
+                // Without a lease, etcd would keep a session's keys forever.
                 let lease = Lease {
                     id: session.id,
                     ttl_s: signed(session.ttl_ms.div_ceil(1_000)),
@@ -120,7 +120,7 @@ impl Buckets {
                 );
                 self.own(position, bytes);
             }
-            // The key that signs login tokens stays behind.
+            // The token signing key is not exported.
             Record::Auth(auth) => {
                 self.put(
                     schema::AUTH,
@@ -195,7 +195,7 @@ impl Buckets {
     }
 }
 
-/// etcd would show the service's own keys to clients, and never end a lock-delay.
+/// Excludes reserved keys, which etcd would expose, and lock delays, which it would never end.
 pub(super) fn is_for_etcd(version: &CheckpointVersion) -> bool {
     let is_delay = version.lease.is_none() && is_lock_delay(&version.value);
     !is_delay && !version.key.starts_with(RESERVED_PREFIX)

@@ -1,6 +1,5 @@
-//! Reads the snapshots of version 0.1.0. They have, in this order: the line [`MAGIC`]; the records
-//! of a checkpoint, each after its length in four bytes, big-endian; a length of 0; zeros up to a
-//! multiple of 512 bytes; and the hash.
+//! Reads version 0.1.0 snapshots: the [`MAGIC`] line; checkpoint records, each with a 4-byte
+//! big-endian length prefix; a zero length; zero padding to a multiple of 512 bytes; the hash.
 
 use std::{
     fs::File,

@@ -1,5 +1,4 @@
-//! Reads a database of etcd 3.4 or later, or one that `export` wrote, as the records of a
-//! checkpoint.
+//! Converts a database written by etcd 3.4 or later, or by `export`, to checkpoint records.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -22,7 +21,7 @@ use super::{
 
 type Sessions = BTreeMap<i64, CheckpointSession>;
 
-/// Passes all records to the sink. Returns who wrote them, and the newest revision.
+/// Passes all records to the sink. Returns their origin and the newest revision.
 pub(super) fn read(file: &Reader<'_>, sink: Sink<'_>) -> io::Result<(Origin, Revision)> {
     if !file.has(schema::KEYS) || !file.has(schema::META) {
         return Err(invalid("it is the database of another program"));
@@ -38,7 +37,7 @@ pub(super) fn read(file: &Reader<'_>, sink: Sink<'_>) -> io::Result<(Origin, Rev
     let origin = match sealed {
         None => Origin::Etcd,
         Some(seal) if seal == found => Origin::Conclave,
-        // etcd takes a revision for each change.
+        // Every change in etcd increments the revision.
         Some(seal) if seal.revision < found.revision && was_in_etcd => Origin::EtcdAfterConclave,
         Some(_) => {
             return Err(invalid(
@@ -50,11 +49,11 @@ pub(super) fn read(file: &Reader<'_>, sink: Sink<'_>) -> io::Result<(Origin, Rev
     file.each(schema::OWN, Order::Ascending, |_, stored| {
         let unknown = || invalid("a record of it is damaged, or of a newer version");
         match checkpoint::decode(stored).ok_or_else(unknown)? {
-            // It says which timestamps were given out, whatever etcd did since.
+            // Always keep this record: it tracks which timestamps were issued.
             system @ Record::System(_) => sink(system)?,
             _ if origin != Origin::Conclave => {}
             Record::Session(session) => {
-                // Each has a lease, unless that has expired in etcd.
+                // Every session has a lease, unless it expired in etcd.
                 ensure(sessions.insert(session.id, session).is_some() || was_in_etcd)?;
             }
             record => {
@@ -76,7 +75,7 @@ pub(super) fn has_been_in_etcd(file: &Reader<'_>) -> io::Result<bool> {
     Ok(file.get(schema::META, schema::CONSISTENT_INDEX)?.is_some())
 }
 
-/// Whether `export` can have put this record into Conclave's bucket.
+/// Whether `export` could have written this record to Conclave's bucket.
 fn is_own(record: &Record, revision: Revision) -> bool {
     match record {
         Record::Version(version) => is_live(version, revision) && !is_for_etcd(version),
@@ -89,7 +88,7 @@ fn is_own(record: &Record, revision: Revision) -> bool {
     }
 }
 
-/// Whether a key can have this version at a revision.
+/// Whether this is a valid live key at `revision`.
 fn is_live(key: &CheckpointVersion, revision: Revision) -> bool {
     [1, key.create_revision, key.mod_revision, revision].is_sorted()
         && key.version > 0
@@ -107,7 +106,7 @@ pub(super) fn compacted(file: &Reader<'_>) -> io::Result<Revision> {
         })
 }
 
-/// As in etcd, each lease begins anew with its whole TTL.
+/// As in etcd, each lease restarts with its full TTL.
 fn leases(file: &Reader<'_>) -> io::Result<Sessions> {
     let mut sessions = Sessions::new();
     file.each(schema::LEASES, Order::Ascending, |key, stored| {
@@ -146,7 +145,7 @@ fn keys(file: &Reader<'_>, sessions: &Sessions, sink: Sink<'_>) -> io::Result<Se
         seal.add(stored);
         let mut version = schema::key_of(found)?;
         ensure(version.mod_revision == number(at)? && is_live(&version, seal.revision))?;
-        // As in etcd, a key whose lease is missing stays.
+        // As in etcd, keep a key whose lease is missing.
         version.lease.take_if(|lease| !sessions.contains_key(lease));
         sink(Record::Version(version))
     })?;
@@ -161,7 +160,7 @@ fn users(file: &Reader<'_>, sink: Sink<'_>) -> io::Result<()> {
         revision,
         ..CheckpointAuth::default()
     }))?;
-    // Roles come first, since the rights of users follow from them.
+    // Roles come first, since users' permissions derive from them.
     file.each(schema::ROLES, Order::Ascending, |name, stored| {
         let role = schema::role_of(decode(stored)?)?;
         ensure(name == role.name.as_bytes())?;

@@ -1,8 +1,8 @@
-//! The buckets of a snapshot, and their records beside those of a checkpoint.
+//! A snapshot's buckets, and the mapping between their records and checkpoint records.
 //!
-//! Keys, leases, users and roles are in etcd's buckets. What etcd does not have is in [`OWN`], as
-//! the records of a checkpoint. etcd keeps buckets that it does not know, so they may come back
-//! beside other keys; the [`Seal`] tells.
+//! Keys, leases, users and roles use etcd's buckets; everything else is in [`OWN`] as checkpoint
+//! records. etcd preserves unknown buckets, so they may return with changed keys; the [`Seal`]
+//! detects that.
 
 use std::io;
 
@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::invalid;
 use crate::etcd_format::signed;
 
-/// Versions of keys, under their [`revision_key`].
+/// Key versions, indexed by [`revision_key`].
 pub(super) const KEYS: &str = "key";
 pub(super) const LEASES: &str = "lease";
 pub(super) const USERS: &str = "authUsers";
@@ -27,14 +27,14 @@ pub(super) const AUTH: &str = "auth";
 pub(super) const AUTH_ENABLED: &str = "authEnabled";
 pub(super) const AUTH_REVISION: &str = "authRevision";
 pub(super) const META: &str = "meta";
-/// In [`META`]: the compaction that has ended, and one that may have been under way.
+/// In [`META`]: the last finished compaction, and one that may have been in progress.
 pub(super) const COMPACTIONS: [&str; 2] = ["finishedCompactRev", "scheduledCompactRev"];
-/// In [`META`]: written by etcd and its tools, and never by Conclave.
+/// In [`META`]: written by etcd and its tools, never by Conclave.
 pub(super) const CONSISTENT_INDEX: &str = "consistent_index";
 pub(super) const OWN: &str = "conclave";
 pub(super) const OWN_META: &str = "conclave_meta";
 pub(super) const SEAL: &str = "seal";
-/// In [`OWN_META`], if no majority has confirmed that the snapshot is up to date.
+/// In [`OWN_META`]: present if no quorum confirmed that the snapshot is up to date.
 pub(super) const STALE: &str = "stale";
 /// etcd's tools expect these, even if they are empty.
 pub(super) const OF_ETCD: [&str; 10] = [
@@ -50,19 +50,19 @@ pub(super) const OF_ETCD: [&str; 10] = [
     "members_removed",
 ];
 
-/// The version of what [`OWN`] holds. Format 1 was no database.
+/// The format version of [`OWN`]. Format 1 was not a database.
 pub(super) const FORMAT: u32 = 2;
-/// Follows the revision of a deletion.
+/// The revision key suffix of a tombstone.
 pub(super) const DELETED: u8 = b't';
 
-/// Says which keys the records of [`OWN`] belong to.
+/// Identifies the keys that the records in [`OWN`] belong to.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(super) struct Seal {
     #[prost(uint32, tag = "1")]
     pub(super) format: u32,
     #[prost(uint64, tag = "2")]
     pub(super) revision: Revision,
-    /// A sum over the existing keys, so that their order does not count.
+    /// An order-independent hash of the live keys.
     #[prost(fixed64, tag = "3")]
     pub(super) keys_hash: u64,
 }
@@ -83,7 +83,7 @@ pub(super) struct Lease {
     pub(super) ttl_s: i64,
 }
 
-/// `sub` keeps apart the writes of one revision.
+/// `sub` distinguishes the writes of one revision.
 pub(super) fn revision_key(revision: Revision, sub: u64) -> Vec<u8> {
     [&revision.to_be_bytes()[..], b"_", &sub.to_be_bytes()].concat()
 }
@@ -135,7 +135,7 @@ pub(super) fn stored_user(user: CheckpointUser) -> Vec<u8> {
     stored.encode_to_vec()
 }
 
-/// etcd does not say when a password changed, so it is taken to be at `auth_revision`.
+/// etcd does not record when a password changed, so `auth_revision` is assumed.
 pub(super) fn user_of(stored: authpb::User, auth_revision: u64) -> io::Result<CheckpointUser> {
     let has_password = stored.options.is_none_or(|options| !options.no_password);
     Ok(CheckpointUser {

@@ -1,6 +1,5 @@
-//! JSON as grpc-gateway writes it. Field names are those of the schemas (camelCase is accepted,
-//! too), 64-bit integers are strings, bytes are base64, and fields with a zero value are left out.
-//! Errors have HTTP codes.
+//! grpc-gateway's JSON encoding and HTTP error codes. Fields use their schema names (camelCase is
+//! also accepted), 64-bit integers are strings, bytes are base64, and zero values are omitted.
 
 use axum::{
     http::{StatusCode, header},
@@ -21,7 +20,7 @@ pub(super) const JSON: &str = "application/json";
 const PARSE: DeserializeOptions = DeserializeOptions::new().deny_unknown_fields(false);
 const PRINT: SerializeOptions = SerializeOptions::new().use_proto_field_name(true);
 
-/// Parses the first JSON value of a text. An empty text is an empty message.
+/// Parses the first JSON value. Empty input yields an empty message.
 pub(super) fn parse(of: &MessageDescriptor, json: &[u8]) -> Result<DynamicMessage, Status> {
     if json.trim_ascii().is_empty() {
         return Ok(DynamicMessage::new(of.clone()));
@@ -37,7 +36,7 @@ pub(super) fn print(message: &DynamicMessage) -> Result<Vec<u8>, Status> {
     Ok(json)
 }
 
-/// One line of a streamed answer.
+/// One line of a streamed response.
 pub(super) fn result_line(message: &DynamicMessage) -> Result<Bytes, Status> {
     let mut line = b"{\"result\":".to_vec();
     append(message, &mut line)?;
@@ -45,14 +44,14 @@ pub(super) fn result_line(message: &DynamicMessage) -> Result<Bytes, Status> {
     Ok(line.into())
 }
 
-/// The last line of a streamed answer that has failed.
+/// The last line of a failed stream.
 pub(crate) fn error_line(status: &Status) -> Bytes {
     let mut line = stream_error(status);
     line.push('\n');
     line.into()
 }
 
-/// The response to a request that fails before its answer has begun.
+/// The response to a request that fails before any output.
 pub(crate) fn refused(status: &Status, is_stream: bool) -> Response {
     let body = if is_stream {
         stream_error(status)
@@ -65,7 +64,7 @@ pub(crate) fn refused(status: &Status, is_stream: bool) -> Response {
     (code, [(header::CONTENT_TYPE, JSON)], body).into_response()
 }
 
-/// The error for a message that is too long, with gRPC's code.
+/// The error for an oversized message, with the code that gRPC uses.
 pub(super) fn too_large(bytes_max: usize) -> Status {
     Status::resource_exhausted(format!("a JSON message may have {bytes_max} bytes"))
 }
@@ -76,7 +75,7 @@ fn append(message: &DynamicMessage, json: &mut Vec<u8>) -> Result<(), Status> {
     printed.map_err(|error| Status::internal(error.to_string()))
 }
 
-/// An error in a stream, with the field names of both versions of grpc-gateway.
+/// A stream error, with the field names of both grpc-gateway versions.
 fn stream_error(status: &Status) -> String {
     let (code, http) = (i32::from(status.code()), http_code(status.code()));
     json!({
@@ -110,8 +109,7 @@ fn http_code(code: Code) -> StatusCode {
     }
 }
 
-/// Encodes and decodes messages whose schemas are only known at run time. The descriptor is that of
-/// the answers.
+/// A codec for messages whose schemas are known only at run time. Holds the response descriptor.
 #[derive(Clone, Debug)]
 pub(super) struct Codec(pub(super) MessageDescriptor);
 

@@ -1,6 +1,6 @@
 //! The HTTP path of each method of the etcd API.
 
-/// Each method with its path below `/v3/`. Some methods have two paths.
+/// Each method and its path under `/v3/`. Some methods have two paths.
 pub(super) const PATHS: [(&str, &str); 51] = [
     ("etcdserverpb.KV/Range", "kv/range"),
     ("etcdserverpb.KV/Put", "kv/put"),

@@ -1,16 +1,15 @@
-//! Splits a body that arrives in pieces into JSON objects, in one pass.
+//! Splits a chunked body into JSON objects in one pass.
 
 use bytes::BytesMut;
 use tonic::Status;
 
 use super::forms;
 
-/// Bytes that have arrived but were not taken yet.
 #[derive(Debug)]
 pub(super) struct Splitter {
     bytes_max: usize,
     buffer: BytesMut,
-    /// How many bytes of the buffer were scanned.
+    /// Bytes of the buffer already scanned.
     seen: usize,
     depth: usize,
     in_string: bool,
@@ -18,7 +17,7 @@ pub(super) struct Splitter {
 }
 
 impl Splitter {
-    /// Accepts objects of up to this many bytes.
+    /// Accepts objects of up to `bytes_max` bytes.
     pub(super) fn new(bytes_max: usize) -> Splitter {
         Splitter {
             bytes_max,
@@ -30,7 +29,7 @@ impl Splitter {
         }
     }
 
-    /// Adds bytes that have arrived. Before the next call, [`Splitter::take`] all complete objects.
+    /// Appends a chunk. [`Splitter::take`] all complete objects before the next call.
     pub(super) fn push(&mut self, chunk: &[u8]) -> Result<(), Status> {
         if self.buffer.len() + chunk.len() > self.bytes_max {
             return Err(forms::too_large(self.bytes_max));
@@ -50,7 +49,7 @@ impl Splitter {
         None
     }
 
-    /// Takes what is left at the end of the body.
+    /// Takes the remainder at the end of the body.
     pub(super) fn rest(&mut self) -> BytesMut {
         self.seen = 0;
         self.buffer.split()
@@ -99,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_json_object_longer_than_the_limit_is_refused() {
+    fn an_oversized_json_object_is_rejected() {
         let mut splitter = Splitter::new(10);
         splitter.push(b"{\"aaaaaa").unwrap();
         assert!(splitter.take().is_none());

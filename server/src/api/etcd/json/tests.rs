@@ -1,5 +1,4 @@
-//! Compares this gateway with etcd's own, each with an etcd behind it. Without the `etcd` command
-//! the test reports that it is skipped.
+//! Compares this gateway with etcd's, each backed by an etcd. Skipped if `etcd` is not installed.
 
 use std::time::Duration;
 
@@ -31,7 +30,7 @@ async fn etcd() -> Option<Etcd> {
     Some(etcd)
 }
 
-/// Starts this gateway in front of the gRPC services at an address. It ends with the test.
+/// Starts this gateway in front of the gRPC server at `services`. It stops with the test.
 async fn gateway(services: &str) -> String {
     let channel = Endpoint::from_shared(format!("http://{services}")).unwrap();
     let router = routes(&channel.connect_lazy(), 1 << 20);
@@ -45,7 +44,7 @@ async fn gateway(services: &str) -> String {
     address
 }
 
-/// The HTTP code, and the first `count` JSON objects of the answer.
+/// Returns the HTTP status and the first `count` JSON objects of the response.
 async fn post(address: &str, path: &str, body: &str, count: usize) -> (u16, Vec<Value>) {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let length = body.len();
@@ -77,7 +76,7 @@ async fn post(address: &str, path: &str, body: &str, count: usize) -> (u16, Vec<
         .unwrap_or_else(|_| panic!("no answer to {path} {body}"))
 }
 
-/// Removes what differs between two servers.
+/// Removes fields that differ between servers.
 fn normalized(value: &mut Value) {
     const OWN: [&str; 9] = [
         "cluster_id",
@@ -94,7 +93,7 @@ fn normalized(value: &mut Value) {
         Value::Array(values) => values.iter_mut().for_each(normalized),
         Value::Object(fields) => {
             OWN.iter().for_each(|name| drop(fields.remove(*name)));
-            // The id of a member, or of a lease for which the request chose no id.
+            // A member ID or a server-chosen lease ID.
             if let Some(id) = fields.get_mut("ID")
                 && id.as_str().is_some_and(|id| id.len() > 6)
             {
@@ -181,13 +180,13 @@ const REQUESTS: [(&str, &str, usize); 33] = [
     ("maintenance/status", "{}", 1),
 ];
 
-/// Newer versions of grpc-gateway answer FAILED_PRECONDITION with 400.
+/// Newer versions of grpc-gateway map FAILED_PRECONDITION to 400.
 fn newer(code: u16) -> u16 {
     if code == 412 { 400 } else { code }
 }
 
 #[tokio::test]
-async fn json_answers_equal_those_of_etcds_own_gateway() {
+async fn json_responses_match_etcds_gateway() {
     let (Some(theirs), Some(behind_ours)) = (etcd().await, etcd().await) else {
         return;
     };
@@ -201,7 +200,7 @@ async fn json_answers_equal_those_of_etcds_own_gateway() {
             answered.iter_mut().for_each(normalized);
             let is_of_the_service = |error: &str| error.starts_with("etcdserver: ");
             if !expected[0]["error"].as_str().is_none_or(is_of_the_service) {
-                // The texts of JSON errors differ.
+                // JSON parse errors are worded differently.
                 for values in [&mut expected, &mut answered] {
                     assert!(values[0]["error"].is_string(), "{path} {body}: {values:?}");
                     assert_eq!(values[0]["error"], values[0]["message"]);
@@ -248,7 +247,7 @@ async fn a_json_watch_stream_stays_open_and_accepts_further_requests() {
 }
 
 #[tokio::test]
-async fn errors_before_the_first_message_of_a_stream_have_an_http_code() {
+async fn early_stream_errors_set_the_http_status() {
     let nobody = format!("127.0.0.1:{}", conclave_testkit::free_ports(1)[0]);
     let ours = gateway(&nobody).await;
     let (code, body) = post(&ours, "/v3/election/observe", r#"{"name":"YQ=="}"#, 1).await;

@@ -1,4 +1,4 @@
-//! Converts etcd's messages to those of the log, and results to etcd's answers.
+//! Converts etcd requests to log commands, and results to etcd responses.
 
 use conclave_core::{
     ids::Revision,
@@ -42,7 +42,7 @@ pub(crate) fn delete(request: DeleteRangeRequest) -> internal::DeleteRange {
     }
 }
 
-/// Sort orders have the same numbers in both, so unknown ones can be copied, too.
+/// Both schemas number sort orders alike, so unknown values can be copied too.
 pub(crate) fn range(request: RangeRequest) -> internal::Range {
     internal::Range {
         key: request.key,
@@ -80,9 +80,8 @@ fn operation(request: RequestOp) -> internal::Operation {
     internal::Operation { operation }
 }
 
-/// Converts a compare, with etcd's rules for invalid ones. A target without its value, or with that
-/// of another target, is compared with zero. An unknown target equals everything. An unknown
-/// relation always holds.
+/// Converts a compare, following etcd for invalid ones: a missing or mismatched value is zero, an
+/// unknown target equals everything, and an unknown relation always holds.
 fn compare(request: Compare) -> internal::Compare {
     let target = CompareTarget::try_from(request.target);
     let union = request.target_union;
@@ -107,7 +106,7 @@ fn compare(request: Compare) -> internal::Compare {
     };
     let Ok(result) = CompareResult::try_from(request.result) else {
         if let Target::Value(_) = target {
-            // Except that no compare of values holds for a missing key.
+            // Exception: a value compare never holds for a missing key.
             return internal::Compare {
                 key: request.key,
                 end: request.range_end,
@@ -132,7 +131,7 @@ fn equals(result: i32) -> bool {
     )
 }
 
-/// A compare that always holds, or never does, because versions are never negative.
+/// A compare that is always true or always false, since versions are never negative.
 fn constant(key: bytes::Bytes, holds: bool) -> internal::Compare {
     let result = if holds {
         CompareResult::Greater
@@ -179,7 +178,7 @@ pub(crate) fn found(header: Option<ResponseHeader>, found: Found) -> RangeRespon
     }
 }
 
-/// The answer to a transaction after which the keyspace was at `revision`.
+/// The response to a transaction that left the keyspace at `revision`.
 pub(crate) fn transacted(
     header: Option<ResponseHeader>,
     reply: TxnReply,
@@ -200,8 +199,8 @@ pub(crate) fn transacted(
     )
 }
 
-/// What the operations of a transaction have done so far. Each reports the revision that it saw.
-/// Once an operation has written something, that is the transaction's own revision.
+/// Tracks the revision that each operation of a transaction reports. After the first write, that is
+/// the transaction's own revision.
 struct Seen {
     before: Revision,
     wrote: bool,

@@ -1,5 +1,5 @@
-//! Reads of keys. A large range is read in pieces, over many turns of the node. The first piece
-//! fixes the revision. All others are read at that revision, from what this member has applied.
+//! Key reads. A large range is read in chunks over many event loop iterations. The first chunk pins
+//! the revision; the rest are read locally at that revision.
 
 use std::sync::Arc;
 
@@ -32,17 +32,16 @@ use super::{
 };
 use crate::node::{caller, context::Answer, status::Refusal};
 
-/// How often a read of the newest revision is tried if a compaction overtakes it.
+/// Maximum attempts for a read of the latest revision that races with a compaction.
 const ATTEMPTS_MAX: usize = 3;
-/// Messages of a stream that may wait for the client.
+/// Stream messages buffered for the client.
 const STREAMED_AHEAD: usize = 1;
 
-/// Where a read gets its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Consistency {
-    /// From an up-to-date state, which a quorum has confirmed.
+    /// Reads up-to-date state, confirmed by a quorum.
     Linearizable,
-    /// From what this member has applied.
+    /// Reads this member's applied state.
     Local,
 }
 
@@ -105,10 +104,10 @@ async fn read(
     Ok((pieces.seen, selection.finish()))
 }
 
-/// The pieces of a range, one after the other.
+/// Reads a range chunk by chunk.
 struct Pieces<'a> {
     etcd: &'a Etcd,
-    /// The part of the range that was not read yet.
+    /// The unread part of the range.
     rest: Option<KeyRange>,
     at: Option<Revision>,
     consistency: Consistency,
@@ -129,7 +128,7 @@ impl<'a> Pieces<'a> {
         }
     }
 
-    /// The next piece. Its records match `filter`, and there are at most `limit` of them.
+    /// Returns the next chunk, with at most `limit` records that match `filter`.
     async fn next(&mut self, filter: Filter, limit: usize) -> Result<Option<Piece>, Error> {
         let Some(range) = self.rest.take() else {
             return Ok(None);
@@ -158,8 +157,8 @@ impl<'a> Pieces<'a> {
     }
 }
 
-/// How to run a transaction that only reads, and so needs no log entry; `None` if it writes. It
-/// reads locally if all of its ranges do.
+/// The consistency of a transaction with only ranges, which needs no log entry; otherwise `None`.
+/// It is local if all of its ranges are.
 pub(super) fn of_txn(request: &TxnRequest) -> Option<Consistency> {
     let mut all = Vec::with_capacity(request.success.len() + request.failure.len());
     for operation in request.success.iter().chain(&request.failure) {
@@ -176,7 +175,7 @@ pub(super) fn of_txn(request: &TxnRequest) -> Option<Consistency> {
     })
 }
 
-/// Runs a transaction that only reads, all of it at one revision.
+/// Runs a read-only transaction at a single revision.
 pub(super) async fn txn(
     etcd: &Etcd,
     txn: &internal::Txn,
@@ -196,8 +195,7 @@ pub(super) async fn txn(
     }
 }
 
-/// As in etcd, a user must be allowed to read what both branches read. What is read is checked once
-/// more where it is read.
+/// As in etcd, requires read permission for both branches. Each read is checked again when it runs.
 fn permits_branches(etcd: &Etcd, txn: &internal::Txn) -> Result<(), Error> {
     let auth = Arc::clone(&etcd.handle.status().auth);
     let current = caller::current();
@@ -212,8 +210,8 @@ fn permits_branches(etcd: &Etcd, txn: &internal::Txn) -> Result<(), Error> {
     Ok(())
 }
 
-/// Whether the transaction itself asks for this compacted revision, or for a negative one.
-/// Otherwise a compaction has overtaken the transaction, and another attempt can succeed.
+/// Whether the transaction itself requests this compacted revision, or a negative one. Otherwise it
+/// raced with a compaction, and a retry can succeed.
 fn asks_for(txn: &internal::Txn, revision: Revision) -> bool {
     let mut operations = txn.success.iter().chain(&txn.failure);
     revision == 0
@@ -273,7 +271,7 @@ fn revision_in_txn(etcd: &Etcd, asked: i64, newest: Revision) -> Result<i64, Err
 
 type Streamed = Result<RangeStreamResponse, Status>;
 
-/// Streams a range in the order of its keys, while it is still being read.
+/// Streams a range in key order while reading it.
 pub(super) fn stream(
     etcd: &Etcd,
     request: RangeRequest,
@@ -298,15 +296,14 @@ pub(super) fn stream(
             bytes: 0,
         };
         if let Err(error) = send(&etcd, &range, consistency, &mut sending).await {
-            // Fails only if the client has gone.
+            // Fails only if the client has disconnected.
             sending.sender.send(Err(error.into_status())).await.ok();
         }
     });
     Ok(ReceiverStream::new(receiver))
 }
 
-/// Whether the request asks for an order other than that of keys. A target without an order does
-/// not count.
+/// Whether the request needs an order other than by key. A target without an order is ignored.
 fn is_sorted(request: &RangeRequest) -> bool {
     match SortOrder::try_from(request.sort_order) {
         Ok(SortOrder::None) => false,
@@ -360,7 +357,7 @@ async fn send(
     Ok(())
 }
 
-/// Records that were read but not sent yet.
+/// Records read but not yet sent.
 struct Sending {
     sender: mpsc::Sender<Streamed>,
     bytes_max: usize,
@@ -384,7 +381,7 @@ impl Sending {
         let message = RangeStreamResponse {
             range_response: Some(response),
         };
-        // Fails only if the client has gone. The caller checks that after each piece.
+        // Fails only if the client has disconnected, which the caller checks after each chunk.
         self.sender.send(Ok(message)).await.ok();
     }
 }

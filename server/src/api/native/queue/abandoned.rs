@@ -1,6 +1,5 @@
-//! Takes jobs for calls without a number, which clients cannot repeat. If the client of such a call
-//! goes away, its wait ends. Jobs that were claimed for it are released, which does not count as an
-//! attempt.
+//! Claims jobs for calls without a request ID, which clients cannot retry. If the client
+//! disconnects, its wait ends, and jobs claimed for it are released without using up an attempt.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -18,7 +17,7 @@ const GONE_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 type Answer = Result<(Header, Reply), Refusal>;
 
-/// Takes jobs for a call without a number.
+/// Claims jobs for a call without a request ID.
 pub(super) async fn take(context: &Arc<ServiceContext>, caller: Caller, take: QueueTake) -> Answer {
     let tag = context.tag();
     let (mut answer, answered) = oneshot::channel();
@@ -41,7 +40,7 @@ pub(super) async fn take(context: &Arc<ServiceContext>, caller: Caller, take: Qu
     answer.unwrap_or(Err(Failure::OutcomeUnknown.into()))
 }
 
-/// Ends the wait once its client has gone. It keeps trying, since the command can overtake the take.
+/// Cancels the wait once the client disconnects. Retries, since the cancel can overtake the take.
 async fn end_wait(
     context: &Arc<ServiceContext>,
     answer: &mut oneshot::Sender<Answer>,
@@ -54,7 +53,7 @@ async fn end_wait(
     }
 }
 
-/// A client that waits for its answer. Dropping this means that the client has gone.
+/// A client waiting for its response. Dropped when the client disconnects.
 struct Waiting {
     context: Arc<ServiceContext>,
     answered: oneshot::Receiver<Answer>,
@@ -63,7 +62,7 @@ struct Waiting {
 impl Drop for Waiting {
     fn drop(&mut self) {
         self.answered.close();
-        // The answer may have arrived without the client having read it.
+        // The response may have arrived but not been read.
         if let Ok(untaken) = self.answered.try_recv() {
             release(&self.context, claims(untaken));
         }

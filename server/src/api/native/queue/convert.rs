@@ -67,7 +67,7 @@ pub(super) fn new_job(job: v1::NewJob) -> Result<internal::NewJob, Invalid> {
     })
 }
 
-/// What a worker reports. Errors and results never fail it: they are truncated or dropped.
+/// Converts a worker's report. Oversized errors are truncated and oversized results dropped.
 pub(super) fn reports(request: v1::FinishJobsRequest) -> Result<internal::QueueFinish, Invalid> {
     let v1::FinishJobsRequest {
         acks,
@@ -124,7 +124,7 @@ fn nack(mut nack: v1::JobNack) -> internal::JobNack {
     }
 }
 
-/// `room` is what the command has left for results.
+/// `room` is the number of bytes left in the command for results.
 fn result(mut ack: v1::JobResult, room: &mut usize) -> internal::JobResult {
     let dropped = ack.dropped || ack.result.len() > limits::JOB_RESULT_BYTES_MAX.min(*room);
     if dropped {

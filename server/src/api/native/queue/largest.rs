@@ -1,4 +1,4 @@
-//! Chooses the queues that metrics show.
+//! Selects the queues that appear in the metrics.
 
 use std::cmp::Reverse;
 
@@ -10,12 +10,12 @@ use conclave_primitives::{
 
 use crate::node::context::ServiceContext;
 
-/// A limit for metrics: each queue has about fifteen series.
+/// Bounds metric cardinality: each queue has about fifteen series.
 const QUEUES_MAX: usize = 50;
-/// With more pages of queues than this, only the first ones by name are considered.
+/// Maximum pages of queues to consider, in name order.
 const PAGES_MAX: usize = 20;
 
-/// The queues with the most jobs, and then those that have had the most, according to this member.
+/// The queues with the most jobs, then with the most jobs ever enqueued, from a local read.
 pub(crate) async fn largest(context: &ServiceContext) -> Vec<QueueInfo> {
     let mut largest: Vec<QueueInfo> = Vec::new();
     let mut after = String::new();

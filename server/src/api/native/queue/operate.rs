@@ -1,4 +1,4 @@
-//! The calls of operators.
+//! Administrative queue calls.
 
 use conclave_core::limits;
 use conclave_primitives::{
@@ -27,7 +27,7 @@ use crate::{
     },
 };
 
-/// Any job fits into this. With a smaller limit, a large job might wait for ever.
+/// Large enough for any job. With a smaller limit, a large job could wait forever.
 const QUEUE_BYTES_MIN: u64 = 2 << 20;
 
 pub(crate) async fn configure(

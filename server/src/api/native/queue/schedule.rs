@@ -1,4 +1,4 @@
-//! The calls for schedules.
+//! Calls that manage recurring jobs.
 
 use conclave_core::limits;
 use conclave_primitives::queue::{Query, QueryResult, has_same_rule, upcoming};
@@ -24,7 +24,7 @@ use crate::{
     },
 };
 
-/// How many dates the response to a declaration has.
+/// The number of upcoming run times in the response.
 const DATES_SHOWN: usize = 3;
 
 pub(crate) async fn schedule(
@@ -51,8 +51,8 @@ pub(crate) async fn schedule(
     let now_ms = Timestamp::now().as_millisecond().unsigned_abs();
     let schedule = match checked(declared.clone(), now_ms) {
         Ok(schedule) => schedule,
-        // A program that declares its schedule at each start must go on working after the last
-        // date, and with a line that an earlier release accepted.
+        // An application that declares its schedule at every start must keep working after the last
+        // run, and with a cron expression that an earlier release accepted.
         Err(refusal) => match stored(context, &name).await {
             Some(stored) if has_same_rule(&stored, &declared) => declared,
             _ => return Err(refusal),
@@ -75,7 +75,7 @@ pub(crate) async fn schedule(
     Ok(v1::ScheduleJobResponse { header, next_ms })
 }
 
-/// The schedule as this member has applied it. A caller may write it without being allowed to read.
+/// Reads the schedule locally, as the member: the caller may have write but no read permission.
 async fn stored(context: &ServiceContext, name: &str) -> Option<JobSchedule> {
     let query = Query::Schedule(name.to_owned());
     let mut page = caller::as_member(crate::node::schedules::read(context, query)).await?;

@@ -1,4 +1,4 @@
-//! The calls that wait for a job or a claim to end. They read the job whenever it has changed.
+//! Calls that wait for a job or a claim to end. They reread the job whenever it changes.
 
 use std::{mem, time::Duration};
 
@@ -14,7 +14,7 @@ use crate::node::{
     status::{Invalid, Refusal},
 };
 
-/// A job, or how it ended if it is gone and that is known.
+/// A job or, if it no longer exists, how it ended (if known).
 type Seen = Result<JobInfo, Option<End>>;
 
 pub(crate) async fn wait(
@@ -63,7 +63,7 @@ pub(crate) async fn wait_claim(
     Ok(v1::WaitClaimResponse { header, state })
 }
 
-/// Returns the job once `is_over` holds for it, or the time has passed.
+/// Returns the job once `is_over` holds or the wait times out.
 async fn watch(
     context: &ServiceContext,
     number: JobNumber,
@@ -79,7 +79,7 @@ async fn watch(
     loop {
         let (header, mut found, _) = jobs(context, Query::Numbers(vec![number])).await?;
         let seen = found.pop().ok_or_else(|| watch.end());
-        // The event of a deletion follows the answers of its turn, so it is there after another read.
+        // A deletion event is published after its iteration's responses, so read once more.
         if matches!(seen, Err(None)) && !mem::replace(&mut is_missed, true) {
             continue;
         }

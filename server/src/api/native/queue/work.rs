@@ -1,8 +1,8 @@
-//! The stream of a worker: it is sent jobs as they become ready, and reports what it has done.
+//! Worker streams: push jobs to a worker as they become ready, and receive its results.
 //!
-//! Nothing of a stream is replicated. The worker's claims have a timeout, which the server extends
-//! whenever the worker sends something. If the worker or this server dies or hangs, the claims time
-//! out and other workers get the jobs.
+//! Stream state is not replicated. The server extends a worker's claims whenever the worker sends a
+//! message. If the worker or this server dies or hangs, the claims time out and the jobs go to
+//! other workers.
 
 use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 
@@ -34,16 +34,16 @@ use crate::{
     },
 };
 
-/// How long a worker may be silent, unless it chooses another time.
+/// Default idle timeout of a worker.
 const TIMEOUT_MS: u64 = 30_000;
 /// Shorter claims would time out between two requests of an idle worker.
 const TIMEOUT_MS_MIN: u64 = 1_000;
-/// How often claims are extended within their timeout, if the worker sends something.
+/// Claim extensions per timeout period, while the worker is active.
 const EXTENSIONS: u32 = 4;
 const STARTED: &str = "start: only the first request has it";
 const SILENT: &str = "the worker has said nothing for as long as `timeout_ms`; \
      an empty request every third of that is enough";
-/// Requests of one worker that may be in progress; further ones are not read yet.
+/// Maximum in-flight requests per worker. Reading pauses at the limit.
 const FINISHING_MAX: usize = 64;
 
 pub(super) type Responses = ReceiverStream<Result<v1::WorkResponse, Status>>;
@@ -55,23 +55,23 @@ struct Worker {
     claims: BTreeMap<u64, Claimed>,
     /// Claims of jobs that the worker cannot have received yet.
     unsent: Vec<internal::JobClaim>,
-    /// Whether the claims should be extended now. The answer also tells which of them have ended.
+    /// Whether the claims should be extended now. The response also reports those that have ended.
     is_due: bool,
 }
 
 struct Claimed {
     token: u64,
-    /// Whether a request of the worker that ends this claim is in progress.
+    /// Whether an in-flight request ends this claim.
     ends: bool,
 }
 
-/// The result of a request that the stream makes on its own.
+/// The result of a request made by the stream itself.
 enum Done {
     Taken(Result<v1::TakeJobsResponse, Refusal>),
     Extended(Result<v1::FinishJobsResponse, Refusal>),
 }
 
-/// Opens a stream. Its first request says what the worker wants.
+/// Opens a stream. The first request must be a `Start`.
 pub(super) async fn open(
     context: Arc<ServiceContext>,
     mut requests: Streaming<v1::WorkRequest>,
@@ -125,14 +125,13 @@ impl Worker {
         }
     }
 
-    /// Runs until the worker has closed its half and has got the answers to all its requests.
+    /// Runs until the worker has half-closed the stream and received all responses.
     async fn work(&mut self, mut requests: Streaming<v1::WorkRequest>) -> Result<(), Status> {
         let mut own = FuturesUnordered::new();
         let mut finishing = FuturesOrdered::new();
         let patience = Duration::from_millis(self.start.timeout_ms);
         let (mut is_taking, mut is_extending) = (false, false);
-        // The time of the worker's last request, and of the request for which the claims were last
-        // extended.
+        // When the last request arrived, and the last one that triggered an extension.
         let mut heard = Instant::now();
         let mut extended = heard;
         loop {
@@ -194,7 +193,7 @@ impl Worker {
         async move { Done::Taken(take(&context, request).await) }.boxed()
     }
 
-    /// Extends all claims that no request of the worker is about to end.
+    /// Extends all claims that no in-flight request is about to end.
     fn extend(&self) -> BoxFuture<'static, Done> {
         let timeout_ms = self.start.timeout_ms;
         let claims = self.claims.iter().filter(|(_, claimed)| !claimed.ends);
@@ -213,7 +212,7 @@ impl Worker {
         async move { Done::Extended(finish(&context, request).await) }.boxed()
     }
 
-    /// Sends jobs to the worker. If it is gone, they stay in `unsent` and will be released.
+    /// Sends jobs to the worker. If it has disconnected, they stay in `unsent` to be released.
     async fn give(&mut self, taken: v1::TakeJobsResponse) {
         if taken.jobs.is_empty() {
             return;
@@ -228,7 +227,7 @@ impl Worker {
         }
     }
 
-    /// Tells the worker which claims have ended, except for those that it has ended itself.
+    /// Notifies the worker of lost claims, excluding those that it ended itself.
     async fn lose(&mut self, extended: v1::FinishJobsResponse) {
         let mut lost = extended.stale;
         lost.retain(|claim| {
@@ -245,7 +244,7 @@ impl Worker {
         }
     }
 
-    /// Sends the worker the answer to one of its requests.
+    /// Sends the response to one of the worker's requests.
     async fn tell(&mut self, finished: Finished) -> Result<(), Status> {
         let (said, outcome) = finished;
         let response = match outcome {
@@ -276,7 +275,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Notes that a request in progress ends these claims, or that it was refused.
+    /// Marks the request's claims as ending, or unmarks them if it was rejected.
     fn note(&mut self, said: &v1::FinishJobsRequest, ends: bool) {
         for claim in ended(said) {
             if let Some(claimed) = self.claims.get_mut(&claim.number) {
@@ -294,7 +293,7 @@ impl Worker {
     }
 }
 
-/// A request of the worker, and its outcome.
+/// A worker's request and its outcome.
 type Finished = (
     v1::FinishJobsRequest,
     Result<v1::FinishJobsResponse, Refusal>,

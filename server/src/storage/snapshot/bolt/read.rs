@@ -1,7 +1,7 @@
-//! Reads a database page by page. No size or page number in it is trusted.
+//! Reads a database page by page, trusting no size or page number in it.
 //!
-//! Pages have no checksums, but bbolt writes them in exactly one way: keys are in order, elements
-//! are packed, and a branch has the first key of each child. Anything else is corruption.
+//! Pages have no checksums, but bbolt's layout is canonical: keys are sorted, elements are packed,
+//! and a branch holds the first key of each child. Anything else is corruption.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -15,7 +15,7 @@ use bytes::Buf as _;
 use super::{BRANCH, ELEMENT_BYTES, HEADER_BYTES, LEAF, MAGIC, META_BYTES, VERSION, checksum};
 use crate::storage::snapshot::invalid;
 
-/// The page size is that of the writer's operating system.
+/// The page size depends on the writer's operating system.
 const PAGE_SIZES: [u64; 7] = [
     1 << 10,
     2 << 10,
@@ -33,7 +33,7 @@ pub(crate) enum Order {
 }
 
 impl Order {
-    /// No key is empty, so an empty `previous` stands for none.
+    /// Keys are never empty, so an empty `previous` means none.
     fn follows(self, previous: &[u8], key: &[u8]) -> bool {
         match self {
             Self::Ascending => previous < key,
@@ -42,7 +42,7 @@ impl Order {
     }
 }
 
-/// What a key in a page leads to.
+/// What a page element points to.
 enum Content<'a> {
     Value(&'a [u8]),
     Child(u64),
@@ -52,13 +52,13 @@ enum Content<'a> {
 pub(crate) struct Reader<'a> {
     file: &'a File,
     meta: Meta,
-    /// If not, the missing one may have named a newer transaction.
+    /// If false, the missing meta page may have named a newer transaction.
     pub(crate) has_both_metas: bool,
     buckets: BTreeMap<Vec<u8>, Vec<u8>>,
     root_pages: Visited,
 }
 
-/// The ids of pages that were read. No page is in use twice.
+/// The IDs of the pages read so far. No page may be referenced twice.
 type Visited = HashSet<u64>;
 
 #[derive(Debug)]
@@ -109,7 +109,7 @@ impl<'a> Reader<'a> {
         self.buckets.contains_key(bucket.as_bytes())
     }
 
-    /// Passes each key of a bucket to `take`, with its value. A missing bucket is an empty one.
+    /// Calls `take` with each key and value in a bucket. A missing bucket counts as empty.
     pub(crate) fn each(
         &self,
         bucket: &str,
@@ -166,7 +166,7 @@ impl<'a> Reader<'a> {
         order: Order,
         mut take: impl FnMut(&[u8], &[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
-        // The next one last.
+        // A stack of the pages to visit.
         let mut pending = Vec::new();
         let mut previous = Vec::new();
         let mut first_key: Option<Vec<u8>> = None;
@@ -197,7 +197,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A page, with those that belong to it.
+    /// Reads a page, including its overflow pages.
     fn page(&self, id: u64, visited: &mut Visited) -> io::Result<Vec<u8>> {
         let Meta {
             page_bytes, pages, ..
@@ -221,7 +221,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The meta in the page at this offset, if that is one of the first two and whole.
+/// Parses the meta page at this offset, if it is intact and one of the first two pages.
 fn meta(file: &File, at: u64) -> Option<Meta> {
     let mut bytes = [0; META_BYTES + 8];
     file.read_exact_at(&mut bytes, at + HEADER_BYTES as u64)

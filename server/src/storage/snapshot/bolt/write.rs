@@ -1,5 +1,5 @@
-//! Writes a database from its first byte to its last. The first page names the last one, so all
-//! pages are laid out before, by the sizes of the values alone.
+//! Writes a database sequentially. The first page refers to the last, so all pages are laid out in
+//! advance, using only the sizes of the values.
 
 use std::{collections::BTreeMap, io, mem};
 
@@ -8,15 +8,15 @@ use bytes::BufMut as _;
 use super::{BRANCH, ELEMENT_BYTES, HEADER_BYTES, LEAF, MAGIC, META, VERSION, checksum};
 
 const PAGE_BYTES: usize = 4 << 10;
-/// A leaf of several pages wastes less of its last one.
+/// Multi-page leaves waste less space in their last page.
 const LEAF_BYTES: usize = 4 * PAGE_BYTES;
-/// So many revisions fit into the page of a branch.
+/// The number of revision keys that fit in a branch page.
 const CHILDREN_MAX: usize = 120;
 /// The flag of a leaf element whose value is a bucket.
 const BUCKET: u32 = 1;
 const NO_FREE_LIST: u64 = u64::MAX;
 
-/// A key, and what says where its value is.
+/// A key and a reference to its value.
 #[derive(Debug)]
 pub(crate) struct Item<V> {
     pub(crate) key: Vec<u8>,
@@ -28,7 +28,7 @@ pub(crate) struct Item<V> {
 /// All pages of a database.
 #[derive(Debug)]
 pub(crate) struct Layout<V> {
-    /// In order, each with the id of its first page. The last one is the root.
+    /// The nodes in file order, each with its first page's ID. The last is the root.
     nodes: Vec<(u64, Node<V>)>,
     pages: u64,
 }
@@ -41,11 +41,11 @@ enum Node<V> {
     Root(Vec<Child>),
 }
 
-/// A key, and the page that it leads to.
+/// A key and its child page.
 type Child = (Vec<u8>, u64);
 
 impl<V> Layout<V> {
-    /// The keys of a bucket must differ, and may come in any order.
+    /// A bucket's keys must be distinct, but may be in any order.
     pub(crate) fn new(buckets: BTreeMap<&str, Vec<Item<V>>>) -> Self {
         let mut layout = Self {
             nodes: Vec::new(),
@@ -79,7 +79,7 @@ impl<V> Layout<V> {
         }
         level.push(self.place(Node::Leaf(leaf)));
         while level.len() > 1 {
-            // Shared out evenly, since bbolt wants two children in each branch.
+            // Distribute evenly, since bbolt requires two children per branch.
             let (count, branches) = (level.len(), level.len().div_ceil(CHILDREN_MAX));
             let shares = (0..branches).map(|n| n * count / branches..(n + 1) * count / branches);
             let branch = |share| Node::Branch(<[Child]>::to_vec(&level[share]));
@@ -96,7 +96,7 @@ impl<V> Layout<V> {
         (first.unwrap_or_default(), id)
     }
 
-    /// Passes the file to `put`, some pages at a time. `fetch` gets each value when its turn comes.
+    /// Passes the file to `put`, a few pages at a time. `fetch` loads each value on demand.
     pub(crate) fn write(
         &self,
         mut fetch: impl FnMut(&V) -> io::Result<Vec<u8>>,
