@@ -1,4 +1,4 @@
-//! Answers to requests, events for sessions, and the reasons for which a node stops.
+//! Responses, session events and fatal errors.
 
 use std::sync::Arc;
 
@@ -17,14 +17,14 @@ use crate::{
     session::{EndReason, SessionInfo},
 };
 
-/// The answer to a request.
+/// The response to a request.
 #[derive(Debug)]
 pub struct Answer<M: Machine> {
-    /// The revision of the keyspace at that time.
+    /// The keyspace revision at the time of the response.
     pub revision: Revision,
-    /// The term at that time.
+    /// The term at the time of the response.
     pub term: Term,
-    /// Whether the request waited in a queue before, as far as this member knows.
+    /// Whether the request waited in a queue, as far as this member knows.
     pub has_waited: bool,
     /// The result.
     pub body: AnswerBody<M>,
@@ -33,102 +33,102 @@ pub struct Answer<M: Machine> {
 /// See [`Answer`].
 #[derive(Debug)]
 pub enum AnswerBody<M: Machine> {
-    /// To `Query::Barrier`, and to commands without another result.
+    /// Response to `Query::Barrier` and to commands that have no result.
     Done,
     /// A session was opened.
     SessionOpened {
         /// Its id.
         session: SessionId,
-        /// Its TTL, within the limits.
+        /// Its TTL, clamped to the limits.
         ttl_ms: u64,
     },
-    /// The id that the client chose belongs to a live session.
+    /// The client-chosen id belongs to a live session.
     SessionExists,
-    /// A client attached to a session, or asked for its state.
+    /// A client attached to a session or queried its state.
     SessionAttached {
-        /// The present attachment.
+        /// The current attachment.
         attachment: u64,
-        /// The highest number that any request of the session has had.
+        /// The highest request ID that the session has used.
         last_request: u64,
         /// The TTL of the session. Attaching does not renew it.
         ttl_ms: u64,
-        /// What the session holds and waits for.
+        /// The session's holdings and waits.
         holdings: M::QueryResult,
     },
     /// A session was renewed.
     Renewed {
-        /// Its TTL: it lives at least this long from when the renewal was sent.
+        /// Its TTL. The session lives at least this long after the renewal was sent.
         ttl_ms: u64,
     },
-    /// To `Input::TimeLeft`: the session lives.
+    /// Response to `Input::TimeLeft` for a live session.
     TimeLeft {
         /// Its TTL.
         ttl_ms: u64,
-        /// How long until it expires unless it is renewed.
+        /// The time until it expires, unless renewed.
         left_ms: u64,
     },
-    /// To `Input::Timestamps`.
+    /// Response to `Input::Timestamps`.
     Timestamps {
         /// The first of the consecutive timestamps.
         first: u64,
     },
-    /// To `AcceptClocks`: the date of the cluster.
+    /// Response to `AcceptClocks`: the cluster's wall-clock time.
     Date {
-        /// In milliseconds since 1970.
+        /// Milliseconds since the Unix epoch.
         date_ms: u64,
     },
-    /// The session named is not alive.
+    /// The given session is not alive.
     SessionEnded(EndReason),
-    /// The command did not run, for this reason.
+    /// The command did not run.
     NotRun(NotRun),
-    /// To `Query::Session`: it lives.
+    /// Response to `Query::Session` for a live session.
     Session(SessionInfo),
-    /// To `Query::Sessions`.
+    /// Response to `Query::Sessions`.
     Sessions {
-        /// The newest log time, from which ages can be computed.
+        /// The latest log time, for computing ages.
         log_time_ms: u64,
-        /// In order of id.
+        /// Sorted by id.
         sessions: Vec<(SessionId, SessionInfo)>,
-        /// The session after which the next query continues, if there may be more.
+        /// The cursor for the next page, if there may be more.
         next: Option<SessionId>,
     },
-    /// To `Query::SessionIds`, in order.
+    /// Response to `Query::SessionIds`, sorted.
     SessionIds(Vec<SessionId>),
-    /// To `Query::KeysOf`, in order.
+    /// Response to `Query::KeysOf`, sorted.
     Keys(Vec<Bytes>),
-    /// To `Query::Alarms`: the members that raised it. To a command that raises or clears the
-    /// alarm: the members for which it changed, or had been raised before.
+    /// For `Query::Alarms`: the members that raised the alarm. For a command that raises or clears
+    /// it: the members for which it changed or was already raised.
     Alarms(Vec<NodeId>),
-    /// To `Input::Hash`.
+    /// Response to `Input::Hash`.
     Hashed(Result<Hashed, RevisionError>),
-    /// To `Query::Range`, at the requested revision or else at [`Answer::revision`].
+    /// Response to `Query::Range`, at the requested revision or else at [`Answer::revision`].
     Range(Result<Piece, RevisionError>),
-    /// To `Query::Compare`.
+    /// Response to `Query::Compare`.
     Compared(Result<bool, TxnError>),
-    /// To a compaction that a client requested.
+    /// Response to a client's compaction request.
     Compacted(Result<(), RevisionError>),
-    /// The caller may not do this.
+    /// The caller is not authorized.
     Denied(Denied),
-    /// To `Query::Auth`.
+    /// Response to `Query::Auth`.
     Auth(Arc<Auth>),
-    /// To a change of users and roles.
+    /// Response to a change of users or roles.
     AuthChanged(Result<(), auth::Refusal>),
-    /// To a change of members: the roster after it.
+    /// Response to a membership change: the resulting cluster configuration.
     Members(Result<Arc<Roster>, roster::Refusal>),
-    /// Refused, because the state is at its quota and the command would grow it.
+    /// Rejected because the state has reached its quota and the command would grow it.
     NoSpace,
-    /// To a transaction.
+    /// Response to a transaction.
     Txn(Result<TxnReply, TxnError>),
-    /// To a put or a delete.
+    /// Response to a put or delete.
     Operation(Result<OperationReply, TxnError>),
-    /// To a machine's command.
+    /// Response to a state machine command.
     Machine(Result<M::Reply, M::Rejection>),
-    /// To `Query::Machine`.
+    /// Response to `Query::Machine`.
     Query(M::QueryResult),
 }
 
 impl<M: Machine> AnswerBody<M> {
-    /// Whether this says that a command changed nothing.
+    /// Whether the command was rejected and changed nothing.
     pub(crate) fn is_refusal(&self) -> bool {
         matches!(
             self,
@@ -163,22 +163,22 @@ pub struct SessionEvent<E> {
 pub enum SessionEventBody<E> {
     /// The session ended.
     SessionEnded(EndReason),
-    /// A client attached to the session, which ends all older attachments.
+    /// A client attached to the session, fencing all older attachments.
     SessionAttached {
-        /// The present attachment.
+        /// The current attachment.
         attachment: u64,
     },
-    /// An event of the machine.
+    /// A state machine event.
     Machine(E),
 }
 
-/// A reason to stop this node for good.
+/// An error that stops the node.
 #[derive(Debug, thiserror::Error)]
 pub enum Fatal {
     /// The disk failed, or its data cannot be trusted.
     #[error("storage: {0}")]
     Storage(String),
-    /// The cluster knows this member's id with another data directory.
+    /// The cluster knows this member id with a different data directory.
     #[error(
         "member {node} is known to the cluster with another data directory; \
          restore that directory, or replace the member: `conclave member remove {node}`, move \
@@ -188,7 +188,7 @@ pub enum Fatal {
         /// This member.
         node: NodeId,
     },
-    /// After the same entries, a majority has another state than this member.
+    /// This member's state differs from the majority's after applying the same entries.
     #[error(
         "member {node} holds another state than a majority after entry {index}; start it again, \
          and it makes its state anew; if it stops again, keep its directory, leave it stopped, \

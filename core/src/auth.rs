@@ -1,8 +1,8 @@
-//! Users, roles, and who may do what: the rules of etcd, as part of the replicated state.
+//! Users, roles and permissions (etcd's model), stored in the replicated state.
 //!
-//! A command carries its [`Caller`] into the log, and is refused when it is applied. A read is
-//! checked against the state that it reads. So a member that lags behind never lets through what was
-//! forbidden meanwhile.
+//! A command carries its [`Caller`] into the log and is authorized when it is applied. A read is
+//! authorized against the state it reads. A lagging member therefore never allows an operation
+//! whose permission has since been revoked.
 
 mod changes;
 mod spans;
@@ -19,23 +19,23 @@ pub use self::changes::Refusal;
 use self::spans::Spans;
 use crate::{keyspace::KeyRange, session::Session};
 
-/// The user that administers the others, and the role that may do everything.
+/// The name of the administrator user and of the role that has all permissions.
 pub const ROOT: &str = "root";
 
-/// Who asks for something.
+/// The identity behind a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Caller {
-    /// A client that has not said who it is.
+    /// An unauthenticated client.
     #[default]
     Nobody,
-    /// A user.
+    /// An authenticated user.
     User(Arc<Login>),
-    /// A member, on its own account: it may do everything.
+    /// A member acting on its own behalf. It has all permissions.
     Member,
 }
 
 impl Caller {
-    /// The name of the user, if it is one.
+    /// The username, if the caller is a user.
     pub fn user(&self) -> Option<&str> {
         match self {
             Self::User(login) => Some(&login.user),
@@ -44,26 +44,26 @@ impl Caller {
     }
 }
 
-/// A user that has proved who it is.
+/// An authenticated user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Login {
-    /// The name of the user.
+    /// The username.
     pub user: String,
-    /// The auth revision at which its password was checked. It must be checked again after the
-    /// password has changed. [`u64::MAX`] for a user that has proved itself with a certificate.
+    /// The auth revision at which the password was verified; a later password change invalidates
+    /// the login. [`u64::MAX`] for certificate authentication.
     pub revision: u64,
 }
 
-/// Why a caller may not do something.
+/// An authentication or authorization error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
-    /// The caller has not said who it is.
+    /// The caller is not authenticated.
     #[error("this cluster asks for a user, and none was given")]
     Nobody,
-    /// The user is gone, or its password has changed since the login.
+    /// The user was deleted, or its password has changed since the login.
     #[error("the login is over: the user is gone, or its password has changed")]
     LoginOver,
-    /// The user has no role that permits it.
+    /// None of the user's roles grants the permission.
     #[error("permission denied")]
     NotPermitted,
 }
@@ -73,7 +73,7 @@ pub enum Denied {
 pub struct Auth {
     pub(crate) is_enabled: bool,
     pub(crate) revision: u64,
-    /// Signs login tokens. A new one each time that auth is enabled.
+    /// Signs login tokens. Replaced each time authentication is enabled.
     pub(crate) key: Bytes,
     pub(crate) users: BTreeMap<String, User>,
     pub(crate) roles: BTreeMap<String, Role>,
@@ -82,24 +82,24 @@ pub struct Auth {
 /// A user.
 #[derive(Clone, Debug, PartialEq)]
 pub struct User {
-    /// The hash of the password, as bcrypt has it. Empty: it has none, and cannot log in with one.
+    /// The bcrypt hash of the password. If empty, password login is disabled.
     pub password_hash: String,
     /// The names of its roles.
     pub roles: BTreeSet<String>,
-    /// The auth revision at which the password changed last.
+    /// The auth revision of the last password change.
     pub password_revision: u64,
-    /// What follows from the roles.
+    /// Derived from the roles.
     pub(crate) rights: Rights,
 }
 
-/// A role: what its users may do.
+/// A set of permissions.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Role {
-    /// For ranges as on the wire: see [`KeyRange::new`].
+    /// Keyed by range in wire format; see [`KeyRange::new`].
     pub permissions: BTreeMap<(Bytes, Bytes), Kind>,
 }
 
-/// What a permission is for.
+/// The access that a permission grants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the names say it")]
 pub enum Kind {
@@ -108,7 +108,7 @@ pub enum Kind {
     ReadWrite,
 }
 
-/// All that the roles of a user permit together.
+/// The union of the permissions of a user's roles.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Rights {
     is_root: bool,
@@ -116,10 +116,10 @@ pub(crate) struct Rights {
     writes: Spans,
 }
 
-/// What one caller may do.
+/// A caller's effective permissions.
 #[derive(Clone, Copy, Debug)]
 pub struct Permit<'a> {
-    /// `None`: everything.
+    /// `None` permits everything.
     user: Option<(&'a str, &'a Rights)>,
 }
 
@@ -137,33 +137,33 @@ impl Default for Auth {
 }
 
 impl Auth {
-    /// Whether callers need permissions.
+    /// Whether authentication is enabled.
     pub fn is_enabled(&self) -> bool {
         self.is_enabled
     }
 
-    /// Grows with each change of users and roles.
+    /// Increases with each change to users or roles.
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// The key that signs login tokens; empty while auth is not enabled.
+    /// The key that signs login tokens; empty while authentication is disabled.
     pub fn key(&self) -> &Bytes {
         &self.key
     }
 
-    /// In order of name.
+    /// All users, by name.
     pub fn users(&self) -> &BTreeMap<String, User> {
         &self.users
     }
 
-    /// In order of name.
+    /// All roles, by name.
     pub fn roles(&self) -> &BTreeMap<String, Role> {
         &self.roles
     }
 
-    /// What this caller may do. As in etcd, whose certificate names no user counts as one without
-    /// roles: clients that log in as another user need leases before.
+    /// Returns the caller's permissions. As in etcd, a certificate for an unknown user counts as a
+    /// user without roles: clients that log in as another user need leases first.
     pub fn permit<'a>(&'a self, caller: &'a Caller) -> Result<Permit<'a>, Denied> {
         static NONE: Rights = Rights {
             is_root: false,
@@ -192,34 +192,34 @@ impl Permit<'_> {
     /// Permits everything.
     pub(crate) const ALL: Self = Self { user: None };
 
-    /// May the caller read this whole range, given as on the wire?
+    /// Checks read access to an entire range, given in wire format.
     pub fn read(&self, key: &Bytes, end: &Bytes) -> Result<(), Denied> {
         self.check(|rights| rights.reads.cover(key, end))
     }
 
-    /// May the caller write this whole range?
+    /// Checks write access to an entire range.
     pub fn write(&self, key: &Bytes, end: &Bytes) -> Result<(), Denied> {
         self.check(|rights| rights.writes.cover(key, end))
     }
 
-    /// May the caller read everything whose key begins like this?
+    /// Checks read access to all keys with this prefix.
     pub fn read_all(&self, prefix: &[u8]) -> Result<(), Denied> {
         let (key, end) = KeyRange::prefix(prefix).into_wire();
         self.read(&key, &end)
     }
 
-    /// May the caller write everything whose key begins like this?
+    /// Checks write access to all keys with this prefix.
     pub fn write_all(&self, prefix: &[u8]) -> Result<(), Denied> {
         let (key, end) = KeyRange::prefix(prefix).into_wire();
         self.write(&key, &end)
     }
 
-    /// May the caller administer the cluster?
+    /// Checks that the caller may administer the cluster.
     pub fn administer(&self) -> Result<(), Denied> {
         self.check(|rights| rights.is_root)
     }
 
-    /// Whether the caller is root, or the user that this session belongs to.
+    /// Whether the caller is root or the session's owner.
     pub fn owns(&self, session: &Session) -> bool {
         let user = self.user.map(|(name, _)| name);
         self.administer().is_ok() || session.owner.as_deref() == user
@@ -233,7 +233,7 @@ impl Permit<'_> {
         }
     }
 
-    /// The user that a new session belongs to.
+    /// The owner of a new session.
     pub(crate) fn owner(&self) -> Option<String> {
         self.user.map(|(name, _)| name.to_owned())
     }
@@ -248,7 +248,7 @@ impl Permit<'_> {
 }
 
 impl Caller {
-    /// The form for the log; `None` for nobody.
+    /// Encodes the caller for the log; `None` if unauthenticated.
     pub(crate) fn to_schema(&self) -> Option<internal::Caller> {
         match self {
             Self::Nobody => None,

@@ -1,19 +1,16 @@
-//! Checkpoints: the whole replicated state on disk, so that the log need not
-//! reach back to the beginning.
+//! Checkpoints: on-disk copies of the replicated state, which allow the log to be compacted.
 //!
 //! A checkpoint is the [`FrozenState`] after one entry, written as a sequence of records. The last
-//! record is a manifest with the number of records and a hash over all of them. A start takes a
-//! checkpoint only if it agrees with its manifest, so one that was written incompletely or damaged
-//! later is never used.
+//! record is a manifest with the record count and a hash over all records, so an incomplete or
+//! corrupt checkpoint is never used.
 //!
-//! The two newest checkpoints are kept, with the log after the older one. [`Schedule`] says when
-//! the next one is due. The [`Writer`] writes it to a [`CheckpointStore`], on a thread of its own.
-//! A start restores the newest one that verifies ([`restore`]).
+//! The two newest checkpoints are retained, along with the log after the older one. [`Schedule`]
+//! decides when the next is due, and the [`Writer`] thread writes it to a [`CheckpointStore`].
+//! Startup restores the newest valid one ([`restore`]).
 //!
-//! A member that is too far behind, or whose checkpoints are damaged, gets the records of another
-//! member's checkpoint. The writer's thread writes them to a slot of their own
-//! ([`Slot::Incoming`]), syncs and verifies them. If the log lacks the checkpoint's last
-//! entry, it begins anew after it. Only then is the slot renamed to a checkpoint.
+//! A member that is too far behind, or whose checkpoints are corrupt, fetches another member's. The
+//! writer thread stores it in [`Slot::Incoming`], then syncs and verifies it. If the log lacks the
+//! checkpoint's last entry, the log restarts after that entry. Only then is the slot renamed.
 
 mod first;
 mod fjall;

@@ -1,26 +1,26 @@
-//! Elapsed time that stops during a stall.
+//! A monotonic clock that pauses during stalls.
 //!
-//! Waits, deadlines and expiry are measured in log time, which the leader advances. Each turn adds
-//! the CLOCK_BOOTTIME since the previous turn, but at most two heartbeats. So if a leader was
-//! suspended, swapped out or stuck in a sync, not every deadline has passed when it goes on. A turn
-//! is due twice a heartbeat, so log time falls behind only if one takes more than two heartbeats.
-//! Entries carry log time, and each follower continues from the newest entry that it applies. So
-//! log time may run late, also while no member leads, but never early.
+//! Waits, deadlines and expiry use log time, which the leader advances. Each event loop iteration
+//! adds the elapsed CLOCK_BOOTTIME, capped at two heartbeat intervals, so a leader that was
+//! suspended, swapped out or stuck in a sync does not expire everything when it resumes. The loop
+//! runs at least twice per heartbeat, so the cap applies only to stalls. Entries carry log time,
+//! and followers continue from the last entry they applied. Log time may therefore run late, also
+//! while there is no leader, but never early.
 
 use std::mem;
 
 use crate::{ids::LogTime, planted};
 
-/// The time, read by the driver at the start of each turn.
+/// The time, read by the driver at the start of each event loop iteration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {
-    /// CLOCK_BOOTTIME in microseconds. It continues during suspend, and is never set.
+    /// CLOCK_BOOTTIME in microseconds: monotonic, and advances during suspend.
     pub boot_us: u64,
-    /// The date, in milliseconds since 1970: may be wrong, and may be set.
+    /// Wall-clock time in milliseconds since the Unix epoch. May be wrong or jump.
     pub date_ms: u64,
 }
 
-/// The clock of one node; see the module.
+/// A node's log time clock.
 #[derive(Debug)]
 pub(crate) struct Clock {
     last_boot_us: u64,
@@ -43,9 +43,8 @@ impl Clock {
         clock
     }
 
-    /// Advances to the start of a turn. Returns whether the node has stalled, which means a step
-    /// longer than a heartbeat after a shorter one. If every turn takes long, the node is slow, but
-    /// not stalled.
+    /// Advances the clock. Returns true on a stall: a step longer than a heartbeat after a shorter
+    /// one. A node whose steps are all long is slow, not stalled.
     pub(crate) fn advance(&mut self, now: Now) -> bool {
         let step_us_max = 2 * self.heartbeat_us;
         let step = now.boot_us.saturating_sub(self.last_boot_us);
@@ -64,12 +63,12 @@ impl Clock {
         self.elapsed_us = self.elapsed_us.max(log_time.saturating_mul(1_000));
     }
 
-    /// Sets the clock to `log_time`, even backwards. For members that do not lead.
+    /// Sets the clock to `log_time`, even backwards. For non-leaders.
     pub(crate) fn follow(&mut self, log_time: LogTime) {
         self.elapsed_us = log_time.saturating_mul(1_000);
     }
 
-    /// In microseconds; for deadlines that stay on this node.
+    /// In microseconds, for node-local deadlines.
     pub(crate) fn micros(&self) -> u64 {
         self.elapsed_us
     }

@@ -1,15 +1,14 @@
-//! Consensus with raft-rs. Only this module and its submodules use raft-rs' types.
+//! Consensus, built on raft-rs. Only this module and its submodules use raft-rs types.
 //!
-//! What this adds to `RawNode`:
-//! - election timeouts that depend on nothing but seed, node, term and role;
-//! - a check of every message from a peer before raft-rs sees it (`checks`), since it panics on
-//!   some that a correct peer never sends;
-//! - deferred appends to followers that a quorum does not need (`deferral`);
-//! - followers apply committed entries before their own disk has them (`prepare`);
-//! - raft-rs' snapshot messages only offer checkpoints, and carry no data (`offers`);
-//! - the configuration follows the roster (`members`);
-//! - quorum-confirmed reads only (`confirmations`, with `ReadOnlyOption::Safe`). raft-rs'
-//!   lease-based reads are stale under partitions even with perfect clocks.
+//! Additions to `RawNode`:
+//! - election timeouts are a deterministic function of seed, node, term and role;
+//! - peer messages are validated first, since raft-rs panics on some invalid ones (`checks`);
+//! - appends to followers outside the fastest quorum are deferred (`deferral`);
+//! - followers apply committed entries before persisting them (`prepare`);
+//! - snapshot messages only offer checkpoints and carry no data (`offers`);
+//! - the Raft configuration follows the cluster configuration (`members`);
+//! - reads are always quorum-confirmed (`confirmations`, with `ReadOnlyOption::Safe`), since
+//!   raft-rs' lease-based reads are stale under partitions even with perfect clocks.
 
 mod checks;
 mod confirmations;
@@ -45,38 +44,35 @@ use crate::{
 /// A node's role in its term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
-    /// Its directory is new: it may not vote before enough other members know it.
+    /// Has a new data directory, and may not vote until enough other members know it.
     #[default]
     Joining,
     /// Follows a leader, or waits for one.
     Follower,
-    /// Asks for votes.
+    /// Requests votes.
     Candidate,
-    /// Leads.
+    /// The leader.
     Leader,
 }
 
-/// Ticks between two heartbeats. More than one, so that randomised election
-/// timeouts are finer than a heartbeat.
+/// Ticks per heartbeat. More than one, so that election timeouts have a finer granularity.
 const HEARTBEAT_TICKS: usize = 2;
 
-/// Bytes of committed entries that one turn gets to apply, so that a node still sends and answers
-/// heartbeats during a long replay.
+/// Limits the bytes applied per iteration, so that heartbeats continue during a long replay.
 const APPLY_BYTES_PER_TURN_MAX: u64 = 512 << 10;
 
 #[derive(Clone, Debug)]
 pub(crate) struct ConsensusConfig {
     pub(crate) node: NodeId,
-    /// The newest roster that is known to be committed.
+    /// The newest cluster configuration known to be committed.
     pub(crate) roster: Arc<Roster>,
-    /// A random number for this start of the process.
+    /// A random number that identifies this run of the process.
     pub(crate) boot: u64,
     pub(crate) seed: u64,
     /// Heartbeat intervals in the shortest election timeout.
     pub(crate) heartbeats_per_election: usize,
-    /// The last entry that the state includes, and its term; (0, 0) for none. `None`: there is no
-    /// state. Then committed entries cannot be applied, and this member must not lead: it only
-    /// votes and keeps a log.
+    /// The index and term of the last applied entry; (0, 0) for none. `None` if there is no state:
+    /// the member then only votes and stores the log, and must not apply entries or lead.
     pub(crate) applied: Option<(Index, Term)>,
     /// The entry after which the log was restarted, and its term; (0, 0) if it never was.
     pub(crate) last_included: (Index, Term),
@@ -86,49 +82,47 @@ pub(crate) const fn ticks_per_heartbeat() -> u64 {
     HEARTBEAT_TICKS as u64
 }
 
-/// One member's part in Raft.
+/// A member's Raft instance.
 pub(crate) struct Consensus {
     config: ConsensusConfig,
     raw: RawNode<MemoryLog>,
     /// The term and role for which the election timeout was last drawn.
     drawn_for: (Term, Role),
-    /// The hard state that was last returned to be saved.
+    /// The hard state last returned for saving.
     saved: HardState,
-    /// Up to where each follower has been told of commits, while this node leads.
+    /// The commit index sent to each follower, while leading.
     sent_commits: BTreeMap<u64, Index>,
     deferral: Deferral,
-    /// Ticks until offers of checkpoints are repeated.
+    /// Ticks until checkpoint offers are resent.
     ticks_to_offers: usize,
-    /// The leader has sent an append that must be synced at once.
+    /// The leader has sent an append that must be synced immediately.
     is_urgent: bool,
     /// The number of the output with the newest term, until that is durable.
     unsaved_term: Option<u64>,
-    /// The newest roster that was reported while this node led.
+    /// The newest configuration reported by a peer while this node was leader.
     reported: Arc<Roster>,
 }
 
-/// What must be made durable.
+/// State that must be persisted.
 #[derive(Debug, Default)]
 pub(crate) struct Unsaved {
     pub(crate) hard_state: Option<HardState>,
     pub(crate) entries: Vec<LogEntry>,
 }
 
-/// The output of consensus for one turn.
+/// The output of one event loop iteration.
 #[derive(Debug, Default)]
 pub(crate) struct Prepared {
-    /// Encoded messages that may leave at once, with their receivers.
+    /// Encoded messages that may be sent immediately, with their recipients.
     pub(crate) messages: Vec<(NodeId, Bytes)>,
     pub(crate) unsaved: Option<Unsaved>,
-    /// Everything returned to be saved must be made durable at once.
+    /// All unsaved state must be synced immediately.
     pub(crate) is_urgent: bool,
-    /// Messages that must not leave before everything returned to be saved, now or earlier, is
-    /// durable.
+    /// Messages to send only after all unsaved state, from this or earlier outputs, is durable.
     pub(crate) bound: Vec<(NodeId, Bytes)>,
-    /// To be passed to [`Consensus::saved`] then.
+    /// Pass this to [`Consensus::saved`] at that point.
     pub(crate) number: u64,
-    /// Entries to apply. They are committed, so durable on a quorum, but perhaps not on this
-    /// member.
+    /// Committed entries to apply. Durable on a quorum, but not necessarily on this member.
     pub(crate) committed: Vec<LogEntry>,
     /// Confirmed reads: the sequence number of each, and the index that must be applied first.
     pub(crate) reads: Vec<(u64, Index)>,
@@ -145,8 +139,7 @@ impl fmt::Debug for Consensus {
 }
 
 impl Consensus {
-    /// Starts from what the log held. The log must begin at the entry after the applied one or
-    /// earlier, and must reach at least the applied one.
+    /// Starts from the recovered log, which must reach the applied entry and have no gap after it.
     pub(crate) fn new(
         config: ConsensusConfig,
         hard_state: HardState,
@@ -161,9 +154,9 @@ impl Consensus {
             max_inflight_msgs: limits::APPENDS_INFLIGHT_MAX,
             check_quorum: true,
             pre_vote: true,
-            // `deferral` merges appends, where that is correct.
+            // `deferral` merges appends where that is safe.
             batch_append: false,
-            // Followers hear of a commit with the next append; see `broadcast_commit`.
+            // Followers learn of a commit with the next append; see `broadcast_commit`.
             skip_bcast_commit: true,
             max_uncommitted_size: limits::UNCOMMITTED_BYTES_MAX,
             max_committed_size_per_ready: APPLY_BYTES_PER_TURN_MAX,
@@ -175,7 +168,7 @@ impl Consensus {
         log.offer = config.applied.unwrap_or_default();
         raft_config.applied = before.0.max(log.last_included.0);
         if config.applied.is_none() {
-            // Prepares for a timeout that never ends; see `draw_election_timeout`.
+            // Allows an infinite timeout; see `draw_election_timeout`.
             raft_config.max_election_tick = usize::MAX;
         }
         let logger = Logger::root(Discard, o!());
@@ -198,11 +191,11 @@ impl Consensus {
         consensus
     }
 
-    /// Continues with another state, which includes this entry, as a start with it would. No batch
-    /// may be on its way to the log. Unsent messages are dropped.
+    /// Restarts with a new state that includes this entry. No log write may be in flight. Unsent
+    /// messages are dropped.
     ///
-    /// The log is kept if it holds that entry or begins right after it. Otherwise it restarts
-    /// there, and the next batch must make that durable.
+    /// The log is retained if it contains the entry or begins right after it. Otherwise it restarts
+    /// there, which the next batch must persist.
     pub(crate) fn restart(&mut self, applied: (Index, Term)) {
         let log = self.raw.store();
         let entries = match self.holds(applied) {
@@ -220,7 +213,7 @@ impl Consensus {
         self.saved = saved;
     }
 
-    /// Whether the log holds this entry, or begins right after it.
+    /// Whether the log contains this entry or begins right after it.
     pub(crate) fn holds(&self, (index, term): (Index, Term)) -> bool {
         index >= self.raw.store().last_included.0
             && index <= self.last_index()
@@ -275,8 +268,7 @@ impl Consensus {
         self.raw.raft.commit_to_current_term()
     }
 
-    /// Every member is known to have the log on disk up to this entry. Only the leader knows;
-    /// others return 0.
+    /// The highest index known to be durable on all members; 0 on non-leaders.
     pub(crate) fn min_matched(&self) -> Index {
         if !self.leads() {
             return 0;
@@ -285,18 +277,18 @@ impl Consensus {
         matched.min().unwrap_or(0)
     }
 
-    /// Drops entries up to an index, as far as they are applied.
+    /// Drops applied entries up to an index.
     pub(crate) fn compact_log(&mut self, upto: Index) {
         let upto = upto.min(self.raw.raft.raft_log.applied);
         self.raw.mut_store().compact(upto);
     }
 
-    /// Advances raft-rs by one tick. A sole voter campaigns at once, since it needs no other vote.
+    /// Advances raft-rs by one tick. A sole voter campaigns immediately.
     pub(crate) fn tick(&mut self) {
         if self.leads() || !self.roster().voters().eq([self.config.node]) {
             self.raw.tick();
         } else if self.has_state() && self.raw.raft.raft_log.persisted == self.last_index() {
-            // Fails only while a membership entry is not handed out.
+            // Fails only while a membership entry has yet to be returned for applying.
             self.raw.campaign().ok();
         }
         self.ticks_to_offers -= 1;
@@ -307,14 +299,13 @@ impl Consensus {
         self.draw_election_timeout();
     }
 
-    /// The connection to a peer broke: messages to it may be lost.
+    /// Reports a broken connection to a peer: messages to it may have been lost.
     pub(crate) fn unreachable(&mut self, peer: NodeId) {
         self.raw.report_unreachable(peer.0);
     }
 
-    /// Takes a message from a peer. Drops one that no correct peer sends, and returns the reason.
-    /// If the message offers a checkpoint that this member needs, returns the checkpoint's last
-    /// entry.
+    /// Processes a peer's message, or returns why it is invalid. If it offers a checkpoint that
+    /// this member needs, returns the checkpoint's last index.
     pub(crate) fn step(
         &mut self,
         from: NodeId,
@@ -328,8 +319,8 @@ impl Consensus {
         if message.msg_type == MessageType::MsgReadIndex {
             self.serves(from, now_us);
             if !self.leads() {
-                // raft-rs would forward it in the sender's name, which the leader refuses. The
-                // sender will ask again.
+                // raft-rs would forward it in the sender's name, which the leader rejects. The
+                // sender will retry.
                 return Ok(None);
             }
         }
@@ -345,13 +336,12 @@ impl Consensus {
         Ok(offered)
     }
 
-    /// Appends an entry to this leader's log. Returns false if that is impossible now.
+    /// Appends an entry to the leader's log. Returns false if that is currently impossible.
     pub(crate) fn propose(&mut self, data: Vec<u8>) -> bool {
         self.leads() && self.raw.propose(Vec::new(), data).is_ok()
     }
 
-    /// If this node leads, hands leadership to the follower with the longest log, preferably one
-    /// that was heard from recently.
+    /// If leading, transfers leadership to the most up-to-date follower, preferring active ones.
     pub(crate) fn hand_over(&mut self) {
         let me = self.raw.raft.id;
         let best = self
@@ -369,25 +359,25 @@ impl Consensus {
         }
     }
 
-    /// If this node leads, hands leadership to this follower, if it exists.
+    /// If leading, transfers leadership to this follower, if it exists.
     pub(crate) fn hand_over_to(&mut self, to: NodeId) {
         if self.role() == Role::Leader && to.0 != self.raw.raft.id {
             self.raw.transfer_leader(to.0);
         }
     }
 
-    /// Whether leadership is being handed over. Nothing can be proposed meanwhile.
+    /// Whether a leadership transfer, which blocks proposals, is in progress.
     pub(crate) fn is_handing_over(&self) -> bool {
         self.raw.raft.lead_transferee.is_some()
     }
 
-    /// Notes that a client of `member` sent a request to this leader.
+    /// Records that a client of `member` sent a request to this leader.
     pub(crate) fn serves(&mut self, member: NodeId, now_us: u64) {
         self.deferral.serves(member.0, now_us);
     }
 
-    /// When a commit is late, has all followers sync at once, also those that were told to sync
-    /// lazily. Call this whenever an entry may have been proposed or committed.
+    /// If a commit is late, makes all followers sync immediately, including lazy ones. Call this
+    /// whenever an entry may have been proposed or committed.
     pub(crate) fn be_urgent_if_late(&mut self, now_us: u64) {
         let (last, committed) = (self.last_index(), self.committed());
         if self.leads() && self.deferral.becomes_late(last, committed, now_us) {
@@ -395,7 +385,7 @@ impl Consensus {
         }
     }
 
-    /// When a deferred append must leave, or a commit becomes late.
+    /// When a deferred append is due or a commit becomes late.
     pub(crate) fn next_due_us(&self) -> Option<u64> {
         self.deferral.next_due_us()
     }
@@ -424,8 +414,8 @@ impl Consensus {
         }
         let (mut messages, bound) = part(&mut ready);
         if self.leads() && self.unsaved_term.is_some() {
-            // A sole voter leads before its term is durable. After a crash it would use that term
-            // again, for other entries than its learners got.
+            // A sole voter leads before its term is durable. After a crash it would reuse that term
+            // for entries other than those its learners received.
             messages.clear();
         }
         let (messages, bound) = planted!(
@@ -448,10 +438,9 @@ impl Consensus {
         };
         self.raw.advance_append_async(ready);
         if !self.leads() {
-            // A follower may apply committed entries before its own disk has them, so raft-rs is
-            // told that they are durable. That is safe, since only a leader counts its own log
-            // towards a commit. A node cannot lead before its requests for votes have left, and
-            // these wait until everything before them is durable.
+            // Report the entries as durable so that a follower can apply committed ones before
+            // persisting them. This is safe: only a leader counts its own log towards a commit, and
+            // vote requests are held until everything before them is durable.
             self.raw.on_persist_ready(prepared.number);
         }
         self.follow_log();
@@ -475,7 +464,7 @@ impl Consensus {
         }
     }
 
-    /// Replaces the election timeout that raft-rs drew from the system's random numbers.
+    /// Replaces raft-rs' random election timeout with a deterministic one.
     fn draw_election_timeout(&mut self) {
         let drawn_for = (self.term(), self.role());
         if drawn_for == self.drawn_for {
@@ -499,8 +488,8 @@ impl Consensus {
     }
 }
 
-/// Separates the messages that may leave at once from those that must wait until everything is
-/// durable. raft-rs has all messages of a follower wait, but a request for a read promises nothing.
+/// Splits messages into those to send immediately and those that must wait for a sync. raft-rs
+/// holds back all of a follower's messages, but a ReadIndex request promises nothing.
 fn part(ready: &mut Ready) -> (Vec<Message>, Vec<Message>) {
     let (mut messages, bound) = (ready.take_messages(), ready.take_persisted_messages());
     let asks = |message: &Message| message.msg_type == MessageType::MsgReadIndex;
@@ -509,8 +498,7 @@ fn part(ready: &mut Ready) -> (Vec<Message>, Vec<Message>) {
     (messages, bound)
 }
 
-/// Whether this message may wait for a lazy sync. The leader then relies on other followers for its
-/// quorum, so it does not need this acknowledgement soon.
+/// Whether this message may wait for a lazy sync, as the leader's quorum does not depend on it.
 fn can_wait(message: &Message) -> bool {
     match message.msg_type {
         MessageType::MsgAppendResponse => !message.reject,

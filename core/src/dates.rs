@@ -1,10 +1,10 @@
-//! Dates for entries. Log time measures durations; dates decide when scheduled jobs are due.
+//! The cluster's wall-clock time, which decides when scheduled jobs are due. Durations use log
+//! time.
 //!
-//! Only a leader sets dates, and they never go back. Its own clock may be wrong, so it asks the
-//! other members for theirs. A date has come when the clocks of a majority have reached it: then at
-//! least one of them is right, unless most are wrong. Until enough members have answered, the date
-//! continues from the last entry by elapsed time. If the date is ahead of the clocks, it advances
-//! at half speed until they catch up, or until an operator sets it back to them.
+//! The leader stamps entries with a wall-clock time that never goes back. Its own clock may be
+//! wrong, so it polls the other members and uses the time that a majority of clocks has reached.
+//! Until enough members respond, the time advances from the last entry by elapsed time. If it is
+//! ahead of the clocks, it runs at half speed until they catch up or an operator resets it.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -12,25 +12,25 @@ use conclave_proto::internal::ClockReading;
 
 use crate::{clock::Now, ids::NodeId, planted};
 
-/// The time between two requests for the clocks of others, once one has answered.
+/// The interval between clock polls, once a peer has responded.
 const ASK_EVERY_US: u64 = 1_000_000;
-/// The same before the first answer.
+/// The interval before the first response.
 const ASK_AGAIN_US: u64 = 100_000;
-/// Slower answers are too inexact to use.
+/// Slower responses are too imprecise to use.
 const ANSWER_WITHIN_US: u64 = 1_000_000;
-/// How long an answer is used.
+/// How long a reading stays valid.
 const KNOWN_FOR_US: u64 = 60_000_000;
 
 /// A jump of at least this much is logged, since it makes jobs due.
 const JUMP_US: u64 = 60_000_000;
 
-/// The dates of one member; see the module.
+/// A member's view of the cluster's wall-clock time.
 #[derive(Debug)]
 pub(crate) struct Dates {
-    /// The newest date, and the CLOCK_BOOTTIME at which it was read.
+    /// The latest wall-clock time, and the CLOCK_BOOTTIME at which it was read.
     date_us: u64,
     at_us: u64,
-    /// How far the clocks of others are ahead of CLOCK_BOOTTIME, and since when that is known.
+    /// Each peer's clock offset from CLOCK_BOOTTIME, and when it was measured.
     others: BTreeMap<NodeId, (i64, u64)>,
     next_ask_us: u64,
 }
@@ -45,18 +45,18 @@ impl Dates {
         }
     }
 
-    /// Continues from the date of the newest entry.
+    /// Continues from the wall-clock time of the latest entry.
     pub(crate) fn follow(&mut self, date_ms: u64, now: Now) {
         self.date_us = date_ms.saturating_mul(1_000);
         self.at_us = now.boot_us;
     }
 
-    /// The date that was last read or followed.
+    /// The time last read or followed.
     pub(crate) fn newest_ms(&self) -> u64 {
         self.date_us / 1_000
     }
 
-    /// Sets the date to what a majority of the clocks has reached, even if it goes back.
+    /// Sets the time to what a majority of clocks has reached, even backwards.
     pub(crate) fn accept(&mut self, now: Now, members: usize) -> u64 {
         if let Some(ahead_us) = self.ahead_us(now, members) {
             self.date_us = now.boot_us.saturating_add_signed(ahead_us);
@@ -65,7 +65,7 @@ impl Dates {
         self.read(now, members)
     }
 
-    /// Whether the clocks of a majority of so many members are known.
+    /// Whether the clocks of a majority of `members` are known.
     pub(crate) fn has_majority(&self, now: Now, members: usize) -> bool {
         self.ahead_us(now, members).is_some()
     }
@@ -75,12 +75,12 @@ impl Dates {
         self.others.retain(|node, _| counts(*node));
     }
 
-    /// A new cluster has no date until most clocks are known.
+    /// A new cluster has no wall-clock time until a majority of clocks is known.
     fn is_known(&self) -> bool {
         self.date_us > JUMP_US
     }
 
-    /// How far each known clock is ahead of the date, in milliseconds.
+    /// Each known clock's offset from the cluster's time, in milliseconds.
     pub(crate) fn clocks(&self, own: NodeId, now: Now) -> Vec<(NodeId, i64)> {
         if !self.is_known() {
             return Vec::new();
@@ -96,7 +96,7 @@ impl Dates {
         clocks
     }
 
-    /// The clocks of the members that have answered recently.
+    /// The clocks of the members that responded recently.
     fn fresh(&self, now: Now) -> impl Iterator<Item = (&NodeId, i64)> {
         let is_fresh = move |since_us: u64| now.boot_us < since_us + KNOWN_FOR_US;
         let others = self.others.iter();
@@ -105,7 +105,7 @@ impl Dates {
         })
     }
 
-    /// The date for the next entry, in a cluster with so many members.
+    /// The wall-clock time for the next entry, in a cluster of `members`.
     pub(crate) fn read(&mut self, now: Now, members: usize) -> u64 {
         let elapsed_us = now.boot_us.saturating_sub(self.at_us);
         let goes_on_us = self.date_us.saturating_add(elapsed_us);
@@ -125,7 +125,7 @@ impl Dates {
         self.date_us / 1_000
     }
 
-    /// How far a majority of the clocks is ahead of CLOCK_BOOTTIME, at least.
+    /// The largest offset from CLOCK_BOOTTIME that a majority of clocks has reached.
     fn ahead_us(&self, now: Now, members: usize) -> Option<i64> {
         let mut clocks: Vec<i64> = self.fresh(now).map(|(_, ahead_us)| ahead_us).collect();
         clocks.push(ahead_us(now.date_ms, now.boot_us));
@@ -149,7 +149,7 @@ impl Dates {
         })
     }
 
-    /// Answers another member's request, or takes its answer.
+    /// Responds to a peer's clock request, or records its response.
     pub(crate) fn receive(
         &mut self,
         from: NodeId,
@@ -163,7 +163,7 @@ impl Dates {
                 date_ms: now.date_ms.max(1),
             });
         }
-        // The answer may be late, or for an earlier process.
+        // The response may be late or meant for an earlier process.
         let took_us = now.boot_us.checked_sub(asked_us);
         if let Some(took_us) = took_us.filter(|took_us| *took_us <= ANSWER_WITHIN_US) {
             let ahead_us = ahead_us(date_ms, asked_us + took_us / 2);
@@ -184,7 +184,7 @@ mod tests {
 
     const YEAR_MS: u64 = 365 * 24 * 60 * 60 * 1_000;
 
-    /// `boot_ms` after the start of a machine whose clock is wrong by so much.
+    /// The time `boot_ms` after boot, on a host whose clock is off by `wrong_ms`.
     fn at(boot_ms: u64, wrong_ms: i64) -> Now {
         Now {
             boot_us: boot_ms * 1_000,
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_long_outage_the_date_catches_up_once_a_second_clock_agrees() {
+    fn time_catches_up_after_an_outage_once_two_clocks_agree() {
         let mut dates = Dates::new(at(0, 0));
         dates.follow(YEAR_MS / 2, at(0, 0));
         assert_eq!(dates.read(at(10, 0), 3), YEAR_MS / 2 + 10);
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn two_wrong_clocks_of_five_are_ignored_while_two_do_not_answer() {
+    fn two_wrong_clocks_of_five_are_ignored_while_two_are_unknown() {
         let mut dates = Dates::new(at(0, 0));
         dates.follow(YEAR_MS, at(0, 0));
         hear(&mut dates, 2, 0, 5_000_000);
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_date_ahead_of_the_clocks_slows_down_and_never_goes_back() {
+    fn time_ahead_of_the_clocks_slows_down_and_never_goes_back() {
         let mut dates = Dates::new(at(0, 0));
         dates.follow(YEAR_MS + 100, at(0, 0));
         assert_eq!(dates.read(at(100, 0), 1), YEAR_MS + 150);

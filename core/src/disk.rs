@@ -1,7 +1,7 @@
-//! The interface to the file system: one flat directory of files.
+//! The file system interface: one flat directory of files.
 //!
-//! [`FileDisk`] is the real one. [`SimDisk`] keeps written and synced data apart, so that a
-//! simulated crash can lose any part of what was not synced.
+//! [`FileDisk`] is the production implementation. [`SimDisk`] tracks unsynced data, so that a
+//! simulated crash can lose any part of it.
 
 mod blocks;
 mod file;
@@ -14,15 +14,14 @@ pub use sim::SimDisk;
 
 /// A directory of files.
 ///
-/// Nothing is durable before a `sync` has returned `Ok`. [`Disk::sync`] makes the content of a file
-/// durable, but only [`Disk::sync_directory`] makes it durable that the file exists. After a failed
-/// sync the caller must stop: data written since the last good sync may be lost even if a later
-/// sync succeeds (Rebello et al., "Can Applications Recover from fsync Failures?", USENIX ATC
-/// 2020).
+/// Nothing is durable until a sync returns `Ok`: [`Disk::sync`] for a file's contents,
+/// [`Disk::sync_directory`] for its existence. After a failed sync the caller must stop, since data
+/// written after the last good sync may be lost even if a later one succeeds (Rebello et al., "Can
+/// Applications Recover from fsync Failures?", USENIX ATC 2020).
 pub trait Disk {
     /// The names of all files, in order.
     fn list(&self) -> io::Result<Vec<String>>;
-    /// The whole content of a file.
+    /// Reads an entire file.
     fn read(&self, name: &str) -> io::Result<Vec<u8>>;
     /// Writes at an offset. Creates or extends the file as needed.
     fn write(&mut self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()>;

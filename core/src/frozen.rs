@@ -1,14 +1,11 @@
-//! Frozen views of the state: everything as it was after one entry. A view is copied in small steps
-//! while further entries are applied, so that nothing has to wait for the whole copy.
+//! Frozen views: point-in-time copies of the state, made incrementally while entries are applied.
 //!
-//! Each part of the state walks over its data in order. What the walk has passed is in the view.
-//! What is still ahead must be found as it was when the view began, whatever has changed since. The
-//! keyspace keeps replaced versions anyway, so only those that a compaction drops must be copied
-//! before (`keyspace/frozen.rs`). A session is copied before it changes (`session.rs`). So views
-//! hardly slow down applying, and cost nothing while none is being read.
+//! Each part of the state scans its data in order. Data ahead of the scan must be read as it was
+//! when the view began. The keyspace retains replaced versions anyway, so only those dropped by a
+//! compaction are copied early (`keyspace/frozen.rs`). Sessions are copied on write (`session.rs`).
+//! Views barely slow down applying, and cost nothing when none is open.
 
-/// The frozen view that is being read, if there is one. It is not part of the state, so any two are
-/// equal.
+/// The frozen view in progress, if any. Not part of the state, so all values compare equal.
 #[derive(Clone, Debug)]
 pub(crate) struct InProgress<T>(pub(crate) Option<T>);
 

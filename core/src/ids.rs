@@ -1,21 +1,20 @@
-//! Identities and positions. Plain numbers on the wire, distinct types here.
+//! Identifiers and positions: plain integers on the wire, distinct types here.
 
 use std::fmt;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// A position in the history of the keyspace. The first write makes 2; a
-/// revision is never used twice and never goes down.
+/// A position in the keyspace's history. The first write is revision 2. Strictly increasing.
 pub type Revision = u64;
 
 /// A Raft term.
 pub type Term = u64;
 
-/// A position in the Raft log; the first entry has 1.
+/// A position in the Raft log, starting at 1.
 pub type Index = u64;
 
-/// Milliseconds of log time: elapsed, not the date. See `clock`.
+/// Milliseconds of log time, which is elapsed time rather than wall-clock time. See `clock`.
 pub type LogTime = u64;
 
 /// A member of the cluster; never 0.
@@ -28,8 +27,8 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// A session, which is an etcd lease; never 0. Clients may choose the ids of leases, so an id may
-/// be negative, and may be used again after the session's end.
+/// A session, which is also an etcd lease; never 0. Clients may choose lease ids, so an id may be
+/// negative and may be reused after the session ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId(pub i64);
 
@@ -39,26 +38,24 @@ impl SessionId {
 }
 
 impl fmt::Display for SessionId {
-    /// In lowercase hex, as etcd's clients write it into keys, with a sign if negative.
+    /// Lowercase hex, signed if negative, as etcd clients write it into keys.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let sign = if self.0 < 0 { "-" } else { "" };
         write!(f, "{sign}{:x}", self.0.unsigned_abs())
     }
 }
 
-/// One client's attachment to a session. Each client that attaches gets the next number, from 1; 0
-/// means 1.
+/// A client's attachment to a session. Attachments are numbered from 1; 0 means 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Attachment {
     /// The session.
     pub session: SessionId,
-    /// Which attachment to it.
+    /// The attachment number.
     pub number: u64,
 }
 
 impl Attachment {
-    /// The newest attachment, whatever its number: for clients that do not attach, such as those of
-    /// etcd leases.
+    /// Matches the current attachment. For clients that do not attach, such as etcd lease clients.
     pub fn present(session: SessionId) -> Self {
         Self {
             session,
@@ -67,11 +64,10 @@ impl Attachment {
     }
 }
 
-/// Identifies a request of a node's own clients. Unique within one start of the process, and
-/// growing.
+/// Identifies a request from a node's own clients. Increasing, and unique within a process.
 pub type RequestNumber = u64;
 
-/// Identifies a waiting request, for example for a lock, by the key that is its place in the queue.
+/// Identifies a waiting request, such as a lock acquire, by its key in the wait queue.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WaiterId {
     /// The revision that created the key. Other keys of the same transaction share it.
@@ -81,7 +77,7 @@ pub struct WaiterId {
 }
 
 impl WaiterId {
-    /// A hash of both.
+    /// A hash of the key and revision.
     pub(crate) fn fingerprint(&self) -> u64 {
         xxh3_64_with_seed(&self.key, self.revision)
     }

@@ -1,17 +1,15 @@
 //! The MVCC keyspace, with etcd's data model.
 //!
-//! A command writes to an [`Overlay`], which is kept or dropped as a whole. A command that is kept
-//! takes one main revision, and its writes are numbered inside it in their order. Every earlier
-//! revision stays readable until it is compacted.
+//! A command writes to an [`Overlay`], which is committed or discarded atomically. A committed
+//! command takes one main revision, within which its writes are numbered in order. Earlier
+//! revisions stay readable until compacted.
 //!
-//! `live` holds the newest version of each existing key, so that reads of the present never meet
-//! deleted keys. `past` is a queue of all replaced and deleted versions, each with the revision
-//! that ended it. It also finds them by key. A key's version at revision r is the one with the
-//! lowest end above r, if it was made by then.
+//! `live` holds the latest version of each existing key, so current reads never scan deleted keys.
+//! `past` is a queue, indexed by key, of replaced and deleted versions with their end revisions. A
+//! key's version at revision r is the one with the lowest end above r, if it existed by then.
 //!
-//! A compaction at r drops from `past` the versions that ended by r, and nothing else: r and all
-//! later revisions stay readable. Keys and values are reference-counted, so an index costs a handle
-//! for each, not a copy.
+//! Compacting at r drops only the versions that ended by r, so r and later revisions stay readable.
+//! Keys and values are reference-counted, so indexes hold handles rather than copies.
 
 mod bound;
 mod changes;
@@ -61,13 +59,12 @@ pub use overlay::{Overlay, Writes};
 pub use range::KeyRange;
 pub use select::{Filter, Found, Piece, Selection};
 
-/// The revision of a keyspace that nothing was ever written to.
+/// The revision of a keyspace that was never written to.
 pub const REVISION_FRESH: Revision = 1;
 
-/// The prefix of the service's own keys. Clients can read these if they ask for them, but cannot
-/// write them.
+/// The prefix of internal keys. Clients can read them by explicit request, but not write them.
 pub const RESERVED_PREFIX: &[u8] = b"_conclave/";
-/// A range that begins with this includes the service's own keys.
+/// A range that starts with this prefix includes internal keys.
 const RESERVED: &[u8] = b"_conclave";
 
 /// One version of a key.
@@ -77,26 +74,25 @@ pub struct Record {
     pub key: Bytes,
     /// Its value.
     pub value: Bytes,
-    /// The revision that created the key. A key that is deleted and put again gets a new one.
+    /// The revision that created the key. Reset when the key is deleted and recreated.
     pub create_revision: Revision,
-    /// The revision that made this version.
+    /// The revision that wrote this version.
     pub mod_revision: Revision,
-    /// 1 for the version that created the key, then one more for each put.
+    /// 1 on creation, incremented by each put.
     pub version: u64,
     /// The session that the key is bound to, if any. The key is deleted when the session ends.
     pub lease: Option<SessionId>,
 }
 
 impl Record {
-    /// Its share of the size of the state: the key, the value, and a flat rate for the maps around
-    /// them.
+    /// Its contribution to the state size: key, value and a fixed index overhead.
     pub fn bytes(&self) -> u64 {
         (self.key.len() + self.value.len()) as u64 + limits::RECORD_OVERHEAD_BYTES
     }
 }
 
 impl WaiterId {
-    /// The id of a wait that is stored under this key.
+    /// The id of the waiter stored in this record.
     pub fn of(record: &Record) -> Self {
         Self {
             revision: record.create_revision,
@@ -105,53 +101,52 @@ impl WaiterId {
     }
 }
 
-/// Why a keyspace cannot be read, or compacted, at a revision.
+/// Why a keyspace cannot be read or compacted at a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RevisionError {
-    /// The revision is older than the newest compaction.
+    /// The revision has been compacted.
     #[error("revision {asked} is compacted; the lowest that is left is {compacted}")]
     Compacted {
-        /// The revision asked for.
+        /// The requested revision.
         asked: Revision,
-        /// That of the newest compaction.
+        /// The compacted revision.
         compacted: Revision,
     },
     /// The revision does not exist yet.
     #[error("revision {asked} is beyond the newest, {newest}")]
     Future {
-        /// The revision asked for.
+        /// The requested revision.
         asked: Revision,
-        /// The newest.
+        /// The current revision.
         newest: Revision,
     },
 }
 
-/// One change of a key that was kept.
+/// A committed change to a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// Which key.
+    /// The key.
     pub key: Bytes,
     /// The main revision of the command.
     pub revision: Revision,
-    /// The position among the changes of that revision, from 0.
+    /// The zero-based position among that revision's changes.
     pub sub: u32,
-    /// The version before, if there was one.
+    /// The previous version, if any.
     pub before: Option<Record>,
-    /// The version after; `None` if it was deleted.
+    /// The new version; `None` for a deletion.
     pub after: Option<Record>,
 }
 
-/// The keyspace. See the module.
+/// The multi-version key-value store.
 #[derive(Clone)]
 pub struct Keyspace {
     revision: Revision,
     /// See [`Self::begin_anew`]; 0 if the cluster was never restored.
     restored_at: Revision,
-    /// The newest version of every existing key.
+    /// The latest version of every existing key.
     live: BTreeSet<Live>,
     live_bytes: u64,
-    /// Replaced and deleted versions. No read can see a version that was made and ended within one
-    /// revision, so it is left out.
+    /// Replaced and deleted versions, except those created and ended in the same revision.
     past: History,
     /// Which keys each revision changed.
     changes: Changes,
@@ -178,12 +173,12 @@ impl Keyspace {
         }
     }
 
-    /// The newest revision.
+    /// The current revision.
     pub fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// How many keys exist.
+    /// The number of existing keys.
     pub fn len(&self) -> usize {
         self.live.len()
     }
@@ -193,18 +188,17 @@ impl Keyspace {
         self.live.is_empty()
     }
 
-    /// A key's newest version, if the key exists.
+    /// A key's latest version, if the key exists.
     pub fn get(&self, key: &[u8]) -> Option<&Record> {
         self.live.get(key).map(|Live(record)| record)
     }
 
-    /// The revision of the newest compaction, which is the lowest readable one. 0 before the first
-    /// compaction.
+    /// The compacted revision, which is the lowest readable one; 0 before the first compaction.
     pub fn compacted(&self) -> Revision {
         self.past.compacted()
     }
 
-    /// The size of everything, by [`Record::bytes`].
+    /// The total size, by [`Record::bytes`].
     pub fn bytes(&self) -> u64 {
         self.live_bytes + self.history_bytes()
     }
@@ -214,18 +208,18 @@ impl Keyspace {
         self.past.bytes()
     }
 
-    /// The revision to compact at if the newest `count` revisions that changed keys are to keep
-    /// their history. `None` if everything in the history is newer.
+    /// The compaction revision that retains the last `count` revisions that changed keys. `None` if
+    /// the entire history is newer.
     pub(crate) fn before_newest(&self, count: u64) -> Option<Revision> {
         self.changes.before_newest(count)
     }
 
-    /// A revision at which a compaction drops about half of the bytes of the history.
+    /// The revision at which a compaction drops about half of the history's bytes.
     pub(crate) fn middle_of_history(&self) -> Option<Revision> {
         self.past.middle()
     }
 
-    /// Whether the keyspace can be read as it was at `revision`.
+    /// Checks that the keyspace can be read at `revision`.
     pub fn check_readable(&self, revision: Revision) -> Result<(), RevisionError> {
         let compacted = self.compacted();
         if revision < compacted {
@@ -237,8 +231,7 @@ impl Keyspace {
         self.check_reached(revision)
     }
 
-    /// Refuses reads below `revision` from now on. [`Self::sweep`] then drops the versions that
-    /// only those reads could see.
+    /// Makes revisions below `revision` unreadable. [`Self::sweep`] later drops their versions.
     pub fn compact(&mut self, revision: Revision) -> Result<(), RevisionError> {
         let compacted = self.compacted();
         if revision <= compacted {
@@ -253,7 +246,7 @@ impl Keyspace {
         Ok(())
     }
 
-    /// Drops versions that no read can see since a compaction, `max` at most.
+    /// Drops up to `max` compacted versions.
     pub fn sweep(&mut self, max: usize) {
         self.changes.sweep(max);
         let mut cursor = self.cursor.0.as_mut();
@@ -268,7 +261,7 @@ impl Keyspace {
         });
     }
 
-    /// Whether [`Self::sweep`] is done with all compactions up to this revision.
+    /// Whether [`Self::sweep`] has finished all compactions up to this revision.
     pub fn is_swept(&self, revision: Revision) -> bool {
         self.past.is_swept(revision)
     }
@@ -278,8 +271,8 @@ impl Keyspace {
         self.past.has_superseded()
     }
 
-    /// The keys of a range in order, as they were at `revision`; `None` means now. The revision
-    /// must be readable, see [`Self::check_readable`].
+    /// Iterates over a range in key order at `revision` (`None` for the current one), which must be
+    /// readable; see [`Self::check_readable`].
     pub fn range(
         &self,
         range: &KeyRange,
@@ -289,9 +282,9 @@ impl Keyspace {
         self.looked_at(range, at).filter_map(|(_, record)| record)
     }
 
-    /// Reads the first part of a range as it was at `revision`, which must be readable. It looks at
-    /// `steps` keys at most, including keys that did not exist then, so that the work is bounded.
-    /// It returns at most `limit` records and only counts the others.
+    /// Reads the first chunk of a range at `revision`, which must be readable. Visits at most
+    /// `steps` keys, including those that did not exist then. Returns at most `limit` records and
+    /// only counts the rest.
     pub fn piece(
         &self,
         range: &KeyRange,
@@ -314,9 +307,8 @@ impl Keyspace {
         piece
     }
 
-    /// All keys in the bounds of a range that exist or have a history, in order. Each comes with
-    /// its version at `at`, if it had one and the range does not leave it out. Bounded work for
-    /// each key.
+    /// All live or historical keys within a range's bounds, in order, each with its version at `at`
+    /// unless it had none or the range excludes it. The work per key is bounded.
     fn looked_at(
         &self,
         range: &KeyRange,
@@ -327,7 +319,7 @@ impl Keyspace {
             .range::<[u8], _>(range.bounds())
             .map(move |Live(live)| (&live.key, Some(live).filter(|live| live.mod_revision <= at)));
         let ended = (at < self.revision).then(|| self.past.ended_after(range, at));
-        // A key had at most one version at a time, so at most one side has a record.
+        // A key has at most one version at a time, so at most one side has a record.
         let versions = merge_by(
             live,
             ended.into_iter().flatten(),
@@ -342,7 +334,7 @@ impl Keyspace {
         self.bound.keys_of(session)
     }
 
-    /// How many keys are bound to a session, without a walk over them.
+    /// The number of keys bound to a session, without scanning them.
     pub fn keys_bound(&self, session: SessionId) -> usize {
         self.bound.count(session)
     }
@@ -357,10 +349,10 @@ impl Keyspace {
         Overlay::new(self, revision)
     }
 
-    /// Keeps the writes of an overlay. This takes one main revision, or none if there are no
-    /// writes. Returns the changes in the order of the writes.
+    /// Commits an overlay's writes, taking one main revision unless there are none. Returns the
+    /// changes in write order.
     ///
-    /// Panics if the writes were not made on this state of the keyspace.
+    /// Panics if the writes were made on a different state of the keyspace.
     pub fn keep(&mut self, writes: Writes) -> Vec<Change> {
         let (changes, has_repeats) = writes.into_changes();
         let Some(first) = changes.first() else {
@@ -384,7 +376,7 @@ impl Keyspace {
         changes
     }
 
-    /// Like [`Self::keep`], but keeps neither the versions before nor events.
+    /// Like [`Self::keep`], but records no history or events.
     pub(crate) fn keep_newest(&mut self, writes: Writes) -> Vec<Change> {
         let (changes, _) = writes.into_changes();
         for change in &changes {
@@ -397,31 +389,30 @@ impl Keyspace {
         changes
     }
 
-    /// Jumps to a higher revision after a restore, and compacts there. Clients may have seen
-    /// changes before it that this keyspace never had.
+    /// Jumps to a higher revision after a restore and compacts there, since clients may have seen
+    /// earlier changes that this keyspace never had.
     pub(crate) fn begin_anew(&mut self, revision: Revision) {
         (self.revision, self.restored_at) = (revision, revision);
         self.past.compact(revision);
         self.changes.compact(revision);
     }
 
-    /// The revision at which the cluster began after its last restore; 0 without one.
+    /// The cluster's first revision after its last restore; 0 if never restored.
     pub(crate) fn restored_at(&self) -> Revision {
         self.restored_at
     }
 
-    /// Moves on to a revision that changed only records.
+    /// Advances to a revision that changed only records.
     pub(crate) fn pass(&mut self, revision: Revision) {
         self.revision = revision;
     }
 
-    /// A hash of the whole history of changes, equal on nodes that applied the same entries.
+    /// A hash of the entire change history, equal on nodes that applied the same entries.
     pub fn digest(&self) -> u64 {
         self.digest
     }
 
-    /// Begins a frozen view of all versions as they are now. `with_orders`: with the order in which
-    /// each revision wrote.
+    /// Starts a frozen view of all versions. `with_orders` includes each revision's write order.
     pub(crate) fn freeze(&mut self, with_orders: bool) {
         let cursor = KeysCursor::new(self, with_orders);
         self.cursor = InProgress(Some(cursor));
@@ -436,8 +427,7 @@ impl Keyspace {
         self.cursor.0.take().map(KeysCursor::into_frozen)
     }
 
-    /// Takes out the part of the frozen view that is read so far. The complete view will lack it.
-    /// `None` if no view is being read.
+    /// Takes the part of the frozen view read so far, if a view is open. The final result omits it.
     pub(crate) fn take_read(&mut self) -> Option<Versions> {
         Some(self.cursor.0.as_mut()?.take_read())
     }
@@ -453,7 +443,7 @@ impl Keyspace {
             orders,
         } = frozen;
         let live_bytes = live.iter().map(Record::bytes).sum();
-        // Sorted input makes a tree in one pass, without an insert for each key.
+        // Sorted input builds the tree in one pass.
         let live: BTreeSet<_> = live.into_iter().map(Live).collect();
         let past = History::restore(compacted, past);
         Self {
@@ -470,7 +460,7 @@ impl Keyspace {
         }
     }
 
-    /// Applies a change. Returns the version that it ended, if reads of the past can see it.
+    /// Applies a change. Returns the version it ended, if historical reads can see it.
     fn apply(&mut self, change: &Change) -> Option<Record> {
         self.digest = chain(self.digest, change);
         self.bind(change);
@@ -493,8 +483,7 @@ impl Keyspace {
         self.changes.add(change.revision, kind, change.key.clone());
     }
 
-    /// Indexes a command that wrote some key more than once: only the net change of each key, which
-    /// is what readers see.
+    /// Indexes a command that wrote a key more than once. Readers see only each key's net change.
     fn index_net(&mut self, changes: &[Change]) {
         let last = changes.iter().enumerate();
         let last: BTreeMap<&Bytes, usize> = last.map(|(at, change)| (&change.key, at)).collect();
@@ -514,7 +503,7 @@ impl Keyspace {
         }
     }
 
-    /// Updates the index of the keys of each session.
+    /// Updates the session-to-keys index.
     fn bind(&mut self, change: &Change) {
         let before = change.before.as_ref().and_then(|record| record.lease);
         let after = change.after.as_ref().and_then(|record| record.lease);
@@ -556,7 +545,7 @@ impl PartialEq for Keyspace {
             past,
             bound,
             digest,
-            // An index that is derived from the versions.
+            // Derived from the versions.
             changes: _,
             cursor: _,
             hashing: _,
@@ -588,8 +577,7 @@ impl fmt::Debug for Keyspace {
     }
 }
 
-/// All versions in order of key, and those of one key from old to new. Past ones come with the
-/// revision that ended them.
+/// All versions by key, then oldest first. Past versions include their end revision.
 fn versions<'a>(
     live: &'a BTreeSet<Live>,
     past: &'a History,
@@ -610,7 +598,7 @@ fn versions<'a>(
     })
 }
 
-/// Merges two sequences that are in order of key. `join` makes one item of two with the same key.
+/// Merges two sequences sorted by key. `join` combines items with equal keys.
 fn merge_by<'a, T>(
     left: impl Iterator<Item = T>,
     right: impl Iterator<Item = T>,
@@ -632,13 +620,12 @@ fn merge_by<'a, T>(
     })
 }
 
-/// A revision or a version in the type that the wire has. No real one gets near the limit.
+/// Converts a revision or version to its wire type. Real values never approach the limit.
 fn as_signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-/// The digest of the history after `change`. Fixed widths and length prefixes make sure that two
-/// different changes never hash the same bytes.
+/// The history digest after `change`. Fixed widths and length prefixes keep the input unambiguous.
 fn chain(digest: u64, change: &Change) -> u64 {
     let mut hasher = Xxh3::new();
     let mut number = |n: u64| hasher.update(&n.to_le_bytes());
@@ -692,7 +679,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_write_makes_revision_two_and_a_delete_of_nothing_makes_none() {
+    fn the_first_write_is_revision_two_and_a_no_op_takes_none() {
         let mut keyspace = Keyspace::new();
         assert_eq!(keyspace.revision(), 1);
         assert_eq!(delete(&mut keyspace, "a"), []);
@@ -731,7 +718,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frozen_view_keeps_the_order_in_which_a_revision_wrote() {
+    fn a_frozen_view_preserves_write_order() {
         let mut keyspace = Keyspace::new();
         put(&mut keyspace, "a", None);
         let mut overlay = keyspace.overlay();

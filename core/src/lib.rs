@@ -1,24 +1,22 @@
-//! A replicated keyspace with sessions. It knows no primitive, no gRPC and no async code.
+//! A replicated keyspace with sessions. It contains no primitives, gRPC or async code.
 //!
 //! In reading order:
-//! - [`ids`], [`limits`]: the basic types and the limits; [`page`]: lists with bounded work;
-//! - [`replica`]: one member as a step function with effects, over `consensus` (raft-rs), `clock`
-//!   (elapsed time), `dates` (calendar time) and `liveness` (deadlines of sessions);
-//! - [`state`]: the replicated state and how an entry changes it: [`keyspace`] (keys with history),
-//!   [`records`] (without history), [`session`] with its [`requests`] (which numbered requests have
-//!   run), [`system`] (the rest), and [`machine`] (the interface to the primitives); `frozen`: views
-//!   of it that stay while it changes;
-//! - [`auth`]: users, roles, and who may do what; [`roster`]: the members;
-//! - [`answer`]: results of requests; [`watch`]: events for watchers; `oracle`: timestamps;
-//! - [`log`] over [`disk`], and [`checkpoint`]: what is durable;
-//! - [`node`]: all of this with a clock and an inbox, for a thread to run;
-//! - [`plant`]: planted bugs, only in builds for the simulator.
+//! - [`ids`], [`limits`]: basic types and limits; [`page`]: pagination with bounded work;
+//! - [`replica`]: one member as a step function with effects, built on `consensus` (raft-rs),
+//!   `clock` (elapsed time), `dates` (wall-clock time) and `liveness` (session deadlines);
+//! - [`state`]: the replicated state and how entries change it: [`keyspace`] (keys with history),
+//!   [`records`] (without history), [`session`] and its [`requests`] (deduplication), [`system`]
+//!   (the rest), [`machine`] (the interface to the primitives) and `frozen` (point-in-time views);
+//! - [`auth`]: users, roles and permissions; [`roster`]: the cluster configuration;
+//! - [`answer`]: responses; [`watch`]: events for watchers; `oracle`: timestamps;
+//! - [`log`], [`disk`] and [`checkpoint`]: durable storage;
+//! - [`node`]: a replica with a clock and an inbox, for a thread to run;
+//! - [`plant`]: planted bugs, only in simulator builds.
 //!
 //! Invariants:
-//! - Time, randomness and messages come in as parameters. Only [`node`] reads a clock.
-//! - The same entries give the same state on every node.
-//! - No command is answered before it is durable on a majority. After a failed sync nothing is
-//!   answered at all.
+//! - Time, randomness and messages are passed in as parameters. Only [`node`] reads a clock.
+//! - The same entries produce the same state on every node.
+//! - No command gets a response before it is durable on a majority, and none after a failed sync.
 
 pub mod answer;
 pub mod auth;
@@ -47,34 +45,32 @@ pub mod state;
 pub mod system;
 pub mod watch;
 
-/// The apply version of the first release, and the lowest that members agree to.
+/// The apply version of the first release, and the lowest that members accept.
 pub(crate) const APPLY_VERSION_FIRST: u32 = 1;
 
-/// From this apply version on, checkpoints hold orders of writes (format 2).
+/// The apply version that added write orders to checkpoints (format 2).
 pub(crate) const ORDERS_SINCE: u32 = 2;
 
-/// From this apply version on, there are records without history, and checkpoints hold them
-/// (format 3).
+/// The apply version that added records without history (checkpoint format 3).
 pub(crate) const RECORDS_SINCE: u32 = 3;
 
-/// From this apply version on, members can change, and checkpoints hold the roster (format 4).
+/// The apply version that added membership changes (checkpoint format 4).
 pub(crate) const ROSTER_SINCE: u32 = 4;
 
-/// From this apply version on, a restore keeps revisions short, and the numbers of jobs and
-/// sequences and the tokens of leases continue above it.
+/// From this apply version on, a restore keeps revisions short, and job numbers, sequence numbers
+/// and lease tokens continue above it.
 pub(crate) const RESTORE_NUMBERING_SINCE: u32 = 5;
 
-/// From this apply version on, entries carry the leader's quota.
+/// The apply version that added the leader's quota to entries.
 pub(crate) const STAMPED_QUOTA_SINCE: u32 = 5;
 
-/// The highest apply version that this binary supports. The version decides what commands mean:
-/// procedures branch on the one that the cluster has agreed on in the log.
+/// The highest apply version that this binary supports. The version determines command semantics:
+/// code branches on the one that the cluster has agreed on in the log.
 ///
-/// - 1: the first.
-/// - 2: checkpoints hold the order in which a revision wrote (format 2), and the hash over keys
-///   covers that revision alone.
-/// - 3: records without history (checkpoints: format 3), and counters.
-/// - 4: changes of members, and restores (checkpoints: format 4).
-/// - 5: one permission rule for leases and sessions, short revisions after a restore, large commands,
-///   policies and results of queues, and sessions at the quota.
+/// - 1: the initial version.
+/// - 2: write orders in checkpoints (format 2); the key hash covers only its revision.
+/// - 3: records without history (checkpoint format 3) and counters.
+/// - 4: membership changes and restores (checkpoint format 4).
+/// - 5: one permission rule for leases and sessions, short revisions after a restore, large
+///   commands, queue policies and results, and opening sessions at the quota.
 pub const APPLY_VERSION: u32 = 5;

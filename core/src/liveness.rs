@@ -1,14 +1,13 @@
-//! The deadlines of sessions. Only the leader has them, in memory and for one term.
+//! Session deadlines, held in memory by the leader for one term.
 //!
-//! They are created when a leader has applied the first entry of its term, and dropped with its
-//! leadership. Every session then gets its full TTL again, since the new leader does not know which
-//! renewals the previous one confirmed.
+//! They are created once the leader has applied the first entry of its term. Every session then
+//! gets a full TTL, since the new leader does not know which renewals its predecessor confirmed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{ids::SessionId, session::Sessions};
 
-/// Deadlines by the node's [`Clock`](crate::clock::Clock), in microseconds.
+/// Deadlines on the node's [`Clock`](crate::clock::Clock), in microseconds.
 #[derive(Debug, Default)]
 pub(crate) struct Liveness {
     sessions: BTreeMap<SessionId, Life>,
@@ -21,7 +20,7 @@ struct Life {
     deadline_us: u64,
     /// Renewals that wait for a quorum to confirm this leader.
     renewals: u32,
-    /// Its expiry is proposed, but not applied yet.
+    /// Its expiry is proposed but not yet applied.
     expiring: bool,
 }
 
@@ -68,15 +67,14 @@ impl Liveness {
         }
     }
 
-    /// Notes a renewal. The session does not expire while the renewal waits for confirmation. If
-    /// the expiry is already proposed, the renewal does not count, and gets the outcome of the
-    /// expiry as its answer. Returns whether the session exists.
+    /// Records a renewal, which blocks expiry while it awaits confirmation. If expiry is already
+    /// proposed, the renewal gets its outcome instead. Returns whether the session exists.
     pub(crate) fn renewal_arrived(&mut self, id: SessionId) -> bool {
         let life = self.sessions.get_mut(&id);
         life.map(|life| life.renewals += 1).is_some()
     }
 
-    /// Notes that a renewal was confirmed, with its time of arrival, or given up.
+    /// Finishes a renewal: confirmed (with its arrival time) or abandoned.
     pub(crate) fn renewal_over(&mut self, id: SessionId, confirmed_arrival_us: Option<u64>) {
         let Some(life) = self.sessions.get_mut(&id) else {
             return;
@@ -95,13 +93,12 @@ impl Liveness {
         life.map_or(0, |life| life.deadline_us.saturating_sub(now_us))
     }
 
-    /// Whether the expiry of this session is proposed, but not applied yet.
+    /// Whether this session's expiry is proposed but not yet applied.
     pub(crate) fn is_expiring(&self, id: SessionId) -> bool {
         self.sessions.get(&id).is_some_and(|life| life.expiring)
     }
 
-    /// Takes sessions whose deadline has passed, until their `work` reaches `max`. Each is returned
-    /// once.
+    /// Takes expired sessions until their total `work` reaches `max`. Each is returned once.
     pub(crate) fn expire(
         &mut self,
         now_us: u64,
@@ -127,7 +124,7 @@ impl Liveness {
         due
     }
 
-    /// Notes that the expiry of these sessions could not be proposed.
+    /// Records that the expiry of these sessions could not be proposed.
     pub(crate) fn expiry_dropped(&mut self, ids: &[SessionId]) {
         for id in ids {
             if let Some(life) = self.sessions.get_mut(id) {
@@ -171,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn at_least_one_session_expires_at_a_time_and_more_within_the_work_limit() {
+    fn expiry_respects_the_work_limit_but_always_progresses() {
         let mut liveness = Liveness::default();
         for id in 1..=5 {
             liveness.opened(SessionId(id), 1, 0);

@@ -1,39 +1,38 @@
-//! The write-ahead log: what a member must remember after a crash, in order.
+//! The write-ahead log.
 //!
 //! # Format, version 1
 //!
-//! A log is a sequence of files, the segments. Their names are `log-` and a number of 20 digits,
-//! from 1 on and without gaps, but the oldest ones may have been compacted. A segment is a chain of
-//! records, and the first record is its header. The rest of the file after the last record is zero.
-//! All numbers are little-endian, and all records begin at a multiple of 8.
+//! A log is a sequence of segment files named `log-` plus a 20-digit number, consecutive from 1,
+//! although the oldest may have been compacted. A segment is a chain of records, starting with a
+//! header and followed by zeros. Integers are little-endian, and records are 8-byte aligned.
 //!
 //! | record | bytes | |
 //! |---|---|---|
 //! | 0 | 4 | `CLog` |
-//! | 4 | 4 | length of the body |
-//! | 8 | 16 | where this record lies: segment, offset in the file |
-//! | 24 | 8 | checksum of the record before it, across segments; 0 for the very first |
+//! | 4 | 4 | body length |
+//! | 8 | 16 | this record's position: segment, file offset |
+//! | 24 | 8 | checksum of the previous record, across segments; 0 for the very first |
 //! | 32 | 16 | attested position: segment, offset |
 //! | 48 | n | body |
 //! | 48+n | 0-7 | zero |
-//! | then | 8 | checksum: XXH3 with 64 bits and the segment number as seed, over all before it |
+//! | then | 8 | checksum: 64-bit XXH3 of all preceding bytes, seeded with the segment number |
 //!
-//! | body of a header | bytes | |
+//! | header body | bytes | |
 //! |---|---|---|
 //! | 0 | 1 | 1 |
-//! | 1 | 4 | version of the format; what follows may differ in others |
-//! | 5 | 16 | layout: how long the segment gets, and in which steps |
+//! | 1 | 4 | format version; the rest may differ in other versions |
+//! | 5 | 16 | layout: segment size, preallocation step |
 //! | 21 | 24 | identity: cluster, node, incarnation |
 //! | 45 | 24 | hard state: term, vote, commit |
 //! | 69 | n | membership |
-//! | then | 8 | first index of the log; 1, unless it was begun anew |
-//! | then | 8 | index behind the newest entry |
+//! | then | 8 | first index of the log; 1 unless it was restarted |
+//! | then | 8 | index after the last entry |
 //! | then | 8 | if the first index is not 1: the term of the entry before it |
 //!
-//! | body of a batch | bytes | |
+//! | batch body | bytes | |
 //! |---|---|---|
 //! | 0 | 1 | 2 |
-//! | 1 | 1 | 1 if a hard state follows, plus 2 if a membership record follows, plus 4 if a last included entry does |
+//! | 1 | 1 | flags for the parts that follow: 1 hard state, 2 membership, 4 last included entry |
 //! | then | 24 | hard state: term, vote, commit |
 //! | then | n | membership record |
 //! | then | 16 | last included entry: index, term |
@@ -47,52 +46,47 @@
 //! | then | 4 | number of voters |
 //! | then | 8 each | node |
 //!
-//! # Why no record is taken for another
+//! # Stale and misplaced records
 //!
-//! A record's checksum covers its own position and the checksum of the record before it. So a
-//! record that is left over in a segment or was copied from elsewhere has the wrong position, or
-//! does not continue the chain.
+//! A record's checksum covers its position and the previous record's checksum, so a leftover or
+//! copied record has the wrong position or breaks the chain.
 //!
-//! # Torn or damaged
+//! # Torn writes and corruption
 //!
-//! A write that a crash has interrupted leaves a record with a wrong checksum, and so does damage
-//! to a durable record. The attested position tells them apart: everything before it was synced
-//! when the record was written.
+//! Both a torn write and corruption of a durable record cause a checksum mismatch. The attested
+//! position distinguishes them: everything before it was synced when the record was written.
 //!
-//! If the chain stops before a position that any record attests, durable data is lost, and
-//! [`Log::open`] refuses the log ([`LogError::Damaged`]). Otherwise the data after the stop was
-//! never acknowledged, and is dropped.
+//! If the chain ends before a position that any record attests, durable data was lost and
+//! [`Log::open`] fails with [`LogError::Damaged`]. Otherwise the data after the end was never
+//! acknowledged and is dropped.
 //!
-//! No later record attests the newest batch, so damage to it looks like an interrupted write. An
-//! idle node therefore writes an empty batch, a mark ([`Log::mark`]).
+//! No record attests the newest batch, so its corruption looks like a torn write. An idle node
+//! therefore writes a mark, which is an empty batch ([`Log::mark`]).
 //!
 //! # The last included entry
 //!
-//! A member that installs another member's checkpoint begins its log anew. All entries so far are
-//! dropped, and the next entry is the one after the last entry that the checkpoint includes. This
-//! is part of a batch, so a crash leaves either the old log or the new one.
+//! Installing a received checkpoint restarts the log: all entries are dropped, and it continues
+//! after the checkpoint's last entry. This is part of a batch, so it is atomic across crashes.
 //!
 //! # Segments
 //!
-//! A header repeats the result of all earlier segments, except for the entries. A new segment
-//! begins in this order:
+//! A header summarizes all earlier segments, except for their entries. Rolling to a new segment
+//! takes these steps:
 //!
-//! 1. The segment before it is synced.
-//! 2. The header is written and synced, and so is the directory. A crash before that leaves a last
-//!    segment without a header, which the next start removes.
-//! 3. The segment before it is closed: an empty batch after its last record attests the new header.
-//!    It is not part of the chain, which goes on in the header. If the newest segment is missing
-//!    later, or damaged at its beginning, this batch proves that it existed.
+//! 1. The previous segment is synced.
+//! 2. The header is written and synced, along with the directory. An earlier crash leaves a last
+//!    segment without a header, which recovery removes.
+//! 3. The previous segment is closed with an empty batch, outside the chain, that attests the new
+//!    header. If the new segment is later missing or corrupt at its start, this proves it existed.
 //! 4. Batches follow the header.
 //!
-//! [`Log::compact`] removes the oldest segments, when checkpoints include all their entries and a
-//! later header is attested. It removes one at a time, so that a crash never leaves a gap. The
-//! entries then begin with those of the oldest segment that is left, whose header has the index.
+//! [`Log::compact`] removes the oldest segment once checkpoints cover all its entries and a later
+//! header is attested. It removes one at a time, so a crash never leaves a gap. The log then starts
+//! at the index in the oldest remaining header.
 //!
-//! A file is filled with zeros one step ahead, by the write that reaches the end of the step, since
-//! overwriting is cheaper to sync than growing a file. Segments are not recycled, since a new one
-//! is no more expensive to sync. A segment always has the length that its header and its attested
-//! records imply, so a shorter one was truncated.
+//! Files are zero-filled one step ahead, by the write that reaches the end of a step, since an
+//! overwrite is cheaper to sync than growth. Segments are not recycled, since a new one is no more
+//! expensive to sync. A segment shorter than its header and attested records imply was truncated.
 
 mod batch;
 mod body;
@@ -119,10 +113,10 @@ use crate::{
     ids::{Index, NodeId, Term},
 };
 
-/// The encoding buffer keeps at most this much capacity between batches.
+/// The capacity that the encoding buffer retains between batches.
 const BUFFER_BYTES_KEPT: usize = 2 << 20;
 
-/// Identifies a data directory. It is written once.
+/// Identifies a data directory. Immutable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// The cluster it belongs to.
@@ -133,42 +127,40 @@ pub struct Identity {
     pub incarnation: u64,
 }
 
-/// What a log held when it was opened.
+/// A log's contents when it was opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
     /// The identity of the directory.
     pub identity: Identity,
-    /// The newest hard state.
+    /// The latest hard state.
     pub hard_state: HardState,
-    /// The newest membership record.
+    /// The latest membership record.
     pub membership: Membership,
-    /// The index of the first entry in the log, or of the next one if it has none. 1 if nothing was
-    /// ever compacted.
+    /// The index of the first entry, or of the next one if the log is empty. 1 if never compacted.
     pub first: Index,
-    /// The entry after which the log was last begun anew, with its term; (0, 0) if it never was.
+    /// The index and term of the entry after which the log last restarted; (0, 0) if never.
     pub last_included: (Index, Term),
     /// All entries, without gaps, from `first` on.
     pub entries: Vec<LogEntry>,
 }
 
-/// The content of a log, for tools that only look at it.
+/// A log's contents, for read-only tools.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inspection {
-    /// What a start would find.
+    /// What recovery would find.
     pub recovered: Recovered,
-    /// The files and how long they are, oldest first.
+    /// The file names and lengths, oldest first.
     pub segments: Vec<(String, u64)>,
-    /// The offset in the newest segment at which the newest record ends.
+    /// The end offset of the last record in the last segment.
     pub end: u64,
-    /// How many bytes at the end no later record attests. A start could not notice damage to them.
+    /// Trailing bytes that no later record attests. Recovery cannot detect their corruption.
     pub unattested_bytes: u64,
 }
 
-/// The log over a disk.
+/// A write-ahead log on a [`Disk`].
 ///
-/// After an error of the disk it writes nothing more, and every call fails with
-/// [`LogError::Poisoned`]. Only a new start can find out which batches since the last good sync are
-/// on disk.
+/// After a disk error, every call fails with [`LogError::Poisoned`]. Only reopening the log can
+/// determine which batches since the last good sync are on disk.
 #[derive(Debug)]
 pub struct Log<D> {
     disk: D,
@@ -188,15 +180,14 @@ pub struct Log<D> {
 }
 
 impl<D: Disk> Log<D> {
-    /// Creates the log of a new data directory. It is durable when this returns.
+    /// Durably creates the log for a new data directory, cleaning up after an interrupted `create`.
     ///
-    /// Fails with [`LogError::Exists`] if there is a log already. Removes the remains of an
-    /// interrupted `create`.
+    /// Fails with [`LogError::Exists`] if there is already a log.
     pub fn create(disk: D, identity: Identity, membership: Membership) -> Result<Self, LogError> {
         Self::create_with(disk, Layout::default(), identity, membership)
     }
 
-    /// [`Log::create`] with segments of another size.
+    /// Like [`Log::create`], with a custom segment layout.
     pub fn create_with(
         mut disk: D,
         layout: Layout,
@@ -242,22 +233,21 @@ impl<D: Disk> Log<D> {
             buffer: Vec::new(),
             is_poisoned: false,
         };
-        // After this mark, damage to the header cannot be mistaken for an interrupted `create`.
+        // After this mark, header corruption cannot be mistaken for an interrupted `create`.
         log.mark()?;
         Ok(log)
     }
 
-    /// Opens a log. `None` if the directory holds none, or only the remains of an interrupted
-    /// [`Log::create`].
+    /// Opens a log. Returns `None` if there is none, or only an interrupted [`Log::create`].
     ///
-    /// This recovers everything that was synced. Batches that were appended and not synced may be
-    /// lost from some batch on, but never in part. What is recovered is durable when this returns.
-    /// If the files cannot be the result of a crash, this refuses them and changes nothing on disk.
+    /// Recovers everything that was synced. A suffix of the unsynced batches may be lost, but never
+    /// part of a batch. Recovered data is durable on return. If the files cannot be the result of a
+    /// crash, this fails without changing them.
     pub fn open(disk: D) -> Result<Option<(Self, Recovered)>, LogError> {
         Self::open_with(disk, Layout::default())
     }
 
-    /// [`Log::open`], with another size for new segments.
+    /// Like [`Log::open`], with a custom layout for new segments.
     pub fn open_with(mut disk: D, layout: Layout) -> Result<Option<(Self, Recovered)>, LogError> {
         let Contents::Log(mut found) = recovery::read(&disk)? else {
             return Ok(None);
@@ -288,8 +278,7 @@ impl<D: Disk> Log<D> {
         Ok(Some((log, recovered)))
     }
 
-    /// The content of a log. `None` and refusals are as for [`Log::open`], but this changes nothing
-    /// on disk.
+    /// Reads a log like [`Log::open`], but changes nothing on disk.
     pub fn inspect(disk: &D) -> Result<Option<Inspection>, LogError> {
         Ok(match recovery::read(disk)? {
             Contents::Log(found) => Some(found.inspection()),
@@ -297,11 +286,11 @@ impl<D: Disk> Log<D> {
         })
     }
 
-    /// Writes a batch. It is not durable before [`Log::sync`]. An empty batch writes nothing.
+    /// Writes a batch, which is not durable until [`Log::sync`]. An empty batch writes nothing.
     ///
-    /// Fails with [`LogError::Invalid`] and changes nothing if a later start would refuse the
-    /// batch. That is one with a gap between entries, an entry without a term, a last included
-    /// entry before the commit index, or a commit index after the newest entry.
+    /// Fails with [`LogError::Invalid`], changing nothing, if recovery would reject the batch: it
+    /// has a gap, an entry without a term, a last included entry before the commit index, or a
+    /// commit index beyond the last entry.
     pub fn append(&mut self, batch: &Batch) -> Result<(), LogError> {
         let invalid = |reason| LogError::Invalid { reason };
         let next = self.state.check(batch).map_err(invalid)?;
@@ -344,7 +333,7 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// The size on disk, including space that is filled with zeros ahead.
+    /// The size on disk, including preallocated space.
     pub fn bytes(&self) -> u64 {
         let older: u64 = self.older.iter().map(|segment| segment.length).sum();
         older + self.tail.length
@@ -355,20 +344,17 @@ impl<D: Disk> Log<D> {
         self.written_bytes
     }
 
-    /// The entry after which the log was last begun anew; 0 if it never was.
+    /// The entry after which the log last restarted; 0 if never.
     pub fn last_included(&self) -> Index {
         self.state.last_included.0
     }
 
-    /// Removes the oldest segment if it has no entries after `upto`. A durable checkpoint must
-    /// include `upto`, since the rest of the log continues from there. The newest segment always
-    /// stays.
+    /// Removes the oldest segment if it has no entries after `upto`, which a durable checkpoint
+    /// must include. The newest segment is never removed.
     ///
-    /// Returns whether it removed one. It removes only one, since each costs a sync of the
-    /// directory, and the caller has other work waiting.
+    /// Returns whether it removed one. Each costs a directory sync, so a call removes at most one.
     pub fn compact(&mut self, upto: Index) -> Result<bool, LogError> {
-        // A record after the newest header must attest it. Otherwise damage to that header would
-        // look like a log that was never begun.
+        // The newest header must be attested, or its corruption would look like an uncreated log.
         let is_attested = !self.tail.is_fresh && self.synced == self.tail.end;
         let is_over = |oldest: &&Older| oldest.behind <= upto.saturating_add(1);
         let Some(oldest) = self.older.front().filter(is_over) else {
@@ -382,7 +368,7 @@ impl<D: Disk> Log<D> {
         Ok(is_attested)
     }
 
-    /// Runs `work`, unless the disk failed before. If it fails, the log stays poisoned.
+    /// Runs `work` unless the log is poisoned. A failure poisons it.
     fn attempt(
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<(), LogError>,
@@ -409,7 +395,7 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Begins a new segment, which is durable when this returns.
+    /// Durably starts a new segment.
     fn roll(&mut self) -> Result<(), LogError> {
         self.sync_tail()?;
         let link = Link {

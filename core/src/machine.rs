@@ -1,19 +1,15 @@
-//! The interface between core and the primitives: a [`Machine`] defines what commands do to the
-//! keyspace.
+//! The interface to the primitives: a [`Machine`] defines what commands do to the keyspace.
 //!
-//! All state of a machine is keys, and records without history. What it keeps in memory is an index
-//! derived from them. A command runs in two steps:
+//! A machine's state consists only of keys and records; its in-memory data is a derived index. A
+//! command runs in two steps:
 //!
-//! 1. [`Machine::execute`] reads the index and writes to overlays, which are kept or dropped as a
-//!    whole.
-//! 2. If they were kept, [`Machine::settle`] updates the index from the changes and returns the
-//!    waits that have ended.
+//! 1. [`Machine::execute`] reads the index and writes to overlays, which commit atomically.
+//! 2. After the commit, [`Machine::settle`] updates the index and returns the resolved waits.
 //!
-//! Core also calls `settle` when a session ends or a plain transaction writes. So one place decides
-//! who holds what.
+//! Core also calls `settle` when a session ends or a plain transaction writes, so ownership is
+//! decided in one place.
 //!
-//! Everything here must be deterministic: the same entries give the same state on every node. No
-//! clock, no random numbers, no iteration in hash order.
+//! Implementations must be deterministic: no clock, randomness or iteration in hash order.
 
 use std::fmt;
 
@@ -37,32 +33,29 @@ pub use crate::ids::WaiterId;
 pub trait Machine: fmt::Debug + PartialEq + Sized {
     /// A decoded command.
     type Command: fmt::Debug;
-    /// The result of a command that succeeded.
+    /// The result of a successful command.
     type Reply: fmt::Debug + Clone + PartialEq;
-    /// The result of a command that changed nothing.
+    /// The result of a rejected command, which changes nothing.
     type Rejection: fmt::Debug + Clone + PartialEq;
-    /// What `execute` tells `settle` about the reason for its changes.
+    /// The reason for a command's changes, passed from `execute` to `settle`.
     type Note: fmt::Debug;
     /// An event for a session.
     type Event: fmt::Debug + Clone + PartialEq;
-    /// A question answered from state without changing it.
+    /// A read-only request.
     type Query: fmt::Debug;
-    /// The answer to a query.
+    /// The result of a query.
     type QueryResult: fmt::Debug + Clone + PartialEq;
 
-    /// Builds the index from keys and records alone. The result must equal the index that
-    /// incremental updates lead to.
+    /// Builds the index from keys and records. Must equal the incrementally maintained index.
     fn rebuild(keyspace: &Keyspace, records: &Records) -> Self;
 
-    /// Decodes a command. `None` if this version does not know all of it, unknown fields included:
-    /// the node then stops.
+    /// Decodes a command. Returns `None`, which stops the node, if any part or field is unknown.
     fn decode(bytes: Bytes) -> Option<Self::Command>;
 
-    /// The lowest apply version in which members know this command. Until it is in force, no member
-    /// accepts the command from a client.
+    /// The apply version that added this command. Members reject it until that version is active.
     fn known_since(command: &Self::Command) -> u32;
 
-    /// May a client give this command? Core has checked that it may use its session.
+    /// Authorizes a command. Core has already checked that the caller may use its session.
     fn permits(
         &self,
         permit: &Permit<'_>,
@@ -70,7 +63,7 @@ pub trait Machine: fmt::Debug + PartialEq + Sized {
         command: &Self::Command,
     ) -> Result<(), Denied>;
 
-    /// The sessions that a command names. Core checks that the caller may use them.
+    /// The sessions that a command refers to. Core checks that the caller may use them.
     fn sessions(command: &Self::Command) -> NamedSessions {
         NamedSessions {
             sender: Self::request(command).map(|(id, _)| id),
@@ -78,7 +71,7 @@ pub trait Machine: fmt::Debug + PartialEq + Sized {
         }
     }
 
-    /// The session that a query is about. Core checks that the caller may use it.
+    /// The session that a query refers to. Core checks that the caller may use it.
     fn queried_session(_query: &Self::Query) -> Option<SessionId> {
         None
     }
@@ -88,17 +81,17 @@ pub trait Machine: fmt::Debug + PartialEq + Sized {
         None
     }
 
-    /// May a client learn whether this guard holds?
+    /// Checks that the caller may learn whether this guard holds.
     fn permits_guard(permit: &Permit<'_>, _guard: &Guard) -> Result<(), Denied> {
         permit.administer()
     }
 
-    /// Does a client have the permission that it takes to bind this record to a session?
+    /// Checks that the caller has the permission needed to bind this record to a session.
     fn permits_record(&self, permit: &Permit<'_>, _record: &Record) -> Result<(), Denied> {
         permit.administer()
     }
 
-    /// May a client ask this?
+    /// Authorizes a query.
     fn permits_query(
         &self,
         permit: &Permit<'_>,
@@ -106,14 +99,13 @@ pub trait Machine: fmt::Debug + PartialEq + Sized {
         query: &Self::Query,
     ) -> Result<(), Denied>;
 
-    /// The session that sent the command, and what makes the command safe to repeat. Core makes
-    /// sure that a numbered command runs at most once.
+    /// The sending session and request ID. Core runs a command with an ID at most once.
     fn request(command: &Self::Command) -> Option<(SessionId, &Request)>;
 
-    /// Encodes the answer to a numbered command for storage, in few bytes.
+    /// Compactly encodes the response to a command with a request ID, for storage.
     fn keep(answer: &Result<Self::Reply, Self::Rejection>) -> Bytes;
 
-    /// Decodes a stored answer.
+    /// Decodes a stored response.
     fn recall(kept: &Bytes) -> Result<Self::Reply, Self::Rejection>;
 
     /// Runs a command against `context`. On `Err`, its writes are dropped.
@@ -128,37 +120,34 @@ pub trait Machine: fmt::Debug + PartialEq + Sized {
         0
     }
 
-    /// May this command be delayed for batching, until the next command of any client? Only the
-    /// leader asks, and judges by the state that it has applied. A wrong answer delays the command
-    /// by `limits::BATCHED_WITHIN_US` at most.
+    /// Whether the leader may delay this command until the next one arrives, judging by its applied
+    /// state. A wrong result delays the command by at most `limits::BATCHED_WITHIN_US`.
     fn can_wait(&self, _state: View<'_>, _command: &Self::Command) -> bool {
         false
     }
 
-    /// May a client be waiting for `settle` to resolve this wait? If so, the leader sends the
-    /// commit to all members at once, since the client may be connected to any of them.
+    /// Whether a client may be waiting on this waiter. If so, the leader broadcasts the commit
+    /// immediately, since the client may be connected to any member.
     fn may_be_awaited(_place: &WaiterId) -> bool {
         true
     }
 
-    /// The log time at which the next timer is due. A timer that is due at 0 fires right after the
-    /// command that set it. So one change can bring about others, whoever made it.
+    /// The log time at which the next timer is due. A timer due at 0 fires right after the command
+    /// that set it, so any change can trigger follow-up changes.
     fn next_due(&self) -> Option<LogTime>;
 
-    /// The date at which the next timer is due, in milliseconds since 1970.
+    /// The wall-clock time at which the next timer is due, in milliseconds since the Unix epoch.
     fn next_date(&self) -> Option<u64> {
         None
     }
 
-    /// Checks that the grant which a write to plain keys depends on is held.
+    /// Checks that the grant guarding a write to plain keys is still held.
     fn check_guard(&self, context: &Context<'_>, guard: Guard) -> Result<(), Self::Rejection>;
 
-    /// Runs the first due timer. Called only when `next_due` or `next_date` has passed, and must
-    /// move it on.
+    /// Runs the first due timer. Called only after `next_due` or `next_date`, and must advance it.
     fn fire(&self, context: &mut Context<'_>) -> Self::Note;
 
-    /// The new value of a key that stays when its session ends; the key is then bound to no
-    /// session. `None` deletes the key.
+    /// The new value of a key that outlives its session and becomes unbound. `None` deletes it.
     fn outlives(&self, record: &Record, reason: EndReason, now: LogTime) -> Option<Bytes>;
 
     /// The same for a record without history.
@@ -166,38 +155,37 @@ pub trait Machine: fmt::Debug + PartialEq + Sized {
         None
     }
 
-    /// Another process of the client has taken the session over. Ends the waits of the requests
-    /// whose numbers `ends` selects, and drops what only the previous process could use.
+    /// Handles a takeover of the session by another client process: ends the waits whose request
+    /// IDs `ends` selects, and drops state that only the previous process could use.
     fn withdraw(&self, context: &mut Context<'_>, session: SessionId, ends: &dyn Fn(u64) -> bool);
 
-    /// Ends one wait, if it is still undecided.
+    /// Ends one wait, if it is still pending.
     fn end_wait(&self, context: &mut Context<'_>, place: &WaiterId);
 
-    /// The answer to a request that was withdrawn before it arrived.
+    /// The response to a request that was withdrawn before it arrived.
     fn withdrawn() -> Self::Rejection;
 
-    /// What a session holds and waits for.
+    /// A session's holdings and waits.
     fn holdings(&self, state: View<'_>, session: SessionId) -> Self::QueryResult;
 
     /// Adds the writes that must accompany a transaction on plain keys.
     fn follow(&self, overlay: &mut Overlay<'_>);
 
-    /// Updates the index with these changes, and returns the waits that this ends and the events
-    /// that it causes.
+    /// Updates the index with these changes, and returns the resolved waits and resulting events.
     fn settle(
         &mut self,
         changes: &Changes,
         cause: Cause<'_, Self::Note>,
     ) -> Settled<Self::Reply, Self::Rejection, Self::Event>;
 
-    /// Answers a query, in bounded time.
+    /// Runs a query, in bounded time.
     fn query(&self, state: View<'_>, query: Self::Query) -> Self::QueryResult;
 
-    /// What the answer cost, in key lookups.
+    /// The cost of a query result, in key lookups.
     fn work(answer: &Self::QueryResult) -> usize;
 }
 
-/// The sessions that a command names.
+/// The sessions that a command refers to.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NamedSessions {
     /// The session on whose behalf it runs.
@@ -207,7 +195,7 @@ pub struct NamedSessions {
 }
 
 impl NamedSessions {
-    /// For a command that names only its sender.
+    /// For a command that refers only to its sender.
     pub fn sender(id: i64) -> Self {
         Self {
             sender: Some(SessionId(id)),
@@ -216,21 +204,21 @@ impl NamedSessions {
     }
 }
 
-/// What running a command led to: a reply `R`, and a note `N` for `settle`.
+/// The result of executing a command: a reply `R` and a note `N` for `settle`.
 #[derive(Debug)]
 pub struct Executed<R, N> {
-    /// The result, or the wait that will give it.
+    /// The result or pending wait.
     pub outcome: Outcome<R>,
     /// Passed on to `settle`.
     pub note: N,
 }
 
-/// A result, or the wait that will give it.
+/// A result, or the wait that will produce it.
 #[derive(Debug)]
 pub enum Outcome<R> {
     /// The command is done.
     Done(R),
-    /// The answer comes when `settle` resolves this wait, possibly for this very command.
+    /// The response follows when `settle` resolves this wait, possibly for this same command.
     Waiting(WaiterId),
 }
 
@@ -244,12 +232,12 @@ impl<R> Outcome<R> {
     }
 }
 
-/// What a command, a timer or the end of a session wrote, in order.
+/// The writes of a command, timer or session end, in order.
 #[derive(Debug, Default)]
 pub struct Changes {
-    /// To keys.
+    /// Changes to keys.
     pub keys: Vec<Change>,
-    /// To records without history.
+    /// Changes to records without history.
     pub records: Vec<Change>,
 }
 
@@ -271,20 +259,18 @@ pub enum Cause<'a, N> {
     Txn,
     /// A session ended.
     SessionEnded(EndReason),
-    /// A client attached to its session and no longer wants this request, or withdrew it.
+    /// A client withdrew the request, or attached to its session and no longer wants it.
     Unwanted,
     /// A command or timer of the machine.
     Machine(&'a N),
 }
 
-/// What follows from changes of keys and records: waits that end with a reply `R` or a rejection
-/// `X`, and events `E`.
+/// The effects of changes: waits resolved with a reply `R` or rejection `X`, and events `E`.
 #[derive(Debug)]
 pub struct Settled<R, X, E> {
-    /// Waits that have ended, each with its result.
+    /// The resolved waits and their results.
     pub resolved: Vec<(WaiterId, Result<R, X>)>,
-    /// Events for sessions. Those for [`SessionId::NONE`] are for the server, and are not part of
-    /// the digest.
+    /// Session events. Those for [`SessionId::NONE`] go to the server and are not in the digest.
     pub events: Vec<(SessionId, E)>,
 }
 
@@ -297,7 +283,7 @@ impl<R, X, E> Default for Settled<R, X, E> {
     }
 }
 
-/// What a query sees.
+/// A read-only view of the state.
 #[derive(Clone, Copy, Debug)]
 pub struct View<'a> {
     /// The keys.
@@ -308,13 +294,13 @@ pub struct View<'a> {
     pub sessions: &'a Sessions,
     /// The rest of the replicated state.
     pub system: &'a System,
-    /// The log time by this member's clock, which goes on while there are no entries.
+    /// The log time on this member's clock, which also advances between entries.
     pub now: LogTime,
-    /// The permissions of the client that asks. Lists omit what it may not read.
+    /// The caller's permissions. Lists omit what it may not read.
     pub reader: Permit<'a>,
 }
 
-/// What a command reads and writes. All writes are kept or dropped together.
+/// A command's execution context. Its writes are committed or discarded atomically.
 #[derive(Debug)]
 pub struct Context<'a> {
     /// The keys, with this command's writes on top.
@@ -332,7 +318,7 @@ pub(crate) struct Written {
 }
 
 impl Written {
-    /// Whether anything was put, and not only deleted.
+    /// Whether the writes include a put.
     pub(crate) fn has_puts(&self) -> bool {
         self.keys.has_puts() || self.records.has_puts()
     }
@@ -375,13 +361,13 @@ impl<'a> Context<'a> {
         self.state.system.log_time()
     }
 
-    /// Date of the entry being applied, in milliseconds since 1970.
+    /// Wall-clock time of the entry being applied, in milliseconds since the Unix epoch.
     pub fn date_ms(&self) -> u64 {
         self.state.system.date_ms()
     }
 
-    /// The revision at which the cluster was restored, if that came after `written`. The old cluster
-    /// may have gone on from what was written then, but has not counted that high.
+    /// The revision at which the cluster was restored, if later than `written`. The old cluster may
+    /// have continued past `written`, but never counted this high.
     pub fn restored_after(&self, written: Revision) -> Option<Revision> {
         let restored_at = self.state.keyspace.restored_at();
         let applies = self.state.system.apply_version() >= RESTORE_NUMBERING_SINCE;
@@ -398,8 +384,7 @@ impl<'a> Context<'a> {
         self.state.system.quota_bytes
     }
 
-    /// Whether the entry being applied has done much work already. Work that can wait should then
-    /// be left for later.
+    /// Whether the current entry has already done much work, so that optional work should wait.
     pub fn is_busy(&self) -> bool {
         self.state.system.is_busy
     }
@@ -412,19 +397,19 @@ impl<'a> Context<'a> {
             .ok_or_else(|| self.state.system.end_reason(id))
     }
 
-    /// The forced release of a grant, if it is still on record.
+    /// The forced release of a grant, if still retained.
     pub fn forced_release(&self, token: Revision) -> Option<&'a ForcedRelease> {
         self.state.system.forced_release(token)
     }
 
-    /// The status of a numbered request of a live session.
+    /// The status of a live session's request, by request ID.
     pub fn status(&self, session: SessionId, number: u64) -> Option<RequestStatus<'a>> {
         let session = self.state.sessions.get(session)?;
         Some(session.requests.status(number))
     }
 
-    /// Withdraws a numbered request that has not arrived yet, so that it never runs. Returns false
-    /// if the session has no room to record that.
+    /// Withdraws a request that has not yet arrived, so that it never runs. Returns false if the
+    /// session has no room to record that.
     pub fn forestall(&mut self, session: SessionId, number: u64) -> bool {
         let live = self.state.sessions.get(session);
         let has_room = live.is_some_and(|live| live.requests.has_room_for(number));
@@ -434,8 +419,7 @@ impl<'a> Context<'a> {
         has_room
     }
 
-    /// Marks the command as one that gives something back. It may then write although the quota is
-    /// exceeded.
+    /// Marks the command as freeing resources, which lets it write while the quota is exceeded.
     pub fn gives_back(&mut self) {
         self.staged.gives_back = true;
     }

@@ -1,13 +1,13 @@
-//! A [`Replica`] with its log, its clock and an inbox: everything but the thread that runs it.
+//! A [`Replica`] with its log, clock and inbox: everything but the thread that runs it.
 //!
-//! The rest of the process talks to the node through a [`Handle`], which puts requests into the
-//! inbox. Each turn takes from it, within limits: first messages of peers, then renewals, then
-//! priority commands such as releases, then other requests. What must be durable is handed out as a
-//! [`Save`], one at a time, while turns go on. So under load, batches form while the disk is busy.
+//! A [`Handle`] puts requests into the inbox. Each iteration of the event loop (a "turn" in method
+//! names) takes a bounded amount: peer messages, then renewals, then priority commands such as
+//! releases, then other requests. Log writes are handed out as one [`Save`] at a time while the
+//! loop continues, so under load, batches form while the disk is busy.
 //!
-//! The driver runs a loop on one thread: it waits for [`Node::wait`] or until woken, calls
-//! [`Node::begin_turn`], runs the save or has another thread do it, and calls
-//! [`Node::finish_turn`]. Once a save is done, it calls [`Node::saved`] before the next turn.
+//! The driver runs the loop on one thread: sleep for [`Node::wait`] or until woken, call
+//! [`Node::begin_turn`], run or offload the save, and call [`Node::finish_turn`]. Once a save is
+//! done, it calls [`Node::saved`] before the next iteration.
 
 mod checkpoints;
 mod handle;
@@ -47,13 +47,12 @@ use crate::{
     watch,
 };
 
-/// How often a waiting node checks whether the writer takes more of a checkpoint.
+/// How often a waiting node checks whether the checkpoint writer has room.
 const ROOM_EVERY: Duration = Duration::from_millis(2);
-/// After this long without a write, the newest batch gets a mark after it; see [`Log::mark`].
+/// The idle time after which the log gets a mark; see [`Log::mark`].
 const MARK_AFTER_US: u64 = 50_000;
 
-/// Called once with the outcome of a request, on the node's thread; must not
-/// block.
+/// Called once, on the node's thread, with the outcome of a request. Must not block.
 pub type Responder<M> = Box<dyn FnOnce(Result<Answer<M>, Failure>) + Send>;
 
 /// Called on the node's thread with its output; must not block.
@@ -64,25 +63,21 @@ type Addressed = (NodeId, PeerMessage);
 
 /// Callbacks for the output of a node.
 pub struct Outlets<M: Machine> {
-    /// Wakes the node's thread, since something has arrived. May be called from any thread. If the
-    /// node is not waiting, its next wait must end at once.
+    /// Wakes the node's thread from any thread. If it is not waiting, its next wait must not block.
     pub wake: Box<dyn Fn() + Send + Sync>,
-    /// Called after the answers of a turn went to their responders, so that a thread that waits for
-    /// several is woken once.
+    /// Called after an iteration's responders, so that a thread awaiting several is woken once.
     pub answered: Box<dyn FnMut() + Send>,
-    /// Sends messages to peers. Returns those that were not sent and never will be; the others may
-    /// still be lost.
+    /// Sends messages to peers. Returns those that will never be sent; the rest may still be lost.
     pub send: Outlet<Addressed, Vec<Addressed>>,
-    /// Publishes events to sessions, in order, after the answers of the same turn.
+    /// Publishes session events in order, after the same iteration's responses.
     pub publish: Outlet<SessionEvent<M::Event>>,
     /// Reports that sessions have missed events, before later ones are published.
     pub missed: Box<dyn FnMut() + Send>,
     /// Sends events and replies to watchers, in order.
     pub notify: Outlet<(watch::StreamId, watch::Notice)>,
-    /// Fetches a checkpoint from another member, record by record, into the sink. Dropping the sink
-    /// ends the attempt.
+    /// Streams another member's checkpoint into the sink. Dropping the sink ends the attempt.
     pub fetch: Box<dyn FnMut(Fetch, Sink) + Send>,
-    /// Makes a new roster durable, for the next start; see [`Replica::roster`]. May block.
+    /// Persists a new cluster configuration for the next start; see [`Replica::roster`]. May block.
     pub roster: RosterOutlet,
 }
 
@@ -92,25 +87,24 @@ impl<M: Machine> fmt::Debug for Outlets<M> {
     }
 }
 
-/// The durable data that a node starts with, and its stores.
+/// A node's stores and the data recovered from them.
 #[derive(Debug)]
 pub struct Stores<M: Machine, D> {
     /// The log.
     pub log: Log<D>,
-    /// What a start read from it.
+    /// The log's recovered contents.
     pub recovered: Recovered,
-    /// The state of a checkpoint that the log continues; see
-    /// [`checkpoint::restore`](crate::checkpoint::restore).
+    /// The restored state; see [`checkpoint::restore`](crate::checkpoint::restore).
     pub state: Option<State<M>>,
     /// Writes checkpoints.
     pub checkpoints: Writer<M>,
-    /// Entries between two checkpoints.
+    /// Entries between checkpoints.
     pub checkpoint_every: Index,
-    /// Bytes of log that are kept for members that are away.
+    /// Bytes of log retained for absent members.
     pub log_bytes_max: u64,
 }
 
-/// A node over its stores, and its handle.
+/// Creates a node and its handle.
 pub fn open<M: Machine + Send + 'static, D: Disk>(
     config: Config,
     stores: Stores<M, D>,
@@ -190,30 +184,29 @@ struct Shared<M: Machine> {
     log_bytes: AtomicU64,
     /// The last entry in the newest durable checkpoint.
     checkpoint: AtomicU64,
-    /// Another member needs a checkpoint that reaches at least this entry.
+    /// Another member needs a checkpoint that includes this entry.
     wanted: AtomicU64,
     installs: AtomicU64,
     /// The checkpoints that are being sent to other members.
     sent: Arc<Mutex<Vec<Index>>>,
 }
 
-/// One member of the cluster with its log. See the module. When it is dropped, all pending requests
-/// are answered.
+/// A cluster member with its log. Dropping it fails all pending requests.
 pub struct Node<M: Machine, D: Disk> {
     replica: Replica<M>,
     /// `None` while a [`Save`] has it.
     log: Option<Log<D>>,
     /// Batches for the next [`Save`].
     unsaved: Vec<Batch>,
-    /// The outcome of a fetched checkpoint that the replica has not been given yet.
+    /// The outcome of a checkpoint fetch, not yet passed to the replica.
     received: Option<Option<Box<State<M>>>>,
-    /// How many batches have been handed out in all.
+    /// The total number of batches handed out.
     handed: u64,
-    /// [`Log::written_bytes`] when the log was last here.
+    /// [`Log::written_bytes`] after the last save.
     written_bytes: u64,
     checkpoints: Writer<M>,
     schedule: Schedule,
-    /// Whether it was logged that the log is compacted although a member needs it.
+    /// Whether compacting entries that a member still needs has been logged.
     is_warned: bool,
     answered: Box<dyn FnMut() + Send>,
     send: Outlet<Addressed, Vec<Addressed>>,
@@ -222,28 +215,27 @@ pub struct Node<M: Machine, D: Disk> {
     notify: Outlet<(watch::StreamId, watch::Notice)>,
     fetch: Box<dyn FnMut(Fetch, Sink) + Send>,
     keep_roster: RosterOutlet,
-    /// The version of the newest durable roster.
+    /// The version of the newest durable cluster configuration.
     kept_roster: u64,
-    /// A fetch was refused since a checkpoint of this node is being written. The replica must ask
-    /// again.
+    /// A fetch was rejected because a local checkpoint is being written. The replica must retry.
     is_fetch_refused: bool,
     shared: Arc<Shared<M>>,
     responders: BTreeMap<RequestNumber, Responder<M>>,
     last_number: RequestNumber,
     election_us: u64,
     last_append_us: u64,
-    /// The last turn left requests in the inbox.
+    /// The last iteration left requests in the inbox.
     is_more_left: bool,
-    /// When the node stops at the latest, once it was asked to.
+    /// The shutdown deadline, once a stop was requested.
     give_up_us: Option<u64>,
 }
 
-/// Whether a node goes on after a turn.
+/// Whether the event loop continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// Another turn is to follow.
+    /// Run another iteration.
     GoOn,
-    /// The node was asked to stop, and has.
+    /// The node has stopped as requested.
     Stopped,
 }
 
@@ -256,7 +248,7 @@ impl<M: Machine, D: Disk> fmt::Debug for Node<M, D> {
 }
 
 impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
-    /// How long until the next turn is due even if nothing arrives.
+    /// The time until the next iteration is due, if nothing arrives.
     pub fn wait(&self) -> Duration {
         let can_read_frozen = self.replica.can_read_frozen();
         if self.is_more_left || can_read_frozen && self.checkpoints.has_room() {
@@ -272,15 +264,15 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         }
     }
 
-    /// When the log must be handed out, if it is here.
+    /// The deadline for the next save, unless one is in progress.
     fn save_by_us(&self) -> Option<u64> {
         let can_save = self.log.is_some() && !self.unsaved.is_empty();
         can_save.then(|| self.replica.save_by_us()).flatten()
     }
 
-    /// The first half of a turn: takes in what has arrived, and sends what may leave before
-    /// anything is durable. Returns what must be saved, if the log is here. The driver runs that at
-    /// once or on another thread, and returns the result to [`Node::saved`]. Meanwhile turns go on.
+    /// The first half of an iteration: processes inputs and sends messages that need no sync.
+    /// Returns a save if one is due and none is in progress. The driver runs it inline or on
+    /// another thread, and passes the result to [`Node::saved`]; the loop continues meanwhile.
     pub fn begin_turn(&mut self) -> Result<Option<Save<D>>, Fatal> {
         let now = now();
         let Taken {
@@ -290,7 +282,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         self.is_more_left = is_more_left;
         let stopping = inbox.stopping;
         let mut inputs = self.checkpoints_done()?;
-        // Compact before the log may be handed out: under load it is rarely back for the next turn.
+        // Compact before handing out the log: under load it is rarely back by the next iteration.
         self.compact_log()?;
         inputs.extend(self.inputs(inbox));
         if stopping && self.give_up_us.is_none() {
@@ -319,7 +311,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         Some(Save { log, batches })
     }
 
-    /// Saves on this thread, if the log is here.
+    /// Saves on this thread, unless a save is in progress.
     fn save(&mut self) -> Result<(), Fatal> {
         if self.unsaved.is_empty() {
             return Ok(());
@@ -328,7 +320,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             .map_or(Ok(()), |save| self.saved(save.run()))
     }
 
-    /// Whether requests have arrived that the last turn did not take.
+    /// Whether the inbox has requests that the last iteration did not take.
     pub fn has_arrived(&self) -> bool {
         self.is_more_left || !unpoisoned(self.shared.inbox.lock()).is_empty()
     }
@@ -346,7 +338,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         Ok(())
     }
 
-    /// The second half: applies and answers.
+    /// The second half of an iteration: applies entries and sends responses.
     pub fn finish_turn(&mut self) -> Result<Progress, Fatal> {
         let Finished {
             messages,
@@ -357,7 +349,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             installed,
         } = self.replica.finish()?;
         self.keep_roster()?;
-        // Before the answers, so that a client with an answer never sees an older status.
+        // Publish first, so that a client with a response never sees an older status.
         self.publish_status();
         self.send(messages);
         let is_any_answered = !answers.is_empty();
@@ -438,8 +430,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     }
 }
 
-/// Batches to be made durable, with the log to write them to. The node has no log until it gets
-/// this one back.
+/// Batches to persist, together with the log. The node has no log until this is returned.
 #[must_use]
 #[derive(Debug)]
 pub struct Save<D> {
@@ -456,12 +447,12 @@ pub struct Saved<D> {
 }
 
 impl<D: Disk> Save<D> {
-    /// Whether there is nothing to sync, so that the log only gets a mark.
+    /// Whether there are no batches, so that the log only gets a mark.
     pub fn is_empty(&self) -> bool {
         self.batches.is_empty()
     }
 
-    /// Makes all batches durable with one sync. Blocks.
+    /// Persists all batches with one sync. Blocks.
     pub fn run(mut self) -> Saved<D> {
         let outcome = self.write();
         Saved {
@@ -488,7 +479,7 @@ impl<M: Machine, D: Disk> Drop for Node<M, D> {
         for (_, respond) in self.shared.close().take_requests() {
             respond(Err(Failure::ShuttingDown));
         }
-        // The replica has taken these requests, so they may be applied.
+        // The replica has accepted these requests, so they may still be applied.
         for respond in mem::take(&mut self.responders).into_values() {
             respond(Err(Failure::OutcomeUnknown));
         }

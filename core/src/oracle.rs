@@ -1,26 +1,23 @@
-//! Timestamps that are unique for ever and grow in real time: each is higher than any that a client
-//! received before this one was requested.
+//! The timestamp oracle. Timestamps are unique, and each is higher than any that a client received
+//! before it was requested.
 //!
-//! The log records up to where timestamps may have been given out. A leader reserves a few seconds'
-//! worth with an entry of its own, and gives out only what it reserved, so no two leaders give out
-//! the same. It answers a request once a quorum has confirmed it since the request arrived. By then
-//! no later leader has given out any, and all that a later one gives out are higher.
+//! A leader reserves a few seconds' worth through the log and issues only those, so no two leaders
+//! issue the same one. It responds only once a quorum has confirmed its leadership since the
+//! request arrived, so no later leader had issued any, and a later leader's are all higher.
 //!
-//! A timestamp is a date in milliseconds since 1970 with a counter after it, so that people can see
-//! its age. The order never depends on clocks.
+//! A timestamp is Unix time in milliseconds followed by a counter, so that its age is readable.
+//! Ordering never depends on clocks.
 
 use crate::planted;
 
 /// Bits of the counter, as in TiDB.
 const COUNTER_BITS: u32 = 18;
-/// How far ahead of the date timestamps are reserved. A leader that ends leaves a gap of up to this
-/// size.
+/// How far ahead of the wall clock timestamps are reserved. A leader change skips up to this many.
 const AHEAD: u64 = 3_000 << COUNTER_BITS;
-/// How many are reserved while timestamps are ahead of the date, as they are for a new leader. With
-/// a whole [`AHEAD`], each change of leaders would take them further from the date.
+/// The reservation size while timestamps are ahead of the wall clock, as for a new leader. With a
+/// full [`AHEAD`], each leader change would push them further ahead.
 const STEP: u64 = 16 << COUNTER_BITS;
-/// No timestamp is this far ahead of the date, even with clocks that differ by seconds. A restore
-/// relies on that.
+/// Bounds how far timestamps lead the wall clock, even with seconds of skew. Restores rely on it.
 pub(crate) const LEAD_MS_MAX: u64 = 10_000;
 
 /// The first timestamp of a millisecond.
@@ -37,8 +34,7 @@ pub(crate) struct Oracle {
 }
 
 impl Oracle {
-    /// For a leader that has applied the first entry of its term. `end` is the end of all earlier
-    /// reservations.
+    /// Called once the term's first entry is applied. `end` is the end of earlier reservations.
     pub(crate) fn new(end: u64) -> Self {
         // 0 means no timestamp.
         let end = end.max(1);
@@ -49,13 +45,12 @@ impl Oracle {
         Self { next: end, end }
     }
 
-    /// Notes that this leader's reservation is applied.
+    /// Records that this leader's reservation was applied.
     pub(crate) fn reserved(&mut self, end: u64) {
         self.end = end;
     }
 
-    /// Gives out `count` consecutive timestamps, and returns the first. `None`: more must be
-    /// reserved first.
+    /// Issues `count` consecutive timestamps and returns the first; `None` if too few are reserved.
     pub(crate) fn give(&mut self, count: u64, date_ms: u64) -> Option<u64> {
         let first = self.first(date_ms);
         let next = first.checked_add(count).filter(|next| *next <= self.end)?;
@@ -63,8 +58,7 @@ impl Oracle {
         Some(first)
     }
 
-    /// The end of the next reservation, for `count` requested timestamps and for those likely to
-    /// follow. `None`: enough are left.
+    /// The end of the next reservation, covering `count` plus headroom; `None` if enough are left.
     pub(crate) fn wants(&self, count: u64, date_ms: u64) -> Option<u64> {
         let next = self.first(date_ms).saturating_add(count);
         let end = |ahead, step| next.saturating_add(step).max(first_of(date_ms) + ahead);
@@ -81,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timestamps_come_from_the_reserved_range_and_follow_the_date() {
+    fn timestamps_are_reserved_and_follow_the_wall_clock() {
         let mut oracle = Oracle::new(7);
         assert_eq!(oracle.give(1, 0), None);
         let end = oracle.wants(10, 0).unwrap();
@@ -100,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn quick_changes_of_leaders_do_not_take_timestamps_away_from_the_date() {
+    fn frequent_leader_changes_do_not_cause_drift() {
         let mut end = 0;
         for date_ms in (0..100_000).step_by(100) {
             end = Oracle::new(end).wants(1, date_ms).unwrap();

@@ -1,22 +1,20 @@
-//! One page of a list that omits entries, read with bounded work.
+//! Pagination of filtered lists, with bounded work per page.
 
 use crate::limits;
 
-/// The entries of a page, and where the list continues.
+/// A page's entries and the cursor for the next page.
 #[derive(Debug)]
 pub struct Page<T> {
-    /// The entries to show. There may be none although the list continues.
+    /// The visible entries. May be empty even if the list continues.
     pub shown: Vec<T>,
-    /// The last entry that was examined, if the list continues after it. It may be a hidden one, so
-    /// it must not reach the client.
+    /// The last entry examined, if the list continues. It may be hidden: never send it to a client.
     pub next: Option<T>,
-    /// How many entries were examined and omitted.
+    /// The number of entries examined and omitted.
     pub skipped: usize,
 }
 
 impl<T: Copy> Page<T> {
-    /// Reads up to `limit` entries that pass `is_shown`, and examines at most
-    /// [`limits::LIST_NAMES_MAX`].
+    /// Reads up to `limit` entries that pass `is_shown`, of at most [`limits::LIST_NAMES_MAX`].
     pub fn read(
         entries: impl Iterator<Item = T>,
         limit: usize,

@@ -1,6 +1,5 @@
-//! Bugs planted on purpose, to prove that the simulator finds them. Each is a line or two where a
-//! mistake would be easy to make. Without the feature `plants` their conditions are the constant
-//! `false`; with it, only the chosen bug is active.
+//! Deliberately planted bugs that prove the simulator finds them. Each is a plausible mistake of a
+//! line or two. They are compiled out without the `plants` feature; with it, at most one is active.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -110,7 +109,7 @@ plants! {
     ChangeMembersBeforeTheCommit "change-members-before-the-commit" 20,
 }
 
-/// The planted bugs that show only while members change.
+/// The planted bugs that show only during membership changes.
 pub const OF_MEMBERS: [&str; 3] = [
     "count-a-removed-voter",
     "count-a-learner",
@@ -146,7 +145,7 @@ mod active {
         NODE_TERM.set(term);
     }
 
-    /// The term that an expiry is compared with. It should be that of the entry.
+    /// The term to compare an expiry with. The correct one is the entry's.
     pub(crate) fn expiry_term(of_entry: Term) -> Term {
         planted!(ExpiryAgainstNodeTerm, NODE_TERM.get(), of_entry)
     }

@@ -1,19 +1,17 @@
-//! Records without history: a second store beside the keyspace, for data that changes thousands of
-//! times a second and whose past nobody reads.
+//! Records without history: a second store for frequently changing data whose past is never read.
 //!
-//! A record is a key with a value, as in the keyspace, and may be bound to a session. Only its
-//! newest version exists. Clients of the etcd API never see records. Records count for the size of
-//! the state and for the quota, and are part of checkpoints and of the digest.
+//! Like a key, a record has a value and may be bound to a session, but only its latest version
+//! exists and etcd clients never see it. Records count towards the state size and quota, and are
+//! included in checkpoints and the digest.
 //!
-//! A command that writes records takes a revision, even if it writes no keys. Tokens are revisions,
-//! so no two commands may share one.
+//! A command that writes only records still takes a revision, since revisions serve as tokens.
 
 use crate::{
     ids::{Revision, SessionId},
     keyspace::{Change, FrozenKeys, KeyRange, Keyspace, Overlay, Record, Writes},
 };
 
-/// The store. See the module.
+/// The record store.
 #[derive(Clone, Debug, Default)]
 pub struct Records(Keyspace);
 
@@ -23,22 +21,22 @@ impl Records {
         self.0.get(key)
     }
 
-    /// The records of a range, in order.
+    /// The records in a range, in order.
     pub fn range(&self, range: &KeyRange) -> impl Iterator<Item = &Record> {
         self.0.range(range, None)
     }
 
-    /// How many there are.
+    /// The number of records.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no records.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The size of all of them, by [`Record::bytes`].
+    /// Their total size, by [`Record::bytes`].
     pub fn bytes(&self) -> u64 {
         self.0.bytes()
     }
@@ -49,13 +47,12 @@ impl Records {
         bound.filter_map(|key| self.0.get(key))
     }
 
-    /// How many records are bound to a session, without a walk over them.
+    /// The number of records bound to a session, without scanning them.
     pub fn bound_to(&self, session: SessionId) -> usize {
         self.0.keys_bound(session)
     }
 
-    /// A hash of all changes, equal on nodes that applied the same entries; 0 before the first
-    /// change.
+    /// A hash of all changes, equal on nodes that applied the same entries; initially 0.
     pub(crate) fn digest(&self) -> u64 {
         self.0.digest()
     }
@@ -65,7 +62,7 @@ impl Records {
         self.0.overlay_at(revision)
     }
 
-    /// Keeps the writes of an overlay, in the order in which they were written.
+    /// Commits an overlay's writes and returns the changes in write order.
     pub(crate) fn keep(&mut self, writes: Writes) -> Vec<Change> {
         self.0.keep_newest(writes)
     }
@@ -80,8 +77,7 @@ impl Records {
         Some(FrozenRecords { live, digest })
     }
 
-    /// Takes out the part of the frozen view that is read so far. The complete view will lack it.
-    /// `None` if no view is being read.
+    /// Takes the part of the frozen view read so far, if a view is open. The final result omits it.
     pub(crate) fn take_read(&mut self) -> Option<Vec<Record>> {
         Some(self.0.take_read()?.live)
     }
@@ -92,7 +88,7 @@ impl Records {
         let revision = newest.unwrap_or_default();
         Self(Keyspace::restore(FrozenKeys {
             revision,
-            // Records have no events, so nothing is kept for them.
+            // Records have no events, so no history is retained.
             compacted: revision,
             digest,
             live,

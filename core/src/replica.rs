@@ -1,35 +1,31 @@
-//! One member of the cluster as a step function: [`Replica`].
+//! A cluster member as a deterministic step function: [`Replica`].
 //!
-//! The replica works in turns, and each turn has two halves. [`Replica::begin`] takes in what has
-//! arrived and hands it to consensus. It returns the messages that may leave before anything is
-//! durable, and the batch that must be made durable. [`Replica::finish`], called when that is done
-//! or under way, applies committed entries and returns the answers. There is no clock, disk,
-//! network or randomness in here: [`crate::node`] and the simulator drive the same code.
+//! Each iteration of the event loop has two halves. [`Replica::begin`] passes inputs to consensus,
+//! and returns the messages that need no sync and the batch to persist. [`Replica::finish`], called
+//! once that write is done or in progress, applies committed entries and returns the responses.
+//! There is no clock, I/O or randomness here, so [`crate::node`] and the simulator run the same
+//! code.
 //!
-//! What happens to a request:
-//! - The leader puts a command into an entry, in this turn or soon after (see `batching.rs`). A
-//!   follower forwards it to the leader, once. The node that received the command answers it when
-//!   it applies the entry. If the leader or the term is lost first, the answer is
-//!   [`Failure::OutcomeUnknown`].
+//! Request handling:
+//! - The leader puts a command into an entry, immediately or soon after (see `batching.rs`); a
+//!   follower forwards it, once. The receiving node responds when it applies the entry, or with
+//!   [`Failure::OutcomeUnknown`] if the leader or term is lost first.
 //! - A read waits until a quorum has confirmed the leader in a round that began after the read
-//!   arrived, and until this node has applied everything that was committed then.
+//!   arrived, and until this node has applied everything committed at that time.
 //! - A renewal does the same, always on the leader, and never enters the log.
 //!
-//! The server never retries a command. Only the client can, since only the client knows that two
-//! requests are the same.
+//! The server never retries a command: only the client knows that two requests are the same.
 //!
 //! In reading order:
-//! - `api`, `status`: what goes in and comes out;
-//! - `versions`, `commands`, `batching`: a command on its way into an entry; `apply`: what the entry
-//!   leads to; `waiting`: the clients that wait for that;
-//! - `reads`, `queries`: confirmations by a quorum, and answers from the state; `renewals`,
-//!   `piggybacked`, `timestamps`: what the leader answers from memory;
-//! - `leadership`: what exists only while this node leads; `compaction`, `quota`, `dates`: what the
-//!   leader decides on its own;
-//! - `peers`, `outbox`: messages of other members, and to them; `saving`: what must be durable first;
-//! - `admission`, `install`: a member with a new directory, or one that needs a checkpoint;
-//! - `members`: changes of members; `restore`: the first entry after a restore;
-//! - `divergence`, `hashing`: hashes of the state, to compare members.
+//! - `api`, `status`: inputs and outputs;
+//! - `versions`, `commands`, `batching`: proposing; `apply`: applying; `waiting`: pending clients;
+//! - `reads`, `queries`: quorum confirmation and reading the state;
+//! - `renewals`, `piggybacked`, `timestamps`: requests that the leader serves from memory;
+//! - `leadership`: leader-only state; `compaction`, `quota`, `dates`: the leader's own decisions;
+//! - `peers`, `outbox`: incoming and outgoing peer messages; `saving`: persistence;
+//! - `admission`, `install`: admitting a new data directory and installing a checkpoint;
+//! - `members`: membership changes; `restore`: the first entry after a restore;
+//! - `divergence`, `hashing`: state hashes for comparing members.
 
 mod admission;
 mod api;
@@ -103,10 +99,10 @@ use crate::{
     watch::{self, Hub, Notice},
 };
 
-/// The least time between two attempts to propose an entry for due timers.
+/// The minimum interval between attempts to propose an entry for due timers.
 const TIMER_RETRY_US: u64 = 1_000;
 
-/// One member. See the module.
+/// A cluster member. See the module docs.
 #[derive(Debug)]
 pub struct Replica<M: Machine> {
     config: Config,
@@ -120,11 +116,11 @@ pub struct Replica<M: Machine> {
     clock: Clock,
     dates: Dates,
     next_tick_us: u64,
-    /// Whether this turn has ticked. Deadlines of requests are checked once a tick.
+    /// Whether this iteration has ticked. Request deadlines are checked once per tick.
     has_ticked: bool,
     next_publish_us: u64,
 
-    /// Every member has the log on disk up to this entry. Only grows.
+    /// The highest index known to be durable on all members. Never decreases.
     min_matched: Index,
 
     /// Set while this directory is new and may not vote yet.
@@ -134,19 +130,17 @@ pub struct Replica<M: Machine> {
     /// What planted bugs reuse of the previous leadership.
     #[cfg(feature = "plants")]
     old: leadership::Old,
-    /// Which forwarded requests this node has taken as the leader, now or when it last led.
+    /// The forwarded requests that this node accepted in its latest term as leader.
     taken: Taken,
-    /// Committed entries that are not applied yet.
+    /// Committed entries that are not yet applied.
     unapplied: VecDeque<LogEntry>,
-    /// What arrived in this turn.
     arrived: Arrived,
-    /// What this node's clients wait for.
+    /// Pending requests from this node's clients.
     clients: Clients,
     reads: Reads<M>,
     queries: Queries<M>,
 
     digests: Digests,
-    /// Those of this node's clients that watch keys.
     watchers: Hub,
     hashings: Hashings,
 
@@ -160,7 +154,7 @@ pub struct Replica<M: Machine> {
     published_seen: u64,
 }
 
-/// Requests that arrived in one turn, before it is clear who leads.
+/// The requests that arrived in one iteration, before the leader is determined.
 #[derive(Debug, Default)]
 struct Arrived {
     commands: Vec<(RequestNumber, Command)>,
@@ -172,9 +166,9 @@ struct Arrived {
 }
 
 impl<M: Machine> Replica<M> {
-    /// A replica over a state and a log that continues it. The state is an empty one or comes from
-    /// a checkpoint; see [`checkpoint::restore`](crate::checkpoint::restore). Without a state, the
-    /// member votes and keeps a log, and fetches a state from the leader.
+    /// Creates a replica from a state (empty, or from [`restore`](crate::checkpoint::restore)) and
+    /// a log that continues it. Without a state, the member only votes and stores the log until it
+    /// has fetched one from the leader.
     pub fn new(config: Config, recovered: Recovered, state: Option<State<M>>, now: Now) -> Self {
         let Recovered {
             identity,
@@ -255,36 +249,32 @@ impl<M: Machine> Replica<M> {
         self.state.freeze();
     }
 
-    /// Whether there is more to read of a frozen view. A view cannot be read before the log on disk
-    /// reaches the entry at which it was frozen, since a start needs a log that continues its
-    /// checkpoint.
+    /// Whether a frozen view has more to read. It is unreadable until the durable log reaches the
+    /// frozen entry, since recovery needs a log that continues the checkpoint.
     pub fn can_read_frozen(&self) -> bool {
         let frozen = self.state.frozen_at();
         frozen.is_some_and(|entry| self.saving.reaches(entry))
     }
 
-    /// See [`State::read_frozen_part`]. Also `None` while it [cannot](Self::can_read_frozen) be
-    /// read.
+    /// See [`State::read_frozen_part`]. Also `None` unless [readable](Self::can_read_frozen).
     pub fn read_frozen_part(&mut self, max: usize) -> Option<Part> {
         self.can_read_frozen()
             .then(|| self.state.read_frozen_part(max))
             .flatten()
     }
 
-    /// Every member is known to have the log on disk up to this entry, so none will ever need it
-    /// from this node. Only grows.
+    /// The highest index known to be durable on all members. Never decreases.
     pub fn min_matched(&self) -> Index {
         self.min_matched
     }
 
-    /// Drops the log in memory up to an index, as far as it is applied. A durable checkpoint must
-    /// hold these entries: a follower that still needs them gets that checkpoint instead.
+    /// Drops applied entries up to an index from memory. A durable checkpoint must include them,
+    /// since a follower that still needs them gets that checkpoint instead.
     pub fn compact_log(&mut self, upto: Index) {
         self.consensus.compact_log(upto);
     }
 
-    /// A checkpoint that holds the log up to this entry is durable. From now on it is offered to
-    /// followers that need compacted entries.
+    /// Reports a durable checkpoint at this entry, for followers that need compacted entries.
     pub fn checkpointed(&mut self, at: Index) {
         self.consensus.offer(at);
     }
@@ -294,8 +284,7 @@ impl<M: Machine> Replica<M> {
         self.consensus.before_first()
     }
 
-    /// Whether this node owes answers to its clients. Requests that wait in a queue, such as for a
-    /// lock, do not count, since such a wait may last for ever.
+    /// Whether clients await responses. Excludes queued waits (e.g. for locks), which may not end.
     pub fn owes_answers(&self) -> bool {
         self.clients.wait_for_leader()
             || !self.reads.is_empty()
@@ -303,12 +292,12 @@ impl<M: Machine> Replica<M> {
             || !self.hashings.is_empty()
     }
 
-    /// What this node knows, as of the end of its last turn.
+    /// This node's status as of its last iteration.
     pub fn status(&self) -> &Status {
         &self.status
     }
 
-    /// When the next turn is due even if nothing arrives, by CLOCK_BOOTTIME in microseconds.
+    /// When the next iteration is due if nothing arrives, in CLOCK_BOOTTIME microseconds.
     pub fn next_turn_us(&self) -> u64 {
         let long_us = self.leadership.as_ref().and_then(|it| it.long_from_us);
         let can_apply = !self.unapplied.is_empty() && long_us.is_none();
@@ -349,7 +338,7 @@ impl<M: Machine> Replica<M> {
         .fold(self.next_tick_us, u64::min)
     }
 
-    /// The first half of a turn: takes in what has arrived.
+    /// The first half of an iteration: processes inputs.
     pub fn begin(
         &mut self,
         now: Now,
@@ -374,8 +363,7 @@ impl<M: Machine> Replica<M> {
         })
     }
 
-    /// The second half: applies and answers. The driver may have called [`Replica::saved`] since
-    /// the first half.
+    /// The second half: applies entries and responds. [`Replica::saved`] may be called in between.
     pub fn finish(&mut self) -> Result<Finished<M>, Fatal> {
         self.send_awaited_commits();
         let batch = self.take_ready();
@@ -406,8 +394,7 @@ impl<M: Machine> Replica<M> {
         Ok(mem::take(&mut self.output))
     }
 
-    /// Advances the clock. After a stall of this node nothing expires for one heartbeat, since it
-    /// has yet to read the renewals that came meanwhile.
+    /// Advances the clock. After a stall, expiry pauses for one heartbeat to read queued renewals.
     fn note_step(&mut self) {
         let has_stalled = self.clock.advance(self.now);
         let has_stalled = has_stalled && !planted!(ClockOverStall);
@@ -486,8 +473,7 @@ impl<M: Machine> Replica<M> {
         if self.now.boot_us < self.next_tick_us {
             return;
         }
-        // One tick a turn, however late: after a stall, a node must read its messages before it may
-        // call an election.
+        // At most one tick per iteration, so that a stalled node reads messages before campaigning.
         self.next_tick_us = self.now.boot_us + self.tick_us();
         self.has_ticked = true;
         self.follow_roster();
@@ -521,8 +507,8 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Judged by what this member has applied. If it lags behind, a user may renew what is not its
-    /// own any more, which changes nothing else.
+    /// Checks against the applied state. A lagging member may let a user renew a session it no
+    /// longer owns, which has no other effect.
     fn permits_renewal(&self, caller: &Caller, of: Attachment) -> Result<(), Denied> {
         let permit = self.state.system().auth().permit(caller)?;
         self.state.permits_session(&permit, of.session)

@@ -1,17 +1,14 @@
-//! The numbered requests of one session: each runs at most once, and has one answer.
+//! Per-session request deduplication: a request with an ID runs at most once and has one response.
 //!
-//! A client numbers its requests. With each request it says which earlier ones it has finished
-//! with.
+//! A client numbers its requests, and with each one acknowledges those it has finished.
 //!
-//! - A request that ran keeps its answer in a slot until the client has finished with it, so that a
-//!   repetition gets the same answer.
-//! - A request that waits has a slot with the id of its wait. The entry that ends the wait stores
-//!   the answer.
-//! - A number up to the watermark without a slot is over, and never runs (again). The watermark
-//!   only grows, and the number of slots is limited.
+//! - A request that ran stores its response in a slot until acknowledged, for retries.
+//! - A waiting request's slot holds its waiter id. The entry that ends the wait stores the
+//!   response.
+//! - An ID up to the watermark without a slot is finished and never runs (again). The watermark
+//!   only increases, and the number of slots is limited.
 //!
-//! Requests also belong to an attachment. Attaching to the session raises its attachment number,
-//! and requests with an older number are refused.
+//! Attaching to the session increments its attachment number and fences requests with an older one.
 
 use std::collections::VecDeque;
 
@@ -23,46 +20,45 @@ use crate::{
     limits,
 };
 
-/// See the module.
+/// A session's deduplication table.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Requests {
     pub(crate) attachment: u64,
-    /// Chosen by the client for the attempt to attach that made this attachment, to recognise a
-    /// repetition.
+    /// The client's nonce for the attach that created this attachment, to recognize a retry.
     pub(crate) nonce: u64,
     pub(crate) watermark: u64,
-    /// In order of number.
+    /// Sorted by request ID.
     pub(crate) slots: VecDeque<(u64, Slot)>,
     /// The size of the slots.
     pub(crate) bytes: u64,
 }
 
-/// The state of a request that its client has not finished with.
+/// The state of an unacknowledged request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Slot {
-    /// It has not arrived yet, although the watermark has passed its number.
+    /// It has not arrived yet, although the watermark has passed its ID.
     Expected,
-    /// It waits.
+    /// It is waiting.
     Waiting(WaiterId),
-    /// It has its answer.
+    /// It has a response.
     Answered(Answered),
 }
 
-/// The answer to a request, which every repetition gets, too.
+/// A request's stored response, returned to every retry.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Answered {
     /// The revision of the change that decided it.
     pub revision: Revision,
-    /// The answer.
+    /// The response.
     pub reply: KeptReply,
 }
 
 /// See [`Answered`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum KeptReply {
-    /// An answer of the machine, in its own encoding.
+    /// A state machine response, in the machine's encoding.
     Machine(Bytes),
-    /// Refused, because the state was at its quota and the request would have made it grow.
+    /// Rejected because the state was at its quota and the request would have grown it.
     NoSpace,
 }
 
@@ -71,32 +67,31 @@ pub enum KeptReply {
 pub enum RequestStatus<'a> {
     /// It has not run.
     New,
-    /// It waits.
+    /// It is waiting.
     Waiting(&'a WaiterId),
-    /// It has its answer.
+    /// It has a response.
     Answered(&'a Answered),
-    /// Its client has finished with it, so it does not run (again).
+    /// Its client has acknowledged it, so it does not run (again).
     Over,
 }
 
-/// Why a request was not run. The refusal leaves no trace in the state.
+/// Why a request was not run. The rejection leaves no trace in the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotRun {
-    /// Its client has finished with it.
+    /// Its client has already acknowledged it.
     Over,
     /// It belongs to an older attachment to the session.
     Superseded,
-    /// The session has `limits::REQUESTS_OPEN_MAX` unfinished requests already.
+    /// The session already has `limits::REQUESTS_OPEN_MAX` outstanding requests.
     TooMany,
-    /// The secret is not that of the session, or the session has none.
+    /// The secret does not match, or the session has none.
     WrongSecret,
-    /// The client wanted to replace another attachment than the current one.
+    /// The attachment that the client wanted to replace is not the current one.
     Attached {
         /// The current attachment.
         attachment: u64,
     },
-    /// Some member may not know the command yet, since it has an older binary or holds back the
-    /// upgrade.
+    /// A member may not know the command, since its binary is older or it holds the upgrade.
     UpgradeUnfinished,
 }
 
@@ -127,24 +122,23 @@ impl Slot {
 }
 
 impl Requests {
-    /// The number of the current attachment, from 1.
+    /// The current attachment number, starting at 1.
     pub fn attachment(&self) -> u64 {
         self.attachment
     }
 
-    /// Whether a request with this attachment number is outdated. 0 stands for the first
-    /// attachment.
+    /// Whether this attachment number is outdated. 0 means the first attachment.
     pub fn fences(&self, attachment: u64) -> bool {
         attachment.max(1) < self.attachment
     }
 
-    /// The highest number that the client is known to have used.
+    /// The highest request ID that the client is known to have used.
     pub fn last(&self) -> u64 {
         let newest = self.slots.back().map_or(0, |(number, _)| *number);
         self.watermark.max(newest)
     }
 
-    /// The share of the slots in the size of the state.
+    /// The slots' contribution to the state size.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -165,7 +159,7 @@ impl Requests {
         self.slots.len() < limits::REQUESTS_OPEN_MAX || self.find(number).is_ok()
     }
 
-    /// The requests that wait, with the ids of their waits.
+    /// The waiting requests and their waiter ids.
     pub(crate) fn waiting(&self) -> impl Iterator<Item = (u64, &WaiterId)> {
         self.slots.iter().filter_map(|(number, slot)| match slot {
             Slot::Waiting(place) => Some((*number, place)),
@@ -173,12 +167,12 @@ impl Requests {
         })
     }
 
-    /// Notes that the client has finished with all requests up to a number. Exceptions are the
-    /// `unfinished` ones (in order), and requests that wait. Such a note stays true, so the notes
-    /// may arrive in any order.
+    /// Records that the client has finished all requests up to an ID, except the sorted
+    /// `unfinished` ones and waiting requests. Acknowledgements stay true, so they may arrive in
+    /// any order.
     ///
-    /// Does nothing if too many slots would be left. Before apply version 3, the slots that this
-    /// frees counted, too.
+    /// Does nothing if too many slots would remain. Before apply version 3, freed slots counted
+    /// too.
     pub(crate) fn acknowledge(&mut self, request: &Request, apply_version: u32) {
         let upto = request.acknowledged;
         let unfinished = &request.unfinished;
@@ -327,9 +321,9 @@ mod tests {
     enum Step {
         /// The client begins a new request.
         Begin,
-        /// A request arrives (again), with an acknowledgement of that time or an earlier one.
+        /// A request or retry arrives, with a current or earlier acknowledgement.
         Arrive { which: usize, word: usize },
-        /// The client receives the answer to a request.
+        /// The client receives a response.
         Hear { which: usize },
     }
 
@@ -342,10 +336,9 @@ mod tests {
     }
 
     proptest! {
-        /// Compares with a list of everything that ever ran: no request runs twice or after it is
-        /// over, and none is refused before it is over.
+        /// No request runs twice or after its acknowledgement, and none is rejected before it.
         #[test]
-        fn each_request_runs_at_most_once_and_keeps_its_answer_until_acknowledged(
+        fn requests_run_at_most_once_and_retries_get_the_same_response(
             steps in prop::collection::vec(step(), 1..200),
         ) {
             let mut requests = Requests::default();
@@ -385,8 +378,7 @@ mod tests {
                         }
                     }
                 }
-                // Both ways to acknowledge are true: all up to the first open request, or all
-                // except the open ones.
+                // Both forms are valid: all before the first open request, or all but open ones.
                 let first = open.first().copied().unwrap_or(begun + 1);
                 words.push(if now % 2 == 0 { word(first - 1, &[]) } else { word(begun, &open) });
                 let sizes: u64 = requests.slots.iter().map(|(_, slot)| slot.bytes()).sum();

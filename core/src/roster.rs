@@ -1,8 +1,8 @@
-//! The members of the cluster, and the rules for changing them.
+//! The cluster configuration and the rules for membership changes.
 //!
-//! The leader checks a change, and writes the whole new roster into the log. Rosters are numbered,
-//! and each differs from the one before by one member. So the majorities of two consecutive rosters
-//! overlap, and a member may take a committed roster from any source: the highest number counts.
+//! The leader validates a change and logs the complete new configuration. Configurations are
+//! versioned and differ by one member at a time, so consecutive majorities overlap and a member may
+//! adopt a committed one from any source: the highest version wins.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,44 +11,44 @@ pub use conclave_proto::internal::{change_members::Refusal, seat::Suffrage};
 
 use crate::{ids::NodeId, limits};
 
-/// See the module.
+/// A versioned list of the cluster's members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Roster {
-    /// How many changes led to it; 0 for the members that founded the cluster.
+    /// The number of changes so far; 0 for the initial configuration.
     pub version: u64,
     /// The members.
     pub seats: BTreeMap<NodeId, Seat>,
-    /// Former members. Their ids are never used again.
+    /// Former members. Their ids are never reused.
     pub removed: BTreeSet<NodeId>,
 }
 
-/// One member.
+/// A cluster member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Seat {
-    /// The name with which it first started; empty before that.
+    /// The name it first started with; empty until then.
     pub name: String,
-    /// Where the other members reach it.
+    /// The URL at which peers reach it.
     pub peer_url: String,
     /// Whether it votes.
     pub suffrage: Suffrage,
-    /// The only data directory that may use this seat; 0 if none is recorded.
+    /// The only data directory that may act as this member; 0 if none is recorded.
     pub incarnation: u64,
 }
 
 impl Seat {
-    /// Whether it counts for majorities.
+    /// Whether it counts towards majorities.
     pub fn votes(&self) -> bool {
         self.suffrage == Suffrage::Voter
     }
 
-    /// Whether it was added, and no data directory has taken it yet.
+    /// Whether it was added but no data directory has claimed it yet.
     pub fn is_vacant(&self) -> bool {
         !self.votes() && self.incarnation == 0
     }
 }
 
 impl Roster {
-    /// The founders of a cluster, without names and addresses.
+    /// An initial configuration, without names or addresses.
     pub fn of_voters(voters: impl IntoIterator<Item = NodeId>) -> Self {
         Self {
             seats: voters.into_iter().map(|id| (id, Seat::default())).collect(),
@@ -56,13 +56,13 @@ impl Roster {
         }
     }
 
-    /// The members that count for majorities, in order of id.
+    /// The voting members, sorted by id.
     pub fn voters(&self) -> impl Iterator<Item = NodeId> {
         let voters = self.seats.iter().filter(|(_, seat)| seat.votes());
         voters.map(|(id, _)| *id)
     }
 
-    /// Whether this is a member that counts for majorities.
+    /// Whether this node is a voting member.
     pub fn is_voter(&self, node: NodeId) -> bool {
         self.seats.get(&node).is_some_and(Seat::votes)
     }
@@ -72,18 +72,18 @@ impl Roster {
         self.seats.keys().copied().filter(move |id| *id != own)
     }
 
-    /// Whether the seat of this member belongs to another data directory.
+    /// Whether this member id belongs to another data directory.
     pub fn is_taken_from(&self, node: NodeId, incarnation: u64) -> bool {
         let seat = self.seats.get(&node);
         seat.is_some_and(|seat| seat.incarnation != 0 && seat.incarnation != incarnation)
     }
 
-    /// Whether more than half of the voters are among these.
+    /// Whether a majority of the voters satisfies `among`.
     pub(crate) fn has_majority(&self, among: impl Fn(NodeId) -> bool) -> bool {
         2 * self.voters().filter(|voter| among(*voter)).count() > self.voters().count()
     }
 
-    /// The next roster, after an operator's change.
+    /// The next configuration after an operator's change.
     pub(crate) fn changed(&self, node: NodeId, change: &Change) -> Result<Self, Refusal> {
         let seat = || self.seats.get(&node).ok_or(Refusal::NotFound);
         match change {
@@ -101,12 +101,12 @@ impl Roster {
         }
     }
 
-    /// The next roster, in which this member votes.
+    /// The next configuration, with this member promoted to voter.
     pub(crate) fn promoted(&self, node: NodeId) -> Self {
         self.with(node, |seat| seat.suffrage = Suffrage::Voter)
     }
 
-    /// The next roster, with one seat changed or added.
+    /// The next configuration, with one member changed or added.
     pub(crate) fn with(&self, node: NodeId, change: impl FnOnce(&mut Seat)) -> Self {
         let mut next = self.next();
         change(next.seats.entry(node).or_default());
@@ -120,7 +120,7 @@ impl Roster {
         }
     }
 
-    /// No member votes from the start, so a wrong address cannot cost the majority.
+    /// New members never start as voters, so a wrong address cannot lose the quorum.
     fn added(&self, node: NodeId, add: &AddMember) -> Result<Self, Refusal> {
         if node.0 == 0 || self.seats.contains_key(&node) || self.removed.contains(&node) {
             return Err(Refusal::IdTaken);
@@ -166,7 +166,7 @@ impl Roster {
         }
     }
 
-    /// The form for the log, checkpoints and messages.
+    /// Encodes the configuration for the log, checkpoints and messages.
     pub fn to_schema(&self) -> internal::Roster {
         let seats = self.seats.iter().map(|(id, seat)| internal::Seat {
             node: id.0,
@@ -182,7 +182,7 @@ impl Roster {
         }
     }
 
-    /// `None` for a roster that no leader makes, such as one without voters.
+    /// Decodes a configuration. Returns `None` if it is invalid, for example without voters.
     pub fn from_schema(roster: internal::Roster) -> Option<Self> {
         let seats = roster.seats.into_iter().map(|given| {
             let seat = Seat {
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn members_that_will_vote_count_for_the_limit_of_voters_and_not_of_learners() {
+    fn staging_members_count_towards_the_voter_limit() {
         let full = add(&Roster::of_voters((1..=6).map(NodeId)), 7, "g", false).unwrap();
         assert_eq!(add(&full, 8, "h", false), Err(Refusal::TooManyVoters));
         let more = add(&full, 8, "h", true).unwrap();

@@ -1,5 +1,5 @@
-//! The replicated side of sessions: which are alive, and which of their requests must not run any
-//! more. The leader decides when a session expires (see `liveness`); this module holds the result.
+//! Replicated session state: the live sessions and their request deduplication tables. Expiry is
+//! decided by the leader (see `liveness`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,12 +23,12 @@ pub enum EndReason {
     Closed,
     /// Its lease was revoked through the etcd API.
     Revoked,
-    /// There is no record of it: it never existed, or ended long ago.
+    /// It never existed, or ended too long ago to be on record.
     Unknown,
 }
 
-/// A secret that the client makes up when it opens a session. It allows attaching to the session,
-/// and lets a repeated opening find the session again.
+/// A secret chosen by the client when it opens a session. It authorizes attaching, and lets a
+/// retried open find the same session.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Secret([u8; limits::SECRET_BYTES]);
 
@@ -54,23 +54,23 @@ impl fmt::Debug for Secret {
 pub struct Session {
     /// How long it lives without a renewal.
     pub ttl_ms: u64,
-    /// The name that people see in lists.
+    /// The display name.
     pub name: String,
-    /// Data of the client, in order of key.
+    /// Client-defined metadata.
     pub metadata: BTreeMap<String, String>,
-    /// The revision of the keyspace when it was opened.
+    /// The keyspace revision when it was opened.
     pub opened_revision: Revision,
     /// The log time at which it was opened.
     pub opened_at: LogTime,
     /// The secret, if the client gave one.
     pub secret: Option<Secret>,
-    /// The user that it belongs to, if it was opened or taken over by one.
+    /// The user that opened it or took it over, if any.
     pub owner: Option<String>,
-    /// Its numbered requests.
+    /// Its request deduplication table.
     pub requests: Requests,
 }
 
-/// The data of a live session that lists show, as in [`Session`].
+/// The fields of a [`Session`] that lists show.
 #[derive(Clone, Debug, PartialEq)]
 #[expect(missing_docs, reason = "they are those of the session")]
 pub struct SessionInfo {
@@ -79,9 +79,9 @@ pub struct SessionInfo {
     pub metadata: BTreeMap<String, String>,
     pub opened_revision: Revision,
     pub opened_at: LogTime,
-    /// The number of the present attachment, from 1.
+    /// The current attachment number, starting at 1.
     pub attachment: u64,
-    /// How many keys are bound to it.
+    /// The number of keys bound to it.
     pub keys: usize,
 }
 
@@ -99,7 +99,7 @@ impl Session {
         }
     }
 
-    /// Its share of the size of the state.
+    /// Its contribution to the state size.
     pub fn bytes(&self) -> u64 {
         let metadata = self.metadata.iter();
         let metadata = metadata.map(|(key, value)| key.len() + value.len());
@@ -114,20 +114,19 @@ impl Session {
 pub struct Sessions {
     live: BTreeMap<SessionId, Session>,
     by_secret: BTreeMap<Secret, SessionId>,
-    /// The numbered request behind each wait.
+    /// The session and request ID of each waiter.
     waiting: BTreeMap<WaiterId, (SessionId, u64)>,
     bytes: u64,
     cursor: InProgress<Box<SessionsCursor>>,
 }
 
-/// A frozen view of all sessions that is still being read. A session that changes before it was
-/// read is copied first.
+/// A frozen view of all sessions in progress. Unread sessions are copied on write.
 #[derive(Clone, Debug, Default)]
 struct SessionsCursor {
     frozen: Sessions,
     /// The last session that was read.
     at: Option<SessionId>,
-    /// Sessions that were opened since the view began, and so are not in it.
+    /// Sessions opened since the view began, which it excludes.
     opened: BTreeSet<SessionId>,
 }
 
@@ -150,29 +149,29 @@ impl Sessions {
         self.by_secret.get(&secret).copied()
     }
 
-    /// All live sessions in order of id.
+    /// All live sessions, sorted by id.
     pub fn iter(&self) -> impl Iterator<Item = (SessionId, &Session)> {
         self.live.iter().map(|(id, session)| (*id, session))
     }
 
-    /// Live sessions after this one, in order of id.
+    /// Live sessions after this one, sorted by id.
     pub fn behind(&self, id: Option<SessionId>) -> impl Iterator<Item = (SessionId, &Session)> {
         let from = id.map_or(Bound::Unbounded, Bound::Excluded);
         let behind = self.live.range((from, Bound::Unbounded));
         behind.map(|(id, session)| (*id, session))
     }
 
-    /// How many are alive.
+    /// The number of live sessions.
     pub fn len(&self) -> usize {
         self.live.len()
     }
 
-    /// Whether none is alive.
+    /// Whether there are no live sessions.
     pub fn is_empty(&self) -> bool {
         self.live.is_empty()
     }
 
-    /// The size of all of them, by [`Session::bytes`].
+    /// Their total size, by [`Session::bytes`].
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -185,8 +184,7 @@ impl Sessions {
         self.cursor = InProgress(Some(Box::default()));
     }
 
-    /// Reads up to `max` more sessions of the frozen view, and subtracts their number from `max`.
-    /// Returns the view when it is complete.
+    /// Reads up to `max` more sessions, decrementing `max`. Returns the view once complete.
     pub(crate) fn read_frozen(&mut self, max: &mut usize) -> Option<Self> {
         let cursor = self.cursor.0.as_mut()?;
         let from = cursor.at.map_or(Bound::Unbounded, Bound::Excluded);
@@ -230,8 +228,8 @@ impl Sessions {
         Some(removed)
     }
 
-    /// Changes the requests of a session. `change` must not touch requests that wait: they are
-    /// indexed by [`Self::wait`] and [`Self::resolve`].
+    /// Modifies a session's requests. `change` must not touch waiting requests, which
+    /// [`Self::wait`] and [`Self::resolve`] index.
     pub(crate) fn change(&mut self, id: SessionId, change: impl FnOnce(&mut Requests)) {
         self.rescue(id);
         if let Some(session) = self.live.get_mut(&id) {
@@ -241,7 +239,7 @@ impl Sessions {
         }
     }
 
-    /// Makes a session without an owner that of a user.
+    /// Assigns an owner to an unowned session.
     pub(crate) fn give_to(&mut self, id: SessionId, owner: String) {
         self.rescue(id);
         if let Some(session) = self.live.get_mut(&id) {
@@ -251,18 +249,18 @@ impl Sessions {
         }
     }
 
-    /// Notes that a numbered request waits from now on.
+    /// Records that a request with an ID is now waiting.
     pub(crate) fn wait(&mut self, id: SessionId, number: u64, place: WaiterId) {
         self.waiting.insert(place.clone(), (id, number));
         self.change(id, |requests| requests.set(number, Slot::Waiting(place)));
     }
 
-    /// The numbered request behind a wait.
+    /// The session and request ID of a waiter.
     pub(crate) fn waits_at(&self, place: &WaiterId) -> Option<(SessionId, u64)> {
         self.waiting.get(place).copied()
     }
 
-    /// Stores the answer to the request behind a wait.
+    /// Stores the response for a waiter's request.
     pub(crate) fn resolve(&mut self, place: &WaiterId, answered: Answered) {
         if let Some((id, number)) = self.waiting.remove(place) {
             self.change(id, |requests| {

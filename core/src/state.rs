@@ -1,8 +1,7 @@
-//! The replicated state, and the one way to change it: [`State::apply`].
+//! The replicated state, which changes only through [`State::apply`].
 //!
-//! Apply does no I/O, reads no clock and cannot fail because of its surroundings. The refusal of a
-//! command is a replicated result like any other. An entry that this version does not understand
-//! stops the node.
+//! Applying does no I/O, reads no clock and cannot fail for external reasons. A rejection is a
+//! replicated result like any other. An entry that this version does not understand stops the node.
 
 mod access;
 mod dedup;
@@ -46,12 +45,12 @@ pub use self::{
     restored::LARGE_REVISIONS_FROM,
 };
 
-/// Everything that is replicated.
+/// The replicated state.
 #[derive(Debug, PartialEq)]
 pub struct State<M: Machine> {
     cluster: u64,
     applied: Index,
-    /// The term of the newest applied entry.
+    /// The term of the last applied entry.
     term: Term,
     digest: u64,
     keyspace: Keyspace,
@@ -62,8 +61,7 @@ pub struct State<M: Machine> {
     cursor: InProgress<StateCursor>,
 }
 
-/// A frozen view that is still being read: what was copied when it began, and the parts read so
-/// far. See [`State::read_frozen_part`].
+/// A frozen view in progress: the data copied at its start and the parts read so far.
 #[derive(Debug)]
 struct StateCursor {
     applied: Index,
@@ -74,38 +72,38 @@ struct StateCursor {
     records: Option<FrozenRecords>,
 }
 
-/// What applying one entry led to.
+/// The results of applying one entry.
 #[derive(Debug)]
 pub struct Applied<M: Machine> {
     /// One for each command that has an origin, in order.
     pub outcomes: Vec<(Origin, Outcome<Answer<M>>)>,
-    /// Waits that have ended.
+    /// The resolved waits.
     pub resolved: Vec<Resolved<M>>,
-    /// Events for sessions, in order.
+    /// Session events, in order.
     pub events: Vec<SessionEvent<M::Event>>,
-    /// Sessions that began or ended, in order.
+    /// Sessions that opened or ended, in order.
     pub lives: Vec<Life>,
-    /// The cost of the entry: how many keys it wrote, deleted, or had in reach of its ranges.
+    /// The cost of the entry: the number of keys it wrote, deleted or may have scanned.
     pub work: usize,
 }
 
-/// The end of a wait.
+/// A resolved wait.
 #[derive(Debug)]
 pub struct Resolved<M: Machine> {
-    /// Which wait.
+    /// The waiter.
     pub place: WaiterId,
     /// The revision of the change that ended it.
     pub revision: Revision,
-    /// The answer to the waiting request.
+    /// The response to the waiting request.
     pub result: Result<M::Reply, M::Rejection>,
 }
 
-/// See [`Applied::lives`].
+/// A session lifecycle event; see [`Applied::lives`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Life {
     /// It was opened.
     Opened {
-        /// Which session.
+        /// The session.
         session: SessionId,
         /// How long it lives without a renewal.
         ttl_ms: u64,
@@ -144,7 +142,7 @@ impl<M: Machine> State<M> {
         }
     }
 
-    /// Begins a frozen view of the whole state as it is now. Drops one that is still being read.
+    /// Starts a frozen view of the current state, dropping any view in progress.
     pub fn freeze(&mut self) {
         let with_orders = self.system.apply_version() >= ORDERS_SINCE;
         self.keyspace.freeze(with_orders);
@@ -160,15 +158,14 @@ impl<M: Machine> State<M> {
         }));
     }
 
-    /// The last entry in the frozen view that is being read; `None` without one.
+    /// The last entry of the frozen view in progress, if any.
     pub fn frozen_at(&self) -> Option<Index> {
         self.cursor.0.as_ref().map(|cursor| cursor.applied)
     }
 
-    /// Reads up to `max` more versions of keys and sessions of the frozen view, and returns what it
-    /// has read. The last part has the rest of the state. Together, the parts show the state at the
-    /// time of [`State::freeze`], whatever was applied since. This copies handles, not the bytes of
-    /// keys and values. `None` if no frozen view is being read.
+    /// Reads up to `max` more key versions and sessions of the frozen view, copying only handles.
+    /// The last part has the rest of the state. Together the parts show the state at
+    /// [`State::freeze`], regardless of later entries. Returns `None` if no view is in progress.
     pub fn read_frozen_part(&mut self, max: usize) -> Option<Part> {
         if let Some(frozen) = self.read_frozen_rest(max) {
             return Some(Part::Rest(Box::new(frozen)));
@@ -212,11 +209,9 @@ impl<M: Machine> State<M> {
         })
     }
 
-    /// Begins a hash over all keys at a revision, the newest if `None`. Drops a hash that is still
-    /// being computed.
+    /// Starts hashing at a revision (`None` for the current one), aborting any hash in progress.
     pub(crate) fn begin_hash(&mut self, revision: Option<Revision>) -> Result<(), RevisionError> {
-        // Members of version 1 hash the whole history, and operators compare hashes between
-        // members.
+        // Version 1 members hash the entire history, and operators compare hashes across members.
         let scope = match self.system.apply_version() < 2 {
             true => Scope::History,
             false => Scope::Revision,
@@ -224,8 +219,7 @@ impl<M: Machine> State<M> {
         self.keyspace.begin_hash(revision, scope)
     }
 
-    /// Hashes up to `max` more versions, or as many as have `max_bytes` of values. Returns the hash
-    /// when it is complete.
+    /// Hashes up to `max` more versions or `max_bytes` of values. Returns the hash once complete.
     pub(crate) fn go_on_hashing(&mut self, max: usize, max_bytes: usize) -> Option<Hashed> {
         self.keyspace.go_on_hashing(max, max_bytes)
     }
@@ -234,8 +228,7 @@ impl<M: Machine> State<M> {
         self.keyspace.give_up_hash();
     }
 
-    /// Restores the state of a frozen view. The next entry to apply is the one after
-    /// [`State::applied`].
+    /// Restores the state from a frozen view. Applying continues after [`State::applied`].
     pub fn restore(frozen: FrozenState) -> Self {
         let FrozenState {
             cluster,
@@ -268,25 +261,23 @@ impl<M: Machine> State<M> {
         self.cluster
     }
 
-    /// The term of the newest entry applied; 0 before the first.
+    /// The term of the last applied entry; 0 before the first.
     pub fn term(&self) -> Term {
         self.term
     }
 
-    /// The newest applied entry.
+    /// The last applied entry.
     pub fn applied(&self) -> Index {
         self.applied
     }
 
-    /// A hash of the history: every change of keys, and the outcome of each entry. It is equal on
-    /// all nodes that applied the same entries, and members compare it. What it covers changes only
-    /// with the apply version.
+    /// A hash of every key change and entry outcome, equal on all nodes that applied the same
+    /// entries. Members compare it, so what it covers changes only with the apply version.
     pub fn digest(&self) -> u64 {
         self.digest
     }
 
-    /// The size of all keys, values, history and sessions, with a flat rate for the maps around
-    /// them. The same number on every node.
+    /// The size of all keys, values, history and sessions, plus fixed overhead. Equal on all nodes.
     pub fn bytes(&self) -> u64 {
         self.keyspace.bytes() + self.records.bytes() + self.sessions.bytes()
     }
@@ -301,7 +292,7 @@ impl<M: Machine> State<M> {
         &self.records
     }
 
-    /// How many keys and records are bound to a session, and so have to change when it ends.
+    /// The number of keys and records bound to a session, all of which change when it ends.
     pub fn bound_to(&self, session: SessionId) -> usize {
         self.keyspace.keys_bound(session) + self.records.bound_to(session)
     }
@@ -316,12 +307,12 @@ impl<M: Machine> State<M> {
         &self.system
     }
 
-    /// The index of the machine.
+    /// The state machine's index.
     pub fn machine(&self) -> &M {
         &self.machine
     }
 
-    /// What queries see.
+    /// A read-only view for queries.
     pub fn view(&self) -> View<'_> {
         View {
             keyspace: &self.keyspace,
@@ -333,8 +324,8 @@ impl<M: Machine> State<M> {
         }
     }
 
-    /// The log time at which an entry is due even if no client sends a command: for the next timer,
-    /// or at once while compacted versions are left to drop.
+    /// The log time at which an entry is due even without client commands: at the next timer, or
+    /// immediately while compacted versions remain.
     pub fn next_due(&self) -> Option<LogTime> {
         if self.keyspace.has_superseded() {
             return Some(0);
@@ -343,8 +334,7 @@ impl<M: Machine> State<M> {
     }
 
     /// Applies the entry at `index`, which must be the next one. An empty entry changes nothing.
-    /// For a command that is not `own`, no client of this node waits for the answer, so the outcome
-    /// leaves out what its operations read.
+    /// Commands that are not `own` have no local client, so their outcomes omit read results.
     pub fn apply(
         &mut self,
         index: Index,
@@ -375,7 +365,7 @@ impl<M: Machine> State<M> {
         Ok(applied)
     }
 
-    /// The date at which an entry is due for a timer, in milliseconds since 1970.
+    /// When the next wall-clock timer is due, in milliseconds since the Unix epoch.
     pub fn next_date(&self) -> Option<u64> {
         self.machine.next_date()
     }
@@ -393,7 +383,7 @@ impl<M: Machine> State<M> {
         self.follow_up(applied);
     }
 
-    /// Fires the timers that the last command made due at once.
+    /// Fires the timers that the last command made due immediately.
     fn follow_up(&mut self, applied: &mut Applied<M>) {
         while self.machine.next_due() == Some(0) {
             self.fire(applied);
@@ -510,7 +500,7 @@ impl<M: Machine> State<M> {
         self.answer(term, body.unwrap_or(AnswerBody::NoSpace))
     }
 
-    /// Runs a command that core itself defines, for any machine.
+    /// Runs a command defined by core rather than by the state machine.
     fn execute_own(
         &mut self,
         body: command::Body,
@@ -570,7 +560,7 @@ impl<M: Machine> State<M> {
         })
     }
 
-    /// Runs `work` on an overlay and keeps its writes. `None`: refused for lack of space.
+    /// Runs `work` on an overlay and commits its writes. `None` if rejected for lack of space.
     fn write_keys<R>(
         &mut self,
         applied: &mut Applied<M>,
@@ -594,7 +584,7 @@ impl<M: Machine> State<M> {
         Some(Ok(reply))
     }
 
-    /// Raises or clears the alarm NOSPACE. Returns the members for which it did.
+    /// Raises or clears the NOSPACE alarm. Returns the affected members.
     fn no_space(&mut self, alarm: &NoSpace) -> Vec<NodeId> {
         let member = NodeId(alarm.member);
         if alarm.raised {
@@ -605,7 +595,7 @@ impl<M: Machine> State<M> {
         self.system.clear_out_of_space(only)
     }
 
-    /// A planted bug: compacts on this member alone, without a log entry.
+    /// Planted bug: compacts on this member alone, without a log entry.
     #[cfg(feature = "plants")]
     pub(crate) fn compact_locally(&mut self, revision: Revision) {
         let refused = self.keyspace.compact(revision).is_err();
@@ -630,8 +620,7 @@ impl<M: Machine> State<M> {
         AnswerBody::Done
     }
 
-    /// Runs a command of the machine. `numbered` is its session and request number, if it has one
-    /// and the session is alive.
+    /// Runs a state machine command. `numbered` is its live session and request ID, if any.
     fn execute(
         &mut self,
         command: M::Command,
@@ -662,13 +651,13 @@ impl<M: Machine> State<M> {
         }
     }
 
-    /// Whether the alarm NOSPACE forbids these writes. It lets pass what only deletes, so that
-    /// releases still work, and sessions and waits still end.
+    /// Whether the NOSPACE alarm forbids these writes. Deletes are allowed, so that releases work
+    /// and sessions and waits can end.
     fn lacks_space_for(&self, written: &Written) -> bool {
         self.system.is_out_of_space() && written.has_puts()
     }
 
-    /// Keeps what a command wrote. This takes one revision, even if only records changed.
+    /// Commits a command's writes. This takes one revision, even if only records changed.
     fn keep(&mut self, written: Written) -> Changes {
         let keys = self.keyspace.keep(written.keys);
         let records = self.records.keep(written.records);
@@ -764,8 +753,8 @@ impl<M: Machine> State<M> {
 }
 
 impl<M: Machine> Applied<M> {
-    /// A hash of what the entry led to: which commands wait and where, which were refused, which
-    /// waits ended and how, and which sessions began, ended or got an event.
+    /// A hash of the entry's results: waiting and rejected commands, resolved waits, and sessions
+    /// that opened, ended or got an event.
     fn fingerprint(&self) -> u64 {
         let outcomes = self.outcomes.iter().map(|(_, outcome)| match outcome {
             Outcome::Waiting(place) => place.fingerprint(),
@@ -784,7 +773,7 @@ impl<M: Machine> Applied<M> {
             Life::Opened { session, .. } | Life::Ended(session) => session.0.cast_unsigned(),
         });
         let all = outcomes.chain(resolved).chain(events).chain(lives);
-        // Each step is a bijection of the number before, so that order counts.
+        // Each step is a bijection of the accumulator, so order matters.
         all.fold(0, |number, part| {
             (number ^ part)
                 .wrapping_mul(0x9E37_79B9_7F4A_7C15)
@@ -793,8 +782,7 @@ impl<M: Machine> Applied<M> {
     }
 }
 
-/// Decodes an entry. Fails on unknown fields, since this version would otherwise drop them and
-/// apply the entry differently.
+/// Decodes an entry. Fails on unknown fields: dropping them would apply the entry differently.
 fn decode(index: Index, data: &Bytes) -> Result<Entry, Fatal> {
     let unknown = |what: &str| Fatal::Unknown {
         index,

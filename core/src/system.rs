@@ -1,4 +1,4 @@
-//! The system table: replicated state that has no revisions and is not in the keyspace.
+//! The system table: unversioned replicated state outside the keyspace.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -15,24 +15,24 @@ use crate::{
     session::{EndReason, Secret},
 };
 
-/// The apply version since which the dates of entries are reliable.
+/// The apply version from which entries carry a reliable wall-clock time.
 pub(crate) const DATES_SINCE: u32 = 3;
 
-/// A member as the log knows it.
+/// The information that a member has published through the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PublishedMember {
     /// Its name.
     pub name: String,
-    /// Where clients reach it.
+    /// Its client URLs.
     pub client_urls: Vec<String>,
     /// The highest apply version that its binary supports.
     pub apply_version: u32,
 }
 
-/// A grant that an operator took from its holder.
+/// A grant that an operator revoked from its holder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForcedRelease {
-    /// The session that had the grant.
+    /// The session that held the grant.
     pub session: SessionId,
     /// The token of the grant.
     pub token: Revision,
@@ -54,10 +54,9 @@ pub(crate) struct Ended {
 /// The system table.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct System {
-    /// The log time of the newest entry; never goes back.
+    /// The log time of the latest entry; never decreases.
     pub(crate) log_time: LogTime,
-    /// The date of the newest entry. Since apply version 3 it goes back only if an operator sets
-    /// it.
+    /// The latest entry's wall-clock time. Since apply version 3, only an operator can set it back.
     pub(crate) date_ms: u64,
     /// Valid only while an entry is applied. `lacks_room`: records without history should not grow.
     /// `is_busy`: the entry has done much work already.
@@ -65,23 +64,22 @@ pub struct System {
     pub(crate) is_busy: bool,
     /// The leader's quota. Valid only while an entry is applied, and 0 before apply version 5.
     pub(crate) quota_bytes: u64,
-    /// The number of sessions opened so far, from which ids are made.
+    /// The number of sessions opened so far, from which ids are derived.
     pub(crate) sessions_opened: u64,
     pub(crate) members: BTreeMap<NodeId, PublishedMember>,
-    /// Timestamps below this may have been given out; see [`crate::oracle`].
+    /// Timestamps below this may have been issued; see [`crate::oracle`].
     pub(crate) timestamps_end: u64,
-    /// How often a member published itself.
+    /// The number of member publications.
     pub(crate) publications: u64,
     pub(crate) apply_version: u32,
-    /// The alarm NOSPACE: the members that raised it, 0 if that is not known.
+    /// The members that raised the NOSPACE alarm; 0 stands for an unknown member.
     pub(crate) out_of_space: BTreeSet<NodeId>,
-    /// The newest ones, in order.
+    /// The most recently ended sessions, in order.
     pub(crate) ended: VecDeque<Ended>,
-    /// The newest end of each session, and how many of its ends are in `ended`. There can be
-    /// several, since a client may choose the id of a lease that has ended.
+    /// Each id's latest end reason and its count in `ended`, since lease ids can be reused.
     pub(crate) ended_by_id: BTreeMap<SessionId, (EndReason, u32)>,
     pub(crate) ended_by_secret: BTreeMap<Secret, EndReason>,
-    /// The newest ones, by token.
+    /// The most recent forced releases, by token.
     pub(crate) forced: BTreeMap<Revision, ForcedRelease>,
     /// Shared with the threads that serve clients, and with views of the state.
     pub(crate) auth: Arc<Auth>,
@@ -96,62 +94,59 @@ impl System {
         &self.auth
     }
 
-    /// The members after the newest change. Empty before the first: the log does not name the
-    /// founders.
+    /// The configuration after the latest change. Initially empty: the log does not list founders.
     pub fn roster(&self) -> &Arc<Roster> {
         &self.roster
     }
 
-    /// Log time of the newest entry.
+    /// The log time of the latest entry.
     pub fn log_time(&self) -> LogTime {
         self.log_time
     }
 
-    /// The date of the newest entry in milliseconds since 1970.
+    /// The wall-clock time of the latest entry, in milliseconds since the Unix epoch.
     pub fn date_ms(&self) -> u64 {
         self.date_ms
     }
 
-    /// Timestamps below this may have been given out; never goes down.
+    /// Timestamps below this may have been issued; never decreases.
     pub fn timestamps_end(&self) -> u64 {
         self.timestamps_end
     }
 
-    /// Members that have ever served, in order of id.
+    /// Members that have ever served, by id.
     pub fn members(&self) -> &BTreeMap<NodeId, PublishedMember> {
         &self.members
     }
 
-    /// How often a member published itself. Changes whenever `members` may have changed.
+    /// A counter that changes whenever `members` may have changed.
     pub fn publications(&self) -> u64 {
         self.publications
     }
 
-    /// The apply version in force, which decides what commands mean. 0 until all members have
-    /// served once; it means the same as 1.
+    /// The active apply version. 0, which is equivalent to 1, until all members have served once.
     pub fn apply_version(&self) -> u32 {
         self.apply_version
     }
 
-    /// Whether the alarm NOSPACE is raised, so that commands which would grow the state are
-    /// refused.
+    /// Whether the NOSPACE alarm is raised, which rejects commands that would grow the state.
     pub fn is_out_of_space(&self) -> bool {
         !self.out_of_space.is_empty()
     }
 
-    /// The members that raised the alarm NOSPACE.
+    /// The members that raised the NOSPACE alarm.
     pub fn out_of_space(&self) -> &BTreeSet<NodeId> {
         &self.out_of_space
     }
 
-    /// Why a session ended, as long as that is on record.
+    /// Why a session ended, if still on record.
     pub fn end_reason(&self, id: SessionId) -> EndReason {
         self.ended_by_id
             .get(&id)
             .map_or(EndReason::Unknown, |(reason, _)| *reason)
     }
 
-    /// Why the session that was opened with this secret ended, if it did and that is on record.
+    /// Why the session opened with this secret ended, if it did and that is still on record.
     pub fn end_reason_of(&self, secret: Secret) -> Option<EndReason> {
         self.ended_by_secret.get(&secret).copied()
     }
@@ -161,14 +156,14 @@ impl System {
         self.forced.get(&token)
     }
 
-    /// The forced releases on record that took grants from this session.
+    /// The recorded forced releases of this session's grants.
     pub fn forced_releases_of(&self, session: SessionId) -> impl Iterator<Item = &ForcedRelease> {
         self.forced
             .values()
             .filter(move |record| record.session == session)
     }
 
-    /// Takes over the time of an entry that is about to be applied.
+    /// Adopts the time of the entry about to be applied.
     pub(crate) fn stamp(&mut self, stamp: Stamp) {
         let Stamp {
             log_time_ms,
@@ -179,7 +174,7 @@ impl System {
         } = stamp;
         self.log_time = self.log_time.max(log_time_ms);
         self.date_ms = match self.apply_version >= DATES_SINCE {
-            // An entry that was proposed before the upgrade has no agreed date.
+            // An entry proposed before the upgrade has no agreed time.
             true => self.date_ms.max(agreed_date_ms),
             false => date_ms,
         };
@@ -220,7 +215,7 @@ impl System {
         }
     }
 
-    /// Takes over what the leader has decided. `None` if this version does not understand it.
+    /// Applies the leader's decision. Returns `None` if this version does not understand it.
     pub(crate) fn change_members(
         &mut self,
         change: ChangeMembers,
@@ -237,7 +232,7 @@ impl System {
 
     pub(crate) fn raise_apply_version(&mut self, version: u32) {
         if self.apply_version < DATES_SINCE && version >= DATES_SINCE {
-            // The date so far came from the clock of one member, which may have been wrong.
+            // So far the time came from one member's clock, which may have been wrong.
             self.date_ms = 0;
         }
         self.apply_version = self.apply_version.max(version);
@@ -247,8 +242,7 @@ impl System {
         self.out_of_space.insert(member);
     }
 
-    /// Clears the alarm NOSPACE of one member, or of all. Returns the members for which it was
-    /// raised.
+    /// Clears one member's NOSPACE alarm, or all. Returns the members that had raised it.
     pub(crate) fn clear_out_of_space(&mut self, member: Option<NodeId>) -> Vec<NodeId> {
         self.out_of_space
             .extract_if(.., |raised| member.is_none_or(|member| member == *raised))

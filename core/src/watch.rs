@@ -1,20 +1,18 @@
-//! The watchers of one node, and which events each of them gets: [`Hub`].
+//! Delivers key events to a node's watchers: [`Hub`].
 //!
 //! A watcher is in one of four stages:
 //!
-//! - **Live**: it has got all events up to the newest revision. An index by key finds it when a new
-//!   revision is applied.
-//! - **Behind**: it gets events from the history of the keyspace, some in each turn, until it is
-//!   live.
-//! - **Stalled**: its reader is too slow. It gets nothing while its stream has as many unread bytes
-//!   as [`Hub::new`] allows. Once the stream has read half of them, the watcher is behind.
-//! - **Later**: it begins with a future revision, and gets nothing before that.
+//! - **Live**: up to date. An index by key finds it when a new revision is applied.
+//! - **Behind**: catching up from the history, a little in each event loop iteration.
+//! - **Stalled**: paused, because its stream's unread bytes reached the limit of [`Hub::new`]. It
+//!   becomes behind once half of them are read.
+//! - **Later**: waiting for its future start revision.
 //!
-//! In every stage only the watcher's next revision counts, and the index and the history have the
-//! same events. So a watcher gets each event once, in order, and all events of a revision together.
+//! Only a watcher's next revision determines what it receives, and the index and history have the
+//! same events, so each event is delivered once, in order, and with the rest of its revision.
 //!
-//! Only committed entries are applied, so no event is ever taken back. If a compaction drops events
-//! that a watcher has yet to get, the watcher is cancelled. It never misses events silently.
+//! Only committed entries are applied, so events are never retracted. If a compaction drops
+//! undelivered events, the watcher is cancelled; it never misses events silently.
 
 mod matcher;
 
@@ -34,15 +32,15 @@ use crate::{
     limits, planted,
 };
 
-/// Identifies a watcher. Never used again.
+/// Identifies a watcher. Never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WatcherId(pub u64);
 
-/// Identifies the stream of one reader, which can have many watchers. Never used again.
+/// Identifies a reader's stream, which can have many watchers. Never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StreamId(pub u64);
 
-/// A request of a reader.
+/// A request from a stream's reader.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Request {
     /// Creates a watcher.
@@ -51,11 +49,11 @@ pub enum Request {
         stream: StreamId,
         /// Its id.
         watcher: WatcherId,
-        /// The events that it wants.
+        /// Its event filter.
         of: Interest,
         /// The first revision; `None`: only future events.
         start: Option<Revision>,
-        /// Who watches. It must be allowed to read all these keys, for as long as it does.
+        /// The caller, which needs read access to all these keys for the lifetime of the watch.
         caller: Caller,
     },
     /// Cancels a watcher. If it exists, the stream gets [`Notice::Canceled`].
@@ -63,27 +61,26 @@ pub enum Request {
         /// Its id.
         watcher: WatcherId,
     },
-    /// Asks up to which revision all watchers of a stream have got their events. There is an answer
-    /// only if all of them are live.
+    /// Requests a progress notice for a stream. Ignored unless all its watchers are live.
     Progress {
-        /// Which stream.
+        /// The stream.
         stream: StreamId,
     },
-    /// Asks the same of one watcher. There is an answer only if it is live.
+    /// Requests a progress notice for one watcher. Ignored unless it is live.
     ProgressOf {
-        /// Which watcher.
+        /// The watcher.
         watcher: WatcherId,
     },
-    /// Says that the reader has read some of the [`Notice::Events`] of a stream.
+    /// Reports that the reader has consumed some of a stream's [`Notice::Events`].
     Consumed {
-        /// Which stream.
+        /// The stream.
         stream: StreamId,
-        /// How many bytes, as counted in the notices.
+        /// The number of bytes, as counted in the notices.
         bytes: u64,
     },
     /// Ends a stream and all its watchers, without notices.
     Close {
-        /// Which stream.
+        /// The stream.
         stream: StreamId,
     },
 }
@@ -91,49 +88,49 @@ pub enum Request {
 /// A message to a stream.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Notice {
-    /// The watcher was created. No other notice about it comes before this one.
+    /// The watcher was created. Always its first notice.
     Created {
-        /// Which watcher.
+        /// The watcher.
         watcher: WatcherId,
-        /// The newest revision at that time.
+        /// The current revision at that time.
         revision: Revision,
     },
     /// Events for a watcher.
     Events {
-        /// Which watcher.
+        /// The watcher.
         watcher: WatcherId,
-        /// With these events it has got everything up to this revision.
+        /// The revision up to which the watcher has now received all events.
         revision: Revision,
-        /// In order, with all events of a revision.
+        /// In order. A revision's events are never split across notices.
         events: Arc<[Event]>,
         /// Their size, which counts as unread until [`Request::Consumed`].
         bytes: u64,
     },
-    /// The watcher has ended. No notice about it follows.
+    /// The watcher has ended. Always its last notice.
     Canceled {
-        /// Which watcher.
+        /// The watcher.
         watcher: WatcherId,
-        /// Its next events are compacted, and this is the lowest revision since which all events
-        /// are known. `None`: the reader cancelled it.
+        /// If its next events were compacted, the lowest revision from which all events are known.
+        /// `None` if the reader cancelled it.
         compacted: Option<Revision>,
     },
-    /// The caller may not read all these keys, or no longer. No notice about the watcher follows.
+    /// The caller lacks or has lost read access to these keys. Always the watcher's last notice.
     Denied {
-        /// Which watcher.
+        /// The watcher.
         watcher: WatcherId,
-        /// Why.
+        /// The reason.
         why: Denied,
     },
     /// All events up to this revision were sent.
     Progress {
-        /// To this watcher; `None`: to all watchers of the stream.
+        /// The watcher; `None` for all of the stream's watchers.
         watcher: Option<WatcherId>,
-        /// The newest revision.
+        /// The current revision.
         revision: Revision,
     },
     /// This node cannot create a watcher now, but another node may.
     Refused {
-        /// Which watcher.
+        /// The watcher.
         watcher: WatcherId,
     },
 }
@@ -144,36 +141,35 @@ pub type Notices = Vec<(StreamId, Notice)>;
 /// Counts for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Load {
-    /// How many watchers there are.
+    /// The number of watchers.
     pub watchers: usize,
-    /// How many of them are behind or stalled.
+    /// The number that are behind or stalled.
     pub behind: usize,
-    /// How many events were sent since the start, counted once for each watcher.
+    /// Events sent since startup, counted once per watcher.
     pub events: u64,
 }
 
-/// See the module.
+/// A node's watchers and streams.
 #[derive(Debug)]
 pub struct Hub {
-    /// Live watchers have got all events up to this revision.
+    /// Live watchers have received all events up to this revision.
     seen: Revision,
     watchers: BTreeMap<WatcherId, Watcher>,
     streams: BTreeMap<StreamId, Stream>,
     live: Matcher,
-    /// In the order in which they get their turn. Some of these watchers may not be behind any
-    /// more.
+    /// In round-robin order. Some of these watchers may no longer be behind.
     behind: VecDeque<WatcherId>,
     later: BTreeSet<(Revision, WatcherId)>,
-    /// How many events live watchers may still get in this turn, counted once for each watcher.
+    /// This iteration's remaining budget of event deliveries to live watchers.
     deliveries_left: usize,
-    /// How many changes may still be looked at in this turn for new watchers.
+    /// This iteration's remaining budget of changes to scan for new watchers.
     at_once_left: usize,
-    /// How many bytes may wait for a stream. The last revision may exceed it.
+    /// The limit on unread bytes per stream. The last revision may exceed it.
     queue_bytes_max: u64,
-    /// How many watchers are behind or stalled.
+    /// The number of watchers that are behind or stalled.
     lagging: usize,
     delivered: u64,
-    /// The auth revision under which all watchers were allowed.
+    /// The auth revision at which all watchers were last authorized.
     allowed_at: u64,
 }
 
@@ -182,7 +178,7 @@ struct Watcher {
     stream: StreamId,
     of: Interest,
     caller: Caller,
-    /// The first revision that it has not got yet. Not kept up to date while it is live.
+    /// The first undelivered revision. Not updated while the watcher is live.
     next: Revision,
     stage: Stage,
 }
@@ -198,22 +194,22 @@ enum Stage {
 #[derive(Debug, Default)]
 struct Stream {
     watchers: BTreeSet<WatcherId>,
-    /// How many of its watchers are not live.
+    /// The number of its watchers that are not live.
     unsynced: usize,
     stalled: BTreeSet<WatcherId>,
     /// Bytes of events that were sent and not yet read.
     unread: u64,
 }
 
-/// Whether a caller may watch these keys.
+/// Checks that a caller may watch these keys.
 pub(crate) fn permits(auth: &Auth, caller: &Caller, range: &KeyRange) -> Result<(), Denied> {
     let (key, end) = range.clone().into_wire();
     auth.permit(caller)?.read(&key, &end)
 }
 
 impl Hub {
-    /// A hub without watchers, for a keyspace at this revision. At most `queue_bytes_max` bytes of
-    /// events may wait for a stream; the last revision may exceed it.
+    /// An empty hub for a keyspace at this revision. Each stream may have `queue_bytes_max` unread
+    /// bytes; the last revision may exceed that.
     pub fn new(seen: Revision, queue_bytes_max: u64) -> Self {
         Self {
             seen,
@@ -262,7 +258,7 @@ impl Hub {
                 };
                 self.create(stream, watcher, (of, caller), next, out);
                 if self.stage_of(watcher) == Some(Stage::Behind) && self.at_once_left > 0 {
-                    // Most new watchers have little to catch up on, so they are live at once.
+                    // Most new watchers have little to catch up on, so they go live immediately.
                     let max = limits::WATCH_CHANGES_AT_ONCE;
                     let looked_at = self.catch_up_one(watcher, max, keyspace, out);
                     self.at_once_left = self.at_once_left.saturating_sub(looked_at + 4);
@@ -303,7 +299,7 @@ impl Hub {
     }
 
     /// Sends live watchers the events since the last call. Must be called after each entry, before
-    /// the next entry drops compacted events.
+    /// the next one drops compacted events.
     pub fn advance(&mut self, keyspace: &Keyspace, out: &mut Notices) {
         while self.seen < keyspace.revision() {
             if self.live.is_empty() && self.later.is_empty() {
@@ -319,7 +315,7 @@ impl Hub {
         }
     }
 
-    /// Sends watchers that are behind some of their events. Called once a turn.
+    /// Sends lagging watchers some of their events. Called once per event loop iteration.
     pub fn catch_up(&mut self, keyspace: &Keyspace, out: &mut Notices) {
         self.deliveries_left = limits::WATCH_DELIVERIES_PER_TURN_MAX;
         self.at_once_left = limits::WATCH_CHANGES_PER_TURN_MAX;
@@ -332,7 +328,7 @@ impl Hub {
             }
             let max = left.min(limits::WATCH_CHANGES_PER_STEP_MAX);
             let looked_at = self.catch_up_one(watcher, max, keyspace, out);
-            // Each watcher takes some time, even if there is nothing for it.
+            // Each watcher has a fixed cost, even without events.
             left = left.saturating_sub(looked_at + 4);
             if self.stage_of(watcher) == Some(Stage::Behind) {
                 self.behind.push_back(watcher);
@@ -340,8 +336,7 @@ impl Hub {
         }
     }
 
-    /// Continues with another keyspace, which is ahead of the one before. Watchers get the events
-    /// in between from its history.
+    /// Switches to a newer keyspace. Watchers get the intervening events from its history.
     pub fn install(&mut self, keyspace: &Keyspace) {
         let seen = mem::replace(&mut self.seen, keyspace.revision());
         let live: Vec<WatcherId> = self
@@ -389,7 +384,7 @@ impl Hub {
         self.set_stage(id, self.due(next));
     }
 
-    /// The stage of a watcher that has got everything before `next`.
+    /// The stage of a watcher that has received everything before `next`.
     fn due(&self, next: Revision) -> Stage {
         if next <= self.seen {
             Stage::Behind
@@ -400,10 +395,9 @@ impl Hub {
         }
     }
 
-    /// Ends the watchers whose callers may no longer read what they watch. To be called after each
-    /// entry.
+    /// Ends watchers whose callers have lost read access. Call this after each entry.
     pub fn enforce(&mut self, auth: &Auth, out: &mut Notices) {
-        // Enabling auth changes no revision.
+        // Enabling authentication does not change the auth revision.
         let now = auth.revision() << 1 | u64::from(auth.is_enabled());
         if mem::replace(&mut self.allowed_at, now) == now {
             return;
@@ -429,7 +423,7 @@ impl Hub {
         }
     }
 
-    /// Returns the stream of the watcher, if it exists.
+    /// Removes a watcher, if it exists, and returns its stream.
     fn remove(&mut self, id: WatcherId) -> Option<StreamId> {
         self.set_stage(id, Stage::Stalled);
         let watcher = self.watchers.remove(&id)?;
@@ -503,9 +497,8 @@ impl Hub {
         }
     }
 
-    /// Handles a revision with more events than fit into a turn. All watchers of its keys fall
-    /// behind, so that they get the events from the history. A watcher that has fallen behind is no
-    /// longer in the index. So each is found once, not once for every key.
+    /// Handles a revision that exceeds the delivery budget: all its watchers fall behind and catch
+    /// up from the history. That removes them from the index, so each is found only once.
     fn leave_behind<'a>(
         &mut self,
         revision: Revision,
@@ -523,7 +516,7 @@ impl Hub {
         }
     }
 
-    /// Updates the watchers whose first revision is the next one, or has passed.
+    /// Activates the watchers whose start revision is next or has passed.
     fn begin_later(&mut self) {
         while let Some((next, watcher)) = self.later.first().copied()
             && next <= self.seen + 1
@@ -532,7 +525,7 @@ impl Hub {
         }
     }
 
-    /// Takes a watcher out of the live ones. It gets its events from the history, from `next` on.
+    /// Makes a live watcher catch up from the history, starting at `next`.
     fn fall_behind(&mut self, id: WatcherId, next: Revision) {
         if let Some(watcher) = self.watchers.get_mut(&id) {
             watcher.next = next;
@@ -555,7 +548,7 @@ impl Hub {
         stream.unread >= self.queue_bytes_max
     }
 
-    /// Sends a watcher that is behind some of its events. Returns how many changes it looked at.
+    /// Sends a lagging watcher some of its events. Returns the number of changes scanned.
     fn catch_up_one(
         &mut self,
         id: WatcherId,

@@ -1,4 +1,4 @@
-//! Changes of users and roles, with etcd's rules.
+//! Changes to users and roles, following etcd's rules.
 
 use bytes::Bytes;
 use conclave_proto::internal::{
@@ -8,7 +8,7 @@ use conclave_proto::internal::{
 
 use super::{Auth, Kind, ROOT, Rights, Role, User, spans::Spans};
 
-/// Why users and roles stay as they are.
+/// Why a change to users or roles was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say it")]
 pub enum Refusal {
@@ -32,13 +32,13 @@ pub enum Refusal {
     RoleNotGranted,
     #[error("permission is not granted to the role")]
     PermissionNotGranted,
-    /// It would leave nobody who may administer the users, or the permission has no keys.
+    /// The change would leave no administrator, or the permission's key range is empty.
     #[error("invalid auth management")]
     Invalid,
 }
 
 impl Auth {
-    /// Carries out a change. `None` if this version does not know it.
+    /// Applies a change. Returns `None` if this version does not know it.
     pub(crate) fn change(&mut self, change: ChangeAuth) -> Option<Result<(), Refusal>> {
         Some(match change.change? {
             Change::Enable(key) => self.enable(key),
@@ -110,7 +110,7 @@ impl Auth {
         let user = self.users.get_mut(&change.name);
         let user = user.ok_or(Refusal::UserNotFound)?;
         self.revision += 1;
-        // As in etcd, a user that was made without a password keeps none.
+        // As in etcd, a user created without a password never gets one.
         if !user.password_hash.is_empty() {
             user.password_hash = change.password_hash;
         }
@@ -225,7 +225,7 @@ impl Auth {
         };
     }
 
-    /// The records of a checkpoint; none while there is nothing to keep.
+    /// The checkpoint records; `None` in the default state.
     pub(crate) fn to_records(
         &self,
     ) -> Option<(CheckpointAuth, Vec<CheckpointUser>, Vec<CheckpointRole>)> {
@@ -347,7 +347,7 @@ mod tests {
         known.unwrap()
     }
 
-    /// Auth is enabled, and alice may use the keys that begin with `a/`.
+    /// Authentication is enabled, and alice has access to the prefix `a/`.
     fn auth() -> Auth {
         let mut auth = Auth::default();
         for step in [
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn users_may_do_what_their_roles_permit_and_root_may_do_everything() {
+    fn roles_grant_permissions_and_root_has_all() {
         let mut auth = auth();
         let alice = caller("alice", auth.revision());
         let root = caller(ROOT, auth.revision());
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_change_of_its_own_password_ends_the_login_of_a_user() {
+    fn only_its_own_password_change_ends_a_login() {
         let mut auth = auth();
         let alice = caller("alice", auth.revision());
         change(&mut auth, Change::AddUser(user("bob"))).unwrap();
@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_locked_out_while_auth_is_enabled() {
+    fn root_cannot_be_locked_out() {
         let mut auth = auth();
         let before = auth.clone();
         for step in [

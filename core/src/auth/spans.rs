@@ -1,16 +1,15 @@
-//! A set of keys as ranges that do not touch each other.
+//! A set of keys, stored as disjoint, non-adjacent ranges.
 
 use bytes::Bytes;
 
-/// See the module. In order; an absent end means all keys from the start on.
+/// Sorted ranges. An end of `None` is unbounded.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Spans(Vec<(Bytes, Option<Bytes>)>);
 
 impl Spans {
-    /// Those of somebody without permissions.
     pub(super) const NONE: Self = Self(Vec::new());
 
-    /// The union of ranges that are given as on the wire.
+    /// The union of ranges given in wire format.
     pub(super) fn union<'a>(ranges: impl Iterator<Item = (&'a Bytes, &'a Bytes)>) -> Self {
         let mut all: Vec<_> = ranges.map(|(key, end)| span(key, end)).collect();
         all.sort();
@@ -30,7 +29,7 @@ impl Spans {
         Self(spans)
     }
 
-    /// Whether the whole range is in the set. One that is empty counts as its first key.
+    /// Whether the set contains the entire range. An empty range counts as its start key.
     pub(super) fn cover(&self, key: &Bytes, end: &Bytes) -> bool {
         let (start, end) = span(key, end);
         let next = self.0.partition_point(|(first, _)| *first <= start);
@@ -45,9 +44,9 @@ impl Spans {
     }
 }
 
-/// `[start, end)` for a range as on the wire.
+/// Converts a range in wire format to `[start, end)`.
 fn span(key: &Bytes, end: &Bytes) -> (Bytes, Option<Bytes>) {
-    // No key is empty.
+    // Keys are never empty.
     let key = if key.is_empty() {
         &Bytes::from_static(b"\0")
     } else {
@@ -74,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_covered_by_all_permitted_ranges_together() {
+    fn the_union_of_permitted_ranges_covers_a_range() {
         let spans = union(&[("b", "c"), ("a", "b"), ("k", ""), ("k1", "k2"), ("x", "\0")]);
         let covers = |key: &'static str, end: &'static str| spans.cover(&key.into(), &end.into());
         for (key, end) in [

@@ -1,4 +1,4 @@
-//! The first checkpoint of a cluster that is made from the data of another one.
+//! Builds the first checkpoint of a cluster restored from another cluster's data.
 
 use bytes::Bytes;
 use conclave_proto::internal::{
@@ -11,8 +11,8 @@ use crate::{
     ids::{Index, Revision, Term},
 };
 
-/// Turns the records of the old cluster into those of the new one, one at a time. The result
-/// depends on nothing but its inputs, so each member can make it by itself.
+/// Converts the old cluster's records into the new cluster's, one at a time. The conversion is
+/// deterministic, so each member can run it independently.
 #[derive(Debug, Default)]
 pub struct FirstCheckpoint {
     sum: Sum,
@@ -20,10 +20,10 @@ pub struct FirstCheckpoint {
 }
 
 impl FirstCheckpoint {
-    /// The entry after which the log of the new cluster begins, and its term.
+    /// The index and term of the entry after which the new cluster's log begins.
     pub const AT: (Index, Term) = (1, 1);
 
-    /// The record to store. `None` for what stays behind: history, members and alarms.
+    /// Returns the record to store, or `None` for dropped ones: history, members and alarms.
     pub fn record(&mut self, body: Body) -> Option<Bytes> {
         let kept = match body {
             Body::Version(ref version) if version.ended_revision != 0 => return None,
@@ -43,7 +43,7 @@ impl FirstCheckpoint {
         Some(record)
     }
 
-    /// The last records. `revision` is the newest one of the old cluster.
+    /// Returns the final records. `revision` is the old cluster's latest revision.
     pub fn finish(mut self, cluster: u64, revision: Revision) -> [Bytes; 2] {
         let system = encode(Body::System(CheckpointSystem {
             log_time_ms: self.system.log_time_ms,

@@ -1,9 +1,8 @@
-//! Checkpoints as fjall databases. Each has a directory, named by the newest entry that it
-//! includes.
+//! Stores each checkpoint as a fjall database, in a directory named after its last entry.
 //!
-//! The records are written once, in order, directly into tables, which fjall syncs when they are
-//! complete. So they bypass its journal, where fjall may miss damage, and its memory tables. We do
-//! not depend on fjall's own checks anyway, since the records show whether they are complete.
+//! Records are ingested once, in order, directly into tables, which fjall syncs on completion. This
+//! bypasses the memtables and the journal, where fjall may miss corruption. We do not rely on
+//! fjall's checks anyway, since the manifest verifies the records.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -23,26 +22,24 @@ use bytes::Bytes;
 use super::{CheckpointStore, Slot};
 use crate::ids::Index;
 
-/// The only keyspace of a database. Its keys are the positions of the records.
+/// The only keyspace in a database, keyed by record position.
 const RECORDS: &str = "records";
-/// The directory in which a checkpoint is written. It is renamed once it is durable, so an
-/// incomplete checkpoint never has a final name.
+/// The staging directory. Renamed once durable, so an incomplete checkpoint never has a final name.
 const UNFINISHED: &str = "unfinished";
-/// A small cache is enough, since a pass over a checkpoint reads each record once.
+/// A small cache suffices, since a scan reads each record once.
 const CACHE_BYTES: u64 = 1 << 20;
 /// The directory of [`Slot::Incoming`].
 const INCOMING: &str = "incoming";
 
-/// See the module. Clones are handles on the same directory.
+/// A [`CheckpointStore`] backed by fjall. Clones share the same directory.
 #[derive(Clone, Debug)]
 pub struct FjallCheckpoints {
     path: PathBuf,
-    /// The databases that are being read. fjall can open a database only once at a time, so all
-    /// readers share it.
+    /// The databases open for reading. fjall cannot open one twice, so readers share them.
     read: Arc<Mutex<BTreeMap<Slot, Shared>>>,
 }
 
-/// A database that is being read.
+/// A database shared by its readers.
 struct Shared {
     readings: usize,
     records: Keyspace,
@@ -56,15 +53,14 @@ impl fmt::Debug for Shared {
     }
 }
 
-/// As long as this exists, the checkpoint is not removed.
+/// A guard that prevents removal of the checkpoint.
 struct Reading<'a> {
     store: &'a FjallCheckpoints,
     slot: Slot,
 }
 
 impl Drop for Reading<'_> {
-    /// The last reader closes the database. This happens under the lock, before anybody can open it
-    /// again.
+    /// The last reader closes the database, under the lock so that nothing reopens it meanwhile.
     fn drop(&mut self) {
         let mut read = self.store.being_read();
         let Some(shared) = read.get_mut(&self.slot) else {
@@ -77,7 +73,7 @@ impl Drop for Reading<'_> {
     }
 }
 
-/// A checkpoint whose records can be read in any order. It is not removed while this exists.
+/// A checkpoint opened for random access. It is not removed while open.
 pub struct OpenCheckpoint<'a> {
     // Dropped before the reader that may close the database.
     records: Keyspace,
@@ -98,7 +94,7 @@ impl OpenCheckpoint<'_> {
         self.records.iter().map(|it| it.value().map_err(plain))
     }
 
-    /// The record at a position, counted from 0.
+    /// The record at a zero-based position.
     pub fn record(&self, position: u64) -> io::Result<impl AsRef<[u8]>> {
         let record = self.records.get(position.to_be_bytes()).map_err(plain)?;
         record.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
@@ -106,8 +102,7 @@ impl OpenCheckpoint<'_> {
 }
 
 impl FjallCheckpoints {
-    /// The checkpoints in a directory, which is created if it does not exist. The caller must make
-    /// sure that no other process uses it.
+    /// Opens the directory, creating it if needed. The caller must ensure exclusive access.
     pub fn open(path: PathBuf) -> io::Result<Self> {
         match DirBuilder::new().mode(0o700).create(&path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
@@ -228,8 +223,8 @@ fn open(directory: &Path) -> ::fjall::Result<(Database, Keyspace)> {
         .cache_size(CACHE_BYTES)
         .worker_threads(1)
         .open()?;
-    // The index or the filter of a table would not fit the cache, and be read anew for each lookup.
-    // So the index stays in memory, and there is no filter.
+    // A table's index or filter would not fit in the cache and would be reread for each lookup, so
+    // pin the index and build no filter.
     let options = || {
         KeyspaceCreateOptions::default()
             .index_block_pinning_policy(PinningPolicy::all(true))
@@ -239,8 +234,7 @@ fn open(directory: &Path) -> ::fjall::Result<(Database, Keyspace)> {
     Ok((database, records))
 }
 
-/// Syncs a directory and all directories in it. fjall creates those of its keyspaces after it has
-/// synced the one above.
+/// Syncs directories recursively: fjall creates keyspace directories after syncing their parent.
 fn sync_directories(path: &Path) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let entry = entry?;
@@ -255,8 +249,7 @@ fn sync_directory(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// The error of the disk, which shows whether the disk is full. fjall wraps some of these errors
-/// and returns others as they are.
+/// Extracts the I/O error, which fjall wraps in two ways, so that a full disk can be detected.
 fn plain(error: ::fjall::Error) -> io::Error {
     match error {
         ::fjall::Error::Io(error) | ::fjall::Error::Storage(LsmError::Io(error)) => error,
@@ -277,7 +270,7 @@ mod tests {
 
     const RECORDS: u32 = 20_000;
 
-    /// A store in a directory that is removed when this is dropped.
+    /// A store in a temporary directory.
     struct Store {
         checkpoints: FjallCheckpoints,
         _directory: conclave_testkit::Scratch,
@@ -456,9 +449,8 @@ mod tests {
         }
     }
 
-    /// Reading returns an error or what was written, and never panics.
     #[test]
-    fn reading_a_damaged_checkpoint_never_panics_or_returns_wrong_data() {
+    fn corruption_never_causes_a_panic_or_wrong_data() {
         let mut store = Store::new("damage");
         store
             .checkpoints
@@ -491,7 +483,7 @@ mod tests {
         }
     }
 
-    /// Leaves out the 64 MiB of zeros at the end of a journal.
+    /// Omits the 64 MiB of zeros at the end of a journal.
     fn content(file: &PathBuf) -> Vec<u8> {
         let mut bytes = fs::read(file).unwrap();
         let length = bytes.iter().rposition(|byte| *byte != 0);

@@ -1,7 +1,7 @@
-//! Converts a [`FrozenState`] into a sequence of records, and back.
+//! Converts between a [`FrozenState`] and a sequence of records.
 //!
-//! All structs here are destructured in full. So code that adds a field to the state does not
-//! compile before this module stores it.
+//! Structs are destructured exhaustively, so a new state field is a compile error until it is
+//! stored.
 
 use std::{iter, sync::Arc};
 
@@ -27,40 +27,40 @@ use crate::{
     system::{Ended, ForcedRelease, PublishedMember, System},
 };
 
-/// The newest version of the format. All earlier ones are read, too.
+/// The latest format version. All earlier versions can still be read.
 pub(super) const FORMAT: u32 = 4;
 
 /// Why a sequence of records is not a valid checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Invalid {
-    /// It was not written to its end.
+    /// The manifest is missing.
     #[error("it is not complete")]
     Incomplete,
-    /// The records are not those that were written.
+    /// The records do not match the manifest.
     #[error("its records do not agree with its manifest")]
     Mismatch,
-    /// A record is damaged, or of a newer version.
+    /// A record is corrupt or was written by a newer version.
     #[error("record {number} cannot be read")]
     Record {
-        /// Its position, from 0.
+        /// Its zero-based position.
         number: u64,
     },
-    /// It was written by another version.
+    /// The format version is unsupported.
     #[error("its format is version {found}, and this program reads version {FORMAT}")]
     Format {
-        /// The version of the format.
+        /// The checkpoint's format version.
         found: u32,
     },
-    /// The cluster has an apply version that this program does not support.
+    /// This binary does not support the cluster's apply version.
     #[error("it needs apply version {needed}, and this program supports {APPLY_VERSION}")]
     ApplyVersion {
-        /// The version of the cluster.
+        /// The cluster's apply version.
         needed: u32,
     },
 }
 
-/// The records of a frozen view, made from its parts, with the manifest at the end. Each record is
-/// encoded when the iterator reaches it. Without the last part there is no manifest.
+/// Lazily encodes the parts of a frozen state as records. The manifest follows the last part, and
+/// is omitted if that part never arrives.
 pub fn records(mut parts: impl Iterator<Item = Part>) -> impl Iterator<Item = Bytes> {
     let mut sum = Sum::default();
     let mut bodies: Box<dyn Iterator<Item = Body>> = Box::new(iter::empty());
@@ -116,7 +116,7 @@ impl FrozenState {
         records(iter::once(Part::Rest(Box::new(self))))
     }
 
-    /// The records before the manifest, and the manifest.
+    /// Returns the data records and the manifest.
     fn into_bodies(self) -> (impl Iterator<Item = Body>, CheckpointManifest) {
         let Self {
             cluster,
@@ -137,9 +137,8 @@ impl FrozenState {
             past,
             orders,
         } = keyspace;
-        // The newest format that all members of the apply version in force can read. So each of
-        // them can get this checkpoint, and an upgrade can be undone until all members have agreed
-        // on the next version.
+        // Use the newest format that the active apply version supports, so that every member can
+        // install this checkpoint and an upgrade can be rolled back until the version is raised.
         let format = match system.apply_version() {
             0..ORDERS_SINCE => 1,
             ORDERS_SINCE..RECORDS_SINCE => 2,
@@ -189,7 +188,7 @@ impl Verifier {
         self.decode(bytes).map(|_| ())
     }
 
-    /// The manifest, if the records are complete and undamaged.
+    /// Returns the manifest if the records are complete and intact.
     pub fn finish(self) -> Result<CheckpointManifest, Invalid> {
         let manifest = self.manifest.ok_or(Invalid::Incomplete)?;
         if !(1..=FORMAT).contains(&manifest.format) {
@@ -219,7 +218,7 @@ impl Verifier {
     }
 }
 
-/// Rebuilds a frozen view from its records, in order.
+/// Rebuilds a frozen state from its records, in order.
 #[derive(Debug, Default)]
 pub struct Reader {
     verifier: Verifier,
@@ -230,7 +229,7 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Takes the next record.
+    /// Consumes the next record.
     pub fn take(&mut self, bytes: &[u8]) -> Result<(), Invalid> {
         let number = self.verifier.sum.records;
         let Some(body) = self.verifier.decode(bytes)? else {
@@ -239,7 +238,7 @@ impl Reader {
         self.keep(body).ok_or(Invalid::Record { number })
     }
 
-    /// The state, if the records are complete and undamaged.
+    /// Returns the state if the records are complete and intact.
     pub fn finish(self) -> Result<FrozenState, Invalid> {
         let manifest = self.verifier.finish()?;
         let needed = self.system.apply_version();
@@ -331,11 +330,11 @@ impl Reader {
     }
 }
 
-/// The number and hash of the records before the manifest.
+/// The count and hash of the records before the manifest.
 #[derive(Debug, Default)]
 pub(super) struct Sum {
     records: u64,
-    /// The hash of the newest record, seeded with that of the record before it.
+    /// The hash of the latest record, seeded with the previous hash.
     hash: u64,
 }
 
@@ -345,7 +344,7 @@ impl Sum {
         self.hash = xxh3_64_with_seed(record, self.hash);
     }
 
-    /// The manifest for these records. Its hash also covers the manifest itself.
+    /// Completes the manifest. Its hash also covers the manifest itself.
     pub(super) fn seal(&self, manifest: CheckpointManifest) -> CheckpointManifest {
         let mut sealed = CheckpointManifest {
             records: self.records,
@@ -357,14 +356,14 @@ impl Sum {
     }
 }
 
-/// A record as it is stored.
+/// Encodes a record for storage.
 pub fn encode(body: Body) -> Bytes {
     let record = CheckpointRecord { record: Some(body) };
     record.encode_to_vec().into()
 }
 
-/// Decodes a record. `None` if it has unknown fields, which decoding would drop. Copies keys and
-/// values, so that none keeps the whole record in memory.
+/// Decodes a record. Returns `None` if it has unknown fields, which decoding would drop. Keys and
+/// values are copied so that they do not pin the record's buffer.
 pub fn decode(bytes: &[u8]) -> Option<Body> {
     let record = CheckpointRecord::decode(bytes).ok()?;
     if record.encoded_len() == bytes.len() {
@@ -394,7 +393,7 @@ fn version(ended_revision: Revision, record: Record) -> CheckpointVersion {
     }
 }
 
-/// The revision that ended a stored version, or 0, and the version itself.
+/// Returns the revision that ended a stored version (or 0) and the version itself.
 pub fn keyspace_record(version: CheckpointVersion) -> (Revision, Record) {
     let CheckpointVersion {
         key,
@@ -536,7 +535,7 @@ fn secret_bytes(secret: Option<Secret>) -> Bytes {
     })
 }
 
-/// `None` if this is neither a secret nor empty.
+/// `None` if the bytes are neither a valid secret nor empty.
 fn secret_of(bytes: &Bytes) -> Option<Option<Secret>> {
     if bytes.is_empty() {
         return Some(None);
@@ -605,7 +604,7 @@ fn system_records(system: System) -> impl Iterator<Item = Body> {
         .to_records()
         .into_iter()
         .flat_map(|(auth, users, roles)| {
-            // Roles come first, since the rights of users follow from them.
+            // Roles come first, since user permissions are derived from them.
             let roles = roles.into_iter().map(Body::Role);
             let users = users.into_iter().map(Body::User);
             iter::once(Body::Auth(auth)).chain(roles).chain(users)
@@ -658,7 +657,7 @@ fn reason_code(reason: EndReason) -> checkpoint_ended::Reason {
     }
 }
 
-/// `None` for `Unknown`, since no session is recorded as ended for an unknown reason.
+/// `None` for `Unknown`, which is never recorded.
 fn end_reason(reason: checkpoint_ended::Reason) -> Option<EndReason> {
     match reason {
         checkpoint_ended::Reason::Expired => Some(EndReason::Expired),
@@ -797,7 +796,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_reordered_or_extra_records_are_refused() {
+    fn missing_reordered_or_extra_records_are_rejected() {
         let whole: Vec<Bytes> = frozen().into_records().collect();
         for length in 0..whole.len() {
             let cut = whole[..length].iter().cloned();
@@ -831,7 +830,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_format_and_unknown_fields_are_refused() {
+    fn a_newer_format_and_unknown_fields_are_rejected() {
         let mut row: Vec<Bytes> = frozen().into_records().collect();
         let Some(Body::Manifest(manifest)) = decode(&row.pop().unwrap()) else {
             panic!("the last record is the manifest");

@@ -1,19 +1,19 @@
-//! Decides when a checkpoint is due, and up to where the log can be compacted.
+//! Decides when a checkpoint is due and how far the log can be compacted.
 
 use crate::{ids::Index, limits, planted};
 
-/// See the module. One checkpoint is written at a time.
+/// The checkpoint schedule. Only one checkpoint is written at a time.
 #[derive(Debug)]
 pub struct Schedule {
     /// Entries between two checkpoints.
     every: Index,
-    /// Above this size, the log is not kept for members that lag behind.
+    /// Above this size, the log is not retained for lagging members.
     log_bytes_max: u64,
     /// The newest durable checkpoint; 0 for none.
     newest: Index,
-    /// The checkpoint before that.
+    /// The previous checkpoint.
     older: Index,
-    /// How many bytes had been written to the log when the newest checkpoint was begun.
+    /// Total bytes written to the log when the newest checkpoint was started.
     begun_bytes: u64,
     is_writing: bool,
     /// Another member needs a checkpoint that includes this entry.
@@ -21,8 +21,8 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// The schedule after a start from the checkpoint `newest`; 0 for none. There may be an older
-    /// checkpoint, but the start did not verify it, so it does not count.
+    /// Creates the schedule after restoring checkpoint `newest` (0 for none). An older checkpoint
+    /// may exist, but it was not verified at startup and does not count.
     pub fn new(every: Index, log_bytes_max: u64, newest: Index) -> Self {
         Self {
             every: every.max(1),
@@ -35,13 +35,13 @@ impl Schedule {
         }
     }
 
-    /// Another member needs a checkpoint that includes this entry.
+    /// Requests a checkpoint that includes this entry, for another member.
     pub fn want(&mut self, at_least: Index) {
         self.wanted = at_least;
     }
 
-    /// Whether to begin a checkpoint now, of a state with this size. That is so if enough entries
-    /// were applied or enough bytes logged since the newest, or if another member needs one.
+    /// Whether to start a checkpoint now: enough entries were applied or bytes logged since the
+    /// last one, or another member needs one.
     pub fn is_due(&self, applied: Index, written_bytes: u64, state_bytes: u64) -> bool {
         let entries = applied.saturating_sub(self.newest);
         let bytes = written_bytes.saturating_sub(self.begun_bytes);
@@ -50,15 +50,15 @@ impl Schedule {
         is_enough && entries > 0 && !self.is_writing
     }
 
-    /// After how many bytes of log a checkpoint is worth its cost: as many as it writes and reads
-    /// back. That is about a third of `state_bytes`, which include the memory around the keys. So
-    /// checkpoints cost about as much as the log, however large the state is.
+    /// The log bytes that justify a checkpoint: as many as it writes and reads back, or about a
+    /// third of `state_bytes`, which includes memory overhead. Checkpoints thus cost about as much
+    /// as the log at any state size.
     fn enough(&self, state_bytes: u64) -> u64 {
         let as_many = (state_bytes / 3).min(self.log_bytes_max / 4);
         as_many.max(limits::CHECKPOINT_LOG_BYTES)
     }
 
-    /// Notes that the checkpoint of this entry is being written.
+    /// Records that a checkpoint at this entry is being written.
     pub fn begin(&mut self, at: Index, written_bytes: u64) {
         self.is_writing = true;
         self.begun_bytes = written_bytes;
@@ -73,27 +73,26 @@ impl Schedule {
         self.is_writing
     }
 
-    /// Notes that another member's checkpoint is being received. None is written meanwhile, and
-    /// none must be in progress.
+    /// Records that a checkpoint is being received. No write may be in progress, and none starts.
     pub fn receive(&mut self) {
         debug_assert!(!self.is_writing, "one at a time");
         self.is_writing = true;
     }
 
-    /// Notes that receiving has ended, with or without a checkpoint. The next one can be written.
+    /// Records that receiving has ended, successfully or not.
     pub fn received(&mut self) {
         self.is_writing = false;
     }
 
-    /// Replaces all checkpoints by one that was received from another member.
+    /// Replaces all checkpoints with one received from another member.
     ///
-    /// Panics if one is being written: its state is being replaced, so it would never be completed.
+    /// Panics if one is being written: its state is being replaced, so it would never complete.
     pub fn install(&mut self, at: Index) {
         assert!(!self.is_writing, "the state goes that is being written");
         (self.older, self.newest) = (0, at);
     }
 
-    /// Notes that this checkpoint is durable and was read back.
+    /// Records that this checkpoint is durable and verified.
     pub fn complete(&mut self, at: Index) {
         self.is_writing = false;
         self.older = self.newest;
@@ -105,12 +104,12 @@ impl Schedule {
         self.newest
     }
 
-    /// Up to where the log can be compacted.
+    /// Returns the index up to which the log can be compacted.
     ///
-    /// Never beyond the older checkpoint, so that damage to the newer one does no harm. Also not
-    /// beyond `min_matched`, since other members may need the entries after it, unless the log gets
-    /// too large. Members that lack such entries get a checkpoint instead. While it is being sent,
-    /// they need the entries after it (`sent`), which are kept until the log has twice that size.
+    /// Never exceeds the older checkpoint, so corruption of the newer one is recoverable. Entries
+    /// after `min_matched` are retained for other members unless the log grows too large; those
+    /// members then get a checkpoint. Entries after a checkpoint in transfer (`sent`) are retained
+    /// until the log reaches twice that size.
     pub fn compact_log(&self, min_matched: Index, sent: Option<Index>, log_bytes: u64) -> Index {
         if log_bytes > self.log_bytes_max.saturating_mul(2) {
             self.older
@@ -146,7 +145,7 @@ mod tests {
         let large = 6 * limits::CHECKPOINT_LOG_BYTES;
         assert!(!schedule.is_due(51, large / 3 - 1, large));
         assert!(schedule.is_due(51, large / 3, large));
-        // However large the state is, the log has space for what two checkpoints leave in it.
+        // At any state size, the log has room for the entries of two checkpoint intervals.
         assert!(schedule.is_due(51, limits::LOG_BYTES_MAX / 4, u64::MAX));
     }
 

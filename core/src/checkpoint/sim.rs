@@ -1,4 +1,4 @@
-//! Checkpoints in memory, which a simulated crash can damage.
+//! An in-memory checkpoint store that can simulate crashes.
 
 use std::{
     collections::BTreeMap,
@@ -11,9 +11,9 @@ use bytes::Bytes;
 use super::{CheckpointStore, Slot};
 use crate::ids::Index;
 
-/// See the module. Clones are handles on the same store, so a test can crash a store that it has
-/// given away. Nothing here is random: the caller decides what a crash keeps, and is always asked
-/// in the same order.
+/// A simulated store. Clones share state, so a test can crash a store it has handed out. It is
+/// deterministic: the caller decides what survives a crash, and is always queried in the same
+/// order.
 #[derive(Clone, Debug, Default)]
 pub struct SimCheckpoints {
     stored: Arc<Mutex<BTreeMap<Slot, Stored>>>,
@@ -31,7 +31,7 @@ impl SimCheckpoints {
         Self::default()
     }
 
-    /// Begins to write a checkpoint. It is not durable before [`SimCheckpoints::sync`].
+    /// Starts writing a checkpoint. It is not durable until [`SimCheckpoints::sync`].
     pub fn begin(&mut self, slot: Slot, records: impl Iterator<Item = Bytes>) {
         let stored = Stored {
             records: records.collect(),
@@ -40,22 +40,21 @@ impl SimCheckpoints {
         self.stored().insert(slot, stored);
     }
 
-    /// Adds records to a checkpoint that was begun.
+    /// Appends records to a started checkpoint.
     pub fn append(&mut self, slot: Slot, records: impl Iterator<Item = Bytes>) {
         if let Some(stored) = self.stored().get_mut(&slot) {
             stored.records.extend(records);
         }
     }
 
-    /// Makes a checkpoint that was begun durable.
+    /// Makes a started checkpoint durable.
     pub fn sync(&mut self, slot: Slot) {
         if let Some(stored) = self.stored().get_mut(&slot) {
             stored.is_durable = true;
         }
     }
 
-    /// Simulates a power failure. A checkpoint that was not durable loses some or all of its
-    /// records. What is left is durable.
+    /// Simulates a power failure. Unsynced checkpoints lose some or all records; the rest persists.
     pub fn crash(&mut self, keep: &mut dyn FnMut() -> bool) {
         self.stored().retain(|_, stored| {
             if stored.is_durable {
@@ -67,11 +66,7 @@ impl SimCheckpoints {
         });
     }
 
-    /// Damages a durable checkpoint.
-    ///
-    /// # Panics
-    ///
-    /// If it is not there.
+    /// Corrupts a durable checkpoint. Panics if it does not exist.
     pub fn damage(&mut self, slot: Slot, change: impl FnOnce(&mut Vec<Bytes>)) {
         let mut stored = self.stored();
         change(
@@ -83,7 +78,7 @@ impl SimCheckpoints {
     }
 
     fn stored(&self) -> MutexGuard<'_, BTreeMap<Slot, Stored>> {
-        // Only `damage` can panic while it holds the lock, and then a test fails anyway.
+        // Only `damage` can panic under the lock, and then the test fails anyway.
         self.stored.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,4 +1,4 @@
-//! Chooses the checkpoint from which a start continues.
+//! Selects and restores a checkpoint at startup.
 
 use std::io;
 
@@ -10,14 +10,14 @@ use crate::{
     state::State,
 };
 
-/// The state from which the log continues. It comes from the newest checkpoint that verifies.
-/// Without one, it is the empty state if the log is complete.
+/// Restores the newest valid checkpoint, or the empty state if there is none and the log is
+/// complete.
 ///
-/// `None` if there is no such state. The member then still has its term, its vote and its log, and
-/// gets a checkpoint from the leader. A single member has no leader to ask, so it gets an error.
+/// Returns `None` if neither is possible. The member keeps its term, vote and log, and fetches a
+/// checkpoint from the leader. A sole member has no leader to fetch from and gets an error.
 ///
-/// This changes nothing on disk, with one exception: if the log says that the member has switched
-/// to another member's checkpoint, it completes the switch.
+/// Changes nothing on disk, except to finish installing a received checkpoint that the log already
+/// continues from.
 pub fn restore<M: Machine>(
     store: &mut impl CheckpointStore,
     recovered: &Recovered,
@@ -46,14 +46,14 @@ pub fn restore<M: Machine>(
     Ok(Some(chosen.map_or_else(new, State::restore)))
 }
 
-/// The checkpoint of another member, if the log continues from it.
+/// The received checkpoint, if the log continues from it.
 fn incoming(store: &impl CheckpointStore, recovered: &Recovered) -> Option<FrozenState> {
     let frozen = read(store, Slot::Incoming).ok()?;
     check(&frozen, recovered).is_ok().then_some(frozen)
 }
 
-/// The first checkpoint that is valid, of those that `newest_first` reads; `None` if the start
-/// needs only a complete log. Reads no more of them than needed.
+/// Returns the first valid checkpoint from `newest_first`, reading no more than needed. `None`
+/// means that there is none and the log is complete.
 pub fn choose(
     newest_first: &mut impl Iterator<Item = (Index, Result<FrozenState, ReadError>)>,
     recovered: &Recovered,
@@ -64,7 +64,7 @@ pub fn choose(
                 check(&frozen, recovered)?;
                 return Ok(Some(frozen));
             }
-            // This includes checkpoints that were not completed.
+            // Includes incomplete checkpoints.
             Err(reason) => tracing::warn!(checkpoint = at, %reason, "passed over a checkpoint"),
         }
     }
@@ -86,8 +86,7 @@ pub fn read(store: &impl CheckpointStore, slot: impl Into<Slot>) -> Result<Froze
     }
 }
 
-/// Verifies the records of a checkpoint that was just written. Unlike [`read`], it does not
-/// interpret them, and keeps none in memory.
+/// Verifies a newly written checkpoint. Unlike [`read`], does not interpret or retain its records.
 pub fn verify(store: &impl CheckpointStore, at: Index) -> Result<(), ReadError> {
     let mut verifier = Verifier::default();
     each(store, at.into(), |record| verifier.take(record))?;
@@ -110,7 +109,7 @@ fn each(
     Ok(taken?)
 }
 
-/// Checks that the log continues where a checkpoint ends.
+/// Checks that the log continues from the checkpoint.
 fn check(frozen: &FrozenState, recovered: &Recovered) -> Result<(), RestoreError> {
     let FrozenState {
         cluster,
@@ -147,12 +146,12 @@ pub enum ReadError {
     /// It cannot be read.
     #[error("it cannot be read: {0}")]
     Io(#[from] io::Error),
-    /// It is incomplete or damaged.
+    /// It is incomplete or corrupt.
     #[error(transparent)]
     Invalid(#[from] Invalid),
 }
 
-/// The advice for all errors below.
+/// The advice appended to the errors below.
 const REMEDY: &str = "nothing was changed: restore this directory as it was";
 
 /// Why a member cannot start from its checkpoints and its log.
@@ -161,7 +160,7 @@ pub enum RestoreError {
     /// The checkpoints cannot be listed.
     #[error("listing the checkpoints failed")]
     Store(#[source] io::Error),
-    /// The log was compacted, and no valid checkpoint has the entries that are gone.
+    /// The log was compacted, and no valid checkpoint covers the removed entries.
     #[error(
         "the log begins with entry {first}, and no checkpoint that is whole holds what was \
          before; {REMEDY}"
@@ -173,7 +172,7 @@ pub enum RestoreError {
     /// The only valid checkpoint ends before the log begins.
     #[error("the checkpoint ends with entry {applied}, and the log begins with {first}; {REMEDY}")]
     Gap {
-        /// The newest entry of the checkpoint.
+        /// The checkpoint's last entry.
         applied: Index,
         /// The first entry of the log.
         first: Index,
@@ -181,21 +180,21 @@ pub enum RestoreError {
     /// The log has lost entries that were durable.
     #[error("the checkpoint holds entry {applied}, and the log ends before entry {next}; {REMEDY}")]
     LogTooShort {
-        /// The newest entry of the checkpoint.
+        /// The checkpoint's last entry.
         applied: Index,
-        /// The entry after the newest of the log.
+        /// The index after the log's last entry.
         next: Index,
     },
-    /// The checkpoint was made from other entries than those in the log.
+    /// The checkpoint and the log have different histories.
     #[error("the checkpoint and the log differ in entry {applied}; {REMEDY}")]
     OtherHistory {
-        /// The newest entry of the checkpoint.
+        /// The checkpoint's last entry.
         applied: Index,
     },
     /// The checkpoint belongs to another cluster.
     #[error("the checkpoint belongs to another cluster ({found:x}); {REMEDY}")]
     OtherCluster {
-        /// The cluster it belongs to.
+        /// The checkpoint's cluster id.
         found: u64,
     },
 }

@@ -1,8 +1,7 @@
-//! The interface to the storage of checkpoints.
+//! The checkpoint storage interface.
 //!
-//! [`FjallCheckpoints`](super::FjallCheckpoints) is the real one.
-//! [`SimCheckpoints`](super::SimCheckpoints) keeps them in memory, and can crash while one is
-//! written.
+//! [`FjallCheckpoints`](super::FjallCheckpoints) is the production implementation;
+//! [`SimCheckpoints`](super::SimCheckpoints) is in memory and can simulate crashes.
 
 use std::io;
 
@@ -15,8 +14,7 @@ use crate::ids::Index;
 pub enum Slot {
     /// The checkpoint that ends with this entry.
     At(Index),
-    /// A checkpoint that comes from another member. This member must not use it before its log says
-    /// so.
+    /// A checkpoint received from another member. Unusable until the log continues from it.
     Incoming,
 }
 
@@ -26,20 +24,18 @@ impl From<Index> for Slot {
     }
 }
 
-/// Stores checkpoints, each named by its newest entry. The content is not trusted: whoever reads a
-/// checkpoint verifies its records.
+/// Stores checkpoints, each named by its last entry. Contents are untrusted: readers verify them.
 pub trait CheckpointStore {
-    /// All checkpoints, complete or not, in ascending order. The incoming one is left out.
+    /// Lists all checkpoints except the incoming one, complete or not, in ascending order.
     fn list(&self) -> io::Result<Vec<Index>>;
-    /// Passes the records of a checkpoint to `take` in the order in which they were written, until
-    /// `take` returns false.
+    /// Passes a checkpoint's records to `take` in write order, until it returns false.
     fn read(&self, slot: Slot, take: &mut dyn FnMut(&[u8]) -> bool) -> io::Result<()>;
-    /// Writes a checkpoint, replacing the one in this slot. It is durable when this returns. After
-    /// a failure or a crash the slot may be empty or incomplete.
+    /// Durably writes a checkpoint, replacing the one in this slot. After a failure or crash, the
+    /// slot may be empty or incomplete.
     fn write(&mut self, slot: Slot, records: &mut dyn Iterator<Item = Bytes>) -> io::Result<()>;
-    /// Renames the incoming checkpoint to that of an entry, replacing one that exists. This is
-    /// durable when it returns; a crash leaves the slot as it was before or after.
+    /// Renames the incoming checkpoint to `at`, replacing any existing one. Durable on return; a
+    /// crash leaves the slot in its old or new state.
     fn adopt(&mut self, at: Index) -> io::Result<()>;
-    /// Removes a checkpoint, unless it does not exist or somebody reads it.
+    /// Removes a checkpoint. Does nothing if it is missing or being read.
     fn remove(&mut self, slot: Slot) -> io::Result<()>;
 }

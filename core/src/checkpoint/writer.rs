@@ -1,5 +1,4 @@
-//! The thread that writes checkpoints, this member's own and those received from others, so that
-//! the node's thread does not have to wait.
+//! The background thread that writes local and received checkpoints.
 
 use std::{
     io,
@@ -19,21 +18,21 @@ use bytes::Bytes;
 use super::{CheckpointStore, Invalid, Part, ReadError, Slot, read, records, verify};
 use crate::{ids::Index, limits, machine::Machine, state::State};
 
-/// How often the thread checks whether it has to end while it waits for records.
+/// How often the thread checks for shutdown while waiting for records.
 const GIVEN_UP_EVERY: Duration = Duration::from_millis(50);
 
-/// Takes the records of another member's checkpoint, in order and many at a time. Dropping it ends
-/// the checkpoint; the records themselves show whether they are complete.
+/// Accepts another member's checkpoint records, in order and in batches. Dropping it ends the
+/// transfer; the manifest shows whether the checkpoint is complete.
 pub type Sink = SyncSender<Vec<Bytes>>;
 
-/// See the module. Dropping it aborts the checkpoint that is being written.
+/// A handle to the writer thread. Dropping it aborts the checkpoint in progress.
 #[derive(Debug)]
 pub struct Writer<M: Machine> {
-    /// `None` once the thread has to end.
+    /// `None` once shutdown has begun.
     orders: Option<Sender<Order>>,
-    /// Takes the parts of the checkpoint that is being written.
+    /// Accepts the parts of the checkpoint in progress.
     parts: Option<Sender<Part>>,
-    /// How many parts wait to be written.
+    /// The number of queued parts.
     waiting: Arc<AtomicUsize>,
     results: Receiver<Result<Done<M>, WriteError>>,
     is_given_up: Arc<AtomicBool>,
@@ -52,21 +51,21 @@ enum Order {
     Adopt(Index),
 }
 
-/// The parts of a checkpoint, as the node's thread sends them.
+/// The receiving end for a checkpoint's parts.
 #[derive(Debug)]
 struct Parts {
     parts: Receiver<Part>,
     waiting: Arc<AtomicUsize>,
 }
 
-/// What the thread has done.
+/// A task that the thread has completed.
 #[derive(Debug)]
 pub enum Done<M: Machine> {
-    /// The checkpoint of this entry is durable, and was read back.
+    /// The checkpoint at this entry is durable and verified.
     Written(Index),
-    /// Another member's checkpoint is durable, and this is its state. `Err` if it was not valid.
+    /// A received checkpoint is durable; holds its state, or `Err` if it was invalid.
     Received(Result<Box<State<M>>, Invalid>),
-    /// The received checkpoint is now that of this entry, and the only one.
+    /// The received checkpoint was renamed to this entry, and all others were removed.
     Adopted(Index),
 }
 
@@ -91,9 +90,9 @@ impl<M: Machine + Send + 'static> Writer<M> {
         })
     }
 
-    /// Orders a checkpoint of the entry `at`. `newest` is the newest valid one; 0 for none. While
-    /// the new one is written, `newest` and the one before it stay. Once it is durable, only
-    /// `newest` stays beside it. [`Self::take`] must then deliver its parts.
+    /// Starts a checkpoint at entry `at`; deliver its parts with [`Self::take`]. `newest` is the
+    /// newest valid checkpoint (0 for none). It is retained, as is its predecessor until the new
+    /// checkpoint is durable.
     pub fn begin(&mut self, at: Index, newest: Index) {
         let (sender, parts) = channel();
         self.parts = Some(sender);
@@ -105,12 +104,12 @@ impl<M: Machine + Send + 'static> Writer<M> {
         self.order(Order::Write { at, newest, parts });
     }
 
-    /// Whether another part may be sent, since only few wait to be written.
+    /// Whether the queue has room for another part.
     pub fn has_room(&self) -> bool {
         self.waiting.load(Ordering::Relaxed) < limits::CHECKPOINT_PARTS_WAITING_MAX
     }
 
-    /// Sends the next part of the checkpoint that was begun.
+    /// Sends the next part of the checkpoint in progress.
     pub fn take(&mut self, part: Part) {
         let is_last = matches!(part, Part::Rest(_));
         self.waiting.fetch_add(1, Ordering::Relaxed);
@@ -123,16 +122,14 @@ impl<M: Machine + Send + 'static> Writer<M> {
         }
     }
 
-    /// Orders that another member's records be written to the incoming slot. The sink blocks if the
-    /// disk is too slow.
+    /// Starts writing received records to the incoming slot. The sink blocks if the disk is slow.
     pub fn receive(&self) -> Sink {
         let (sink, records) = sync_channel(limits::CHECKPOINT_CHUNKS_QUEUED_MAX);
         self.order(Order::Receive(records));
         sink
     }
 
-    /// Orders that the incoming checkpoint become that of an entry, as the log says. All others are
-    /// removed.
+    /// Renames the incoming checkpoint to `at`, to match the log, and removes all others.
     pub fn adopt(&self, at: Index) {
         self.order(Order::Adopt(at));
     }
@@ -144,7 +141,7 @@ impl<M: Machine + Send + 'static> Writer<M> {
         }
     }
 
-    /// The next result of the thread, if there is one. No others follow an error.
+    /// Returns the thread's next result, if any. An error is final.
     pub fn poll(&self) -> Option<Result<Done<M>, WriteError>> {
         match self.results.try_recv() {
             Ok(result) => Some(result),
@@ -159,7 +156,7 @@ impl<M: Machine> Drop for Writer<M> {
         self.is_given_up.store(true, Ordering::Relaxed);
         self.orders = None;
         if let Some(thread) = self.thread.take() {
-            // In a release build, a panic of the thread has ended the process already.
+            // In a release build, a panic in the thread has already aborted the process.
             thread.join().ok();
         }
     }
@@ -171,7 +168,7 @@ fn run<M: Machine>(
     done: &Sender<Result<Done<M>, WriteError>>,
     is_given_up: &AtomicBool,
 ) {
-    // The start did not use this checkpoint, so nobody needs it.
+    // Startup did not use this checkpoint, so it is obsolete.
     if let Err(error) = store.remove(Slot::Incoming) {
         done.send(Err(error.into())).ok();
         return;
@@ -249,7 +246,7 @@ impl Parts {
     }
 }
 
-/// The next item. `None` if the writer is being dropped, or if the sender is gone.
+/// The next item; `None` on shutdown or if the sender is gone.
 fn next<T>(incoming: &Receiver<T>, is_given_up: &AtomicBool) -> Option<T> {
     while !is_given_up.load(Ordering::Relaxed) {
         match incoming.recv_timeout(GIVEN_UP_EVERY) {
@@ -273,8 +270,8 @@ pub fn adopt(store: &mut impl CheckpointStore, at: Index) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes all checkpoints but this one and the one before it. A start may not have verified the
-/// older one, so it can be damaged. It stays anyway, since it may be the only one to fall back on.
+/// Removes all checkpoints except this one and its predecessor. The predecessor may be unverified
+/// and corrupt, but is retained because it may be the only fallback.
 pub fn keep_two(store: &mut impl CheckpointStore, newest: Index) -> io::Result<()> {
     let stored = store.list()?;
     let before = stored.iter().copied().filter(|at| *at < newest).max();
@@ -286,16 +283,16 @@ pub fn keep_two(store: &mut impl CheckpointStore, newest: Index) -> io::Result<(
     Ok(())
 }
 
-/// Why the thread writes no more checkpoints.
+/// Why the writer thread stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
     /// The disk failed.
     #[error("writing a checkpoint failed: {0}")]
     Io(#[source] io::Error),
-    /// The disk is full. Once there is space again, a start continues from the earlier checkpoints.
+    /// The disk is full. Once space is freed, a restart recovers from the earlier checkpoints.
     #[error("writing a checkpoint failed: the disk is full; make space and start again")]
     Full(#[source] io::Error),
-    /// The checkpoint that was just written does not verify.
+    /// The newly written checkpoint failed verification.
     #[error("a checkpoint that was just written does not verify: {0}")]
     NotReadBack(#[source] ReadError),
     /// The thread has ended.
@@ -513,7 +510,7 @@ mod tests {
     }
 
     #[test]
-    fn a_received_checkpoint_replaces_all_others_only_once_it_is_complete_and_adopted() {
+    fn a_received_checkpoint_replaces_others_only_once_adopted() {
         let mut store = SimCheckpoints::new();
         let mut old = frozen(100).into_records();
         store.write(100.into(), &mut old).unwrap();
@@ -537,7 +534,7 @@ mod tests {
         writer.adopt(300);
         assert!(matches!(done(&writer), Done::Adopted(300)));
         assert_eq!(store.list().unwrap(), [300]);
-        // A sink without records does not keep the thread from ending.
+        // An idle sink does not block shutdown.
         let _sink = writer.receive();
         drop(writer);
     }

@@ -1,5 +1,4 @@
-//! Checks every message from a peer before raft-rs sees it. raft-rs panics on some messages that a
-//! correct peer never sends, and trusts others.
+//! Validates peer messages, since raft-rs panics on some invalid ones and trusts others.
 
 use raft::eraftpb::{Message, MessageType};
 
@@ -30,8 +29,8 @@ impl Consensus {
             MsgAppendResponse if message.reject && message.reject_hint > message.index => {
                 Err("rejects something else than was sent")
             }
-            // Only for the leader of that term: if this member led before a restart, a late answer
-            // may acknowledge more than its log holds now.
+            // Only for the leader of that term: if this member led before a restart, a late
+            // response may acknowledge more than its log now holds.
             MsgAppendResponse
                 if !message.reject
                     && self.leads()

@@ -1,5 +1,4 @@
-//! Confirmations by a quorum that the leader still leads: raft-rs' ReadIndex, with a new context
-//! each time.
+//! Leadership confirmation by a quorum: raft-rs' ReadIndex, with a unique context per request.
 
 use raft::ReadState;
 
@@ -7,10 +6,9 @@ use super::Consensus;
 use crate::ids::Index;
 
 impl Consensus {
-    /// Asks for a confirmation that this group's leader still leads. `sequence`
-    /// must never have been used before in this start of the process: a late
-    /// answer to an earlier one would confirm this one on a deposed leader (etcd
-    /// issue 20418). Node and boot make it unique in the cluster.
+    /// Requests a leadership confirmation. `sequence` must be unique within this process, or a late
+    /// response to an earlier request could confirm a deposed leader (etcd issue 20418). The node
+    /// and boot ids make it unique across the cluster.
     pub(crate) fn confirm(&mut self, sequence: u64) {
         let mut context = self.context_prefix();
         context.extend_from_slice(&sequence.to_be_bytes());

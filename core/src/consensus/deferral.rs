@@ -1,16 +1,14 @@
-//! Deferred appends.
+//! Defers and batches appends to followers outside the fastest quorum.
 //!
-//! An entry is committed once a quorum has synced it, so only the fastest followers matter for
-//! that. The others get the entries of a few turns in one message, and sync once for all of them.
-//! That saves their processor time and, where members share a disk, syncs that slow everyone down.
-//! Related: thrifty quorums in "There Is More Consensus in Egalitarian Parliaments" (Moraru et al.,
-//! SOSP 2013), section 6.
+//! Only the fastest followers determine commit latency. The others receive several iterations'
+//! entries in one message and sync once. That saves CPU time and, on a shared disk, syncs that slow
+//! down every member. Compare thrifty quorums in "There Is More Consensus in Egalitarian
+//! Parliaments" (Moraru et al., SOSP 2013), section 6.
 //!
-//! A follower that serves clients gets everything at once, since it answers them from what it has
-//! applied. But it is told to sync lazily ([`SYNC_LAZILY`]).
+//! A follower that serves clients receives appends immediately, since it responds from its applied
+//! state, but it syncs lazily ([`SYNC_LAZILY`]).
 //!
-//! If one of the fastest followers becomes slow, commits are late. Then all followers get
-//! everything at once, and sync at once, until the late entry is committed.
+//! If a commit is late, all followers receive and sync appends immediately until it completes.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry as Slot};
 
@@ -19,33 +17,30 @@ use raft::eraftpb::{Message, MessageType};
 
 use crate::ids::Index;
 
-/// The longest time for which an append is deferred. Clients that watch keys on such a follower see
-/// events that much later.
+/// The maximum deferral. Watchers on such a follower see events that much later.
 const DEFER_US: u64 = 2_000;
 
-/// A commit is late when it takes this many times as long as usual, and longer than most disks take
-/// to sync.
+/// A commit is late once it exceeds this multiple of the usual time and a typical disk sync.
 const LATE_TIMES: u64 = 8;
 const LATE_US: u64 = 2_000;
 
-/// How long another follower must have acknowledged more before it replaces an eager one. Whichever
-/// gets the newest entries first is ahead for a moment by chance, and each change costs syncs.
+/// How long a follower must stay ahead to replace an eager one. Any follower can be briefly ahead
+/// by chance, and each switch costs syncs.
 const OUTRUN_US: u64 = 1_000;
 
-/// The context of an append that the follower may sync lazily, since others are expected to sync it
-/// first.
+/// The context of an append that may be synced lazily, since other followers should sync it first.
 const SYNC_LAZILY: &[u8] = b"~";
 
-/// How long a follower counts as serving clients after it forwarded a request of theirs. Much
-/// shorter than the period of a health check, which reads as a client does.
+/// How long a follower counts as serving clients after forwarding a request. Much shorter than the
+/// period of health checks, which read like clients.
 const SERVES_US: u64 = 100_000;
 
-/// The deferred appends of a leader, and the followers that they are for.
+/// A leader's deferred appends.
 #[derive(Debug, Default)]
 pub(super) struct Deferral {
-    /// Followers whose appends are never deferred. With the leader they make a quorum.
+    /// Followers whose appends are never deferred. With the leader they form a quorum.
     eager: BTreeSet<u64>,
-    /// Since when other followers have acknowledged more than these.
+    /// Since when other followers have been ahead of the eager ones.
     outrun_since_us: Option<u64>,
     /// Until when each follower counts as serving clients.
     serves_until_us: BTreeMap<u64, u64>,
@@ -53,7 +48,7 @@ pub(super) struct Deferral {
     /// The entry whose commit is being timed.
     awaited: Option<Awaited>,
     is_late: bool,
-    /// The usual time to commit an entry, smoothed. Late commits do not count.
+    /// The smoothed commit latency, excluding late commits.
     typical_us: u64,
 }
 
@@ -71,31 +66,30 @@ struct DeferredAppend {
 }
 
 impl Deferral {
-    /// Notes that a client of this follower sent a request.
+    /// Records that a client of this follower sent a request.
     pub(super) fn serves(&mut self, follower: u64, now_us: u64) {
         self.serves_until_us.insert(follower, now_us + SERVES_US);
     }
 
-    /// Whether an append to this follower is being deferred.
     pub(super) fn holds(&self, follower: u64) -> bool {
         self.held.contains_key(&follower)
     }
 
-    /// When a deferred append must leave, or a commit becomes late.
+    /// When a deferred append is due or a commit becomes late.
     pub(super) fn next_due_us(&self) -> Option<u64> {
         let late_us = self.late_at_us().filter(|_| !self.is_late);
         let held_us = self.held.values().map(|held| held.due_us);
         held_us.chain(late_us).min()
     }
 
-    /// This node does not lead any more: drops the deferred appends.
+    /// Drops the deferred appends after losing leadership.
     pub(super) fn forget(&mut self) {
         self.held.clear();
         self.awaited = None;
         self.is_late = false;
     }
 
-    /// Notes the last and the committed entry. Returns true once when a commit becomes late.
+    /// Records the last and committed indexes. Returns true once when a commit becomes late.
     pub(super) fn becomes_late(&mut self, last: Index, committed: Index, now_us: u64) -> bool {
         if let Some(awaited) = &self.awaited {
             if committed < awaited.entry {
@@ -123,9 +117,8 @@ impl Deferral {
         Some(awaited.since_us + after_us)
     }
 
-    /// Chooses the eager followers: those that acknowledged most, as many as make a quorum with the
-    /// leader. A tie keeps the present choice, or a slow follower would return whenever the cluster
-    /// is idle.
+    /// Chooses the most up-to-date followers as eager, enough to form a quorum with the leader.
+    /// Ties keep the current choice, or a slow follower would return whenever the cluster is idle.
     pub(super) fn choose(&mut self, matched: impl Iterator<Item = (u64, u64)>, now_us: u64) {
         let mut followers: Vec<_> = matched
             .map(|(id, matched)| (matched, self.eager.contains(&id), id))
@@ -147,9 +140,9 @@ impl Deferral {
             .retain(|_, until_us| *until_us > now_us);
     }
 
-    /// Returns which of these messages, and of the deferred ones, leave now. Appends to one
-    /// follower stay in order, and are merged if they are contiguous. raft-rs would also merge
-    /// entries into an empty append that ends elsewhere.
+    /// Returns the new and deferred messages to send now. Appends to a follower stay in order and
+    /// are merged if contiguous. (raft-rs would also merge into an empty append that ends
+    /// elsewhere.)
     pub(super) fn pass(&mut self, messages: Vec<Message>, now_us: u64) -> Vec<Message> {
         let mut leaving = Vec::with_capacity(messages.len());
         for message in messages {
@@ -189,8 +182,7 @@ impl Deferral {
     }
 }
 
-/// Adds an append to the messages that leave, merged with the previous one to that follower if they
-/// are contiguous.
+/// Queues an append, merging it with the previous one to that follower if contiguous.
 fn push(leaving: &mut Vec<Message>, append: Message) {
     let is_before = |earlier: &&mut Message| {
         earlier.to == append.to && earlier.msg_type == MessageType::MsgAppend
@@ -207,7 +199,7 @@ fn lazily_synced(mut append: Message) -> Message {
     append
 }
 
-/// Merges an append into the one before it. Returns it if they are not contiguous.
+/// Merges an append into the previous one, or returns it if they are not contiguous.
 #[expect(
     clippy::result_large_err,
     reason = "the message is moved on at once, and boxing each would cost more"
@@ -263,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn appends_to_the_fastest_follower_leave_at_once_and_others_are_merged_and_deferred() {
+    fn appends_to_slower_followers_are_deferred_and_merged() {
         let mut deferral = with_eager(&[(2, 5), (3, 4)]);
         let first = vec![append(2, 5, 1), append(3, 4, 2)];
         assert_eq!(seen(&deferral.pass(first, 10)), [(2, 5, 1)]);
@@ -301,7 +293,7 @@ mod tests {
         // Entry 6 is committed, so the next one is timed.
         assert!(!deferral.becomes_late(8, 6, 10 * LATE_US));
         assert!(deferral.becomes_late(8, 6, 11 * LATE_US));
-        // If all commits take almost too long, one may take longer.
+        // If all commits are almost late, the threshold rises.
         let almost = |entry| entry * (LATE_US - 1);
         assert!((20..40).all(|entry| !deferral.becomes_late(entry, entry - 1, almost(entry))));
         assert!(!deferral.becomes_late(40, 38, almost(42)));
@@ -335,18 +327,17 @@ mod tests {
     }
 
     #[test]
-    fn consecutive_appends_of_one_turn_are_merged() {
+    fn consecutive_appends_are_merged() {
         let mut deferral = with_eager(&[(2, 5), (3, 4)]);
         let turn = vec![append(2, 5, 0), append(2, 5, 1), append(2, 6, 2)];
         assert_eq!(seen(&deferral.pass(turn, 0)), [(2, 5, 3)]);
-        // A commit index after entries that the follower has not acknowledged, then a probe further
-        // back.
+        // A commit index beyond the follower's acknowledged entries, then an earlier probe.
         let gap = vec![append(2, 9, 0), append(2, 7, 2), append(2, 9, 1)];
         assert_eq!(seen(&deferral.pass(gap, 1)), [(2, 9, 0), (2, 7, 3)]);
     }
 
     #[test]
-    fn the_eager_followers_make_a_quorum_and_change_only_when_outrun_for_long() {
+    fn eager_followers_form_a_stable_quorum() {
         let mut deferral = with_eager(&[(2, 5), (3, 5), (4, 7), (5, 1)]);
         assert_eq!(deferral.eager, BTreeSet::from([3, 4]));
         deferral.choose([(2, 9), (3, 9), (4, 9), (5, 9)].into_iter(), 0);

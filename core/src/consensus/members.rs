@@ -1,12 +1,12 @@
-//! The roster as raft-rs' configuration.
+//! Keeps raft-rs' configuration in sync with the cluster configuration.
 //!
-//! A roster takes effect as soon as this member knows that it is committed, which may be long
-//! before the state has it. A leader proposes the next one only after that, so whoever has an
-//! entry with a roster knows that the one before is committed. raft-rs does not campaign while
-//! such an entry waits to be handed out. So a candidate is at most one roster behind its log.
+//! A configuration takes effect once this member knows it is committed, possibly long before it is
+//! applied. A leader proposes the next one only after that, so a configuration entry implies that
+//! the previous one is committed. raft-rs does not campaign while such an entry waits to be
+//! returned for applying, so a candidate is at most one configuration behind its log.
 //!
-//! A roster may also be ahead of the log, if another member has reported it. A candidate cannot win
-//! with that: each majority of the roster has a voter that holds its entry.
+//! A configuration reported by a peer may be ahead of the log. A candidate cannot win with it:
+//! every majority of that configuration includes a voter that holds its entry.
 
 use std::sync::Arc;
 
@@ -25,13 +25,12 @@ use crate::{
 };
 
 impl Consensus {
-    /// The newest roster that this member knows to be committed.
+    /// The newest cluster configuration known to be committed.
     pub(crate) fn roster(&self) -> &Arc<Roster> {
         &self.config.roster
     }
 
-    /// Whether this leader may propose the next roster: the one before is in force, and so is any
-    /// that an earlier leader has left in the log.
+    /// Whether this leader may propose a configuration: all earlier ones in its log are active.
     pub(crate) fn may_change_members(&self) -> bool {
         self.leads()
             && self.has_committed_in_term()
@@ -39,14 +38,14 @@ impl Consensus {
             && !self.is_handing_over()
     }
 
-    /// Appends an entry with the next roster. Returns false if that is impossible now.
+    /// Appends a configuration entry. Returns false if that is currently impossible.
     pub(crate) fn propose_roster(&mut self, data: Vec<u8>) -> bool {
         let entry = Entry {
             entry_type: EntryType::EntryConfChangeV2,
             data: data.into(),
             ..Entry::default()
         };
-        // Not by `propose_conf_change`, which wants raft-rs' own format in the log.
+        // `propose_conf_change` would require raft-rs' own format in the log.
         if !self.may_change_members() || !self.raw.raft.append_entry(&mut [entry]) {
             return false;
         }
@@ -55,14 +54,14 @@ impl Consensus {
         true
     }
 
-    /// Up to where this leader knows that a member has its log.
+    /// The highest index known to be replicated to a member.
     pub(crate) fn matched(&self, node: NodeId) -> Index {
         let progress = self.raw.raft.prs().get(node.0);
         progress.map_or(0, |progress| progress.matched)
     }
 
-    /// Takes a committed roster that does not come from the log. A leader waits until it has
-    /// stepped down, since its acknowledgements count only under the rosters of its own log.
+    /// Adopts a committed configuration from outside the log. A leader defers this until it steps
+    /// down, since its acknowledgements count only under the configurations in its own log.
     pub(crate) fn learn(&mut self, roster: &Arc<Roster>) {
         if !self.leads() {
             self.switch_to(roster);
@@ -71,7 +70,7 @@ impl Consensus {
         }
     }
 
-    /// Switches to the newest committed roster of the log, or to one that had to wait.
+    /// Switches to the newest committed configuration in the log, or to a deferred one.
     pub(super) fn follow_log(&mut self) {
         if self.reported.version > self.roster().version {
             self.learn(&Arc::clone(&self.reported));
@@ -79,7 +78,7 @@ impl Consensus {
         let committed = self.committed();
         let committed = planted!(ChangeMembersBeforeTheCommit, self.last_index(), committed);
         let entry = self.raw.mut_store().take_change(committed);
-        // An entry that cannot be read stops the node when it is applied.
+        // An undecodable entry stops the node when it is applied.
         if let Some(roster) = entry.and_then(roster_in) {
             self.switch_to(&Arc::new(roster));
         }
@@ -89,8 +88,8 @@ impl Consensus {
         if roster.version <= self.config.roster.version {
             return;
         }
-        // Votes under the old roster must not count under the new one, and raft-rs panics in a
-        // leader that is no member.
+        // Votes under the old configuration must not count under the new one, and raft-rs panics if
+        // the leader is not a member.
         let goes_on = match self.raw.raft.state {
             StateRole::Follower => true,
             StateRole::Leader => roster.is_voter(self.config.node),
@@ -116,7 +115,7 @@ impl Consensus {
     }
 }
 
-/// The changes of single members that lead from one roster to another. New voters come first.
+/// The single-member changes from one configuration to another, new voters first.
 fn steps(from: &Roster, to: &Roster) -> Vec<(ConfChangeType, NodeId)> {
     let voters = to.voters().filter(|id| !from.is_voter(*id));
     let new = to.seats.keys().filter(|id| !from.seats.contains_key(id));

@@ -1,4 +1,4 @@
-//! The Raft log in memory, as raft-rs reads it.
+//! The in-memory Raft log that raft-rs reads.
 
 use std::collections::VecDeque;
 
@@ -19,20 +19,18 @@ use crate::{
 pub(super) struct MemoryLog {
     pub(super) hard_state: RaftHardState,
     pub(super) conf_state: ConfState,
-    /// The entry before the first one held, and its term; (0, 0) if the log is complete.
+    /// The index and term of the entry before the first one; (0, 0) if the log is complete.
     pub(super) last_included: (Index, Term),
-    /// The checkpoint that is offered to followers which need compacted entries: the last entry of
-    /// the newest durable one, and its term; (0, 0) for none.
+    /// The index and term of the newest durable checkpoint, offered to followers; (0, 0) for none.
     pub(super) offer: (Index, Term),
     /// The entry at index i has position i - 1 - the index of `last_included`.
     entries: VecDeque<Entry>,
-    /// The entries with a roster that has not been taken, in order.
+    /// The indexes of configuration entries not yet taken, in order.
     changes: Vec<Index>,
 }
 
 impl MemoryLog {
-    /// `before` is the last entry that the state includes, or the one after which the log was
-    /// restarted; (0, 0) for none.
+    /// `before` is the last applied entry, or the one after which the log restarted; or (0, 0).
     pub(super) fn new(
         conf_state: ConfState,
         before: (Index, Term),
@@ -87,7 +85,7 @@ impl MemoryLog {
         }
     }
 
-    /// The newest entry with a roster up to an index, once.
+    /// Takes the newest configuration entry up to an index.
     pub(super) fn take_change(&mut self, upto: Index) -> Option<&Entry> {
         let count = self.changes.partition_point(|index| *index <= upto);
         let newest = self.changes.drain(..count).next_back()?;
@@ -107,7 +105,7 @@ impl MemoryLog {
         self.last_included.0 + self.entries.len() as u64
     }
 
-    /// The position of an entry that exists or will; `None` if it was compacted.
+    /// The position of an existing or future entry; `None` if it was compacted.
     fn place(&self, index: Index) -> Option<usize> {
         let place = index.checked_sub(self.last_included.0 + 1)?;
         Some(usize::try_from(place).expect("indexes fit in memory"))
@@ -185,7 +183,7 @@ fn changes<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> impl Iterator<It
     entries.into_iter().filter(is_change).map(|it| it.index)
 }
 
-/// How many entries fit into so many bytes, but at least one.
+/// The number of entries that fit in `bytes_max`, but at least one.
 pub(super) fn fitting<'a>(
     entries: impl ExactSizeIterator<Item = &'a Entry>,
     bytes_max: u64,

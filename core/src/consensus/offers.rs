@@ -1,5 +1,4 @@
-//! Offers of checkpoints. The leader offers one to a follower that needs compacted entries. The
-//! follower then fetches the data separately.
+//! Checkpoint offers to followers that need compacted entries. The data is fetched separately.
 
 use raft::{
     ProgressState, SnapshotStatus,
@@ -13,7 +12,7 @@ use crate::{
 };
 
 impl Consensus {
-    /// Offers a checkpoint from now on, since it is durable. It includes the log up to this entry.
+    /// Starts offering the durable checkpoint at this entry.
     pub(crate) fn offer(&mut self, at: Index) {
         if let Ok(term) = self.raw.raft.raft_log.term(at)
             && term > 0
@@ -22,8 +21,8 @@ impl Consensus {
         }
     }
 
-    /// Repeats offers to followers that have not caught up. raft-rs sends such a follower nothing
-    /// but heartbeats, but the offer may be lost, or the follower may have restarted.
+    /// Resends offers to lagging followers. raft-rs sends them only heartbeats, but the offer may
+    /// have been lost or the follower restarted.
     pub(super) fn repeat_offers(&mut self) {
         let offered: Vec<u64> = self
             .raw
@@ -38,12 +37,11 @@ impl Consensus {
         }
     }
 
-    /// Resumes appends to a follower once this leader's log continues the follower's.
+    /// Resumes appends to a follower once the leader's log connects to the follower's.
     ///
-    /// raft-rs waits until a follower has the newest checkpoint that it was offered. While clients
-    /// write, there is always a newer one than the follower has just installed. But each answer to
-    /// a heartbeat says how far the follower's log is committed, so durable and equal to this
-    /// leader's.
+    /// raft-rs waits until the follower has the last checkpoint offered, but under write load there
+    /// is always a newer one. Instead, use the commit index in heartbeat responses: up to there the
+    /// follower's log is durable and matches the leader's.
     pub(super) fn resume_appends(&mut self, follower: NodeId) {
         if planted!(OfferTheNewestCheckpointAgain) {
             return;
@@ -62,11 +60,10 @@ impl Consensus {
         }
     }
 
-    /// If the message offers a checkpoint that this member needs, returns the checkpoint's last
-    /// entry and turns the message into an empty append at the commit index. raft-rs would drop the
-    /// log for the offer at once, while the checkpoint is not here yet. The answer tells the leader
-    /// where this member's log ends, which leaders of earlier versions learn in no other way.
-    /// raft-rs answers an offer that is not needed in the same way.
+    /// If the message offers a needed checkpoint, returns its last index and turns the message into
+    /// an empty append at the commit index; raft-rs would otherwise drop the log before the
+    /// checkpoint arrives. The response tells the leader where this member's log ends, which older
+    /// leaders learn in no other way. raft-rs responds to an unneeded offer in the same way.
     pub(super) fn take_offer(&self, message: &mut Message) -> Option<Index> {
         let metadata = message.get_snapshot().get_metadata();
         let (index, term) = (metadata.index, metadata.term);

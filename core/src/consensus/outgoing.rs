@@ -1,5 +1,4 @@
-//! Outgoing messages: which may leave now, which commits they tell followers of, and how they are
-//! encoded.
+//! Outgoing Raft messages: deferral, commit notifications and encoding.
 
 use bytes::Bytes;
 use protobuf::Message as _;
@@ -17,11 +16,11 @@ use crate::{
     limits,
 };
 
-/// The context of an append that needs no answer.
+/// The context of an append that needs no response.
 const NO_ANSWER: &[u8] = b"-";
 
 impl Consensus {
-    /// Returns which of these messages, and of the deferred ones, may leave now.
+    /// Returns the new and deferred messages to send now.
     pub(super) fn defer(&mut self, messages: Vec<Message>, now_us: u64) -> Vec<Message> {
         if !self.leads() {
             self.deferral.forget();
@@ -42,8 +41,7 @@ impl Consensus {
         leaving
     }
 
-    /// Whether an append has no entries and its receiver has acknowledged all entries before it.
-    /// Its answer would say nothing new.
+    /// Whether this is an empty append to an up-to-date follower, so that a response is redundant.
     fn has_only_commit(&self, message: &Message) -> bool {
         let receiver = self.raw.raft.prs().get(message.to);
         message.msg_type == MessageType::MsgAppend
@@ -51,8 +49,7 @@ impl Consensus {
             && receiver.is_some_and(|progress| progress.matched >= message.index)
     }
 
-    /// Passes a peer's message to raft-rs. If the sender wants no answer, drops the acknowledgement
-    /// that it expects, but nothing else.
+    /// Passes a peer's message to raft-rs. If no response is wanted, drops only the expected ack.
     pub(super) fn step_quietly(&mut self, message: Message) {
         let expected = (message.context == NO_ANSWER && message.entries.is_empty())
             .then_some((message.from, message.index));
@@ -67,8 +64,8 @@ impl Consensus {
         answers.pop_if(is_needless);
     }
 
-    /// Notes which commit a message tells its receiver of. For an append, that is at most its last
-    /// entry. A deferred append first gets the newest commit index.
+    /// Records the commit index that a message conveys, which for an append is at most its last
+    /// entry. A deferred append is first updated to the latest commit index.
     fn note_sent_commit(&mut self, message: &mut Message) {
         let commit = match message.msg_type {
             MessageType::MsgAppend => {
@@ -83,8 +80,7 @@ impl Consensus {
         *newest = commit.max(*newest);
     }
 
-    /// Whether some follower has entries up to `committed`, and no message, sent or deferred, tells
-    /// it that they are committed.
+    /// Whether a follower has entries up to `committed` but no sent or deferred commit notice.
     pub(crate) fn has_unsent_commit(&self, committed: Index) -> bool {
         self.behind_on_commit(committed).next().is_some()
     }
@@ -92,7 +88,7 @@ impl Consensus {
     fn behind_on_commit(&self, committed: Index) -> impl Iterator<Item = u64> {
         let leads = self.leads();
         let is_unsent = move |(id, progress): &(u64, &Progress)| {
-            // A follower applies what it has received, even before its disk has it.
+            // A follower applies received entries even before persisting them.
             let got = match progress.state {
                 ProgressState::Replicate => progress.next_idx - 1,
                 ProgressState::Probe | ProgressState::Snapshot => progress.matched,
@@ -108,21 +104,20 @@ impl Consensus {
         self.sent_commits.get(&follower).copied().unwrap_or(0)
     }
 
-    /// Tells followers of the newest commit without waiting for an append. Under load, the next
-    /// append tells them, which halves the messages and turns for each entry.
+    /// Notifies followers of the latest commit without waiting for an append. Under load the next
+    /// append carries it instead, which halves the messages and iterations per entry.
     pub(crate) fn broadcast_commit(&mut self) {
         let committed = self.committed();
         let behind_on_commit: Vec<_> = self.behind_on_commit(committed).collect();
         for follower in behind_on_commit {
             self.send_commit(NodeId(follower), committed);
-            // A follower that takes no appends now learns of it from a heartbeat.
+            // A follower whose appends are paused learns of it from a heartbeat.
             self.sent_commits.insert(follower, committed);
         }
     }
 
-    /// Tells one follower at once that an entry is committed, unless a message has. This merges
-    /// with other appends to it in this turn. A follower that takes no appends now learns of it
-    /// from the next one.
+    /// Notifies one follower of a commit unless already done, merging with other appends in this
+    /// iteration. A follower whose appends are paused learns of it from the next one.
     pub(crate) fn send_commit(&mut self, follower: NodeId, entry: Index) {
         let is_sent = self.sent_commit(follower.0) >= entry;
         if !is_sent && self.raw.raft.prs().get(follower.0).is_some() {
@@ -158,8 +153,8 @@ pub(super) fn encode(messages: Vec<Message>) -> Vec<(NodeId, Bytes)> {
         .collect()
 }
 
-/// Splits an append that is too long. raft-rs merges all appends of a turn to one receiver without
-/// a limit, so a follower that is far behind would get everything in one message.
+/// Splits an oversized append. raft-rs merges an iteration's appends to a follower without a limit,
+/// so one that is far behind would get everything in one message.
 fn split(mut message: Message) -> Vec<Message> {
     if fitting(message.entries.iter(), limits::APPEND_BYTES_MAX) == message.entries.len() {
         return vec![message];

@@ -1,8 +1,8 @@
-//! A file that is written in whole blocks and bypasses the page cache.
+//! Block-aligned direct I/O, bypassing the page cache.
 //!
-//! A log is not read while it is written, and each write waits for the disk anyway. The page cache
-//! would only add work: a copy, a dirty page, and a search for it at the next sync. Direct writes
-//! took a third less time when this was measured (docs/internals/decisions/speed.md).
+//! The log is not read while it is written, and each write waits for the disk anyway, so the page
+//! cache would only add a copy, a dirty page and a search for it at the next sync. In benchmarks,
+//! direct writes took a third less time (docs/internals/decisions/speed.md).
 
 use std::{
     fs::{File, OpenOptions},
@@ -23,28 +23,27 @@ const DIRECT: OFlags = OFlags::DIRECT;
 #[cfg(not(target_os = "linux"))]
 const DIRECT: OFlags = OFlags::empty();
 
-/// See the module. [`BlockFile::sync`] writes the data to the disk. Before that, data is written
-/// only if another part of the file has to be loaded.
+/// A file that buffers writes until [`BlockFile::sync`], or until another region must be loaded.
 #[derive(Debug)]
 pub(super) struct BlockFile {
     path: PathBuf,
     file: File,
-    /// False if the file system supports writes only through the page cache.
+    /// False if the file system does not support direct I/O.
     is_direct: bool,
-    /// The length that the caller has written; it may end within a block.
+    /// The logical length, which may end within a block.
     length: u64,
     part: Part,
-    /// The blocks of `part` that have yet to be written.
+    /// The dirty blocks of `part`.
     unwritten: Option<Range<usize>>,
     is_synced: bool,
 }
 
-/// The content of some blocks of the file, in aligned memory.
+/// A run of the file's blocks, in aligned memory.
 #[derive(Debug, Default)]
 struct Part {
-    /// Its offset in the file, at the beginning of a block.
+    /// The block-aligned file offset.
     start: u64,
-    /// One block longer than the content, so that this can begin at an aligned address.
+    /// One block longer than the content, to allow for alignment.
     room: Box<[u8]>,
     begin: usize,
 }
@@ -69,7 +68,7 @@ impl BlockFile {
         })
     }
 
-    /// Writes at an offset, which may be at the end of the file or before it.
+    /// Writes at an offset at or before the end of the file.
     pub(super) fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         if bytes.is_empty() {
             return Ok(());
@@ -83,7 +82,7 @@ impl BlockFile {
         let range = range.ok_or(io::ErrorKind::FileTooLarge)?;
         self.part.bytes_mut()[range.clone()].copy_from_slice(bytes);
         let blocks = range.start / BLOCK * BLOCK..range.end.next_multiple_of(BLOCK);
-        // The blocks between two writes have not changed, so writing them again does no harm.
+        // Blocks between two writes are unchanged, so rewriting them is harmless.
         self.unwritten = Some(match self.unwritten.take() {
             Some(others) => others.start.min(blocks.start)..others.end.max(blocks.end),
             None => blocks,
@@ -104,7 +103,7 @@ impl BlockFile {
         self.is_synced
     }
 
-    /// Adds unwritten data to the content that was read from the file system.
+    /// Overlays buffered writes on content read from the file system.
     pub(super) fn complete(&self, content: &mut Vec<u8>) -> io::Result<()> {
         let Some(unwritten) = &self.unwritten else {
             return Ok(());
@@ -139,8 +138,7 @@ impl BlockFile {
         Ok(())
     }
 
-    /// Loads the part of the file for a write. It loads more than that, since the next writes
-    /// follow behind.
+    /// Loads the region for a write, reading ahead for the sequential writes that follow.
     fn load(&mut self, offset: u64, end: u64) -> io::Result<Part> {
         const BLOCK_U64: u64 = BLOCK as u64;
         let start = offset / BLOCK_U64 * BLOCK_U64;
@@ -151,7 +149,7 @@ impl BlockFile {
         let mut part = Part::zeros(start, length);
         let mut at = start;
         while at < there {
-            // Reads whole blocks, as direct access requires.
+            // Direct I/O requires reading full blocks.
             let rest = &mut part.bytes_mut()[(at - start) as usize..];
             match self.file.read_at(rest, at) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
@@ -166,9 +164,8 @@ impl BlockFile {
         Ok(part)
     }
 
-    /// Opens the file again without direct access, if `error` can come from that. Some file systems
-    /// report only at the first read or write that they do not support it, or not with this block
-    /// size.
+    /// Reopens the file without direct I/O if that may have caused `error`. Some file systems
+    /// reject direct I/O, or this block size, only at the first read or write.
     fn through_the_cache(&self, error: io::Error) -> io::Result<File> {
         if error.kind() != io::ErrorKind::InvalidInput || !self.is_direct {
             return Err(error);
@@ -195,7 +192,7 @@ impl Part {
         &mut self.room[self.begin..self.begin + length]
     }
 
-    /// The range of these bytes in the part, if it has all of them.
+    /// Maps a file range into the buffer, if fully contained.
     fn range(&self, offset: u64, end: u64) -> Option<Range<usize>> {
         let begin = usize::try_from(offset.checked_sub(self.start)?).ok()?;
         let end = usize::try_from(end - self.start).ok()?;

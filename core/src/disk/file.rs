@@ -1,4 +1,4 @@
-//! The real file system.
+//! The [`Disk`] implementation for the real file system.
 
 use std::{
     ffi::OsStr,
@@ -10,7 +10,7 @@ use std::{
 
 use super::{Disk, blocks::BlockFile};
 
-/// A process holds a lock on this file as long as it uses the directory.
+/// The lock file, held while a process uses the directory.
 const LOCK: &str = "LOCK";
 
 /// A directory of the real file system. Only one process can use it at a time.
@@ -18,10 +18,9 @@ const LOCK: &str = "LOCK";
 pub struct FileDisk {
     path: PathBuf,
     directory: File,
-    /// The file written last. Only one is kept open, so that the number of file descriptors stays
-    /// small.
+    /// The file written last. Only one is kept open, to save file descriptors.
     current: Option<Current>,
-    /// Holds the lock. It is released when this is closed.
+    /// Holds the lock until dropped.
     _lock: File,
 }
 
@@ -53,8 +52,7 @@ impl FileDisk {
         })
     }
 
-    /// Opens an existing directory for reading. This creates nothing, not even the lock file, and
-    /// keeps writers out.
+    /// Opens an existing directory read-only and excludes writers. Does not create the lock file.
     ///
     /// Fails with [`io::ErrorKind::ResourceBusy`] if another process uses it.
     pub fn open_to_read(path: impl Into<PathBuf>) -> io::Result<Self> {
@@ -77,8 +75,7 @@ impl FileDisk {
     /// The open file with that name, created if it is missing.
     fn open_file(&mut self, name: &str) -> io::Result<&mut BlockFile> {
         if self.current.as_ref().is_none_or(|open| open.name != name) {
-            // The kernel reports a failed write-back only to descriptors that are open at that
-            // time. So a file must be synced before it is closed.
+            // Sync before closing: the kernel reports a failed write-back only to open descriptors.
             if let Some(mut open) = self.current.take()
                 && !open.file.is_synced()
             {
@@ -146,7 +143,7 @@ fn lock(path: &Path) -> io::Result<File> {
     held(lock.try_lock(), lock, path)
 }
 
-/// Returns the lock if taking it succeeded.
+/// Returns the lock file if locking succeeded.
 fn held(taken: Result<(), TryLockError>, lock: File, path: &Path) -> io::Result<File> {
     match taken {
         Ok(()) => Ok(lock),
@@ -161,7 +158,7 @@ fn held(taken: Result<(), TryLockError>, lock: File, path: &Path) -> io::Result<
     }
 }
 
-/// Makes it durable that the directory exists.
+/// Makes the directory's existence durable.
 fn sync_parent(path: &Path) -> io::Result<()> {
     let parent = match path.parent() {
         None => return Ok(()),
@@ -170,8 +167,7 @@ fn sync_parent(path: &Path) -> io::Result<()> {
     };
     match File::open(parent) {
         Ok(parent) => parent.sync_all(),
-        // A process may use a directory without read access to its parent. Then whoever created the
-        // directory must have synced the parent.
+        // The parent may be unreadable. The directory's creator must then have synced it.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         Err(error) => Err(error),
     }
@@ -210,7 +206,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(24))]
 
-        /// Neither the block size nor the part that is held in memory makes a difference.
+        /// Covers block boundaries and buffer reloads.
         #[test]
         fn writes_at_any_offset_and_length_are_read_back(
             steps in prop::collection::vec(
@@ -277,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn the_listing_leaves_out_directories_and_the_lock_file() {
+    fn the_listing_omits_directories_and_the_lock_file() {
         let scratch = Scratch::new("list");
         let data = scratch.join("data");
         let mut disk = FileDisk::open(&data).unwrap();

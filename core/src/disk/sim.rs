@@ -1,4 +1,4 @@
-//! A simulated disk in memory.
+//! A simulated in-memory disk.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,14 +8,13 @@ use std::{
 
 use super::Disk;
 
-/// The size of a sector. A crash loses or keeps each sector as a whole.
+/// A crash loses or preserves each sector atomically.
 const SECTOR_BYTES: usize = 512;
 
-/// A disk in memory that can crash, fail, fill up and be damaged.
+/// An in-memory disk that can crash, fail, fill up and be corrupted.
 ///
-/// Clones are handles on the same disk, so a test can crash a disk that it has given away;
-/// [`SimDisk::fork`] makes a copy. Nothing here is random: the caller decides what a crash keeps,
-/// and is always asked in the same order.
+/// Clones share state, so a test can crash a disk it has handed out; [`SimDisk::fork`] makes a
+/// copy. It is deterministic: the caller decides what survives a crash, always in the same order.
 #[derive(Clone, Debug, Default)]
 pub struct SimDisk {
     state: Arc<Mutex<State>>,
@@ -24,9 +23,9 @@ pub struct SimDisk {
 #[derive(Clone, Debug, Default)]
 struct State {
     files: BTreeMap<u64, Content>,
-    /// The directory as programs see it: names and keys of `files`.
+    /// The visible directory: maps names to keys of `files`.
     names: BTreeMap<String, u64>,
-    /// The directory as a crash may leave it.
+    /// The durable directory.
     durable_names: BTreeMap<String, u64>,
     files_made: u64,
     capacity: Option<u64>,
@@ -44,7 +43,7 @@ enum Power {
     Off,
 }
 
-/// A file as programs see it, with what a crash needs to undo unsynced writes.
+/// A file's visible contents, with undo data for unsynced writes.
 #[derive(Clone, Debug, Default)]
 struct Content {
     bytes: Vec<u8>,
@@ -52,18 +51,17 @@ struct Content {
     unsynced: BTreeMap<usize, Sector>,
 }
 
-/// A sector that was written since it was last durable.
+/// A sector with unsynced writes.
 #[derive(Clone, Debug)]
 struct Sector {
     /// Its durable bytes; fewer than a sector where the file ended.
     durable: Vec<u8>,
-    /// Whether a sync of it has failed. The kernel then regards the sector as clean, so a later
-    /// sync makes it durable only if it was written again.
+    /// A sync failed, so the kernel considers the sector clean: syncs skip it until rewritten.
     given_up: bool,
 }
 
 impl SimDisk {
-    /// An empty disk without a limit.
+    /// An empty disk of unlimited size.
     pub fn new() -> Self {
         Self::default()
     }
@@ -76,9 +74,8 @@ impl SimDisk {
         }
     }
 
-    /// Simulates a power failure and a restart. `keep` decides for every unsynced sector, length
-    /// and change of the directory whether it survives. What is left is durable. Faults that were
-    /// set for syncs and power end.
+    /// Simulates a power failure and restart. `keep` decides whether each unsynced sector, length
+    /// and directory change survives. The result is durable. Clears injected sync and power faults.
     pub fn crash(&mut self, keep: &mut dyn FnMut() -> bool) {
         let mut state = self.state();
         state.crash_directory(keep);
@@ -89,36 +86,30 @@ impl SimDisk {
         state.syncs_to_fail = 0;
     }
 
-    /// Lets this many changing operations succeed. The next one fails halfway, and then everything
+    /// Lets this many mutating operations succeed. The next fails halfway, and then everything
     /// fails until [`SimDisk::crash`].
     pub fn cut_power_after(&mut self, operations: u64) {
         self.state().power = Power::OnFor(operations);
     }
 
-    /// Makes the next `count` syncs, of files or of the directory, fail with EIO. Programs still
-    /// see the data, but a crash may lose it even after a later sync that succeeds, unless it is
-    /// written again.
+    /// Makes the next `count` file or directory syncs fail with EIO. The data stays visible, but
+    /// unless it is rewritten, a crash may lose it even after a later successful sync.
     pub fn fail_syncs(&mut self, count: u32) {
         self.state().syncs_to_fail = count;
     }
 
-    /// Makes every sync from now on succeed without effect, like a disk that lies. A test can thus
-    /// prove that it notices lost data.
+    /// Makes all further syncs succeed without effect, to prove that a test detects data loss.
     pub fn lie_about_syncs(&mut self) {
         self.state().lies = true;
     }
 
-    /// Limits the total length of all files. A write beyond it is cut short and fails with ENOSPC.
-    /// `None` removes the limit.
+    /// Limits the total size of all files, or removes the limit. A write beyond it is truncated and
+    /// fails with ENOSPC.
     pub fn limit(&mut self, bytes: Option<u64>) {
         self.state().capacity = bytes;
     }
 
-    /// Damages a file, durably.
-    ///
-    /// # Panics
-    ///
-    /// If there is no file of that name.
+    /// Durably corrupts a file. Panics if it does not exist.
     pub fn damage(&mut self, name: &str, change: impl FnOnce(&mut Vec<u8>)) {
         let mut state = self.state();
         let content = state.named(name).expect("the file to damage exists");
@@ -128,7 +119,7 @@ impl SimDisk {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Only `damage` can panic while it holds the lock, and then a test fails anyway.
+        // Only `damage` can panic under the lock, and then the test fails anyway.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -211,7 +202,7 @@ impl State {
         self.files.entry(self.names[name]).or_default()
     }
 
-    /// How many bytes the files may still grow by.
+    /// The free space in bytes.
     fn room(&self) -> usize {
         let Some(capacity) = self.capacity else {
             return usize::MAX;
@@ -257,7 +248,7 @@ impl State {
             let (old, new) = (self.durable_names.get(name), self.names.get(name));
             let file = match (old, new) {
                 (old, new) if old == new => old,
-                // The file was removed and created again. A crash can keep either of these changes.
+                // The file was removed and recreated. A crash can preserve either change.
                 (Some(_), Some(_)) if keep() => new.filter(|_| keep()),
                 (Some(_), Some(_)) => old,
                 _ if keep() => new,
@@ -359,7 +350,7 @@ mod tests {
         let mut disk = prepared();
         disk.write("f", 100, &[b'b'; 3 * SECTOR_BYTES]).unwrap();
         let mut asked = 0;
-        // Sectors 0 to 3 are asked for in order, then the length.
+        // `keep` is called for sectors 0 to 3 in order, then for the length.
         disk.crash(&mut || {
             asked += 1;
             asked % 2 == 1

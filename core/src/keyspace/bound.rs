@@ -1,4 +1,4 @@
-//! Which live keys are bound to which session.
+//! An index from sessions to the live keys bound to them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,32 +7,30 @@ use bytes::Bytes;
 use super::{Record, merge_by};
 use crate::ids::SessionId;
 
-/// How many of a session's keys are in a list, which is searched one by one.
+/// The maximum length of a session's linearly searched list of recent keys.
 const RECENT_MAX: usize = 16;
 
-/// See the module.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Bound {
     /// Only sessions that have keys.
     sessions: BTreeMap<SessionId, Keys>,
 }
 
-/// The keys of one session. Sessions most often give up first what they bound last. So the newest
-/// keys are in a short list, and a lock that is taken and released never enters the set, however
-/// many others the session holds.
+/// A session's keys. Sessions usually release their newest key first, so recent keys are in a short
+/// list: a briefly held lock never enters the set, however many others the session holds.
 #[derive(Clone, Debug, Default)]
 struct Keys {
-    /// The newest keys, the newest last.
+    /// The most recent keys, oldest first.
     recent: Vec<Bytes>,
     rest: BTreeSet<Bytes>,
 }
 
 impl Bound {
-    /// The index for these records, which are in order of key.
+    /// Builds the index from records sorted by key.
     pub(super) fn restore<'a>(live: impl Iterator<Item = &'a Record>) -> Self {
         let bound = live.filter_map(|record| Some((record.lease?, record.key.clone())));
         let mut bound: Vec<_> = bound.collect();
-        // A stable sort keeps the order of keys, so no keys are compared.
+        // A stable sort preserves key order without comparing keys.
         bound.sort_by_key(|(session, _)| *session);
         let chunks = bound.chunk_by(|(one, _), (other, _)| one == other);
         let keys = |chunk: &[(SessionId, Bytes)]| {
@@ -53,7 +51,7 @@ impl Bound {
         self.sessions.get(&session).map_or(0, Keys::len)
     }
 
-    /// Binds a key that is bound to no session.
+    /// Binds a key that is currently unbound.
     pub(super) fn insert(&mut self, session: SessionId, key: Bytes) {
         self.sessions.entry(session).or_default().insert(key);
     }

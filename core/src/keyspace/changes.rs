@@ -1,4 +1,4 @@
-//! Which keys each revision changed. This leads from a revision to its events.
+//! An index from revisions to the keys they changed, used to produce events.
 
 use std::cmp::Ordering;
 
@@ -9,13 +9,12 @@ use crate::{ids::Revision, planted};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
-    /// Sorts first: if a revision deletes a key and creates it again, the deletion is the first
-    /// event.
+    /// Sorts first: if a revision deletes and recreates a key, the deletion is the first event.
     Delete,
     Put,
 }
 
-/// One event, with just enough to find the versions that it is about.
+/// An event, with just enough data to find its versions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Entry {
     pub(super) revision: Revision,
@@ -35,15 +34,14 @@ impl Entry {
         }
     }
 
-    /// The order of keys among the events of one revision.
+    /// Key order among the events of one revision.
     pub(super) fn cmp_by_key(&self, other: &Self) -> Ordering {
         (&self.key, self.kind).cmp(&(&other.key, other.kind))
     }
 }
 
-/// The events of all revisions since the newest compaction, in order of revision and then of the
-/// writes. This is only an index: the replicated state does not depend on which events are left
-/// here.
+/// All events since the last compaction, by revision and then in write order. This is only an
+/// index: the replicated state does not depend on which events remain here.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Changes {
     complete_from: Revision,
@@ -51,9 +49,9 @@ pub(super) struct Changes {
 }
 
 impl Changes {
-    /// Rebuilds the events from all versions of a keyspace. Past versions come with the revision
-    /// that ended them, and those of one key in order. Deletions by the compacted revision may be
-    /// lost. `orders` has the order of writes for revisions that did not write in order of key.
+    /// Rebuilds the events from all versions, ordered per key, past ones with their end revision.
+    /// Deletions at the compacted revision may be lost. `orders` has the write order of revisions
+    /// that did not write in key order.
     pub(super) fn restore<'a>(
         compacted: Revision,
         versions: impl Iterator<Item = (Option<Revision>, &'a Record)>,
@@ -100,8 +98,8 @@ impl Changes {
         changes
     }
 
-    /// Adds the write orders of revisions from `from` up to `upto` to `orders`. Stops after about
-    /// `max` events, and returns the revision to go on with; `None` at the end.
+    /// Appends the write orders of revisions `from..=upto` to `orders`. Stops after about `max`
+    /// events and returns the revision to continue from; `None` at the end.
     pub(super) fn note_orders(
         &self,
         from: Revision,
@@ -143,8 +141,7 @@ impl Changes {
         self.entries.push(Entry { nth, ..entry });
     }
 
-    /// The newest revision that changed keys before the `count` newest ones did; `None` if it is
-    /// not known any more.
+    /// The last revision that changed keys before the `count` latest ones, if still known.
     pub(super) fn before_newest(&self, count: u64) -> Option<Revision> {
         let nth = self.entries.last()?.nth.checked_sub(count)?;
         let first = self.entries.since(|entry| entry.nth < nth).next()?;
@@ -156,7 +153,7 @@ impl Changes {
         self.complete_from = self.complete_from.max(at);
     }
 
-    /// Drops obsolete events, `max` at most.
+    /// Drops up to `max` obsolete events.
     pub(super) fn sweep(&mut self, max: usize) {
         for _ in 0..max {
             let first = self.entries.first();
@@ -167,7 +164,7 @@ impl Changes {
         }
     }
 
-    /// All events since `revision`, that one included.
+    /// All events at or after `revision`.
     pub(super) fn since(&self, revision: Revision) -> impl Iterator<Item = &Entry> {
         self.entries.since(move |entry| entry.revision < revision)
     }

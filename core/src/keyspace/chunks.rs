@@ -8,16 +8,15 @@ use std::{
 /// The number of items in a chunk.
 const CHUNK: u64 = 512;
 
-/// See the module. A plain ring buffer would have to move millions of items at once to grow.
+/// A chunked queue. A plain ring buffer would move millions of items at once to grow.
 ///
-/// Items are numbered from 0 in the order in which they came, and keep their numbers.
+/// Items have stable sequence numbers, starting at 0.
 #[derive(Clone, Debug)]
 pub(super) struct Chunks<T> {
-    /// Each has `CHUNK` items, except the first, which may have lost some, and the last, which may
-    /// not be full yet.
+    /// Each holds `CHUNK` items, except possibly the first and last.
     chunks: VecDeque<VecDeque<T>>,
     first: u64,
-    /// The number that the next item will get.
+    /// The next item's number.
     next: u64,
 }
 
@@ -60,8 +59,7 @@ impl<T> Chunks<T> {
         Some(first)
     }
 
-    /// All items from the first for which `is_before` is false. All items before that one must be
-    /// at the front.
+    /// All items from the first for which `is_before` is false. It must partition the queue.
     pub(super) fn since(&self, is_before: impl Fn(&T) -> bool) -> impl Iterator<Item = &T> {
         let chunk = self
             .chunks
@@ -78,7 +76,7 @@ impl<T> Chunks<T> {
     }
 }
 
-/// By number. Panics if there is no item with this number (any more).
+/// Indexes by sequence number. Panics if there is no such item.
 impl<T> Index<u64> for Chunks<T> {
     type Output = T;
 
@@ -138,12 +136,12 @@ mod tests {
             assert_eq!(chunks[number], number);
         }
         assert_eq!(chunks.len(), chunks.iter().count());
-        // Items that were dropped make no difference.
+        // Dropped items do not affect equality.
         let same: Chunks<u64> = (CHUNK + 7..4 * CHUNK + 2).collect();
         assert_eq!(chunks, same);
         while chunks.pop_first().is_some() {}
         assert_eq!((chunks.first(), chunks.iter().count()), (None, 0));
-        // The next number follows, in a chunk that has lost its first items.
+        // Numbering continues in a chunk that has lost its first items.
         let number = chunks.push(9);
         assert_eq!((number, chunks[number]), (4 * CHUNK + 2, 9));
     }

@@ -1,4 +1,4 @@
-//! The events of keys since a revision.
+//! Reads key events from the history.
 
 use bytes::Bytes;
 
@@ -8,37 +8,36 @@ use super::{
 };
 use crate::ids::Revision;
 
-/// What one revision did to a key, as readers see it. Several writes to a key in one command make
-/// one event. They make two if the key existed before, was deleted, and was created again.
+/// A revision's net effect on a key. Several writes to a key in one command produce one event, or
+/// two if an existing key was deleted and recreated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     /// The key.
     pub key: Bytes,
     /// The revision.
     pub revision: Revision,
-    /// The version that was replaced or deleted. It may be missing in an event of the compacted
-    /// revision.
+    /// The replaced or deleted version. May be missing at the compacted revision.
     pub before: Option<Record>,
     /// The new version; `None` if the key was deleted.
     pub after: Option<Record>,
 }
 
 impl Event {
-    /// Its size for the limits of queues of events.
+    /// Its size, for event queue limits.
     pub fn bytes(&self) -> u64 {
         let versions = self.before.iter().chain(&self.after);
         versions.map(Record::bytes).sum::<u64>() + self.key.len() as u64
     }
 }
 
-/// Which events a watcher wants.
+/// A watcher's event filter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Interest {
-    /// Events of these keys.
+    /// The watched keys.
     pub range: KeyRange,
-    /// Whether it wants new versions.
+    /// Whether to include puts.
     pub puts: bool,
-    /// Whether it wants deletions.
+    /// Whether to include deletions.
     pub deletes: bool,
 }
 
@@ -50,7 +49,7 @@ impl Interest {
         }
     }
 
-    /// Whether it wants this event. The key must lie between the bounds of the range.
+    /// Whether the event matches. Its key must be within the range's bounds.
     pub fn takes_event(&self, event: &Event) -> bool {
         let kind = match event.after {
             Some(_) => Kind::Put,
@@ -60,31 +59,30 @@ impl Interest {
     }
 }
 
-/// Some events, and where to go on.
+/// A batch of events and the revision to continue from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Excerpt {
-    /// In order. Either all events of a revision are here, or none.
+    /// In order. A revision's events are never split across batches.
     pub events: Vec<Event>,
-    /// The revision to go on with. All events below it are here.
+    /// The revision to continue from. All earlier events are included.
     pub next: Revision,
-    /// How many changes were looked at.
+    /// The number of changes scanned.
     pub looked_at: usize,
 }
 
 impl Keyspace {
-    /// The lowest revision since which all events are known. This is the compacted revision. After
-    /// a checkpoint was restored it is the one after that, until the next compaction.
+    /// The lowest revision from which all events are known: the compacted revision or, between
+    /// restoring a checkpoint and the next compaction, the one after it.
     pub fn complete_from(&self) -> Revision {
         self.changes.complete_from()
     }
 
-    /// Whether all events that `of` asks for are known since `from`.
+    /// Whether all events matching `of` are known since `from`.
     pub fn knows_all(&self, of: &Interest, from: Revision) -> bool {
         if from >= self.complete_from() {
             return true;
         }
-        // A live key that was last written before `from` has had no event since, unless a restore
-        // has undone one.
+        // A live key last written before `from` has had no event since, unless a restore undid one.
         let single = of.range.as_single().filter(|_| from >= self.restored_at);
         single
             .and_then(|key| self.get(key))
@@ -97,8 +95,8 @@ impl Keyspace {
         entries.map(|entry| self.event(entry))
     }
 
-    /// The keys that a revision changed, each with a function that makes its event. A key can
-    /// appear twice. The events must be known, see [`Self::complete_from`].
+    /// The keys that a revision changed, each with a closure that builds its event. A key can
+    /// appear twice. The events must be known; see [`Self::complete_from`].
     pub(crate) fn changed_by(
         &self,
         revision: Revision,
@@ -107,8 +105,8 @@ impl Keyspace {
         entries.map(|entry| (&entry.key, || self.event(entry)))
     }
 
-    /// The events since revision `from`, which must all be known. Stops after about `max` changes
-    /// or `max_bytes` of events, but always finishes the revision that it has begun.
+    /// The events since `from`, which must all be known. Stops after about `max` changes or
+    /// `max_bytes` of events, but always at a revision boundary.
     pub fn events_since(
         &self,
         of: &Interest,
@@ -161,7 +159,7 @@ impl Keyspace {
         }
     }
 
-    /// The version of a key that a revision made.
+    /// The version of a key that a revision wrote.
     fn made_at(&self, key: &Bytes, revision: Revision) -> Option<&Record> {
         let live = self.get(key);
         live.filter(|record| record.mod_revision == revision)
@@ -171,8 +169,8 @@ impl Keyspace {
             })
     }
 
-    /// The events of one key at a revision, derived from its versions. They equal the key's entries
-    /// in the list of changes. `revision` must be higher than the compacted one.
+    /// Derives a key's events at `revision` from its versions, matching the change index.
+    /// `revision` must be above the compacted one.
     fn changes_of(&self, key: &Bytes, revision: Revision) -> impl Iterator<Item = Entry> {
         let made = self.made_at(key, revision);
         let has_ended = self.past.ended_at(key, revision).is_some();
@@ -185,7 +183,7 @@ impl Keyspace {
         kinds.map(move |kind| Entry::new(revision, kind, key.clone()))
     }
 
-    /// The first revision from `from` on that changed a key, if its event is known.
+    /// The first revision at or after `from` that changed a key, if its event is known.
     fn next_change(&self, key: &Bytes, from: Revision) -> Option<Revision> {
         match self.past.first_of(key, from) {
             Some((_, record)) if record.mod_revision >= from => Some(record.mod_revision),
@@ -198,7 +196,7 @@ impl Keyspace {
     }
 }
 
-/// An excerpt that is being put together.
+/// Builds an [`Excerpt`].
 struct Taking<'a> {
     keyspace: &'a Keyspace,
     of: &'a Interest,
@@ -218,8 +216,7 @@ impl Taking<'_> {
         if self.of.takes(entry.kind) && self.of.range.contains(&entry.key) {
             let mut event = self.keyspace.event(entry);
             if event.revision <= self.keyspace.compacted() {
-                // Members may or may not have dropped this version already, and all must report the
-                // same.
+                // Members may already have dropped this version, and all must report the same.
                 event.before = None;
             }
             self.bytes += event.bytes();
@@ -227,7 +224,7 @@ impl Taking<'_> {
         }
     }
 
-    /// Looks at all changes. Returns whether it came to the end.
+    /// Scans all changes. Returns whether it reached the end.
     fn follow_all(&mut self) -> bool {
         for entry in self.keyspace.changes.since(self.excerpt.next) {
             if entry.revision > self.excerpt.next {
@@ -241,14 +238,13 @@ impl Taking<'_> {
         true
     }
 
-    /// Follows the versions of one key. Returns whether it came to the end.
+    /// Scans the versions of one key. Returns whether it reached the end.
     fn follow_key(&mut self, key: &Bytes) -> bool {
         let keyspace = self.keyspace;
         let mut from = self.excerpt.next;
         loop {
             let revision = if from == keyspace.compacted() {
-                // The versions that this revision deleted may be gone, so only the list of changes
-                // has its events.
+                // The versions this revision deleted may be gone, so use the change index.
                 Some(from)
             } else {
                 keyspace.next_change(key, from)

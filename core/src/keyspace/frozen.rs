@@ -1,11 +1,9 @@
-//! A frozen view of all versions of all keys at one revision, copied in small steps.
+//! A frozen view of all key versions at one revision, copied incrementally.
 //!
-//! The walk goes over the keys in order. For each key it goes over the past versions in the order
-//! of their ends, and then to the live one. Writes during the walk can end a live version, which
-//! then moves to the past. But its new position is directly before the key's live version, so it is
-//! still ahead of the walk if it was before. So the walk meets each version of the view exactly
-//! once. The only versions that it would miss are those that a compaction drops ahead of it, so
-//! these are copied when they are dropped.
+//! The walk visits keys in order: each key's past versions by end revision, then its live version.
+//! A concurrent write moves a live version to the past, but directly before the key's new live
+//! version, so it stays ahead of the walk if it was. The walk therefore visits each version exactly
+//! once. Versions that a compaction drops ahead of the walk are copied as they are dropped.
 
 use std::{collections::BTreeSet, mem, ops::Bound};
 
@@ -20,47 +18,45 @@ use super::{
 };
 use crate::ids::Revision;
 
-/// All versions of all keys at one moment.
+/// All versions of all keys at one point in time.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FrozenKeys {
     pub(crate) revision: Revision,
     pub(crate) compacted: Revision,
     pub(crate) restored_at: Revision,
     pub(crate) digest: u64,
-    /// In order of key, except for versions that a compaction dropped during the walk.
+    /// Sorted by key, except for versions that a compaction dropped during the walk.
     pub(crate) live: Vec<Record>,
-    /// Each with the revision that ended it, in the same order.
+    /// With their end revisions, in the same order.
     pub(crate) past: Vec<(Revision, Record)>,
-    /// The order of writes for revisions that did not write in order of key.
+    /// The write order of revisions that did not write in key order.
     pub(crate) orders: Vec<WriteOrder>,
 }
 
-/// Versions of keys, and records: a part of a frozen view.
+/// A part of a frozen view: key versions and records.
 #[derive(Debug, Default)]
 pub struct Versions {
     pub(crate) live: Vec<Record>,
-    /// Each with the revision that ended it.
+    /// With their end revisions.
     pub(crate) past: Vec<(Revision, Record)>,
     pub(crate) orders: Vec<WriteOrder>,
     /// Records without history.
     pub(crate) records: Vec<Record>,
 }
 
-/// Stands for the end of a version that is still live.
+/// The end revision of a live version.
 const LIVES: Revision = Revision::MAX;
 
-/// A walk over all versions of all keys, in steps. It meets each version once, except those that a
-/// compaction drops ahead of it.
+/// An incremental walk that visits each version once, except those compacted ahead of it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Walk {
-    /// The last version that it has met, by key and end. It begins with the empty key, which no
-    /// record has.
+    /// The key and end of the last version visited. Starts at the empty key, which no record has.
     at: (Bytes, Revision),
 }
 
 impl Walk {
-    /// Walks on over `max` versions, or until `meet` returns false. `meet` gets each version with
-    /// the revision that ended it, or `LIVES`. Returns whether the walk has come to the end.
+    /// Visits up to `max` versions, or until `meet` returns false. `meet` receives each version
+    /// with its end revision or `LIVES`. Returns whether the walk has finished.
     pub(super) fn go_on(
         &mut self,
         live: &BTreeSet<Live>,
@@ -99,19 +95,19 @@ impl Walk {
         false
     }
 
-    /// Whether the walk has yet to meet this past version.
+    /// Whether the walk has yet to visit this past version.
     pub(super) fn is_ahead(&self, ended: Revision, record: &Record) -> bool {
         let (key, end) = &self.at;
         (key, *end) < (&record.key, ended)
     }
 }
 
-/// A frozen view that is still being read.
+/// A frozen view in progress.
 #[derive(Clone, Debug)]
 pub(super) struct KeysCursor {
     frozen: FrozenKeys,
     walk: Walk,
-    /// The next revision whose order of writes has to be noted; `None` when all are.
+    /// The next revision whose write order must be recorded; `None` when done.
     next_order: Option<Revision>,
 }
 
@@ -131,7 +127,7 @@ impl KeysCursor {
         }
     }
 
-    /// Notes the order of writes of about `max` events. Returns whether it has come to the end.
+    /// Records the write order of about `max` events. Returns whether it has finished.
     pub(super) fn note_orders(&mut self, changes: &Changes, max: usize) -> bool {
         let frozen = &mut self.frozen;
         self.next_order = self
@@ -140,7 +136,7 @@ impl KeysCursor {
         self.next_order.is_none()
     }
 
-    /// Walks on over `max` versions. Returns whether it has come to the end.
+    /// Visits up to `max` versions. Returns whether it has finished.
     pub(super) fn walk(&mut self, live: &BTreeSet<Live>, past: &History, max: usize) -> bool {
         let frozen = &mut self.frozen;
         self.walk.go_on(live, past, max, |ended, record| {
@@ -149,14 +145,14 @@ impl KeysCursor {
         })
     }
 
-    /// Copies a past version that is about to be dropped, if the walk has not met it yet.
+    /// Copies a past version that is about to be dropped, unless already visited.
     pub(super) fn rescue(&mut self, ended: Revision, record: &Record) {
         if self.walk.is_ahead(ended, record) {
             self.frozen.take(ended, record);
         }
     }
 
-    /// Takes out what was read since the last call. The complete view will lack it.
+    /// Takes the versions read since the last call. The final result omits them.
     pub(super) fn take_read(&mut self) -> Versions {
         Versions {
             live: mem::take(&mut self.frozen.live),

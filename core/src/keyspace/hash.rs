@@ -1,44 +1,42 @@
-//! A hash over all keys as they were at one revision, computed in small steps.
+//! An incrementally computed hash of all keys at one revision.
 //!
-//! It walks over the versions as a frozen view does, and meets each one once for the same reasons
-//! (see `frozen`). Versions that a compaction drops ahead of the walk are hashed when they are
-//! dropped. So each node may hash in another order, and the result does not depend on it.
+//! It uses the same walk as a frozen view (see `frozen`). Versions compacted ahead of the walk are
+//! hashed as they are dropped, so nodes may hash in different orders; the result is unaffected.
 
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{Keyspace, Record, RevisionError, frozen::Walk};
 use crate::ids::Revision;
 
-/// See the module. Equal on all nodes that applied the same entries, for the same revision and
-/// whatever was compacted. Under apply version 1, equal only after the same compaction.
+/// A keyspace hash. For a given revision, it is equal on all nodes that applied the same entries,
+/// regardless of compaction. Under apply version 1, it also depends on the compacted revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hashed {
-    /// The hash of all keys that can be read at `revision`. An empty keyspace has a hash, too.
+    /// The hash of all keys readable at `revision`. An empty keyspace also has a hash.
     pub hash: u32,
     /// The revision.
     pub revision: Revision,
-    /// The lowest readable revision when the hash was begun; 0 if nothing was compacted.
+    /// The lowest readable revision when hashing started; 0 if nothing was compacted.
     pub compacted: Revision,
 }
 
 /// What a hash covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
-    /// All versions that can be read at its revision or at an earlier one. Members of apply version
-    /// 1 use this.
+    /// All versions readable at or before its revision. Used under apply version 1.
     History,
-    /// All versions that can be read at its revision.
+    /// All versions readable at its revision.
     Revision,
 }
 
-/// A hash that is still being computed.
+/// A hash in progress.
 #[derive(Clone, Debug)]
 pub(super) struct Hashing {
     walk: Walk,
     sum: Sum,
 }
 
-/// The sum over the versions met so far.
+/// The sum over the versions visited so far.
 #[derive(Clone, Debug)]
 struct Sum {
     revision: Revision,
@@ -72,7 +70,7 @@ impl Hashing {
         })
     }
 
-    /// Adds a past version that is about to be dropped, if the walk has not met it yet.
+    /// Adds a past version that is about to be dropped, unless already visited.
     pub(super) fn rescue(&mut self, ended: Revision, record: &Record) {
         if self.walk.is_ahead(ended, record) {
             self.sum.add(ended, record);
@@ -92,8 +90,7 @@ impl Sum {
 }
 
 impl Keyspace {
-    /// Begins a hash at a revision, the newest if `None`. Drops a hash that is still being
-    /// computed.
+    /// Starts hashing at a revision (`None` for the current one), aborting any hash in progress.
     pub(crate) fn begin_hash(
         &mut self,
         revision: Option<Revision>,
@@ -104,8 +101,7 @@ impl Keyspace {
         Ok(())
     }
 
-    /// Hashes up to `max` more versions, or as many as have `max_bytes` of values. Returns the hash
-    /// when it is complete.
+    /// Hashes up to `max` more versions or `max_bytes` of values. Returns the hash once complete.
     pub(crate) fn go_on_hashing(&mut self, max: usize, max_bytes: usize) -> Option<Hashed> {
         let Hashing { walk, sum } = self.hashing.0.as_mut()?;
         let mut left = max_bytes;
@@ -162,7 +158,7 @@ fn of_version(ended: Revision, record: &Record) -> u64 {
     hash.digest()
 }
 
-/// Folds the hash to the width that the API has.
+/// Folds the hash to the API's 32 bits.
 fn folded(hash: u64) -> u32 {
     let [a, b, c, d, e, f, g, h] = hash.to_le_bytes();
     u32::from_le_bytes([a ^ e, b ^ f, c ^ g, d ^ h])
@@ -208,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_during_hashing_do_not_change_the_hash_of_an_earlier_revision() {
+    fn concurrent_writes_do_not_change_the_hash() {
         let mut keyspace = some_history();
         let revision = keyspace.revision();
         let expected = hash(&keyspace, None);
@@ -232,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_compaction_changes_the_history_hash_at_once_and_the_later_sweep_does_not() {
+    fn compaction_changes_the_history_hash_but_sweeping_does_not() {
         let mut keyspace = some_history();
         let history = |keyspace: &Keyspace| hash_of(keyspace, None, Scope::History);
         let before = history(&keyspace);
@@ -285,7 +281,7 @@ mod tests {
             write(&mut keyspace, "100", "later");
             let compacted = keyspace.compacted();
             keyspace.compact(compacted + 10).unwrap();
-            // Drops some versions before the walk meets them, and leaves others for later.
+            // Drops some versions ahead of the walk and leaves others for later.
             keyspace.sweep(7);
         };
         assert_eq!(hashed, expected);
@@ -294,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn hashing_a_compacted_or_future_revision_is_refused() {
+    fn hashing_a_compacted_or_future_revision_fails() {
         let mut keyspace = some_history();
         keyspace.compact(12).unwrap();
         assert!(keyspace.begin_hash(Some(11), Scope::Revision).is_err());

@@ -1,4 +1,4 @@
-//! Replaced and deleted versions, until a compaction drops them.
+//! Stores replaced and deleted versions until they are compacted.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -13,18 +13,16 @@ use crate::ids::Revision;
 /// How many versions are sampled to find the middle of the history.
 const LOOKED_AT_MAX: usize = 4_096;
 
-/// See the module. Versions are added at the back and dropped from the front. Adding one costs a
-/// lookup of its key, however many versions there are.
+/// A queue of past versions. Adding one costs a key lookup, regardless of the number of versions.
 ///
-/// A compaction makes old revisions unreadable at once. The versions that this frees are dropped in
-/// small steps, so that no step holds up the node. Both happen at the same entries on every node.
+/// A compaction makes old revisions unreadable immediately, but drops their versions incrementally
+/// to avoid stalling the node. Both happen at the same entries on every node.
 #[derive(Clone, Debug, Default)]
 pub(super) struct History {
     compacted: Revision,
-    /// In order of the revision that ended them, then of key. So compactions always drop from the
-    /// front.
+    /// Sorted by end revision, then key, so compactions always drop from the front.
     versions: Chunks<Past>,
-    /// For each key with past versions, their numbers in `versions`, in order.
+    /// Each key's sequence numbers in `versions`, in order.
     of_keys: BTreeMap<Bytes, VecDeque<u64>>,
     bytes: u64,
 }
@@ -37,11 +35,11 @@ pub(super) struct Past {
 }
 
 impl History {
-    /// Builds the history from versions with the revisions that ended them. They are nearly in
-    /// order of (key, end) already, so sorting is fast.
+    /// Builds the history from (end revision, version) pairs. They are almost sorted by (key, end),
+    /// so sorting is fast.
     pub(super) fn restore(compacted: Revision, mut past: Vec<(Revision, Record)>) -> Self {
         past.sort_by(|(ended, one), (later, other)| (&one.key, ended).cmp(&(&other.key, later)));
-        // A stable sort keeps the order of keys, so no keys are compared.
+        // A stable sort preserves key order without comparing keys.
         let mut by_end: Vec<_> = (0..past.len()).collect();
         by_end.sort_by_key(|at| past[*at].0);
         let mut numbers = vec![0; past.len()];
@@ -49,7 +47,7 @@ impl History {
             numbers[at] = number;
         }
         let mut numbers = numbers.into_iter();
-        // Sorted input makes a tree in one pass, without an insert for each key.
+        // Sorted input builds the tree in one pass.
         let of_keys = past.chunk_by(|(_, one), (_, other)| one.key == other.key);
         let of_keys = of_keys.map(|of_key| {
             let numbers = numbers.by_ref().take(of_key.len()).collect();
@@ -66,7 +64,7 @@ impl History {
         }
     }
 
-    /// The versions after the one of this key that ended then, in order of (key, end).
+    /// The versions after (`key`, `ended`), in (key, end) order.
     pub(super) fn after(&self, key: &Bytes, ended: Revision) -> impl Iterator<Item = &Past> {
         let others = (Bound::Excluded(&key[..]), Bound::Unbounded);
         let others = self.of_keys.range::<[u8], _>(others);
@@ -92,8 +90,7 @@ impl History {
         Some((*ended, record))
     }
 
-    /// Those of a key's versions that ended at `from` or later. `numbers` has the numbers of all
-    /// its versions.
+    /// The versions among one key's `numbers` that ended at `from` or later.
     fn ended_from<'a>(
         &'a self,
         numbers: Option<&'a VecDeque<u64>>,
@@ -109,12 +106,12 @@ impl History {
         })
     }
 
-    /// The revision of the newest compaction, which is the lowest readable one; 0 before the first.
+    /// The compacted revision, which is the lowest readable one; 0 before the first compaction.
     pub(super) fn compacted(&self) -> Revision {
         self.compacted
     }
 
-    /// How many versions there are, including those still to be dropped.
+    /// The number of versions, including those not yet swept.
     pub(super) fn len(&self) -> usize {
         self.versions.len()
     }
@@ -141,11 +138,10 @@ impl History {
         middle.map(|past| past.ended)
     }
 
-    /// Adds the versions that revision `ended` replaced or deleted, one for each key. `ended` must
-    /// be higher than in all calls before.
+    /// Adds the versions that revision `ended` replaced or deleted, one per key. `ended` must
+    /// increase with each call.
     pub(super) fn add(&mut self, ended: Revision, mut records: Vec<Record>) {
-        // A state restored from a checkpoint has this order, and must drop the same versions at the
-        // same entries.
+        // A restored state has this order, and must drop the same versions at the same entries.
         if !records.is_sorted_by_key(|record| &record.key) {
             records.sort_unstable_by(|a, b| a.key.cmp(&b.key));
         }
@@ -157,12 +153,12 @@ impl History {
         }
     }
 
-    /// Makes `at` the lowest revision that can be read.
+    /// Makes `at` the lowest readable revision.
     pub(super) fn compact(&mut self, at: Revision) {
         self.compacted = at;
     }
 
-    /// Whether versions are left that no read can see.
+    /// Whether compacted versions remain to be swept.
     pub(super) fn has_superseded(&self) -> bool {
         !self.is_swept(self.compacted)
     }
@@ -173,8 +169,7 @@ impl History {
         first.is_none_or(|first| first.ended > at)
     }
 
-    /// Drops versions that no read can see, `max` at most. Calls `dropped` for each, with the
-    /// revision that ended it.
+    /// Drops up to `max` compacted versions, calling `dropped` with each and its end revision.
     pub(super) fn sweep(&mut self, max: usize, mut dropped: impl FnMut(Revision, &Record)) {
         for _ in 0..max {
             if !self.has_superseded() {
@@ -198,8 +193,8 @@ impl History {
         }
     }
 
-    /// The keys of a range that have past versions, in order. Each comes with the version that
-    /// existed at `at` and has ended since, if there is one.
+    /// The keys in a range that have past versions, in order, each with the version (if any) that
+    /// existed at `at` and has since ended.
     pub(super) fn ended_after(
         &self,
         range: &KeyRange,

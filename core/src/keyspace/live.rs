@@ -1,11 +1,10 @@
-//! The existing keys, in order. The key is stored only in its record, since with a million keys it
-//! takes most of the memory.
+//! The set of live keys. Each key is stored only in its record, since keys dominate memory use.
 
 use std::{borrow::Borrow, cmp::Ordering};
 
 use super::Record;
 
-/// The newest version of a key, in order of key.
+/// A key's latest version, ordered by key.
 #[derive(Clone, Debug)]
 pub(super) struct Live(pub(super) Record);
 
@@ -27,7 +26,7 @@ impl PartialOrd for Live {
     }
 }
 
-// As `Ord` demands, keys decide on equality, too.
+// Compares only keys, to be consistent with `Ord`.
 impl PartialEq for Live {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other).is_eq()

@@ -1,28 +1,26 @@
-//! The order in which one revision wrote its keys, as checkpoints store it.
+//! A revision's write order, as stored in checkpoints.
 //!
-//! A checkpoint has all versions in order of key, and the events of a revision are rebuilt from
-//! them. Clients that mirror a store rely on the order of the writes in a transaction. So a
-//! checkpoint stores that order if it differs from the order of keys.
+//! A checkpoint stores versions in key order, and events are rebuilt from them. Clients that mirror
+//! a store rely on a transaction's write order, so it is stored if it differs from key order.
 
 use super::changes::Entry;
 use crate::ids::Revision;
 
-/// See the module.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct WriteOrder {
     pub(crate) revision: Revision,
-    /// For each event in the order of the writes: its position in the order of keys.
+    /// For each event in write order, its position in key order.
     pub(crate) places: Vec<u32>,
 }
 
 impl WriteOrder {
-    /// The order of a revision's events; `None` if they are in order of key.
+    /// The order of a revision's events; `None` if they are in key order.
     pub(super) fn of(events: &[&Entry]) -> Option<Self> {
         if events.is_sorted_by(|a, b| a.cmp_by_key(b).is_le()) {
             return None;
         }
         let mut by_key: Vec<u32> = (0..).take(events.len()).collect();
-        // This stable sort is fast here, since deletes of ranges leave a few sorted runs.
+        // A stable sort is fast here, since range deletes leave a few sorted runs.
         by_key.sort_by(|a, b| events[*a as usize].cmp_by_key(events[*b as usize]));
         let mut places = vec![0; events.len()];
         for (place, event) in (0..).zip(by_key) {
@@ -34,8 +32,7 @@ impl WriteOrder {
         })
     }
 
-    /// Puts the events of the revision, which are in order of key, into the order of the writes.
-    /// Leaves them alone if their number does not match.
+    /// Reorders a revision's events from key order to write order, unless their count mismatches.
     pub(super) fn restore(&self, events: &mut [Entry]) {
         let ordered: Vec<Entry> = self
             .places

@@ -1,4 +1,4 @@
-//! The writes of one command on top of the keyspace.
+//! Buffers a command's writes on top of the keyspace.
 
 use std::collections::BTreeMap;
 
@@ -7,8 +7,7 @@ use bytes::Bytes;
 use super::{Change, KeyRange, Keyspace, Record, merge_by};
 use crate::ids::{Revision, SessionId};
 
-/// The keyspace with the writes of one command on top, which are kept or dropped together. Its
-/// reads see its writes.
+/// The keyspace plus a command's writes, which are visible to its reads and committed atomically.
 #[derive(Debug)]
 pub struct Overlay<'a> {
     base: &'a Keyspace,
@@ -19,7 +18,7 @@ pub struct Overlay<'a> {
     newest: BTreeMap<Bytes, usize>,
 }
 
-/// What an overlay wrote.
+/// An overlay's writes.
 #[derive(Debug)]
 pub struct Writes {
     changes: Vec<Change>,
@@ -56,7 +55,7 @@ impl<'a> Overlay<'a> {
         }
     }
 
-    /// The live keys of a range in order, as this command sees them.
+    /// The live keys in a range, in order, as this command sees them.
     pub fn range(&self, range: &KeyRange) -> impl Iterator<Item = &Record> {
         let untouched = self
             .base
@@ -75,8 +74,8 @@ impl<'a> Overlay<'a> {
         )
     }
 
-    /// Writes a key and binds it to `lease`, or to no session, whatever it was bound to before.
-    /// Copies the key and value, so that they do not keep the whole message in memory.
+    /// Writes a key and replaces its session binding with `lease`. Copies the key and value so that
+    /// they do not pin the request's buffer.
     ///
     /// Panics if the key is empty.
     pub fn put(&mut self, key: Bytes, value: Bytes, lease: Option<SessionId>) {
@@ -114,7 +113,7 @@ impl<'a> Overlay<'a> {
     pub(super) fn delete_found(&mut self, found: Vec<Record>) {
         let places = self.changes.len()..;
         let keys = found.iter().map(|record| record.key.clone());
-        // Sorted input makes a tree in one pass, without an insert for each key.
+        // Sorted input builds the tree in one pass.
         let mut newest: BTreeMap<_, _> = keys.zip(places).collect();
         match newest.len() < self.newest.len() {
             true => self.newest.extend(newest),
@@ -164,7 +163,7 @@ impl Writes {
         self.changes.is_empty()
     }
 
-    /// Whether anything was put, and not only deleted.
+    /// Whether the writes include a put.
     pub fn has_puts(&self) -> bool {
         self.changes.iter().any(|change| change.after.is_some())
     }

@@ -1,4 +1,4 @@
-//! Ranges of keys, as etcd defines them.
+//! Key ranges, with etcd's semantics.
 
 use std::ops::{Bound, RangeBounds};
 
@@ -12,17 +12,16 @@ pub struct KeyRange {
     start: Bytes,
     /// Never below `start`.
     end: Bound<Bytes>,
-    /// Whether the range leaves out the service's own keys.
+    /// Whether the range excludes internal keys.
     of_clients: bool,
 }
 
 impl KeyRange {
-    /// The range `[key, end)` as on the wire. An empty `end` means the one key; a single zero byte
-    /// means all keys from `key` on. The range is empty if `end <= key`.
+    /// The range `[key, end)` in wire format. An empty `end` selects only `key`; a single zero byte
+    /// selects all keys from `key` on. The range is empty if `end <= key`.
     ///
-    /// It contains the service's own keys only if it begins among them. A client that reads or
-    /// copies everything wants the keys that clients have written, and could not write back the
-    /// others.
+    /// Internal keys are included only if the range starts among them: a client that reads or
+    /// copies everything wants client-written keys, and could not write the others back.
     pub fn new(key: Bytes, end: Bytes) -> Self {
         let end = match &end[..] {
             [] => return Self::single(key),
@@ -36,7 +35,7 @@ impl KeyRange {
         }
     }
 
-    /// Only this key.
+    /// A single key.
     pub fn single(key: Bytes) -> Self {
         Self {
             start: key.clone(),
@@ -45,8 +44,7 @@ impl KeyRange {
         }
     }
 
-    /// All keys that start with `prefix`, the service's own included. An empty prefix means all
-    /// keys.
+    /// All keys that start with `prefix`, including internal ones. An empty prefix matches all.
     pub fn prefix(prefix: &[u8]) -> Self {
         let end = match prefix.iter().rposition(|byte| *byte != u8::MAX) {
             Some(last) => {
@@ -63,7 +61,7 @@ impl KeyRange {
         }
     }
 
-    /// The range as on the wire; see [`KeyRange::new`].
+    /// Converts the range to wire format; see [`KeyRange::new`].
     pub fn into_wire(self) -> (Bytes, Bytes) {
         let end = match self.end {
             Bound::Included(_) => Bytes::new(),
@@ -90,7 +88,7 @@ impl KeyRange {
         RangeBounds::<[u8]>::contains(&self.bounds(), key) && !self.leaves_out(key)
     }
 
-    /// Whether the range leaves out a key that lies between its bounds.
+    /// Whether the range excludes this key even within its bounds.
     pub(crate) fn leaves_out(&self, key: &[u8]) -> bool {
         self.of_clients && key.starts_with(RESERVED_PREFIX)
     }
@@ -104,7 +102,7 @@ impl KeyRange {
         self.start.len() + end
     }
 
-    /// The key, if the range was made for a single one.
+    /// The key, if this is a single-key range.
     pub fn as_single(&self) -> Option<&Bytes> {
         matches!(self.end, Bound::Included(_)).then_some(&self.start)
     }
@@ -117,8 +115,7 @@ impl KeyRange {
         self.end.as_ref()
     }
 
-    /// The bounds, for a map in order of key. The range may [leave out](Self::leaves_out) keys
-    /// between them.
+    /// The bounds for an ordered map. The range may [exclude](Self::leaves_out) keys between them.
     pub(super) fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
         (
             Bound::Included(&self.start),
@@ -146,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_end_of_one_zero_byte_selects_all_keys_from_the_start() {
+    fn a_range_end_of_one_zero_byte_is_unbounded() {
         let tail = range("b", "\0");
         assert!(tail.contains(b"b") && tail.contains(b"\xff\xff"));
         assert!(!tail.contains(b"a"));

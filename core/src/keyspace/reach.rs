@@ -1,5 +1,4 @@
-//! Estimates how many keys a request will look at for its ranges, to decide whether there is time
-//! for it now.
+//! Estimates how many keys a request's ranges will scan, for scheduling.
 
 use bytes::Bytes;
 use conclave_proto::internal::{
@@ -9,8 +8,8 @@ use conclave_proto::internal::{
 use super::{KeyRange, Keyspace};
 use crate::limits;
 
-/// The estimate for a command, with all branches of a transaction. It stops counting at one more
-/// than an entry may have, so that it is cheap itself.
+/// The estimate for a command, including all transaction branches. Stops counting just above the
+/// per-entry limit, to stay cheap.
 pub(crate) fn of_command(keyspace: &Keyspace, body: &Body) -> usize {
     const FAR: usize = limits::ENTRY_KEYS_MAX + 1;
     let mut walk = Walk {
@@ -58,7 +57,7 @@ impl Walk<'_> {
     }
 }
 
-/// The estimate for the compares of one request. Each compare of a single key counts as one.
+/// The estimate for a request's compares. A single-key compare counts as one.
 pub(crate) fn of_compares(keyspace: &Keyspace, compares: &[Compare]) -> usize {
     let wide = compares.iter().filter(|compare| !compare.end.is_empty());
     let wide = wide.count();

@@ -1,8 +1,7 @@
-//! The options of a range request as etcd defines them: filters, an order, a limit, a count.
+//! etcd's range request options: filters, sort order, limit and count.
 //!
-//! A range is read in pieces, in order of key, since [`Keyspace::piece`] does bounded work. A
-//! [`Selection`] collects the pieces, and knows which records of the next one it needs. A
-//! transaction reads the whole range as one piece.
+//! A range is read in chunks, in key order, since [`Keyspace::piece`] does bounded work. A
+//! [`Selection`] collects the chunks. A transaction reads its range as a single chunk.
 //!
 //! [`Keyspace::piece`]: super::Keyspace::piece
 
@@ -16,7 +15,7 @@ use conclave_proto::internal::{
 
 use super::{Record, as_signed};
 
-/// Which records are returned. The count includes all keys.
+/// Filters the returned records. Does not affect the count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
     /// The lowest and highest mod revision, both inclusive; 0 means no bound.
@@ -40,16 +39,16 @@ impl Filter {
     }
 }
 
-/// A part of a range, in order of key.
+/// A chunk of a range, in key order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Piece {
     /// The records that passed the filter, up to the limit.
     pub records: Vec<Record>,
-    /// How many keys existed.
+    /// The number of keys that existed.
     pub count: u64,
-    /// How many keys were looked at, including those that did not exist then.
+    /// The number of keys visited, including those that did not exist at that revision.
     pub steps: usize,
-    /// The key at which the next piece begins; `None` after the last one.
+    /// The start key of the next chunk; `None` after the last.
     pub next: Option<Bytes>,
 }
 
@@ -65,23 +64,22 @@ impl Piece {
 /// The result of a range request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Found {
-    /// In the requested order; without values, if that was requested.
+    /// In the requested order, and without values if so requested.
     pub records: Vec<Record>,
-    /// How many keys the range has, whatever the limit and filter are.
+    /// The number of keys in the range, regardless of limit and filter.
     pub count: u64,
-    /// Whether the limit left out records that passed the filter.
+    /// Whether the limit excluded records that passed the filter.
     pub more: bool,
 }
 
-/// See the module.
+/// Collects the chunks of a range and applies the request's options.
 #[derive(Clone, Debug)]
 pub struct Selection {
     filter: Filter,
-    /// The sort key, and whether to sort descending. `None`: in order of key.
+    /// The sort key and whether to sort descending; `None` for key order.
     order: Option<(By, bool)>,
-    /// Whether to sort all records that pass. If not, only the first records up to the limit, and
-    /// one more, are read and sorted. As in etcd, that happens if a request has a sort key but
-    /// neither a direction nor a filter.
+    /// Whether to sort all matching records. Otherwise only the first `limit + 1` are read and
+    /// sorted, as etcd does for a request with a sort key but no direction or filter.
     sorts_all: bool,
     limit: usize,
     keys_only: bool,
@@ -92,8 +90,7 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// The selection for a request, with nothing found yet. `None` if the request asks for an
-    /// unknown order.
+    /// Creates an empty selection for a request. Returns `None` if its sort order is unknown.
     pub fn new(range: &Range) -> Option<Self> {
         let order = Order::try_from(range.order).ok()?;
         let by = By::try_from(range.by).ok()?;
@@ -121,13 +118,12 @@ impl Selection {
         })
     }
 
-    /// The filter for the next piece.
+    /// The filter for the next chunk.
     pub fn filter(&self) -> Filter {
         self.filter
     }
 
-    /// How many records of the next piece are needed. Without sorting, that is up to one more than
-    /// the limit, to know whether there are more.
+    /// How many records the next chunk needs: without sorting, up to `limit + 1`, to detect more.
     pub fn wanted(&self) -> usize {
         if self.count_only {
             0
@@ -139,8 +135,7 @@ impl Selection {
         }
     }
 
-    /// Adds the next piece, which was read with [`Self::filter`], and with [`Self::wanted`] as its
-    /// limit.
+    /// Adds the next chunk, read with [`Self::filter`] and a limit of [`Self::wanted`].
     pub fn add(&mut self, piece: Piece) {
         self.count += piece.count;
         self.passed += piece.records.len();
@@ -152,7 +147,7 @@ impl Selection {
         }
     }
 
-    /// The result, once all pieces are added.
+    /// The result, once all chunks are added.
     pub fn finish(mut self) -> Found {
         self.sort();
         self.records.truncate(self.limit);
@@ -168,7 +163,7 @@ impl Selection {
         }
     }
 
-    /// Stable, so equal records stay in order of key.
+    /// Stable, so equal records stay in key order.
     fn sort(&mut self) {
         let Some((by, is_descending)) = self.order else {
             return;

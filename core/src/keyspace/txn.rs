@@ -1,11 +1,10 @@
-//! Transactions of clients on plain keys, as etcd defines them: compares, and the operations that
-//! these choose, which can be transactions, too.
+//! etcd-style transactions on plain keys: compares select a branch, which may nest transactions.
 //!
-//! 1. [`check`] and the functions like it refuse what is wrong in any state (`checks`). The
-//!    proposer calls them first, and applying calls them again.
-//! 2. The state before the transaction decides which branches run, and whether they can (`chosen`,
-//!    `compares`, within the limit of `visits`).
-//! 3. The rest cannot fail (`run`).
+//! 1. [`check`] and related functions validate the request independently of the state (`checks`),
+//!    both before proposing and when applying.
+//! 2. The state before the transaction determines which branches run and whether they can
+//!    (`chosen`, `compares`, within the limit in `visits`).
+//! 3. Execution cannot fail (`run`).
 
 mod checks;
 mod chosen;
@@ -36,56 +35,55 @@ pub struct TxnReply {
     pub results: Vec<OperationReply>,
 }
 
-/// The result of one operation. Lists are empty if the request did not ask for them.
+/// The result of one operation. Lists are empty unless requested.
 #[derive(Clone, Debug, PartialEq)]
 pub enum OperationReply {
-    /// Of a put: the previous version.
+    /// A put, with the previous version.
     Put(Option<Record>),
-    /// Of a delete.
+    /// A delete.
     DeleteRange {
-        /// How many keys were deleted.
+        /// The number of keys deleted.
         deleted: u64,
         /// Their last versions.
         previous: Vec<Record>,
     },
-    /// Of a range.
+    /// A range read.
     Range(Found),
-    /// Of a nested transaction.
+    /// A nested transaction.
     Txn(TxnReply),
 }
 
-/// Why a transaction was refused. None of its writes are kept.
+/// Why a transaction was rejected. None of its writes take effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TxnError {
-    /// A compare or an operation names no key.
+    /// A compare or operation has an empty key.
     #[error("key is empty")]
     EmptyKey,
     /// A branch puts a key twice, or puts one that it also deletes.
     #[error("duplicate key in one branch")]
     DuplicateKey,
-    /// There are more operations than allowed, transactions are nested too deeply, or the ranges
-    /// together have too many keys.
+    /// Too many operations, too deep nesting, or too many keys in all ranges combined.
     #[error("too many operations")]
     TooManyOperations,
-    /// A put has a value, and also asks to keep the old one.
+    /// A put has both a value and `ignore_value`.
     #[error("a value is given, and another one to be kept")]
     ValueGiven,
-    /// A put has a session, and also asks to keep the old one.
+    /// A put has both a session and `ignore_lease`.
     #[error("a session is given, and another one to be kept")]
     SessionGiven,
-    /// A put asks to keep something of a key that does not exist.
+    /// A put has `ignore_value` or `ignore_lease`, but the key does not exist.
     #[error("key is not there")]
     KeyNotFound,
     /// A put binds its key to a session that is not alive.
     #[error("session {0} is not alive")]
     SessionNotAlive(SessionId),
-    /// A write to one of the service's own keys.
+    /// A write to an internal key.
     #[error("keys of the service are not for clients to write")]
     Reserved,
-    /// A range asks for a revision that is compacted or does not exist yet.
+    /// A range requests a compacted or future revision.
     #[error(transparent)]
     Revision(#[from] RevisionError),
-    /// A range asks for an unknown order.
+    /// A range requests an unknown sort order.
     #[error("unknown order")]
     UnknownOrder,
     /// An operation or compare of an unknown kind.
@@ -97,13 +95,13 @@ pub enum TxnError {
 ///
 /// As in etcd:
 /// - All compares see the state before the transaction.
-/// - What the operations need of that state is checked before any of them runs.
-/// - Operations see the writes before them. A range at a given revision sees that revision.
+/// - The operations' preconditions are checked against that state before any of them runs.
+/// - Operations see earlier writes. A range at a given revision sees that revision.
 ///
-/// Compares and operations over ranges may look at [`limits::TXN_VISITS_MAX`] records together. An
-/// operation that is the only one over a range has no such limit.
+/// Range compares and operations may visit [`limits::TXN_VISITS_MAX`] records in total, unless a
+/// single operation has the only range.
 ///
-/// `answers` says whether a client of this node waits for the results. If not, ranges are not read.
+/// `answers` is whether a client of this node awaits the results. If not, ranges are not read.
 ///
 /// [`limits::TXN_VISITS_MAX`]: crate::limits::TXN_VISITS_MAX
 pub fn execute(
@@ -204,7 +202,7 @@ mod tests {
             assert_eq!(run(40, vec![inside.clone()], answers), Ok(true));
             assert_eq!(run(41, vec![inside], answers), too_many);
         }
-        // Ranges of a branch that does not run do not count, and neither do single keys.
+        // Single keys and ranges in the branch not taken do not count.
         assert_eq!(run(100, vec![range("k1", "", 0, 0); 50], true), Ok(true));
         let failure = vec![delete("k", "l"); 101];
         let txn = Txn {
@@ -456,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_transaction_changes_nothing() {
+    fn a_rejected_transaction_changes_nothing() {
         let mut keyspace = Keyspace::new();
         for (operations, error) in [
             (vec![put("", "1")], TxnError::EmptyKey),
@@ -504,7 +502,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_relation_is_refused() {
+    fn an_unknown_relation_is_rejected() {
         let mut unknown = compare("a", Relation::Equal, None);
         unknown.result = 9;
         let txn = Txn {

@@ -1,4 +1,4 @@
-//! The content of the log: batches of entries, and of what a node must remember besides them.
+//! The log's contents: batches of entries, hard state and membership.
 
 use std::collections::BTreeMap;
 
@@ -6,27 +6,26 @@ use bytes::Bytes;
 
 use crate::ids::{Index, NodeId, Term};
 
-/// The data that one turn makes durable, with one write and one sync.
+/// The data that one event loop iteration persists, with one write and one sync.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch {
     /// The hard state, if it has changed.
     pub hard_state: Option<HardState>,
     /// The membership record, if it has changed.
     pub membership: Option<Membership>,
-    /// An entry, with its term, after which the log begins anew. All other entries are dropped. A
-    /// durable checkpoint must include it.
+    /// Drops all entries and restarts the log after this one. A durable checkpoint must include it.
     pub last_included: Option<(Index, Term)>,
     /// New entries. Each replaces all earlier entries from its index on.
     pub entries: Vec<LogEntry>,
 }
 
 impl Batch {
-    /// Whether the log begins anew with it.
+    /// Whether this batch restarts the log.
     pub fn begins_anew(&self) -> bool {
         self.last_included.is_some()
     }
 
-    /// Whether there is nothing to make durable.
+    /// Whether there is nothing to persist.
     pub fn is_empty(&self) -> bool {
         let Self {
             hard_state,
@@ -46,32 +45,31 @@ impl Batch {
 pub struct HardState {
     /// The current term.
     pub term: Term,
-    /// The node that got this node's vote in that term; 0 for none.
+    /// The candidate this node voted for in that term; 0 for none.
     pub vote: u64,
-    /// The highest index that is known to be committed.
+    /// The highest index known to be committed.
     pub commit: Index,
 }
 
-/// The membership record: what a node must remember of the other members.
+/// The membership record: what a node persists about the other members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
-    /// Whether this node may vote, since enough other members know its directory's incarnation.
+    /// Whether this node may vote, because enough other members know its incarnation.
     pub admitted: bool,
-    /// The incarnations of other members, in order of id. The first one that this node saw of a
-    /// member stays.
+    /// The first incarnation seen for each other member.
     pub incarnations: BTreeMap<NodeId, u64>,
-    /// The voters, in order of id.
+    /// The voters, sorted by id.
     pub voters: Vec<NodeId>,
 }
 
 impl Membership {
-    /// Whether another member than this one can lead.
+    /// Whether any other member can lead.
     pub fn has_other_voters(&self, own: NodeId) -> bool {
         self.voters.iter().any(|voter| *voter != own)
     }
 }
 
-/// One entry of Raft's log.
+/// A Raft log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
     /// Its position in the log.
@@ -89,6 +87,6 @@ pub struct LogEntry {
 pub enum EntryKind {
     /// Commands.
     Normal,
-    /// A change of membership.
+    /// A membership change.
     Membership,
 }

@@ -1,11 +1,11 @@
-//! The content of a record. See the format in [`super`].
+//! Encodes and decodes record bodies. See the format in [`super`].
 
 use bytes::{Buf, BufMut, Bytes, TryGetError};
 
 use super::{Batch, EntryKind, HardState, Identity, Layout, LogEntry, Membership};
 use crate::ids::{Index, NodeId, Term};
 
-/// The version of the format that this code writes, and the only one it reads.
+/// The only format version that this code reads and writes.
 pub(super) const FORMAT_VERSION: u32 = 1;
 
 const HEADER: u8 = 1;
@@ -18,7 +18,7 @@ const HAS_LAST_INCLUDED: u8 = 4;
 const NORMAL: u8 = 0;
 const MEMBERSHIP: u8 = 1;
 
-/// The result of all records so far, except for the entries. Each segment begins with it.
+/// The state after all records so far, excluding entries. Stored in each segment header.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LogState {
     pub(super) identity: Identity,
@@ -31,8 +31,8 @@ pub(super) struct LogState {
 }
 
 impl LogState {
-    /// Checks that a batch may follow, and returns the index after its newest entry. The writer
-    /// checks this too, so that it writes nothing that a later start would refuse.
+    /// Checks that a batch may follow, and returns the index after its last entry. Also used when
+    /// writing, so that nothing is written that recovery would reject.
     pub(super) fn check(&self, batch: &Batch) -> Result<Index, &'static str> {
         let mut next = self.next;
         let (last_included, _) = batch.last_included.unwrap_or(self.last_included);
@@ -68,7 +68,7 @@ impl LogState {
         Ok(next)
     }
 
-    /// Adds a batch that was checked.
+    /// Applies a checked batch.
     pub(super) fn advance(&mut self, batch: &Batch, next: Index) {
         self.next = next;
         self.last_included = batch.last_included.unwrap_or(self.last_included);
@@ -83,9 +83,9 @@ impl LogState {
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Malformed {
-    /// A header of another version of the format.
+    /// A header with another format version.
     Version(u32),
-    /// Its content is not what it should be.
+    /// Invalid content.
     Content(&'static str),
 }
 
@@ -143,7 +143,7 @@ pub(super) fn header(mut body: Bytes) -> Result<(LogState, Layout), Malformed> {
         next,
         ..
     } = state;
-    // A first index of 0 wraps around to the highest last included index, which this refuses.
+    // A first index of 0 wraps around to the maximum last included index, which is rejected here.
     if state.identity.node.0 == 0
         || next <= last_included.0
         || (last_included.0 > 0) != (last_included.1 > 0)
@@ -184,8 +184,7 @@ pub(super) fn put_batch(buffer: &mut Vec<u8>, batch: &Batch) {
             EntryKind::Normal => NORMAL,
             EntryKind::Membership => MEMBERSHIP,
         });
-        // If the length does not fit, the whole body is too long, and is refused before it is
-        // written.
+        // If the length overflows, the body is too long and is rejected before being written.
         buffer.put_u32_le(entry.data.len() as u32);
         buffer.extend_from_slice(&entry.data);
     }
@@ -363,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn a_truncated_or_overlong_header_is_refused() {
+    fn a_truncated_or_overlong_header_is_rejected() {
         let bytes = encoded(|buffer| put_header(buffer, &state(), Layout::default()));
         for length in 0..bytes.len() {
             header(bytes.slice(..length)).unwrap_err();
@@ -373,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn decoding_a_damaged_batch_never_panics() {
+    fn decoding_a_corrupt_batch_never_panics() {
         let bytes = encoded(|buffer| put_batch(buffer, &full_batch()));
         for length in 0..bytes.len() {
             if let Ok(shorter) = batch(bytes.slice(..length)) {
@@ -395,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_does_not_continue_the_log_is_refused() {
+    fn a_batch_that_does_not_continue_the_log_is_rejected() {
         let with = |change: fn(&mut Batch)| {
             let mut batch = full_batch();
             change(&mut batch);

@@ -1,4 +1,4 @@
-//! Why a log cannot be used, and what an operator can do about it.
+//! Log errors, with advice for operators.
 
 use std::io;
 
@@ -12,22 +12,22 @@ pub enum LogError {
         doing: &'static str,
         /// The file; `.` is the directory.
         file: String,
-        /// How it failed.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// The disk is full. Once there is space again, a start finds everything that was synced.
+    /// The disk is full. Once space is freed, a restart recovers everything that was synced.
     #[error("{doing} `{file}` failed: the disk is full; make space and start again")]
     Full {
         /// The operation that failed.
         doing: &'static str,
         /// The file.
         file: String,
-        /// How it failed.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// Durable data is missing or damaged.
+    /// Durable data is missing or corrupt.
     #[error(
         "`{file}` is damaged at byte {offset}: {reason}; nothing was changed: restore this \
          directory as it was (this version cannot yet replace a member)"
@@ -35,12 +35,12 @@ pub enum LogError {
     Damaged {
         /// The file.
         file: String,
-        /// The end of the data that is still good.
+        /// The end of the intact data.
         offset: u64,
-        /// How this was noticed.
+        /// How this was detected.
         reason: &'static str,
     },
-    /// The data is intact, but no correct program writes it.
+    /// The checksums match, but the contents are invalid, which indicates a bug.
     #[error(
         "`{file}` contradicts itself at byte {offset}: {reason}; nothing was changed: please \
          report this with a copy of the directory, and restore it as it was"
@@ -53,40 +53,40 @@ pub enum LogError {
         /// What is wrong with it.
         reason: &'static str,
     },
-    /// A newer or older program wrote it.
+    /// The format version is unsupported.
     #[error(
         "`{file}` has version {found} of the log format; this program reads version {supported}"
     )]
     Version {
         /// The file.
         file: String,
-        /// The version it has.
+        /// The file's version.
         found: u32,
-        /// The version that this program reads.
+        /// The version that this binary reads.
         supported: u32,
     },
-    /// A file that is named almost like a segment.
+    /// A file has a malformed segment name.
     #[error("`{file}` is not the name of a log segment (`log-` and 20 digits); move it away")]
     Name {
         /// The file.
         file: String,
     },
-    /// There is a log already, so none can be created.
+    /// A log already exists.
     #[error("the directory holds a log already")]
     Exists,
-    /// The data makes no sense, and was not written.
+    /// The data is invalid and was not written.
     #[error("refused to write {reason}")]
     Invalid {
         /// What is wrong with it.
         reason: &'static str,
     },
-    /// The disk failed before; nothing more is written.
+    /// An earlier disk failure has disabled all writes.
     #[error("the log is closed since its disk failed")]
     Poisoned,
 }
 
 impl LogError {
-    /// Adds the operation and the file to an error of the disk.
+    /// Adds the operation and file name to a disk error.
     pub(super) fn io(doing: &'static str, file: &str) -> impl FnOnce(io::Error) -> Self {
         move |source| {
             let file = file.to_owned();

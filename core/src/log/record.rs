@@ -1,5 +1,4 @@
-//! The frame of a record: its position, its predecessor, the position that it attests, and a
-//! checksum over everything. See the format in [`super`].
+//! Record framing: position, predecessor, attested position and checksum. See [`super`].
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -15,18 +14,18 @@ pub(super) struct Position {
     pub(super) offset: u64,
 }
 
-/// Links a record to those before it.
+/// Links a record to its predecessors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Link {
-    /// The position of the record: the end of the one before it, or the beginning of a new segment.
+    /// The record's position: the end of the previous record, or the start of a new segment.
     pub(super) at: Position,
-    /// The checksum of the record before it; 0 for the very first one.
+    /// The previous record's checksum; 0 for the very first record.
     pub(super) previous: u64,
     /// Everything before this was synced when the record was written.
     pub(super) attested: Position,
 }
 
-/// A record whose checksum and position are right.
+/// A record with a valid checksum and position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) link: Link,
@@ -36,7 +35,7 @@ pub(super) struct Record {
     pub(super) checksum: u64,
 }
 
-/// Empties the buffer and reserves space for the frame. The caller then appends the body.
+/// Clears the buffer and reserves space for the frame. The caller then appends the body.
 pub(super) fn begin(buffer: &mut Vec<u8>) {
     buffer.clear();
     buffer.resize(FRAME_BYTES, 0);
@@ -47,7 +46,7 @@ pub(super) fn sealed_bytes(buffer: &[u8]) -> u64 {
     (buffer.len().next_multiple_of(WORD_BYTES) + WORD_BYTES) as u64
 }
 
-/// Whether the length of this buffer fits into the frame.
+/// Whether the buffer's length fits in the frame's length field.
 pub(super) fn fits(buffer: &[u8]) -> bool {
     u32::try_from(buffer.len()).is_ok()
 }
@@ -77,8 +76,7 @@ pub(super) fn parse(file: &[u8], at: Position) -> Option<Record> {
     let from = usize::try_from(at.offset).ok()?;
     let bytes = file.get(from..)?;
     let (first, segment, offset) = (word(bytes, 0)?, word(bytes, 1)?, word(bytes, 2)?);
-    // The position is checked before the checksum. A scan over data of clients must not compute a
-    // checksum at every step.
+    // Check the position first, so that a scan over client data does not hash at every step.
     if first as u32 != MAGIC || (Position { segment, offset }) != at {
         return None;
     }
@@ -104,19 +102,18 @@ pub(super) fn parse(file: &[u8], at: Position) -> Option<Record> {
     })
 }
 
-/// The segment that a complete record at the beginning of this file was written for.
+/// The segment number in the file's first record, if that record is intact.
 pub(super) fn claimed_segment(file: &[u8]) -> Option<u64> {
     let segment = word(file, 1)?;
     parse(file, Position { segment, offset: 0 }).map(|_| segment)
 }
 
-/// Whether the first record of a file may be an interrupted write. Such a write leaves the
-/// beginning of the file either zero or with the first bytes of a record.
+/// Whether the file's first record may be a torn write: it starts with zeros or the magic number.
 pub(super) fn may_be_torn(file: &[u8]) -> bool {
     word(file, 0).is_none_or(|first| first == 0 || first as u32 == MAGIC)
 }
 
-/// All complete records from an offset on that were written for their position in this segment.
+/// All intact, correctly positioned records in this segment from an offset on.
 pub(super) fn scan(file: &[u8], from: Position) -> impl Iterator<Item = Record> {
     let steps = (from.offset..file.len() as u64).step_by(WORD_BYTES);
     steps.filter_map(move |offset| parse(file, Position { offset, ..from }))

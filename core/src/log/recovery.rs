@@ -1,9 +1,7 @@
-//! Reads the segments at a start, and repairs what a crash has left.
+//! Log recovery: reads the segments at startup and repairs the effects of a crash.
 //!
-//! [`read`] first checks everything, and changes nothing if it refuses the log. Then
-//! [`Found::repair`] makes durable what was accepted. After a crash in between, the next start
-//! comes to the same result, except that it may have lost batches at the end that were never
-//! durable.
+//! [`read`] validates everything without writing; [`Found::repair`] then makes the result durable.
+//! After a crash in between, recovery gives the same result, minus trailing unsynced batches.
 
 use std::collections::VecDeque;
 
@@ -19,20 +17,19 @@ use crate::{disk::Disk, ids::Index};
 
 pub(super) const FIRST_SEGMENT: u64 = 1;
 
-/// A log that was read.
+/// A recovered log.
 #[derive(Debug)]
 pub(super) struct Found {
-    /// The result of all records, except for the entries.
+    /// The state after all records, excluding entries.
     pub(super) state: LogState,
     pub(super) entries: Vec<LogEntry>,
-    /// The position of the next record, and the record that it follows. `attested` is what the
-    /// newest record attests.
+    /// The link for the next record. `attested` is what the last record attests.
     pub(super) tail: Link,
     /// Whether the newest record is a mark.
     pub(super) is_marked: bool,
     /// The length of the newest segment's file.
     pub(super) length: u64,
-    /// The segments before it.
+    /// The earlier segments.
     pub(super) older: VecDeque<Older>,
     /// See [`Older::behind`], for the newest segment.
     pub(super) behind: Index,
@@ -41,9 +38,9 @@ pub(super) struct Found {
     newest: Segment,
     /// How the newest segment grows.
     pub(super) layout: Layout,
-    /// The record that closes the segment before the newest, and whether it exists.
+    /// The record that closes the previous segment, and whether it exists.
     closing: Option<(Link, bool)>,
-    /// A segment after the newest, whose header was never completed.
+    /// A trailing segment whose header was never completed.
     torn: Option<Segment>,
 }
 
@@ -55,7 +52,7 @@ pub(super) enum Contents {
     Log(Box<Found>),
 }
 
-/// Reads and checks all segments. Changes nothing.
+/// Reads and validates all segments without changing them.
 pub(super) fn read(disk: &impl Disk) -> Result<Contents, LogError> {
     let row = row(disk)?;
     let Some(&newest) = row.last() else {
@@ -82,8 +79,8 @@ pub(super) fn read(disk: &impl Disk) -> Result<Contents, LogError> {
     };
     found.check_attested(torn.as_ref())?;
     if found.older.is_empty() && found.is_fresh() {
-        // A new log is durable only after the mark that follows its first header, and compaction
-        // never leaves just a header that nothing attests.
+        // A new log is durable only after its first mark, and compaction never leaves only an
+        // unattested header.
         return match found.newest.number {
             FIRST_SEGMENT => Ok(Contents::HalfCreated),
             _ => Err(found
@@ -95,7 +92,7 @@ pub(super) fn read(disk: &impl Disk) -> Result<Contents, LogError> {
     Ok(Contents::Log(Box::new(found)))
 }
 
-/// The numbers of the segments, which must have no gaps.
+/// The segment numbers, which must be consecutive.
 fn row(disk: &impl Disk) -> Result<Vec<u64>, LogError> {
     let names = disk.list().map_err(LogError::io("listing", "."))?;
     let mut row = Vec::new();
@@ -107,8 +104,7 @@ fn row(disk: &impl Disk) -> Result<Vec<u64>, LogError> {
         row.push(number);
     }
     row.sort_unstable();
-    // The oldest segments may be compacted. The header of the first one that is left repeats their
-    // result.
+    // The oldest segments may have been compacted; the first remaining header summarizes them.
     let oldest = row.first().copied().unwrap_or(FIRST_SEGMENT);
     for (&number, expected) in row.iter().zip(oldest..) {
         if number != expected {
@@ -123,7 +119,7 @@ fn row(disk: &impl Disk) -> Result<Vec<u64>, LogError> {
 }
 
 impl Found {
-    /// Continues with the next segment: checks its header, and reads all its records.
+    /// Continues with the next segment: validates its header and replays its records.
     fn enter(before: Option<Self>, segment: Segment, header: &Record) -> Result<Self, LogError> {
         let (state, layout) =
             body::header(segment.body(header)).map_err(|e| segment.malformed(0, e))?;
@@ -191,7 +187,7 @@ impl Found {
         Ok(self)
     }
 
-    /// The next record, if it continues the chain. The record that closes a segment does not.
+    /// The next record, if it continues the chain. A segment's closing record does not.
     fn next_record(&self) -> Option<Record> {
         let record = self.newest.record(self.tail.at.offset)?;
         let Link {
@@ -228,8 +224,7 @@ impl Found {
             self.first = last_included + 1;
         }
         for entry in batch.entries {
-            // The entry may replace some of compacted segments. `check` has made sure that it
-            // leaves no gap.
+            // The entry may replace entries in compacted segments. `check` ruled out a gap.
             self.first = self.first.min(entry.index);
             self.entries.truncate((entry.index - self.first) as usize);
             self.entries.push(entry);
@@ -238,8 +233,7 @@ impl Found {
         Ok(())
     }
 
-    /// Refuses the log if a record after the end attests more than was found, or if the file is
-    /// shorter than its attested records imply.
+    /// Fails if a record past the end attests more than was found, or if the file is truncated.
     fn check_attested(&self, torn: Option<&Segment>) -> Result<(), LogError> {
         let end = self.tail.at;
         let behind = record::scan(&self.newest.bytes, end);
@@ -255,8 +249,8 @@ impl Found {
                     },
                 });
             }
-            // A record right at the end that attests everything before it, but does not continue
-            // the chain, was written after other records than these.
+            // A record exactly at the end that attests everything before it but does not continue
+            // the chain was written after different records.
             if link.attested > end || (link.attested == end && link.at == end) {
                 let reason = "a later record says that what was here is durable";
                 return Err(self.newest.damaged(end.offset, reason));
@@ -273,11 +267,11 @@ impl Found {
         Ok(())
     }
 
-    /// Makes durable what was accepted, and removes the rest.
+    /// Makes the recovered data durable and removes the rest.
     ///
-    /// This writes everything after the attested position again, and does not only sync it. If a
-    /// sync failed in the process before, the kernel regards those pages as clean although the disk
-    /// does not have them.
+    /// Rewrites everything after the attested position instead of only syncing it: if a sync failed
+    /// in the previous process, the kernel considers those pages clean although they are not on
+    /// disk.
     pub(super) fn repair(&mut self, disk: &mut impl Disk) -> Result<(), LogError> {
         if let Some(torn) = self.torn.take() {
             disk.remove(&torn.name)
@@ -344,7 +338,7 @@ impl Found {
     }
 }
 
-/// The whole content of a segment.
+/// A segment's contents.
 #[derive(Debug)]
 struct Segment {
     number: u64,
@@ -382,7 +376,7 @@ impl Segment {
         self.bytes.slice(record.body.clone())
     }
 
-    /// Refuses a segment without a header, unless a crash during its creation can explain it.
+    /// Rejects a segment without a header, unless a crash during its creation explains it.
     fn check_never_completed(&self, row: &[u64]) -> Result<(), LogError> {
         if let Some(number) = record::claimed_segment(&self.bytes)
             && row.contains(&number)
@@ -468,7 +462,7 @@ mod tests {
         }
     }
 
-    /// Writes a complete record after the last one, with any content.
+    /// Appends a validly framed record with arbitrary content.
     fn forge(disk: &mut SimDisk, put: impl FnOnce(&mut Vec<u8>)) {
         let found = found(disk);
         let mut buffer = Vec::new();
@@ -484,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_batches_with_a_correct_checksum_are_refused() {
+    fn invalid_batches_with_a_correct_checksum_are_rejected() {
         let gap = entries([2], 1);
         let no_term = entries([1], 0);
         let zero = entries([0], 1);
@@ -512,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_of_another_format_version_is_refused_with_both_versions() {
+    fn a_format_version_error_names_both_versions() {
         let mut disk = SimDisk::new();
         log(&disk);
         let mut header = Vec::new();
@@ -536,7 +530,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_copied_from_another_log_is_refused() {
+    fn a_record_copied_from_another_log_is_rejected() {
         let (mut one, other) = (SimDisk::new(), SimDisk::new());
         for (disk, term) in [(&one, 1), (&other, 2)] {
             let mut log = log(disk);
@@ -554,7 +548,7 @@ mod tests {
     }
 
     #[test]
-    fn a_first_segment_with_foreign_content_is_refused_and_not_overwritten() {
+    fn a_foreign_first_segment_is_rejected_and_not_overwritten() {
         let mut disk = SimDisk::new();
         disk.write(&segment_name(1), 0, b"another file").unwrap();
         assert!(matches!(refusal(&disk), LogError::Damaged { .. }));

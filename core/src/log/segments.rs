@@ -1,5 +1,4 @@
-//! The files of a log: their names, how they grow, and how records are appended. See the format in
-//! [`super`].
+//! Segment files: naming, preallocation and appending. See the format in [`super`].
 
 use super::{
     Batch, LogError,
@@ -8,13 +7,12 @@ use super::{
 };
 use crate::{disk::Disk, ids::Index};
 
-/// How segments grow. It may change from one start to the next, but each segment keeps the layout
-/// with which it was begun.
+/// How segments grow. May change between runs; each segment retains its original layout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Layout {
-    /// The length of a segment, in bytes. A longer batch gets a longer segment of its own.
+    /// The segment size in bytes. A larger batch gets a larger segment of its own.
     pub segment_bytes: u64,
-    /// How many bytes the file grows by, filled with zeros.
+    /// The preallocation step in bytes.
     pub step_bytes: u64,
 }
 
@@ -36,16 +34,16 @@ impl Layout {
     }
 }
 
-/// A segment that is complete.
+/// A closed segment.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Older {
     pub(super) number: u64,
     pub(super) length: u64,
-    /// The index after the highest entry that was ever written up to the end of this segment.
+    /// The index after the highest entry ever written up to the end of this segment.
     pub(super) behind: Index,
 }
 
-/// The segment that is written to.
+/// The active segment.
 #[derive(Debug)]
 pub(super) struct Tail {
     pub(super) name: String,
@@ -62,7 +60,7 @@ pub(super) struct Tail {
 }
 
 impl Tail {
-    /// Creates a segment, which is durable when this returns.
+    /// Durably creates a segment.
     pub(super) fn begin<D: Disk>(
         disk: &mut D,
         layout: Layout,
@@ -89,8 +87,7 @@ impl Tail {
         Ok(tail)
     }
 
-    /// Writes the record in the buffer. If the file has to grow for it, fills the new space after
-    /// it with zeros.
+    /// Writes the record in the buffer, zero-filling the rest of the step if the file must grow.
     pub(super) fn write<D: Disk>(
         &mut self,
         disk: &mut D,
@@ -117,7 +114,7 @@ impl Tail {
     }
 }
 
-/// Closes a segment: records in it that the header of the next one is durable.
+/// Closes a segment by recording that the next segment's header is durable.
 pub(super) fn close<D: Disk>(disk: &mut D, link: &Link) -> Result<(), LogError> {
     let name = segment_name(link.at.segment);
     let mut record = Vec::new();

@@ -1,5 +1,4 @@
-//! The node's part in checkpoints: it starts one when it is due, handles what the writer reports,
-//! and compacts the log up to what durable checkpoints hold.
+//! The node's checkpoint handling: starts checkpoints, collects their results and compacts the log.
 
 use std::{mem, sync::atomic::Ordering};
 
@@ -34,14 +33,12 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
                 Done::Adopted(at) => self.checkpointed(at),
             }
         }
-        // Installing it may restart the log after the checkpoint, so no earlier batch may still be
-        // on its way to the disk.
+        // Installing may restart the log, so no earlier batch may still be in flight.
         if self.log.is_some()
             && let Some(received) = self.received.take()
         {
             self.save()?;
-            // Not earlier, or the node could begin a checkpoint of the state that is about to be
-            // replaced.
+            // Not earlier, or the node could checkpoint the state that is about to be replaced.
             self.schedule.received();
             inputs.push(Input::Fetched(received));
         }
@@ -53,14 +50,14 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         self.shared.checkpoint.store(at, Ordering::Relaxed);
     }
 
-    /// The replica has installed another member's checkpoint: keeps it as one of this node's own.
+    /// Adopts a received checkpoint after the replica has installed it.
     pub(super) fn installed(&mut self, at: Index) {
         self.shared.installs.fetch_add(1, Ordering::Relaxed);
         self.schedule.install(at);
         self.checkpoints.adopt(at);
     }
 
-    /// Begins a checkpoint when one is due, and copies some of the state for it.
+    /// Starts a checkpoint if one is due, and copies the next part of the state.
     pub(super) fn keep_checkpoints(&mut self) {
         self.schedule
             .want(self.shared.wanted.load(Ordering::Relaxed));
@@ -79,7 +76,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         }
     }
 
-    /// Compacts the log, if it is here.
+    /// Compacts the log, unless a save is in progress.
     pub(super) fn compact_log(&mut self) -> Result<(), Fatal> {
         let Some(log) = &mut self.log else {
             return Ok(());
@@ -92,7 +89,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             tracing::info!(upto, held, reason, "that member will get a checkpoint");
         }
         self.is_warned = upto > held;
-        // A log that begins after an installed checkpoint has nothing before that.
+        // A log restarted after an installed checkpoint needs nothing before it.
         if log
             .compact(upto.max(log.last_included()))
             .map_err(storage)?

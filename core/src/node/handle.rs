@@ -1,5 +1,5 @@
-//! How the rest of the process talks to a node. Requests go through the inbox, and each accepted
-//! one is answered exactly once. Status is read directly.
+//! A handle for submitting requests to a node and reading its status. Each accepted request gets
+//! exactly one response.
 
 use std::{
     fmt,
@@ -41,16 +41,16 @@ impl<M: Machine> Handle<M> {
     ///
     /// # Errors
     ///
-    /// If too many requests wait, or the node is stopping. Then `respond` is not called.
+    /// Fails without calling `respond` if the queue is full or the node is stopping.
     pub fn ask(&self, request: Request<M>, respond: Responder<M>) -> Result<(), Failure> {
         self.ask_as(Caller::Nobody, request, respond)
     }
 
-    /// Like [`Handle::ask`], in the name of a caller.
+    /// Like [`Handle::ask`], on behalf of a caller.
     ///
     /// # Errors
     ///
-    /// As there. A caller that may not do this gets an answer that says so.
+    /// The same as `ask`. Authorization failures are reported in the response.
     pub fn ask_as(
         &self,
         caller: Caller,
@@ -60,24 +60,23 @@ impl<M: Machine> Handle<M> {
         self.shared.request(request, caller, respond)
     }
 
-    /// Submits a request of a watcher. The replies are notices.
+    /// Submits a watch request. Replies are delivered as notices.
     ///
     /// # Errors
     ///
-    /// If there are too many new watchers or progress requests, or the node is stopping.
+    /// Fails if too many create or progress requests are queued, or the node is stopping.
     pub fn watch(&self, request: watch::Request) -> Result<(), Failure> {
         self.shared.watch(request)
     }
 
-    /// Asks this member to hand leadership to another one, if it leads. This may fail;
-    /// [`Handle::status`] shows the outcome after one election timeout at most.
+    /// Requests a leadership transfer, if this member leads. It may fail; [`Handle::status`] shows
+    /// the outcome within one election timeout.
     pub fn hand_over(&self, to: NodeId) {
         unpoisoned(self.shared.inbox.lock()).hand_over = Some(to);
         (self.shared.wake)();
     }
 
-    /// Delivers messages of a peer together, so that one turn takes them all. Drops them if too
-    /// many are waiting, as a network would.
+    /// Delivers a peer's messages for a single iteration. Drops them if the queue is full.
     pub fn peer(&self, from: NodeId, messages: impl IntoIterator<Item = PeerMessage>) {
         let inputs = messages.into_iter();
         self.shared
@@ -89,12 +88,12 @@ impl<M: Machine> Handle<M> {
         self.shared.peer([Input::PeerLost { peer }]);
     }
 
-    /// The node's status as of its last turn.
+    /// The node's status as of its last event loop iteration.
     pub fn status(&self) -> Arc<Status> {
         Arc::clone(&*unpoisoned(self.shared.status.lock()))
     }
 
-    /// How many checkpoints of other members this one has installed since its start.
+    /// The number of received checkpoints installed since startup.
     pub fn installs(&self) -> u64 {
         self.shared.installs.load(Ordering::Relaxed)
     }
@@ -109,29 +108,28 @@ impl<M: Machine> Handle<M> {
         self.shared.checkpoint.load(Ordering::Relaxed)
     }
 
-    /// Asks for a checkpoint that reaches at least this entry, as soon as one can.
+    /// Requests a checkpoint that includes this entry, as soon as possible.
     pub fn want_checkpoint(&self, at_least: Index) {
         self.shared.wanted.fetch_max(at_least, Ordering::Relaxed);
     }
 
-    /// Keeps the log after the checkpoint at `at` until the returned guard is dropped: another
-    /// member is being sent that checkpoint, and will need the entries after it.
+    /// Retains the log after the checkpoint at `at` until the guard is dropped, for the member that
+    /// is receiving that checkpoint.
     pub fn keep_log_behind(&self, at: Index) -> Sent {
         let all = Arc::clone(&self.shared.sent);
         unpoisoned(all.lock()).push(at);
         Sent { all, at }
     }
 
-    /// Refuses new requests, hands over leadership if this node has it, and waits for answers to
-    /// pending requests, except those that wait in queues, such as for a lock. The node then stops,
-    /// after one election timeout at the latest.
+    /// Shuts down gracefully, within one election timeout: rejects new requests, transfers
+    /// leadership, and finishes pending requests except queued waits, such as for a lock.
     pub fn stop(&self) {
         unpoisoned(self.shared.inbox.lock()).stopping = true;
         (self.shared.wake)();
     }
 }
 
-/// A checkpoint that is being sent to another member; see [`Handle::keep_log_behind`].
+/// A guard for a checkpoint in transfer; see [`Handle::keep_log_behind`].
 #[derive(Debug)]
 pub struct Sent {
     all: Arc<Mutex<Vec<Index>>>,

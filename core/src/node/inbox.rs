@@ -1,5 +1,4 @@
-//! Requests and messages that wait for the node's next turn. Every queue is bounded: a request that
-//! does not fit is refused at once, and a message of a peer is dropped.
+//! The node's bounded input queues. On overflow, requests are rejected and peer messages dropped.
 
 use std::mem;
 
@@ -16,7 +15,7 @@ use crate::{
     watch,
 };
 
-/// Everything that waits, in a queue for each priority.
+/// Pending inputs, with one queue per priority.
 pub(super) struct Inbox<M: Machine> {
     pub(super) peers: Vec<Input<M>>,
     peer_bytes: usize,
@@ -28,19 +27,19 @@ pub(super) struct Inbox<M: Machine> {
     pub(super) stopping: bool,
 }
 
-/// A request, and who asks.
+/// A request and its caller.
 pub(super) type Asked<M> = (Request<M>, Caller);
 
-/// Waiting requests with their responders, the oldest first. Their number and bytes are limited.
+/// A FIFO of requests and their responders, bounded by count and bytes.
 pub(super) struct Queue<T, R> {
     waiting: Vec<(T, usize, R)>,
     bytes: usize,
 }
 
-/// A command as a client gives it. A body alone converts into a command that renews no session.
+/// A client's command. A bare body converts into a command that renews no session.
 #[derive(Clone, Debug)]
 pub struct ClientCommand {
-    /// What to do.
+    /// The operation.
     pub body: command::Body,
     /// The session that it renews; see [`Input::Command`].
     pub renews: Option<SessionId>,
@@ -52,31 +51,30 @@ impl From<command::Body> for ClientCommand {
     }
 }
 
-/// What a client of this node asks for.
+/// A request from a client of this node.
 #[derive(Debug)]
 pub enum Request<M: Machine> {
     /// Run this command.
     Command(ClientCommand),
-    /// Run a command that gives something back: a release, a cancel, the end of a session. It
-    /// overtakes other requests, and is not refused because of them.
+    /// Run a command that frees resources: a release, cancel or session close. It overtakes other
+    /// requests and has its own queue limit.
     PriorityCommand(ClientCommand),
-    /// Answer a linearizable question.
+    /// A linearizable read.
     Read(Query<M>),
-    /// Answer from what this node has applied, without asking others.
+    /// A read of this node's applied state, without contacting other members.
     LocalRead(Query<M>),
     /// Renew a session for one of its attachments.
     Renew(Attachment),
-    /// How long does this session live without a renewal? Only the leader knows.
+    /// Query the time until this session expires, which only the leader knows.
     TimeLeft(SessionId),
-    /// Give out so many timestamps in a row: unique, and higher than all that any client had
-    /// before.
+    /// Allocate this many consecutive timestamps: unique, and above all previously returned ones.
     Timestamps(u64),
-    /// Hash all keys as this node has them, at a revision or now.
+    /// Hash this node's keys, at the given or current revision.
     Hash(Option<Revision>),
 }
 
 impl<M: Machine> Request<M> {
-    /// What the replica takes in.
+    /// Converts the request into a replica input.
     pub(super) fn numbered(self, number: RequestNumber, caller: Caller) -> Input<M> {
         match self {
             Self::Command(ClientCommand { body, renews })
@@ -106,8 +104,7 @@ impl<M: Machine> Request<M> {
 
 pub(super) struct Taken<M: Machine> {
     pub(super) inbox: Inbox<M>,
-    /// The next turn must follow at once, since nobody wakes the node for requests that are already
-    /// there.
+    /// The next iteration must follow immediately, since queued requests do not wake the node.
     pub(super) is_more_left: bool,
 }
 
@@ -127,7 +124,7 @@ impl<M: Machine> Default for Inbox<M> {
 }
 
 impl<M: Machine> Inbox<M> {
-    /// The requests of clients, the most urgent first.
+    /// Takes the client requests, highest priority first.
     pub(super) fn take_requests(&mut self) -> impl Iterator<Item = (Asked<M>, Responder<M>)> {
         let (renewals, commands) = (&mut self.renewals, &mut self.priority_commands);
         let queues = [renewals, commands, &mut self.work].map(mem::take);
@@ -153,7 +150,7 @@ impl<T, R> Default for Queue<T, R> {
 }
 
 impl<T, R> Queue<T, R> {
-    /// Adds a request of `bytes` bytes, unless there are `max` already or too many bytes.
+    /// Adds a request of `bytes` bytes, unless the queue has `max` requests or too many bytes.
     fn put(&mut self, request: T, bytes: usize, respond: R, max: usize) -> Result<(), Failure> {
         if self.waiting.len() >= max || self.bytes + bytes > limits::QUEUED_BYTES_MAX {
             return Err(Failure::Overloaded);
@@ -259,15 +256,14 @@ impl<M: Machine> Shared<M> {
         self.wake_if(was_empty);
     }
 
-    /// Only the first request after a turn wakes the node. Call this after the lock is released, or
-    /// the node would block on it.
+    /// Wakes the node for the first queued input. Release the lock first, or the node would block.
     fn wake_if(&self, was_empty: bool) {
         if was_empty {
             (self.wake)();
         }
     }
 
-    /// Takes as many requests as one turn has time for, the oldest first.
+    /// Takes one iteration's worth of requests, oldest first.
     pub(super) fn take(&self) -> Taken<M> {
         let mut inbox = unpoisoned(self.inbox.lock());
         let stopping = inbox.stopping;
@@ -287,7 +283,7 @@ impl<M: Machine> Shared<M> {
         }
     }
 
-    /// Takes everything, and refuses new requests from now on.
+    /// Takes everything and rejects further requests.
     pub(super) fn close(&self) -> Inbox<M> {
         let mut inbox = unpoisoned(self.inbox.lock());
         let rest = mem::take(&mut *inbox);
@@ -301,7 +297,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_queue_refuses_items_beyond_its_limit_on_number_or_bytes() {
+    fn a_queue_is_bounded_by_count_and_bytes() {
         let mut queue = Queue::default();
         let half = limits::QUEUED_BYTES_MAX / 2;
         queue.put(1, half, (), 3).unwrap();

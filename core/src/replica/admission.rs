@@ -1,13 +1,12 @@
-//! How a member with a new data directory is admitted to the cluster.
+//! Admits a member with a new data directory to the cluster.
 //!
-//! A member that lost its directory has forgotten its votes and the entries that it acknowledged.
-//! If it voted again, committed entries could be lost. So each directory has a random incarnation.
-//! A new one may not vote or answer Raft messages before enough other members have stored its
-//! incarnation durably. Each member keeps the first incarnation that it learns for an id. So any
-//! later directory with the same id meets a member that knows the first one.
+//! A member that lost its directory has forgotten its votes and acknowledgements, so letting it
+//! vote could lose committed entries. Each directory therefore has a random incarnation, and may
+//! not vote or respond to Raft messages until enough other members have persisted it. Members store
+//! the first incarnation they see for an id, so a replacement directory is always detected.
 //!
-//! That is how the founders of a cluster are admitted. A member that is added later has a log to
-//! rely on: the leader writes the first incarnation that asks into the roster.
+//! This applies to founding members. For a member added later, the leader records the first
+//! incarnation that contacts it in the cluster configuration.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +19,7 @@ use crate::{
     roster::{Roster, Seat},
 };
 
-/// The progress of a new directory.
+/// The admission progress of a new directory.
 #[derive(Debug)]
 pub(super) struct Admission {
     others: BTreeSet<NodeId>,
@@ -45,7 +44,7 @@ impl Admission {
         }
     }
 
-    /// The members to ask, perhaps again.
+    /// The members that have not yet confirmed.
     pub(super) fn unanswered(&self) -> impl Iterator<Item = NodeId> {
         self.others.difference(&self.known_by).copied()
     }
@@ -56,8 +55,8 @@ impl Admission {
         }
     }
 
-    /// Whether too few founders are left to admit this one. Members change only after all founders
-    /// have served, so this directory is not its first.
+    /// Whether too few founders remain to admit this one. Membership changes only after all
+    /// founders have served, so this is not the member's first directory.
     pub(super) fn is_hopeless(&self, roster: &Roster) -> bool {
         self.is_founder && self.others.difference(&roster.removed).count() < self.needed
     }
@@ -68,8 +67,7 @@ impl Admission {
 }
 
 impl<M: Machine> Replica<M> {
-    /// Asks the members that have not confirmed this directory. Once enough have, this member takes
-    /// part.
+    /// Contacts the members that have not confirmed this directory, and joins once enough have.
     pub(super) fn seek_admission(&mut self) {
         let Some(admission) = &self.admission else {
             return;
@@ -142,9 +140,9 @@ impl<M: Machine> Replica<M> {
     }
 }
 
-/// How many other members must know a new directory. Any two sets of this size overlap, so a second
-/// directory with the same id is detected. Any majority that holds an entry which the first
-/// directory helped to commit overlaps with such a set, too.
+/// How many other members must know a new directory. Any two such sets overlap, so a second
+/// directory with the same id is detected. Each also overlaps any majority holding an entry that
+/// the first directory helped to commit.
 fn needed(voters: usize) -> usize {
     let others = voters.saturating_sub(1);
     let majority = voters / 2 + 1;

@@ -16,34 +16,32 @@ use crate::{
     watch,
 };
 
-/// The settings of a replica.
+/// A replica's configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// This member.
     pub node: NodeId,
-    /// A random number for this start of the process.
+    /// A random number that identifies this run of the process.
     pub boot: u64,
     /// The seed for election timeouts.
     pub seed: u64,
-    /// The time between two heartbeats of the leader, in milliseconds.
+    /// The heartbeat interval, in milliseconds.
     pub heartbeat_ms: u64,
-    /// The shortest election timeout, in milliseconds. The longest is twice that.
+    /// The minimum election timeout, in milliseconds. The maximum is twice that.
     pub election_ms: u64,
     /// This member's name, published to the others.
     pub name: String,
-    /// Where clients reach this member, published to the others.
+    /// This member's client URLs, published to the others.
     pub client_urls: Vec<String>,
-    /// What automatic compaction keeps while this member leads; `None`: everything.
+    /// The automatic compaction policy while this member leads; `None` disables it.
     pub retention: Option<Retention>,
-    /// The quota: while this member leads, it raises the alarm NOSPACE if the state is larger, in
-    /// bytes by [`crate::state::State::bytes`].
+    /// The state size ([`crate::state::State::bytes`]) above which this leader raises NOSPACE.
     pub quota_bytes: u64,
-    /// Bytes of events that may wait for one stream of watchers; see [`watch::Hub`].
+    /// Bytes of events that may be queued per watch stream; see [`watch::Hub`].
     pub watch_queue_bytes: u64,
-    /// While set, this member supports no higher apply version than the one in force, so that an
-    /// operator can still go back to the previous binary.
+    /// Pins this member to the active apply version, so that the binary can still be rolled back.
     pub hold_upgrade: bool,
-    /// The founders, or the newest [roster](super::Replica::roster) that was made durable.
+    /// The initial or latest persisted [cluster configuration](super::Replica::roster).
     pub roster: Arc<Roster>,
     /// Random bytes. They sign login tokens if this member is the first leader after a restore.
     pub login_key: Bytes,
@@ -56,117 +54,110 @@ impl Config {
     }
 }
 
-/// An input of a turn.
+/// An input to an event loop iteration.
 #[derive(Debug)]
 pub enum Input<M: Machine> {
-    /// A message from another member. It may be lost, duplicated, late or out of order.
+    /// A message from another member. Messages may be lost, duplicated, delayed or reordered.
     Peer {
-        /// The sender, as the transport has verified it.
+        /// The sender, as verified by the transport.
         from: NodeId,
         /// The message.
         message: PeerMessage,
     },
     /// The connection to a member broke.
     PeerLost {
-        /// Which member.
+        /// The member.
         peer: NodeId,
     },
-    /// A command of a client of this node.
+    /// A command from a client of this node.
     Command {
-        /// Identifies the answer.
+        /// Identifies the response.
         number: RequestNumber,
-        /// What to do.
+        /// The operation.
         body: command::Body,
-        /// The session in whose name the client sent the command. If it is still alive when the
-        /// command is applied, the session has been renewed as of the command's arrival.
+        /// The sending session. If still alive when the command is applied, it counts as renewed at
+        /// the command's arrival.
         renews: Option<SessionId>,
-        /// Who asks for it.
+        /// The caller's identity.
         caller: Caller,
     },
     /// A linearizable read for a client of this node.
     Read {
-        /// Identifies the answer.
+        /// Identifies the response.
         number: RequestNumber,
         /// What to read.
         query: Query<M>,
-        /// Who asks.
+        /// The caller's identity.
         caller: Caller,
     },
-    /// A read of what this node has applied, which may lag behind what is committed. No other
-    /// member is asked.
+    /// A read of this node's applied state, which may be stale. Contacts no other member.
     LocalRead {
-        /// Identifies the answer.
+        /// Identifies the response.
         number: RequestNumber,
         /// What to read.
         query: Query<M>,
-        /// Who asks.
+        /// The caller's identity.
         caller: Caller,
     },
     /// A client of this node renews a session.
     Renew {
-        /// Identifies the answer.
+        /// Identifies the response.
         number: RequestNumber,
-        /// Who asks for it.
+        /// The caller's identity.
         caller: Caller,
-        /// The session, and the attachment that renews it. An attachment older than the present one
-        /// renews nothing.
+        /// The session and the renewing attachment. An outdated attachment renews nothing.
         of: Attachment,
     },
-    /// A request of a client that watches keys on this node.
+    /// A watch request from a client of this node.
     Watch(watch::Request),
-    /// A client of this node asks how long a session has left, which only the leader
-    /// knows.
+    /// A query for a session's remaining TTL, which only the leader knows.
     TimeLeft {
-        /// Identifies the answer.
+        /// Identifies the response.
         number: RequestNumber,
-        /// Which session.
+        /// The session.
         session: SessionId,
     },
-    /// A client of this node asks for timestamps: unique, and higher than any that a client got
-    /// before.
+    /// A request for timestamps: unique, and above all previously returned ones.
     Timestamps {
-        /// Identifies the answer.
+        /// Identifies the response.
         number: RequestNumber,
-        /// How many in a row; at least one.
+        /// The number of consecutive timestamps; at least one.
         count: u64,
     },
-    /// A client asks for a hash over all keys, as this node has them.
+    /// A request to hash this node's keys.
     Hash {
-        /// Identifies the answer.
+        /// Identifies the response.
         number: RequestNumber,
-        /// At which revision; `None` for now.
+        /// The revision; `None` for the current one.
         revision: Option<Revision>,
     },
-    /// The outcome of a [`Fetch`]: the state of a checkpoint that is durable and verified, or
-    /// `None` if the attempt failed.
+    /// The outcome of a [`Fetch`]: a durable, verified checkpoint's state, or `None` on failure.
     Fetched(Option<Box<State<M>>>),
-    /// Hand leadership over to any other member, if this node has it.
+    /// If leading, transfer leadership to any other member.
     Resign,
-    /// Hand leadership over to this member, if this node has it.
+    /// If leading, transfer leadership to this member.
     HandOver(NodeId),
 }
 
 /// Why a request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// This node does not lead and could not forward the request. Certainly not applied.
+    /// This node is not the leader and could not forward the request. Definitely not applied.
     #[error("no leader to serve the request")]
     NotLeader {
         /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// The cluster is new, and not every member has published yet which commands it knows.
-    /// Certainly not applied.
+    /// Not all members of a new cluster have published their version. Definitely not applied.
     #[error("a new cluster serves this once all its members have started")]
     NotAgreed,
-    /// A queue is full. Certainly not applied.
+    /// A queue is full. Definitely not applied.
     #[error("too many requests")]
     Overloaded,
-    /// The leader, the connection to it or its term was lost before the answer came. The request
-    /// may have been applied, or may yet be.
+    /// The leader, its connection or its term was lost first. The request may (yet) be applied.
     #[error("the outcome is unknown")]
     OutcomeUnknown,
-    /// The node is stopping. Certainly not applied.
+    /// The node is stopping. Definitely not applied.
     #[error("the server is stopping")]
     ShuttingDown,
 }
@@ -178,35 +169,31 @@ impl Failure {
     }
 }
 
-/// The output of the first half of a turn, before anything is synced.
+/// The output of the first half of an iteration, before anything is synced.
 #[derive(Debug, Default)]
 pub struct Begun {
-    /// These may be sent at once.
+    /// Messages that may be sent immediately.
     pub messages: Vec<(NodeId, PeerMessage)>,
-    /// This must be made durable after earlier batches, and by the time that
-    /// [`Replica::save_by_us`](super::Replica::save_by_us) gives. Then the driver calls
-    /// [`Replica::saved`](super::Replica::saved). Batches are numbered from 1, in the order in
-    /// which they are returned.
+    /// Must be persisted in order, by [`Replica::save_by_us`](super::Replica::save_by_us), and then
+    /// reported with [`Replica::saved`](super::Replica::saved). Batches are numbered from 1.
     pub batch: Option<Batch>,
 }
 
-/// The output of the second half of a turn.
+/// The output of the second half of an iteration.
 #[derive(Debug)]
 pub struct Finished<M: Machine> {
     /// Messages to other members.
     pub messages: Vec<(NodeId, PeerMessage)>,
-    /// Answers to this node's clients.
+    /// Responses to this node's clients.
     pub answers: Vec<(RequestNumber, Result<Answer<M>, Failure>)>,
-    /// Events for sessions, in order. Every node sees the same events, unless it installs a
-    /// checkpoint.
+    /// Session events, in order. All nodes see the same events, unless they install a checkpoint.
     pub events: Vec<SessionEvent<M::Event>>,
     /// Events and replies for this node's watchers, in order.
     pub notices: watch::Notices,
     /// Fetch a checkpoint from another member, and report the outcome once as [`Input::Fetched`].
     pub fetch: Option<Fetch>,
-    /// This member now has the state of the checkpoint that it fetched last, which reaches up to
-    /// this entry. The checkpoint must be kept like one of its own. Sessions have missed the events
-    /// between the old state and the new one, so listeners must ask again.
+    /// The last fetched checkpoint, at this entry, was installed and must be retained like a local
+    /// one. Sessions have missed the intervening events, so listeners must resynchronize.
     pub installed: Option<Index>,
 }
 

@@ -1,5 +1,4 @@
-//! Applies committed entries, and passes the results on to this node's clients, to watchers, and to
-//! the leader's deadlines of sessions.
+//! Applies committed entries and passes the results to clients, watchers and session deadlines.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +30,7 @@ impl<M: Machine> Replica<M> {
         if follows {
             self.clock.follow(self.state.system().log_time());
         }
-        // If the date went back, an operator asked for it, perhaps through the previous leader.
+        // If the wall clock went back, an operator reset it, perhaps through the previous leader.
         if follows || self.state.system().date_ms() < date_ms {
             self.dates.follow(self.state.system().date_ms(), self.now);
         }
@@ -42,8 +41,7 @@ impl<M: Machine> Replica<M> {
             lives,
             work,
         } = applied;
-        // Requests that began to wait with this very entry. They need no broadcast: the leader tells
-        // the members that forwarded them separately.
+        // Waits created by this entry need no broadcast: forwarding members are notified directly.
         let mut is_new = BTreeSet::new();
         self.output.answers.reserve(outcomes.len());
         for (origin, outcome) in outcomes {

@@ -1,31 +1,29 @@
-//! Group commit: the leader holds commands back for a moment, so that more go into one entry.
+//! Group commit: the leader briefly delays commands to fit more into one entry.
 //!
-//! An entry costs every member a turn, a message, an answer and a save, for one command as for
-//! many. So while entries are uncommitted, new commands wait until there are 1.5 times as many as
-//! in those entries, or until those are committed (docs/internals/decisions/speed.md).
+//! An entry costs every member an iteration, a message, a response and a save, regardless of its
+//! command count. So new commands wait until the uncommitted entries commit, or until there are 1.5
+//! times as many as in those entries (docs/internals/decisions/speed.md).
 //!
-//! A request for a lock that others hold and wait for is not urgent, since they get the lock first
-//! and most release it by a command of their own. Such a request goes into the log right before the
-//! next command that arrives, which keeps its place in the queue. For a contended lock that halves
-//! the entries, and the release that passes the lock on does not wait for the sync of a request
-//! that only queues. The price: if all contenders ahead vanish without a command, since their
-//! sessions or waits end, the lock stays free for up to `limits::BATCHED_WITHIN_US`. No command is
-//! held back for longer.
+//! An acquire of a lock that is held and has waiters is not urgent, since most of those ahead will
+//! release it with a command. It is logged right before the next command, preserving its queue
+//! position. This halves the entries for a contended lock, and a handoff never waits for the sync
+//! of a request that only queues. The cost: if all contenders ahead expire without a command, the
+//! lock stays free for up to `limits::BATCHED_WITHIN_US`, the maximum delay for any command.
 
 use conclave_proto::internal::{Command, command};
 
 use super::Replica;
 use crate::{ids::Index, limits, machine::Machine};
 
-/// See the module.
+/// The commands that a leader is delaying.
 #[derive(Debug, Default)]
 pub(super) struct Batching {
     commands: Vec<Command>,
-    /// At least one command is urgent, so only group commit holds them back.
+    /// At least one command is urgent, so only group commit delays them.
     is_urgent: bool,
     /// When they are proposed even if no others arrive.
     due_us: Option<u64>,
-    /// Entries that may not be committed yet, with the number of commands in each.
+    /// Possibly uncommitted entries, with their command counts.
     proposed: Vec<(Index, usize)>,
 }
 
@@ -34,14 +32,14 @@ impl Batching {
         self.commands.is_empty()
     }
 
-    /// Takes all commands that are held back, in order.
+    /// Takes all delayed commands, in order.
     pub(super) fn take(&mut self) -> Vec<Command> {
         self.due_us = None;
         self.is_urgent = false;
         std::mem::take(&mut self.commands)
     }
 
-    /// Notes that an entry with so many commands was proposed.
+    /// Records a proposed entry and its command count.
     pub(super) fn proposed(&mut self, entry: Index, commands: usize, committed: Index) {
         self.proposed.retain(|(entry, _)| *entry > committed);
         self.proposed.push((entry, commands));
@@ -55,8 +53,8 @@ impl Batching {
         }
     }
 
-    /// Whether enough commands are uncommitted that those held back wait for more. A single one
-    /// does not delay others, or two clients would wait for each other.
+    /// Whether enough commands are uncommitted to keep delaying. A single one delays nothing, or
+    /// two clients would wait for each other.
     fn has_many_ahead(&self, committed: Index) -> bool {
         let under_way = self.proposed.iter().filter(|(entry, _)| *entry > committed);
         let ahead: usize = under_way.map(|(_, commands)| commands).sum();
@@ -65,7 +63,7 @@ impl Batching {
 }
 
 impl<M: Machine> Replica<M> {
-    /// Adds the commands that arrived to those held back, and returns those to propose now.
+    /// Adds new commands to the batch and returns those to propose now.
     pub(super) fn batched(&mut self, arrived: Vec<Command>) -> Vec<Command> {
         let is_urgent = !arrived.iter().all(|command| self.can_wait(command));
         let committed = self.consensus.committed();

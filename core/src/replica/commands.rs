@@ -1,5 +1,4 @@
-//! Commands on their way into the log: the leader proposes them, other members forward them to the
-//! leader.
+//! Gets commands into the log: the leader proposes them, and followers forward them to it.
 
 use std::{collections::BTreeSet, mem};
 
@@ -21,17 +20,17 @@ use crate::{
     machine::Machine,
 };
 
-/// Commands of a machine that are no longer than this change few keys.
+/// State machine commands up to this size change few keys.
 const SHORT_BYTES: usize = 1 << 10;
 
 impl<M: Machine> Replica<M> {
-    /// Proposes what arrived in this turn, or forwards it to the leader.
+    /// Proposes this iteration's requests, or forwards them to the leader.
     pub(super) fn dispatch(&mut self) {
         let mut arrived = mem::take(&mut self.arrived);
         let is_restoring = self.state.system().is_restoring;
         if self.leadership.is_some() && is_restoring {
             self.finish_restore();
-            // Not refused: this leader could still take a duplicate of them.
+            // Drop rather than reject them: this leader could still accept a duplicate.
             arrived.forwarded.clear();
         }
         if self.leadership.is_some() && !is_restoring {
@@ -122,8 +121,7 @@ impl<M: Machine> Replica<M> {
             renewed,
         } = forward;
         if term != self.taken.term() {
-            // From another term. The sender has heard of the new term, or will, and fails the
-            // requests then.
+            // From another term. The sender fails the requests once it learns of the new term.
             return;
         }
         let before = accepted.len();
@@ -137,13 +135,13 @@ impl<M: Machine> Replica<M> {
                 accepted.push(command);
             }
         }
-        // A duplicate that the network made does not show that a session is still alive.
+        // A network duplicate does not prove that a session is still alive.
         if accepted.len() > before {
             self.take_piggybacked(renewed.into_iter().map(SessionId));
         }
     }
 
-    /// Proposes one entry, and returns whether raft-rs took it. If not, its commands are refused.
+    /// Proposes one entry and returns whether raft-rs accepted it. If not, rejects its commands.
     pub(super) fn propose(&mut self, commands: Vec<Command>) -> bool {
         self.propose_as(EntryKind::Normal, commands)
     }
@@ -187,7 +185,7 @@ impl<M: Machine> Replica<M> {
         true
     }
 
-    /// Refuses commands that are not in the log and never will be.
+    /// Rejects commands that are not in the log and never will be.
     pub(super) fn refuse_commands(&mut self, commands: Vec<Command>) {
         for origin in commands.into_iter().filter_map(|command| command.origin) {
             self.refuse_command(&origin);
@@ -202,8 +200,7 @@ impl<M: Machine> Replica<M> {
         let Some(liveness) = &mut leadership.liveness else {
             return;
         };
-        // One expiry entry at a time, with a pause after a full one, so that applying them does not
-        // hold up other requests.
+        // One expiry entry at a time, with a delay after a full one, so as not to starve requests.
         let is_paused = leadership
             .expiry_resumes_us
             .is_some_and(|resumes_us| self.now.boot_us < resumes_us);
@@ -246,9 +243,9 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Proposes an entry when timers are due, or when a compaction left versions to drop. Applying
-    /// the entry does the work, so it needs no command. While a timer runs, it also saves the log
-    /// time now and then, since a restart continues from that of the last entry.
+    /// Proposes an empty entry when timers are due or compacted versions remain; applying it does
+    /// the work. While a timer runs, also persists the log time periodically, since a restart
+    /// continues from the last entry's.
     fn propose_due_timers(&mut self) {
         let now = self.clock.log_time();
         let saved_by = self.state.system().log_time() + limits::LOG_TIME_SAVED_EVERY_MS;
@@ -262,8 +259,8 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Proposes an entry of the leader's own, if this node leads and the previous entry of this
-    /// kind is applied. Returns whether it did.
+    /// Proposes a leader-initiated entry once the previous one of its kind is applied. Returns
+    /// whether it did.
     pub(super) fn propose_once(
         &mut self,
         commands: Vec<Command>,
@@ -281,7 +278,7 @@ impl<M: Machine> Replica<M> {
         true
     }
 
-    /// Publishes this member's name, addresses and version, until the replicated state has them.
+    /// Publishes this member's name, URLs and version until the replicated state has them.
     fn publish_self(&mut self) {
         if self.now.boot_us < self.next_publish_us || self.is_published() {
             return;
@@ -316,7 +313,7 @@ impl<M: Machine> Replica<M> {
             })
     }
 
-    /// The highest apply version that this member agrees to.
+    /// The highest apply version that this member accepts.
     fn published_version(&self) -> u32 {
         match self.config.hold_upgrade {
             true => self.state.system().apply_version().max(APPLY_VERSION_FIRST),
@@ -337,7 +334,7 @@ impl<M: Machine> Replica<M> {
             }
         }
         for (commands, _) in packed(commands, |_| 0) {
-            // Each message names the renewed sessions, since any of the messages may be lost alone.
+            // Each message lists the renewed sessions, since any one of them may be lost.
             self.send_forward(leader, commands, piggybacked.clone());
         }
         self.publish_self();
@@ -358,8 +355,7 @@ impl<M: Machine> Replica<M> {
         self.outbox.send(leader, Message::Forward(forward));
     }
 
-    /// Refuses requests because no leader is known, or because this node waits for a checkpoint and
-    /// could not learn the outcome.
+    /// Rejects requests if no leader is known, or this node is behind and would miss the outcome.
     fn refuse(
         &mut self,
         leader: Option<NodeId>,
@@ -375,9 +371,9 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Refuses forwarded requests, since this node does not lead. Only the leader of their term can
-    /// have taken them. If this process was that leader, it knows which ones it never took and says
-    /// so. About the others it says nothing.
+    /// Rejects forwarded requests on a non-leader. Only the leader of their term can have accepted
+    /// them, so reject only those that this process, as that leader, never accepted. Ignore the
+    /// rest.
     fn refuse_forwarded(&mut self, forwarded: Vec<(NodeId, Forward)>) {
         for (from, forward) in forwarded {
             let Forward {
@@ -395,7 +391,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Refuses a command that was taken but could not be proposed.
+    /// Rejects a command that was accepted but could not be proposed.
     fn refuse_command(&mut self, origin: &Origin) {
         if !self.is_mine(origin) {
             let sender = (NodeId(origin.node), origin.boot);
@@ -448,8 +444,8 @@ impl<M: Machine> Replica<M> {
     }
 }
 
-/// Splits commands, in order, into as few entries as the limits allow, each with the number of keys
-/// that it touches. `touched` gives that number for one command.
+/// Packs commands, in order, into as few entries as the limits allow, and returns each with its key
+/// count. `touched` gives the key count of one command.
 fn packed(
     commands: Vec<Command>,
     touched: impl Fn(&Command) -> usize,
@@ -477,7 +473,7 @@ fn packed(
     lots
 }
 
-/// A command of this member's own.
+/// A command originated by this member.
 pub(super) fn own(body: Option<command::Body>) -> Command {
     Command {
         body,
@@ -485,8 +481,8 @@ pub(super) fn own(body: Option<command::Body>) -> Command {
     }
 }
 
-/// Whether a command may come from another member. One that only a leader may propose, or that this
-/// version does not know, would stop every node once it is in the log.
+/// Whether a peer may forward this command. A leader-only or unknown command would stop every node
+/// once it is in the log.
 fn may_be_forwarded<M: Machine>(from: NodeId, boot: u64, command: &Command) -> bool {
     let from_sender =
         |origin: &Origin| NodeId(origin.node) == from && origin.boot == boot && origin.number > 0;

@@ -1,5 +1,4 @@
-//! Automatic compaction. The leader alone decides which history to keep, and proposes an entry, so
-//! no other member needs to know the rule.
+//! Automatic compaction. The leader decides and proposes an entry, so only its policy matters.
 
 use std::collections::VecDeque;
 
@@ -13,16 +12,15 @@ use crate::{
     machine::Machine,
 };
 
-/// Which history is kept. `revisions` and `ms` each keep some, within the limit of `bytes`.
+/// The history retention policy: whatever `revisions` or `ms` retains, up to `bytes`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Retention {
-    /// How many of the newest revisions that changed keys are kept.
+    /// How many of the latest revisions that changed keys are retained.
     pub revisions: u64,
-    /// For how long revisions stay readable, in milliseconds of log time. A new leader counts from
-    /// its start.
+    /// How long revisions stay readable, in ms of log time. A new leader restarts the count.
     pub ms: u64,
-    /// If history is larger than this by [`crate::keyspace::Record::bytes`], its older half is
-    /// dropped, whatever the other rules keep.
+    /// Above this history size ([`crate::keyspace::Record::bytes`]), the older half is dropped
+    /// regardless of the other rules.
     pub bytes: u64,
 }
 
@@ -36,17 +34,16 @@ impl Default for Retention {
     }
 }
 
-/// The leader's samples of the past. See the module.
+/// The leader's samples of the revision over time.
 #[derive(Debug, Default)]
 pub(super) struct Compactor {
-    /// The newest revision at some log times, the oldest first.
+    /// Pairs of log time and current revision, oldest first.
     seen: VecDeque<(LogTime, Revision)>,
     next_ms: LogTime,
 }
 
 impl Compactor {
-    /// The revision to compact at, if that is due. Checks once a second, or more rarely if history
-    /// is kept for long.
+    /// The revision to compact at, if due. Checks once per second, or less with long retention.
     fn due(
         &mut self,
         retention: &Retention,
@@ -83,7 +80,7 @@ impl Compactor {
 }
 
 impl<M: Machine> Replica<M> {
-    /// Proposes a compaction if this leader's rule demands one.
+    /// Proposes a compaction if the retention policy requires one.
     pub(super) fn compact(&mut self) {
         let now = self.clock.log_time();
         let (Some(leadership), Some(retention)) = (&mut self.leadership, &self.config.retention)
@@ -97,7 +94,7 @@ impl<M: Machine> Replica<M> {
                 return self.state.compact_locally(revision);
             }
             let body = Some(command::Body::Compact(Compact { revision }));
-            // If raft-rs refuses it, the next check proposes it again.
+            // If raft-rs rejects it, the next check retries.
             self.propose(vec![own(body)]);
         }
     }
@@ -120,7 +117,7 @@ mod tests {
         keyspace.keep(writes);
     }
 
-    /// One revision a second, each looked at.
+    /// Writes one revision per second and checks after each.
     fn run(retention: &Retention, keyspace: &mut Keyspace, seconds: u64) -> Vec<Option<Revision>> {
         let mut compactor = Compactor::default();
         let second = |second| {

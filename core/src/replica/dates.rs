@@ -1,4 +1,4 @@
-//! The dates of entries; see [`crate::dates`].
+//! Stamps entries with the wall-clock time; see [`crate::dates`].
 
 use std::sync::Arc;
 
@@ -8,18 +8,17 @@ use super::{Replica, status::is_wrong};
 use crate::{ids::NodeId, machine::Machine, system::DATES_SINCE};
 
 impl<M: Machine> Replica<M> {
-    /// The date for the next entry. Only a leader needs it. 0 while the apply version is too old
-    /// for agreed dates.
+    /// The wall-clock time for the leader's next entry; 0 if the apply version is too old.
     pub(super) fn date_ms(&mut self) -> u64 {
         if !self.are_dates_known() {
-            // Until then, entries carry the date of a single clock, which may be wrong.
+            // Until then, entries carry the time of a single clock, which may be wrong.
             self.dates.follow(0, self.now);
             return 0;
         }
         self.dates.read(self.now, self.roster().voters().count())
     }
 
-    /// Whether records without history take up more than half of the quota.
+    /// Whether records without history use more than half of the quota.
     pub(super) fn lacks_room(&self) -> bool {
         // Older versions do not know this flag.
         self.are_dates_known() && self.state.records().bytes() > self.config.quota_bytes / 2
@@ -29,7 +28,7 @@ impl<M: Machine> Replica<M> {
         self.state.system().apply_version() >= DATES_SINCE
     }
 
-    /// When the next timer that waits for a date is due, by CLOCK_BOOTTIME.
+    /// When the next wall-clock timer is due, by CLOCK_BOOTTIME.
     pub(super) fn next_date_us(&self) -> Option<u64> {
         let leadership = self.leadership.as_ref()?;
         let wait_ms = self
@@ -41,7 +40,7 @@ impl<M: Machine> Replica<M> {
         (!under_way).then(|| self.now.boot_us.saturating_add(wait_us))
     }
 
-    /// Asks the other members for their clocks, from time to time. Only a leader does.
+    /// On the leader, periodically polls the other members' clocks.
     pub(super) fn ask_for_dates(&mut self) {
         if self.leadership.is_none() || !self.are_dates_known() {
             return;
@@ -64,7 +63,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Fills in the date of commands with which an operator sets the date back to the clocks.
+    /// Fills in the time in `AcceptClocks` commands, which reset the cluster's time to the clocks.
     pub(super) fn accept_clocks(&mut self, commands: &mut [Command]) {
         for command in commands {
             if let Some(Body::AcceptClocks(accept)) = &mut command.body {
@@ -75,9 +74,9 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Reports to operators how far each clock is from the date.
+    /// Reports each clock's offset from the cluster's time to operators.
     fn note_clocks(&mut self) {
-        // Update the date first: it may be about to catch up with the clocks.
+        // Update the time first: it may be about to catch up with the clocks.
         self.date_ms();
         let clocks = self.dates.clocks(self.config.node, self.now);
         for (member, ahead_ms) in clocks.iter().filter(|(_, ahead_ms)| is_wrong(*ahead_ms)) {

@@ -1,10 +1,8 @@
-//! Detects members whose state differs although they have applied the same entries.
+//! Detects members whose state differs after applying the same entries.
 //!
-//! Every [`limits::DIGEST_EVERY`] entries, each member sends the others a digest of its state. A
-//! member whose digest differs from the one that a majority of the cluster agrees on has diverged,
-//! through a defect or failing memory. It stops before it serves more of that state. A lost message
-//! does no harm, since a digest covers all of the history: the next comparison finds what this one
-//! missed.
+//! Members exchange state digests every [`limits::DIGEST_EVERY`] entries. A member whose digest
+//! differs from the majority's has diverged, through a bug or faulty memory, and stops. Lost
+//! messages are harmless: a digest covers the entire history, so the next comparison catches up.
 
 use std::collections::BTreeMap;
 
@@ -17,22 +15,21 @@ use crate::{
     machine::Machine,
 };
 
-/// How far other members may be ahead of this one's log for their digests to be kept: a digest may
-/// arrive before the entries do. Due to this limit, a faulty member that names far indexes can
-/// displace at most half of the digests.
+/// How far ahead of the local log a digest may be, since it can arrive before the entries. With
+/// this limit, a faulty member that sends distant indexes displaces at most half of the digests.
 const AHEAD_MAX: u64 = limits::DIGESTS_KEPT as u64 / 2 * limits::DIGEST_EVERY;
 
-/// Digests that members have sent. See the module.
+/// The digests received from members.
 #[derive(Debug, Default)]
 pub(super) struct Digests {
-    /// The newest ones, by index, since members do not reach an index at the same time.
+    /// The latest digests by index, since members reach an index at different times.
     said: BTreeMap<Index, BTreeMap<NodeId, u64>>,
     /// This member's newest digest, if it has not been sent.
     unsent: Option<StateDigest>,
 }
 
 impl Digests {
-    /// Keeps a member's digest. The first one for an index counts.
+    /// Records a member's digest. The first one for an index wins.
     fn note(&mut self, node: NodeId, index: Index, digest: u64) {
         let said = self.said.entry(index).or_default();
         said.entry(node).or_insert(digest);
@@ -41,7 +38,7 @@ impl Digests {
         }
     }
 
-    /// The largest number of members that agree with each other on `index` and contradict this one.
+    /// The size of the largest group that agrees on a digest at `index` other than this member's.
     fn against(&self, me: NodeId, index: Index) -> usize {
         let Some(said) = self.said.get(&index) else {
             return 0;
@@ -56,7 +53,7 @@ impl Digests {
 }
 
 impl<M: Machine> Replica<M> {
-    /// Keeps and compares this member's digest, if one is due after the entry just applied.
+    /// Records and compares this member's digest, if one is due after the entry just applied.
     pub(super) fn note_own_digest(&mut self) -> Result<(), Fatal> {
         let index = self.state.applied();
         if !index.is_multiple_of(limits::DIGEST_EVERY) {
@@ -68,7 +65,7 @@ impl<M: Machine> Replica<M> {
         self.compare_digests(index)
     }
 
-    /// Keeps and compares the digest of another member.
+    /// Records and compares another member's digest.
     pub(super) fn receive_digest(&mut self, from: NodeId, said: StateDigest) -> Result<(), Fatal> {
         if !self.roster().is_voter(from) {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Hashes over all keys. Each turn hashes a part of the state.
+//! Serves keyspace hash requests incrementally, a part per event loop iteration.
 
 use std::collections::VecDeque;
 
@@ -9,11 +9,11 @@ use crate::{
     machine::Machine,
 };
 
-/// Requests for hashes, which are served one after the other.
+/// Hash requests, served in order.
 #[derive(Debug, Default)]
 pub(super) struct Hashings {
     asked: VecDeque<Asked>,
-    /// Whether the first one has begun.
+    /// Whether the first one has started.
     is_begun: bool,
 }
 
@@ -21,7 +21,7 @@ pub(super) struct Hashings {
 struct Asked {
     number: RequestNumber,
     revision: Option<Revision>,
-    /// When it is given up, by CLOCK_BOOTTIME: by then the client is likely gone.
+    /// The timeout, by CLOCK_BOOTTIME. By then the client is probably gone.
     deadline_us: u64,
 }
 
@@ -30,14 +30,14 @@ impl Hashings {
         self.asked.is_empty()
     }
 
-    /// Starts the current hash again, since its state was replaced.
+    /// Restarts the current hash after the state was replaced.
     pub(super) fn restart(&mut self) {
         self.is_begun = false;
     }
 }
 
 impl<M: Machine> Replica<M> {
-    /// Takes a request for a hash at a revision. `None`: the newest one when hashing begins.
+    /// Queues a hash request. `None` means the current revision when hashing starts.
     pub(super) fn hash(&mut self, number: RequestNumber, revision: Option<Revision>) {
         if !self.may_read() {
             let leader = self.consensus.leader();
@@ -53,7 +53,7 @@ impl<M: Machine> Replica<M> {
         });
     }
 
-    /// Hashes as much as one turn has time for.
+    /// Does one iteration's worth of hashing.
     pub(super) fn go_on_hashing(&mut self) {
         let Some(Asked {
             number, revision, ..
@@ -79,7 +79,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Gives up requests whose deadline has passed. The oldest are first.
+    /// Fails requests whose deadline has passed, oldest first.
     pub(super) fn give_up_late_hashings(&mut self) {
         let now_us = self.now.boot_us;
         while let Some(late) = self.hashings.asked.front()

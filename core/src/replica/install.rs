@@ -1,10 +1,9 @@
-//! Installs a checkpoint of the leader on a member that cannot continue from its own log. Either
-//! the leader has compacted the entries that the member needs, or the member's own checkpoints are
-//! damaged.
+//! Installs the leader's checkpoint on a member that needs compacted entries or whose own
+//! checkpoints are corrupt.
 //!
-//! The driver fetches the checkpoint ([`Fetch`]), and passes its state on once it is durable and
-//! verified. The member then continues as if it had started with it. It looks up its clients'
-//! pending numbered requests in the new state. The outcome of other pending requests is unknown.
+//! The driver fetches it ([`Fetch`]) and passes in its state once durable and verified. The member
+//! continues as if it had started from it. Pending requests with an ID are looked up in the new
+//! state; the outcome of the others is unknown.
 
 use std::mem;
 
@@ -20,7 +19,7 @@ use crate::{
 pub struct Fetch {
     /// The member to fetch it from.
     pub from: NodeId,
-    /// The checkpoint must reach at least this entry.
+    /// The checkpoint must include this entry.
     pub at_least: Index,
 }
 
@@ -29,28 +28,28 @@ pub struct Fetch {
 pub(super) struct Install {
     wanted: Option<Wanted>,
     is_under_way: bool,
-    /// When to try again after a failure.
+    /// When to retry after a failure.
     retry_us: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Wanted {
-    /// The checkpoint must reach at least this entry.
+    /// The checkpoint must include this entry.
     at_least: Index,
-    /// The last entry committed here when the need arose.
+    /// The local commit index when the need arose.
     committed: Index,
 }
 
-/// The requests that wait for the same thing.
+/// The requests that share one waiter.
 #[derive(Debug)]
 struct WaitingRequests {
-    /// Their session and number, if they have one.
+    /// Their session and request ID, if any.
     request: Option<(SessionId, u64)>,
     asked_by: Vec<RequestNumber>,
 }
 
 impl Install {
-    /// Notes that this member needs a checkpoint, and how far its log is committed.
+    /// Records that this member needs a checkpoint, along with its commit index.
     pub(super) fn want(&mut self, at_least: Index, committed: Index) {
         self.wanted = Some(Wanted {
             at_least,
@@ -64,13 +63,13 @@ impl Install {
 }
 
 impl<M: Machine> Replica<M> {
-    /// Whether this member has no state to serve from: it waits for a checkpoint, for the log up
-    /// to its own addition, or for the end of a restore.
+    /// Whether this member has no state to serve from: it awaits a checkpoint, the log up to its
+    /// own addition, or the end of a restore.
     pub(super) fn is_behind(&self) -> bool {
         self.install.is_wanted() || self.is_newcomer() || self.state.system().is_restoring
     }
 
-    /// Starts to fetch the checkpoint that is needed, unless a fetch is under way.
+    /// Starts fetching the needed checkpoint, unless a fetch is in progress.
     pub(super) fn plan_fetch(&mut self) {
         let committed = self.consensus.committed();
         let gets_entries = |wanted: Wanted| wanted.committed < committed;
@@ -137,7 +136,7 @@ impl<M: Machine> Replica<M> {
         self.output.installed = Some(at.0);
     }
 
-    /// Takes the waiting requests, with their numbers from the state that is about to be replaced.
+    /// Takes the waiting requests, with their IDs from the state that is about to be replaced.
     fn take_waiting(&mut self) -> Vec<WaitingRequests> {
         let waiting = mem::take(&mut self.clients.in_queues).into_iter();
         let sessions = self.state.sessions();
@@ -149,14 +148,14 @@ impl<M: Machine> Replica<M> {
             .collect()
     }
 
-    /// Answers the waiting requests from the new state, or lets them wait there.
+    /// Responds to the waiting requests from the new state, or registers them as waiters again.
     fn look_after(&mut self, waiting: Vec<WaitingRequests>) {
         for WaitingRequests { request, asked_by } in waiting {
             for asked in asked_by {
                 match request.and_then(|(session, number)| self.state.outcome_of(session, number)) {
                     Some(Outcome::Done(answer)) => self.output.answers.push((asked, Ok(answer))),
                     Some(Outcome::Waiting(place)) => self.wait_at(place, asked),
-                    // The request may even have been granted, and be over.
+                    // The request may even have been granted and already ended.
                     None => self.fail(asked, Failure::OutcomeUnknown),
                 }
             }

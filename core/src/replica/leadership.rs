@@ -1,5 +1,4 @@
-//! What a leader keeps in memory for one term. It is created when the term begins and dropped when
-//! it ends, never carried over or reset in place.
+//! A leader's in-memory state. It lasts for one term and is never carried over or reset in place.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,47 +12,41 @@ use crate::{
     machine::Machine,
 };
 
-/// How long the leader waits for an append that tells followers of a commit, before it tells them
-/// separately. On an idle cluster, clients that watch keys on a follower see events that much
-/// later. Clients that wait for an answer or a lock do not, except one whose request was forwarded
-/// by another member before. (An append that is deferred can delay them, too: see
-/// `consensus/deferral.rs`.)
+/// How long the leader waits for an append to carry a commit before sending it separately. On an
+/// idle cluster, watchers on followers see events that much later. Clients awaiting a response or
+/// lock do not, unless another member forwarded their request earlier. (Deferred appends can also
+/// delay them; see `consensus/deferral.rs`.)
 const BROADCAST_COMMIT_WITHIN_US: u64 = 1_000;
 
-/// How long after its commit the leader applies an entry that takes long. By then all followers
-/// know of the commit, also those whose appends are deferred.
+/// How long the leader delays applying a slow entry, so that all followers learn of its commit.
 const KNOWN_BEFORE_US: u64 = 5_000;
 
-/// See the module.
 #[derive(Debug)]
 pub(super) struct Leadership {
     pub(super) term: Term,
-    /// Set once the first entry of the term is applied: before that, this leader may not know every
-    /// session.
+    /// Set once the term's first entry is applied; until then some sessions may be unknown.
     pub(super) liveness: Option<Liveness>,
     /// Renewals that arrived before `liveness` was set.
     pub(super) early: Vec<RenewalAsk>,
-    /// Renewals of sessions whose expiry is proposed. They are answered with its outcome.
+    /// Renewals of sessions whose expiry is proposed. They receive its outcome.
     pub(super) parked: BTreeMap<SessionId, Vec<RenewalAsk>>,
     /// The newest entry that expires sessions.
     pub(super) expiry_entry: Index,
-    /// When the next one may follow, by CLOCK_BOOTTIME, if the last one was full or this node
-    /// stalled.
+    /// When expiry resumes after a full entry or a stall, by CLOCK_BOOTTIME.
     pub(super) expiry_resumes_us: Option<u64>,
     /// The newest entry for due timers.
     pub(super) timers_entry: Index,
-    /// The newest entry that raises the alarm NOSPACE.
+    /// The newest entry that raises the NOSPACE alarm.
     pub(super) alarm_entry: Index,
     /// The newest entry that raises the apply version.
     pub(super) version_entry: Index,
     /// The entry that finishes a restore.
     pub(super) restore_entry: Index,
-    /// A commit that followers may not know of, and when to tell them if no append has by then.
+    /// A commit that followers may not know of, and when to notify them if no append has.
     pub(super) broadcast_commit: Option<(Index, u64)>,
-    /// Uncommitted entries with requests that other members forwarded, in order, and the member
-    /// that waits for each.
+    /// Uncommitted entries with forwarded requests, in order, and the member that awaits each.
     pub(super) awaited: VecDeque<(Index, NodeId)>,
-    /// Entries that take long to apply, in order.
+    /// Entries that are slow to apply, in order.
     long: VecDeque<Index>,
     /// When the first of them may be applied. Set once it is the next entry.
     pub(super) long_from_us: Option<u64>,
@@ -97,7 +90,7 @@ impl Leadership {
         }
     }
 
-    /// Lets no session expire before this time.
+    /// Suspends session expiry until this time.
     pub(super) fn hold_expiry(&mut self, until_us: u64) {
         // Without liveness nothing expires anyway.
         if self.liveness.is_some() {
@@ -148,8 +141,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Tells followers of the commits that their clients wait for, before this member applies those
-    /// entries.
+    /// Notifies followers of commits that their clients await, before applying those entries here.
     pub(super) fn send_awaited_commits(&mut self) {
         let committed = self.consensus.committed();
         let Some(leadership) = &mut self.leadership else {
@@ -172,9 +164,8 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Whether to delay the next entry until followers can apply it at the same time. If they
-    /// learned of its commit only afterwards, they would miss heartbeats and start an election
-    /// while the leader is blocked, and would then be blocked one after the other.
+    /// Whether to delay the next entry so that followers apply it concurrently. Otherwise they
+    /// would start an election while the leader is blocked, and then block one after the other.
     pub(super) fn lets_others_begin(&mut self) -> bool {
         let (Some(leadership), Some(next)) = (&mut self.leadership, self.unapplied.front()) else {
             return false;
@@ -194,7 +185,7 @@ impl<M: Machine> Replica<M> {
         false
     }
 
-    /// Tells followers of a commit, if that is due and no append has done so.
+    /// Notifies followers of a commit, if that is due and no append has done so.
     pub(super) fn broadcast_commit(&mut self) {
         let Some(leadership) = &mut self.leadership else {
             return;
@@ -205,8 +196,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Plans to tell followers of the newest commit, unless an earlier plan stands. Under load,
-    /// appends tell them in time.
+    /// Schedules a commit broadcast unless one is pending. Under load, appends make it unnecessary.
     pub(super) fn schedule_commit_broadcast(&mut self) {
         let Some(leadership) = &mut self.leadership else {
             return;
@@ -221,9 +211,8 @@ impl<M: Machine> Replica<M> {
     }
 }
 
-/// The newest forwarded request that a leader has taken from each start of each member. This
-/// outlives the leadership until this process leads again, so that a request that was taken is
-/// never reported as refused.
+/// The latest forwarded request that a leader accepted from each peer process. Retained until this
+/// process leads again, so that an accepted request is never reported as rejected.
 #[derive(Debug, Default)]
 pub(super) struct Taken {
     term: Term,
@@ -243,8 +232,8 @@ impl Taken {
         self.term
     }
 
-    /// Whether a request is new. Requests of one start arrive in growing order. One with a lower
-    /// number is a duplicate or was overtaken, and must not run.
+    /// Whether a request is new. A process sends them in increasing order, so a lower number is a
+    /// duplicate or was overtaken, and must not run.
     pub(super) fn is_new(&self, node: NodeId, boot: u64, number: RequestNumber) -> bool {
         let newest = self.newest.get(&(node, boot));
         newest.is_none_or(|newest| number > *newest)

@@ -1,5 +1,5 @@
-//! Changes of members: the leader decides on them one at a time, and all members pass on the
-//! committed roster. [`crate::roster`] has the rules that need no knowledge of who is alive.
+//! Membership changes: the leader decides on one at a time, and all members propagate the committed
+//! configuration. The rules that do not depend on liveness are in [`crate::roster`].
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -20,47 +20,45 @@ use crate::{
     roster::{Refusal, Roster, Suffrage},
 };
 
-/// How long a removed member waits to hear that another one knows of the removal. If it led while
-/// that was committed, the others may have nobody else to learn it from.
+/// How long a removed member waits for a peer to confirm the removal. If it was the leader at the
+/// commit, the others may have no other way to learn of it.
 const REMOVED_STAYS_US: u64 = 60_000_000;
 
-/// What a leader knows of the other members' health.
+/// A leader's view of its followers' health.
 #[derive(Debug, Default)]
 pub(super) struct Followers {
-    /// When each was last heard, unless its connection broke since.
+    /// When each was last heard from, unless its connection has since broken.
     pub(super) heard_us: BTreeMap<NodeId, u64>,
-    /// A member is in sync if it has this entry: the committed one, at most an election timeout
-    /// ago.
+    /// A member is in sync if it has this entry: the commit index at most an election timeout ago.
     mark: Index,
     next_mark_us: u64,
 }
 
-/// What this member has done about the newest roster.
+/// This member's progress in announcing the newest configuration.
 #[derive(Debug, Default)]
 pub(super) struct Announced {
     /// The version that it has sent to the others.
     version: u64,
-    /// When it stops at the latest, if it was removed.
+    /// The shutdown deadline, if it was removed.
     leaves_us: Option<u64>,
 }
 
 impl<M: Machine> Replica<M> {
-    /// The newest roster that this member knows to be committed. The driver must make it durable
-    /// before it sends the messages or answers of a turn, and pass it to the next start: a removed
-    /// member may be gone by then, and with it the majority of the roster before.
+    /// The newest cluster configuration known to be committed. The driver must persist it before
+    /// sending an iteration's messages or responses, and pass it to the next start: by then a
+    /// removed member may be gone, and with it the previous configuration's majority.
     pub fn roster(&self) -> &Arc<Roster> {
         self.consensus.roster()
     }
 
-    /// Accepts or refuses an operator's change. A refusal goes through the log, too: that is how
-    /// the member with the client learns of it.
+    /// Decides on a membership change. Rejections are logged too, so the client's member sees them.
     pub(super) fn change_members(&mut self, mut command: Command) {
         let Some(Body::ChangeMembers(asked)) = &mut command.body else {
             return;
         };
         match self.decide(asked, &Caller::from_schema(command.caller.clone())) {
             Ok(next) if !next.is_voter(self.config.node) => {
-                // The client asks the next leader.
+                // The client retries with the next leader.
                 self.consensus.hand_over();
                 self.refuse_commands(vec![command]);
             }
@@ -69,7 +67,7 @@ impl<M: Machine> Replica<M> {
                 asked.decision = Some(Decision::Refused(refusal.into()));
                 match self.state.system().apply_version() >= ROSTER_SINCE {
                     true => drop(self.propose(vec![command])),
-                    // The member that stays after all would stop at the entry.
+                    // The outdated member, which remains, would stop at this entry.
                     false => self.refuse_commands(vec![command]),
                 }
             }
@@ -79,7 +77,7 @@ impl<M: Machine> Replica<M> {
     fn decide(&self, asked: &ChangeMembers, caller: &Caller) -> Result<Roster, Refusal> {
         let (node, change) = (NodeId(asked.node), asked.change.as_ref());
         let change = change.ok_or(Refusal::NotFound)?;
-        // A leader that still replays earlier terms would check the caller against old users.
+        // A leader still replaying earlier terms would authorize the caller against stale users.
         if !self.consensus.may_change_members() || self.state.term() != self.consensus.term() {
             return Err(Refusal::Busy);
         }
@@ -90,7 +88,7 @@ impl<M: Machine> Replica<M> {
         if matches!(change, Change::Promote(_)) && !self.is_in_sync(node) {
             return Err(Refusal::NotInSync);
         }
-        // A new address may be wrong, and it takes a majority to put it right.
+        // A new address may be wrong, and fixing it requires a majority.
         let moves = matches!(change, Change::UpdatePeerUrl(_))
             && next.seats != self.roster().seats
             && next.voters().count() > 1;
@@ -100,15 +98,15 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// `command` says who waits for the outcome, if anybody does.
+    /// `command` identifies the client awaiting the outcome, if any.
     fn propose_roster(&mut self, mut next: Roster, command: Command) {
-        // Nobody else knows the directory of a member that founded the cluster alone.
+        // No other member knows the incarnation of a sole founder.
         if let Some(seat) = next.seats.get_mut(&self.config.node) {
             seat.incarnation = self.incarnation;
         }
         let mut commands = Vec::new();
         if self.state.system().apply_version() < ROSTER_SINCE {
-            // This removes the last member that held up the upgrade.
+            // This removes the last member that blocked the upgrade.
             let version = ROSTER_SINCE;
             let raise = Body::RaiseApplyVersion(RaiseApplyVersion { version });
             commands.push(own(Some(raise)));
@@ -121,7 +119,7 @@ impl<M: Machine> Replica<M> {
         self.propose_as(EntryKind::Membership, commands);
     }
 
-    /// Gives a vacant seat to the first directory that asks this leader for it.
+    /// Assigns a member that has not yet joined to the first directory that claims it.
     pub(super) fn fill_seat(&mut self, node: NodeId, hello: &Hello) {
         if self.consensus.may_change_members() {
             let next = self.roster().with(node, |seat| {
@@ -132,7 +130,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Promotes a member that was added to vote, once it has caught up.
+    /// Promotes a staging member to voter once it has caught up.
     pub(super) fn promote_staging(&mut self) {
         let next_mark_us = self.now.boot_us + self.election_us();
         let Some(leadership) = &mut self.leadership else {
@@ -167,8 +165,8 @@ impl<M: Machine> Replica<M> {
             && mark.is_some_and(|mark| self.consensus.matched(node) >= mark)
     }
 
-    /// Takes the roster of another member. So a member that was away learns how to reach a leader
-    /// that joined meanwhile, or that it was removed.
+    /// Adopts a peer's configuration, so that a member that was offline learns how to reach a newly
+    /// added leader, or that it was removed.
     pub(super) fn receive_roster(
         &mut self,
         from: NodeId,
@@ -189,7 +187,7 @@ impl<M: Machine> Replica<M> {
         Ok(())
     }
 
-    /// Passes a new roster on to the other members, and to the log's membership record.
+    /// Propagates a new configuration to the other members and the log's membership record.
     pub(super) fn follow_roster(&mut self) {
         let roster = Arc::clone(self.roster());
         if roster.removed.contains(&self.config.node) {
@@ -197,7 +195,7 @@ impl<M: Machine> Replica<M> {
             let leaves_us = *leaves_us.get_or_insert(self.now.boot_us + REMOVED_STAYS_US);
             self.status.is_removed |= leaves_us <= self.now.boot_us;
         }
-        // Until a founder is admitted, the record says whom it has to ask.
+        // Until a founder is admitted, the record lists the members it must contact.
         if self.announced.version == roster.version || self.admission.is_some() {
             return;
         }
@@ -208,7 +206,7 @@ impl<M: Machine> Replica<M> {
         self.broadcast(&Message::Roster(roster.to_schema()));
     }
 
-    /// Whether this member was added, and its state is still older than that.
+    /// Whether this member was added and its state predates the addition.
     pub(super) fn is_newcomer(&self) -> bool {
         let node = self.config.node;
         !self.roster().is_voter(node) && !self.state.system().roster().seats.contains_key(&node)

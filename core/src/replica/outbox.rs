@@ -1,4 +1,4 @@
-//! Messages to other members, sent together twice a turn.
+//! Buffers messages to other members, which are flushed twice per event loop iteration.
 
 use std::{collections::BTreeMap, mem};
 
@@ -9,16 +9,15 @@ use conclave_proto::internal::{
 
 use crate::ids::{NodeId, RequestNumber};
 
-/// One start of a member's process. A later start cannot use answers to this one.
+/// One run of a member's process. A later run cannot use responses to this one.
 type Start = (NodeId, u64);
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     messages: Vec<(NodeId, PeerMessage)>,
-    /// Forwarded commands that this node refused. Each sender gets them in one message.
+    /// Forwarded commands that this node rejected, batched per sender.
     refused: BTreeMap<Start, Vec<RequestNumber>>,
-    /// Replies to forwarded renewals, sent in the same way.
+    /// Replies to forwarded renewals, batched per sender.
     renewals: BTreeMap<Start, Vec<RenewalReply>>,
 }
 

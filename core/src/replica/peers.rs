@@ -1,5 +1,4 @@
-//! Messages from and to other members. They may be lost, duplicated, late and out of order. Each
-//! kind goes to the module that handles it.
+//! Dispatches and sends peer messages, which may be lost, duplicated, delayed or reordered.
 
 use bytes::Bytes;
 use conclave_proto::internal::{
@@ -18,12 +17,11 @@ use crate::{
 
 impl<M: Machine> Replica<M> {
     pub(super) fn receive(&mut self, from: NodeId, message: PeerMessage) -> Result<(), Fatal> {
-        // An unknown kind of message comes from a newer version. The handshake keeps incompatible
-        // versions apart, so this message may be dropped.
+        // An unknown message is from a newer but compatible (per the handshake) version: drop it.
         let Some(message) = message.message else {
             return Ok(());
         };
-        // A sender that is not known yet may be a new member, whose vote or entries are needed.
+        // An unknown sender may be a new member whose vote or entries are needed.
         let is_removed = self.roster().removed.contains(&from);
         let is_removed = is_removed && !planted!(CountARemovedVoter);
         match message {
@@ -65,7 +63,7 @@ impl<M: Machine> Replica<M> {
             Message::TimestampReply(reply) => self.receive_timestamps(&reply),
             Message::Clock(reading) => self.receive_clock(from, reading),
             Message::StateDigest(digest) => return self.receive_digest(from, digest),
-            // Cannot be true: every member holds only what this one does, too.
+            // Impossible: an entry held by all members would also be in this log.
             Message::Held(Held { index }) if index > self.consensus.last_index() => {}
             Message::Held(Held { index }) => self.min_matched = self.min_matched.max(index),
         }
@@ -86,7 +84,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// The connection to a peer broke, so requests to it and its answers may be lost.
+    /// Handles a broken connection: requests to the peer and its responses may be lost.
     pub(super) fn lose_peer(&mut self, peer: NodeId) {
         self.consensus.unreachable(peer);
         if let Some(leadership) = &mut self.leadership {
@@ -95,9 +93,8 @@ impl<M: Machine> Replica<M> {
         self.fail_pending(|under| under.0 == peer);
     }
 
-    /// Takes back messages that never left this node. The requests in them have certainly not been
-    /// applied, so their clients may repeat them at once. The answers go out at the end of the
-    /// turn.
+    /// Takes back messages that were never sent. Their requests were definitely not applied, so
+    /// clients may retry immediately. The responses go out at the end of the iteration.
     pub fn unsent(&mut self, messages: Vec<(NodeId, PeerMessage)>) {
         for (_, message) in messages {
             let numbers: Vec<RequestNumber> = match message.message {
@@ -125,13 +122,13 @@ impl<M: Machine> Replica<M> {
                 _ => continue,
             };
             for number in numbers {
-                // The leader cannot be reached from here, so no client is referred to it.
+                // The leader is unreachable from here, so do not redirect clients to it.
                 self.fail(number, Failure::NotLeader { leader: None });
             }
         }
     }
 
-    /// Tells the other members how much of the log no member needs any more, if that has grown.
+    /// Broadcasts the index that all members have, if it has advanced.
     pub(super) fn broadcast_min_matched(&mut self) {
         let index = self.consensus.min_matched();
         if index <= self.min_matched {

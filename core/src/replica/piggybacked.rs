@@ -1,12 +1,11 @@
-//! Session renewals that come with commands.
+//! Session renewals piggybacked on commands.
 //!
-//! A client that sends a command in the name of a session is alive, so it need not send a renewal
-//! as well. A renewal counts once a quorum has confirmed the leader since it arrived (see
-//! [`super::reads`]). The entry with the command was proposed after that, so its commit is such a
-//! confirmation, at no extra cost.
+//! A command sent under a session proves that its client is alive. A renewal counts once a quorum
+//! has confirmed the leader since its arrival (see [`super::reads`]), and the commit of the
+//! command's entry is such a confirmation, at no extra cost.
 //!
-//! These renewals get no reply. A client whose command found the session alive knows that the
-//! session lives for its whole TTL from when the command was sent.
+//! These renewals get no reply: if the command found the session alive, it lives for a full TTL
+//! from when the command was sent.
 
 use std::{collections::VecDeque, mem};
 
@@ -17,16 +16,16 @@ use crate::{
     machine::Machine,
 };
 
-/// The piggybacked renewals that a leader has taken.
+/// The piggybacked renewals that a leader has accepted.
 #[derive(Debug, Default)]
 pub(super) struct Piggybacked {
-    /// Those whose commands are in no entry yet.
+    /// Those whose commands are not yet in an entry.
     fresh: Vec<Renewal>,
     /// The others, in order, each with the entry whose commit confirms it.
     proposed: VecDeque<(Index, Renewal)>,
 }
 
-/// A session that was alive at this time of the leader's clock.
+/// A session that was alive at this time on the leader's clock.
 #[derive(Clone, Copy, Debug)]
 struct Renewal {
     session: SessionId,
@@ -34,8 +33,7 @@ struct Renewal {
 }
 
 impl<M: Machine> Replica<M> {
-    /// Checks the permissions of a command that renews a session. The check at apply comes too
-    /// late for that: the leader has counted the renewal by then.
+    /// Authorizes a renewing command early: by apply time, the leader has counted the renewal.
     pub(super) fn permits_piggybacked(&self, command: &Submission) -> Result<(), Denied> {
         let Some(session) = command.renews else {
             return Ok(());
@@ -45,7 +43,8 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Rejects a command that failed that check, now that this member has caught up. If the member
-    /// only lagged behind, the command must be retried: its cancellation may have overtaken it.
+    /// was only lagging, the client must retry, since a cancellation may have overtaken the
+    /// command.
     pub(super) fn reject_piggybacked(&mut self, command: &Submission) {
         let leader = self.consensus.leader();
         match self.permits_piggybacked(command) {
@@ -54,13 +53,13 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Takes the renewals that came with commands. Only a leader does.
+    /// On the leader, accepts the renewals that came with commands.
     pub(super) fn take_piggybacked(&mut self, sessions: impl IntoIterator<Item = SessionId>) {
         let arrived_us = self.clock.micros();
         let Some(leadership) = &mut self.leadership else {
             return;
         };
-        // Without liveness, the term has just begun, and every session will get its whole TTL.
+        // Without liveness, the term has just begun and every session will get a full TTL.
         let Some(liveness) = &mut leadership.liveness else {
             return;
         };
@@ -75,8 +74,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Assigns the renewals to the entries that this turn proposed after `before`, unless their
-    /// commands are held back.
+    /// Assigns the renewals to entries proposed after `before`, unless their commands are delayed.
     pub(super) fn note_piggybacked(&mut self, before: Index) {
         let is_any_proposed = self.consensus.last_index() > before;
         let Some(leadership) = &mut self.leadership else {
@@ -92,14 +90,14 @@ impl<M: Machine> Replica<M> {
         } else if leadership.batching.is_empty()
             && let Some(liveness) = &mut leadership.liveness
         {
-            // Their commands were refused.
+            // Their commands were rejected.
             for renewal in mem::take(&mut piggybacked.fresh) {
                 liveness.renewal_over(renewal.session, None);
             }
         }
     }
 
-    /// Counts the renewals that are confirmed.
+    /// Counts the confirmed renewals.
     pub(super) fn count_piggybacked(&mut self) {
         let committed = self.consensus.committed();
         let Some(leadership) = &mut self.leadership else {

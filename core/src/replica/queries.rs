@@ -1,5 +1,4 @@
-//! Reads that need no (further) confirmation. This node answers them in order from what it has
-//! applied, and each turn answers as many as its limit of steps allows.
+//! Serves local and confirmed reads from the applied state, in order, with a budget per iteration.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -14,17 +13,17 @@ use crate::{
     session::Session,
 };
 
-/// Reads that this node can answer by itself.
+/// Reads that this node can serve locally.
 #[derive(Debug)]
 pub(super) struct Queries<M: Machine> {
-    /// In the order in which they are answered.
+    /// In serving order.
     pub(super) readable: VecDeque<Readable<M>>,
     sweeps: Vec<Sweep>,
-    /// Steps that are left for the reads of this turn, about one for each key.
+    /// This iteration's remaining read budget, at about one step per key.
     steps_left: usize,
 }
 
-/// A client that waits until the versions removed by a compaction are dropped.
+/// A client that waits for a compaction's versions to be dropped.
 #[derive(Debug)]
 struct Sweep {
     number: RequestNumber,
@@ -53,18 +52,18 @@ impl<M: Machine> Queries<M> {
     }
 }
 
-/// A read that waits for a turn with time for it.
+/// A read that waits for an iteration with spare budget.
 #[derive(Debug)]
 pub(super) struct Readable<M: Machine> {
     pub(super) number: RequestNumber,
     pub(super) query: Query<M>,
     caller: Caller,
-    /// When it is given up, by CLOCK_BOOTTIME.
+    /// The timeout, by CLOCK_BOOTTIME.
     pub(super) deadline_us: u64,
 }
 
 impl<M: Machine> Replica<M> {
-    /// Whether this node may answer reads: not before it is admitted, nor while it is behind.
+    /// Whether this node may serve reads: it must be admitted and not behind.
     pub(super) fn may_read(&self) -> bool {
         !self.is_behind() && self.admission.is_none()
     }
@@ -128,14 +127,14 @@ impl<M: Machine> Replica<M> {
         self.answer_sweeps();
     }
 
-    /// The permissions of a caller that may ask this query.
+    /// Authorizes a query and returns the caller's permissions.
     fn permit<'a>(
         &self,
         auth: &'a Auth,
         caller: &'a Caller,
         query: &Query<M>,
     ) -> Result<Permit<'a>, Denied> {
-        // The first two show nothing to clients by themselves: services use them, for logins too.
+        // The first two reveal nothing to clients: services use them internally, also for logins.
         if matches!(query, Query::Barrier | Query::Auth) || !auth.is_enabled() {
             return Ok(Permit::ALL);
         }
@@ -156,7 +155,7 @@ impl<M: Machine> Replica<M> {
         }
         let (keyspace, sessions) = (self.state.keyspace(), self.state.sessions());
         let (body, steps) = match query {
-            // A range was read above.
+            // Ranges are handled above.
             Query::Barrier | Query::Swept(_) | Query::Range { .. } => (AnswerBody::Done, 0),
             Query::Compare(compares) => {
                 let compared = txn::compare(keyspace, &compares);
@@ -245,8 +244,8 @@ impl<M: Machine> Replica<M> {
         AnswerBody::SessionEnded(self.state.system().end_reason(id))
     }
 
-    /// Answers clients that wait for a compaction. After the deadline they get the same answer: the
-    /// compaction has happened, and only memory is not freed yet.
+    /// Responds to clients that wait for a compaction. A timeout gets the same response, since the
+    /// compaction has happened and only its memory is not yet freed.
     fn answer_sweeps(&mut self) {
         let (keyspace, now_us) = (self.state.keyspace(), self.now.boot_us);
         let is_over =

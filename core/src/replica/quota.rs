@@ -1,8 +1,8 @@
-//! The quota: the leader raises an alarm when the state is too large.
+//! Quota enforcement: the leader raises an alarm when the state is too large.
 //!
-//! The quota is a setting that may differ between members, so applying an entry must not depend on
-//! it. Only the leader compares, and it proposes the alarm as an entry. Entries that are on their
-//! way by then are still applied: at most [`limits::UNCOMMITTED_BYTES_MAX`].
+//! The quota setting may differ between members, so applying must not depend on it. Only the leader
+//! checks it, and proposes the alarm as an entry. Entries already in flight, at most
+//! [`limits::UNCOMMITTED_BYTES_MAX`], are still applied.
 //!
 //! [`limits::UNCOMMITTED_BYTES_MAX`]: crate::limits::UNCOMMITTED_BYTES_MAX
 
@@ -12,7 +12,7 @@ use super::{Replica, commands::own};
 use crate::{STAMPED_QUOTA_SINCE, machine::Machine};
 
 impl<M: Machine> Replica<M> {
-    /// The quota for the stamp of an entry; 0 while older members would ignore it.
+    /// The quota to stamp on an entry; 0 while older members would ignore it.
     pub(super) fn stamped_quota(&self) -> u64 {
         match self.state.system().apply_version() >= STAMPED_QUOTA_SINCE {
             true => self.config.quota_bytes,
@@ -20,8 +20,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Proposes the alarm if it is due and not proposed yet. After an operator clears it, it is
-    /// raised again while the state is too large.
+    /// Proposes the alarm if needed. A cleared alarm is raised again while the state is too large.
     pub(super) fn guard_quota(&mut self) {
         let is_raised = self.state.system().is_out_of_space();
         if is_raised || self.state.bytes() <= self.config.quota_bytes {

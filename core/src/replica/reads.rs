@@ -1,8 +1,7 @@
-//! Reads, renewals and other requests that wait for a quorum to confirm the leader.
+//! Reads, renewals and other requests that wait for a quorum to confirm the leader (ReadIndex).
 //!
-//! All that arrived by the end of a turn share one confirmation. Each confirmation has a new
-//! number. One that was requested from another leader or in another term does not count, and its
-//! requests need a new one.
+//! An iteration's requests share one confirmation, which has a unique sequence number. It is void
+//! if the leader or term changes, and its requests then need a new one.
 
 use std::collections::VecDeque;
 
@@ -14,10 +13,10 @@ use crate::{
     planted,
 };
 
-/// A request to be answered once a quorum has confirmed the leader.
+/// A request that waits for a quorum to confirm the leader.
 #[derive(Debug)]
 pub(super) struct Ask<M: Machine> {
-    /// When it is given up, by CLOCK_BOOTTIME.
+    /// The timeout, by CLOCK_BOOTTIME.
     pub(super) deadline_us: u64,
     pub(super) body: AskBody<M>,
 }
@@ -29,7 +28,7 @@ pub(super) enum AskBody<M: Machine> {
         query: Query<M>,
         caller: Caller,
     },
-    /// This node must be up to date before it refuses the command; see [`super::versions`].
+    /// This node must catch up before rejecting the command; see [`super::versions`].
     Command(Submission),
     /// Only on a leader.
     Renewal(RenewalAsk),
@@ -46,24 +45,24 @@ impl<M: Machine> Ask<M> {
     }
 }
 
-/// A renewal that the leader has taken.
+/// A renewal that the leader has accepted.
 #[derive(Debug)]
 pub(super) struct RenewalAsk {
     pub(super) request: LeaderRequest,
-    /// When it arrived, by the clock of this leader.
+    /// The arrival time on this leader's clock.
     pub(super) arrived_us: u64,
 }
 
-/// A renewal, or a question how long a session has left.
+/// A renewal, or a query for a session's remaining TTL.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LeaderRequest {
     pub(super) of: Attachment,
     pub(super) from: ReplyTo,
-    /// The client only asks, and renews nothing.
+    /// A query that renews nothing.
     pub(super) only_asks: bool,
 }
 
-/// Who gets the reply.
+/// The recipient of a reply.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ReplyTo {
     /// A client of this node.
@@ -76,7 +75,7 @@ pub(super) enum ReplyTo {
     },
 }
 
-/// See the module.
+/// Requests by confirmation stage.
 #[derive(Debug)]
 pub(super) struct Reads<M: Machine> {
     sequence: u64,
@@ -117,7 +116,7 @@ impl<M: Machine> Reads<M> {
         !self.fresh.is_empty()
     }
 
-    /// Requests a confirmation for all fresh requests. Returns its number.
+    /// Requests a confirmation for all fresh requests. Returns its sequence number.
     pub(super) fn ask(&mut self, of: (NodeId, Term), retry_us: u64) -> u64 {
         self.sequence += 1;
         if planted!(ReuseReadContext) {
@@ -133,8 +132,7 @@ impl<M: Machine> Reads<M> {
         self.sequence
     }
 
-    /// Handles a confirmation. It counts if the leader and the term are still those that it was
-    /// requested from.
+    /// Handles a confirmation, which counts only if the leader and term are unchanged.
     pub(super) fn confirm(&mut self, sequence: u64, index: Index, of: Option<(NodeId, Term)>) {
         let Some(position) = self
             .asked
@@ -151,8 +149,7 @@ impl<M: Machine> Reads<M> {
         }
     }
 
-    /// Makes requests fresh again if their confirmation was requested from another leader or in
-    /// another term, or if it is overdue and may be lost.
+    /// Requeues requests whose confirmation is overdue or from another leader or term.
     pub(super) fn renew_stale(&mut self, of: Option<(NodeId, Term)>, now_us: u64) {
         for _ in 0..self.asked.len() {
             let asked = self.asked.pop_front().expect("counted");
@@ -164,7 +161,7 @@ impl<M: Machine> Reads<M> {
         }
     }
 
-    /// Takes the requests that can be answered from the state at `applied`.
+    /// Takes the requests that the state at `applied` can serve.
     pub(super) fn take_ready(&mut self, applied: Index) -> Vec<Ask<M>> {
         let mut ready = Vec::new();
         for _ in 0..self.confirmed.len() {
@@ -183,7 +180,7 @@ impl<M: Machine> Reads<M> {
         self.take(|ask| ask.deadline_us <= now_us)
     }
 
-    /// Takes all renewals. A node that no longer leads cannot answer them.
+    /// Takes all renewals, which a former leader cannot serve.
     pub(super) fn take_renewals(&mut self) -> Vec<RenewalAsk> {
         let renewals = self.take(|ask| matches!(ask.body, AskBody::Renewal(_)));
         renewals.into_iter().filter_map(Ask::into_renewal).collect()
@@ -201,9 +198,8 @@ impl<M: Machine> Reads<M> {
 }
 
 impl<M: Machine> Replica<M> {
-    /// Whether the leader can confirm reads. Before the first commit of its term, it ignores
-    /// requests for that. A follower that knows of a commit in this term knows that the leader
-    /// does, too.
+    /// Whether the leader can confirm reads. It ignores such requests before its term's first
+    /// commit; if a follower knows of that commit, so does the leader.
     pub(super) fn can_confirm(&self) -> bool {
         self.consensus.leader().is_some() && self.consensus.has_committed_in_term()
     }

@@ -1,5 +1,4 @@
-//! Renewals of sessions. Other members forward them to the leader, which answers them from memory
-//! once a quorum has confirmed it.
+//! Session renewals, which the leader serves from memory once a quorum has confirmed it.
 
 use std::mem;
 
@@ -38,7 +37,7 @@ impl<M: Machine> Replica<M> {
                 Ok(_) if self.clients.renewals.remove(&number).is_some() => {
                     self.settle_renewal(number, &reply);
                 }
-                // No client waits for it any more, or a newer version sent it.
+                // No client awaits it any more, or the outcome is from a newer version.
                 _ => {}
             }
         }
@@ -132,7 +131,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Carries out a renewal. A quorum has confirmed this leader since it arrived.
+    /// Performs a renewal. A quorum has confirmed this leader since it arrived.
     pub(super) fn renew(&mut self, renewal: RenewalAsk) {
         let Some(leadership) = &mut self.leadership else {
             return self.refuse_renewal(renewal.request.from);
@@ -187,7 +186,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Replies that this request has certainly renewed nothing.
+    /// Replies that this request definitely renewed nothing.
     pub(super) fn refuse_renewal(&mut self, from: ReplyTo) {
         self.reply_renewal(from, refused());
     }
@@ -214,7 +213,7 @@ impl<M: Machine> Replica<M> {
             }
             return;
         };
-        // In order, since the id of an ended session may be used again.
+        // In order, since an ended session's id may be reused.
         let mut parked = Vec::new();
         for life in lives {
             match *life {
@@ -230,8 +229,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Starts to track deadlines: the first entry of this leader's term is applied, so it knows
-    /// every session.
+    /// Starts tracking deadlines once the term's first entry is applied and all sessions are known.
     fn begin_liveness(&mut self) {
         self.clock.raise(self.state.system().log_time());
         let liveness = Liveness::new(self.state.sessions(), self.clock.micros());
@@ -251,15 +249,14 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Answers renewals of ended sessions once this node has applied their end, and so knows the
-    /// reason.
+    /// Responds to renewals of ended sessions once this node has applied the end and knows why.
     pub(super) fn answer_ended_renewals(&mut self) {
         let applied = self.state.applied();
         while let Some(&(by, number)) = self.clients.renewals_ended.first()
             && by <= applied
         {
             self.clients.renewals_ended.pop_first();
-            // Otherwise the request was answered already.
+            // Otherwise the request already has a response.
             if let Some(renewal) = self.clients.renewals.remove(&number) {
                 let reason = self.state.system().end_reason(renewal.session);
                 self.answer(number, AnswerBody::SessionEnded(reason));

@@ -1,5 +1,5 @@
-//! A cluster that was restored serves nobody until its first leader has finished the restore with
-//! an entry. `state/restored.rs` says what that entry does.
+//! Finishes a restore: the cluster serves only after its first leader logs an entry for that. See
+//! `state/restored.rs` for the entry's effects.
 
 use conclave_proto::internal::{FinishRestore, command::Body};
 
@@ -7,7 +7,7 @@ use super::{Replica, commands::own};
 use crate::machine::Machine;
 
 impl<M: Machine> Replica<M> {
-    /// Proposes the entry, once this leader knows what date most clocks show.
+    /// Proposes the entry once this leader knows a majority of the clocks.
     pub(super) fn finish_restore(&mut self) {
         let voters = self.roster().voters().count();
         if self.dates.has_majority(self.now, voters) {

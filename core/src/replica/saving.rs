@@ -1,4 +1,4 @@
-//! Batches that must be made durable, and the messages that wait until they are.
+//! Tracks unsynced batches and the messages that wait for them.
 
 use std::{collections::VecDeque, mem};
 
@@ -13,37 +13,33 @@ use crate::{
     machine::Machine,
 };
 
-/// How long a batch that is not urgent may stay in memory, so that one sync covers several. The
-/// leader asks for an earlier sync if an entry needs it.
+/// How long a non-urgent batch may stay in memory, so that one sync covers several. The leader
+/// requests an earlier sync if an entry needs it.
 const LAZY_SYNC_US: u64 = 10_000;
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Saving {
     /// The next batch must include the membership record.
     pub(super) has_new_membership: bool,
-    /// After installing a checkpoint: the last entry in it, and its term. The next batch restarts
-    /// the log after that entry.
+    /// The index and term of an installed checkpoint, after which the next batch restarts the log.
     pub(super) last_included: Option<(Index, Term)>,
-    /// Messages that must not leave before the next batch is durable.
+    /// Messages held until the next batch is durable.
     pub(super) messages: Vec<(NodeId, PeerMessage)>,
-    /// How many batches were returned in all.
+    /// The total number of batches returned.
     given: u64,
-    /// One for each batch that is not durable, in order.
+    /// One per unsynced batch, in order.
     bound: VecDeque<Bound>,
-    /// Up to here the log on disk equals the one in memory, except for entries that the batches in
-    /// `bound` replace.
+    /// The durable log matches memory up to here, except for entries that `bound` batches replace.
     durable: Index,
 }
 
-/// What waits until a batch, and all batches before it, are durable.
+/// The work that waits until a batch and all earlier ones are durable.
 #[derive(Debug)]
 struct Bound {
     batch: u64,
-    /// When it must be on its way to the disk.
+    /// The deadline for starting the write.
     due_us: u64,
-    /// The last earlier entry that the batch does not replace, and the last entry of the log with
-    /// it.
+    /// The last earlier entry that the batch does not replace, and the last entry after the batch.
     kept: Index,
     last: Index,
     /// The number to report to consensus then.
@@ -52,7 +48,7 @@ struct Bound {
 }
 
 impl Saving {
-    /// For a log that is on disk up to this entry.
+    /// For a log that is durable up to this entry.
     pub(super) fn new(durable: Index) -> Self {
         Self {
             durable,
@@ -60,14 +56,13 @@ impl Saving {
         }
     }
 
-    /// Whether the log on disk has this entry, which must be committed.
+    /// Whether this committed entry is durable.
     pub(super) fn reaches(&self, entry: Index) -> bool {
         entry <= self.durable && self.bound.iter().all(|bound| entry <= bound.kept)
     }
 
-    /// Whether the next batch must be synced at once. That is so if it has more than entries, or if
-    /// so many acknowledgements are held back that the leader may soon reach its limit of appends
-    /// in flight.
+    /// Whether the next batch must be synced immediately: it has more than entries, or so many
+    /// acknowledgements are held that the leader may soon reach its in-flight limit.
     fn is_urgent(&self) -> bool {
         let held: usize = self.bound.iter().map(|bound| bound.messages.len()).sum();
         self.has_new_membership
@@ -98,8 +93,7 @@ fn kept(batch: &Batch) -> Index {
 }
 
 impl<M: Machine> Replica<M> {
-    /// Reports that the first `batches` batches are durable, counted from the first that
-    /// [`Replica::begin`] returned.
+    /// Reports that the first `batches` batches returned by [`Replica::begin`] are durable.
     pub fn saved(&mut self, batches: u64) {
         while let Some(bound) = self.saving.next_done(batches) {
             self.consensus.saved(bound.number);
@@ -107,14 +101,13 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// When the batches that are not durable must be on their way to the disk, by CLOCK_BOOTTIME in
-    /// microseconds. If none is urgent, that is later than now. All of them should be saved with
-    /// one sync. `None` if there are none.
+    /// The deadline for starting to write the unsynced batches, if any, in CLOCK_BOOTTIME
+    /// microseconds. It is in the future unless one is urgent. All should share one sync.
     pub fn save_by_us(&self) -> Option<u64> {
         self.saving.bound.iter().map(|bound| bound.due_us).min()
     }
 
-    /// Takes the output of consensus. Returns the batch that must be made durable, if any.
+    /// Takes the consensus output. Returns the batch to persist, if any.
     pub(super) fn take_ready(&mut self) -> Option<Batch> {
         let prepared = self.consensus.prepare(self.now.boot_us);
         for (sequence, index) in prepared.reads {

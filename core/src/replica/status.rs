@@ -1,4 +1,4 @@
-//! A node's view of itself and the cluster, as of the end of its last turn.
+//! A node's view of itself and the cluster, as of its last event loop iteration.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::{
 pub struct Status {
     /// The current term.
     pub term: Term,
-    /// Who leads, if known.
+    /// The leader, if known.
     pub leader: Option<NodeId>,
     /// This node's role.
     pub role: Role,
@@ -27,9 +27,9 @@ pub struct Status {
     pub committed: Index,
     /// The last entry of the log.
     pub last: Index,
-    /// The newest revision.
+    /// The current revision.
     pub revision: Revision,
-    /// The lowest revision that can be read; 0 if all can.
+    /// The lowest readable revision; 0 if nothing was compacted.
     pub compacted: Revision,
     /// Live sessions.
     pub sessions: usize,
@@ -37,47 +37,46 @@ pub struct Status {
     pub keys: usize,
     /// The size of the state; see [`crate::state::State::bytes`].
     pub state_bytes: u64,
-    /// The load from clients that watch keys on this node.
+    /// The watch load on this node.
     pub watching: watch::Load,
     /// Whether this node waits for a state to serve from.
     pub is_behind: bool,
-    /// Why this node last dropped a message that no correct member sends.
+    /// Why this node last dropped an invalid peer message.
     pub dropped_message: Option<&'static str>,
-    /// The members that raised the alarm NOSPACE.
+    /// The members that raised the NOSPACE alarm.
     pub out_of_space: Vec<NodeId>,
-    /// How far the clock of each member is ahead of the date, in milliseconds. Only a leader knows
-    /// this.
+    /// Each member's clock offset from the cluster's time, in milliseconds. Only on the leader.
     pub clocks: Arc<Vec<(NodeId, i64)>>,
-    /// Timestamps that this node has given out.
+    /// The number of timestamps that this node has issued.
     pub timestamps: u64,
     /// Users and roles.
     pub auth: Arc<Auth>,
-    /// The apply version in force.
+    /// The active apply version.
     pub apply_version: u32,
-    /// The newest roster that is known to be committed.
+    /// The newest cluster configuration known to be committed.
     pub roster: Arc<Roster>,
-    /// Whether this member was removed, and should stop.
+    /// Whether this member was removed and should stop.
     pub is_removed: bool,
-    /// In how many terms this node has known a leader since its start, and the last of them.
+    /// The number of terms with a known leader since startup, and the last such term.
     pub leaders_seen: (u64, Term),
     /// Members that have served: id, name, client addresses.
     pub members: Arc<Vec<(NodeId, String, Vec<String>)>>,
 }
 
 impl Status {
-    /// Whether the alarm NOSPACE is raised.
+    /// Whether the NOSPACE alarm is raised.
     pub fn is_out_of_space(&self) -> bool {
         !self.out_of_space.is_empty()
     }
 
-    /// Whether a clock is known to differ too much from the date. Either may be wrong.
+    /// Whether a clock is known to be too far from the cluster's time. Either may be wrong.
     pub fn is_clock_wrong(&self) -> bool {
         let mut clocks = self.clocks.iter();
         clocks.any(|(_, ahead_ms)| is_wrong(*ahead_ms))
     }
 }
 
-/// Whether a clock is so far from the date that operators must hear of it.
+/// Whether a clock offset is large enough to warn operators.
 pub(super) fn is_wrong(ahead_ms: i64) -> bool {
     ahead_ms.unsigned_abs() >= limits::CLOCK_DIFFERENCE_MS
 }

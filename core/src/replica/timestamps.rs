@@ -1,8 +1,6 @@
-//! Timestamps. The leader answers requests for them from memory, once a quorum has confirmed it.
-//! See [`crate::oracle`].
+//! Timestamp requests, which the leader serves from memory once confirmed; see [`crate::oracle`].
 //!
-//! Another member sends one request for all of its clients in a turn, and divides the timestamps
-//! among them.
+//! A follower sends one request per iteration for all its clients, and divides the result.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -26,8 +24,7 @@ use crate::{
 /// The apply version that introduced timestamps.
 const SINCE: u32 = 3;
 
-/// The most that a member may request at once for all of its clients, so that a few malformed
-/// requests cannot use up all timestamps.
+/// The limit per forwarded request, so that a few malformed ones cannot exhaust the timestamps.
 const COUNT_MAX: u64 = 1 << 40;
 
 /// A request for `count` consecutive timestamps.
@@ -37,14 +34,14 @@ pub(super) struct TimestampAsk {
     pub(super) count: u64,
 }
 
-/// The leader's part.
+/// The leader's timestamp state.
 #[derive(Debug, Default)]
 pub(super) struct Timestamps {
     /// Set once the first entry of the term is applied.
     oracle: Option<Oracle>,
     /// Confirmed requests that wait until more timestamps are reserved.
     waiting: VecDeque<TimestampAsk>,
-    /// Some were given out since the last check of whether enough are left.
+    /// Whether any were issued since the reservation was last checked.
     is_used: bool,
     /// The newest entry that reserves more.
     pub(super) entry: Index,
@@ -59,12 +56,11 @@ pub(super) struct PendingTimestamps {
     deadline_us: u64,
 }
 
-/// Each under the number of its first client request.
+/// Keyed by the number of the first client request.
 pub(super) type Asked = BTreeMap<RequestNumber, PendingTimestamps>;
 
 impl Timestamps {
-    /// Starts to give out timestamps, from `end` on. Earlier leaders may have given out any before
-    /// that.
+    /// Starts issuing timestamps from `end`. Earlier leaders may have issued any below it.
     pub(super) fn begin(&mut self, end: u64) {
         self.oracle = Some(Oracle::new(end));
     }
@@ -82,7 +78,7 @@ impl Timestamps {
         }
     }
 
-    /// When a turn is due that reserves more.
+    /// When an iteration is due to reserve more.
     pub(super) fn next_turn_us(&self, applied: Index, now_us: u64) -> Option<u64> {
         match self.entry <= applied {
             true if self.is_used => Some(now_us),
@@ -91,7 +87,7 @@ impl Timestamps {
         }
     }
 
-    /// The requests that this leader will not answer.
+    /// The requests that this leader will not serve.
     pub(super) fn into_waiting(self) -> impl Iterator<Item = TimestampAsk> {
         self.waiting.into_iter()
     }
@@ -106,7 +102,7 @@ impl<M: Machine> Replica<M> {
         self.arrived.timestamps.push(TimestampAsk { from, count });
     }
 
-    /// Has the leader confirmed for the requests that arrived in this turn.
+    /// Queues this iteration's requests for a leadership confirmation.
     pub(super) fn confirm_timestamps(&mut self, asks: Vec<TimestampAsk>) {
         let deadline_us = self.request_deadline_us();
         for ask in asks {
@@ -129,7 +125,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Answers waiting requests, as far as enough timestamps are reserved.
+    /// Serves waiting requests while enough timestamps are reserved.
     pub(super) fn share_out_timestamps(&mut self) {
         let is_any_waiting = |leadership: &Leadership| !leadership.timestamps.waiting.is_empty();
         if !self.leadership.as_ref().is_some_and(is_any_waiting) {
@@ -156,7 +152,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Proposes to reserve more timestamps if those left may not last.
+    /// Proposes a new reservation if the current one is running low.
     pub(super) fn reserve_timestamps(&mut self) {
         let may_be_short = |leadership: &Leadership| {
             leadership.timestamps.is_used || !leadership.timestamps.waiting.is_empty()
@@ -187,7 +183,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Requests timestamps from the leader for the clients of this turn.
+    /// Requests timestamps from the leader for this iteration's clients.
     pub(super) fn forward_timestamps(&mut self, leader: NodeId, asks: Vec<TimestampAsk>) {
         let mut own = Vec::new();
         for ask in asks {
@@ -247,7 +243,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Replies with the first timestamp, or with none: then the client may ask again.
+    /// Replies with the first timestamp, or with none, in which case the client may retry.
     pub(super) fn reply_timestamps(&mut self, ask: TimestampAsk, first: Option<u64>) {
         match (ask.from, first) {
             (ReplyTo::Here(number), Some(first)) => {
@@ -268,8 +264,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Fails requests to the leader that are lost. Clients may repeat them, since timestamps that
-    /// nobody received do no harm.
+    /// Fails lost requests to the leader. Retrying is safe, since unused timestamps are harmless.
     pub(super) fn give_up_timestamps(&mut self, lost: impl Fn(&PendingTimestamps) -> bool) {
         let leader = self.consensus.leader();
         let given_up = self

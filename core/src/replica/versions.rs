@@ -1,11 +1,9 @@
-//! The apply version of the cluster. The leader raises it once every member has published that its
-//! binary supports more.
+//! The cluster's apply version, which the leader raises once every member's binary supports it.
 //!
-//! A member stops at an entry with a command that it does not know. So a node takes a newer command
-//! from clients only once the version that introduced it is in force. An entry puts a version in
-//! force, and any leader that could append the command has that entry in its log. A node that has
-//! not applied it may only lag behind, so it catches up with the leader before it refuses the
-//! command.
+//! A member stops at an unknown command, so a node accepts a newer command only once its version is
+//! active. Versions are activated by an entry, which any leader that could append the command has
+//! in its log. A node that has not applied that entry may just be lagging, so it catches up with
+//! the leader before rejecting the command.
 
 use conclave_proto::internal::{Command, RaiseApplyVersion, change_members::Change, command::Body};
 
@@ -23,12 +21,12 @@ use crate::{
     requests::NotRun,
 };
 
-/// The apply version since which commands say who asks.
+/// The apply version that added the caller to commands.
 const CALLERS_SINCE: u32 = 3;
 
-/// The apply version since which the links of all members carry large commands.
+/// The apply version from which all peer links carry large commands.
 const LARGE_COMMANDS_SINCE: u32 = 5;
-/// More than any request of an earlier version, with its overhead.
+/// Exceeds any request of an earlier version, including overhead.
 const LARGE_FROM_BYTES: usize = 2 * limits::COMMAND_BYTES_MAX;
 
 /// The apply version that introduced a command.
@@ -61,7 +59,7 @@ fn known_since<M: Machine>(body: &Body) -> u32 {
     }
 }
 
-/// A command of a client of this node.
+/// A command from a client of this node.
 #[derive(Debug)]
 pub(super) struct Submission {
     pub(super) number: RequestNumber,
@@ -71,11 +69,10 @@ pub(super) struct Submission {
 }
 
 impl<M: Machine> Replica<M> {
-    /// Takes a command that every member knows. Otherwise this node must first be up to date,
-    /// before it can refuse the command.
+    /// Accepts a command that every member knows. Otherwise catches up first, before rejecting it.
     pub(super) fn take_command(&mut self, command: Submission) {
         if self.is_known_to_all(&command.body) && self.permits_piggybacked(&command).is_ok() {
-            // Members of earlier versions would not know the caller.
+            // Older members do not know the caller field.
             let caller = match self.state.system().apply_version() >= CALLERS_SINCE {
                 true => command.caller.to_schema(),
                 false => None,
@@ -99,7 +96,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Takes or refuses a command for which this node has caught up with the leader.
+    /// Accepts or rejects a command after catching up with the leader.
     pub(super) fn take_or_refuse(&mut self, command: Submission) {
         match self.is_known_to_all(&command.body) {
             true if command.renews.is_some() => self.reject_piggybacked(&command),
@@ -108,7 +105,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Refuses a request that some members may not know.
+    /// Rejects a request that some members may not know.
     pub(super) fn refuse_unknown(&mut self, number: RequestNumber) {
         if self.state.system().apply_version() == 0 {
             return self.fail(number, Failure::NotAgreed);
@@ -124,14 +121,13 @@ impl<M: Machine> Replica<M> {
 
     fn is_known_to_all(&self, body: &Body) -> bool {
         let in_force = self.state.system().apply_version();
-        // If the newest version is in force, commands need not be decoded.
+        // If the newest version is active, commands need not be decoded.
         in_force >= APPLY_VERSION
             || known_since::<M>(body) <= in_force.max(APPLY_VERSION_FIRST)
             || self.removes_the_last_old_member(body)
     }
 
-    /// A member that is lost for good will never publish a newer version. So it can be removed once
-    /// all others know how.
+    /// A permanently lost member never upgrades, so allow removing it once all others support that.
     fn removes_the_last_old_member(&self, body: &Body) -> bool {
         let Body::ChangeMembers(asked) = body else {
             return false;
@@ -140,21 +136,20 @@ impl<M: Machine> Replica<M> {
             && self.supported_by(self.roster().others(NodeId(asked.node))) >= Some(ROSTER_SINCE)
     }
 
-    /// The highest version that all these members support. `None` if one of them never served,
-    /// since it may have any.
+    /// The highest version that all these members support; `None` if one has never served.
     fn supported_by(&self, members: impl Iterator<Item = NodeId>) -> Option<u32> {
         let published = self.state.system().members();
         let supported = |id| published.get(&id).map(|member| member.apply_version);
         members.map(supported).min().flatten()
     }
 
-    /// Proposes to raise the version, if that is due and not proposed yet.
+    /// Proposes raising the version, if possible and not already proposed.
     pub(super) fn raise_apply_version(&mut self) {
         if self.leadership.is_none() {
             return;
         }
         let system = self.state.system();
-        // A member that was added and never started must not hold the upgrade back.
+        // A member that was added but never started must not block the upgrade.
         let seats = self.roster().seats.iter();
         let started = seats.filter(|(id, it)| !it.is_vacant() || system.members().contains_key(id));
         let version = self.supported_by(started.map(|(id, _)| *id));

@@ -1,6 +1,5 @@
-//! This node's clients that wait for an answer. Each request gets exactly one: when it is decided,
-//! when this node can no longer learn the outcome, or when it takes too long. Requests in a queue,
-//! such as for a lock, have no time limit.
+//! Tracks pending client requests. Each gets exactly one response: its result, an unknown outcome
+//! or a timeout. Queued waits, such as for a lock, have no timeout.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,31 +13,30 @@ use crate::{
     state::Resolved,
 };
 
-/// What the clients of this node wait for, by the numbers of their requests.
+/// This node's pending client requests, by request number.
 #[derive(Debug, Default)]
 pub(super) struct Clients {
     /// Commands that were proposed, or forwarded to the leader.
     pub(super) commands: BTreeMap<RequestNumber, Pending>,
     /// Renewals that were forwarded to the leader.
     pub(super) renewals: BTreeMap<RequestNumber, PendingRenewal>,
-    /// Renewals of sessions that have ended, as the leader says. This node can say why once it
-    /// has applied the entry at this index.
+    /// Renewals of sessions that the leader reports as ended. The reason is known at this index.
     pub(super) renewals_ended: BTreeSet<(Index, RequestNumber)>,
-    /// Timestamps that were asked of the leader.
+    /// Timestamp requests sent to the leader.
     pub(super) timestamps: Asked,
-    /// Requests that wait in a queue of the machine, for example for a lock.
+    /// Requests that wait in a state machine queue, such as for a lock.
     pub(super) in_queues: BTreeMap<WaiterId, Vec<RequestNumber>>,
-    /// The leader and the term at the end of the last turn.
+    /// The leader and term at the end of the last iteration.
     served_under: Option<(NodeId, Term)>,
 }
 
 impl Clients {
-    /// Whether the leader owes an answer to any of them.
+    /// Whether any request awaits a response from the leader.
     pub(super) fn wait_for_leader(&self) -> bool {
         !self.commands.is_empty() || !self.renewals.is_empty() || !self.timestamps.is_empty()
     }
 
-    /// Takes out the commands and renewals that are on their way under certain leaders and terms.
+    /// Removes the commands and renewals in flight under the matching leaders and terms.
     fn take_lost(&mut self, lost: impl Fn((NodeId, Term)) -> bool) -> Vec<RequestNumber> {
         let commands = self
             .commands
@@ -51,12 +49,10 @@ impl Clients {
         numbers
     }
 
-    /// Takes out the commands and renewals whose deadline has passed. Numbers grow with time, so
-    /// the oldest are first.
+    /// Removes timed-out commands and renewals. Numbers increase over time, so the oldest is first.
     fn take_late(&mut self, now_us: u64, own: NodeId) -> Vec<RequestNumber> {
         let mut late = Vec::new();
-        // A command that was proposed here needs no deadline: a leader without a quorum steps down,
-        // and then the command fails.
+        // A local proposal needs no deadline: it fails when a leader without a quorum steps down.
         while let Some(command) = self.commands.first_entry()
             && command.get().deadline_us <= now_us
             && command.get().under.0 != own
@@ -72,10 +68,10 @@ impl Clients {
     }
 }
 
-/// A command that was forwarded, or that is or soon will be proposed here.
+/// A command that was forwarded, or is being proposed here.
 #[derive(Debug)]
 pub(super) struct Pending {
-    /// The leader and term under which it was proposed or passed on.
+    /// The leader and term under which it was proposed or forwarded.
     pub(super) under: (NodeId, Term),
     pub(super) deadline_us: u64,
 }
@@ -90,8 +86,8 @@ pub(super) struct PendingRenewal {
 
 impl<M: Machine> Replica<M> {
     pub(super) fn wait_at(&mut self, place: WaiterId, number: RequestNumber) {
-        // Requests without a number come from different callers, which all wait. Those with the
-        // same number are repetitions by one client, which has given up the older ones.
+        // Requests without an ID come from different callers, which all wait. Those with the same
+        // ID are retries by one client, which has abandoned the older ones.
         let has_number = self.state.sessions().waits_at(&place).is_some();
         let waiting = self.clients.in_queues.entry(place).or_default();
         waiting.push(number);
@@ -101,7 +97,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Answers the clients of this node that were waiting. Returns whether there were any.
+    /// Responds to this node's waiting clients. Returns whether there were any.
     pub(super) fn resolve(&mut self, resolved: Resolved<M>, term: Term) -> bool {
         let Resolved {
             place,
@@ -136,8 +132,7 @@ impl<M: Machine> Replica<M> {
         self.output.answers.push((number, Err(failure)));
     }
 
-    /// Fails commands that were sent under another leader or term. They may still be applied, but
-    /// this node would not learn of it.
+    /// Fails commands sent under another leader or term. They may still be applied unnoticed.
     pub(super) fn fail_what_lost_its_leader(&mut self) {
         let now_under = self.leader_and_term();
         if now_under == self.clients.served_under {
@@ -147,7 +142,7 @@ impl<M: Machine> Replica<M> {
         self.fail_pending(|under| Some(under) != now_under);
     }
 
-    /// Fails what is pending under certain leaders and terms.
+    /// Fails the requests pending under the matching leaders and terms.
     pub(super) fn fail_pending(&mut self, lost: impl Fn((NodeId, Term)) -> bool) {
         self.give_up_timestamps(|pending| lost(pending.under()));
         for number in self.clients.take_lost(lost) {

@@ -1,5 +1,5 @@
-//! Which permissions a command or a query needs, by etcd's rules for keys and leases. The machine
-//! says the same for its own commands and queries.
+//! Authorization of core's commands and queries, following etcd's rules for keys and leases. The
+//! state machine authorizes its own.
 
 use bytes::Bytes;
 use conclave_proto::internal::{
@@ -17,12 +17,11 @@ use crate::{
 };
 
 impl<M: Machine> State<M> {
-    /// Whether a client may give this command. Those of the machine are checked when they run,
-    /// after the look-up whether they have run before.
+    /// Authorizes a command. State machine commands are checked later, after deduplication.
     pub(super) fn permits(&self, permit: &Permit<'_>, body: &Body) -> Result<(), Denied> {
         let session = |id, legacy| self.permits_field(permit, Some(SessionId(id)), legacy);
         match body {
-            // Any user may, and members may propose the last ones.
+            // Allowed for any user; the last ones are proposed by members.
             Body::GrantLease(_)
             | Body::Machine(_)
             | Body::ExpireSessions(_)
@@ -30,14 +29,14 @@ impl<M: Machine> State<M> {
             | Body::RaiseApplyVersion(_)
             | Body::FinishRestore(_)
             | Body::ReserveTimestamps(_) => Ok(()),
-            // Raft follows a roster unconditionally, so the leader has checked the caller.
+            // Raft adopts a configuration unconditionally, so the leader has checked the caller.
             Body::ChangeMembers(_) => Ok(()),
             Body::OpenSession(open) => {
                 let opened = Secret::new(&open.secret).and_then(|it| self.sessions.opened_with(it));
                 self.permits_field(permit, opened, Legacy::Unchecked)
             }
             Body::CloseSession(close) => session(close.session_id, Legacy::Owner),
-            // The secret is the proof, whatever others have bound to a session without an owner.
+            // The secret suffices, whatever others have bound to an unowned session.
             Body::AttachSession(attach) => {
                 let secret = Secret::new(&attach.secret);
                 match self.sessions.get(SessionId(attach.session_id)) {
@@ -65,7 +64,7 @@ impl<M: Machine> State<M> {
         }
     }
 
-    /// Whether a client may act for the session that sends a command of the machine.
+    /// Checks that the caller may act for the session that sends a state machine command.
     pub(super) fn permits_sender(
         &self,
         permit: &Permit<'_>,
@@ -75,7 +74,7 @@ impl<M: Machine> State<M> {
         self.permits_field(permit, M::sessions(command).sender, legacy)
     }
 
-    /// Whether a client may give a command of the machine, apart from its sender.
+    /// Authorizes a state machine command, apart from its sender.
     pub(super) fn permits_effects(
         &self,
         permit: &Permit<'_>,
@@ -86,7 +85,7 @@ impl<M: Machine> State<M> {
         self.permits_field(permit, M::sessions(command).lease, Legacy::Owner)
     }
 
-    /// Whether a client may give a command, and renew this session with it.
+    /// Authorizes a command and its piggybacked renewal of this session.
     pub(crate) fn permits_renewing(
         &self,
         permit: &Permit<'_>,
@@ -105,7 +104,7 @@ impl<M: Machine> State<M> {
         self.permits(permit, body)
     }
 
-    /// Whether a client may ask this.
+    /// Authorizes a query.
     pub(crate) fn permits_query(
         &self,
         permit: &Permit<'_>,
@@ -174,8 +173,8 @@ fn permits_compares(permit: &Permit<'_>, compares: &[Compare]) -> Result<(), Den
     compares.try_for_each(|compare| permit.read(&compare.key, &compare.end))
 }
 
-/// Whether the command runs in the name of a client. What a leader proposes on its own account has
-/// no origin, and a change of members is the leader's decision.
+/// Whether the command runs on behalf of a client. The leader's own commands have no origin, and a
+/// membership change is the leader's decision.
 pub(super) fn is_of_client(command: &Command) -> bool {
     command.origin.is_some() && !matches!(command.body, Some(Body::ChangeMembers(_)))
 }

@@ -1,5 +1,4 @@
-//! Runs numbered commands at most once, with the help of the session's slots (see
-//! `crate::requests`).
+//! Runs commands with a request ID at most once, using the session's slots (`crate::requests`).
 
 use std::ops::ControlFlow;
 
@@ -16,9 +15,8 @@ use crate::{
 };
 
 impl<M: Machine> State<M> {
-    /// Runs a command of the machine. If its session is alive, this first checks whether it has run
-    /// before, is over, or belongs to an older attachment. The numbers of an ended session are
-    /// gone; then the machine decides, as for a command without a number.
+    /// Runs a state machine command, unless it already ran, was acknowledged or has an outdated
+    /// attachment. An ended session has no slots, so its commands are treated as having no ID.
     pub(super) fn execute_once(
         &mut self,
         term: Term,
@@ -36,7 +34,7 @@ impl<M: Machine> State<M> {
         }
         let permitted = self.permits_effects(&permit, &command);
         let new_owner = M::request(&command).and_then(|(id, _)| self.new_owner(&permit, id));
-        // The session may be another user's, so a denied request must not touch its numbers.
+        // The session may be another user's, so a denied request must not touch its request IDs.
         if let (Some(_), Err(why)) = (&new_owner, permitted) {
             return denied(why);
         }
@@ -49,7 +47,7 @@ impl<M: Machine> State<M> {
             }
             _ => None,
         };
-        // Not before: a request that was permitted and has run gets its answer again.
+        // Only now, so that a retry of a request that already ran gets its original response.
         if let Err(why) = permitted {
             return Outcome::Done(self.answer(term, AnswerBody::Denied(why)));
         }
@@ -72,8 +70,7 @@ impl<M: Machine> State<M> {
         Outcome::Done(self.answer(term, body))
     }
 
-    /// The current outcome of a numbered request that was waiting; `None` if the state no longer
-    /// tells.
+    /// The current outcome of a request that was waiting; `None` if the state no longer has it.
     pub(crate) fn outcome_of(&self, id: SessionId, number: u64) -> Option<Outcome<Answer<M>>> {
         match self.sessions.get(id)?.requests.status(number) {
             RequestStatus::Waiting(place) => Some(Outcome::Waiting(place.clone())),
@@ -84,8 +81,7 @@ impl<M: Machine> State<M> {
         }
     }
 
-    /// Notes what a request says about earlier ones. Returns its number if the command is to run,
-    /// and otherwise its outcome.
+    /// Processes a request's acknowledgements. Returns its ID if it should run, else its outcome.
     fn admit(
         &mut self,
         term: Term,
@@ -124,7 +120,7 @@ impl<M: Machine> State<M> {
     }
 }
 
-/// Repeats the first answer, with the revision that it had.
+/// Replays the stored response, with its original revision.
 fn answer_again<M: Machine>(term: Term, answered: &Answered) -> Answer<M> {
     let body = match &answered.reply {
         KeptReply::Machine(kept) => AnswerBody::Machine(M::recall(kept)),
@@ -138,7 +134,7 @@ fn answer_again<M: Machine>(term: Term, answered: &Answered) -> Answer<M> {
     }
 }
 
-/// The part of an answer that is kept in the slot of its request.
+/// The part of a response that is stored in the request's slot.
 fn kept<M: Machine>(body: &AnswerBody<M>) -> Option<KeptReply> {
     match body {
         AnswerBody::Machine(result) => Some(KeptReply::Machine(M::keep(result))),

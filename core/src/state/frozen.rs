@@ -1,4 +1,4 @@
-//! The frozen view of the whole state.
+//! A point-in-time copy of the entire state.
 
 use crate::{
     ids::{Index, Term},
@@ -8,7 +8,7 @@ use crate::{
     system::System,
 };
 
-/// The whole replicated state after one entry. See [`State::freeze`](super::State::freeze).
+/// The replicated state after one entry. See [`State::freeze`](super::State::freeze).
 #[derive(Debug)]
 pub struct FrozenState {
     pub(crate) cluster: u64,
@@ -21,18 +21,18 @@ pub struct FrozenState {
     pub(crate) system: System,
 }
 
-/// A part of a [`FrozenState`]. The state is read and written in parts, so that only one of them is
-/// in memory at a time. See [`State::read_frozen_part`](super::State::read_frozen_part).
+/// A part of a [`FrozenState`], which is streamed so that it need not be in memory all at once. See
+/// [`State::read_frozen_part`](super::State::read_frozen_part).
 #[derive(Debug)]
 pub enum Part {
-    /// Some versions of keys, and some records.
+    /// Some key versions and records.
     Versions(Versions),
-    /// All the rest. This is the last part.
+    /// The remaining state. Always the last part.
     Rest(Box<FrozenState>),
 }
 
 impl Part {
-    /// The last part. It is the whole state if no other part was read before.
+    /// Returns the last part, which is the entire state if no other part was read.
     pub fn rest(self) -> Option<FrozenState> {
         match self {
             Self::Rest(frozen) => Some(*frozen),
@@ -42,7 +42,7 @@ impl Part {
 }
 
 impl FrozenState {
-    /// The newest entry that it holds.
+    /// The last entry that it includes.
     pub fn applied(&self) -> Index {
         self.applied
     }
@@ -62,12 +62,12 @@ impl FrozenState {
         self.digest
     }
 
-    /// How many versions of keys it holds, superseded ones included.
+    /// The number of key versions, including superseded ones.
     pub fn versions(&self) -> usize {
         self.keyspace.live.len() + self.keyspace.past.len()
     }
 
-    /// How many sessions it holds.
+    /// The number of sessions.
     pub fn sessions(&self) -> usize {
         self.sessions.len()
     }

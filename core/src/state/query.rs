@@ -1,4 +1,4 @@
-//! What can be read from the state.
+//! Read-only queries of the state.
 
 use conclave_proto::internal::Compare;
 
@@ -8,44 +8,43 @@ use crate::{
     machine::Machine,
 };
 
-/// What a client reads.
+/// A client's query.
 #[derive(Debug)]
 pub enum Query<M: Machine> {
-    /// Nothing: the answer only says that the leader is confirmed and this node is up to date.
+    /// Reads nothing: the response only confirms the leader and that this node is up to date.
     Barrier,
     /// A session, or why it ended.
     Session(SessionId),
-    /// Live sessions, in order of id.
+    /// Live sessions, sorted by id.
     Sessions {
-        /// Only those after this id; `None`: from the first on.
+        /// Start after this id; `None` for the beginning.
         after: Option<SessionId>,
-        /// At most so many.
+        /// The maximum number to return.
         limit: usize,
     },
     /// The ids of all live sessions.
     SessionIds,
-    /// The keys that are bound to a session.
+    /// The keys bound to a session.
     KeysOf(SessionId),
-    /// The members that raised the alarm NOSPACE.
+    /// The members that raised the NOSPACE alarm.
     Alarms,
     /// All users and roles.
     Auth,
-    /// Keys, now or at an earlier revision: as many as one turn has time for.
+    /// A range of keys, limited to what one event loop iteration can read.
     Range {
-        /// Which keys.
+        /// The key range.
         range: KeyRange,
-        /// At which revision; `None` for now.
+        /// The revision; `None` for the current one.
         revision: Option<Revision>,
         /// Which records to return.
         filter: Filter,
-        /// At most so many, from the first on.
+        /// The maximum number to return.
         limit: usize,
     },
     /// Whether all these comparisons hold, as in a transaction.
     Compare(Vec<Compare>),
-    /// Answered when the versions that compactions up to this revision removed are dropped from
-    /// memory, or when that takes too long.
+    /// Waits, with a timeout, until compactions up to this revision have freed their memory.
     Swept(Revision),
-    /// A query for the machine.
+    /// A state machine query.
     Machine(M::Query),
 }

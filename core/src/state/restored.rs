@@ -1,8 +1,7 @@
-//! The first command on a state that comes from a snapshot.
+//! The first command on a state restored from a snapshot.
 //!
-//! The old cluster went on after the snapshot, and nobody knows which tokens and timestamps it gave
-//! out. The same file may even have been restored before. So both continue from the date, which
-//! grows faster than either.
+//! The old cluster may have issued unknown tokens and timestamps after the snapshot, and the file
+//! may have been restored before. So both continue from the wall clock, which advances faster.
 
 use std::sync::Arc;
 
@@ -21,15 +20,14 @@ use crate::{
 /// Revisions from here on have 15 digits, which Lua's cjson rounds.
 pub const LARGE_REVISIONS_FROM: Revision = 100_000_000_000_000;
 
-/// The first of January 2020.
+/// 2020-01-01.
 const EPOCH_MS: u64 = 1_577_836_800_000;
 /// More than a cluster uses on average. Stays below [`LARGE_REVISIONS_FROM`] until 2068.
 const REVISIONS_PER_S: u64 = 1 << 16;
-/// The rate of apply version 4, and so of every snapshot that descends from one of its restores.
-/// Stays below 2^53 for 270 years.
+/// The rate under apply version 4 and for snapshots descended from its restores. Stays below 2^53
+/// for 270 years.
 const LARGE_REVISIONS_PER_S: u64 = 1 << 20;
-/// If the snapshot is ahead of the date, clocks were or are wrong. Then its age is taken to be
-/// this.
+/// The assumed age of a snapshot that is ahead of the wall clock, which implies a wrong clock.
 const ASSUMED_AGE_MS: u64 = 24 * 3_600_000;
 
 impl<M: Machine> State<M> {
@@ -52,7 +50,7 @@ impl<M: Machine> State<M> {
             oracle::first_of(date_ms + oracle::LEAD_MS_MAX),
             oracle::first_of(ASSUMED_AGE_MS),
         );
-        // The ids of sessions are made from this count.
+        // Session ids are derived from this count.
         self.system.sessions_opened = revision;
         if self.system.auth.is_enabled() {
             Arc::make_mut(&mut self.system.auth).key = finish.login_key;
@@ -75,8 +73,8 @@ fn first_revision(saved: Revision, date_ms: u64, apply_version: u32) -> Revision
         in_ms(date_ms.saturating_sub(EPOCH_MS)),
         in_ms(ASSUMED_AGE_MS),
     );
-    // Each case grows with the date, so that a second restore of the snapshot begins higher, unless
-    // the date has come close to the snapshot, or passed it, in between.
+    // Each case increases with time, so a second restore of the snapshot starts higher, unless the
+    // wall clock has meanwhile approached or passed the snapshot.
     match saved.checked_sub(by_date) {
         _ if is_old => beyond(saved, by_date, leap),
         None => by_date,
@@ -92,8 +90,7 @@ fn beyond(saved: u64, by_date: u64, leap: u64) -> u64 {
     }
 }
 
-/// Leases go on, as in etcd. Other sessions must end: their clients have had answers that this
-/// state knows nothing of.
+/// Leases survive, as in etcd. Other sessions must end: their clients may have seen later state.
 fn is_lease(session: &Session) -> bool {
     session.secret.is_none() && session.name.is_empty() && session.requests == Requests::default()
 }

@@ -1,5 +1,5 @@
-//! Who may use a session or lease: one rule for every request field that names one. Only
-//! the secret of a session without an owner overrides it.
+//! Authorization for sessions and leases: one rule for every request field that refers to one. Only
+//! the secret of an unowned session overrides it.
 
 use bytes::Bytes;
 
@@ -12,12 +12,10 @@ use crate::{
     session::Session,
 };
 
-/// From this apply version on, [`State::permits_session`] decides for all commands, and guards need
-/// a permission.
+/// From this apply version on, commands use [`State::permits_session`] and guards are authorized.
 const ONE_RULE_SINCE: u32 = 5;
 
-/// What a field of a command is checked for before [`ONE_RULE_SINCE`]. Replay and clusters with
-/// older members depend on it.
+/// The check that a field gets before [`ONE_RULE_SINCE`]. Needed for replay and older members.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Legacy {
     Unchecked,
@@ -26,11 +24,11 @@ pub(super) enum Legacy {
 }
 
 impl<M: Machine> State<M> {
-    /// May the caller use this session: renew it, end it, watch it, act for it, or bind to it?
+    /// Checks that the caller may renew, end, watch, act for or bind to this session.
     ///
-    /// A session with an owner is for that user alone. One without, which is an etcd lease or was
-    /// opened while auth was disabled, is for users with permissions for everything bound to it.
-    /// A session that does not exist is rejected later, with a better reason.
+    /// Only the owner may use an owned session. An unowned one (an etcd lease, or one opened with
+    /// authentication disabled) requires permissions for everything bound to it. A missing session
+    /// is rejected later, with a better error.
     pub(crate) fn permits_session(&self, permit: &Permit<'_>, id: SessionId) -> Result<(), Denied> {
         match self.session_to_check(permit, id) {
             None => Ok(()),
@@ -45,7 +43,7 @@ impl<M: Machine> State<M> {
         }
     }
 
-    /// [`Self::permits_session`] for a field of a command, under the apply version in force.
+    /// [`Self::permits_session`] for a command field, under the active apply version.
     pub(super) fn permits_field(
         &self,
         permit: &Permit<'_>,
@@ -65,8 +63,8 @@ impl<M: Machine> State<M> {
         }
     }
 
-    /// The user that a session from before `auth enable` goes to with this caller's request. Users
-    /// must not share request numbers: one would get the other's responses.
+    /// The owner that this request gives to a session from before `auth enable`. Users must not
+    /// share request IDs, or one would get the other's responses.
     pub(super) fn new_owner(&self, permit: &Permit<'_>, id: SessionId) -> Option<String> {
         let session = self.session_to_check(permit, id)?;
         let is_unclaimed = session.owner.is_none() && session.secret.is_some();
@@ -80,8 +78,8 @@ impl<M: Machine> State<M> {
         self.system.apply_version() >= ONE_RULE_SINCE
     }
 
-    /// The leases that a caller sees in a list: its own sessions, and the etcd leases whose keys it
-    /// may read. A caller that may read all keys sees all of them.
+    /// The leases visible to a caller: its own sessions and the etcd leases whose keys it may read,
+    /// or all of them if it may read all keys.
     pub(crate) fn visible_leases(&self, permit: &Permit<'_>) -> Vec<SessionId> {
         let sees_all = permit.read_all(b"").is_ok();
         let visible = self.sessions.iter().filter(|(id, session)| {
@@ -93,7 +91,7 @@ impl<M: Machine> State<M> {
         visible.map(|(id, _)| id).collect()
     }
 
-    /// May the caller read all keys on a lease?
+    /// Checks that the caller may read all keys on a lease.
     pub(super) fn permits_keys_of(&self, permit: &Permit<'_>, id: SessionId) -> Result<(), Denied> {
         let mut keys = self.clients_keys_of(id);
         keys.try_for_each(|key| permit.read(key, &Bytes::new()))
@@ -107,8 +105,8 @@ impl<M: Machine> State<M> {
             .and_then(|_| self.sessions.get(id))
     }
 
-    /// A session without a secret may be a lease from etcd's lock service, so etcd's rule for keys
-    /// applies to its owner, too.
+    /// A session without a secret may be a lease from etcd's lock service, so etcd's key rule
+    /// applies to its owner too.
     fn check_owner_and_keys(
         &self,
         permit: &Permit<'_>,
@@ -127,7 +125,7 @@ impl<M: Machine> State<M> {
         keys.try_for_each(|key| permit.write(key, &Bytes::new()))
     }
 
-    /// The keys on a lease, without those that the service adds to them.
+    /// The keys on a lease, excluding internal ones.
     fn clients_keys_of(&self, id: SessionId) -> impl Iterator<Item = &Bytes> {
         let keys = self.keyspace.keys_of(id);
         keys.filter(|key| !key.starts_with(RESERVED_PREFIX))

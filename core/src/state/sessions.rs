@@ -22,7 +22,7 @@ use crate::{
 };
 
 impl<M: Machine> State<M> {
-    /// Opens a session. If a session was opened with this secret before, this is a repetition.
+    /// Opens a session. A secret that was used before indicates a retry.
     pub(super) fn open_session(
         &mut self,
         open: OpenSession,
@@ -52,8 +52,7 @@ impl<M: Machine> State<M> {
         self.begin_session(session, opened, applied)
     }
 
-    /// Opens a session that is only a lease. It gets the id that the client chose, if any; that id
-    /// must be free.
+    /// Opens a plain lease, with the client-chosen id if there is one. That id must be free.
     pub(super) fn grant_lease(
         &mut self,
         grant: &GrantLease,
@@ -88,7 +87,7 @@ impl<M: Machine> State<M> {
         }
     }
 
-    /// The user that a session of this caller belongs to.
+    /// The owner of a session opened by this caller.
     fn owner(&self, caller: &Caller) -> Option<String> {
         self.system.auth.permit(caller).ok()?.owner()
     }
@@ -105,7 +104,7 @@ impl<M: Machine> State<M> {
         AnswerBody::SessionOpened { session, ttl_ms }
     }
 
-    /// The answer to an earlier opening with this secret, if there was one.
+    /// The response to an earlier open with this secret, if any.
     fn opened_with(&self, secret: Secret) -> Option<AnswerBody<M>> {
         let Some(session) = self.sessions.opened_with(secret) else {
             let reason = self.system.end_reason_of(secret)?;
@@ -115,8 +114,7 @@ impl<M: Machine> State<M> {
         Some(AnswerBody::SessionOpened { session, ttl_ms })
     }
 
-    /// Ids are never given out twice. They look random, so that an id from another cluster hardly
-    /// ever matches one of this cluster.
+    /// Ids are never issued twice. They look random, so ids from other clusters rarely collide.
     fn next_session_id(&mut self) -> SessionId {
         loop {
             let count = self.system.count_session();
@@ -131,9 +129,8 @@ impl<M: Machine> State<M> {
         }
     }
 
-    /// Makes this client's attachment the current one, so that requests of older attachments are
-    /// refused from now on. The same step cancels the waiting requests that this client does not
-    /// want.
+    /// Makes this client's attachment current, fencing older ones, and atomically cancels the
+    /// waiting requests that the client does not want.
     pub(super) fn attach_session(
         &mut self,
         attach: &AttachSession,
@@ -156,7 +153,7 @@ impl<M: Machine> State<M> {
             return AnswerBody::SessionEnded(self.system.end_reason(id));
         };
         if attach.replaces == 0 {
-            // The client only asks for the state of the session.
+            // The client only queries the session's state.
             return self.attached(id);
         }
         let attachment = session.requests.attachment();
@@ -197,8 +194,7 @@ impl<M: Machine> State<M> {
         self.keep(written)
     }
 
-    /// Ends the wait of one request, or makes sure that it never runs. A request that has its
-    /// answer keeps it.
+    /// Ends a request's wait or ensures that it never runs. A completed request keeps its response.
     pub(super) fn withdraw_request(
         &mut self,
         withdraw: &WithdrawRequest,
@@ -280,10 +276,9 @@ impl<M: Machine> State<M> {
 
     /// Ends sessions that the leader found expired.
     ///
-    /// Only a leader decides on expiry, and only in its own term. That is checked with the term of
-    /// the entry, since a node's current term differs between nodes. A session that was opened at
-    /// another time than the command says is not the one that the leader meant: a client has reused
-    /// the id of a lease since.
+    /// Only a leader decides on expiry, and only in its own term. The check uses the entry's term,
+    /// since current terms differ between nodes. A different opening time means that a client has
+    /// since reused the lease id, so that session is spared.
     pub(super) fn expire_sessions(
         &mut self,
         expire: &ExpireSessions,

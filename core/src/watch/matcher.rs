@@ -1,9 +1,8 @@
-//! Finds the watchers of a key without looking at all of them.
+//! An index that finds the watchers of a key.
 //!
-//! Watchers of a single key are in a map. Ranges are in a tree, ordered by their start. Each node
-//! knows the furthest end in its subtree, so a search skips subtrees that end before the key or
-//! begin after it. The tree is a treap, whose priorities are hashes of the ranges, so its shape
-//! depends only on the ranges.
+//! Single keys are in a map, and ranges in an interval tree ordered by start. Each node stores its
+//! subtree's furthest end, so a search skips subtrees that cannot contain the key. The tree is a
+//! treap prioritized by range hash, so its shape depends only on the ranges.
 
 use std::{
     cmp::Ordering,
@@ -18,7 +17,6 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::WatcherId;
 use crate::keyspace::KeyRange;
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Matcher {
     single: BTreeMap<Bytes, BTreeSet<WatcherId>>,
@@ -28,7 +26,7 @@ pub(super) struct Matcher {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum End {
     Before(Bytes),
-    /// The range has no end. Sorts after all others.
+    /// Unbounded. Sorts last.
     Never,
 }
 
@@ -81,7 +79,7 @@ impl Matcher {
         }
     }
 
-    /// Calls `found` for every watcher of a key, once each.
+    /// Calls `found` once for each watcher of a key.
     pub(super) fn watching(&self, key: &[u8], found: &mut impl FnMut(WatcherId)) {
         let single = self.single.get(key).into_iter().flatten();
         single.for_each(|watcher| found(*watcher));

@@ -1,5 +1,4 @@
-//! Checks of operations and transactions that do not depend on the state. So they can run before
-//! anything is proposed.
+//! State-independent validation of operations and transactions, which can run before proposing.
 
 use std::collections::BTreeSet;
 
@@ -14,10 +13,9 @@ use crate::{
     limits,
 };
 
-/// Checks whether a transaction could run in any state: its keys, orders, and number of operations.
-/// A list may have `operations_max` operations; a nested transaction may have what the outer one
-/// leaves of that. As in etcd, both branches count, and the result of a branch must not depend on
-/// the order of its writes.
+/// Validates a transaction's keys, sort orders and operation count. Each list may have
+/// `operations_max` operations; a nested transaction gets the remainder. As in etcd, both branches
+/// count, and a branch's result must not depend on the order of its writes.
 pub fn check(txn: &Txn, operations_max: usize) -> Result<(), TxnError> {
     let mut total = 0;
     check_operations(txn, operations_max, 1, &mut total)?;
@@ -26,7 +24,7 @@ pub fn check(txn: &Txn, operations_max: usize) -> Result<(), TxnError> {
     Ok(())
 }
 
-/// Checks whether a put could run in any state.
+/// Validates a put.
 pub fn check_put(put: &Put) -> Result<(), TxnError> {
     non_empty(&put.key)?;
     if put.ignore_value && !put.value.is_empty() {
@@ -38,8 +36,7 @@ pub fn check_put(put: &Put) -> Result<(), TxnError> {
     not_reserved(&put.key)
 }
 
-/// Checks whether a delete could run in any state. A delete of a range skips the service's own
-/// keys; a delete of one such key is refused.
+/// Validates a delete. A range delete skips internal keys; deleting a single one is rejected.
 pub fn check_delete(delete: &DeleteRange) -> Result<(), TxnError> {
     non_empty(&delete.key)?;
     if delete.end.is_empty() {
@@ -48,7 +45,7 @@ pub fn check_delete(delete: &DeleteRange) -> Result<(), TxnError> {
     Ok(())
 }
 
-/// Checks whether a range request could run in any state.
+/// Validates a range request.
 pub fn check_range(range: &Range) -> Result<(), TxnError> {
     non_empty(&range.key)?;
     match Selection::new(range) {
@@ -93,13 +90,12 @@ fn check_operations(
 /// The `end` that means all keys from `key` on.
 const FROM_KEY: &[u8] = &[0];
 
-/// What a list of operations writes: the keys that it puts, and the ranges that it deletes.
+/// The keys that a list of operations puts and the ranges it deletes.
 type Written<'a> = (BTreeSet<&'a [u8]>, Vec<KeyRange>);
 
-/// Refuses two puts of one key, and a put of a key that is also deleted. Writes in the two branches
-/// of a nested transaction do not conflict, since only one branch runs. As in etcd, two more cases
-/// are allowed and run in their order: a put in a nested transaction with a delete in a later one,
-/// and any put with a delete of all keys from one on.
+/// Rejects two puts of one key, and a put of a deleted key. The two branches of a nested
+/// transaction do not conflict. As in etcd, two more cases are allowed and run in order: a put in a
+/// nested transaction with a delete in a later one, and any put with an unbounded delete.
 fn check_writes(operations: &[Operation]) -> Result<Written<'_>, TxnError> {
     let mut puts = BTreeSet::new();
     let mut deletes = Vec::new();

@@ -1,5 +1,4 @@
-//! Decides which branches of a transaction run, and whether they can in the current state. This
-//! happens before any operation runs, so that nothing fails half-way.
+//! Selects a transaction's branches and checks their preconditions, so that none fails halfway.
 
 use bytes::Bytes;
 use conclave_proto::internal::{Put, Range, Txn, operation::Operation as Kind};
@@ -15,7 +14,7 @@ use crate::{
     session::Sessions,
 };
 
-/// The branch that runs of each transaction, nested ones included, in the order in which they run.
+/// The branch taken by each transaction, including nested ones, in execution order.
 pub(super) fn branches(
     keyspace: &Keyspace,
     sessions: &Sessions,
@@ -39,19 +38,17 @@ struct Chosen<'a> {
     keyspace: &'a Keyspace,
     sessions: &'a Sessions,
     visits: Visits,
-    /// Whether at most one operation or compare is over a range. Then an operation may be as long
-    /// as outside of a transaction.
+    /// Whether at most one operation or compare has a range. Such an operation has no limit.
     is_alone: bool,
-    /// The branch that runs of each transaction, in the order in which they run.
+    /// The branch taken by each transaction, in execution order.
     branches: Vec<bool>,
     ranges: Vec<&'a Range>,
-    /// The ranges that its operations look at.
+    /// The ranges that the operations scan.
     spans: Vec<KeyRange>,
 }
 
 impl<'a> Chosen<'a> {
-    /// Collects the operations that run, and refuses puts that cannot run in this state. As in
-    /// etcd, errors of ranges come after that.
+    /// Collects the operations that run and checks puts. As in etcd, range errors come later.
     fn choose(&mut self, txn: &'a Txn) -> Result<(), TxnError> {
         let succeeded = all_hold(self.keyspace, &txn.compares, &mut self.visits)?;
         self.branches.push(succeeded);
@@ -63,7 +60,7 @@ impl<'a> Chosen<'a> {
         for operation in branch {
             match operation.operation.as_ref() {
                 Some(Kind::Put(put)) => {
-                    // As in etcd, the reverse order of that for a single put.
+                    // As in etcd, the checks run in the opposite order to a standalone put.
                     check_kept(self.keyspace, put)?;
                     check_session(self.sessions, put)?;
                 }
@@ -111,7 +108,7 @@ pub(super) fn check_session(sessions: &Sessions, put: &Put) -> Result<(), TxnErr
     Ok(())
 }
 
-/// Checks that the key exists of which a put keeps the value or session.
+/// Checks that the key exists if the put retains its value or session.
 pub(super) fn check_kept(keyspace: &Keyspace, put: &Put) -> Result<(), TxnError> {
     if (put.ignore_value || put.ignore_lease) && keyspace.get(&put.key).is_none() {
         return Err(TxnError::KeyNotFound);

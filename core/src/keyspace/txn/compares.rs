@@ -1,5 +1,4 @@
-//! The compares of a transaction, which choose its branch. They see the state before the
-//! transaction, and none of its writes.
+//! Evaluates a transaction's compares against the state before the transaction.
 
 use conclave_proto::internal::{
     Compare,
@@ -33,8 +32,8 @@ pub(super) fn all_hold(
     Ok(true)
 }
 
-/// Whether a compare holds for every existing key of its range. If there is none, the compare is
-/// made with a key whose numbers are all 0; a compare of values never holds then.
+/// Whether a compare holds for every key in its range. An empty range compares as a key whose
+/// numbers are all 0, and never satisfies a value compare.
 fn holds(keyspace: &Keyspace, compare: &Compare, visits: &mut Visits) -> Result<bool, TxnError> {
     let relation =
         Relation::try_from(compare.result).map_err(|_unknown| TxnError::UnknownOperation)?;

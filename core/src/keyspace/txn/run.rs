@@ -1,5 +1,4 @@
-//! Runs the operations of a transaction on the overlay. Everything that could fail was checked
-//! before.
+//! Runs a transaction's already validated operations on the overlay.
 
 use conclave_proto::internal::{DeleteRange, Put, Range, Txn, operation::Operation as Kind};
 
@@ -25,7 +24,7 @@ pub(super) fn run_txn(
     run.txn(txn)
 }
 
-/// A transaction that is running.
+/// A running transaction.
 struct Run<'a, 'b> {
     overlay: &'a mut Overlay<'b>,
     answers: bool,
@@ -51,8 +50,8 @@ impl Run<'_, '_> {
         TxnReply { succeeded, results }
     }
 
-    /// A planted bug: compares see the writes before them. This could choose other branches of
-    /// nested transactions than were checked, so transactions with nested ones are left alone.
+    /// Planted bug: compares see earlier writes. Skips transactions with nested ones, where this
+    /// could select unchecked branches.
     #[cfg(feature = "plants")]
     fn compare_late(&self, txn: &Txn, succeeded: bool) -> bool {
         use conclave_proto::internal::compare::Result as Relation;

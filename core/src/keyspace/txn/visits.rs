@@ -1,13 +1,12 @@
-//! The limit on how many records the ranges of one transaction look at together.
+//! Limits the total number of records that a transaction's ranges visit.
 
 use conclave_proto::internal::{Compare, Txn, operation::Operation as Kind};
 
 use super::TxnError;
 use crate::limits;
 
-/// How many records the ranges of a transaction may still look at. Every member must come to the
-/// same result, even if it does not read all of the ranges. So each counts the records that exist
-/// before the transaction.
+/// The remaining budget. All members must reach the same result even if they do not read the
+/// ranges, so each counts the records that exist before the transaction.
 pub(super) struct Visits {
     pub(super) left: usize,
 }
@@ -26,7 +25,7 @@ impl Visits {
     }
 }
 
-/// How many compares and operations of a transaction are over ranges, nested ones included.
+/// The number of range compares and operations in a transaction, including nested ones.
 pub(super) fn wide_parts(txn: &Txn) -> usize {
     let compares = txn.compares.iter().filter(|compare| is_wide(compare));
     let operations = txn.success.iter().chain(&txn.failure);
