@@ -29,13 +29,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=etcd");
     let descriptors = protox::compile(SCHEMAS, ["."])?;
     let out = PathBuf::from(env::var("OUT_DIR")?);
-    // The reflection service answers with these.
+    // Served by the reflection service.
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     let grpc = env::var_os("CARGO_FEATURE_GRPC").is_some();
     tonic_prost_build::configure()
         .build_client(grpc)
         .build_server(grpc)
-        // Its `connect` would clash with the method of that name.
+        // The generated `connect` constructor would clash with the RPC of that name.
         .build_transport(false)
         .codec_path("crate::codec::Codec")
         .bytes(".")

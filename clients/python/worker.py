@@ -1,6 +1,6 @@
-"""Works off a job queue: each job is a text, and its length becomes a job of another queue.
+"""An example queue worker: each job is a text, whose length is enqueued in another queue.
 
-It needs no client of Conclave, only its schemas, grpcio and grpcio-tools:
+It needs no Conclave client library, only the schemas, grpcio and grpcio-tools:
 
     python3 clients/python/worker.py 127.0.0.1:2379 texts lengths
 """
@@ -20,29 +20,29 @@ sys.path.append(str(Path(__file__).resolve().parents[2] / "proto"))
 messages, services = grpc.protos_and_services("conclave/v1/queue.proto")
 
 
-# The cluster gives the job to others if it hears nothing for 30 s.
+# The cluster reassigns the job after 30 s without a message.
 SIGN_OF_LIFE_S = 10
 
 
 def work(body: bytes) -> bytes:
-    """What comes of a job. Others get the job when this program is gone, not before."""
+    """Computes a job's result. The job is not reassigned while this process is alive."""
     return str(len(body.decode())).encode()
 
 
 def outcome(taken: messages.TakenJob, target: str) -> messages.FinishJobsRequest:
-    """Does a job, and says what became of it."""
+    """Runs a job and returns the request that reports its outcome."""
     claim = messages.JobClaim(number=taken.number, token=taken.token)
     try:
         result = messages.NewJob(queue=target, body=work(taken.job.body))
-    except Exception as error:  # noqa: BLE001 - whatever it is, the job has failed
+    except Exception as error:  # noqa: BLE001 - any exception fails the job
         nack = messages.JobNack(claim=claim, error=str(error)[:200])
         return messages.FinishJobsRequest(nacks=[nack])
-    # The end of this job and the next job are one step: both or neither.
+    # Acknowledging this job and enqueuing the next one are atomic.
     return messages.FinishJobsRequest(acks=[claim], jobs=[result])
 
 
 def said(finishes: SimpleQueue[messages.FinishJobsRequest]) -> Iterator[messages.WorkRequest]:
-    """What this worker says, also while it works: grpcio reads this in a thread of its own."""
+    """Yields outcomes and heartbeats. grpcio reads this on its own thread, even during a job."""
     while True:
         try:
             yield messages.WorkRequest(finish=finishes.get(timeout=SIGN_OF_LIFE_S))
@@ -56,8 +56,8 @@ def work_off(
     target: str,
     unanswered: list[messages.FinishJobsRequest],
 ) -> None:
-    """Does one job after the other, until the stream breaks. It may have an answer open then,
-    which the next stream asks for again, so that no job runs twice for that."""
+    """Runs jobs one at a time until the stream breaks. The next stream resends an unconfirmed
+    outcome, so that a broken stream does not make a job run twice."""
     finishes: SimpleQueue[messages.FinishJobsRequest] = SimpleQueue()
     start = messages.WorkStart(queue=source)
     for finish in unanswered:
@@ -76,7 +76,7 @@ def work_off(
 
 
 def main(address: str, source: str, target: str) -> None:
-    """Works for ever."""
+    """Runs forever, reconnecting after errors."""
     unanswered: list[messages.FinishJobsRequest] = []
     while True:
         with grpc.insecure_channel(address) as channel:

@@ -1,18 +1,18 @@
-# Three members on one machine, to try things:
+# A three-member trial cluster on one machine:
 #
 #   docker build -t conclave .
 #   docker compose -f contrib/docker/compose.yaml up -d
 #   export CONCLAVE_ENDPOINTS=127.0.0.1:2379,127.0.0.1:22379,127.0.0.1:32379
 #   conclave status
 #
-# `down` keeps the data, `down --volumes` deletes it. For production, run one member
-# a machine: members that share a machine fail together.
+# `down` keeps the data; `down --volumes` deletes it. In production, run one member
+# per machine, because members that share a machine fail together.
 
 name: conclave
 
 x-member: &member
   image: conclave
-  pull_policy: never # no registry has this image
+  pull_policy: never # the image is not published to any registry
   restart: unless-stopped
 
 x-cluster: &cluster

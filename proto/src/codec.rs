@@ -1,6 +1,5 @@
-//! How messages of a call are turned into bytes: as everywhere in gRPC, but with
-//! small buffers. Most messages here have a few dozen bytes; tonic sets 8 KiB
-//! aside for each of them, in both directions.
+//! A protobuf codec for gRPC with small buffers. Most messages here are a few dozen bytes, but
+//! tonic's default codec allocates 8 KiB for each, in both directions.
 
 use std::{fmt, marker::PhantomData};
 
@@ -8,9 +7,9 @@ use prost::Message;
 use tonic::codec::BufferSettings;
 use tonic_prost::{ProstCodec, ProstDecoder, ProstEncoder};
 
-/// Room for most messages; longer ones get as much as they need.
+/// The initial buffer size. It fits most messages and grows as needed.
 const BUFFER_BYTES: usize = 256;
-/// Encoded messages of a stream are handed on when there are as many bytes.
+/// A stream yields its encoded messages once this many bytes are buffered.
 const YIELD_BYTES: usize = 32 << 10;
 
 /// Encodes `T` and decodes `U`.

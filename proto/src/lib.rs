@@ -1,17 +1,16 @@
-//! Every schema of Conclave, in reading order:
+//! Rust types generated from Conclave's protobuf schemas, in reading order:
 //!
-//! - [`v1`]: the native API, a stable contract (`conclave/v1/*.proto`);
-//! - [`etcd`]: the etcd v3 API (`etcd/*.proto`), a contract with everything made for it;
-//! - [`internal`]: log entries, checkpoints and peer messages
-//!   (`conclave/internal/*.proto`), the contract between members and with the disk.
+//! - [`v1`]: the native API, which is stable (`conclave/v1/*.proto`);
+//! - [`etcd`]: the etcd v3 API, which etcd's clients rely on (`etcd/*.proto`);
+//! - [`internal`]: the formats of log entries, checkpoints and peer messages, on disk and between
+//!   members (`conclave/internal/*.proto`).
 //!
-//! Messages only; with the feature `grpc` also clients and servers of the
-//! services. What the messages mean is written in the schemas.
+//! The `grpc` feature adds service clients and servers. The schemas document the messages.
 
 #[cfg(feature = "grpc")]
 pub mod codec;
 
-/// The packages as they lie in each other, which is how generated code names them.
+/// The packages, nested as the generated code expects.
 #[allow(warnings, clippy::all, reason = "generated; documented in the schema")]
 mod packages {
     pub mod conclave {
@@ -41,7 +40,7 @@ mod packages {
 
 pub use packages::conclave::{internal, v1};
 
-/// The etcd v3 API: a module for each of its packages.
+/// The etcd v3 API, with one module per protobuf package.
 pub mod etcd {
     pub use super::packages::{authpb, etcdserverpb, mvccpb, v3electionpb, v3lockpb};
 }

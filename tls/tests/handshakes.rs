@@ -1,5 +1,4 @@
-//! Handshakes between both sides over real sockets, with good certificates and all kinds of bad
-//! ones.
+//! Tests TLS handshakes over real sockets, with valid certificates and many kinds of invalid ones.
 
 #![expect(
     clippy::unwrap_used,
@@ -29,8 +28,7 @@ use tokio::{
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-/// A revocation list of version 1, as `openssl ca -gencrl` makes it by default. It revokes number 42
-/// of the authority `revokes`.
+/// A version 1 CRL, the default of `openssl ca -gencrl`. It revokes serial 42 of the CA `revokes`.
 const REVOKED: &str = "-----BEGIN X509 CRL-----
 MIG+MGcwCgYIKoZIzj0EAwIwJTERMA8GA1UECgwIY29uY2xhdmUxEDAOBgNVBAMM
 B3Jldm9rZXMXDTI2MTIyMzE5NTIzMFoXDTI2MTIyNDE5NTIzMFowFDASAgEqFw0y
@@ -40,7 +38,7 @@ Ug==
 -----END X509 CRL-----
 ";
 
-/// A directory with the files of one test.
+/// A temporary directory for one test.
 struct Files(conclave_testkit::Scratch);
 
 impl Files {
@@ -54,7 +52,7 @@ impl Files {
         path
     }
 
-    /// Writes a certificate that this authority signs, for localhost and with this common name.
+    /// Writes a certificate for localhost with this common name, signed by `authority`.
     fn signed(
         &self,
         authority: &Authority,
@@ -120,7 +118,7 @@ async fn sockets() -> (TcpStream, TcpStream) {
     (dialled.unwrap(), accepted.unwrap().0)
 }
 
-/// What each side says of a connection: the common name that the server sees, or why there is none.
+/// Connects and returns each side's result. On success, the server's is the client's common name.
 async fn meet(
     acceptor: &Acceptor,
     connector: &Connector,
@@ -147,7 +145,7 @@ async fn meet(
 }
 
 #[tokio::test]
-async fn each_side_says_why_a_certificate_is_refused() {
+async fn each_side_reports_why_a_certificate_is_rejected() {
     let files = Files::new();
     let (own, foreign) = (Authority::new("own"), Authority::new("foreign"));
     let authorities = files.write("ca.pem", &own.pem);
@@ -192,7 +190,7 @@ async fn each_side_says_why_a_certificate_is_refused() {
 }
 
 #[tokio::test]
-async fn revoked_and_disallowed_certificates_are_refused() {
+async fn revoked_and_disallowed_certificates_are_rejected() {
     let files = Files::new();
     let authority = Authority::new("revokes");
     let authorities = files.write("ca.pem", &authority.pem);
@@ -235,11 +233,11 @@ async fn revoked_and_disallowed_certificates_are_refused() {
 }
 
 #[tokio::test]
-async fn a_certificate_that_is_its_own_authority_is_accepted_if_it_is_listed() {
+async fn a_self_signed_certificate_is_accepted_if_it_is_trusted() {
     let files = Files::new();
     let key = KeyPair::generate().unwrap();
     let mut params = params("alone");
-    // As `openssl req -x509` makes it.
+    // Self-signed and marked as a CA, as `openssl req -x509` does.
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let cert = files.write("alone.pem", &params.self_signed(&key).unwrap().pem());
     let pair = Pair {
@@ -254,7 +252,7 @@ async fn a_certificate_that_is_its_own_authority_is_accepted_if_it_is_listed() {
 }
 
 #[tokio::test]
-async fn changed_files_count_from_the_next_connection_on() {
+async fn changed_files_apply_to_the_next_connection() {
     let files = Files::new();
     let (old, new) = (Authority::new("old"), Authority::new("new"));
     let authorities = files.write("ca.pem", &old.pem);
@@ -263,7 +261,7 @@ async fn changed_files_count_from_the_next_connection_on() {
     let connecting = connector(Some(&server), &authorities);
     assert!(meet(&accepting, &connecting, "localhost").await.0.is_ok());
 
-    // Nothing ends while somebody replaces the files one by one.
+    // Connections keep working while the files are replaced one by one.
     files.write("ca.pem", "half");
     assert!(meet(&accepting, &connecting, "localhost").await.0.is_ok());
     files.write("ca.pem", &format!("{}{}", old.pem, new.pem));
@@ -279,7 +277,7 @@ async fn changed_files_count_from_the_next_connection_on() {
 }
 
 #[tokio::test]
-async fn both_sides_keep_to_the_versions_that_they_are_given() {
+async fn both_sides_enforce_their_configured_tls_versions() {
     let files = Files::new();
     let authority = Authority::new("own");
     let authorities = files.write("ca.pem", &authority.pem);
@@ -324,7 +322,7 @@ fn unusable_files_are_named_with_the_reason() {
     assert!(with_key(files.write("secret.pem", encrypted)).contains("is encrypted"));
     assert!(with_key(files.write("wide.pem", "\u{0}")).contains("no private key"));
 
-    // As Windows and people write it.
+    // A BOM, CRLF line endings and stray whitespace are accepted.
     let text = fs::read_to_string(&good.key).unwrap();
     let lines: Vec<String> = text.lines().map(|line| format!("  {line} \r\n")).collect();
     let key = files.write("windows.pem", &format!("\u{feff}\r\n{}", lines.concat()));
@@ -380,7 +378,7 @@ fn der(path: &Path) -> Vec<u8> {
     CertificateDer::from_pem_file(path).unwrap().to_vec()
 }
 
-/// A client with the defaults of rustls, which resumes sessions.
+/// Creates a client with rustls defaults, which include session resumption.
 fn stock_client(
     version: &'static SupportedProtocolVersion,
     ca: &Path,
@@ -399,7 +397,7 @@ fn stock_client(
     .into()
 }
 
-/// The kind of handshake, if the client is accepted.
+/// Returns the handshake kind, or `None` if the client is rejected.
 async fn visit(acceptor: &Acceptor, client: &TlsConnector) -> Option<HandshakeKind> {
     let (dialled, accepted) = sockets().await;
     let server = async { acceptor.accept(accepted).await?.write_all(b"x").await };
@@ -456,7 +454,7 @@ async fn a_broken_file_does_not_hold_back_a_revocation_or_a_new_ca_file() {
     let bob = files.signed(&authority, "bob", |params| {
         params.serial_number = Some(42.into())
     });
-    // The same list with number 43.
+    // The same CRL, revoking serial 43 instead.
     let crl = files.write("crl.pem", &REVOKED.replace("AgEq", "AgEr"));
     let accepting = acceptor(
         &server,

@@ -1,5 +1,5 @@
-//! The shape of the workspace: which crates and modules may import which, and what stays out of the
-//! deterministic crates.
+//! Checks the workspace's structure: allowed dependencies between crates and between modules, and
+//! dependencies that are banned from the deterministic crates.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,7 +10,7 @@ use std::{
 
 use serde_json::Value;
 
-/// Every edge between crates of the workspace that may be.
+/// All allowed dependencies between workspace crates.
 const EDGES: [(&str, &[&str]); 9] = [
     ("conclave-testkit", &[]),
     ("conclave-proto", &[]),
@@ -47,12 +47,11 @@ const EDGES: [(&str, &[&str]); 9] = [
     ),
 ];
 
-/// What would bring threads, clocks or the network into what must be
-/// deterministic.
+/// Crates that would bring threads, clocks or networking into deterministic code.
 const NOT_BELOW_CORE: [&str; 5] = ["tokio", "tonic", "hyper", "async-trait", "futures-util"];
 
 /// The top-level modules of a crate, from the highest layer to the lowest. Each may import only
-/// from its own layer and lower ones. The client's handles make one another, so they share one.
+/// from its own layer and lower ones. The client's handles create one another, so they share one.
 const LAYERS: [(&str, &str); 3] = [
     (
         "server/src",
@@ -67,7 +66,7 @@ const LAYERS: [(&str, &str); 3] = [
     ),
 ];
 
-/// What cargo prints.
+/// Runs cargo and returns its stdout.
 fn cargo(arguments: &[&str]) -> Vec<u8> {
     let output = Command::new(env!("CARGO"))
         .args(arguments)

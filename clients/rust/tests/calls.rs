@@ -1,5 +1,4 @@
-//! The client against servers that misbehave on purpose: its calls over real
-//! sockets, with answers lost, leaders moved and servers hung.
+//! Tests the client over real sockets against fakes that lose responses, change leaders and hang.
 
 #![expect(
     clippy::unwrap_used,
@@ -14,7 +13,7 @@ use conclave_client::{Client, Error, LossReason, Session, SessionOptions, Status
 use fake::{Fault, Servers};
 use tokio::time::timeout;
 
-/// Longer than anything here takes; only a hang fails by it.
+/// A timeout that only a hang exceeds.
 const LONG: Duration = Duration::from_secs(20);
 
 async fn session(servers: &Servers, ttl: Duration) -> Session {
@@ -48,7 +47,7 @@ async fn the_client_follows_a_change_of_leader() {
 }
 
 #[tokio::test]
-async fn a_request_whose_answer_was_lost_is_repeated_and_runs_once() {
+async fn a_request_whose_response_was_lost_is_retried_and_runs_once() {
     let servers = Servers::start(2).await;
     let session = patient_session(&servers).await;
     servers.inject(Fault::LoseAnswer);
@@ -111,7 +110,7 @@ async fn a_guard_outlives_its_session_handle() {
 }
 
 #[tokio::test]
-async fn each_lock_refusal_has_its_own_error() {
+async fn each_lock_failure_has_its_own_error() {
     let servers = Servers::start(1).await;
     let session = patient_session(&servers).await;
     let guard = session.lock("a").owner("x").await.unwrap();
@@ -159,7 +158,7 @@ async fn a_forced_release_is_retried_on_the_leader_if_it_was_not_applied() {
     let servers = Servers::start(2).await;
     let session = patient_session(&servers).await;
     let _guard = session.lock("a").await.unwrap();
-    // Of this client the first server does not lead.
+    // The new client's first endpoint is not the leader.
     servers.lead(1);
     let client = Client::connect(servers.addresses()).unwrap();
     client
@@ -202,7 +201,7 @@ async fn a_lock_wait_times_out_even_if_the_server_hangs() {
     let ended = timeout(LONG, session.lock("b").try_now().into_future()).await;
     let error = ended.unwrap().unwrap_err();
     assert!(matches!(error, Error::Unreachable { .. }), "{error}");
-    // Both are withdrawn as soon as somebody listens.
+    // Both requests are withdrawn once the server responds again.
     servers.recover(0);
     servers.until(|state| state.cancelled.len() == 2).await;
     servers.until(|state| state.holders.is_empty()).await;

@@ -1,4 +1,4 @@
-//! Elections of the client, against servers that misbehave on purpose.
+//! Tests the client's elections against fake servers with injected faults.
 
 #![expect(
     clippy::unwrap_used,
@@ -15,9 +15,9 @@ use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
-/// Longer than anything here takes; only a hang fails by it.
+/// A timeout that only a hang exceeds.
 const LONG: Duration = Duration::from_secs(20);
-/// Longer than an observer looks for a server that tells it something.
+/// Longer than an observer spends searching for a responsive server.
 const BEYOND_PATIENCE: Duration = Duration::from_millis(5_500);
 
 fn client(servers: &Servers) -> Client {
@@ -36,7 +36,7 @@ async fn reported(observer: &mut Observer) -> Observed {
     timeout(LONG, observer.next()).await.unwrap().unwrap()
 }
 
-/// What the leader proclaims, if there is one.
+/// Returns the leader's value, if there is a leader.
 fn value(observed: &Observed) -> Option<String> {
     let leader = observed.leader.as_ref()?;
     Some(String::from_utf8_lossy(&leader.value).into_owned())
@@ -120,7 +120,7 @@ async fn proclaimed_values_arrive_in_order_even_if_a_proclaim_call_is_dropped() 
     leadership.proclaim("1").await.unwrap();
     servers.hang(0);
     {
-        // Begun, and dropped half-way.
+        // Start a call and drop it midway.
         let dropped = leadership.proclaim("2");
         assert!(timeout(Duration::from_millis(50), dropped).await.is_err());
     }

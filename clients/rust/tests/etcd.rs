@@ -1,4 +1,4 @@
-//! Against etcd itself. Skipped, and says so, where it is not installed.
+//! Tests the client against etcd itself. Skipped with a notice if etcd is not installed.
 
 #![expect(
     clippy::unwrap_used,
@@ -17,7 +17,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-/// Longer than anything here takes; only a hang fails by it.
+/// A timeout that only a hang exceeds.
 const LONG: Duration = Duration::from_secs(20);
 
 /// Starts an etcd and waits until it serves; `None` if it is not installed.
@@ -58,13 +58,13 @@ async fn an_idle_watch_on_etcd_keeps_its_connection() {
     };
     let client = Client::connect(etcd.endpoints()).unwrap();
     let found = client.kv().get("k").await.unwrap();
-    // What comes next, as after each read, and from far in the future.
+    // Watch from the next revision, as is usual after a read, and from the distant future.
     let next = Watch::new("k").from_revision(found.revision + 1);
     let mut watching = client.watch(next).await.unwrap();
     let far = Watch::new("k").from_revision(1_000);
     let mut future = client.watch(far).await.unwrap();
-    // Longer than a server may be silent, and than it takes etcd to end a connection that is
-    // pinged too often.
+    // Exceeds both the client's silence timeout and the time etcd takes to close a connection for
+    // too many pings.
     let quiet = Duration::from_secs(35);
     let heard = tokio::join!(
         timeout(quiet, watching.next()),
@@ -78,7 +78,7 @@ async fn an_idle_watch_on_etcd_keeps_its_connection() {
 }
 
 #[tokio::test]
-async fn a_large_answer_of_etcd_arrives_over_a_slow_connection() {
+async fn a_large_etcd_response_arrives_over_a_slow_connection() {
     let Some(etcd) = start("slow").await else {
         return;
     };

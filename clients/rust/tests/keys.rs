@@ -1,4 +1,4 @@
-//! Keys, watches and leases against servers that misbehave on purpose.
+//! Tests keys, watches and leases against fake servers with injected faults.
 
 #![expect(
     clippy::unwrap_used,
@@ -14,7 +14,7 @@ use conclave_client::{Client, Error, Event, Get, KeyRange, LossReason, Put, Stat
 use fake_etcd::{Fault, Servers};
 use tokio::time::timeout;
 
-/// Longer than anything here takes; only a hang fails by it.
+/// A timeout that only a hang exceeds.
 const LONG: Duration = Duration::from_secs(20);
 
 fn client(servers: &Servers) -> Client {
@@ -59,7 +59,7 @@ async fn a_read_goes_to_another_server_when_one_hangs() {
     let servers = Servers::start(2).await;
     servers.hang(0);
     for read in [Get::new("a"), Get::new(KeyRange::prefix("a"))] {
-        // Each begins with the server that hangs.
+        // A new client starts with the hung server.
         let kv = client(&servers).kv();
         timeout(LONG, kv.get(read)).await.unwrap().unwrap();
     }
@@ -99,7 +99,7 @@ async fn unread_watches_do_not_block_other_calls() {
     for _ in 0..10 {
         unread.push(client.watch(Watch::new("k")).await.unwrap());
     }
-    // 2 MiB for each of them.
+    // 2 MiB for each watch.
     for _ in 0..32 {
         let key = vec![b'k'; 64 << 10];
         client.kv().put(Put::new(key, "")).await.unwrap();
@@ -112,7 +112,7 @@ async fn unread_watches_do_not_block_other_calls() {
 }
 
 #[tokio::test]
-async fn a_read_without_an_answer_fails_as_unreachable() {
+async fn a_read_without_a_response_fails_as_unreachable() {
     let servers = Servers::start(1).await;
     servers.hang(0);
     let kv = client(&servers).kv();
@@ -124,7 +124,7 @@ async fn a_read_without_an_answer_fails_as_unreachable() {
 #[tokio::test]
 async fn a_watch_switches_away_from_a_silent_server() {
     let servers = Servers::start(2).await;
-    // Before it has begun ...
+    // The server is silent before the watch has started...
     servers.mute(&[0]);
     let client = client(&servers);
     let watching = timeout(LONG, client.watch(Watch::new("k"))).await;
@@ -132,7 +132,7 @@ async fn a_watch_switches_away_from_a_silent_server() {
     servers.change(1);
     let events = timeout(LONG, watching.next()).await.unwrap().unwrap();
     assert_eq!(places(&events), [(2, 0)]);
-    // ... and long after, when nothing has happened for a while.
+    // ...or falls silent later, while the watch is idle.
     servers.mute(&[1]);
     let (reported, ()) = tokio::join!(timeout(LONG, watching.next()), async {
         servers.until(|state| state.watches[&0] == 2).await;
@@ -152,7 +152,7 @@ async fn a_watch_without_events_stays_on_its_server() {
         terse_client.watch(Watch::new("k").from_revision(9)),
     );
     let (mut one, mut two, mut three) = (begun.0.unwrap(), begun.1.unwrap(), begun.2.unwrap());
-    // Longer than a server may be silent, whatever it is asked.
+    // Longer than any of the client's silence timeouts.
     let long = Duration::from_secs(14);
     let nothing = tokio::join!(
         timeout(long, one.next()),
@@ -179,7 +179,7 @@ async fn an_idle_watch_switches_away_from_a_hanging_server() {
 }
 
 #[tokio::test]
-async fn a_slow_range_read_succeeds_while_the_server_answers_other_calls() {
+async fn a_slow_range_read_succeeds_while_the_server_is_responsive() {
     let servers = Servers::start(1).await;
     servers.state().range_takes = Duration::from_secs(7);
     let kv = client(&servers).kv();
@@ -188,11 +188,11 @@ async fn a_slow_range_read_succeeds_while_the_server_answers_other_calls() {
 }
 
 #[tokio::test]
-async fn a_slow_answer_does_not_time_out_while_data_keeps_arriving() {
+async fn a_slow_response_does_not_time_out_while_data_keeps_arriving() {
     let servers = Servers::start(1).await;
     servers.state().value = vec![b'.'; 700 << 10];
     let read = async |read: Get| {
-        // Takes 7 s, which is longer than any server may be silent.
+        // This takes 7 s, which exceeds the client's silence timeout.
         let address = slow::relay(&servers.addresses[0], 100 << 10).await;
         let found = Client::connect([address]).unwrap().kv().get(read).await;
         assert_eq!(found.unwrap().kvs[0].value.len(), 700 << 10);
@@ -202,7 +202,7 @@ async fn a_slow_answer_does_not_time_out_while_data_keeps_arriving() {
 }
 
 #[tokio::test]
-async fn a_repeated_compaction_or_revoke_succeeds_if_the_first_attempt_was_applied() {
+async fn a_retried_compaction_or_revoke_succeeds_if_the_first_attempt_was_applied() {
     let servers = Servers::start(2).await;
     let client = client(&servers);
     let (kv, leases) = (client.kv(), client.leases());
@@ -224,14 +224,14 @@ async fn the_ttl_of_a_lease_counts_from_the_attempt_that_granted_it() {
     let client = client(&servers);
     let granting = client.lease(Duration::from_secs(1));
     let (granted, ()) = tokio::join!(granting, async {
-        // Longer than the lease.
+        // Longer than the lease's TTL.
         tokio::time::sleep(Duration::from_millis(1_200)).await;
         servers.state().may_grant = true;
     });
     assert_eq!(granted.unwrap().status(), Status::Active);
 }
 
-/// Where each event is, and of which key.
+/// Returns the revision and key index of each event.
 fn places(events: &[Event]) -> Vec<(i64, u8)> {
     let place = |event: &Event| (event.kv.mod_revision, event.kv.key[1]);
     events.iter().map(place).collect()
@@ -247,7 +247,7 @@ async fn a_watch_over_broken_streams_neither_loses_nor_duplicates_events() {
         let begin = watching.revision();
         assert_eq!(begin, 2);
         let sizes = [1, 2, 1, 1, 1, 2, 1, 2, 1, 1];
-        // The part of an answer that two revisions fill must fit on one stream.
+        // All fragments of a two-revision batch must fit on one stream.
         if breaks_after < 5 {
             sizes.iter().for_each(|_| servers.change(1));
         } else {
@@ -265,7 +265,7 @@ async fn a_watch_over_broken_streams_neither_loses_nor_duplicates_events() {
             let events = timeout(LONG, watching.next()).await.unwrap().unwrap();
             let (first, last) = (&events[0], &events[events.len() - 1]);
             reported.extend_from_slice(&events);
-            // All of a revision together.
+            // All events of a revision arrive together.
             let size = |event: &Event| {
                 let same = |other: &&Event| other.kv.mod_revision == event.kv.mod_revision;
                 (

@@ -1,5 +1,5 @@
-//! The example of transactions over two clusters, while everything dies that can: clients in the
-//! middle of a transaction, leaders, and a cluster as a whole.
+//! Runs the example of transactions across two clusters while clients are killed mid-transaction,
+//! and leaders and an entire cluster are killed too.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
@@ -26,7 +26,7 @@ static STOPS: AtomicBool = AtomicBool::new(false);
 static TRANSFERS: AtomicU64 = AtomicU64::new(0);
 static COUNTED: AtomicU64 = AtomicU64::new(0);
 
-/// Gives up on some transfers, in the middle of whatever they do.
+/// Makes transfers, and abandons some of them at arbitrary points.
 async fn tell(store: Store) {
     for attempt in 0_u64.. {
         if STOPS.load(Ordering::Relaxed) {
@@ -52,7 +52,7 @@ async fn count(store: Store) {
     }
 }
 
-/// Clients that make transfers, and are gone after a while without a word to the servers.
+/// Runs clients that make transfers and then vanish without notifying the servers.
 async fn die(clusters: &[Cluster]) {
     let endpoints: Vec<_> = clusters.iter().map(Cluster::endpoints).collect();
     let died = thread::spawn(move || {
@@ -106,7 +106,7 @@ async fn bank_transfers_never_lose_money_while_servers_and_clients_are_killed() 
     }
     assert_eq!(total(&store).await.unwrap(), TOTAL);
     for client in clients {
-        // Those of transactions that began after the last count are nobody's business yet.
+        // Nobody has resolved the locks of transactions that began after the last count yet.
         let locks = Get::new(KeyRange::prefix("lock/")).count_only();
         eventually("an end of all locks", || async {
             let settled = total(&store).await;

@@ -1,4 +1,4 @@
-//! Certificates for tests, and clusters that demand them.
+//! Test certificates, and clusters that require them.
 
 use std::{
     path::{Path, PathBuf},
@@ -7,7 +7,7 @@ use std::{
 
 use crate::support::{Cluster, Directory, Process, conclave};
 
-/// Has the binary make certificates in this directory.
+/// Runs `conclave certs` in `directory`.
 pub async fn certs(directory: &Path, arguments: &[&str]) -> PathBuf {
     let files = directory.join("certs");
     let mut command = conclave();
@@ -17,7 +17,7 @@ pub async fn certs(directory: &Path, arguments: &[&str]) -> PathBuf {
     files
 }
 
-/// The flags of a port, with the prefix that they have for it. They are etcd's, too.
+/// Returns the TLS flags for the port with this flag prefix. etcd accepts the same flags.
 pub fn with_certificates(files: &Path, prefix: &str) -> Vec<String> {
     let names = match prefix {
         "peer-" => ["peer/member.pem", "peer/member-key.pem", "peer/ca.pem"],
@@ -33,7 +33,7 @@ pub fn with_certificates(files: &Path, prefix: &str) -> Vec<String> {
         .collect()
 }
 
-/// Changes the line of a server as an operator does who goes over to TLS.
+/// Switches a server's command line to TLS, as an operator would.
 pub fn with_tls(command: &Command, files: &Path) -> Command {
     let mut secure = with_arguments(command, |arg| arg.replace("http://", "https://"));
     secure
@@ -42,7 +42,7 @@ pub fn with_tls(command: &Command, files: &Path) -> Command {
     secure
 }
 
-/// The same command with a change to each argument.
+/// Copies `command`, applying `change` to each argument.
 pub fn with_arguments(command: &Command, change: impl FnMut(&str) -> String) -> Command {
     let mut changed = Command::new(command.get_program());
     for (name, value) in command.get_envs() {
@@ -56,12 +56,12 @@ pub fn with_arguments(command: &Command, change: impl FnMut(&str) -> String) -> 
     changed
 }
 
-/// Servers that demand certificates of clients and of each other.
+/// Starts a cluster that requires client and peer certificates.
 pub async fn secure(name: &str, size: usize) -> (Cluster, PathBuf) {
     secure_with(name, size, &[]).await
 }
 
-/// The same with more flags.
+/// Like `secure`, with extra flags.
 pub async fn secure_with(name: &str, size: usize, flags: &'static [&str]) -> (Cluster, PathBuf) {
     let directory = Directory::new(name);
     let files = certs(directory.path(), &["--hosts", "127.0.0.1"]).await;

@@ -1,4 +1,4 @@
-//! `conclave check-data`, on directories that real servers made.
+//! Tests `conclave check-data` on directories written by real servers.
 
 use std::{
     collections::BTreeMap,
@@ -9,7 +9,7 @@ use std::{
 
 use crate::support::{Cluster, Ended, eventually};
 
-/// Every file below a directory, with what would show that it was written to.
+/// Collects the modification time and contents of every file under `path`.
 fn files(path: &Path, found: &mut BTreeMap<PathBuf, (SystemTime, Vec<u8>)>) {
     for entry in fs::read_dir(path).unwrap() {
         let path = entry.unwrap().path();
@@ -22,7 +22,7 @@ fn files(path: &Path, found: &mut BTreeMap<PathBuf, (SystemTime, Vec<u8>)>) {
     }
 }
 
-/// Looks at a directory, and sees to it that nothing in it is changed.
+/// Runs `check-data` and asserts that it modifies nothing.
 async fn check(cluster: &Cluster, path: &Path) -> Ended {
     let (mut before, mut after) = (BTreeMap::new(), BTreeMap::new());
     files(path, &mut before);
@@ -33,7 +33,7 @@ async fn check(cluster: &Cluster, path: &Path) -> Ended {
     ended
 }
 
-/// A server with its checkpoints, oldest first, stopped by force.
+/// Returns a killed server and its checkpoints, oldest first.
 async fn stopped_server() -> (Cluster, Vec<PathBuf>) {
     let mut cluster = Cluster::start_with("check-data", 1, &["--snapshot-count", "20"]);
     let session = cluster
@@ -80,7 +80,7 @@ async fn check_data_reports_the_state_of_intact_and_broken_data_directories() {
         assert!(table.stdout.contains(word), "{table:?}");
     }
 
-    // One damaged checkpoint is one that can be done without.
+    // The server can start despite one corrupt checkpoint.
     let newest = checkpoints.last().unwrap().join("keyspaces/1/tables/0");
     let mut bytes = fs::read(&newest).unwrap();
     let middle = bytes.len() / 3;
@@ -93,7 +93,7 @@ async fn check_data_reports_the_state_of_intact_and_broken_data_directories() {
     assert_eq!(shown["checkpoints"][count - 1]["ok"], false, "{shown}");
     assert_eq!(shown["start"]["ok"], true, "{shown}");
 
-    // A server that runs is in the way.
+    // A running server blocks the check.
     cluster.spawn(0);
     cluster.leader().await;
     let used = cluster.run(["check-data", path]).await;
@@ -101,7 +101,7 @@ async fn check_data_reports_the_state_of_intact_and_broken_data_directories() {
     assert!(used.complaint().contains("in use"), "{used:?}");
     assert_eq!(cluster.stop(0).await, 0);
 
-    // The log cannot be done without.
+    // The server cannot start with a corrupt log.
     let segment = cluster.data_dir(0).join("log/log-00000000000000000001");
     let mut bytes = fs::read(&segment).unwrap();
     bytes[60] ^= 1;

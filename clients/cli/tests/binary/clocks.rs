@@ -1,4 +1,4 @@
-//! Clocks that are set wrong, by hours and by days, on one server and on all.
+//! Tests with wall clocks that are off by hours or days, on one server or on all.
 
 use std::{
     sync::{
@@ -22,7 +22,7 @@ use shim::Shim;
 
 const HOUR_MS: i64 = 60 * 60 * 1_000;
 const DAY_MS: i64 = 24 * HOUR_MS;
-/// Of what is compared with a clock.
+/// The tolerance for comparisons with a clock.
 const TOLERANCE_MS: u64 = 30_000;
 
 fn now_ms() -> i64 {
@@ -30,7 +30,7 @@ fn now_ms() -> i64 {
     now.as_millis().try_into().unwrap()
 }
 
-/// What the leader says of clocks, in order of members; nothing while all are right.
+/// Returns the clock offsets that the leader reports, by member. Empty if there is no clock alarm.
 async fn wrong_clocks(cluster: &Cluster) -> Option<Vec<i64>> {
     let status = cluster.run(["status", "-o", "json"]).await;
     let status = status.json();
@@ -43,7 +43,7 @@ async fn wrong_clocks(cluster: &Cluster) -> Option<Vec<i64>> {
     (clocks.len() == 3).then_some(if is_alarmed { clocks } else { Vec::new() })
 }
 
-/// Waits until so many clocks are wrong by this much, and no other.
+/// Waits until exactly `count` clocks are wrong, each by `ahead_ms`.
 async fn told(cluster: &Cluster, count: usize, ahead_ms: i64) {
     eventually("word of the clocks", || async {
         let wrong = wrong_clocks(cluster).await?;
@@ -63,7 +63,7 @@ async fn only_one_is_named(cluster: &Cluster, member: &str) {
     );
 }
 
-/// Takes timestamps one after the other, each higher than all that anybody had got.
+/// Requests timestamps in a loop and asserts that each exceeds all earlier ones of any client.
 async fn take(client: Client, highest: Arc<AtomicU64>, stops: Arc<AtomicBool>) {
     while !stops.load(Ordering::Relaxed) {
         let before = highest.load(Ordering::SeqCst);

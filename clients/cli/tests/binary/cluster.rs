@@ -1,4 +1,4 @@
-//! Three server processes that are killed while clients hold locks.
+//! Kills the processes of a three-server cluster while clients hold locks.
 
 use std::{
     collections::BTreeMap,
@@ -21,15 +21,15 @@ use crate::support::{Cluster, Process, eventually, running};
 const LOCKS: [&str; 2] = ["left", "right"];
 const CLIENTS: usize = 6;
 
-/// What the clients of one run share.
+/// State shared by the clients of one run.
 struct Workers {
     directory: PathBuf,
     stop: AtomicBool,
-    /// Releases that were acknowledged: lock and token.
+    /// The lock and token of each acknowledged release.
     released: Mutex<Vec<(&'static str, u64)>>,
 }
 
-/// Takes locks in turn and appends to the file of each while it holds it.
+/// Acquires the locks in rotation, and appends to each lock's file while holding it.
 async fn work(worker: usize, client: Client, workers: Arc<Workers>) {
     let options = SessionOptions {
         ttl: Duration::from_secs(5),
@@ -48,7 +48,7 @@ async fn work(worker: usize, client: Client, workers: Arc<Workers>) {
                 Err(_) => continue,
             },
         };
-        // An error here means that the session is over.
+        // An error means that the session has ended.
         if let Ok(guard) = current.lock(lock).await {
             let token = guard.token();
             if !guard.remaining().is_zero() {
@@ -80,7 +80,7 @@ fn tokens(file: &Path) -> Vec<u64> {
         .collect()
 }
 
-/// Clients that work until they are stopped.
+/// Clients that acquire and release locks until stopped.
 pub struct Load {
     workers: Arc<Workers>,
     tasks: JoinSet<()>,
@@ -104,7 +104,7 @@ impl Load {
         self.workers.released.lock().unwrap().len()
     }
 
-    /// Waits until this many more releases are acknowledged.
+    /// Waits for `more` further acknowledged releases.
     pub async fn goes_on(&self, more: usize) {
         let before = self.releases();
         eventually("releases", || async {
@@ -113,8 +113,7 @@ impl Load {
         .await;
     }
 
-    /// Stops the clients, and shows on a cluster that serves again that tokens only
-    /// grew and no acknowledged release was lost.
+    /// Stops the clients, then asserts that tokens increased and no acknowledged release was lost.
     pub async fn stop_and_check(mut self, cluster: &Cluster) {
         self.workers.stop.store(true, Ordering::Relaxed);
         while let Some(ended) = self.tasks.join_next().await {
@@ -163,14 +162,14 @@ async fn killing_servers_loses_no_acknowledged_operation_and_tokens_keep_growing
             (leader + 1) % 3
         };
         cluster.kill(victim);
-        // Two of three go on by themselves.
+        // The remaining two servers make progress.
         load.goes_on(20).await;
         cluster.spawn(victim);
     }
     load.stop_and_check(&cluster).await;
 }
 
-/// Stops a server, or lets it go on: its connections stay, and nobody answers on them.
+/// Suspends or resumes a server. While it is suspended, its connections stay open but silent.
 fn signal(cluster: &Cluster, node: usize, signal: Signal) {
     let [server] = running(&cluster.data_dir(node).to_string_lossy())[..] else {
         panic!("one process has this directory");
@@ -186,7 +185,7 @@ async fn no_lock_or_lease_is_lost_while_one_server_of_three_hangs() {
     let client = cluster.client();
     cluster.session(&client, TTL).await.close().await.unwrap();
     for is_leader in [true, false] {
-        // With a client each, of which one begins at each server.
+        // One client per lock, each starting at a different server.
         let mut endpoints = cluster.endpoints();
         let mut held = Vec::new();
         for lock in ["a", "b", "c"] {
@@ -204,7 +203,7 @@ async fn no_lock_or_lease_is_lost_while_one_server_of_three_hangs() {
         let leader = cluster.leader().await;
         let hangs = if is_leader { leader } else { (leader + 1) % 3 };
         signal(&cluster, hangs, Signal::STOP);
-        // Longer than anything lives that is not renewed.
+        // Long enough for anything that is not renewed to expire.
         sleep(TTL + TTL / 4).await;
         for (lock, lease, command) in &held {
             assert_eq!(lease.status(), Status::Active);
@@ -253,10 +252,9 @@ async fn acknowledged_operations_survive_killing_all_servers_under_load() {
     assert!(again.token() > given_up_token);
 }
 
-/// A lock whose grants are counted: one that nobody had asked for again would be seen
-/// as a holder that no client knows, and so nobody else would ever be granted it.
+/// A duplicate grant would create a holder that no client knows, and block the lock forever.
 #[tokio::test]
-async fn repeated_requests_run_only_once_while_leaders_are_killed() {
+async fn retried_requests_run_only_once_while_leaders_are_killed() {
     let mut cluster = Cluster::start("once", 3);
     let ready = cluster
         .session(&cluster.client(), Duration::from_secs(5))
@@ -290,9 +288,8 @@ async fn repeated_requests_run_only_once_while_leaders_are_killed() {
     }
 }
 
-/// Takes and gives up a lock of its own in one session, until it is told to stop. A
-/// second run of an acquire would say that the session contends already, and one of a
-/// release that it does not hold.
+/// Acquires and releases a private lock in one session until stopped. A duplicate acquire would
+/// fail because the session already contends, and a duplicate release because it is not the holder.
 async fn count(worker: usize, client: Client, stop: Arc<AtomicBool>) -> usize {
     let options = SessionOptions {
         ttl: Duration::from_secs(60),
@@ -338,7 +335,7 @@ async fn a_restarted_client_can_resume_its_session() {
     let leader = cluster.leader().await;
     cluster.kill(leader);
 
-    // As another process would.
+    // Resume from a new client, as another process would.
     let again = cluster.client();
     let credentials = credentials.parse().unwrap();
     let resumed = eventually("to resume", || async {
@@ -362,7 +359,7 @@ async fn a_restarted_client_can_resume_its_session() {
     let granted = waiting.await.unwrap();
     assert!(client.check("busy", granted.token()).await.unwrap());
     granted.release().await.unwrap();
-    // Free only when both acquires are undone, and then it is.
+    // The lock is free only after both acquires are released.
     let [held, shared] = <[_; 2]>::try_from(resumed.guards).unwrap();
     let token = held.token();
     held.release().await.unwrap();

@@ -1,5 +1,4 @@
-//! The commands that look at a cluster, `bench`, and what the binary says of
-//! itself.
+//! Tests the commands that inspect a cluster, `bench`, and the binary's help and usage errors.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -12,8 +11,7 @@ use tonic::{
 
 use crate::support::{Cluster, Directory, Process, conclave};
 
-/// What scripts rely on wherever they look: names in snake case, ids as
-/// hexadecimal text, times in milliseconds.
+/// Checks the JSON conventions that scripts rely on: snake case, hex IDs, times in milliseconds.
 fn check_conventions(value: &Value) {
     match value {
         Value::Array(values) => values.iter().for_each(check_conventions),
@@ -309,7 +307,7 @@ async fn lock_and_election_names_may_begin_with_a_dash() {
     assert!(deleted.stdout.contains("1 deleted"), "{deleted:?}");
 }
 
-/// What is refused, with all that people are told.
+/// Runs a command that must fail with a usage error, and returns its stderr.
 async fn refused(directory: &Directory, line: &str) -> String {
     let mut command = conclave();
     command.args(line.split(' '));
@@ -335,7 +333,7 @@ async fn an_error_for_a_name_with_a_dash_explains_how_to_pass_it() {
         ("locks -name", "'-- -name'"),
         ("unlock x --force --reason -y", "'--reason=-y'"),
         ("kv --prefix get x", "'get --prefix'"),
-        // Flags that are mistyped are no names.
+        // Mistyped flags are not treated as names.
         ("lock x --tll 5s -- true", "'--ttl'"),
         ("lock --tll 5s x -- true", "'--ttl'"),
         ("lock --tll=5s x -- true", "'--ttl'"),
@@ -345,7 +343,7 @@ async fn an_error_for_a_name_with_a_dash_explains_how_to_pass_it() {
         let reported = refused(&directory, line).await;
         assert!(reported.contains(tip), "{line}: {reported}");
     }
-    // Nothing helps where there is no room for a name, or where none was given.
+    // There is no tip if no name is expected there, or none was given.
     for line in [
         "lock x --foo -- true",
         "lock -- true",
@@ -374,7 +372,7 @@ async fn shell_completions_contain_the_commands() {
     assert_eq!(ended.code, 64);
 }
 
-/// Sessions until the cluster has no more room for one.
+/// Opens sessions until the cluster reaches its quota.
 async fn fill(channel: &Channel) -> Vec<i64> {
     let mut opened = Vec::new();
     for _ in 0..1_000 {
@@ -424,7 +422,7 @@ async fn a_cluster_at_its_quota_works_again_after_freeing_space_and_disarming() 
     let compacted = cluster.run(["compact", "-o", "json"]).await.json();
     assert_eq!(compacted["compacted_revision"], newest);
     assert_eq!(status().await["compacted_revision"], newest);
-    // It is safe to repeat, and refuses what is to come.
+    // Compaction is idempotent, and rejects future revisions.
     let again = cluster.run(["compact", &newest.to_string()]).await;
     assert_eq!(again.code, 0, "{again:?}");
     let future = cluster.run(["compact", "1000000"]).await;

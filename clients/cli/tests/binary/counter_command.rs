@@ -1,4 +1,4 @@
-//! Counters, on real servers: as scripts see them, and while leaders are killed.
+//! Tests counters on real servers, through the CLI and while leaders are killed.
 
 use std::{
     sync::{
@@ -96,7 +96,7 @@ async fn a_counter_wait_continues_with_a_new_session_when_its_session_expires() 
     })
     .await;
     cluster.kill(server);
-    // As long as a session lives without a renewal, and some more.
+    // Wait for more than the session's TTL.
     sleep(Duration::from_millis(first.ttl_ms + 2_000)).await;
     cluster.spawn(server);
     eventually("another session", || async {
@@ -111,7 +111,7 @@ async fn a_counter_wait_continues_with_a_new_session_when_its_session_expires() 
     assert_eq!((ended.code, &ended.stdout[..]), (0, "1\n"), "{ended:?}");
 }
 
-/// More than a session may have under way.
+/// Starts more waits than a session may have in flight.
 #[tokio::test]
 async fn thousands_of_dropped_counter_waits_are_all_cancelled() {
     const WAITS: usize = 4_300;
@@ -135,12 +135,12 @@ async fn thousands_of_dropped_counter_waits_are_all_cancelled() {
         (waiting().await == 0).then_some(())
     })
     .await;
-    // There is room for more.
+    // The session can make requests again.
     let added = timeout(PATIENCE, session.counter("jobs").add(1)).await;
     assert_eq!(added.unwrap().unwrap(), 1);
 }
 
-/// Adds 1 so often, each time with a new session half-way.
+/// Opens a session and increments the counter `times` times.
 async fn add(client: Client, times: i64) {
     let options = conclave_client::SessionOptions {
         ttl: TTL,
@@ -185,7 +185,7 @@ async fn each_counter_addition_counts_once_while_leaders_are_killed() {
 }
 
 #[tokio::test]
-async fn counters_are_refused_while_one_member_holds_the_upgrade() {
+async fn counters_are_rejected_while_one_member_holds_the_upgrade() {
     let holds = Arc::new(AtomicBool::new(true));
     let held = Arc::clone(&holds);
     let directory = Directory::new("counter-held");

@@ -1,5 +1,5 @@
-//! Every file of a data directory, damaged in every way in turn: a start is refused
-//! with a message that says what to do, or everything that was acknowledged is there.
+//! Corrupts each file of a data directory in several ways. The server must either fail to start
+//! with an actionable message, or retain all acknowledged data.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,23 +26,22 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::support::{Cluster, Directory, PATIENCE, eventually};
 
-/// Set, every case is tried; else one of each kind for each file of the log, and a
-/// third of those for all other files. With `--nocapture` the table is printed.
+/// If set, every case runs. Otherwise one case of each kind runs for each log file, and a third of
+/// those for other files. `--nocapture` prints the table of outcomes.
 const ALL: &str = "CONCLAVE_DAMAGE";
-/// No checkpoint because of so many entries.
+/// A snapshot count so high that no checkpoint is written.
 const NEVER: u64 = 1 << 40;
 const METADATA_BYTES: usize = 4_000;
-/// More than a segment of the log holds, in sessions.
+/// The number of sessions needed to overflow a log segment.
 const BULK: usize = 4_400;
-/// How many of these are opened at a time.
+/// How many of those sessions are opened concurrently.
 const AT_ONCE: usize = 64;
-/// In such steps segments grow.
+/// The increment by which segments grow.
 const STEP_BYTES: u64 = 1 << 20;
-/// No batch of the log has more.
+/// An upper bound on the size of a log batch.
 const BATCH_BYTES_MAX: u64 = (AT_ONCE * (METADATA_BYTES + 500)) as u64;
 
-/// The only server of a cluster, with a number of entries between checkpoints that
-/// changes from one life to the next.
+/// A single-server cluster whose checkpoint interval can change between restarts.
 struct Server {
     cluster: Cluster,
     snapshot_count: Arc<AtomicU64>,
@@ -85,7 +84,7 @@ impl Server {
         eventually("a connection", || async { endpoint.connect().await.ok() }).await
     }
 
-    /// Fills more than a segment of the log, and leaves nothing in the state.
+    /// Writes more than a log segment without leaving anything in the state.
     async fn fill_a_segment(&self) {
         let channel = self.channel().await;
         let mut tasks = JoinSet::new();
@@ -113,7 +112,7 @@ impl Server {
         }
     }
 
-    /// So many sessions, which outlive the test, each with a lock.
+    /// Opens `count` sessions that outlive the test, each holding a lock.
     async fn hold(&self, count: usize) {
         let channel = self.channel().await;
         for _ in 0..count {
@@ -133,7 +132,7 @@ impl Server {
         }
     }
 
-    /// What is there now, if the server serves.
+    /// Returns the current sessions and locks, or `None` if the server is unavailable.
     async fn acknowledged(&self) -> Option<Acknowledged> {
         let client = self.cluster.client();
         let sessions = client.sessions().await.ok()?;
@@ -157,26 +156,25 @@ impl Server {
         paths
     }
 
-    /// Waits until nothing of the log is unattested, and kills the server then.
+    /// Kills the server once the entire log is attested.
     async fn kill_when_idle(&mut self) {
         eventually("an idle server", || async {
             self.acknowledged().await.map(drop)
         })
         .await;
-        // A mark follows what was written after 50 ms.
+        // A mark is written 50 ms after the last write.
         sleep(Duration::from_millis(500)).await;
         self.cluster.kill(0);
     }
 }
 
-/// Makes a directory with two segments, of which the first is not the first of all,
-/// and two checkpoints, the older one in the older segment. Gives also what its
-/// files were earlier.
+/// Builds a data directory with two segments (earlier ones are deleted) and two checkpoints, the
+/// older one in the older segment. Also returns earlier versions of its files.
 async fn directory() -> (Server, Files) {
     let mut server = Server::new(50);
     server.cluster.leader().await;
     server.fill_a_segment().await;
-    // Twice as many as are needed for two checkpoints in the second segment.
+    // Twice the number needed for two checkpoints in the second segment.
     server.hold(60).await;
     eventually("a log that is cut", || async {
         let first = server
@@ -205,8 +203,7 @@ async fn directory() -> (Server, Files) {
     (server, earlier)
 }
 
-/// The files below a directory, by their names below it. What is zero at the end of
-/// one is not kept.
+/// The files under a directory, by relative path. Trailing zeros are not stored.
 #[derive(Clone)]
 struct Files(BTreeMap<PathBuf, (Vec<u8>, u64)>);
 
@@ -232,15 +229,14 @@ impl Files {
         Self(files)
     }
 
-    /// Adds those of which there is none.
+    /// Adds the files that are not present yet.
     fn add_new(&mut self, others: Self) {
         for (name, file) in others.0 {
             self.0.entry(name).or_insert(file);
         }
     }
 
-    /// Of what is in a checkpoint, which is written once, the older copy is that of
-    /// the other one.
+    /// Checkpoint files are written once, so the other checkpoint provides their "older copy".
     fn add_other_checkpoints(&mut self, whole: &Self) {
         let inside = |name: &Path| name.iter().skip(2).collect::<PathBuf>();
         for name in whole
@@ -256,7 +252,7 @@ impl Files {
         }
     }
 
-    /// Puts a directory back as it was.
+    /// Resets `directory` to these files.
     fn restore(&self, directory: &Path) {
         fs::remove_dir_all(directory).ok();
         for (name, (bytes, length)) in &self.0 {
@@ -273,7 +269,7 @@ fn write(path: &Path, bytes: &[u8], length: u64) {
     file.set_len(length).unwrap();
 }
 
-/// What is done to a file.
+/// A way to corrupt a file.
 #[derive(Clone, Debug)]
 enum Damage {
     Flipped(u64),
@@ -296,15 +292,15 @@ impl Damage {
         }
     }
 
-    /// All that are tried on a file.
+    /// Returns all corruptions to try on a file.
     fn all(bytes: &[u8], length: u64, older: Option<&(Vec<u8>, u64)>) -> Vec<Self> {
         let used = bytes.len() as u64;
         let mut flips: BTreeSet<u64> = (0..16).map(|n| used * n / 16).collect();
-        // The last record, and the zeros behind it.
+        // The last record, and the zeros after it.
         flips.extend([60, used.saturating_sub(1), used + 100]);
         let mut cuts: BTreeSet<u64> = (1..8).map(|n| used * n / 8).collect();
         cuts.extend([used.saturating_sub(1), used, length.saturating_sub(1)]);
-        // Where the log's files grow.
+        // A size at which a log file is extended.
         cuts.insert(used / 2 / STEP_BYTES * STEP_BYTES);
         let flips = flips.into_iter().filter(|at| *at < length);
         let cuts = cuts.into_iter().filter(|at| (1..length).contains(at));
@@ -343,16 +339,16 @@ impl Damage {
     }
 }
 
-/// What came of a start.
+/// The outcome of starting the server.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {
-    /// It serves with all that was acknowledged; the damage is of no consequence.
+    /// The server has all acknowledged data; the corruption had no effect.
     Unharmed,
-    /// The same, but something was done without.
+    /// The server has all acknowledged data, but had to skip something corrupt.
     Survived,
-    /// It ended, and said what to do.
+    /// The server exited with an actionable message.
     Refused,
-    /// It serves, without something that was acknowledged.
+    /// The server runs, but lost acknowledged data.
     Lost,
 }
 
@@ -368,7 +364,7 @@ impl Outcome {
 }
 
 impl Server {
-    /// What comes of a start from what is there.
+    /// Starts the server on the current files and classifies the result.
     async fn outcome(&mut self, expected: &Acknowledged) -> Outcome {
         let path = self.cluster.data_dir(0);
         let checked = self
@@ -383,7 +379,7 @@ impl Server {
                 if !self.cluster.is_running(0) {
                     return None;
                 }
-                // A client would try for long to connect.
+                // Probe first, because the client would keep retrying to connect.
                 if TcpStream::connect(&self.cluster.endpoints()[0]).is_ok()
                     && let Some(found) = self.acknowledged().await
                 {
@@ -416,7 +412,7 @@ impl Server {
     }
 }
 
-/// What is shown of a file: those of different checkpoints count as one.
+/// Returns a file's label in the table. Files of different checkpoints share a label.
 fn class(name: &Path) -> String {
     let text = name.to_str().unwrap();
     match name.strip_prefix("checkpoints") {
@@ -432,15 +428,14 @@ fn class(name: &Path) -> String {
     }
 }
 
-/// The cases of a run: files and directories below the one of data, and what is done
-/// to them.
+/// Returns the test cases: a path within the data directory, and how to corrupt it.
 fn cases(whole: &Files, earlier: &Files) -> Vec<(PathBuf, Damage)> {
     let is_all = std::env::var_os(ALL).is_some();
     let mut cases = Vec::new();
     let mut directories = BTreeSet::new();
     for (place, (name, (bytes, length))) in whole.0.iter().enumerate() {
         let below: Vec<_> = name.ancestors().skip(1).collect();
-        // Not the whole, and not what lies inside a checkpoint.
+        // Skip the data directory itself and directories inside a checkpoint.
         let parents = below.iter().rev().skip(1).take(2);
         directories.extend(parents.map(|path| path.to_path_buf()));
         let mut kinds = BTreeMap::<_, Vec<_>>::new();
@@ -462,7 +457,7 @@ fn cases(whole: &Files, earlier: &Files) -> Vec<(PathBuf, Damage)> {
 
 #[tokio::test]
 #[expect(clippy::print_stderr, reason = "the table is what it is for")]
-async fn damage_to_any_file_never_silently_loses_acknowledged_data() {
+async fn file_corruption_never_silently_loses_acknowledged_data() {
     let (mut server, mut earlier) = directory().await;
     let expected = server.acknowledged().await.unwrap();
     server.kill_when_idle().await;
@@ -487,8 +482,7 @@ async fn damage_to_any_file_never_silently_loses_acknowledged_data() {
             name if is_segment(name) => "an older segment".to_owned(),
             name => class(name),
         };
-        // These are logs that end earlier, or that a crash kept from growing, and nobody
-        // can tell.
+        // These are indistinguishable from a shorter log, or one that a crash kept from growing.
         let is_known = name == newest
             && match damage {
                 Damage::Older(..) => true,

@@ -1,4 +1,4 @@
-//! `conclave dev`: a cluster that comes and goes with its command.
+//! Tests `conclave dev`, which runs a cluster for the lifetime of a command.
 
 use std::{env, fs, net::TcpListener, path::Path};
 
@@ -7,8 +7,7 @@ use rustix::process::Signal;
 
 use crate::support::{Directory, Ended, Process, conclave, eventually, running};
 
-/// The first port of three servers: those that go with it are free, too, and not
-/// given to another test.
+/// Returns a base port for three servers. The derived ports are free and not given to other tests.
 fn port() -> u16 {
     loop {
         let ports = free_ports(2);
@@ -21,18 +20,18 @@ fn port() -> u16 {
     }
 }
 
-/// Starts `conclave dev` with a place of its own for temporary files.
+/// Starts `conclave dev` with its own temporary directory.
 fn dev(directory: &Directory, arguments: &[&str]) -> Process {
     let temporary = directory.path().join("temporary");
     fs::create_dir_all(&temporary).unwrap();
     let mut command = conclave();
     command.arg("dev").args(arguments).env("TMPDIR", &temporary);
-    // That the binary is found by its name is for `dev` to see to.
+    // `dev` itself must put the binary on the `PATH`.
     command.env("PATH", env::var_os("PATH").unwrap());
     Process::start(directory.path(), &mut command)
 }
 
-/// The servers say in their command line where their data are.
+/// Finds the server processes by the data directory in their command line.
 fn servers(directory: &Directory) -> Vec<u32> {
     running(directory.path().to_str().unwrap())
 }
@@ -65,7 +64,7 @@ async fn dev_ends_with_its_command_and_leaves_no_servers_or_files() {
     assert!(is_free(port));
 }
 
-/// As after `. /etc/default/etcd`, on a machine with a member of another cluster.
+/// Simulates `. /etc/default/etcd` on a machine that runs a member of another cluster.
 #[tokio::test]
 async fn dev_ignores_environment_settings_of_another_server() {
     let directory = Directory::new("dev-environment");
@@ -160,7 +159,7 @@ async fn dev_reports_at_once_that_a_server_cannot_start() {
     let directory = Directory::new("dev-ends");
     let data = directory.path().join("data");
     fs::create_dir_all(&data).unwrap();
-    // The others would wait for it.
+    // The other servers would wait for this one.
     fs::write(data.join("node2"), "no directory").unwrap();
     let (port, data) = (port().to_string(), data.display().to_string());
     let ended = dev(&directory, &["--port", &port, "--data-dir", &data]);

@@ -1,4 +1,4 @@
-//! Lost disks, leftovers of other restores, and starts that would serve the wrong data.
+//! Tests lost disks, leftovers of other restores, and starts that would serve the wrong data.
 
 use std::fs;
 
@@ -40,12 +40,12 @@ async fn assert_kept_out(cluster: &Cluster, node: usize) {
 }
 
 #[tokio::test]
-async fn a_founder_of_another_restore_of_the_same_file_is_kept_out() {
+async fn a_founder_from_another_restore_of_the_same_file_is_rejected() {
     let mut cluster = Cluster::start("attempts", 5);
     put(&cluster, "saved").await;
     save(&cluster, "").await;
     let founders = format!("--initial-cluster {}", cluster.initial_cluster());
-    // The second time, n4 runs all along.
+    // In the second round, n4 keeps running.
     for (restored, value) in [(0..5, "first"), (0..4, "second")] {
         ready(cluster.ports(4).0).await;
         restored.clone().for_each(|node| cluster.kill(node));
@@ -95,7 +95,7 @@ async fn a_sole_founder_with_an_emptied_volume_stays_stopped() {
         cluster.kill(1);
         cluster.spawn_with(0, &alone);
         ends(&mut cluster, 0, 1, "another data directory").await;
-        // As the message says for a cluster that is obsolete.
+        // Follow the error message's advice for an obsolete cluster.
         fs::remove_file(cluster.data_dir(0).join("replaced")).unwrap();
         cluster.spawn_with(0, &alone);
         put(&cluster, "new").await;
@@ -117,7 +117,7 @@ async fn a_server_with_wrong_flags_does_not_stop_a_sole_founder() {
 }
 
 #[tokio::test]
-async fn a_failed_start_does_not_arm_the_force_again() {
+async fn a_failed_start_does_not_rearm_force_new_cluster() {
     let mut cluster = Cluster::start("force-twice", 1);
     put(&cluster, "v").await;
     cluster.kill(0);
@@ -135,7 +135,7 @@ async fn a_failed_start_does_not_arm_the_force_again() {
 }
 
 #[tokio::test]
-async fn a_force_takes_a_new_address_and_survives_a_corrupt_list_of_members() {
+async fn a_forced_start_accepts_a_new_address_and_a_corrupt_member_list() {
     let mut cluster = Cluster::start("force-corrupt", 2);
     put(&cluster, "v").await;
     (0..2).for_each(|node| cluster.kill(node));

@@ -1,4 +1,4 @@
-//! SRV records, from a real DNS server.
+//! Tests SRV discovery against a real DNS server.
 
 use std::process::Command;
 
@@ -6,7 +6,7 @@ use conclave_testkit::{free_ports, lacks};
 
 use crate::support::{Directory, Process, eventually, ready};
 
-/// A DNS server with a record for each service and port.
+/// Starts a DNS server with one record per service and port.
 async fn dns(
     directory: &Directory,
     port: u16,
@@ -109,7 +109,7 @@ async fn servers_and_a_gateway_find_the_members_in_the_dns() {
         ))
         .await;
     assert_eq!(listed.json()["members"].as_array().unwrap().len(), 3);
-    // Later starts need no DNS.
+    // A restart does not need DNS.
     drop((dns, servers.pop()));
     servers.push(serve(2, "x"));
     ready(clients[2]).await;

@@ -1,6 +1,5 @@
-//! Servers over a disk that hangs, lies, fails or is full: a shim stands between them
-//! and `fdatasync`. A page cache survives kill -9, so killing alone does not show
-//! that an answer waits for the disk.
+//! Tests servers whose disk hangs, skips syncs, fails or is full, using a shim around `fdatasync`.
+//! The page cache survives `kill -9`, so kills alone cannot show that responses wait for a sync.
 
 use std::{
     fs,
@@ -14,22 +13,21 @@ use tokio::{task::JoinSet, time::timeout};
 
 use crate::support::{Cluster, Directory, PATIENCE, eventually};
 
-/// How long syncs are held: enough for thousands of answers.
+/// How long syncs are blocked: long enough for thousands of responses.
 const HELD: Duration = Duration::from_secs(2);
 
-/// A cluster of three, each with the shim and a file that switches it.
+/// A cluster whose servers each preload the shim, which a control file activates.
 struct Shimmed {
     cluster: Cluster,
 }
 
 impl Shimmed {
-    /// None without a C compiler.
+    /// Starts three servers. Returns `None` if there is no C compiler.
     fn start(name: &str, mode: &'static str) -> Option<Shimmed> {
         Self::start_on(name, mode, 3, "")
     }
 
-    /// The same with so many servers. With the mode `full`, only writes to files
-    /// with this in their path fail.
+    /// Starts `size` servers. In mode `full`, only writes to paths that contain `full` fail.
     fn start_on(
         name: &str,
         mode: &'static str,
@@ -57,7 +55,7 @@ impl Shimmed {
         fs::write(control(self.cluster.directory(), node), "").unwrap();
     }
 
-    /// Waits until a server has ended by itself, and has said this.
+    /// Waits until a server exits with an error that contains `says`.
     async fn ended(&mut self, node: usize, says: &str) {
         assert_eq!(self.cluster.ended(node).await, 1);
         let log = self.cluster.log(node);
@@ -95,13 +93,13 @@ fn compile(directory: &Path) -> Option<PathBuf> {
     }
 }
 
-/// What was acknowledged to a client.
+/// An operation acknowledged to a client.
 enum Acknowledged {
     Grant(LockGuard),
     Session(Session),
 }
 
-/// A lock through each server, and a session.
+/// Requests a lock through each server, and a new session.
 fn ask_for_everything(
     cluster: &Cluster,
     sessions: &[Session],
@@ -122,7 +120,7 @@ fn ask_for_everything(
     asked
 }
 
-/// A session through each server alone.
+/// Opens one session per server, each connected to that server only.
 async fn sessions(cluster: &Cluster) -> Vec<Session> {
     let mut sessions = Vec::new();
     for endpoint in cluster.endpoints() {
@@ -132,7 +130,7 @@ async fn sessions(cluster: &Cluster) -> Vec<Session> {
     sessions
 }
 
-/// Waits for all answers, and looks whether what they say is there.
+/// Waits for all responses and verifies that their effects are visible.
 async fn check(cluster: &Cluster, mut asked: JoinSet<Result<Acknowledged, Error>>) {
     let client = cluster.client();
     let mut grants = Vec::new();
@@ -176,8 +174,7 @@ async fn nothing_is_acknowledged_while_disk_syncs_are_blocked() {
     assert!(client.check("before", before.token()).await.unwrap());
 }
 
-/// That nothing is answered while syncs are held proves something only if they
-/// are what an answer waits for.
+/// The control for the test above: it shows that syncs are what responses wait for.
 #[tokio::test]
 async fn requests_are_acknowledged_while_disk_syncs_are_skipped() {
     let Some(shimmed) = Shimmed::start("lie", "lie") else {
@@ -204,7 +201,7 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
 
     shimmed.disturb(old);
     let others = [(old + 1) % 3, (old + 2) % 3];
-    // Neither this nor the session, which is short, is lost with the old leader.
+    // Both this request and the short-lived session survive the leader change.
     let guard = session.lock("meanwhile").await.unwrap();
     assert_ne!(shimmed.cluster.leader_of(&others).await, old);
     assert!(client.check("held", held.token()).await.unwrap());
@@ -229,8 +226,8 @@ async fn a_server_with_a_full_disk_stops_and_restarts_once_there_is_space() {
     }
 }
 
-/// The disk of the leader fails, so that it ends and says why, and again when it is
-/// started on that disk. The others go on; when the disk is well, so does it.
+/// Fails the leader's disk. The leader must exit with the reason, also when restarted on that disk.
+/// The others continue, and it rejoins once the disk works.
 async fn ends_and_comes_back(mut shimmed: Shimmed, says: &str) {
     let client = shimmed.cluster.client();
     let session = shimmed
@@ -265,7 +262,7 @@ async fn ends_and_comes_back(mut shimmed: Shimmed, says: &str) {
 
 #[tokio::test]
 async fn a_full_disk_during_a_checkpoint_stops_the_server_without_data_loss() {
-    // Its journal comes first, and with space for that, its tables.
+    // A checkpoint writes its journal first, then its tables.
     for part in ["/checkpoints/", "/tables/"] {
         ends_for_want_of_a_checkpoint(part).await;
     }

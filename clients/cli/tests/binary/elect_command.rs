@@ -1,4 +1,4 @@
-//! `conclave elect` and `conclave elections` as scripts see them.
+//! Tests `conclave elect` and `conclave elections` as scripts use them.
 
 use std::{
     fs,
@@ -11,14 +11,14 @@ use serde_json::Value;
 
 use crate::support::{Cluster, PATIENCE, Process, eventually, runs};
 
-/// A cluster of one that serves.
+/// Starts a single-server cluster and waits for its leader.
 async fn one(name: &str) -> Cluster {
     let cluster = Cluster::start(name, 1);
     cluster.leader().await;
     cluster
 }
 
-/// A candidate that leads until told, and writes down its terms.
+/// Starts a candidate that records its terms and leads until `enough` is called.
 fn candidate(cluster: &Cluster, name: &str) -> Process {
     let directory = cluster.directory().display();
     let script = format!(
@@ -32,7 +32,7 @@ fn enough(cluster: &Cluster, name: &str) {
     fs::write(cluster.directory().join(format!("{name}.enough")), "").unwrap();
 }
 
-/// Who has led, with the term.
+/// Returns the leaders so far, with their terms.
 fn terms(cluster: &Cluster) -> Vec<(String, u64)> {
     let terms = fs::read_to_string(cluster.directory().join("terms")).unwrap_or_default();
     let terms = terms.lines().filter_map(|line| line.split_once(' '));
@@ -86,7 +86,7 @@ async fn only_one_candidate_leads_at_a_time_and_observers_see_every_leader() {
     enough(&cluster, "first");
     leads(&cluster, "second").await;
     assert_eq!(first.ended().await.code, 0);
-    // Deposed, the command ends, and whoever runs it hears why.
+    // When the leader is deposed, its command ends and the reason is printed.
     let unlock = ["unlock", "db", "--force", "--reason", "maintenance"];
     assert_eq!(cluster.run(unlock).await.code, 0);
     let second = second.ended().await;
@@ -216,7 +216,7 @@ async fn a_leader_resumed_after_its_session_expired_kills_its_command() {
     assert_eq!(second.ended().await.code, 0);
 }
 
-/// Whether a server serves an observer now.
+/// Returns whether a server has an open `Observe` call.
 fn serves_observer(cluster: &Cluster, node: usize) -> bool {
     let (port, _) = cluster.ports(node);
     let ask = || {

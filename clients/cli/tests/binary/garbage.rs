@@ -1,4 +1,4 @@
-//! Garbage on the ports of a running cluster, and servers that stop in order.
+//! Tests garbage input on the ports of a running cluster, and graceful restarts.
 
 use std::{
     io::{Read as _, Write as _},
@@ -13,7 +13,7 @@ use crate::support::Cluster;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// Bytes that look random and are always the same (xorshift).
+/// Returns deterministic pseudo-random bytes (xorshift).
 fn noise(seed: u64, count: usize) -> Vec<u8> {
     let mut state = seed;
     let byte = || {
@@ -25,14 +25,14 @@ fn noise(seed: u64, count: usize) -> Vec<u8> {
     std::iter::repeat_with(byte).take(count).collect()
 }
 
-/// The head of an HTTP/2 frame.
+/// Encodes an HTTP/2 frame header.
 fn frame(length: u32, kind: u8, flags: u8, stream: u32) -> Vec<u8> {
     let length = length.to_be_bytes();
     let head = [&length[1..], &[kind, flags], &stream.to_be_bytes()];
     head.concat()
 }
 
-/// What nobody should send.
+/// Returns malformed inputs.
 fn garbage() -> Vec<Vec<u8>> {
     let after_preface = |rest: &[u8]| [PREFACE, &frame(0, 4, 0, 0), rest].concat();
     let many_resets: Vec<u8> = (0..5_000_u32)
@@ -46,12 +46,12 @@ fn garbage() -> Vec<Vec<u8>> {
         PREFACE[..10].to_vec(),
         [PREFACE, &noise(3, 10_000)].concat(),
         after_preface(&noise(4, 10_000)),
-        // A frame of 16 MiB, of which little comes.
+        // A truncated 16 MiB frame.
         after_preface(&[frame(0xff_ffff, 0, 0, 1), noise(5, 1_000)].concat()),
         // Headers that do not decode, and headers that never end.
         after_preface(&[frame(100, 1, 4, 1), noise(6, 100)].concat()),
         after_preface(&[frame(100, 1, 0, 1), vec![0x40; 100]].concat()),
-        // Settings that cannot be, and a window that overflows.
+        // Invalid settings, and a window overflow.
         after_preface(&[frame(6, 4, 0, 0), vec![0, 4, 0xff, 0xff, 0xff, 0xff]].concat()),
         after_preface(&[frame(4, 8, 0, 0), vec![0x7f, 0xff, 0xff, 0xff]].concat()),
         after_preface(&many_resets),
@@ -68,7 +68,7 @@ fn garbage() -> Vec<Vec<u8>> {
     ]
 }
 
-/// Sends it and goes, or stays silent with half of the connection open.
+/// Sends `bytes`, then shuts down the write side unless `stay` is set.
 fn send(port: u16, bytes: &[u8], stay: bool) -> TcpStream {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
     let moment = Some(Duration::from_millis(20));

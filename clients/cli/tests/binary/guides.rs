@@ -27,7 +27,7 @@ fn guides() -> Vec<PathBuf> {
     guides
 }
 
-/// The code blocks of a guide in one language. Each guide has some.
+/// Returns a guide's code blocks in `language`. There must be at least one.
 fn blocks(guide: &Path, language: &str) -> Vec<String> {
     let text = fs::read_to_string(guide).unwrap();
     let fenced = text.split("```").skip(1).step_by(2);

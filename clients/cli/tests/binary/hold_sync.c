@@ -1,12 +1,10 @@
-/* Stands between a server and its disk: while the file named by SYNC_CONTROL
- * exists, fdatasync and fsync do what SYNC_MODE says:
+/* An LD_PRELOAD shim that injects disk faults. While the file named by SYNC_CONTROL
+ * exists, SYNC_MODE selects the fault:
  *
- *   hold  wait until the file is gone, then sync;
- *   lie   return success at once without syncing;
- *   fail  return EIO.
- *
- * With the mode `full`, they do what they should, and writes to files with
- * SYNC_PATH in their path return ENOSPC.
+ *   hold  fdatasync and fsync block until the file is removed, then sync;
+ *   lie   they return success without syncing;
+ *   fail  they fail with EIO;
+ *   full  they work, but writes to paths that contain SYNC_PATH fail with ENOSPC.
  */
 
 #define _GNU_SOURCE

@@ -1,4 +1,4 @@
-//! A server that was away for so long that the others have cut the log it would need.
+//! Tests a server that was down so long that the others truncated the log entries it needs.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -7,7 +7,7 @@ use tokio::{sync::Notify, task::JoinSet};
 
 use crate::support::{Cluster, eventually};
 
-/// Of a log that is cut by whole segments of 16 MiB.
+/// The log is truncated in whole segments of 16 MiB.
 const FLAGS: &[&str] = &[
     "--snapshot-count",
     "300",
@@ -16,7 +16,7 @@ const FLAGS: &[&str] = &[
 ];
 const WRITERS: usize = 48;
 
-/// Opens and closes sessions that say much about themselves, until told to stop.
+/// Opens and closes sessions with large metadata until stopped.
 async fn write(client: Client, stop: Arc<Notify>) {
     let options = SessionOptions {
         ttl: Duration::from_secs(60),
@@ -25,7 +25,7 @@ async fn write(client: Client, stop: Arc<Notify>) {
     };
     let work = async {
         loop {
-            // Also while a leader changes.
+            // Ignore errors, such as those of a leader change.
             drop(client.session(options.clone()).await);
         }
     };
@@ -65,7 +65,7 @@ async fn a_server_behind_the_compacted_log_installs_a_checkpoint_and_rejoins() {
     })
     .await;
 
-    // While the others go on writing.
+    // Restart it while writes continue.
     cluster.spawn(away);
     eventually("an installed checkpoint", || async {
         let log = cluster.log(away);
@@ -78,7 +78,7 @@ async fn a_server_behind_the_compacted_log_installs_a_checkpoint_and_rejoins() {
     while writers.join_next().await.is_some() {}
 
     for down in [leader, other] {
-        // Both servers that are left are needed.
+        // A quorum now needs both remaining servers.
         cluster.kill(down);
         serves(&cluster, "any").await;
         assert!(client.check("held", held.token()).await.unwrap());
@@ -86,7 +86,7 @@ async fn a_server_behind_the_compacted_log_installs_a_checkpoint_and_rejoins() {
         serves(&cluster, "any").await;
     }
 
-    // It starts from what it was sent.
+    // It restarts from the checkpoint that it received.
     cluster.kill(away);
     cluster.spawn(away);
     serves(&cluster, "any").await;

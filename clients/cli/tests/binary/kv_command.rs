@@ -1,5 +1,4 @@
-//! `conclave kv`, `watch` and `lease`: against a cluster, and against etcd, where the
-//! `etcd` command is installed.
+//! Tests `conclave kv`, `watch` and `lease` against Conclave, and against etcd if it is installed.
 
 use std::{fs, io::Write as _, path::Path, process::Command};
 
@@ -9,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::support::{Cluster, Directory, Ended, Process, conclave, eventually};
 
-/// The binary as a client of some servers.
+/// Runs the CLI against a set of endpoints.
 struct Shell<'a> {
     endpoints: String,
     directory: &'a Path,
@@ -38,7 +37,7 @@ impl Shell<'_> {
         self.run(&line).await.json()
     }
 
-    /// With this on stdin.
+    /// Runs a command with the given stdin.
     async fn fed(&self, line: &[&str], stdin: &[u8]) -> Ended {
         let path = self.directory.join("stdin");
         fs::File::create(&path).unwrap().write_all(stdin).unwrap();
@@ -48,7 +47,7 @@ impl Shell<'_> {
     }
 }
 
-/// Runs a scenario on etcd, if it is installed, and on a cluster of ours.
+/// Runs a scenario on etcd, if it is installed, and on Conclave.
 async fn on_both(name: &str, scenario: impl AsyncFn(Shell<'_>)) {
     if let Some(etcd) = Etcd::single(name) {
         let directory = Directory::new(name);
@@ -240,7 +239,7 @@ async fn watch_runs_its_command_for_each_change() {
         ];
         let watching = shell.begin(&[&line[..], &["sh", "-c", script]].concat());
         shell.run(&["kv", "put", "c/1", "one"]).await;
-        // All of these while the first command runs.
+        // These changes happen while the first command is still running.
         watching.printed("put c/1 one zero none").await;
         shell.run(&["kv", "put", "c/1", "two"]).await;
         shell.run(&["kv", "put", "c/2", "x"]).await;

@@ -1,4 +1,4 @@
-//! `--max-request-bytes` far above its default.
+//! Tests `--max-request-bytes` far above its default.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use crate::{
     upgrade::released,
 };
 
-/// A build without optimization is slow with such values.
+/// The election timeout is long because debug builds are slow with such large values.
 const FLAGS: &[&str] = &["--max-request-bytes=33554432", "--election-timeout=3000"];
 const BYTES: usize = (32 << 20) - 1_024;
 

@@ -1,4 +1,4 @@
-//! `conclave lock` as scripts see it: who runs when, with what, and how it ends.
+//! Tests `conclave lock` as scripts use it: mutual exclusion, environment, signals and exit codes.
 
 use std::{
     ffi::OsStr,
@@ -12,11 +12,11 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::{Cluster, Directory, Process, conclave, eventually, running, runs};
 
-/// The head of a loop that is longer than any test, but ends when nobody ends it.
-/// Counts without another process, which a signal to the group could end.
+/// The head of a shell loop that outlasts any test but ends eventually. It counts without a
+/// subprocess, which a signal to the group could kill.
 const LONG: &str = "i=0; while [ $((i += 1)) -le 3000 ];";
 
-/// A command that writes down when it begins and ends, and works until told.
+/// Returns a script that logs its start and end, and runs until `enough` is called.
 fn job(cluster: &Cluster, name: &str) -> String {
     let directory = cluster.directory().display();
     format!(
@@ -42,7 +42,7 @@ async fn begins(cluster: &Cluster, name: &str) {
     .await;
 }
 
-/// A cluster of one that serves.
+/// Starts a single-server cluster and waits for its leader.
 async fn one(name: &str) -> Cluster {
     let cluster = Cluster::start(name, 1);
     cluster.leader().await;
@@ -61,7 +61,7 @@ async fn commands_under_one_lock_never_overlap_while_the_leader_is_killed() {
 
     cluster.kill(leader);
     assert_ne!(cluster.leader().await, leader);
-    // The others serve: a lock is taken and given back.
+    // The remaining servers still grant and release locks.
     let other = cluster.run(["lock", "other", "--", "true"]).await;
     assert_eq!(other.code, 0, "{other:?}");
     let after = cluster.lock("deploy").await;
@@ -87,7 +87,7 @@ async fn commands_under_one_lock_never_overlap_while_the_leader_is_killed() {
 #[tokio::test]
 async fn killing_the_holder_kills_its_command_and_the_next_waits_for_the_ttl() {
     let cluster = one("lock-kill").await;
-    // Both the command and its child ignore whatever can be ignored.
+    // The command and its child ignore SIGTERM, SIGINT and SIGHUP.
     let script = format!(
         "cd {}; trap '' TERM INT HUP; echo $$ > pids; echo \"$CONCLAVE_SESSION\" > session; \
          {LONG} do echo work >> order; sleep 0.02; done & echo $! >> pids; wait",
@@ -98,7 +98,7 @@ async fn killing_the_holder_kills_its_command_and_the_next_waits_for_the_ttl() {
         order(&cluster).contains(&"work".to_owned()).then_some(())
     })
     .await;
-    // What the next one sees when it is let in.
+    // The next holder records the sessions that exist when it gets the lock.
     let script = format!(
         "cd {}; echo next >> order; conclave sessions -o json > seen",
         cluster.directory().display()
@@ -115,7 +115,7 @@ async fn killing_the_holder_kills_its_command_and_the_next_waits_for_the_ttl() {
     })
     .await;
     assert_eq!(holder.ended().await.code, 137);
-    // Dead, but not forgotten before its time.
+    // The holder is dead, but keeps the lock until its TTL expires.
     let lock = cluster.lock("deploy").await;
     let session = fs::read_to_string(cluster.directory().join("session")).unwrap();
     assert_eq!(lock["holder"]["session_id"], session.trim());
@@ -181,7 +181,7 @@ async fn lock_returns_the_exit_code_of_its_command_as_a_shell_does() {
 }
 
 #[tokio::test]
-async fn a_held_lock_is_refused_at_once_with_try_or_after_the_wait() {
+async fn a_held_lock_fails_with_try_and_times_out_with_wait() {
     let cluster = one("lock-held").await;
     let holder = cluster.begin(["lock", "held"]);
     holder.printed("token").await;
@@ -266,8 +266,7 @@ async fn the_command_is_killed_before_the_lock_expires_when_the_cluster_is_down(
     assert!(!runs(pid), "SIGTERM was ignored, SIGKILL came");
 }
 
-/// As when a laptop sleeps, or a machine is paused: nobody is there to end the command in
-/// time.
+/// Simulates a sleeping laptop or a paused machine, where nothing can stop the command in time.
 #[tokio::test]
 async fn a_holder_resumed_after_its_lock_expired_kills_its_command() {
     let cluster = one("lock-suspended").await;
@@ -285,7 +284,7 @@ async fn a_holder_resumed_after_its_lock_expired_kills_its_command() {
     assert_eq!(ended.code, 75, "{ended:?}");
     assert!(ended.complaint().contains("lost"), "{ended:?}");
     assert!(!runs(pid), "SIGTERM was ignored, SIGKILL came");
-    // It gave up nothing that was not its own any more.
+    // It did not release the new holder's lock.
     let holds = cluster.lock("x").await["holder"]["token"].to_string();
     assert!(next.stdout().contains(&holds), "{holds} {}", next.stdout());
 }
@@ -308,7 +307,7 @@ async fn signals_are_forwarded_to_the_command() {
     assert_eq!(ended.code, 9);
     assert_eq!(ended.stdout, "ready\nuser\nhangup\ninterrupted\n");
 
-    // One that does not care dies of it, and that shows.
+    // A command without a handler dies of the signal, and the exit code shows it.
     let script = "echo ready; exec sleep 60";
     let holder = cluster.begin(["lock", "x", "--", "sh", "-c", script]);
     holder.printed("ready").await;
@@ -317,7 +316,7 @@ async fn signals_are_forwarded_to_the_command() {
     assert_eq!(cluster.lock("x").await, serde_json::Value::Null);
 }
 
-/// A worker that tells its id, hears signals, and ends when it is told `enough`.
+/// Returns a script that writes its PID, reports signals, and runs until `enough` is called.
 fn worker(cluster: &Cluster, name: &str) -> String {
     let directory = cluster.directory().display();
     format!(
@@ -326,7 +325,7 @@ fn worker(cluster: &Cluster, name: &str) -> String {
     )
 }
 
-/// The worker's id, once it has begun.
+/// Waits for the worker to start and returns its PID.
 async fn worker_id(cluster: &Cluster, name: &str) -> u32 {
     let path = cluster.directory().join(format!("{name}.pid"));
     eventually("the worker", || async {
@@ -347,7 +346,7 @@ async fn the_lock_is_held_until_all_processes_of_the_command_have_ended() {
     let cluster = one("lock-group").await;
     for (signal, code) in [(Signal::TERM, 143), (Signal::HUP, 129)] {
         let name = &code.to_string();
-        // The shell dies of the signal, and what it waits for does not.
+        // The signal kills the shell, but not its child.
         let script = format!("{}; echo never", worker(&cluster, name));
         let holder = cluster.begin(["lock", "x", "--", "sh", "-c", &script]);
         let worker = worker_id(&cluster, name).await;
@@ -415,7 +414,7 @@ async fn background_processes_are_killed_when_the_lock_is_lost() {
     assert!(!runs(worker_of_lost), "SIGTERM did not end it, SIGKILL did");
 }
 
-/// `timeout` moves to a process group of its own.
+/// `timeout` creates its own process group.
 #[tokio::test]
 async fn a_command_in_another_process_group_is_signalled_and_killed_too() {
     let mut cluster = one("lock-moved").await;
@@ -445,7 +444,7 @@ async fn a_command_in_another_process_group_is_signalled_and_killed_too() {
 #[tokio::test]
 async fn zombies_and_processes_of_another_unix_session_do_not_keep_the_lock() {
     let cluster = one("lock-zombie").await;
-    // The second sleep has left, and never asks how its child, the first one, has ended.
+    // The second `sleep` leaves the Unix session and never reaps its child, the first one.
     let daemon = cluster.directory().join("daemon");
     let script = format!(
         "sh -c 'sleep 0.1 & exec setsid sleep 60' & echo $! > {}",
@@ -457,7 +456,7 @@ async fn zombies_and_processes_of_another_unix_session_do_not_keep_the_lock() {
     kill_process(Pid::from_raw(daemon).unwrap(), Signal::KILL).unwrap();
 }
 
-/// The process that holds the lock `x`: its session is named after the host and it.
+/// Returns the PID of the holder of `x`, taken from its session name (`host/pid`).
 async fn holder_id(cluster: &Cluster) -> u32 {
     let session = cluster.lock("x").await["holder"]["session_name"].clone();
     let (_, process) = session.as_str().unwrap().rsplit_once('/').unwrap();
@@ -481,7 +480,6 @@ async fn the_watchdog_process_does_not_have_conclave_in_its_name() {
     }
 }
 
-/// Whether a process is stopped.
 fn is_stopped(process: u32) -> bool {
     let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
     status.contains("\nState:\tT")
@@ -502,7 +500,7 @@ async fn lock_reports_that_its_command_is_suspended() {
     assert_eq!(holder.ended().await.code, 3);
 }
 
-/// A shell has a process group for each of its jobs, and Ctrl-Z stops one.
+/// A shell puts each job in its own process group, which Ctrl-Z stops.
 #[tokio::test]
 async fn a_suspended_shell_job_continues_only_if_it_still_holds_the_lock() {
     let cluster = one("lock-job").await;
@@ -511,7 +509,7 @@ async fn a_suspended_shell_job_continues_only_if_it_still_holds_the_lock() {
         let mut command = cluster.conclave(["lock", "x", "--ttl", ttl, "--", "sh", "-c", &script]);
         Process::start(cluster.directory(), command.process_group(0))
     };
-    // It stops itself when its command has stopped.
+    // `conclave lock` stops itself once its command has stopped.
     let stop = async |job: &Process| {
         let holder = holder_id(&cluster).await;
         job.signal(Signal::TSTP);
@@ -538,7 +536,7 @@ async fn a_suspended_shell_job_continues_only_if_it_still_holds_the_lock() {
     assert!(!runs(worker));
 }
 
-/// As `nohup` starts a program, or a shell one in the background.
+/// `nohup` and a shell's background jobs start with signals ignored.
 #[tokio::test]
 async fn signals_ignored_at_the_start_stay_ignored() {
     let cluster = one("lock-nohup").await;
@@ -630,7 +628,7 @@ async fn an_unreachable_cluster_has_its_own_exit_code() {
         &["status"],
         &["bench", "lock", "--clients", "1", "--seconds", "1"],
     ];
-    // All at once, since each of them tries for a while.
+    // Run them concurrently, since each retries for a while.
     let running: Vec<Process> = commands
         .iter()
         .map(|command| {
@@ -646,8 +644,7 @@ async fn an_unreachable_cluster_has_its_own_exit_code() {
     }
 }
 
-/// Kills the holder of the lock `a` without a word, and waits until its session has
-/// expired; what is left of it.
+/// Kills the holder of lock `a`, waits for its session to expire, and returns the leftover holder.
 async fn lost_with_delay(cluster: &Cluster, delay: &str) -> serde_json::Value {
     let holder = cluster.begin(["lock", "a", "--ttl", "1s", "--lock-delay", delay]);
     holder.printed("token").await;

@@ -1,4 +1,4 @@
-//! The built binary: real processes, sockets, files and signals.
+//! End-to-end tests of the binary, with real processes, sockets, files and signals.
 
 #![expect(
     clippy::unwrap_used,

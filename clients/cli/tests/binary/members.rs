@@ -1,4 +1,4 @@
-//! Members that come and go.
+//! Tests membership changes.
 
 use std::fs;
 
@@ -17,7 +17,7 @@ async fn remove(cluster: &Cluster, node: usize) {
     assert_eq!(removed.code, 0, "{removed:?}");
 }
 
-/// Waits until a server ends with this code and says this.
+/// Waits until a server exits with `code`, and asserts that it logged `text`.
 pub async fn ends(cluster: &mut Cluster, node: usize, code: i32, text: &str) {
     assert_eq!(cluster.ended(node).await, code, "{}", cluster.log(node));
     assert!(cluster.log(node).contains(text), "{}", cluster.log(node));
@@ -74,9 +74,9 @@ async fn no_member_comes_back_with_an_empty_directory_until_it_is_removed() {
 }
 
 #[tokio::test]
-async fn members_that_were_down_learn_who_has_joined_and_who_was_removed() {
+async fn members_that_were_down_learn_of_membership_changes() {
     let mut cluster = Cluster::start("away", 3);
-    // Timestamps, like changes, need all founders to have served.
+    // Timestamps, like membership changes, require that all founders have served.
     eventually("a timestamp", || async {
         cluster.client().timestamp().await.ok()
     })
@@ -128,7 +128,7 @@ async fn a_join_that_cannot_start_leaves_no_member_behind() {
     ready(cluster.ports(0).0).await;
     cluster.extend();
     let first = cluster.endpoints().remove(0);
-    // One is found before the member is added, and one after.
+    // The first error is detected before the member is added, the second after.
     for (flag, reason) in [
         (format!("--listen-client-urls=http://{first}"), "in use"),
         (
@@ -149,7 +149,7 @@ async fn the_first_call_to_a_new_cluster_waits_for_it() {
     let endpoint = format!("http://{}", cluster.endpoints()[0]);
     let channel = Channel::from_shared(endpoint).unwrap();
     let channel = eventually("a connection", || async { channel.connect().await.ok() }).await;
-    // Without the retries of Conclave's own client.
+    // Use a raw gRPC client, because Conclave's client would retry.
     let request = AuthRoleAddRequest {
         name: "r".to_owned(),
     };

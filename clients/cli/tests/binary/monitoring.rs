@@ -1,4 +1,4 @@
-//! The dashboard and the alerts in `docs/monitoring`, with a real Prometheus.
+//! Tests the dashboard and alerts in `docs/monitoring` with a real Prometheus.
 
 use std::{fs, process::Command};
 
@@ -9,7 +9,7 @@ use crate::support::{Cluster, Directory, Process, eventually, http_get};
 
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/monitoring");
 
-/// Series that dashboards and alerts for etcd select.
+/// Series that etcd dashboards and alerts query.
 const OF_ETCD: [&str; 12] = [
     "sum(etcd_server_has_leader) == 3",
     "sum(etcd_server_is_leader) == 1",

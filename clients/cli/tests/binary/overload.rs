@@ -1,5 +1,4 @@
-//! More than a cluster can carry, and clients that do not behave: everyone is
-//! answered, and nobody who renews in time loses anything.
+//! Tests overload and misbehaving clients: all calls get a response and renewed sessions survive.
 
 use std::{
     fs,
@@ -26,9 +25,9 @@ use tonic::{
 
 use crate::support::{Cluster, PATIENCE, Process, eventually, running};
 
-/// Calls at once: far more than are needed to keep the cluster busy.
+/// The number of concurrent calls, far more than needed to saturate the cluster.
 const CALLS: usize = 6_000;
-/// For how long there are so many.
+/// How long the overload lasts.
 const FLOOD: Duration = Duration::from_secs(6);
 
 async fn channel(cluster: &Cluster, node: usize) -> Channel {
@@ -37,7 +36,7 @@ async fn channel(cluster: &Cluster, node: usize) -> Channel {
     endpoint.connect().await.unwrap()
 }
 
-/// A session without a renewal, which lives longer than any test.
+/// Opens a session that outlives any test without being renewed.
 async fn open(channel: &Channel) -> i64 {
     let request = OpenSessionRequest {
         ttl_ms: 600_000,
@@ -56,14 +55,14 @@ fn acquire(name: &str, session_id: i64, wait_ms: Option<u64>) -> AcquireRequest 
     }
 }
 
-/// Holds the lock `held` in a process of its own, with a TTL that forgives little.
+/// Holds the lock `held` in a separate process, with a short TTL.
 async fn holder(cluster: &Cluster) -> Process {
     let holder = cluster.begin(["lock", "held", "--ttl", "3s"]);
     holder.printed("token").await;
     holder
 }
 
-/// The holder has never lost its lock, and the cluster serves.
+/// Asserts that the holder never lost its lock and that the cluster is available.
 async fn all_is_well(cluster: &mut Cluster, holder: Process) {
     let other = cluster.run(["lock", "other", "--", "true"]).await;
     assert_eq!(other.code, 0, "{other:?}");
@@ -76,15 +75,15 @@ async fn all_is_well(cluster: &mut Cluster, holder: Process) {
     }
 }
 
-/// Files that a server has open.
+/// Counts a server's open file descriptors.
 fn open_files(cluster: &Cluster, node: usize) -> usize {
     let directory = cluster.data_dir(node);
     let server = running(&directory.to_string_lossy())[0];
     fs::read_dir(format!("/proc/{server}/fd")).unwrap().count()
 }
 
-/// Acquires and releases one lock after the other; how often that succeeded. Every
-/// call is answered, and a failure says that another attempt may succeed.
+/// Acquires and releases a lock in a loop, and returns the number of successes. Every call must get
+/// a response, and acquire errors must be retryable.
 async fn work(channel: Channel, session: i64, name: String, stop: Arc<AtomicBool>) -> usize {
     let mut locks = LockClient::new(channel);
     let mut done = 0;
@@ -116,7 +115,7 @@ async fn work(channel: Channel, session: i64, name: String, stop: Arc<AtomicBool
 }
 
 #[tokio::test]
-async fn under_overload_every_call_is_answered_and_no_session_expires() {
+async fn under_overload_every_call_gets_a_response_and_no_session_expires() {
     let mut cluster = Cluster::start("flood", 3);
     cluster.leader().await;
     let holder = holder(&cluster).await;
@@ -161,7 +160,7 @@ async fn dropped_connections_leave_no_open_files_or_waiters() {
             };
             calls.spawn(async move { locks.acquire(request).await.map(|_| ()) });
         }
-        // Some arrive before the connection goes, some do not.
+        // Vary the delay, so that only some calls arrive before the connection closes.
         tokio::time::sleep(Duration::from_millis(round as u64 % 8)).await;
         drop((calls, channel));
         let port = cluster.ports(node).0;
@@ -194,7 +193,7 @@ async fn a_client_that_reads_nothing_does_not_disturb_others() {
     let mut sessions = SessionClient::new(channel.clone());
     let unread = sessions.watch(requests).await.unwrap();
     let client = cluster.client();
-    // Each of these tells the stream, with a reason as long as may be.
+    // Each forced release sends the stream an event with a reason of maximum length.
     let reason = "x".repeat(1_024);
     for round in 0..4 {
         let mut forced = JoinSet::new();

@@ -1,4 +1,4 @@
-//! Job queues, on real servers: as scripts see them, and while servers and workers are killed.
+//! Tests job queues on real servers, through the CLI and while servers and workers are killed.
 
 use std::{collections::BTreeSet, future::IntoFuture as _, time::Duration};
 
@@ -150,7 +150,7 @@ async fn schedules_continue_after_an_outage() {
 }
 
 #[tokio::test]
-async fn a_job_is_not_taken_before_its_due_date() {
+async fn a_job_is_not_taken_before_it_is_due() {
     let cluster = Cluster::start("queue-date", 3);
     cluster.leader().await;
     let client = cluster.client();
@@ -161,7 +161,7 @@ async fn a_job_is_not_taken_before_its_due_date() {
     assert!(queue.take().try_now().await.unwrap().is_empty());
     let claims = queue.take().wait(PATIENCE).await.unwrap();
     assert_eq!(claims.len(), 1);
-    // The members' clocks are one here; the date of the cluster may be a little ahead of it.
+    // All members share this clock, but the cluster's wall-clock time may be slightly ahead of it.
     let early = date
         .duration_since(std::time::SystemTime::now())
         .unwrap_or_default();
@@ -171,7 +171,7 @@ async fn a_job_is_not_taken_before_its_due_date() {
     }
 }
 
-/// Does jobs until there are no more, and notes which.
+/// Processes jobs until none are left, and returns their numbers.
 async fn work(client: Client) -> Vec<u64> {
     let options = SessionOptions {
         ttl: TTL,
@@ -184,7 +184,7 @@ async fn work(client: Client) -> Vec<u64> {
     let queue = session.queue("jobs");
     let mut done = Vec::new();
     loop {
-        // This one is dropped, and what it got goes back.
+        // Drop a take in flight. Any jobs it claimed must return to the queue.
         let dropped = queue.take().max(3).into_future();
         drop(timeout(Duration::from_millis(1), dropped).await);
         let claims = queue.take().max(5).wait(Duration::from_secs(8)).await;

@@ -1,4 +1,4 @@
-//! Timeouts, cancellation, results, limits and timers of queues, on real servers.
+//! Tests queue timeouts, cancellation, results, limits and timers on real servers.
 
 use std::{
     convert::Infallible,
@@ -27,14 +27,14 @@ pub async fn started(name: &str, size: usize) -> Cluster {
     cluster
 }
 
-/// Runs `conclave queue` with these words.
+/// Runs `conclave queue` with the arguments in `line`.
 pub async fn queue(cluster: &Cluster, line: &str) -> Ended {
     cluster
         .run(["queue"].into_iter().chain(line.split(' ')))
         .await
 }
 
-/// The same for a command that must succeed.
+/// Like `queue`, but asserts success and returns stdout.
 pub async fn ok(cluster: &Cluster, line: &str) -> String {
     let ended = queue(cluster, line).await;
     assert_eq!(ended.code, 0, "{line}: {ended:?}");
@@ -203,7 +203,7 @@ async fn limits_hold_across_workers_and_a_change_of_leader() {
             async move {
                 most.fetch_max(live.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
                 starts.fetch_add(1, Ordering::SeqCst);
-                // The first jobs meet the concurrency limit, the others the rate.
+                // The first jobs hit the concurrency limit, the rest the rate limit.
                 sleep(Duration::from_millis(if job.number() <= 20 {
                     500
                 } else {
@@ -269,7 +269,7 @@ async fn bad_settings_change_nothing() {
 }
 
 #[tokio::test]
-async fn a_restart_does_not_begin_a_delay_anew() {
+async fn a_restart_does_not_reset_a_delay() {
     let mut cluster = started("queue-delay", 1).await;
     ok(&cluster, "put q x --delay 1d").await;
     let age_ms = async |cluster: &Cluster| {
@@ -287,7 +287,7 @@ async fn a_restart_does_not_begin_a_delay_anew() {
 }
 
 #[tokio::test]
-async fn a_scheduled_job_knows_its_date_which_can_be_read_back() {
+async fn a_scheduled_job_knows_its_time_and_printed_times_can_be_parsed() {
     let cluster = started("queue-dates", 1).await;
     let printed = ok(&cluster, "schedule s q --every 1s").await;
     assert_eq!(printed.lines().count(), 3, "{printed}");

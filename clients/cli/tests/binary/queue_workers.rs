@@ -1,4 +1,4 @@
-//! `conclave queue work` when it stops, drains or runs short, and what operators see of a queue.
+//! Tests `conclave queue work` when it stops, drains or lacks resources, and queue inspection.
 
 use std::{fs, process::Command, time::Duration};
 
@@ -41,7 +41,7 @@ async fn a_take_returns_no_job_after_its_session_was_lost_during_a_pause() {
     let mut take = session.queue("q").take().into_future();
     let waited = tokio::time::timeout(Duration::from_millis(300), &mut take).await;
     assert!(waited.is_err());
-    // Both block the client's only thread, while the response arrives.
+    // Both calls block the client's only thread while the response arrives.
     let put = cluster.conclave(["queue", "put", "q", "x"]).output();
     assert!(put.unwrap().status.success());
     std::thread::sleep(ttl);
@@ -101,7 +101,7 @@ async fn drain_keeps_its_slots_for_jobs_that_jobs_put_and_waits_for_a_limit() {
     let cluster = started("work-drain", 1).await;
     ok(&cluster, "create q --rate 5/s").await;
     put(&cluster, 1, "first").await;
-    // The three later jobs end only when all of them run.
+    // The three later jobs finish only if they run concurrently.
     let job = format!(
         "if [ $(cat) = first ]; then sleep 0.3; seq 3 | {CONCLAVE} queue put q --lines; exit; fi
         touch runs.$CONCLAVE_JOB; until [ $(ls runs.* | wc -l) = 3 ]; do sleep 0.05; done"
@@ -187,7 +187,7 @@ async fn lines_with_headers_groups_and_odd_names_are_put_and_shown() {
 }
 
 #[tokio::test]
-async fn a_worker_goes_on_after_its_binary_is_replaced() {
+async fn a_worker_continues_after_its_binary_is_replaced() {
     let cluster = started("work-replaced", 1).await;
     let worker = shell(&cluster, "cp $0 copy; exec ./copy queue work q -- cat");
     until(&cluster, "q", "waiting", 1).await;
@@ -197,7 +197,7 @@ async fn a_worker_goes_on_after_its_binary_is_replaced() {
 }
 
 #[tokio::test]
-async fn a_command_may_acknowledge_its_own_job_and_go_on() {
+async fn a_command_may_acknowledge_its_own_job_and_continue() {
     let cluster = started("work-own-ack", 1).await;
     put(&cluster, 1, "x").await;
     let script = "$0 queue ack $CONCLAVE_JOB $CONCLAVE_JOB_TOKEN; sleep 1; echo more";
@@ -217,7 +217,7 @@ async fn a_command_that_leaves_its_session_is_stopped_at_its_timeout() {
 }
 
 #[tokio::test]
-async fn a_slow_reader_of_a_worker_costs_it_no_session() {
+async fn a_worker_keeps_its_session_while_its_output_is_read_slowly() {
     let cluster = started("work-slow-reader", 1).await;
     put(&cluster, 1, NewJob::new("x").keep_result(TTL)).await;
     let script = "$0 queue work q --ttl 4s --drain -- head -c 300000 /dev/zero | (sleep 6; wc -c)";

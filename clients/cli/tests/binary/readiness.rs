@@ -1,4 +1,4 @@
-//! What commands say about a cluster that runs but cannot serve.
+//! Tests what commands report about a cluster that is running but unavailable.
 
 use std::net::TcpListener;
 

@@ -1,5 +1,5 @@
-//! Today's server starts with what the binaries of releases have written. The fixtures are in
-//! `tests/released`; its README says how they are made.
+//! Starts the current server on data written by released binaries. The fixtures are in
+//! `tests/released`, whose README explains how to create them.
 
 use std::{
     fs,
@@ -22,7 +22,7 @@ pub fn fixtures() -> Vec<PathBuf> {
     fixtures
 }
 
-/// What a release stored, in a directory of its own: `data` and `snapshot`.
+/// Unpacks a fixture into a new directory, which then contains `data` and `snapshot`.
 pub fn unpacked(fixture: &Path) -> Directory {
     let directory = Directory::new("released");
     let unpacked = Command::new("tar")
@@ -36,10 +36,10 @@ pub fn unpacked(fixture: &Path) -> Directory {
     directory
 }
 
-/// A server on the data of a release.
+/// A server running on a fixture's data.
 struct Server {
     endpoint: String,
-    // Ends before its directory goes.
+    // Must be dropped before the directory.
     _process: Process,
     directory: Directory,
 }
@@ -52,7 +52,7 @@ impl Server {
         command
             .args(["serve", "--name", "released", "--data-dir"])
             .arg(directory.path().join("data"))
-            // As when the fixture was made: the member's identity comes from it.
+            // Must match the fixture, because the member's identity derives from it.
             .args(["--initial-cluster", "released=http://localhost:2380"])
             .args(["--listen-client-urls", &format!("http://{endpoint}")])
             .args([
@@ -88,7 +88,7 @@ impl Server {
         self.run(&arguments).await.json()
     }
 
-    /// Asks again what the release was asked before it stopped, and compares the answers.
+    /// Reruns the queries recorded with the release and compares the responses.
     async fn has_contents_of(&self, recorded: &Path) {
         let contents = fs::read_to_string(recorded).unwrap();
         assert!(!contents.is_empty());
@@ -97,7 +97,7 @@ impl Server {
             let arguments = recorded["arguments"].as_array().unwrap();
             let arguments: Vec<_> = arguments.iter().map(|it| it.as_str().unwrap()).collect();
             let mut now = self.json(&arguments).await;
-            // The leader may have added run times to each schedule, which takes a revision.
+            // The leader may have added run times to each schedule, using one revision each.
             if let Some(then) = recorded["printed"]["revision"].as_u64()
                 && (then..=then + SCHEDULES).contains(&now["revision"].as_u64().unwrap())
             {
@@ -107,7 +107,7 @@ impl Server {
         }
     }
 
-    /// The first fill of the fixture has a lock with a holder and one that waits for it.
+    /// Checks a lock handoff. The fixture's first fill has a lock with a holder and a waiter.
     async fn passes_on_its_locks(&self) {
         let before = self.json(&["locks", "first/lock"]).await;
         let next = &before["locks"][0]["waiters"][0];
@@ -131,13 +131,13 @@ impl Server {
     }
 }
 
-/// How many schedules a fixture has at most.
+/// The maximum number of schedules in a fixture.
 const SCHEDULES: u64 = 2;
 
-/// Fields that count time.
+/// Fields that depend on elapsed time.
 const TIMES: [&str; 3] = ["since_ms", "age_ms", "left_ms"];
 
-/// Sees to it that everything recorded is there today. There may be more fields by now.
+/// Asserts that `now` contains everything in `recorded`. It may have additional fields.
 fn assert_contains(now: &Value, recorded: &Value, path: &str) {
     match recorded {
         Value::Object(fields) => {
@@ -158,7 +158,7 @@ fn assert_contains(now: &Value, recorded: &Value, path: &str) {
     }
 }
 
-/// Sessions are listed in any order. Everything else keeps its own.
+/// Sorts sessions, whose order is unspecified. Other lists keep their order.
 fn sorted(items: &[Value]) -> Vec<&Value> {
     let mut items: Vec<_> = items.iter().collect();
     if items.iter().all(|item| item["opened_revision"].is_u64()) {
@@ -167,7 +167,7 @@ fn sorted(items: &[Value]) -> Vec<&Value> {
     items
 }
 
-/// From which entries a start would make the state, as `conclave check-data` tells it.
+/// Returns the checkpoint and entries that a start would load, according to `check-data`.
 async fn start_of(directory: &Directory) -> Value {
     let mut command = conclave();
     command
@@ -184,7 +184,7 @@ async fn data_directories_of_earlier_releases_can_be_opened() {
     for fixture in fixtures() {
         let directory = unpacked(&fixture);
         let start = start_of(&directory).await;
-        // A checkpoint that cannot be read would go unnoticed: the log has all of it, too.
+        // An unreadable checkpoint would otherwise go unnoticed, since the log has the same data.
         assert!(start["checkpoint"].as_u64() > Some(0), "{start}");
         assert!(start["entries"].as_u64() > Some(0), "{start}");
         let server = Server::start(directory).await;
@@ -193,7 +193,7 @@ async fn data_directories_of_earlier_releases_can_be_opened() {
     }
 }
 
-/// The fixture's log goes back to its first entry, so a start can do without checkpoints.
+/// The fixture's log is complete, so the server can start without checkpoints.
 #[tokio::test]
 async fn logs_of_earlier_releases_can_be_replayed_without_checkpoints() {
     for fixture in fixtures() {

@@ -1,4 +1,4 @@
-//! Settings that restrict access are enforced, or the server does not start.
+//! Tests that access restrictions are enforced, or else the server does not start.
 
 use std::{fs, process::Command, time::Duration};
 
@@ -9,7 +9,7 @@ use crate::support::{Cluster, Directory, eventually, http_get, ready};
 
 const PUT: &str = r#"/v3/kv/put -d {"key":"aw=="}"#;
 
-/// The status code and the whole response. `line` is a URL and further arguments.
+/// Returns the status code and the full response. `line` is a URL followed by curl arguments.
 fn curl(directory: &Directory, line: &str) -> (u16, String) {
     let mut curl = Command::new("curl");
     curl.args(["-si", "-m", "20", "--noproxy", "*"])

@@ -1,4 +1,4 @@
-//! Keys with numbers, and writes that a lock guards, on real servers.
+//! Tests sequences and lock-guarded writes on real servers.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -51,7 +51,7 @@ async fn value(cluster: &Cluster) -> Value {
 }
 
 #[tokio::test]
-async fn a_guarded_write_is_refused_after_its_lock_is_lost() {
+async fn a_guarded_write_is_rejected_after_its_lock_is_lost() {
     let cluster = Cluster::start("guarded-keys", 1);
     cluster.leader().await;
     let script = "conclave kv put a 1 --guard && conclave unlock deploy --force --reason stuck &&

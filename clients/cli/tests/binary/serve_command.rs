@@ -1,5 +1,5 @@
-//! `conclave serve` with what operators get wrong: told in one line, with the
-//! right exit code, and nothing that is there is touched.
+//! Tests `conclave serve` with operator mistakes. Each must produce a one-line error and the right
+//! exit code, and leave existing data untouched.
 
 use std::{
     collections::BTreeMap,
@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use crate::support::{Cluster, Directory, Ended, Process, conclave, eventually};
 
-/// Everything below a directory.
+/// Reads all files under a directory.
 fn contents(directory: &Path) -> BTreeMap<String, Vec<u8>> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(directory).unwrap() {
@@ -30,7 +30,7 @@ fn contents(directory: &Path) -> BTreeMap<String, Vec<u8>> {
     found
 }
 
-/// Runs a server that must not come to serve.
+/// Runs a server that is expected to fail at startup.
 async fn refused(directory: &Directory, arguments: &[&str]) -> Ended {
     let mut command = conclave();
     command
@@ -117,7 +117,7 @@ async fn wrong_serve_flags_are_usage_errors_and_create_no_files() {
     );
 }
 
-/// What Ansible, Puppet, Helm charts and Kubernetes put there.
+/// Variables that Ansible, Puppet, Helm charts and Kubernetes set for etcd.
 const ENVIRONMENT_OF_ETCD: &[(&str, &str)] = &[
     ("ETCD_AUTH_TOKEN_TTL", "300"),
     ("ETCD_AUTO_TLS", "False"),
@@ -135,7 +135,7 @@ const ENVIRONMENT_OF_ETCD: &[(&str, &str)] = &[
     ("ETCD_WATCH_PROGRESS_NOTIFY_INTERVAL", "0s"),
 ];
 
-/// Of etcd 3.4 to 3.7, from unit files and manifests.
+/// Flags of etcd 3.4 to 3.7, taken from unit files and manifests.
 const FLAGS_OF_ETCD: &[&str] = &[
     "--experimental-initial-corrupt-check",
     "--feature-gates=InitialCorruptCheck=true",
@@ -180,7 +180,7 @@ async fn etcd_settings_without_effect_are_accepted() {
     assert!(!reported.contains("ETCD_AUTO_TLS"), "{reported}");
 }
 
-/// What a server says of itself, once it answers.
+/// Waits until a server responds, and returns its status.
 pub async fn status(directory: &Directory, endpoint: &str) -> Value {
     eventually("a server", || async {
         let mut status = conclave();
@@ -216,7 +216,7 @@ async fn serve_accepts_flags_with_one_dash_and_environment_variables() {
     assert!(directory.path().join("data").is_dir());
 }
 
-/// A server that is alone, on ports of its own, with its data in `data`.
+/// Returns the command and client URL of a standalone server on free ports, with data in `data`.
 pub fn alone(directory: &Directory) -> (Command, String) {
     let ports = free_ports(2);
     let mut command = conclave();
@@ -239,7 +239,7 @@ async fn clients_can_connect_to_every_listen_address() {
         .args(["--listen-client-http-urls", &http])
         .args(["--advertise-client-urls", "http://0.0.0.0:2379"]);
     for _ in 0..2 {
-        // The socket of the one before is in the way of the next.
+        // The second server finds the stale socket of the first.
         let server = Process::start(directory.path(), &mut command);
         for endpoint in [&client, &client.replace("http", "HTTP"), &http, &socket] {
             assert_eq!(status(&directory, endpoint).await["member_name"], "default");
@@ -287,7 +287,7 @@ async fn serve_names_a_port_or_data_directory_in_use() {
 }
 
 #[tokio::test]
-async fn a_data_directory_of_another_member_is_refused_unchanged() {
+async fn a_data_directory_of_another_member_is_rejected_unchanged() {
     let mut cluster = Cluster::start("serve-other", 3);
     cluster.leader().await;
     for node in 0..3 {
@@ -301,14 +301,14 @@ async fn a_data_directory_of_another_member_is_refused_unchanged() {
     assert!(ended.complaint().contains("another member"), "{ended:?}");
     assert!(ended.complaint().contains(data.to_str().unwrap()));
     assert_eq!(contents(&data), before);
-    // It is as good as before.
+    // The directory is still usable.
     for node in 0..3 {
         cluster.spawn(node);
     }
     cluster.leader().await;
 }
 
-/// What its flags say of the members counts only at the first start.
+/// Membership flags apply only to the first start.
 #[tokio::test]
 async fn a_data_directory_keeps_its_ids_and_members_whatever_the_flags_say() {
     let flags: Arc<Mutex<Vec<String>>> = Arc::default();
@@ -331,7 +331,7 @@ async fn a_data_directory_keeps_its_ids_and_members_whatever_the_flags_say() {
     let others = "n0=http://10.0.0.1:1,n1=http://10.0.0.2:1,n2=http://10.0.0.3:1";
     for line in [
         vec!["--initial-cluster-token", "other"],
-        // Lists are joined, so that these are more members than there are.
+        // Repeated lists are concatenated, so this names additional members.
         vec!["--initial-cluster", others],
         vec!["--initial-cluster-state", "existing"],
     ] {
@@ -373,7 +373,7 @@ async fn a_member_with_an_emptied_data_directory_cannot_rejoin() {
     };
     assert_eq!(cluster.ended(emptied).await, 1);
     reported(&cluster);
-    // With one of the two others it would be a majority: it must not vote.
+    // It would form a majority with the remaining member, so it must not vote.
     cluster.kill(leader);
     cluster.spawn(emptied);
     assert_eq!(cluster.ended(emptied).await, 1);
@@ -394,7 +394,7 @@ async fn members_with_different_initial_clusters_do_not_form_a_cluster() {
     let ports = free_ports(6);
     let list = |token: usize| {
         let members = (0..3).map(|n| format!("n{n}={}", url(ports[2 * n + 1])));
-        // The third believes in a fourth.
+        // The third member is configured with a fourth.
         let extra = (token == 2).then(|| "n3=http://127.0.0.1:1".to_owned());
         members.chain(extra).collect::<Vec<_>>().join(",")
     };

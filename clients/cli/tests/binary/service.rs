@@ -1,5 +1,4 @@
-//! `conclave serve` as a service of the system: what it tells systemd, and how it gets on
-//! with the limits and permissions that an administrator set.
+//! Tests `conclave serve` as a system service: systemd notifications, limits and permissions.
 
 use std::{
     fs,
@@ -52,7 +51,7 @@ async fn systemd_is_notified_when_the_server_is_ready_and_when_it_stops() {
     }
 }
 
-/// As of a user for whom an administrator made a directory below one of his own.
+/// An administrator may create the service user's directory inside a private one.
 #[tokio::test]
 async fn the_parent_of_the_data_directory_may_be_unreadable() {
     const NOBODY: u32 = 65_534;
@@ -62,7 +61,7 @@ async fn the_parent_of_the_data_directory_may_be_unreadable() {
     fs::create_dir_all(&data).unwrap();
     let (mut command, client) = alone(&directory);
     if geteuid().is_root() {
-        // Root may read every directory.
+        // Root can read any directory.
         chown(&data, Some(NOBODY), Some(NOBODY)).unwrap();
         command.uid(NOBODY).gid(NOBODY);
     }
@@ -74,7 +73,7 @@ async fn the_parent_of_the_data_directory_may_be_unreadable() {
     fs::set_permissions(&parent, fs::Permissions::from_mode(0o700)).unwrap();
 }
 
-/// Beyond it a process gets a signal, which would end it without a word.
+/// Exceeding the limit raises a signal, which by default kills the process silently.
 #[tokio::test]
 async fn a_file_size_limit_is_reported_as_the_cause_of_a_failed_start() {
     let directory = Directory::new("serve-limit");

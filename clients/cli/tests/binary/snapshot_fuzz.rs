@@ -1,4 +1,4 @@
-//! Corrupts the snapshots of releases and of etcd, as `--skip-hash-check` lets them in.
+//! Fuzzes snapshots of releases and of etcd, since `--skip-hash-check` accepts corrupt files.
 
 use std::{env, fs, os::unix::fs::FileExt as _};
 
@@ -6,10 +6,10 @@ use conclave_server::snapshot::{Origin, Snapshot};
 
 use crate::released::{fixtures, unpacked};
 
-/// Reading an unverified file includes the first start on it, so a panic there fails this test.
+/// Reading an unverified file includes a first start on it, so a panic at startup fails this test.
 #[test]
-fn a_corrupt_snapshot_is_rejected_or_starts_and_lacks_nothing() {
-    // With 1, every mask is tried on every byte that is in use.
+fn a_corrupt_snapshot_is_rejected_or_loads_completely() {
+    // A step of 1 tries every mask on every byte in use.
     let step = env::var("CONCLAVE_FUZZ_STEP").map_or(37, |it| it.parse().unwrap());
     let of_etcd = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/etcd/fixture");
     for fixture in fixtures().into_iter().chain([of_etcd.into()]) {
@@ -29,8 +29,8 @@ fn a_corrupt_snapshot_is_rejected_or_starts_and_lacks_nothing() {
             file.write_all_at(&[bytes[at] ^ mask], at as u64).unwrap();
             match read() {
                 Ok(mut contents) => {
-                    // Nothing protects the name of a key in etcd's files. With another one, a
-                    // version becomes a key of its own, or merges with one.
+                    // Key names in etcd's files have no checksum. A corrupt name turns a version
+                    // into a separate key, or merges it with another key.
                     if intact.origin == Origin::Etcd && contents.keys.abs_diff(intact.keys) == 1 {
                         contents.keys = intact.keys;
                     }

@@ -1,4 +1,4 @@
-//! Snapshots, restores and forced starts. Those with etcd are in `tests/etcd/runbooks.rs`.
+//! Tests snapshots, restores and forced starts. Tests with etcd are in `tests/etcd/runbooks.rs`.
 
 use std::{fs, time::Duration};
 
@@ -25,7 +25,7 @@ pub async fn save(cluster: &Cluster, flags: &str) {
     assert_eq!(saved.code, 0, "{saved:?}");
 }
 
-/// Replaces the data of a server that does not run.
+/// Restores the saved snapshot into a stopped server's data directory.
 pub async fn fill(cluster: &Cluster, node: usize, flags: &str) {
     fs::remove_dir_all(cluster.data_dir(node)).unwrap();
     let line = format!("snapshot restore saved --name n{node} {flags}");
@@ -33,7 +33,7 @@ pub async fn fill(cluster: &Cluster, node: usize, flags: &str) {
     assert_eq!(restored.code, 0, "{restored:?}");
 }
 
-/// Replaces the only member by one that is restored.
+/// Restarts the only member from the saved snapshot.
 pub async fn restore(cluster: &mut Cluster) {
     restore_with(cluster, "").await;
 }
@@ -50,7 +50,7 @@ async fn restore_with(cluster: &mut Cluster, flags: &str) {
     ready(cluster.ports(0).0).await;
 }
 
-/// A new token and a new timestamp, which must be above those before.
+/// Gets a new token and timestamp, and asserts that both exceed `before`.
 async fn go_beyond(before: (u64, u64), cluster: &Cluster) -> (u64, u64) {
     let client = cluster.client();
     let lock = cluster
@@ -124,7 +124,7 @@ async fn a_restore_keeps_keys_leases_and_counters_and_frees_locks_and_jobs() {
     assert!(matches!(old, Err(Error::Compacted { .. })), "{old:?}");
     assert_eq!(client.locks().await.unwrap(), []);
     assert_eq!(client.sessions().await.unwrap().len(), 1, "only the lease");
-    // A new member gets all of it as a checkpoint.
+    // A new member receives the restored state as a checkpoint.
     cluster.extend();
     cluster.join(1).await;
     assert_eq!(cluster.run(["member", "remove", "n0"]).await.code, 0);
@@ -169,7 +169,7 @@ async fn after_a_restore_users_log_in_again_and_only_root_adds_members() {
 }
 
 #[tokio::test]
-async fn a_damaged_file_or_a_used_directory_is_refused_and_nothing_is_changed() {
+async fn restore_rejects_a_corrupt_file_or_a_used_directory_without_changes() {
     let cluster = Cluster::start("restore-wrong", 1);
     ready(cluster.ports(0).0).await;
     save(&cluster, "").await;
@@ -191,7 +191,7 @@ async fn a_damaged_file_or_a_used_directory_is_refused_and_nothing_is_changed() 
     }
     let ended = directory.run("snapshot restore saved --name n0").await;
     assert!(ended.complaint().contains("is not empty"), "{ended:?}");
-    // As after a kill.
+    // Simulate a restore that was killed.
     fs::create_dir_all(directory.path().join("default.conclave/restore.part")).unwrap();
     let ports = "--listen-client-urls http://127.0.0.1:0 --listen-peer-urls http://127.0.0.1:0";
     let ended = directory.run(&format!("serve {ports}")).await;
@@ -266,7 +266,7 @@ async fn a_member_saves_snapshots_and_deletes_only_its_own_old_ones() {
 }
 
 #[tokio::test]
-async fn revisions_have_14_digits_until_large_ones_are_asked_for() {
+async fn revisions_have_14_digits_until_large_ones_are_requested() {
     let mut cluster = Cluster::start("digits", 1);
     let mut newest = go_beyond((0, 0), &cluster).await;
     for (flags, digits) in [
@@ -285,7 +285,7 @@ async fn revisions_have_14_digits_until_large_ones_are_asked_for() {
     }
 }
 
-/// The next job and sequence numbers, and the tokens that lease 7 gets from etcd's services.
+/// Returns the next job and sequence numbers, and lease 7's tokens from etcd's lock and election.
 async fn numbers(cluster: &Cluster) -> [u64; 4] {
     let client = cluster.client();
     let session = cluster.session(&client, TTL).await;

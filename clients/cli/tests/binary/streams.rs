@@ -1,4 +1,4 @@
-//! Watches and observers of the Rust client as streams.
+//! Tests the Rust client's watches and observers as streams.
 
 use std::time::Duration;
 

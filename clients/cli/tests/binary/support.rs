@@ -1,4 +1,4 @@
-//! Real servers and commands for tests of the binary: processes, sockets, files.
+//! Helpers for running real servers and commands in tests of the binary.
 
 use std::{
     env,
@@ -25,12 +25,12 @@ use tokio::{
     time::sleep,
 };
 
-/// Nothing here takes as long; it is what a test waits before it gives up.
+/// The timeout of all waits. No successful operation takes this long.
 pub const PATIENCE: Duration = Duration::from_secs(30);
-/// How often it looks meanwhile.
+/// The polling interval.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// A new directory that goes with this value, unless the test failed.
+/// A temporary directory that is removed on drop, unless the test failed.
 pub struct Directory(Scratch);
 
 impl Directory {
@@ -42,7 +42,7 @@ impl Directory {
         &self.0
     }
 
-    /// Starts the binary in this directory, with the words of a line.
+    /// Starts the binary in this directory, with the arguments in `line`.
     pub fn begin(&self, line: &str) -> Process {
         Process::start(
             &self.0,
@@ -52,14 +52,14 @@ impl Directory {
         )
     }
 
-    /// The same from its start to its end.
+    /// Like `begin`, but waits for the exit.
     pub async fn run(&self, line: &str) -> Ended {
         self.begin(line).ended().await
     }
 }
 
-/// Has this process catch the signals that it was started to ignore, as by `nohup` or by a
-/// shell in the background. What it starts would ignore them as well, and tests send them.
+/// Installs handlers for signals that this process inherited as ignored, as under `nohup` or in a
+/// background job. Child processes would otherwise ignore them too, and tests send them.
 fn hear_ignored_signals() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| std::thread::spawn(catch_ignored).join().unwrap());
@@ -85,12 +85,12 @@ fn catch_ignored() {
     }
 }
 
-/// The binary, with nothing of this environment that it would listen to.
+/// Returns a command for the binary, without inherited `CONCLAVE_*` and `ETCD_*` variables.
 pub fn conclave() -> Command {
     conclave_at(Path::new(env!("CARGO_BIN_EXE_conclave")))
 }
 
-/// The same for the binary of another version, or a program that calls it.
+/// Like `conclave`, for another version of the binary or a program that calls it.
 pub fn conclave_at(program: &Path) -> Command {
     hear_ignored_signals();
     let mut command = Command::new(program);
@@ -100,7 +100,7 @@ pub fn conclave_at(program: &Path) -> Command {
             command.env_remove(&*name);
         }
     }
-    // The commands that it runs may call it by its name.
+    // Let child commands find the binary by name.
     let own = Path::new(env!("CARGO_BIN_EXE_conclave")).parent().unwrap();
     let path = env::var_os("PATH").unwrap_or_default();
     let path = [own.to_owned()].into_iter().chain(env::split_paths(&path));
@@ -110,23 +110,23 @@ pub fn conclave_at(program: &Path) -> Command {
     command
 }
 
-/// How a process ended.
+/// The exit code and output of a process.
 #[derive(Debug)]
 pub struct Ended {
-    /// As a shell has it: 128+n for signal n.
+    /// The exit code as a shell reports it: 128+n for signal n.
     pub code: i32,
     pub stdout: String,
     pub stderr: String,
 }
 
 impl Ended {
-    /// The JSON of a command that succeeded.
+    /// Asserts success and parses stdout as JSON.
     pub fn json(&self) -> Value {
         assert_eq!(self.code, 0, "{self:?}");
         serde_json::from_str(&self.stdout).unwrap()
     }
 
-    /// The one line that tells people why it failed.
+    /// Returns the one-line error message.
     pub fn complaint(&self) -> &str {
         let lines = self.stderr.lines();
         let reported: Vec<&str> = lines.filter_map(|l| l.strip_prefix("conclave: ")).collect();
@@ -136,7 +136,7 @@ impl Ended {
     }
 }
 
-/// A process that is killed when this value goes. What it prints goes to files.
+/// A process that is killed on drop. Its output is redirected to files.
 pub struct Process {
     child: Child,
     stdout: PathBuf,
@@ -165,17 +165,17 @@ impl Process {
         kill_process(pid(&self.child), signal).unwrap();
     }
 
-    /// What it has printed so far.
+    /// Returns stdout so far.
     pub fn stdout(&self) -> String {
         fs::read_to_string(&self.stdout).unwrap()
     }
 
-    /// What it has told people so far.
+    /// Returns stderr so far.
     pub fn stderr(&self) -> String {
         fs::read_to_string(&self.stderr).unwrap()
     }
 
-    /// Waits until it has printed this.
+    /// Waits until stdout contains `text`.
     pub async fn printed(&self, text: &str) {
         eventually(text, || async {
             self.stdout().contains(text).then_some(())
@@ -183,7 +183,7 @@ impl Process {
         .await;
     }
 
-    /// Waits until it has ended.
+    /// Waits for the process to exit.
     pub async fn ended(mut self) -> Ended {
         let status = ended(&mut self.child).await;
         Ended {
@@ -218,7 +218,7 @@ async fn ended(child: &mut Child) -> i32 {
     }
 }
 
-/// Whether a process runs; one that only waits to be reaped does not.
+/// Returns whether a process exists and is not a zombie.
 pub fn runs(id: u32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{id}/stat")).unwrap_or_default();
     let state = stat
@@ -228,7 +228,7 @@ pub fn runs(id: u32) -> bool {
     !stat.is_empty() && state != Some('Z')
 }
 
-/// Which processes have this in their command line.
+/// Returns the PIDs of processes whose command line contains `text`.
 pub fn running(text: &str) -> Vec<u32> {
     fs::read_dir("/proc")
         .unwrap()
@@ -240,29 +240,29 @@ pub fn running(text: &str) -> Vec<u32> {
         .collect()
 }
 
-/// Servers named n0, n1, ... Killed when this value goes.
+/// Servers named n0, n1, and so on, which are killed on drop.
 pub struct Cluster {
     directory: Directory,
     ports: Vec<(u16, u16)>,
     servers: Vec<Option<Child>>,
-    /// Which binary each server runs when it is started.
+    /// The binary that each server runs at its next start.
     programs: Vec<PathBuf>,
     environment: Environment,
-    /// Where the certificates are, if servers and clients have some.
+    /// The certificate directory, if the cluster uses TLS.
     certificates: Option<PathBuf>,
 }
 
-/// What a server finds in its environment: its number, and what is added.
+/// A hook that adjusts a server's command, given its index.
 type Environment = Box<dyn Fn(usize, &mut Command)>;
 
 impl Cluster {
-    /// Starts `size` servers; does not wait for them.
+    /// Starts `size` servers without waiting for them.
     pub fn start(name: &str, size: usize) -> Self {
         let directory = Directory::new(name);
         Self::start_in(directory, size, Box::new(|_, _| ()))
     }
 
-    /// The same with more flags.
+    /// Like `start`, with extra flags.
     pub fn start_with(name: &str, size: usize, flags: &'static [&'static str]) -> Self {
         let directory = Directory::new(name);
         let environment = move |_, command: &mut Command| {
@@ -271,13 +271,13 @@ impl Cluster {
         Self::start_in(directory, size, Box::new(environment))
     }
 
-    /// The same in a given directory, with a changed environment.
+    /// Like `start`, in the given directory and with a hook that adjusts each command.
     pub fn start_in(directory: Directory, size: usize, environment: Environment) -> Self {
         let program = Path::new(env!("CARGO_BIN_EXE_conclave"));
         Self::start_programs(directory, &vec![program; size], environment)
     }
 
-    /// The same with a binary for each server.
+    /// Like `start_in`, with one binary per server.
     pub fn start_programs(
         directory: Directory,
         programs: &[&Path],
@@ -302,7 +302,7 @@ impl Cluster {
         cluster
     }
 
-    /// From now on clients use TLS, with these certificates.
+    /// Makes later clients use TLS with these certificates.
     pub fn use_tls(&mut self, certificates: &Path) {
         self.certificates = Some(certificates.to_owned());
     }
@@ -327,7 +327,7 @@ impl Cluster {
             .collect()
     }
 
-    /// Of a server: for clients, and for other servers.
+    /// Returns a server's client and peer ports.
     pub fn ports(&self, node: usize) -> (u16, u16) {
         self.ports[node]
     }
@@ -340,7 +340,7 @@ impl Cluster {
         members.join(",")
     }
 
-    /// The command that starts a server.
+    /// Returns the command that starts a server.
     pub fn command(&self, node: usize) -> Command {
         self.command_with(node, &[])
     }
@@ -359,7 +359,7 @@ impl Cluster {
             .args(["--listen-client-urls", &client])
             .args(["--advertise-client-urls", &client])
             .args(["--listen-peer-urls", &peer]);
-        // A repeated list would be joined.
+        // Repeated list flags would be concatenated.
         for (flag, value) in [
             ("--initial-advertise-peer-urls", peer),
             ("--initial-cluster", self.initial_cluster()),
@@ -381,7 +381,7 @@ impl Cluster {
         self.directory().join(format!("n{node}.log"))
     }
 
-    /// What a server has logged in all its lives.
+    /// Returns a server's log across all restarts.
     pub fn log(&self, node: usize) -> String {
         fs::read_to_string(self.log_file(node)).unwrap()
     }
@@ -402,7 +402,7 @@ impl Cluster {
         assert!(before.is_none(), "n{node} runs already");
     }
 
-    /// Adds a server that does not run yet.
+    /// Adds a server without starting it.
     pub fn extend(&mut self) {
         let ports = free_ports(2);
         self.ports.push((ports[0], ports[1]));
@@ -410,32 +410,32 @@ impl Cluster {
         self.programs.push(env!("CARGO_BIN_EXE_conclave").into());
     }
 
-    /// Starts a server with `--join`, and waits until it votes.
+    /// Starts a server with `--join`, and waits until it is a voter.
     pub async fn join(&mut self, node: usize) {
         self.spawn_with(node, &["--join", &self.endpoints().join(",")]);
         ready(self.ports[node].0).await;
     }
 
-    /// Has a server run another binary from its next start on.
+    /// Sets the binary that a server runs from its next start.
     pub fn install(&mut self, node: usize, program: &Path) {
         self.programs[node] = program.to_owned();
     }
 
-    /// kill -9.
+    /// Kills a server with SIGKILL.
     pub fn kill(&mut self, node: usize) {
         let mut server = self.servers[node].take().expect("it runs");
         server.kill().unwrap();
         server.wait().unwrap();
     }
 
-    /// Asks a server to stop, and waits until it has.
+    /// Stops a server with SIGTERM and returns its exit code.
     pub async fn stop(&mut self, node: usize) -> i32 {
         let server = self.servers[node].as_ref().expect("it runs");
         kill_process(pid(server), Signal::TERM).unwrap();
         self.ended(node).await
     }
 
-    /// Waits until a server has ended by itself.
+    /// Waits for a server to exit and returns its exit code.
     pub async fn ended(&mut self, node: usize) -> i32 {
         let mut server = self.servers[node].take().expect("it runs");
         ended(&mut server).await
@@ -460,7 +460,7 @@ impl Cluster {
         client.connect().unwrap()
     }
 
-    /// The binary as a client of this cluster.
+    /// Returns a CLI command configured for this cluster.
     pub fn conclave<S: AsRef<OsStr>>(&self, arguments: impl IntoIterator<Item = S>) -> Command {
         let mut command = conclave();
         command
@@ -475,23 +475,23 @@ impl Cluster {
         command
     }
 
-    /// A command that goes on while the test does.
+    /// Starts a CLI command in the background.
     pub fn begin<S: AsRef<OsStr>>(&self, arguments: impl IntoIterator<Item = S>) -> Process {
         Process::start(self.directory(), &mut self.conclave(arguments))
     }
 
-    /// A command from its start to its end.
+    /// Runs a CLI command to completion.
     pub async fn run<S: AsRef<OsStr>>(&self, arguments: impl IntoIterator<Item = S>) -> Ended {
         self.begin(arguments).ended().await
     }
 
-    /// The lock as `conclave locks` shows it.
+    /// Returns the lock as `conclave locks` shows it.
     pub async fn lock(&self, name: &str) -> Value {
         let listed = self.run(["locks", name, "-o", "json"]).await.json();
         listed["locks"][0].clone()
     }
 
-    /// Waits until so many wait for the lock.
+    /// Waits until the lock has `count` waiters.
     pub async fn waiters(&self, name: &str, count: usize) {
         eventually("waiters", || async {
             let waiters = self.lock(name).await["waiters_total"].as_u64();
@@ -500,7 +500,7 @@ impl Cluster {
         .await;
     }
 
-    /// A session, once the cluster serves.
+    /// Opens a session, retrying until the cluster is available.
     pub async fn session(&self, client: &Client, ttl: Duration) -> Session {
         let options = SessionOptions {
             ttl,
@@ -512,13 +512,13 @@ impl Cluster {
         .await
     }
 
-    /// Which server leads, once all that run agree on one that runs.
+    /// Waits until all running servers agree on a running leader, and returns its index.
     pub async fn leader(&self) -> usize {
         let running = (0..self.servers.len()).filter(|node| self.servers[*node].is_some());
         self.leader_of(&running.collect::<Vec<_>>()).await
     }
 
-    /// Which of these servers leads, once all of them agree.
+    /// Waits until `nodes` agree on a leader among them, and returns its index.
     pub async fn leader_of(&self, nodes: &[usize]) -> usize {
         eventually("one leader", || async {
             let mut leaders = Vec::new();
@@ -546,7 +546,7 @@ impl Drop for Cluster {
     }
 }
 
-/// The body of a successful answer over HTTP.
+/// Sends an HTTP GET and returns the body if the status is 200.
 pub fn http_get(port: u16, path: &str) -> Option<String> {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
     stream.set_read_timeout(Some(PATIENCE)).ok()?;
@@ -559,13 +559,13 @@ pub fn http_get(port: u16, path: &str) -> Option<String> {
     head.starts_with("HTTP/1.0 200").then(|| body.to_owned())
 }
 
-/// Waits until the server at this port votes and serves.
+/// Waits until the server at `port` is a voter and ready to serve.
 pub async fn ready(port: u16) {
     let ask = || tokio::task::spawn_blocking(move || http_get(port, "/readyz"));
     eventually("a server that is ready", || async { ask().await.unwrap() }).await;
 }
 
-/// Tries until there is something.
+/// Polls `attempt` until it returns a value. Panics on timeout.
 pub async fn eventually<T, F: Future<Output = Option<T>>>(
     what: &str,
     mut attempt: impl FnMut() -> F,

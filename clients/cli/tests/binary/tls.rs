@@ -1,4 +1,4 @@
-//! TLS for clients and between members: real processes and certificates.
+//! Tests client and peer TLS with real processes and certificates.
 
 use std::{
     fs,
@@ -87,14 +87,14 @@ async fn each_side_names_the_cause_if_only_one_speaks_tls() {
 }
 
 #[tokio::test]
-async fn a_server_makes_a_certificate_for_itself() {
+async fn a_server_generates_its_own_certificate() {
     let flags = ["--auto-tls", "--peer-auto-tls", "--peer-tls", "only"];
     let environment = move |_, command: &mut Command| {
         let mut port = command
             .get_args()
             .skip_while(|arg| *arg != "--listen-client-urls");
         let url = port.nth(1).unwrap().to_str().unwrap().to_owned();
-        // Given with and without TLS, a port speaks both.
+        // A port that is listed with both schemes accepts both.
         let url = url.replace("http://", "https://");
         command.args(["--listen-client-urls", &url]).args(flags);
     };
@@ -131,10 +131,10 @@ async fn a_server_makes_a_certificate_for_itself() {
     assert_eq!(trusted(&cluster).await.code, 0);
 }
 
-/// From plain text to TLS between members, one member at a time, while clients work. One of them is
-/// of the released version, if that is there.
+/// Migrates peers from plaintext to TLS one member at a time, under load. One member starts on the
+/// released version, if that is built.
 #[tokio::test]
-async fn members_change_to_tls_without_a_pause() {
+async fn members_migrate_to_tls_without_downtime() {
     let directory = Directory::new("tls-change");
     let files = certs(directory.path(), &["--hosts", "127.0.0.1"]).await;
     let flags = Flags::default();
@@ -164,7 +164,7 @@ async fn members_change_to_tls_without_a_pause() {
     };
     assert!((0..3).all(is_secure));
 
-    // Who still speaks plain text is told why it is not heard.
+    // A member that still uses plaintext is rejected, and its peers log why.
     flags.lock().unwrap().clear();
     cluster.stop(0).await;
     cluster.spawn(0);

@@ -1,4 +1,4 @@
-//! Which certificates open the peer port, and upgrades of clusters with one CA for both ports.
+//! Tests which certificates the peer port accepts, and upgrades with one CA for both ports.
 
 use std::{cell::RefCell, fs, io, path::Path, process::Command, rc::Rc};
 
@@ -20,14 +20,14 @@ const MEMBER: &str = "--peer-cert-file peer/member.pem --peer-key-file peer/memb
 const CLIENT: &str = "--peer-client-cert-file client.pem --peer-client-key-file client-key.pem";
 const SKIP: &str = "--peer-skip-client-san-verification";
 
-/// Three members that see each other's connections come from 127.0.0.2, which no certificate names.
+/// Three members whose peer connections appear to come from 127.0.0.2, which no certificate names.
 struct BehindNat {
     cluster: Cluster,
     flags: Rc<RefCell<String>>,
 }
 
 impl BehindNat {
-    /// `program` also makes the certificates.
+    /// `program` also generates the certificates.
     fn start(program: &Path, flags: String) -> Self {
         let directory = Directory::new("tls-nat");
         let files = directory.path().join("certs");
@@ -55,7 +55,7 @@ impl BehindNat {
         Self { cluster, flags }
     }
 
-    /// Restarts one member after the other, with the current binary.
+    /// Does a rolling restart with the current binary.
     async fn roll(&mut self, flags: String, load: &Load) {
         self.flags.replace(flags);
         for node in 0..3 {

@@ -1,4 +1,4 @@
-//! `conclave tso`, and timestamps through the Rust client while leaders are killed.
+//! Tests `conclave tso`, and the Rust client's timestamps while leaders are killed.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -6,11 +6,11 @@ use tokio::{task::JoinSet, time::sleep};
 
 use crate::support::Cluster;
 
-/// Behind the date of a timestamp.
+/// The number of bits below a timestamp's wall-clock part.
 const COUNTER_BITS: u32 = 18;
 
 #[tokio::test]
-async fn tso_prints_increasing_timestamps_that_contain_the_date() {
+async fn tso_prints_increasing_timestamps_that_contain_the_wall_clock_time() {
     let cluster = Cluster::start("tso", 1);
     cluster.leader().await;
     let one = cluster.run(["tso"]).await;
@@ -44,7 +44,7 @@ async fn timestamps_grow_while_leaders_are_killed() {
             while got.len() < 2_000 {
                 // Two tasks of one client share requests.
                 let (one, other) = tokio::join!(client.timestamp(), client.timestamp());
-                // Nobody may be reached for a while.
+                // The cluster may be unavailable for a while.
                 let both = one.ok().into_iter().chain(other.ok());
                 let before = got.last().copied().unwrap_or(0);
                 let mut both: Vec<u64> = both.collect();

@@ -1,6 +1,6 @@
-//! Servers of a released version and of this one in a cluster, as during an upgrade.
+//! Tests clusters that mix a released version with the current one, as during an upgrade.
 //!
-//! `.ci/released` builds the released binary. Without it these tests say that they are skipped.
+//! `.ci/released` builds the released binary. Without it, these tests print a notice and skip.
 
 use std::{
     path::Path,
@@ -34,7 +34,7 @@ const LAST_RELEASE: &str = concat!(
 );
 const CURRENT: &str = env!("CARGO_BIN_EXE_conclave");
 
-/// Members compare their states every 128 entries, and write checkpoints all the time.
+/// Makes checkpoints frequent. Members also compare their states every 128 entries.
 const FLAGS: [&str; 2] = ["--snapshot-count", "200"];
 const WRITERS: usize = 4;
 
@@ -48,12 +48,12 @@ fn built(binary: &'static str) -> &'static Path {
     path
 }
 
-/// Clients that write keys and take locks until they are stopped.
+/// Clients that write keys and acquire locks until stopped.
 struct Work {
     locks: Load,
     stop: Arc<AtomicBool>,
     writers: JoinSet<()>,
-    /// The last number that each writer was told is written.
+    /// The last acknowledged number of each writer.
     written: Vec<Arc<AtomicU64>>,
 }
 
@@ -74,7 +74,7 @@ impl Work {
         }
     }
 
-    /// Waits until each client has been served for a while.
+    /// Waits until every client has made progress.
     async fn goes_on(&self) {
         const MORE: u64 = 100;
         let written = || self.written.iter().map(|it| it.load(Ordering::Relaxed));
@@ -87,7 +87,7 @@ impl Work {
         self.locks.goes_on(MORE as usize).await;
     }
 
-    /// Sees to it that nothing that was acknowledged is lost.
+    /// Stops the clients and asserts that no acknowledged write was lost.
     async fn stop_and_check(mut self, cluster: &Cluster) {
         self.stop.store(true, Ordering::Relaxed);
         while let Some(ended) = self.writers.join_next().await {
@@ -100,7 +100,7 @@ impl Work {
             assert_eq!(found.len(), 2, "{found:?}");
             assert_eq!(found[0].value, found[1].value, "half of a transaction");
             let value: u64 = str::from_utf8(&found[0].value).unwrap().parse().unwrap();
-            // The last write may have been done without an answer.
+            // The last write may have been applied without a response.
             let written = written.load(Ordering::Relaxed);
             assert!(value >= written, "{written} was acknowledged: {found:?}");
         }
@@ -108,8 +108,7 @@ impl Work {
     }
 }
 
-/// Writes numbers that grow, with something of everything that changes keys: transactions
-/// with several keys, deletions, and leases that expire.
+/// Writes increasing numbers, using multi-key transactions, deletions and expiring leases.
 async fn write(writer: usize, client: Client, stop: Arc<AtomicBool>, written: Arc<AtomicU64>) {
     let key = |name: &str| format!("written/{writer}/{name}");
     for number in 1_u64.. {
@@ -117,7 +116,7 @@ async fn write(writer: usize, client: Client, stop: Arc<AtomicBool>, written: Ar
             return;
         }
         let value = number.to_string();
-        // Not in the order of the keys: how it is kept depends on the version.
+        // Deliberately not in key order: how this is stored depends on the version.
         let mut changes: Vec<Op> = vec![
             Put::new(key("b"), value.clone()).into(),
             Put::new(key("a"), value.clone()).into(),
@@ -129,7 +128,7 @@ async fn write(writer: usize, client: Client, stop: Arc<AtomicBool>, written: Ar
         {
             changes.push(Put::new(format!("leased/{writer}"), "").lease(lease).into());
         }
-        // An error may mean anything while servers stop.
+        // While servers stop, an error leaves the outcome unknown.
         if client.kv().txn(Txn::when([]).then(changes)).await.is_ok() {
             written.store(number, Ordering::Relaxed);
         }
@@ -151,7 +150,7 @@ async fn make_leader(cluster: &Cluster, node: usize) {
         let status = Client::connect([&endpoints[node]]).unwrap().status().await;
         let target_id = status[0].status.as_ref().ok()?.header?.member_id;
         let request = MoveLeaderRequest { target_id };
-        // It is asked again if the leader has changed meanwhile.
+        // This is retried if the leader has changed meanwhile.
         maintenance(&endpoints[leader])
             .move_leader(request)
             .await
@@ -161,7 +160,7 @@ async fn make_leader(cluster: &Cluster, node: usize) {
     .await;
 }
 
-/// Sees to it that all servers run, are ready, and hold the same.
+/// Asserts that all servers are running, ready and in the same state.
 async fn assert_equal(cluster: &mut Cluster) {
     let found = cluster.client().kv().get("any").await.unwrap();
     let mut hashes = Vec::new();
@@ -183,10 +182,10 @@ async fn assert_equal(cluster: &mut Cluster) {
     }
 }
 
-/// Whether a line of a log says that something is wrong with a server.
+/// Returns whether a log line reports a server problem.
 fn is_complaint(line: &str) -> bool {
-    // A leader of 0.1.0 sometimes joins two messages that do not follow on each other. The
-    // follower drops them, and gets the entries again.
+    // A 0.1.0 leader sometimes merges two non-consecutive messages. The follower drops them and
+    // receives the entries again.
     const BY_0_1_0: &str = "appends entries out of order";
     let signs = ["ERROR", "another state", "a defect", "dropped a"];
     signs.iter().any(|sign| line.contains(sign)) && !line.contains(BY_0_1_0)
@@ -211,7 +210,7 @@ async fn run_mixed(released: &Path) {
     for leader in [0, 1] {
         make_leader(&cluster, leader).await;
         work.goes_on().await;
-        // They go on from checkpoints, with what others have written to their logs.
+        // They recover from checkpoints and from log entries that other versions wrote.
         for node in [0, 2] {
             cluster.kill(node);
             cluster.spawn(node);
@@ -225,7 +224,7 @@ async fn run_mixed(released: &Path) {
     }
 }
 
-/// Which server is started with `--hold-upgrade`, as long as that is wanted.
+/// The server that runs with `--hold-upgrade` until the upgrade is finalized.
 const HOLDS: usize = 1;
 
 #[tokio::test]
@@ -249,10 +248,10 @@ async fn a_rolling_upgrade_loses_no_data_and_can_be_undone() {
     work.goes_on().await;
 
     holds.store(true, Ordering::Relaxed);
-    // There, back, and there again.
+    // Upgrade, downgrade, and upgrade again.
     for program in [current, released, current] {
         for node in 0..3 {
-            // The released version need not know the flag.
+            // The released version may not know the flag.
             if program == released && node == HOLDS {
                 continue;
             }
@@ -267,8 +266,8 @@ async fn a_rolling_upgrade_loses_no_data_and_can_be_undone() {
     work.stop_and_check(&cluster).await;
     assert_equal(&mut cluster).await;
 
-    // Now they write what the released version cannot read. This part goes when a release has
-    // the apply version of today.
+    // The released version cannot read what the servers write now. Remove this part once a release
+    // has the current apply version.
     assert_eq!(cluster.stop(0).await, 0);
     cluster.install(0, released);
     cluster.spawn(0);
@@ -278,12 +277,12 @@ async fn a_rolling_upgrade_loses_no_data_and_can_be_undone() {
     assert!(reason.contains("apply version"), "{reason}");
 }
 
-/// Stops a server, and starts another binary on its data.
+/// Stops a server and starts another binary on its data.
 pub async fn replace(cluster: &mut Cluster, node: usize, program: &Path) {
     assert_eq!(cluster.stop(node).await, 0);
     cluster.install(node, program);
     cluster.spawn(node);
-    // The next one may stop only when this one is back.
+    // The next server may stop only after this one is back.
     ready(cluster.ports(node).0).await;
 }
 

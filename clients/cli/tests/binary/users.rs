@@ -1,8 +1,8 @@
-//! Commands in the name of a user.
+//! Tests commands that authenticate as a user.
 
 use crate::support::Cluster;
 
-/// One server that asks for users; `root` has the password `pw`.
+/// Starts one server with authentication enabled. The password of `root` is `pw`.
 async fn with_users(name: &str) -> Cluster {
     let cluster = Cluster::start(name, 1);
     cluster.leader().await;

@@ -1,14 +1,14 @@
 //! Generates certificates of many shapes with `openssl`.
 //!
 //! A certificate is described by words: `/CN=x` is its subject, `key:`, `mask:`, `days:`, `serial:`
-//! and `sign:` are options, `v1` leaves out all extensions, `trusted` puts it into the CA file, and
-//! any other word is an extension. A shape is a chain, from the root down, joined by ` > `.
+//! and `sign:` are options, `v1` omits all extensions, `trusted` adds it to the CA file, and any
+//! other word is an extension. A shape is a chain, from the root down, joined by ` > `.
 
 use std::{fs, path::Path, process::Command};
 
 pub const CA: &str = "basicConstraints=critical,CA:TRUE";
 
-/// Each is tried below a CA, and as an entry of the CA file.
+/// Each is tried as a leaf signed by a CA, and as an entry of the CA file.
 const LEAVES: &[&str] = &[
     "",
     "v1",
@@ -65,7 +65,7 @@ const ISSUERS: &[&str] = &[
     "basicConstraints=CA:TRUE,pathlen:1",
 ];
 
-/// The same, each together with [`CA`].
+/// Tried like `ISSUERS`, each combined with [`CA`].
 const CAS: &[&str] = &[
     "",
     "days:-1",
@@ -86,7 +86,7 @@ const CAS: &[&str] = &[
     "nameConstraints=critical,permitted;RID:1.2.3",
 ];
 
-/// Name constraints, each with alternative names to try below it.
+/// Name constraints, each with subject alternative names to try under it.
 const CONSTRAINED: &[(&str, &str)] = &[
     (
         "DNS:a.etcd",
@@ -105,7 +105,7 @@ const CONSTRAINED: &[(&str, &str)] = &[
     ),
 ];
 
-/// Shapes for the rules of chains, and for the name of the user.
+/// Returns shapes that exercise chain validation and username extraction.
 pub fn chains() -> Vec<String> {
     let mut shapes = Vec::new();
     for leaf in LEAVES {

@@ -1,5 +1,5 @@
-//! Four kinds of clients contend for one lock: `etcdctl lock`, `conclave lock`, the
-//! Lock call, and a transaction as etcd's libraries make it.
+//! Tests four kinds of clients contending for one lock: `etcdctl lock`, `conclave lock`, the Lock
+//! RPC, and a transaction like those of etcd's libraries.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -24,7 +24,7 @@ use crate::{
 const NAME: &str = "door";
 const TTL_SECONDS: i64 = 60;
 
-/// Who holds, from when to when: a line each.
+/// A file in which holders log when they start and stop holding the lock.
 struct Journal(PathBuf);
 
 impl Journal {
@@ -42,7 +42,7 @@ impl Journal {
         text.lines().map(str::to_owned).collect()
     }
 
-    /// A command that holds for a while.
+    /// Returns a script that holds the lock briefly and logs it.
     fn job(&self, who: &str) -> String {
         let journal = self.0.display();
         format!("echo {who} begins >> {journal}; sleep 0.2; echo {who} ends >> {journal}")
@@ -58,7 +58,7 @@ async fn lease(channel: &Channel) -> i64 {
     granted.unwrap().into_inner().id
 }
 
-/// The Lock call, again if the way to the leader broke: the place stays the lease's.
+/// Calls Lock, retrying if the leader is unreachable. The lease keeps its place in the queue.
 async fn locked(channel: Channel, lease: i64) -> Bytes {
     eventually("the Lock call", || async {
         let request = LockRequest {
@@ -79,7 +79,7 @@ async fn unlocked(channel: &Channel, key: &Bytes) {
     .await;
 }
 
-/// A place as etcd's libraries take it, with the revision that orders it.
+/// Joins the lock's queue as etcd's libraries do. Returns the key and its create revision.
 async fn placed(channel: &Channel, lease: i64) -> (Bytes, i64) {
     let key = Bytes::from(format!("{NAME}/{lease:x}"));
     let absent = Compare {
@@ -109,7 +109,7 @@ async fn placed(channel: &Channel, lease: i64) -> (Bytes, i64) {
     (key, done.header.unwrap().revision)
 }
 
-/// Waits until no older key is there.
+/// Waits until no contender is older than `revision`.
 async fn oldest(channel: &Channel, revision: i64) {
     eventually("to be the oldest", || async {
         let older = RangeRequest {

@@ -1,7 +1,7 @@
-//! Calls of a case that may wait for others: locks and campaigns.
+//! Tracks the calls of a test case that may block: locks and campaigns.
 //!
-//! Whether a call waits is not a matter of time: its key is there, and another one is
-//! older. A call whose key is the oldest ends, and the case waits for that.
+//! Blocking is detected without timing: a call is blocked if its key exists and another key is
+//! older. A call whose key is the oldest will return, and the case waits for it.
 
 use std::collections::BTreeMap;
 
@@ -27,10 +27,10 @@ type Contest = (Bytes, i64);
 
 pub struct Contending {
     channel: Channel,
-    /// Of somebody who may see all contenders.
+    /// A connection with permission to read all contenders.
     root: Channel,
     calls: Vec<Call>,
-    /// The keys of locks that were granted, and of campaigns that were won.
+    /// The keys of granted locks and won campaigns.
     locked: BTreeMap<Contest, Bytes>,
     won: BTreeMap<Contest, LeaderKey>,
 }
@@ -39,7 +39,7 @@ struct Call {
     number: usize,
     contest: Contest,
     is_lock: bool,
-    /// Its place; none if it ended at once.
+    /// The contender's key, or `None` if the call returned immediately.
     key: Option<Bytes>,
     running: Option<JoinHandle<Ended>>,
 }
@@ -68,19 +68,19 @@ impl Contending {
         ElectionClient::new(self.channel.clone())
     }
 
-    /// Whether a call like this waits, or has waited.
+    /// Returns whether such a call is waiting or has waited.
     pub fn has_waited(&self, name: &Bytes, lease: i64, is_lock: bool) -> bool {
         let is_for = |call: &&Call| call.contest.0 == *name && call.contest.1 == lease;
         let mut calls = self.calls.iter().filter(is_for);
         calls.any(|call| call.key.is_some() && call.is_lock == is_lock)
     }
 
-    /// Whether there may be a contender.
+    /// Returns whether there may be a contender.
     pub fn has_any(&self) -> bool {
         !self.calls.is_empty()
     }
 
-    /// Whether no call waits.
+    /// Returns whether all calls have finished.
     pub fn ended(&self) -> bool {
         self.calls.iter().all(|call| call.running.is_none())
     }
@@ -139,7 +139,7 @@ impl Contending {
         }
     }
 
-    /// Of a campaign that was won, or one made up; lease 0 stands for none at all.
+    /// Returns the leader key of a won campaign, or a fabricated one. Lease 0 means no key.
     fn leader_key(&self, name: Bytes, lease: i64, later: i64, names: &Names) -> Option<LeaderKey> {
         let won = self.won.get(&(name.clone(), lease)).cloned();
         if won.is_none() && lease == 0 {
@@ -169,7 +169,7 @@ impl Contending {
         }
     }
 
-    /// Begins a call, and waits until it has ended or has its place.
+    /// Starts a call and waits until it has returned or its key exists.
     async fn begin(
         &mut self,
         contest: Contest,
@@ -205,7 +205,7 @@ impl Contending {
         Answer(format!("call {number}"))
     }
 
-    /// Waits for every call that nothing holds up, and says how they ended.
+    /// Waits for all calls that are not blocked, and returns their results.
     pub async fn settle(&mut self, names: &mut Names) -> Vec<String> {
         let mut ended = Vec::new();
         for call in &mut self.calls {

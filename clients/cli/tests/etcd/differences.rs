@@ -1,5 +1,4 @@
-//! Where Conclave answers otherwise than the reference, and means to. What users
-//! should know of it is in `docs/reference/etcd.md`.
+//! Intentional differences from etcd. `docs/reference/etcd.md` describes them for users.
 
 use conclave_proto::etcd::etcdserverpb::{RangeRequest, TxnRequest, request_op::Request};
 
@@ -8,7 +7,7 @@ use crate::{
     step::{Step, with_nested},
 };
 
-/// A difference that is meant, with its reason.
+/// An intentional difference and its reason.
 pub struct Known {
     pub name: &'static str,
     pub reason: &'static str,
@@ -17,23 +16,23 @@ pub struct Known {
 
 /// How a difference is recognized.
 pub enum Seen {
-    /// By two answers, of the reference and of ours, that differ by it and by nothing
-    /// else. Without a request, they are what has come of watches.
+    /// By comparing etcd's response with ours, which must differ in nothing else. If there is no
+    /// request, the two strings are watch events.
     InAnswers(After, fn(Option<&Step>, &str, &str) -> bool),
-    /// Not by what it does, which may be anything. A case ends before a step that may
-    /// bring it about on the reference, after the steps before it.
+    /// By prediction, because its effects are arbitrary. The case ends before any step that may
+    /// trigger it on etcd, given the preceding steps.
     Beforehand(fn(&Side, &[Step], &Step) -> bool),
 }
 
-/// Whether the two servers still hold the same.
+/// Whether the two servers still have the same state.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum After {
     TheSame,
     Apart,
 }
 
-/// Those that must occur beside a version of the reference, and those that may. One that must
-/// and occurs no more makes the test fail: it is to be removed.
+/// Returns the differences that must occur with this etcd version, and those that may. A required
+/// difference that no longer occurs fails the test and should be removed.
 pub fn beside(version: &str) -> [&'static [Known]; 2] {
     match version {
         "3.4." => [KNOWN, &[]],
@@ -42,7 +41,7 @@ pub fn beside(version: &str) -> [&'static [Known]; 2] {
     }
 }
 
-/// From 3.4. Newer versions are closer to ours.
+/// Differences from etcd 3.4. Newer versions are closer to Conclave.
 const KNOWN: &[Known] = &[
     Known {
         name: "an undefined sort order",
@@ -173,7 +172,7 @@ const KNOWN: &[Known] = &[
     },
 ];
 
-/// From 3.7 alone: ours does as versions before it.
+/// Differences from etcd 3.7 only, where Conclave behaves like earlier versions.
 const SINCE_3_7: &[Known] = &[
     Known {
         name: "the lease of a key without its value",
@@ -212,7 +211,7 @@ const SINCE_3_7: &[Known] = &[
     },
 ];
 
-/// Whether a transaction was refused for what keys, leases and revisions there are.
+/// Returns whether a transaction was rejected because of the state of keys, leases or revisions.
 fn is_refused_by_state(answer: &str) -> bool {
     [
         "etcdserver: requested lease not found",
@@ -224,8 +223,8 @@ fn is_refused_by_state(answer: &str) -> bool {
     .any(|error| answer.ends_with(error))
 }
 
-/// Of calls that may wait: one with the same lease has waited for this. A campaign
-/// takes the key of a lock of its name, and etcd writes to that only if the value changes.
+/// Matches a lock or campaign whose lease has already waited for the same name. A campaign reuses
+/// the key of a lock with its name, and etcd writes that key only if the value changes.
 fn waited_before(side: &Side, _: &[Step], step: &Step) -> bool {
     let waited = |name, lease, is_lock| side.contending.has_waited(name, lease, is_lock);
     match step {
@@ -237,7 +236,7 @@ fn waited_before(side: &Side, _: &[Step], step: &Step) -> bool {
     }
 }
 
-/// A range that the service's keys are in, while there may be some.
+/// Matches a range that covers Conclave's internal keys while some may exist.
 fn counts_service_keys(side: &Side, _: &[Step], step: &Step) -> bool {
     let in_it = |range: &RangeRequest| {
         let service = b"_conclave/".as_slice();
@@ -247,8 +246,7 @@ fn counts_service_keys(side: &Side, _: &[Step], step: &Step) -> bool {
     matches!(step, Step::Range(range) if side.contending.has_any() && in_it(range))
 }
 
-/// A transaction that may delete what it put, with somebody watching, or a watch of the
-/// past that may have one.
+/// Matches a watched transaction that may delete its own put, or a watch that may replay one.
 fn may_undo_what_is_watched(side: &Side, before: &[Step], step: &Step) -> bool {
     let may_undo = |step: &Step| matches!(step, Step::Txn(txn) if may_undo(txn));
     match step {
@@ -258,7 +256,7 @@ fn may_undo_what_is_watched(side: &Side, before: &[Step], step: &Step) -> bool {
     }
 }
 
-/// A watch of one key from a revision that a compaction may have reached.
+/// Matches a single-key watch from a revision that may have been compacted.
 fn may_have_missed_nothing(_: &Side, before: &[Step], step: &Step) -> bool {
     let Step::Watch { create, .. } = step else {
         return false;
@@ -268,8 +266,8 @@ fn may_have_missed_nothing(_: &Side, before: &[Step], step: &Step) -> bool {
     create.range_end.is_empty() && create.start_revision > 0 && before.iter().any(overtaken)
 }
 
-/// Whether a transaction may delete a key that it put. It is refused, unless it deletes
-/// all keys from one on.
+/// Returns whether a transaction may delete a key that it put. Such a transaction is rejected
+/// unless the delete range is open-ended.
 fn may_undo(txn: &TxnRequest) -> bool {
     let (mut put, mut deleted_from) = (Vec::new(), Vec::new());
     for txn in with_nested(txn) {
@@ -287,7 +285,7 @@ fn may_undo(txn: &TxnRequest) -> bool {
     put.iter().max() >= deleted_from.iter().min() && !deleted_from.is_empty()
 }
 
-/// A debug print without any of the fields of this name, which are numbers.
+/// Removes all numeric fields named `field` from debug output.
 fn without_all(text: &str, field: &str) -> String {
     let less = without(text, field);
     if less == text {
@@ -297,7 +295,7 @@ fn without_all(text: &str, field: &str) -> String {
     }
 }
 
-/// A debug print without one field, which is a number.
+/// Removes the first numeric field named `field` from debug output.
 fn without(text: &str, field: &str) -> String {
     let start = format!(", {field}: ");
     match text.split_once(&start) {

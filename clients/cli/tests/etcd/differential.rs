@@ -1,7 +1,7 @@
-//! The same requests to two servers: code, text and answer must be equal.
+//! Differential tests: two servers must return the same codes, messages and responses.
 //!
-//! The differences that are meant are in [`crate::differences`]. A case that fails is
-//! made as short as it can be and still fail, and printed with its seed:
+//! Intentional differences are listed in [`crate::differences`]. A failing case is shrunk and
+//! printed with its seed:
 //!
 //! ```sh
 //! CONCLAVE_ETCD_SEED=4711 CONCLAVE_ETCD_CASES=1 cargo test -p conclave --test etcd differential
@@ -30,17 +30,17 @@ use crate::{
     support::{Cluster, PATIENCE},
 };
 
-/// Cases of a run, unless `CONCLAVE_ETCD_CASES` says how many.
+/// The number of cases per run, unless `CONCLAVE_ETCD_CASES` is set.
 const CASES: u64 = 1_000;
 
-/// In which the reference has looked at every watch, also on a slow machine.
+/// Long enough for etcd to sync every watch, even on a slow machine.
 const PARKED: Duration = Duration::from_millis(300);
-/// For how long a case is made shorter: each try may wait for what does not come.
+/// The time limit for shrinking a case. Each attempt may run into timeouts.
 const SHRINKING: Duration = Duration::from_secs(120);
-/// After so many that fail, a run ends.
+/// A run stops after this many failures.
 const FAILURES: usize = 12;
 
-/// The reference, or who stands in for it, and the one that is compared with it.
+/// The reference server and the server compared with it.
 struct Pair {
     theirs: Side,
     ours: Side,
@@ -48,16 +48,16 @@ struct Pair {
     /// How often each known difference occurred.
     occurred: Vec<u64>,
     requests: u64,
-    /// Both leave a watch of the past alone for a while, as the reference does.
+    /// Whether both servers delay historical watches, as etcd does.
     both_park: bool,
-    /// Prints every request and answer.
+    /// Whether to print every request and response.
     trace: bool,
 }
 
-/// Where two servers differ.
+/// A mismatch between two servers.
 #[derive(Debug)]
 struct Difference {
-    /// How many steps of the case it takes.
+    /// The number of steps needed to reproduce it.
     steps: usize,
     theirs: String,
     ours: String,
@@ -66,7 +66,7 @@ struct Difference {
 impl Pair {
     async fn new(mut theirs: Side, mut ours: Side, known: Vec<&'static Known>) -> Self {
         for side in [&mut theirs, &mut ours] {
-            // Room for revisions before the beginning of a case.
+            // Create revisions that precede the first case.
             for _ in 0..generate::HISTORY {
                 side.begin().await;
             }
@@ -82,7 +82,7 @@ impl Pair {
         }
     }
 
-    /// Runs a case on both, until they differ in what nobody knows of.
+    /// Runs a case on both servers, and fails at the first unknown difference.
     async fn run(&mut self, steps: &[Step]) -> Result<(), Difference> {
         tokio::join!(self.theirs.begin(), self.ours.begin());
         let result = self.run_steps(steps).await;
@@ -103,14 +103,14 @@ impl Pair {
             let after = if step.waits_for_events() {
                 let ends_watches = match step {
                     Step::Compact(_) => true,
-                    // Else they wait until the other side's events have come here, too. And 3.7
-                    // tells no progress before it has looked.
+                    // Otherwise these wait until the other side's events have arrived here too.
+                    // Also, 3.7 reports no progress before it has synced the watch.
                     Step::Cancel { .. } | Step::Progress { .. } => self.both_park,
                     _ => false,
                 };
                 if ends_watches && self.theirs.may_be_parked() {
-                    // The reference looks at watches of the past ten times a second:
-                    // what ends them by then leaves them without their events.
+                    // etcd syncs historical watches ten times per second. A watch that ends before
+                    // then gets no events.
                     tokio::time::sleep(PARKED).await;
                 }
                 self.events(at).await?
@@ -140,7 +140,7 @@ impl Pair {
         self.explained(Some(step), difference)
     }
 
-    /// What a difference means, if it is one.
+    /// Succeeds if the responses are equal or a known difference explains the mismatch.
     fn explained(
         &mut self,
         step: Option<&Step>,
@@ -161,8 +161,7 @@ impl Pair {
         Err(difference)
     }
 
-    /// Waits until what has come on the watch streams is the same, which it need not
-    /// be at once: a watch may be catching up.
+    /// Waits until both sides have received the same watch events. A watch may be catching up.
     async fn events(&mut self, steps: usize) -> Result<After, Difference> {
         tokio::join!(self.theirs.fenced(), self.ours.fenced());
         let until = Instant::now() + PATIENCE / 10;
@@ -179,7 +178,7 @@ impl Pair {
         }
     }
 
-    /// The shortest case found that still fails, and how it does.
+    /// Returns the shortest failing case found, and its difference.
     async fn shrink(&mut self, mut steps: Vec<Step>, first: Difference) -> (Vec<Step>, Difference) {
         let until = Instant::now() + SHRINKING;
         steps.truncate(first.steps);
@@ -202,8 +201,7 @@ impl Pair {
         (steps, difference)
     }
 
-    /// Runs the cases of these seeds; those that fail, for people to read. Of those
-    /// that seem to fail alike only the first, and not more than `most`.
+    /// Runs the cases for `seeds`. Returns at most `most` failures, omitting likely duplicates.
     async fn cases(&mut self, seeds: impl Iterator<Item = u64>, most: usize) -> Vec<Failed> {
         let (mut failed, mut kinds, mut short) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
         for seed in seeds {
@@ -232,7 +230,7 @@ impl Pair {
     }
 }
 
-/// The same case with one part less, in every way there is.
+/// Returns all variants of a case with one part removed.
 fn simpler(steps: &[Step]) -> Vec<Vec<Step>> {
     let mut candidates = Vec::new();
     for at in (0..steps.len()).rev() {
@@ -253,7 +251,7 @@ fn simpler(steps: &[Step]) -> Vec<Vec<Step>> {
 }
 
 impl Difference {
-    /// What failures of one cause probably share.
+    /// Returns a signature that failures with the same cause probably share.
     fn kind(&self, steps: &[Step]) -> String {
         const LONG: usize = 60;
         let words = |text: &str| -> String {
@@ -266,7 +264,7 @@ impl Difference {
     }
 }
 
-/// A case that fails, made short.
+/// A failing case after shrinking.
 struct Failed {
     seed: u64,
     steps: Vec<Step>,
@@ -313,15 +311,15 @@ fn setting(name: &str) -> Option<u64> {
     env::var(name).ok().map(|value| value.parse().unwrap())
 }
 
-/// How many cases, and the seed of the first.
+/// Returns the seeds to run.
 fn seeds(usual: u64) -> Range<u64> {
     let first = setting("CONCLAVE_ETCD_SEED").unwrap_or(1);
     first..first + setting("CONCLAVE_ETCD_CASES").unwrap_or(usual)
 }
 
-/// The harness itself: a server does not differ from its like.
+/// Tests the harness itself: two etcd servers must not differ.
 #[tokio::test]
-async fn two_etcd_servers_give_equal_answers_and_planted_bugs_are_found() {
+async fn two_etcd_servers_give_equal_responses_and_planted_bugs_are_found() {
     if !installed() {
         return;
     }
@@ -332,7 +330,7 @@ async fn two_etcd_servers_give_equal_answers_and_planted_bugs_are_found() {
     pair.both_park = true;
     let failed = pair.cases(seeds(CASES / 25), 1).await;
     assert!(failed.is_empty(), "{}", reported_all(&failed));
-    // A server that behaves otherwise is found out, with a short case.
+    // Each planted bug is found and shrunk to a short case.
     for (name, plant) in PLANTS {
         pair.ours.plant = Some(*plant);
         let failed = pair.cases(seeds(CASES), 1).await;
@@ -343,13 +341,13 @@ async fn two_etcd_servers_give_equal_answers_and_planted_bugs_are_found() {
     }
 }
 
-/// The shortest case for a planted difference has so many steps at most.
+/// The maximum number of steps in the shrunk case of a planted bug.
 const SHORT: usize = 6;
 
-/// Changes a request.
+/// Modifies a request.
 type Plant = fn(&mut Step);
 
-/// Servers that misunderstand requests.
+/// Planted bugs, which simulate servers that misinterpret requests.
 const PLANTS: &[(&str, Plant)] = &[
     ("forgets prev_kv", |step| {
         if let Step::Put(put) = step {
@@ -424,7 +422,7 @@ const PLANTS: &[(&str, Plant)] = &[
     }),
 ];
 
-/// Conclave answers as the reference does, but for what is known.
+/// Conclave responds like etcd, except for known differences.
 #[tokio::test]
 async fn conclave_equals_etcd_in_every_answer_but_known_differences() {
     let Some(version) = version() else { return };
@@ -445,7 +443,7 @@ async fn conclave_equals_etcd_in_every_answer_but_known_differences() {
             "known: {} ({occurred} times): {}",
             known.name, known.reason
         ));
-        // A few cases need not have them all.
+        // A short run may not hit every difference.
         let is_missing = at < must_occur.len() && *occurred == 0;
         assert!(
             count < CASES || !is_missing,
@@ -455,7 +453,7 @@ async fn conclave_equals_etcd_in_every_answer_but_known_differences() {
     }
 }
 
-/// The same with TLS and users, whose rights change. Beside 3.7 alone: before it, users may do more.
+/// Adds TLS and changing permissions. Requires etcd 3.7, since older versions are more permissive.
 #[tokio::test]
 async fn conclave_equals_etcd_with_tls_and_users() {
     const FLAGS: &[&str] = &["--client-cert-auth", "--bcrypt-cost=4"];

@@ -1,4 +1,4 @@
-//! `etcdctl` of the reference, against both: the same commands print the same.
+//! Runs the same `etcdctl` commands against etcd and Conclave, and compares the output.
 
 use std::{
     fs::{self, File},
@@ -20,15 +20,15 @@ use crate::{
     support::{Cluster, Directory, Process},
 };
 
-/// A line of a script. In arguments `$1` is the first lease id that was printed, and `$urls`
-/// are the endpoints with their scheme: some commands dial those as they are.
+/// A script line. In arguments, `$1` is the first lease ID printed, and `$urls` is the endpoint
+/// list with schemes, which some commands dial verbatim.
 #[derive(Clone, Copy)]
 pub enum Line {
-    /// A command that ends by itself, and what it reads.
+    /// A command that exits on its own, and its stdin.
     Run(&'static str, &'static str),
-    /// One that goes on: until it has printed so many lines.
+    /// A long-running command, which is killed after printing this many lines.
     Until(&'static str, &'static str, usize),
-    /// One that goes on until the end of the script, once it has printed a line.
+    /// A command that runs until the script ends. The script waits for its first line.
     Begin(&'static str),
 }
 
@@ -41,7 +41,7 @@ impl Line {
     }
 }
 
-/// Variables for a process.
+/// Environment variables for a process.
 pub type Variables = Vec<(&'static str, String)>;
 
 pub const SCRIPTS: &[(&str, &[Line])] = &[
@@ -141,7 +141,7 @@ pub const SCRIPTS: &[(&str, &[Line])] = &[
             Run("lease timetolive $1", ""),
             Run("put l/1 x --lease=$1", ""),
             Run("get l/1 -w json", ""),
-            // With one key: the reference tells several in any order.
+            // Only one key, because etcd lists several in arbitrary order.
             Run("lease timetolive $1 --keys", ""),
             Run("put l/2 x --lease=$1", ""),
             Run("lease keep-alive --once $1", ""),
@@ -325,10 +325,10 @@ pub const SCRIPTS: &[(&str, &[Line])] = &[
     ),
 ];
 
-/// One of the two, and what a script has seen of it.
+/// Runs scripts against one cluster, and holds their state.
 pub struct Shell {
     endpoints: Vec<String>,
-    /// More variables: how to be let in.
+    /// Extra environment variables, for credentials.
     variables: Variables,
     directory: Directory,
     leases: Vec<String>,
@@ -385,7 +385,7 @@ impl Shell {
         Process::start(self.directory.path(), &mut self.command(line, input))
     }
 
-    /// With an input that does not end: both ends of a pipe are the command's.
+    /// Like `start`, but stdin never reaches EOF: the command holds both ends of the pipe.
     fn start_endless(&self, line: &str, stdin: &str) -> Process {
         let path = self.directory.path().join("pipe");
         mkfifoat(CWD, &path, Mode::RUSR | Mode::WUSR).unwrap();
@@ -395,7 +395,7 @@ impl Shell {
         Process::start(self.directory.path(), &mut self.command(line, pipe))
     }
 
-    /// What a line prints, made comparable.
+    /// Runs a line and returns its normalized output.
     async fn run(&mut self, line: &Line) -> String {
         let (code, stdout, stderr) = match line {
             Run(line, stdin) => {
@@ -423,11 +423,11 @@ impl Shell {
         let errors: Vec<_> = errors.collect();
         let reported = format!("{code}\n{stdout}\n{}", errors.join("\n"));
         let command = line.command();
-        // Sizes, indexes, hashes, the version: only that they are there.
+        // For sizes, indexes, hashes and the version, compare only their presence.
         let figures = ["endpoint status", "endpoint hashkv"];
         let figures = figures.iter().any(|start| command.starts_with(start));
         let shown = comparable(&reported, figures);
-        // Members are told in order of their ids, which nobody chose.
+        // Members are listed in order of their IDs, which are arbitrary.
         if ["member list", "endpoint "]
             .iter()
             .any(|start| command.starts_with(start))
@@ -450,7 +450,7 @@ impl Shell {
     }
 }
 
-/// Waits until it has printed so much, unless it never does: what is there is compared.
+/// Waits for `lines` lines of output. A timeout is no error: the partial output is compared.
 async fn printed(process: &Process, lines: usize) {
     const TRIES: u32 = 500;
     for _ in 0..TRIES {
@@ -461,7 +461,7 @@ async fn printed(process: &Process, lines: usize) {
     }
 }
 
-/// As a shell splits a line, with single quotes.
+/// Splits a line like a shell, honoring single quotes.
 fn words(line: &str) -> Vec<String> {
     let mut words = Vec::new();
     for (at, part) in line.split('\'').enumerate() {
@@ -474,7 +474,7 @@ fn words(line: &str) -> Vec<String> {
     words
 }
 
-/// Ids, times and addresses are each server's own.
+/// Masks IDs, times and addresses, which differ between servers.
 fn comparable(text: &str, figures: bool) -> String {
     let mut shown = String::new();
     let mut rest = text;
@@ -518,7 +518,7 @@ fn comparable_word<'a>(word: &'a str, before: &str) -> &'a str {
     }
 }
 
-/// The script on both; every line that differs.
+/// Runs a script on both clusters and returns the lines whose output differs.
 async fn differences(
     (name, script): &(&str, &[Line]),
     theirs: &[String],
@@ -534,7 +534,7 @@ async fn differences(
     compare(name, script, &mut theirs, &mut ours).await
 }
 
-/// The same with servers that serve.
+/// Like `differences`, for servers that are already available.
 pub async fn compare(
     name: &str,
     script: &[Line],
@@ -568,7 +568,7 @@ async fn scripts(size: usize) {
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
-/// The harness itself.
+/// Tests the harness itself.
 #[tokio::test]
 async fn etcdctl_sees_no_difference_between_two_etcd_servers() {
     if !installed() {
@@ -580,7 +580,7 @@ async fn etcdctl_sees_no_difference_between_two_etcd_servers() {
         let found = differences(script, one.endpoints(), other.endpoints()).await;
         assert!(found.is_empty(), "{}", found.join("\n"));
     }
-    // A server that has another past is found out.
+    // The harness detects a server with a different history.
     let one = Etcd::start("etcdctl-one", 1);
     let other = Etcd::start("etcdctl-other", 1);
     let past: (&str, &[Line]) = ("past", &[Run("put a 1", "")]);
@@ -602,7 +602,7 @@ async fn etcdctl_sees_no_difference_between_etcd_and_three_conclave_servers() {
     scripts(3).await;
 }
 
-/// What has an output of its own: checked for what it does.
+/// These commands have server-specific output, so their effects are checked instead.
 #[tokio::test]
 async fn etcdctl_saves_a_snapshot_and_moves_the_leader() {
     if !installed() {

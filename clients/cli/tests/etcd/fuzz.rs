@@ -1,8 +1,7 @@
-//! Requests that nobody would send, to every call that clients can make: random
-//! bytes, random fields of the right types, and valid requests with some bytes
-//! changed. The server answers, whatever it answers, and does not panic.
+//! Fuzzes every client RPC with random bytes, random well-typed fields, and mutated valid requests.
+//! Any response is acceptable, but the server must stay available and not panic.
 //!
-//! Also what kills the reference, which is therefore sent to ours alone.
+//! Also covers requests that crash etcd, which are therefore sent only to Conclave.
 
 use std::time::Duration;
 
@@ -31,14 +30,14 @@ use tonic::{
 
 use crate::{generate::Draw, reference::serving, support::Cluster};
 
-/// Requests of a run, unless `CONCLAVE_ETCD_CASES` says how many.
+/// The number of requests per run, unless `CONCLAVE_ETCD_CASES` is set.
 const REQUESTS: u64 = 3_000;
-/// A call that waits is cancelled.
+/// Calls that block are cancelled after this deadline.
 const DEADLINE: Duration = Duration::from_millis(50);
-/// Nested messages go so deep.
+/// The maximum nesting depth of messages.
 const DEPTH: u32 = 4;
 
-/// A call, as the schemas describe it.
+/// An RPC method from the schemas.
 struct Call {
     path: String,
     input: String,
@@ -54,7 +53,7 @@ impl Schemas {
         let set = FileDescriptorSet::decode(DESCRIPTORS).unwrap();
         let mut calls = Vec::new();
         for file in &set.file {
-            // What members say to each other is not on this port.
+            // Peer messages are not served on the client port.
             if file.package() == "conclave.internal" {
                 continue;
             }
@@ -83,7 +82,7 @@ impl Schemas {
         })
     }
 
-    /// A message of this type with some of its fields, each of its type.
+    /// Generates a message of this type with a random subset of well-typed fields.
     fn draw(&self, name: &str, draw: &mut Draw, depth: u32) -> Vec<u8> {
         let mut bytes = Vec::new();
         let Some(message) = self.message(name) else {
@@ -145,7 +144,7 @@ fn varint(mut value: u64, bytes: &mut Vec<u8>) {
     bytes.push(u8::try_from(value).unwrap());
 }
 
-/// Some bytes changed, lost, added.
+/// Changes, removes or inserts a few bytes.
 fn mutated(mut bytes: Vec<u8>, draw: &mut Draw) -> Vec<u8> {
     for _ in 0..=draw.below(3) {
         let at = usize::try_from(draw.below(bytes.len() as u64 + 1)).unwrap();
@@ -161,7 +160,7 @@ fn mutated(mut bytes: Vec<u8>, draw: &mut Draw) -> Vec<u8> {
     bytes
 }
 
-/// Sends and takes messages as they are.
+/// A codec that passes bytes through unchanged.
 #[derive(Clone, Copy, Default)]
 struct Raw;
 
@@ -199,7 +198,7 @@ impl Decoder for Raw {
     }
 }
 
-/// Streams both ways serve every kind of call. Takes a few answers.
+/// Makes a bidirectional streaming call, which works for every RPC kind, and reads a few responses.
 async fn send(channel: &Channel, path: &str, messages: Vec<Bytes>) {
     const ANSWERS: usize = 4;
     let mut client = Grpc::new(channel.clone());
@@ -214,11 +213,11 @@ async fn send(channel: &Channel, path: &str, messages: Vec<Bytes>) {
         }
         Ok::<_, Status>(())
     });
-    // Any answer will do, and none within the deadline.
+    // Any response is acceptable, and so is a timeout.
     taken.await.ok();
 }
 
-/// The server runs, answers, and has never panicked.
+/// Asserts that the server is running, responds, and has never panicked.
 async fn unharmed(cluster: &mut Cluster, what: &str) {
     assert!(cluster.is_running(0), "ended by {what}");
     let endpoint = &cluster.endpoints()[0];
@@ -265,14 +264,14 @@ async fn no_request_harms_the_server() {
         }
     }
     unharmed(&mut cluster, "any of them").await;
-    // Nothing in the log ends the next start either.
+    // Replaying the log must not crash the server either.
     cluster.kill(0);
     cluster.spawn(0);
     unharmed(&mut cluster, "what is in the log").await;
 }
 
 #[tokio::test]
-async fn requests_that_crash_etcd_are_answered() {
+async fn requests_that_crash_etcd_are_handled() {
     let mut cluster = Cluster::start("etcd-killers", 1);
     let channel = serving(&cluster.endpoints()[0]).await;
     let range = RangeRequest {
@@ -292,7 +291,7 @@ async fn requests_that_crash_etcd_are_answered() {
         alarm: 0,
         member_id: 0,
     };
-    // Whether it is refused or does nothing is ours to say.
+    // The server may either reject this or ignore it.
     let alarmed = MaintenanceClient::new(channel.clone()).alarm(alarm).await;
     if let Ok(response) = alarmed {
         assert!(response.into_inner().alarms.is_empty());

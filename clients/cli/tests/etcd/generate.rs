@@ -1,7 +1,7 @@
-//! Cases: requests drawn from a seed. The same seed gives the same case.
+//! Generates test cases, which are sequences of requests, deterministically from a seed.
 //!
-//! Few keys, leases and names, so that requests meet each other; every field takes
-//! its default, a sensible value and a bad one.
+//! There are few keys, leases and names, so that requests interact. Every field takes its default,
+//! a valid value and an invalid one.
 
 use bytes::Bytes;
 use conclave_proto::etcd::etcdserverpb::{
@@ -11,24 +11,24 @@ use conclave_proto::etcd::etcdserverpb::{
 
 use crate::step::{BEGINNING, Step};
 
-/// The longest case.
+/// The maximum number of generated steps in a case.
 const STEPS: u64 = 30;
 const KEYS: [&[u8]; 9] = [
     b"a", b"ab", b"b", b"c", b"\0", b"\xff", b"m/x", b"m", b"e/1",
 ];
 const VALUES: [&[u8]; 5] = [b"", b"1", b"2", b"10", b"\0\xff"];
 const NAMES: [&[u8]; 4] = [b"m", b"e", b"", b"deep/er"];
-/// An enum's number that nobody has defined.
+/// An undefined enum value.
 const UNDEFINED: i32 = 7;
-/// How many cases a server has seen before the first that counts.
+/// The number of empty cases that a server runs before the first real one.
 pub const HISTORY: u64 = 8;
-/// What a transaction may have of operations.
+/// The maximum number of operations in a transaction.
 const OPERATIONS: usize = 128;
 
-/// Numbers that depend on the seed alone (splitmix64).
+/// A deterministic random number generator (splitmix64).
 pub struct Draw {
     state: u64,
-    /// Whether the case has a lock without a lease of its own.
+    /// Whether the case already has a lock request without a lease.
     anonymous: bool,
 }
 
@@ -52,7 +52,7 @@ impl Draw {
         self.next() % bound
     }
 
-    /// True this often in a hundred.
+    /// Returns true with the given probability.
     pub fn chance(&mut self, percent: u64) -> bool {
         self.below(100) < percent
     }
@@ -77,7 +77,7 @@ impl Draw {
         Bytes::from_static(self.pick(&VALUES))
     }
 
-    /// A key and the end of a range.
+    /// Returns a key and a range end.
     pub fn range(&mut self) -> (Bytes, Bytes) {
         let key = self.key();
         let end = match self.below(12) {
@@ -86,13 +86,13 @@ impl Draw {
             6 => return (Bytes::from_static(b"\0"), Bytes::from_static(b"\0")),
             7 | 8 => return (Bytes::from_static(b"a"), Bytes::from_static(b"n")),
             9 => [&key[..], b"\0"].concat().into(),
-            // Often an empty one.
+            // This range is often empty.
             _ => self.key(),
         };
         (key, end)
     }
 
-    /// 0, negative, compacted, of the case, of the future.
+    /// Returns a revision that is zero, negative, compacted, within the case, or in the future.
     fn revision(&mut self, percent: u64) -> i64 {
         if !self.chance(percent) {
             return 0;
@@ -107,7 +107,7 @@ impl Draw {
         }
     }
 
-    /// Of the leases 1 to 4, which may be granted or not, and sometimes none.
+    /// Returns one of the leases 1 to 4, which may not be granted, or sometimes none.
     fn lease(&mut self) -> i64 {
         self.pick(&[0, 1, 1, 2, 2, 3, 4])
     }
@@ -128,7 +128,7 @@ impl Draw {
             } else {
                 self.pick(&[0, 0, 1, 2])
             },
-            // An undefined one kills the reference.
+            // An undefined sort target crashes etcd.
             sort_target: self.pick(&[0, 0, 0, 1, 2, 3, 4]),
             serializable: self.chance(20),
             keys_only: self.chance(15),
@@ -142,7 +142,7 @@ impl Draw {
 
     fn put(&mut self) -> PutRequest {
         let (ignore_value, ignore_lease) = (self.chance(10), self.chance(10));
-        // Rightly used most of the time.
+        // Use these flags correctly most of the time.
         let value = if ignore_value && self.chance(80) {
             Bytes::new()
         } else {
@@ -170,7 +170,7 @@ impl Draw {
 
     fn compare(&mut self) -> Compare {
         let target = self.pick(&[0, 1, 2, 3, 4]);
-        // Sometimes not what the target says.
+        // Sometimes the union does not match the target.
         let union = if self.chance(4) {
             self.pick(&[0, 1, 2, 3, 4, UNDEFINED])
         } else {
@@ -213,7 +213,7 @@ impl Draw {
 
     fn ops(&mut self, depth: u64) -> Vec<RequestOp> {
         if depth > 0 && self.chance(1) {
-            // At the limit, and one above it.
+            // Around the limit.
             let count = OPERATIONS - 1 + self.up_to(2);
             let read = RequestOp {
                 request: Some(Request::RequestRange(RangeRequest {
@@ -243,7 +243,7 @@ impl Draw {
         WatchCreateRequest {
             key,
             range_end,
-            // The distant future is no watch that progress waits for.
+            // Progress requests would not wait for a watch in the distant future.
             start_revision: self.revision(60).min(BEGINNING + 40),
             progress_notify: self.chance(20),
             filters: match self.below(10) {
@@ -265,7 +265,7 @@ impl Draw {
     fn lease_step(&mut self) -> Step {
         let lease = self.pick(&[1, 1, 2, 2, 3, 4]);
         match self.below(12) {
-            // The ids are those of no other case's leases, which are gone by then.
+            // Fixed IDs do not clash, since the leases of earlier cases have been revoked.
             0..=4 => Step::Grant {
                 lease,
                 id: match lease {
@@ -291,19 +291,18 @@ impl Draw {
     }
 
     fn contest_step(&mut self) -> Step {
-        // Locks and campaigns of few names and leases, so that they go on from each
-        // other; sometimes of the other's.
+        // Use few names and leases so that steps interact. Locks and elections sometimes share one.
         let locks = self.chance(50);
         let name = match self.below(10) {
             0..=6 => if locks { "m" } else { "e" }.into(),
             _ => Bytes::from_static(self.pick(&NAMES)),
         };
-        // Of ids that are chosen: keys have them in their names, and an order.
+        // Only leases with fixed IDs, because the ID is part of the key and affects key order.
         let lease = self.pick(&[1, 1, 1, 2, 2, 2, 3]);
         let value = self.value();
         let later = self.pick(&[0, 0, 0, 0, 1, -1]);
         match self.below(12) {
-            // The server makes its lease; one in a case, for the order again.
+            // The server picks the lease ID. Allow only one per case, again because of key order.
             0 if locks && !std::mem::replace(&mut self.anonymous, true) => Step::Lock {
                 name: "anonymous".into(),
                 lease: 0,
@@ -312,7 +311,7 @@ impl Draw {
                 name: "anonymous".into(),
                 lease: 0,
             },
-            // A leader that is nobody.
+            // Resign without a leader key.
             7 if !locks && self.chance(10) => Step::Resign {
                 name,
                 lease: 0,
@@ -347,7 +346,7 @@ impl Draw {
 
     fn step(&mut self, kind: Kind) -> Step {
         let stream = self.up_to(1);
-        // Every case has its emphasis, and something of the rest.
+        // Each case favors one kind of step and mixes in the others.
         let kind = if self.chance(70) {
             kind
         } else {
@@ -387,7 +386,7 @@ impl Draw {
     }
 }
 
-/// What a case is mostly about.
+/// The kind of step that a case favors.
 #[derive(Clone, Copy, Debug)]
 enum Kind {
     Kv,
@@ -401,13 +400,13 @@ impl Kind {
     const ALL: [Self; 5] = [Self::Kv, Self::Txn, Self::Lease, Self::Watch, Self::Contest];
 }
 
-/// The case of a seed.
+/// Generates the case for `seed`.
 pub fn case(seed: u64) -> Vec<Step> {
     let mut draw = Draw::new(seed);
     let kind = draw.pick(&Kind::ALL);
     let mut steps = Vec::new();
     if matches!(kind, Kind::Lease | Kind::Contest) {
-        // Leases to work with.
+        // Grant some leases first.
         for (lease, id) in [(1, 0x6c01), (2, 0x6c02_0000_0000), (4, 0)] {
             steps.push(Step::Grant {
                 lease,

@@ -1,5 +1,5 @@
-//! Etcd's Go client, with its locks, elections and recipes: the program in `go/` prints the
-//! same on the reference and on Conclave.
+//! Tests etcd's Go client, including its locks, elections and recipes. The program in `go/` must
+//! print the same output against etcd and Conclave.
 
 use std::{
     path::Path,
@@ -14,7 +14,7 @@ use crate::{
     support::{Cluster, Directory, Process},
 };
 
-/// `.ci/etcd` builds it.
+/// Built by `.ci/etcd`.
 const PROGRAM: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/../../target/tools/etcd-3.7/go-client"
@@ -35,7 +35,7 @@ async fn printed(endpoints: &[String]) -> String {
     printed_with(endpoints, &Variables::new()).await
 }
 
-/// With servers that serve, and variables that say how to be let in.
+/// Runs the program against available servers, with credentials in `variables`.
 pub async fn printed_with(endpoints: &[String], variables: &Variables) -> String {
     let directory = Directory::new("go-client");
     let mut command = Command::new(PROGRAM);

@@ -1,5 +1,4 @@
-//! The etcd v3 API of the built binary: against the reference, request by request,
-//! and with the tools that were made for etcd.
+//! Tests the binary's etcd v3 API, by comparing it with etcd and by running etcd's tools on it.
 
 #![expect(
     clippy::unwrap_used,
@@ -36,8 +35,7 @@ mod support;
 
 use std::time::{Duration, Instant};
 
-/// Tries until there is something, for what takes a millisecond; none after a while
-/// in which it would have come.
+/// Polls `attempt` every millisecond until it returns a value. Returns `None` on timeout.
 async fn soon<T, F: Future<Output = Option<T>>>(mut attempt: impl FnMut() -> F) -> Option<T> {
     let until = Instant::now() + support::PATIENCE / 10;
     loop {

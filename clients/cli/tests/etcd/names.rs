@@ -1,6 +1,5 @@
-//! What differs between two servers that behave the same: ids, terms, and where
-//! revisions begin. Both ways: a case's numbers become a server's in requests, and a
-//! server's become the case's in answers.
+//! Normalizes what differs between two equivalent servers: IDs, terms and the base revision.
+//! Requests map a case's numbers to the server's, and responses map them back.
 
 use std::collections::BTreeMap;
 
@@ -25,20 +24,20 @@ use conclave_proto::etcd::{
 
 use crate::step::BEGINNING;
 
-/// Shown for a lease that the case has no number for.
+/// Stands for a lease that has no number in the case.
 const UNKNOWN: i64 = -1;
 
-/// What one server calls the things of a case.
+/// Maps a case's revisions and leases to those of one server.
 #[derive(Clone, Debug, Default)]
 pub struct Names {
-    /// Its revision at the beginning of the case.
+    /// The server's revision at the start of the case.
     pub beginning: i64,
-    /// Leases of the case, with the server's ids.
+    /// The server's ID for each lease of the case.
     pub leases: BTreeMap<i64, i64>,
 }
 
 impl Names {
-    /// A revision for a request.
+    /// Maps a case revision to the server's.
     pub fn revision(&self, revision: i64) -> i64 {
         if (1..1000).contains(&revision) {
             self.beginning + revision - BEGINNING
@@ -47,7 +46,7 @@ impl Names {
         }
     }
 
-    /// A lease for a request: one never granted has an id that no server makes.
+    /// Maps a case lease to the server's ID. An ungranted lease gets an ID that no server picks.
     pub fn lease(&self, lease: i64) -> i64 {
         const NOBODYS: i64 = 0x1234_0000;
         match lease {
@@ -56,7 +55,7 @@ impl Names {
         }
     }
 
-    /// The key that a contender has: etcd prints ids as Go does, with a sign.
+    /// Returns a contender's key. etcd formats the ID as Go does, in signed hex.
     pub fn contender(&self, name: &[u8], lease: i64) -> Bytes {
         let id = self.lease(lease);
         let sign = if id < 0 { "-" } else { "" };
@@ -78,7 +77,7 @@ impl Names {
         *id = known.map_or(UNKNOWN, |(lease, _)| *lease);
     }
 
-    /// A contender's key has its lease's id in it.
+    /// Normalizes the lease ID within a contender's key.
     fn shown_key(&self, key: &mut Bytes) {
         const SHORTEST_MADE: usize = 12;
         let text = String::from_utf8_lossy(key);
@@ -95,7 +94,7 @@ impl Names {
         }
     }
 
-    /// A request that carries revisions or leases.
+    /// Maps the revisions in a range request.
     pub fn range(&self, request: &mut RangeRequest) {
         for revision in [
             &mut request.revision,
@@ -137,7 +136,7 @@ impl Names {
     }
 }
 
-/// An answer in which only that is left in which servers may not differ.
+/// A response that can be normalized, leaving only the parts on which servers must agree.
 pub trait Shown {
     fn shown(&mut self, names: &Names);
 }
@@ -160,7 +159,7 @@ impl<T: Shown> Shown for Vec<T> {
 
 impl Shown for ResponseHeader {
     fn shown(&mut self, names: &Names) {
-        // Only whether they are there.
+        // Compare only whether they are set.
         self.cluster_id = self.cluster_id.min(1);
         self.member_id = self.member_id.min(1);
         self.raft_term = self.raft_term.min(1);
@@ -196,7 +195,7 @@ impl Shown for ResponseOp {
     }
 }
 
-/// Answers of which the header and some parts are shown like that.
+/// Implements `Shown` by normalizing the header and the listed fields.
 macro_rules! shown {
     ($($answer:ty: $($part:ident),*;)*) => {
         $(impl Shown for $answer {
@@ -239,7 +238,7 @@ shown! {
 impl Shown for AuthRoleGetResponse {
     fn shown(&mut self, names: &Names) {
         self.header.shown(names);
-        // etcd has them in the order of their keys alone.
+        // etcd sorts permissions by key only.
         self.perm
             .sort_by(|a, b| (&a.key, &a.range_end).cmp(&(&b.key, &b.range_end)));
     }
@@ -269,7 +268,7 @@ impl Shown for LeaseKeepAliveResponse {
 
 impl Shown for LeaseTimeToLiveResponse {
     fn shown(&mut self, names: &Names) {
-        /// How much of a lease may be over, in seconds, since the case began.
+        /// How many seconds of the TTL may have elapsed since the case started.
         const OVER: i64 = 60;
         self.header.shown(names);
         names.shown_lease(&mut self.id);
@@ -279,7 +278,7 @@ impl Shown for LeaseTimeToLiveResponse {
         for key in &mut self.keys {
             names.shown_key(key);
         }
-        // In no order.
+        // The order is unspecified.
         self.keys.sort();
     }
 }
@@ -290,7 +289,7 @@ impl Shown for LeaseLeasesResponse {
         for lease in &mut self.leases {
             names.shown_lease(&mut lease.id);
         }
-        // By the time that is left, which two servers do not share.
+        // The list is ordered by remaining time, which differs between servers.
         self.leases.sort_by_key(|lease| lease.id);
     }
 }
@@ -313,7 +312,7 @@ impl Shown for LeaderKey {
 impl Shown for HashKvResponse {
     fn shown(&mut self, names: &Names) {
         self.header.shown(names);
-        // Over each server's own storage: members compare it with each other.
+        // The hash depends on the storage format. Only members of one cluster compare it.
         self.hash = self.hash.min(1);
         names.shown_revision(&mut self.compact_revision);
         names.shown_revision(&mut self.hash_revision);

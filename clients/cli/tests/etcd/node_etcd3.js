@@ -1,10 +1,10 @@
-// The npm package etcd3 against the servers at argv[2]: what programs do with it.
+// Exercises the npm package etcd3 against the servers at argv[2].
 
 const assert = require('assert');
 const fs = require('fs');
 const { Election, Etcd3, EtcdLockFailedError } = require('etcd3');
 
-// The package has the names for TypeScript alone.
+// The package exports this enum only to TypeScript.
 const SERIALIZABLE = 1;
 
 const { ETCDCTL_CACERT, ETCDCTL_CERT, ETCDCTL_KEY, ETCDCTL_USER } = process.env;
@@ -56,7 +56,7 @@ async function transactions() {
   assert.equal(second.succeeded, false);
   assert.equal(second.responses[0].response_range.kvs[0].value.toString(), '2');
 
-  // All of them read, and write one more, at once.
+  // Increment one key from concurrent transactions.
   const add = () => client.stm({ retries: 100, isolation: SERIALIZABLE })
     .transact(async (tx) => tx.put('sum').value((await tx.get('sum').number() || 0) + 1));
   await Promise.all(Array.from({ length: 10 }, add));
@@ -66,7 +66,7 @@ async function transactions() {
 async function leases() {
   const lease = client.lease(2);
   await lease.put('l').value('x');
-  // It is kept alive.
+  // The client keeps the lease alive.
   await new Promise((resolve) => setTimeout(resolve, 3000));
   assert.equal(await client.get('l').string(), 'x');
   await lease.revoke();
@@ -103,7 +103,7 @@ async function watches() {
   assert.equal((await event(past, 'put')).mod_revision, header.revision);
   await past.cancel();
 
-  // Another member may hear of the compaction later, and still have what is asked for.
+  // Use one member: another may apply the compaction later and still serve the old revision.
   const one = new Etcd3({ hosts: hosts[0], ...secrets });
   const newest = (await one.put('w/1').value('b')).header.revision;
   await one.kv.compact({ revision: newest });
@@ -143,11 +143,11 @@ async function cluster() {
 
 (async () => {
   for (const part of [keys, transactions, leases, locks, watches, elections]) await part();
-  // The package makes these calls without its user.
+  // The package sends these calls without credentials.
   if (!secrets) await cluster();
   client.close();
   console.log('done');
-  // The package may keep the process for much longer.
+  // The package may otherwise keep the process alive for a long time.
   process.exit();
 })().catch((error) => {
   console.error(error);

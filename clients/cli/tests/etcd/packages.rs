@@ -1,5 +1,5 @@
-//! What is made for etcd in Python and JavaScript, with a script for each: on the reference,
-//! which says that the script wants no more than etcd does, and on Conclave.
+//! Tests Python and JavaScript packages written for etcd, with one script each. The scripts run on
+//! Conclave, and on etcd to confirm that they expect only etcd's behavior.
 
 use std::{
     path::Path,
@@ -15,12 +15,12 @@ use crate::{
 };
 
 pub struct Package {
-    /// What runs the script.
+    /// The interpreter.
     runs: &'static str,
-    /// Makes it import the package, and end well if that is there.
+    /// Interpreter arguments that succeed if the package can be imported.
     import: [&'static str; 2],
     script: &'static str,
-    /// Where it is from.
+    /// Where to get the package.
     source: &'static str,
 }
 
@@ -31,7 +31,7 @@ pub const ETCD3: Package = Package {
     source: "Debian: python3-etcd3",
 };
 
-/// Its access to etcd alone: nothing here needs a PostgreSQL.
+/// Only Patroni's etcd layer is tested, so PostgreSQL is not needed.
 pub const PATRONI: Package = Package {
     runs: concat!(
         env!("CARGO_MANIFEST_DIR"),
@@ -86,7 +86,7 @@ impl Package {
         self.run_with(directory, endpoints, &Variables::new()).await;
     }
 
-    /// With servers that serve, and variables that say how to be let in.
+    /// Runs the script against available servers, with credentials in `variables`.
     pub async fn run_with(&self, directory: &Path, endpoints: &[String], variables: &Variables) {
         let mut command = self.command();
         command

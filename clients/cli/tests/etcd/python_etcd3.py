@@ -1,4 +1,4 @@
-"""The Python package etcd3 against the server at argv[1]: what programs do with it."""
+"""Exercises the Python package etcd3 against the server at argv[1]."""
 
 import os
 import sys
@@ -96,7 +96,7 @@ check(other.release(), "release")
 check(client.status().leader is not None, "status")
 check(len(list(client.members)) == 1, "members")
 check(list(client.list_alarms()) == [], "alarms")
-# The package makes this call without its user.
+# The package sends this call without credentials.
 check(secrets or client.hash() is not None, "hash")
 client.compact(client.put("c", "1").header.revision)
 client.defragment()

@@ -1,5 +1,5 @@
-"""gRPC's C core, on which clients in Python, C++, Ruby and PHP are built, with several
-addresses at once, and with requests that it compresses."""
+"""Tests multiple addresses and compressed requests with gRPC's C core, which underlies the
+Python, C++, Ruby and PHP clients."""
 
 import json
 import os
@@ -12,14 +12,14 @@ import grpc
 
 
 def call(channel, method, request, **options):
-    """Messages go as bytes, so that nothing has to be generated."""
+    """Makes a unary call with raw bytes, so that no generated code is needed."""
     return channel.unary_unary(f"/etcdserverpb.{method}")(
         request, timeout=10, wait_for_ready=True, **options
     )
 
 
 def text(number, value):
-    """A field of a message that is a text."""
+    """Encodes a length-delimited protobuf field."""
     return bytes([number << 3 | 2, len(value)]) + value
 
 
@@ -28,18 +28,18 @@ def connect(target):
         return grpc.insecure_channel(target)
     authority, certificate, key = (Path(file).read_bytes() for file in secrets)
     credentials = grpc.ssl_channel_credentials(authority, key, certificate)
-    # With several addresses, no name is that of a server.
+    # A target with several addresses is not a server's name.
     options = [("grpc.ssl_target_name_override", "127.0.0.1")]
     return grpc.secure_channel(target, credentials, options)
 
 
 def log_in(channel):
-    """The metadata of a user's calls."""
+    """Authenticates, and returns the metadata for later calls."""
     if not secrets:
         return ()
     user, password = os.environ["ETCDCTL_USER"].encode().split(b":")
     answer = call(channel, "Auth/Authenticate", text(1, user) + text(2, password))
-    # The header, and then the token.
+    # Skip the header. The token follows it.
     rest = answer[2 + answer[1] :]
     return (("token", rest[2 : 2 + rest[1]].decode()),)
 
@@ -54,9 +54,9 @@ if secrets:
 url = f"{scheme}://{addresses[0]}/version"
 with urllib.request.urlopen(url, timeout=10, context=context) as answer:
     _, minor, _ = json.load(answer)["etcdserver"].split(".")
-# More than once, since only the first call sends its headers in full.
+# Call twice, since only the first call sends its headers in full.
 compressions = 2 * [grpc.Compression.NoCompression]
-# etcd refuses compressed requests up to 3.4.
+# etcd 3.4 and earlier reject compressed requests.
 if int(minor) > 4:
     compressions += 2 * [grpc.Compression.Gzip]
 targets = [addresses[0], "ipv4:" + ",".join(addresses)]

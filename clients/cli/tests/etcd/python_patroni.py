@@ -1,4 +1,4 @@
-"""Patroni's access to etcd with the servers at argv[1]: what its members ask for."""
+"""Exercises Patroni's etcd layer against the servers at argv[1], as its members use it."""
 
 import os
 import sys
@@ -34,7 +34,7 @@ def check(holds, what):
 
 
 def soon(what, holds):
-    """What members know of each other comes to them by a watch."""
+    """Polls a condition, because members learn about each other through a watch."""
     until = time.monotonic() + PATIENCE
     while not holds():
         check(time.monotonic() < until, what)
@@ -45,7 +45,7 @@ a, b = member("a"), member("b")
 cluster = a.get_cluster()
 check(cluster.is_empty() or cluster.leader is None, "a new cluster")
 
-# Who begins, and who is there.
+# Initialization and membership.
 check(a.initialize(create_new=True, sysid="1"), "initialize")
 check(not b.initialize(create_new=True, sysid="2"), "initialize twice")
 for dcs, name in ((a, "a"), (b, "b")):
@@ -53,7 +53,7 @@ for dcs, name in ((a, "a"), (b, "b")):
 soon("b knows both", lambda: {m.name for m in b.get_cluster().members} == {"a", "b"})
 check(b.get_cluster().initialize == "1", "the system's id")
 
-# One leads, and says how far it is.
+# One member becomes the leader and publishes its LSN.
 check(a.attempt_to_acquire_leader(), "the first to lead")
 check(not b.attempt_to_acquire_leader(), "a second leader")
 soon("a sees that it leads", lambda: a.get_cluster().leader)
@@ -61,7 +61,7 @@ check(a.update_leader(a.get_cluster(), 4711, {"slot": 1}, {"a": "url"}), "update
 soon("b sees how far a is", lambda: b.get_cluster().status.last_lsn == 4711)
 check(b.get_cluster().leader.name == "a", "the leader")
 
-# Configuration and state, each changed only by who knows it.
+# Configuration and state. Updates require the current version.
 check(a.set_config_value('{"ttl":30}'), "set_config_value")
 soon("b has the configuration", lambda: b.get_cluster().config)
 version = b.get_cluster().config.version
@@ -78,7 +78,7 @@ check(sync, "set_sync_state_value")
 check(not b.delete_sync_state("1"), "an old version of the synchronous state")
 check(b.delete_sync_state(sync), "delete_sync_state")
 
-# Who waits is woken when nobody leads.
+# A waiting member is woken when the leader key is deleted.
 soon("b hears of the leader", lambda: b.get_cluster().leader)
 b.event.clear()
 woken = []
@@ -91,8 +91,8 @@ soon("b sees that nobody leads", lambda: not b.get_cluster().leader)
 check(b.attempt_to_acquire_leader(), "the next to lead")
 check(not a.attempt_to_acquire_leader(), "the one before")
 
-# A lease that is gone takes the leader's key along; its owner finds out, and has both
-# made anew: when it takes the lead, and when it goes on to lead.
+# Revoking the lease deletes the leader key. Its owner notices and recreates both, whether
+# it is acquiring or renewing leadership.
 def revoke_leader():
     soon("b knows its lease", lambda: b.get_cluster().leader)
     cluster = b.get_cluster()
@@ -107,7 +107,7 @@ check(b.update_leader(revoke_leader(), 4712), "to lead on with a new lease")
 soon("a sees it", lambda: a.get_cluster().leader)
 check(a.get_cluster().leader.name == "b", "the leader that goes on")
 
-# A member that renews no more goes by itself.
+# A member that stops renewing expires.
 brief = member("brief", 2)
 check(brief.touch_member({"conn_url": "postgres://brief", "state": "running"}), "touch_member")
 soon("a sees it", lambda: "brief" in {m.name for m in a.get_cluster().members})

@@ -1,4 +1,4 @@
-//! The reference: etcd as Debian packages it, or a newer one.
+//! Runs the reference server: Debian's etcd, or a newer version.
 
 use std::process::{Command, Stdio};
 
@@ -7,15 +7,15 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::support::eventually;
 
-/// For which the known differences hold.
+/// The versions for which the known differences are valid.
 const VERSIONS: [&str; 3] = ["3.4.", "3.5.", "3.7."];
 
-/// Whether the reference is installed; says so if it is not.
+/// Returns whether etcd is installed. Prints a skip notice if not.
 pub fn installed() -> bool {
     version().is_some()
 }
 
-/// Which of the versions is installed; says so if it is none.
+/// Returns the installed etcd version. Prints a skip notice if it is missing or unsupported.
 pub fn version() -> Option<&'static str> {
     let [server, client] = [("etcd", "--version"), ("etcdctl", "version")].map(|(program, ask)| {
         let reported = Command::new(program)
@@ -37,7 +37,7 @@ pub fn version() -> Option<&'static str> {
     known
 }
 
-/// A connection to a server that answers reads.
+/// Connects to a server and waits until it serves reads.
 pub async fn serving(endpoint: &str) -> Channel {
     let channel = Endpoint::from_shared(format!("http://{endpoint}"))
         .unwrap()
@@ -47,7 +47,7 @@ pub async fn serving(endpoint: &str) -> Channel {
     channel
 }
 
-/// Waits until a server answers reads.
+/// Waits until a server serves reads.
 pub async fn serves(channel: &Channel) {
     eventually("a server that serves", || async {
         let range = RangeRequest {

@@ -1,5 +1,5 @@
-//! Users, roles and permissions of a case. The requests of a case are those of [`USER`], whom
-//! etcd and Conclave know by the name in his certificate; this is what gives and takes his rights.
+//! Generates the steps of a case that change users, roles and permissions. The other requests run
+//! as [`USER`], whom etcd and Conclave identify by client certificate.
 
 use std::path::Path;
 
@@ -28,7 +28,7 @@ use crate::{
 
 pub const USER: &str = "ann";
 pub const ROOT: &str = "root";
-/// With what a case cannot do without; it leaves this role alone.
+/// The role with the permissions that the harness needs. Cases never modify it.
 const KEPT: &str = "kept";
 const USERS: [&str; 5] = [USER, USER, "bob", "bob", "nobody"];
 const ROLES: [&str; 5] = ["r1", "r1", "r1", "r2", "none"];
@@ -127,10 +127,10 @@ fn grant(role: &str, kind: Type, key: Bytes, range_end: Bytes) -> Call {
     })
 }
 
-/// The case, with changes of rights among its steps: some before the first one, so that most
-/// of the others are allowed.
+/// Interleaves permission changes with a case. Most cases start with a broad grant, so that most of
+/// their steps are allowed.
 pub fn add_to(case: &[Step], seed: u64) -> Vec<Step> {
-    /// So that the draws are not those of the case itself.
+    /// Makes the random sequence differ from that of the case itself.
     const OTHER: u64 = 0x5ec0_0bad;
     let mut draw = Draw::new(seed ^ OTHER);
     let mut steps = Vec::new();
@@ -150,7 +150,7 @@ pub fn add_to(case: &[Step], seed: u64) -> Vec<Step> {
     steps
 }
 
-/// As this user, by certificate.
+/// Connects with the client certificate of `user`.
 pub fn connection(endpoint: &str, certificates: &Path, user: &str) -> Channel {
     let file = |name: &str| std::fs::read(certificates.join(name)).unwrap();
     let tls = ClientTlsConfig::new()
@@ -164,7 +164,7 @@ pub fn connection(endpoint: &str, certificates: &Path, user: &str) -> Channel {
     endpoint.tcp_nodelay(true).connect_lazy()
 }
 
-/// Has a new server ask for users.
+/// Enables authentication on a new server.
 pub async fn enable(root: &Channel) {
     serves(root).await;
     let mut auth = AuthClient::new(root.clone());
@@ -177,7 +177,7 @@ pub async fn enable(root: &Channel) {
     auth.auth_enable(AuthEnableRequest {}).await.unwrap();
 }
 
-/// Users and roles as each case finds them.
+/// Resets users and roles for a new case.
 pub async fn begin(root: &Channel) {
     let mut auth = AuthClient::new(root.clone());
     let users = auth.user_list(AuthUserListRequest {}).await.unwrap();
@@ -212,7 +212,7 @@ pub async fn begin(root: &Channel) {
     }
 }
 
-/// Where Conclave means to answer otherwise, beside [`crate::differences`].
+/// Intentional differences in authorization, in addition to [`crate::differences`].
 pub const KNOWN: &[Known] = &[
     Known {
         name: "a watch whose user loses his rights",
@@ -288,7 +288,7 @@ pub const KNOWN: &[Known] = &[
 
 const DENIED: &str = "etcdserver: permission denied";
 
-/// Whether a request names a range that ends before it begins.
+/// Returns whether a request has a range whose end is not after its start.
 fn has_empty_range(step: &Step) -> bool {
     let is_empty = |key: &Bytes, end: &Bytes| !end.is_empty() && end != "\0" && end <= key;
     match step {

@@ -1,6 +1,6 @@
-//! Runs the commands of `docs/operating/members.md` and `docs/operating/backup.md` as they stand there. A machine is a
-//! folder and two ports here, `systemctl stop` a signal, and `systemctl start` a server on the data
-//! directory of the shipped unit.
+//! Runs the commands in `docs/operating/members.md` and `docs/operating/backup.md` as written. A
+//! machine is simulated by a directory and two ports, `systemctl stop` by a signal, and `systemctl
+//! start` by a server on the data directory of the shipped unit.
 
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
@@ -27,7 +27,7 @@ struct Machines {
     servers: BTreeMap<&'static str, Process>,
     clients: Vec<u16>,
     peers: Vec<u16>,
-    /// As `NAME:PASSWORD`, once the cluster asks for one.
+    /// `NAME:PASSWORD`, once authentication is enabled.
     user: &'static str,
     directory: Directory,
 }
@@ -43,7 +43,7 @@ impl Machines {
         })
     }
 
-    /// Three members with one key.
+    /// Starts three members and writes one key.
     async fn three() -> Option<Self> {
         let mut machines = Self::new()?;
         // As systemd does for a unit with DynamicUser=.
@@ -59,7 +59,7 @@ impl Machines {
         Some(machines)
     }
 
-    /// Runs the commands below a heading.
+    /// Runs the commands under a heading.
     async fn follow(&mut self, heading: &str) {
         let heading = format!("\n## {heading}\n");
         let (_, section) = PAGES.iter().find_map(|it| it.split_once(&heading)).unwrap();
@@ -153,7 +153,7 @@ impl Machines {
         .kvs
     }
 
-    /// Waits until these are the voters, and sees that the key is there.
+    /// Waits until `names` are the voters, and asserts that the key exists.
     async fn have(&self, names: &[&str]) {
         eventually(&format!("the members {names:?}"), || async {
             let all = self.client_as("").members().list().await.ok()?;
@@ -196,13 +196,13 @@ async fn a_member_moves_and_a_learner_is_promoted() {
     };
     machines.follow("Change an address").await;
     machines.follow("Add a learner").await;
-    // Both are needed for a majority now.
+    // A majority now needs both the moved member and the promoted one.
     machines.servers.remove("a");
     machines.have(&["a", "b", "c", "d"]).await;
 }
 
 #[tokio::test]
-async fn a_survivor_goes_on_alone_behind_a_gateway() {
+async fn a_survivor_continues_alone_behind_a_gateway() {
     let Some(mut machines) = Machines::three().await else {
         return;
     };
@@ -236,7 +236,7 @@ async fn etcdctl_adds_a_member() {
     }
 }
 
-/// 100,000 keys, some on leases, some written twice and some deleted before; and two users.
+/// Writes 100,000 keys, some leased, overwritten or previously deleted, and adds two users.
 async fn fill(client: &Client) {
     let kv = client.kv();
     for round in 0..105 {
@@ -280,7 +280,7 @@ async fn fill(client: &Client) {
     users.enable().await.unwrap();
 }
 
-/// Compares all keys, tries rights and a lease, and returns a new revision.
+/// Verifies all keys, permissions and a lease, and returns a new revision.
 async fn assert_moved(machines: &Machines, keys: &[KeyValue]) -> i64 {
     let found = machines.keys().await;
     assert_eq!(found.len(), keys.len());

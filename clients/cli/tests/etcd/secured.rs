@@ -1,4 +1,4 @@
-//! What is made for etcd, with servers that have TLS and users.
+//! Tests etcd's tools and clients against servers with TLS and authentication.
 
 use std::{path::Path, process::Command};
 
@@ -13,7 +13,7 @@ use crate::{
     support::{Cluster, Directory, eventually},
 };
 
-/// The options of `etcdctl` as variables. Our scripts for other clients read the same.
+/// Returns `etcdctl` options as environment variables. The other client scripts read them too.
 fn variables(files: &Path) -> Variables {
     let file = |name: &str| files.join(name).display().to_string();
     vec![
@@ -24,7 +24,7 @@ fn variables(files: &Path) -> Variables {
     ]
 }
 
-/// Waits until the servers serve, and has them ask for users.
+/// Waits until the servers are available, then enables authentication.
 async fn add_users(shell: &Shell) {
     eventually("a server that serves", || async {
         let ended = shell.start("get a", "").ended().await;
@@ -66,7 +66,7 @@ async fn etcdctl_sees_no_difference_with_tls_and_users() {
         let (cluster, files) = secure("secured-conclave", 1).await;
         let mut ours = Shell::with("secured-ours", &cluster.endpoints(), variables(&files));
         tokio::join!(add_users(&theirs), add_users(&ours));
-        // Older ones ask for the members without their user, which servers refuse since 3.7.
+        // Older `etcdctl` lists members without credentials, which servers reject since 3.7.
         let works = |line: &&Line| version == "3.7." || !line.command().contains("--cluster");
         let script: Vec<Line> = script.iter().filter(works).copied().collect();
         found.extend(compare(name, &script, &mut theirs, &mut ours).await);

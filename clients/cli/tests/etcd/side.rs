@@ -1,5 +1,4 @@
-//! One of the two servers of a case: requests go to it, answers come back in the
-//! case's own names.
+//! One side of a differential test: sends requests to a server and normalizes its responses.
 
 use std::fmt::Debug;
 
@@ -22,23 +21,23 @@ use crate::{
     watching::{FENCE_KEY, Watching},
 };
 
-/// What a request led to: an answer or a status, in the case's names.
+/// A normalized response or error status.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Answer(pub String);
 
 pub struct Side {
     pub channel: Channel,
-    /// Of somebody who may do all: the same, if the server has no users.
+    /// A connection with all permissions. The same as `channel` if there are no users.
     pub root: Channel,
     pub has_users: bool,
     pub names: Names,
-    /// Changes every request before it is sent: a server that behaves otherwise.
+    /// A planted bug, which modifies each request before it is sent.
     pub plant: Option<fn(&mut Step)>,
     pub streams: [Option<Watching>; 2],
     pub contending: Contending,
 }
 
-/// An answer, or the status in its place, as it is compared.
+/// Normalizes a response or status for comparison.
 pub fn answer<T: Shown + Debug>(result: Result<Response<T>, Status>, names: &Names) -> Answer {
     match result {
         Ok(response) => {
@@ -67,7 +66,7 @@ impl Side {
         }
     }
 
-    /// Of a server that asks for users: the connections of one whose rights change, and of root.
+    /// Creates a side with authentication. `channel` belongs to the user whose permissions change.
     pub fn with_users(channel: Channel, root: Channel) -> Self {
         Self {
             contending: Contending::new(channel.clone(), root.clone()),
@@ -96,7 +95,7 @@ impl Side {
         KvClient::new(self.root.clone())
     }
 
-    /// Puts the fence's key; the revision of that.
+    /// Writes the fence key and returns the revision.
     async fn fence(&self) -> i64 {
         let put = PutRequest {
             key: Bytes::from_static(FENCE_KEY),
@@ -106,14 +105,13 @@ impl Side {
         response.header.unwrap().revision
     }
 
-    /// A server as each case finds it: no key but the fence's, and history compacted
-    /// up to now.
+    /// Resets the server for a new case: only the fence key exists, and history is compacted.
     pub async fn begin(&mut self) {
         if self.has_users {
             rights::begin(&self.root).await;
         }
         self.delete_all().await;
-        // Of the newest revision is a key that lives: nobody forgets that.
+        // The latest revision belongs to a live key, so no compaction can drop it.
         let revision = self.fence().await;
         let compact = CompactionRequest {
             revision,
@@ -141,8 +139,7 @@ impl Side {
         response.header.unwrap().revision
     }
 
-    /// Ends what the case has begun: waits for calls that nothing holds up any more,
-    /// revokes leases.
+    /// Cleans up after a case: unblocks and awaits pending calls, then revokes leases.
     pub async fn end(&mut self) {
         self.streams = [None, None];
         while !self.contending.ended() {
@@ -159,8 +156,7 @@ impl Side {
         }
     }
 
-    /// Waits until each stream has every event of the steps so far, unless its watch
-    /// is still catching up.
+    /// Waits until each stream has all events so far, except for watches that are catching up.
     pub async fn fenced(&self) {
         if self.streams.iter().all(Option::is_none) {
             return;
@@ -171,12 +167,12 @@ impl Side {
         }
     }
 
-    /// Whether a watch was created with a revision to start from.
+    /// Returns whether any watch was created with a start revision.
     pub fn may_be_parked(&self) -> bool {
         self.streams.iter().flatten().any(Watching::has_a_past)
     }
 
-    /// What has come on the streams.
+    /// Returns everything received on the watch streams.
     pub fn arrived(&self) -> Vec<String> {
         let mut all = Vec::new();
         for (number, stream) in self.streams.iter().enumerate() {
@@ -187,7 +183,7 @@ impl Side {
         all
     }
 
-    /// Sends a request, and says what came of it; also what other calls it ended.
+    /// Sends a request and returns its result, plus the results of calls that it unblocked.
     pub async fn perform(&mut self, step: &Step) -> Answer {
         let mut step = step.clone();
         if let Some(plant) = self.plant {
@@ -245,7 +241,7 @@ impl Side {
             }
             Step::Progress { stream } => {
                 let answer = match &self.streams[stream] {
-                    // Newer ones say nothing before a watch of the future has begun.
+                    // Newer etcd versions do not respond until a future watch has started.
                     Some(stream) if stream.begins_later() => None,
                     Some(stream) => stream.progress().await,
                     None => None,
@@ -340,7 +336,7 @@ impl Side {
         Answer(terse(&format!("{response:?}")))
     }
 
-    /// The keys of a contest, oldest first.
+    /// Returns the keys of the contenders for `name`, oldest first.
     pub async fn contenders(channel: &Channel, name: &[u8]) -> Vec<Bytes> {
         let prefix = [name, b"/"].concat();
         let end = [name, b"0"].concat();

@@ -1,9 +1,8 @@
-//! The requests of a case, as both servers get them.
+//! The requests of a test case, in a server-independent form.
 //!
-//! A case is written once and runs against any server: its revisions and leases are
-//! relative, and each side puts its own in (see [`crate::names::Names`]). A revision
-//! from 1 to 999 counts from the beginning of the case, which is 10; everything else
-//! is sent as it is. A lease is a number of the case, and 0 is none.
+//! Revisions and leases are relative, and each side substitutes its own (see
+//! [`crate::names::Names`]). Revisions from 1 to 999 are relative to the start of the case, which
+//! is 10; all others are sent unchanged. Leases are numbered per case, and 0 means none.
 
 use std::fmt::Write as _;
 
@@ -15,7 +14,7 @@ use conclave_proto::etcd::etcdserverpb::{
 
 use crate::rights::Call;
 
-/// The revision of a case's beginning, in the case's own count.
+/// The case-relative revision at which a case starts.
 pub const BEGINNING: i64 = 10;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -25,7 +24,7 @@ pub enum Step {
     Delete(DeleteRangeRequest),
     Txn(TxnRequest),
     Compact(CompactionRequest),
-    /// `id` 0: the server makes one.
+    /// If `id` is 0, the server picks one.
     Grant {
         lease: i64,
         id: i64,
@@ -34,7 +33,7 @@ pub enum Step {
     Revoke {
         lease: i64,
     },
-    /// All on one stream.
+    /// Renews all leases on one stream.
     KeepAlive {
         leases: Vec<i64>,
     },
@@ -58,7 +57,7 @@ pub enum Step {
         name: Bytes,
         lease: i64,
     },
-    /// Of the key that a lock of this name has with this lease.
+    /// Unlocks the key of the lock with this name and lease.
     Unlock {
         name: Bytes,
         lease: i64,
@@ -68,7 +67,7 @@ pub enum Step {
         lease: i64,
         value: Bytes,
     },
-    /// With the leader key of the campaign before, its revision increased.
+    /// Uses the leader key of the earlier campaign, with `later` added to its revision.
     Proclaim {
         name: Bytes,
         lease: i64,
@@ -83,7 +82,7 @@ pub enum Step {
     Leader {
         name: Bytes,
     },
-    /// The first answer of the stream, if there is a leader to be observed.
+    /// Reads the stream's first response, if there is a leader to observe.
     Observe {
         name: Bytes,
     },
@@ -94,7 +93,7 @@ pub enum Step {
     Members,
     Status,
     AuthStatus,
-    /// Of users, roles and permissions.
+    /// A call that manages users, roles or permissions.
     Rights {
         by: &'static str,
         call: Call,
@@ -102,8 +101,7 @@ pub enum Step {
 }
 
 impl Step {
-    /// Whether it needs every event of the steps before to have arrived, so that
-    /// its effect on them does not depend on time.
+    /// Returns whether all earlier events must arrive first, to keep this step deterministic.
     pub fn waits_for_events(&self) -> bool {
         matches!(
             self,
@@ -111,7 +109,7 @@ impl Step {
         )
     }
 
-    /// The same one revision earlier, for a case that has a write less.
+    /// Decrements the step's revision, for a case from which a write was removed.
     pub fn earlier(&mut self) {
         let revision = match self {
             Self::Compact(compact) => &mut compact.revision,
@@ -124,14 +122,14 @@ impl Step {
         }
     }
 
-    /// What kind of request it is.
+    /// Returns the name of the variant.
     pub fn name(&self) -> String {
         let debug = format!("{self:?}");
         let name = debug.split(|c: char| !c.is_alphanumeric()).next();
         name.unwrap_or_default().to_owned()
     }
 
-    /// The same with one part less, in every way there is.
+    /// Returns all variants of this step with one part removed.
     pub fn simpler(&self) -> Vec<Self> {
         match self {
             Self::Txn(txn) => simpler_txns(txn).into_iter().map(Self::Txn).collect(),
@@ -141,7 +139,7 @@ impl Step {
     }
 }
 
-/// A transaction and all that are in it.
+/// Returns a transaction and all transactions nested in it.
 pub fn with_nested(txn: &TxnRequest) -> Vec<&TxnRequest> {
     let mut all = vec![txn];
     for op in txn.success.iter().chain(&txn.failure) {
@@ -216,7 +214,7 @@ fn simpler_ops(op: &RequestOp) -> Vec<RequestOp> {
     requests.into_iter().map(op).collect()
 }
 
-/// A case for people to read: one request a line.
+/// Formats a case with one request per line.
 pub fn script(steps: &[Step]) -> String {
     let mut text = String::new();
     for step in steps {
@@ -225,7 +223,7 @@ pub fn script(steps: &[Step]) -> String {
     text
 }
 
-/// A debug print without the fields that have their default.
+/// Removes fields with default values from debug output.
 pub fn terse(debug: &str) -> String {
     const DEFAULTS: [&str; 5] = ["0", "false", "b\"\"", "[]", "None"];
     let mut text = debug.to_owned();

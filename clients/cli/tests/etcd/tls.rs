@@ -10,9 +10,9 @@ use crate::{
     support::{Directory, Process, conclave, conclave_at, ready},
 };
 
-/// Older versions are built with a Go that has other rules.
+/// Older etcd versions are built with a Go version that has different certificate rules.
 const TOOLS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/tools/etcd-3.7");
-/// What Conclave may reject although etcd accepts it, with the advice that it must log.
+/// Shapes that Conclave may reject although etcd accepts them, with the advice that it must log.
 const STRICTER: [(&str, &str); 3] = [
     ("key:rsa:1024", "RSA with 2048"),
     ("requireExplicitPolicy", "explicit policy; reissue it"),
@@ -158,7 +158,7 @@ impl Comparison {
     }
 }
 
-/// A certificate for each word, and one that has `m0.etcd` only as its common name.
+/// Returns one shape per SAN in `words`, and one with `m0.etcd` only as its common name.
 fn with_alternative_names(words: &str) -> Vec<String> {
     let leaves = words.split(' ').map(|it| format!("subjectAltName={it}"));
     let leaves = leaves.chain(["/CN=m0.etcd".to_owned()]);

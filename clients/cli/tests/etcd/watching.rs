@@ -1,4 +1,4 @@
-//! A watch stream of a case, and everything that has come on it.
+//! A test case's watch stream, and a record of everything received on it.
 
 use std::{
     collections::BTreeMap,
@@ -25,24 +25,23 @@ use crate::{
     step::terse,
 };
 
-/// The id of the watch that every stream begins with: an event of it tells that the
-/// stream has come so far.
+/// The ID of every stream's first watch. Its events show how far the stream has progressed.
 pub const FENCE: i64 = 7777;
-/// The key that it watches.
+/// The key that the fence watches.
 pub const FENCE_KEY: &[u8] = b"~fence";
 
-/// What has come, by watch, in order. Events are flat: how many revisions a response
-/// has depends on time.
+/// Everything received, by watch and in order. Events are flattened, because their batching into
+/// responses depends on timing.
 #[derive(Debug, Default)]
 pub struct Arrived {
     log: BTreeMap<i64, Vec<Line>>,
-    /// The responses that only answer requests, as they came.
+    /// Responses to requests, in order of arrival.
     controls: Vec<WatchResponse>,
     fenced: i64,
     ended: bool,
-    /// What no server may do.
+    /// Protocol violations.
     pub wrong: Vec<String>,
-    /// By watch, the revision of its newest event, and whether more of it must come.
+    /// For each watch, the revision of its latest event and whether more fragments must follow.
     newest: BTreeMap<i64, (i64, bool)>,
 }
 
@@ -55,13 +54,13 @@ enum Line {
 pub struct Watching {
     requests: mpsc::Sender<WatchRequest>,
     arrived: Arc<Mutex<Arrived>>,
-    /// The highest revision that a watch of it begins at.
+    /// The highest start revision of the stream's watches.
     last_start: AtomicI64,
     reader: JoinHandle<()>,
 }
 
 impl Watching {
-    /// A new stream with its fence.
+    /// Opens a stream and creates its fence watch.
     pub async fn open(channel: Channel) -> Self {
         let (requests, receiver) = mpsc::channel(64);
         let arrived = Arc::new(Mutex::new(Arrived::default()));
@@ -99,11 +98,11 @@ impl Watching {
         let request = WatchRequest {
             request_union: Some(union),
         };
-        // A stream that has ended takes nothing more, and has told so.
+        // Sending fails if the stream has ended, which the reader has already recorded.
         self.requests.send(request).await.ok();
     }
 
-    /// Asks, and waits for the answer; none if the stream is broken.
+    /// Sends a request and waits for its response. Returns `None` if the stream is broken.
     async fn answered(&self, union: RequestUnion) -> Option<WatchResponse> {
         let before = self.with(|arrived| arrived.controls.len());
         self.ask(union).await;
@@ -117,7 +116,7 @@ impl Watching {
         .flatten()
     }
 
-    /// Whether a watch may not have begun yet, as far as the fence tells.
+    /// Returns whether a watch may not have started yet, judging by the fence.
     pub fn begins_later(&self) -> bool {
         let last = self.last_start.load(Ordering::Relaxed);
         self.with(|arrived| last > arrived.fenced)
@@ -133,7 +132,7 @@ impl Watching {
         self.answered(RequestUnion::CreateRequest(create)).await
     }
 
-    /// Nothing answers if there is no such watch.
+    /// Cancels a watch. There is no response if the watch does not exist.
     pub async fn cancel(&self, id: i64) -> Option<WatchResponse> {
         let known = self.with(|arrived| arrived.is_there(id));
         let request = RequestUnion::CancelRequest(WatchCancelRequest { watch_id: id });
@@ -149,8 +148,7 @@ impl Watching {
         self.answered(request).await
     }
 
-    /// Waits until the event of the fence at this revision has come, unless it never
-    /// does.
+    /// Waits for the fence event at `revision`, or until a timeout.
     pub async fn fenced(&self, revision: i64) {
         soon(|| async {
             self.with(|arrived| (arrived.ended || arrived.fenced >= revision).then_some(()))
@@ -170,7 +168,7 @@ impl Drop for Watching {
 }
 
 impl Arrived {
-    /// Everything, in the case's names: by watch, in order.
+    /// Returns everything received, normalized, by watch and in order.
     pub fn shown(&self, names: &Names) -> Vec<String> {
         let mut all = Vec::new();
         for (id, log) in &self.log {
@@ -206,7 +204,7 @@ impl Arrived {
         let log = self.log.entry(id).or_default();
         if control {
             log.push(Line::Control(response.clone()));
-            // A watch behind the compacted revision ends unasked.
+            // Cancellation due to compaction is unsolicited, so it is no response to a request.
             if response.compact_revision == 0 {
                 self.controls.push(response);
             }
@@ -218,7 +216,7 @@ impl Arrived {
         log.extend(response.events.into_iter().map(Line::Event));
     }
 
-    /// What holds for every response, whatever was asked.
+    /// Checks the invariants that hold for every response.
     fn check(&mut self, response: &WatchResponse) {
         let id = response.watch_id;
         let header = response.header.as_ref().map_or(0, |header| header.revision);
@@ -235,7 +233,7 @@ impl Arrived {
         self.newest.insert(id, (newest, response.fragment));
     }
 
-    /// Whether there is a watch to cancel; also if a compaction has cancelled it.
+    /// Returns whether there is a watch to cancel, even one that a compaction has cancelled.
     fn is_there(&self, id: i64) -> bool {
         let of = |what: fn(&WatchResponse) -> bool| {
             let controls = self.controls.iter();

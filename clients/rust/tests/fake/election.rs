@@ -1,4 +1,4 @@
-//! The elections of the fake servers: a leader for each, and one history of all.
+//! The election service of the fake servers: one leader per election, and one shared history.
 
 use std::pin::Pin;
 
@@ -9,13 +9,13 @@ use tonic::{Request, Response, Status};
 
 use super::{Found, Holder, Server, Servers, State, key, number, refusal};
 
-/// Of all elections together.
+/// The state of all elections.
 #[derive(Debug, Default)]
 pub(crate) struct Elections {
     leaders: std::collections::BTreeMap<String, (Holder, v1::Leader)>,
     history: Vec<v1::ObserveResponse>,
     observers: Vec<Observer>,
-    /// Which server was asked, and what the observer had been told before.
+    /// The server index and `after_revision` of each `Observe` call.
     pub(crate) observed: Vec<(usize, u64)>,
 }
 
@@ -37,7 +37,7 @@ impl Elections {
             .retain(|observer| observer.sender.send(Ok(reported.clone())).is_ok());
     }
 
-    /// What was asked for with this number is given up, if it was granted.
+    /// Ends the leadership won by this request, if any.
     pub(super) fn withdraw(&mut self, revision: u64, session: i64, request: u64) {
         let before = self.leaders.len();
         self.leaders
@@ -56,7 +56,7 @@ impl Elections {
         self.leaders.get(name).map(|(_, leader)| leader)
     }
 
-    /// All values that were ever proclaimed, in order.
+    /// Returns all values ever proclaimed, in order.
     pub(crate) fn values(&self) -> Vec<String> {
         let leaders = self
             .history
@@ -69,7 +69,7 @@ impl Elections {
 }
 
 impl Servers {
-    /// Ends the streams of observers at a server.
+    /// Ends the observer streams of one server with `status`.
     pub(crate) fn end_observers(&self, index: usize, status: &Status) {
         let mut state = self.shared.state();
         state.elections.observers.retain(|observer| {
@@ -80,7 +80,7 @@ impl Servers {
         });
     }
 
-    /// Ends leadership without a word to the leader.
+    /// Ends a leadership without notifying the leader.
     pub(crate) fn usurp(&self, name: &str) -> Holder {
         let mut state = self.shared.state();
         state.last += 1;
@@ -92,7 +92,7 @@ impl Servers {
         holder
     }
 
-    /// Ends leadership, and tells the leader.
+    /// Ends a leadership and notifies the leader.
     pub(crate) fn depose(&self, name: &str) {
         let holder = self.usurp(name);
         let lost = v1::GrantLost {
@@ -114,7 +114,7 @@ impl Servers {
     }
 }
 
-/// The term, or `None` if the candidate must wait.
+/// Returns the term, or `None` if the candidate must wait.
 fn try_lead(state: &mut State, request: &v1::CampaignRequest) -> Result<Option<u64>, Status> {
     let number = number(request.number.as_ref());
     let leader = state.elections.leaders.get(&request.name);

@@ -1,5 +1,5 @@
-//! Servers that share one table of locks in memory and fail on command. They
-//! keep the letter of the schemas, and none of the promises.
+//! Fake servers that share an in-memory lock table and fail on demand. They implement the schemas,
+//! but none of the guarantees.
 
 #![allow(dead_code, reason = "each test file uses a part of it")]
 
@@ -34,10 +34,10 @@ use tokio_stream::{
 use tonic::{Code, Request, Response, Status, Streaming};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
-/// What goes wrong with the next lock call.
+/// A fault to inject into the next lock call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// It has its effect, and the connection breaks.
+    /// The call takes effect, and then the connection breaks.
     LoseAnswer,
 }
 
@@ -63,11 +63,11 @@ pub(crate) struct State {
     pub(crate) holders: BTreeMap<String, Holder>,
     pub(crate) cancelled: HashSet<(i64, u64)>,
     pub(crate) elections: election::Elections,
-    /// By session and number: released, resigned, proclaimed.
+    /// The session and request ID of each release, resign and proclaim, for deduplication.
     released: HashSet<(i64, u64)>,
 }
 
-/// All servers.
+/// A cluster of fake servers.
 pub(crate) struct Servers {
     shared: Arc<Shared>,
 }
@@ -87,7 +87,7 @@ struct Server {
 impl Servers {
     pub(crate) async fn start(count: usize) -> Servers {
         let shared = Arc::new(Shared::default());
-        // Of an empty keyspace, as servers have it.
+        // The revision of an empty keyspace, as on real servers.
         shared.state().last = 1;
         for index in 0..count {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -154,7 +154,7 @@ impl Servers {
         self.shared.state().sessions.len()
     }
 
-    /// Waits until the state is as wanted.
+    /// Waits until the state satisfies `wanted`.
     pub(crate) async fn until(&self, wanted: impl Fn(&State) -> bool) {
         let deadline = Instant::now() + Duration::from_secs(20);
         while !wanted(&self.shared.state()) {
@@ -171,7 +171,7 @@ impl Shared {
 }
 
 impl Server {
-    /// Hangs, refuses, or lets the call pass.
+    /// Blocks while this server hangs, then rejects the call unless this server is the leader.
     async fn enter(&self) -> Result<(), Status> {
         loop {
             let notified = self.shared.changed.notified();
@@ -191,7 +191,7 @@ impl Server {
         }
     }
 
-    /// Hangs, or lets a call pass that any server can serve.
+    /// Blocks while this server hangs. For calls that any server can handle.
     async fn enter_anywhere(&self) {
         loop {
             let notified = self.shared.changed.notified();
@@ -221,7 +221,7 @@ impl Server {
         })
     }
 
-    /// Tries until there is a grant, for as long as the request waits.
+    /// Retries `attempt` until it is granted or the request's wait time expires.
     async fn granted(
         &self,
         wait_ms: Option<u64>,
@@ -242,17 +242,17 @@ impl Server {
     }
 }
 
-/// Who has what a request wants.
+/// The current holder of what a request wants.
 enum Found {
     Nobody,
-    /// The same request, by this token.
+    /// The same request, which was granted this token.
     Itself(u64),
-    /// Another one, for which it waits.
+    /// Another request, so this one must wait.
     Another,
 }
 
 impl State {
-    /// What a request of a session, by its number, finds there.
+    /// Classifies `holder` for the request with this session and ID.
     fn find(
         &self,
         holder: Option<&Holder>,
@@ -276,7 +276,7 @@ impl State {
     }
 }
 
-/// The grant, or `None` if the request must wait.
+/// Returns the token, or `None` if the request must wait.
 fn try_acquire(state: &mut State, request: &v1::AcquireRequest) -> Result<Option<u64>, Status> {
     let number = number(request.number.as_ref());
     let holder = state.holders.get(&request.name);
@@ -297,7 +297,7 @@ fn try_acquire(state: &mut State, request: &v1::AcquireRequest) -> Result<Option
     Ok(Some(state.last))
 }
 
-/// The client numbers everything.
+/// Returns the request ID, which the client must always set.
 fn number(number: Option<&v1::RequestNumber>) -> u64 {
     let number = number.map_or(0, |number| number.request);
     assert!(number > 0, "a request without a number");
@@ -549,8 +549,7 @@ impl channel_server::Channel for Server {
 }
 
 impl Server {
-    /// An error without a reason ends the whole stream, as the loss of a connection
-    /// would.
+    /// Handles one call. An error without a reason ends the stream, like a lost connection.
     async fn answer(&self, call: v1::Call) -> Result<v1::ServerFrame, Status> {
         macro_rules! answer {
             ($method:ident, $request:ident, $outcome:ident) => {

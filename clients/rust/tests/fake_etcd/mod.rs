@@ -1,4 +1,4 @@
-//! Servers of the etcd API that share one history in memory and fail on command.
+//! Fake etcd servers that share an in-memory history and fail on demand.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -18,43 +18,42 @@ use tokio_stream::{Stream, StreamExt as _, wrappers::TcpListenerStream};
 use tonic::{Code, Request, Response, Status, Streaming};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
-/// What goes wrong with the next write.
+/// A fault to inject into the next write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// It has its effect, and the server says that it does not know.
+    /// The write takes effect, but the server reports an unknown outcome.
     Unknown,
-    /// It has none, for want of a leader.
+    /// The write has no effect, because there is no leader.
     NoLeader,
-    /// It has none, since the server stops; one of ours, which says so.
+    /// The write has no effect, and the server reports that it is shutting down, as Conclave does.
     Stopping,
 }
 
 #[derive(Debug)]
 pub(crate) struct State {
-    /// What happened at which revision.
+    /// The events of each revision.
     pub(crate) history: Vec<(i64, Vec<mvccpb::Event>)>,
     pub(crate) revision: i64,
     compacted: i64,
     faults: Vec<Fault>,
     hung: HashSet<usize>,
-    /// Those that open streams and tell nothing.
+    /// Servers that accept streams but send nothing on them.
     mute: HashSet<usize>,
-    /// As etcd since 3.5.22 they answer no question about progress before the revision at
-    /// which a watch begins.
+    /// Whether to ignore progress requests before a watch's start revision, like etcd since 3.5.22.
     pub(crate) is_terse: bool,
-    /// The value of each key that is read.
+    /// The value returned for every key.
     pub(crate) value: Vec<u8>,
-    /// How long a read of a range takes, unless it is of keys alone.
+    /// The duration of a range read, unless it is keys-only.
     pub(crate) range_takes: Duration,
-    /// Whether there is a leader for leases to be granted.
+    /// If false, lease grants fail with "no leader".
     pub(crate) may_grant: bool,
-    /// Streams break after so many answers.
+    /// Streams break after this many responses.
     pub(crate) breaks_after: usize,
-    /// Answers to watches.
+    /// The number of watch events sent.
     pub(crate) reported: usize,
-    /// How many streams of watches were begun at each server.
+    /// The number of watch streams opened on each server.
     pub(crate) watches: BTreeMap<usize, usize>,
-    /// Leases with their TTL in seconds, and how often they were renewed.
+    /// The TTL in seconds and the renewal count of each lease.
     pub(crate) leases: BTreeMap<i64, (i64, u64)>,
 }
 
@@ -125,7 +124,7 @@ impl Servers {
         self.state().hung.insert(index);
     }
 
-    /// From now on only these servers tell nothing on their streams.
+    /// Mutes the streams of exactly these servers.
     pub(crate) fn mute(&self, servers: &[usize]) {
         self.state().mute = servers.iter().copied().collect();
         self.shared.changed.notify_waiters();
@@ -135,13 +134,13 @@ impl Servers {
         self.state().compacted = revision;
     }
 
-    /// Something happens to `count` keys at once.
+    /// Changes `count` keys in one revision.
     pub(crate) fn change(&self, count: u8) {
         let keys = (0..count).map(|key| vec![b'k', key]).collect();
         self.shared.change(keys);
     }
 
-    /// Waits until the state is as wanted.
+    /// Waits until the state satisfies `wanted`.
     pub(crate) async fn until(&self, wanted: impl Fn(&State) -> bool) {
         let deadline = Instant::now() + Duration::from_secs(20);
         while !wanted(&self.state()) {
@@ -173,14 +172,14 @@ impl Shared {
 }
 
 impl Server {
-    /// Never answers if this server hangs.
+    /// Blocks while this server hangs.
     async fn begin(&self) {
         while self.shared.state.lock().unwrap().hung.contains(&self.index) {
             self.shared.changed.notified().await;
         }
     }
 
-    /// Waits while this server tells nothing.
+    /// Blocks while this server is muted.
     async fn may_tell(&self) {
         loop {
             let changed = self.shared.changed.notified();
@@ -309,7 +308,7 @@ fn stopping() -> Status {
     Status::with_error_details(Code::Unavailable, "etcdserver: server stopped", details)
 }
 
-/// Tells all events from `start` on, until nobody listens.
+/// Sends all events from `start` until the receiver is dropped.
 async fn send(
     server: Server,
     requests: Streaming<pb::WatchRequest>,
@@ -383,7 +382,7 @@ async fn send(
 impl watch_server::Watch for Server {
     type WatchStream = Pin<Box<dyn Stream<Item = Result<pb::WatchResponse, Status>> + Send>>;
 
-    /// One watch a stream, of everything: two revisions an answer, one event a part.
+    /// Serves one watch of all keys per stream: two revisions per batch, one event per fragment.
     async fn watch(
         &self,
         request: Request<Streaming<pb::WatchRequest>>,

@@ -1,4 +1,4 @@
-//! A slow network.
+//! Simulates a slow network.
 
 use std::{io, time::Duration};
 
@@ -8,7 +8,7 @@ use tokio::{
     time::sleep,
 };
 
-/// The address of a relay to a server, which brings so many bytes of the answers a second.
+/// Starts a proxy that limits responses to `bytes` per second, and returns its address.
 pub(crate) async fn relay(server: &str, bytes: u32) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();

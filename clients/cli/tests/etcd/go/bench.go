@@ -16,11 +16,11 @@ import (
 	recipe "go.etcd.io/etcd/client/v3/experimental/recipes"
 )
 
-// As many clients share a connection to etcd as `conclave bench` has on one of its own.
+// The number of clients that share a connection, as in `conclave bench`.
 const clientsPerConnection = 8
 
-// benchQueue prints how many jobs a second other systems put and hand out: etcd with its recipe
-// for queues, and beanstalkd. Each client puts a job, takes one, and says that it is done.
+// benchQueue prints the throughput, in jobs per second, of etcd's queue recipe or of beanstalkd.
+// Each client enqueues, claims and acknowledges a job in a loop.
 //
 //	go-client bench-queue etcd|beanstalkd ADDRESS[,ADDRESS] CLIENTS SECONDS
 func benchQueue(arguments []string) {
@@ -47,8 +47,8 @@ func benchQueue(arguments []string) {
 	os.Exit(0)
 }
 
-// rate has so many clients repeat what each of them is given, for so many seconds, and returns how
-// often a second that succeeded.
+// rate runs the function that prepare returns for each client in a loop, and returns the number
+// of successes per second.
 func rate(clients, seconds string, prepare func(at int) func() bool) float64 {
 	count, err := strconv.Atoi(clients)
 	must(err)
@@ -71,7 +71,7 @@ func rate(clients, seconds string, prepare func(at int) func() bool) float64 {
 	return float64(done.Load()) / time.Since(began).Seconds()
 }
 
-// beanstalk opens a connection, on which each call puts, reserves and deletes a job.
+// beanstalk connects and returns a function that puts, reserves and deletes a job.
 func beanstalk(address string) func() bool {
 	connection, err := net.Dial("tcp", address)
 	must(err)

@@ -35,7 +35,7 @@ func (r run) mutex() {
 	must(other.Close())
 }
 
-// owns asks in a transaction, as a program guards its writes (docs/reference/guarantees.md).
+// owns checks lock ownership with a guarded write (see docs/reference/guarantees.md).
 func (r run) owns(mutex *concurrency.Mutex, session *concurrency.Session) bool {
 	done, err := r.client.Txn(r.ctx).If(
 		mutex.IsOwner(), // the create revision
@@ -45,7 +45,7 @@ func (r run) owns(mutex *concurrency.Mutex, session *concurrency.Session) bool {
 	return done.Succeeded
 }
 
-// lostSession: a lock goes with its lease, and the session's program hears of it.
+// lostSession checks that revoking a lease releases its lock and notifies the session.
 func (r run) lostSession() {
 	one, other := r.session(), r.session()
 	held, wanted := concurrency.NewMutex(one, "lost"), concurrency.NewMutex(other, "lost")
@@ -89,11 +89,11 @@ func (r run) election() {
 	must(other.Close())
 }
 
-// memory moves money between accounts from several goroutines, with each isolation.
+// memory transfers money between accounts concurrently, using STM at each isolation level.
 func (r run) memory() {
 	const movers, moves = 4, 10
-	// The library reads from any server what another one has told it of. One that is a
-	// little behind refuses that, or has older values.
+	// Use one endpoint: the library may send a revision from one server to another, and a
+	// lagging server rejects it or returns stale values.
 	all := r.client.Endpoints()
 	r.client.SetEndpoints(all[0])
 	defer r.client.SetEndpoints(all...)

@@ -1,5 +1,5 @@
-// What programs do with etcd's Go client: sessions, locks, elections, transactional memory
-// and the recipes. It prints what it sees, which is the same on every server of the etcd API.
+// Exercises etcd's Go client: sessions, locks, elections, transactional memory and recipes.
+// The output must be the same for every implementation of the etcd API.
 package main
 
 import (
@@ -14,7 +14,7 @@ import (
 	"go.etcd.io/etcd/client/v3/concurrency"
 )
 
-// A run takes some seconds. After this one it hangs, and the stacks say where.
+// A run takes a few seconds. After this timeout it counts as hung, and stack traces show where.
 const patience = 25 * time.Second
 
 // run is one run against a cluster.
@@ -81,7 +81,7 @@ func (r run) session() *concurrency.Session {
 	return session
 }
 
-// keys waits until there are so many below a prefix.
+// keys waits until exactly count keys have the prefix.
 func (r run) keys(prefix string, count int64) {
 	for {
 		got, err := r.client.Get(r.ctx, prefix, clientv3.WithPrefix(), clientv3.WithCountOnly())
@@ -93,14 +93,14 @@ func (r run) keys(prefix string, count int64) {
 	}
 }
 
-// begin starts a call that waits, and returns its result when it is there.
+// begin runs a blocking call in the background and returns a channel for its result.
 func begin(call func() error) <-chan error {
 	result := make(chan error, 1)
 	go func() { result <- call() }()
 	return result
 }
 
-// waits says whether a call has no result yet.
+// waits returns true if the call is still blocked after 50 ms, and panics otherwise.
 func waits(result <-chan error) bool {
 	select {
 	case err := <-result:
@@ -110,7 +110,7 @@ func waits(result <-chan error) bool {
 	}
 }
 
-// remains prints what is left of all that the other parts have done.
+// remains prints the keys that the other parts left behind.
 func (r run) remains() {
 	got, err := r.client.Get(r.ctx, "", clientv3.WithPrefix())
 	must(err)

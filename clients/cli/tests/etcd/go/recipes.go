@@ -14,7 +14,7 @@ func (r run) queue() {
 	for range 3 {
 		fmt.Println(queue.Dequeue())
 	}
-	// An empty queue is waited for.
+	// Dequeue blocks on an empty queue.
 	taken := make(chan string, 1)
 	next := begin(func() error {
 		job, err := queue.Dequeue()
@@ -54,7 +54,7 @@ func (r run) doubleBarrier() {
 		defer func() { must(session.Close()) }()
 		barriers = append(barriers, recipe.NewDoubleBarrier(session, "double", count))
 	}
-	// The last one lets all of them go on, into the barrier and out of it.
+	// The last participant unblocks all others, both when entering and when leaving.
 	together := func(calls func(*recipe.DoubleBarrier) error) {
 		var early []<-chan error
 		for at, barrier := range barriers[:count-1] {

@@ -12,8 +12,8 @@ import (
 
 const key = "timestamp"
 
-// benchTimestamps prints how many unique numbers a second clients of etcd get from one key: each
-// raises it by one with a compare-and-swap, or puts it and takes the revision.
+// benchTimestamps prints how many unique numbers per second etcd clients get from one key, either
+// by incrementing it with compare-and-swap, or by writing it and using the revision.
 //
 //	go-client bench-timestamps swap|put ADDRESS[,ADDRESS] CLIENTS SECONDS
 func benchTimestamps(arguments []string) {
@@ -40,8 +40,8 @@ func benchTimestamps(arguments []string) {
 	os.Exit(0)
 }
 
-// raise tries once, from the value that this client has seen last. If somebody else was faster, the
-// same request tells what is there now.
+// raise attempts one increment of the last value seen. On a conflict, the same request returns
+// the current value.
 func raise(client *clientv3.Client, value *int, revision *int64) bool {
 	next := strconv.Itoa(*value + 1)
 	done, err := client.Txn(context.Background()).
