@@ -180,9 +180,9 @@ pub enum Fatal {
     Storage(String),
     /// The cluster knows this member id with a different data directory.
     #[error(
-        "member {node} is known to the cluster with another data directory; \
-         restore that directory, or replace the member: `conclave member remove {node}`, move \
-         this directory away, and start with --join"
+        "member {node} is registered in the cluster with another data directory; restore that \
+         directory, or replace the member: run `conclave member remove {node}`, move this \
+         directory away, and start with --join"
     )]
     Replaced {
         /// This member.
@@ -190,9 +190,9 @@ pub enum Fatal {
     },
     /// This member's state differs from the majority's after applying the same entries.
     #[error(
-        "member {node} holds another state than a majority after entry {index}; start it again, \
-         and it makes its state anew; if it stops again, keep its directory, leave it stopped, \
-         and report it"
+        "the state of member {node} diverged from the majority after entry {index}; restart it to \
+         rebuild its state; if it stops again, keep its directory, leave it stopped, and report a \
+         bug"
     )]
     Diverged {
         /// This member.

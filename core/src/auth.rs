@@ -58,10 +58,10 @@ pub struct Login {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
     /// The caller is not authenticated.
-    #[error("this cluster asks for a user, and none was given")]
+    #[error("authentication required")]
     Nobody,
     /// The user was deleted, or its password has changed since the login.
-    #[error("the login is over: the user is gone, or its password has changed")]
+    #[error("the login is no longer valid: the user was deleted or its password changed")]
     LoginOver,
     /// None of the user's roles grants the permission.
     #[error("permission denied")]
@@ -101,7 +101,7 @@ pub struct Role {
 
 /// The access that a permission grants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the names say it")]
+#[expect(missing_docs, reason = "the names are self-explanatory")]
 pub enum Kind {
     Read,
     Write,

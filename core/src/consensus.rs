@@ -313,7 +313,7 @@ impl Consensus {
         now_us: u64,
     ) -> Result<Option<Index>, &'static str> {
         let mut message = Message::parse_from_carllerche_bytes(bytes)
-            .map_err(|_| "does not decode as a Raft message")?;
+            .map_err(|_| "not a valid Raft message")?;
         self.check(from, &message)?;
         let offered = self.take_offer(&mut message);
         if message.msg_type == MessageType::MsgReadIndex {
@@ -483,7 +483,7 @@ impl Consensus {
         bytes[16..24].copy_from_slice(&raft.term.to_be_bytes());
         bytes[24] = drawn_for.1 as u8;
         let draw = xxhash_rust::xxh3::xxh3_64(&bytes) % shortest;
-        let ticks = usize::try_from(shortest + draw).expect("a few dozen ticks");
+        let ticks = usize::try_from(shortest + draw).expect("the tick count fits in usize");
         raft.set_randomized_election_timeout(ticks);
     }
 }

@@ -114,7 +114,7 @@ impl Dates {
             .map(|ahead_us| now.boot_us.saturating_add_signed(ahead_us));
         if self.is_known() && clocks_us.is_some_and(|it| it > goes_on_us + JUMP_US) {
             let ahead_s = clocks_us.unwrap_or_default().abs_diff(goes_on_us) / 1_000_000;
-            tracing::warn!(ahead_s, "the date jumps ahead: most clocks say so");
+            tracing::warn!(ahead_s, "cluster time jumps forward to match most clocks");
         }
         self.date_us = match clocks_us {
             Some(clocks_us) if clocks_us >= goes_on_us => clocks_us,

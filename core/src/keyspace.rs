@@ -105,7 +105,7 @@ impl WaiterId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RevisionError {
     /// The revision has been compacted.
-    #[error("revision {asked} is compacted; the lowest that is left is {compacted}")]
+    #[error("revision {asked} has been compacted; the oldest available is {compacted}")]
     Compacted {
         /// The requested revision.
         asked: Revision,
@@ -113,7 +113,7 @@ pub enum RevisionError {
         compacted: Revision,
     },
     /// The revision does not exist yet.
-    #[error("revision {asked} is beyond the newest, {newest}")]
+    #[error("revision {asked} is newer than the current revision {newest}")]
     Future {
         /// The requested revision.
         asked: Revision,
@@ -361,7 +361,7 @@ impl Keyspace {
         assert_eq!(
             first.revision,
             self.revision + 1,
-            "writes on another state of the keyspace"
+            "the writes are based on a different keyspace revision"
         );
         self.revision = first.revision;
         let mut ended = Vec::with_capacity(changes.len());
@@ -473,7 +473,7 @@ impl Keyspace {
         self.live_bytes = self.live_bytes + size(&change.after) - size(&replaced);
         debug_assert_eq!(
             replaced, change.before,
-            "a change follows from the version before"
+            "a change must be based on the previous version"
         );
         replaced.filter(|replaced| replaced.mod_revision < change.revision)
     }
@@ -758,7 +758,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "another state")]
+    #[should_panic(expected = "different keyspace revision")]
     fn writes_based_on_an_older_revision_panic() {
         let mut keyspace = Keyspace::new();
         let mut overlay = keyspace.overlay();

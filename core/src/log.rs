@@ -196,7 +196,7 @@ impl<D: Disk> Log<D> {
     ) -> Result<Self, LogError> {
         if identity.node.0 == 0 {
             return Err(LogError::Invalid {
-                reason: "a node without an id",
+                reason: "a node without an ID",
             });
         }
         match recovery::read(&disk)? {
@@ -300,7 +300,7 @@ impl<D: Disk> Log<D> {
         record::begin(&mut self.buffer);
         body::put_batch(&mut self.buffer, batch);
         if !record::fits(&self.buffer) {
-            return Err(invalid("a batch of more than 4 GiB"));
+            return Err(invalid("a batch larger than 4 GiB"));
         }
         self.attempt(Self::write_record)?;
         self.state.advance(batch, next);

@@ -419,7 +419,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             return Ok(());
         }
         let kept = (self.keep_roster)(roster);
-        kept.map_err(|error| Fatal::Storage(format!("cannot write the list of members: {error}")))
+        kept.map_err(|error| Fatal::Storage(format!("cannot write the member list: {error}")))
     }
 
     fn publish_status(&self) {

@@ -367,7 +367,7 @@ impl<M: Machine> Replica<M> {
     pub fn finish(&mut self) -> Result<Finished<M>, Fatal> {
         self.send_awaited_commits();
         let batch = self.take_ready();
-        assert!(batch.is_none(), "only what is taken in must be saved");
+        assert!(batch.is_none(), "only new input produces a batch to save");
         self.consensus.be_urgent_if_late(self.now.boot_us);
         let mut work = 0;
         while work < limits::CHANGES_PER_TURN_MAX

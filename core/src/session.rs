@@ -72,7 +72,7 @@ pub struct Session {
 
 /// The fields of a [`Session`] that lists show.
 #[derive(Clone, Debug, PartialEq)]
-#[expect(missing_docs, reason = "they are those of the session")]
+#[expect(missing_docs, reason = "same fields as `Session`")]
 pub struct SessionInfo {
     pub ttl_ms: u64,
     pub name: String,
@@ -212,7 +212,7 @@ impl Sessions {
             self.waiting.insert(place.clone(), (id, number));
         }
         let before = self.live.insert(id, session);
-        assert!(before.is_none(), "session id {id} given out twice");
+        assert!(before.is_none(), "session ID {id} was assigned twice");
     }
 
     pub(crate) fn remove(&mut self, id: SessionId) -> Option<Session> {

@@ -203,8 +203,8 @@ impl<M: Machine> State<M> {
             term,
             digest,
             keyspace,
-            sessions: sessions.expect("they are read before"),
-            records: records.expect("they are read before"),
+            sessions: sessions.expect("decoded earlier"),
+            records: records.expect("decoded earlier"),
             system,
         })
     }
@@ -423,7 +423,7 @@ impl<M: Machine> State<M> {
         };
         let body = command
             .body
-            .ok_or_else(|| unknown("a command of an unknown kind"))?;
+            .ok_or_else(|| unknown("unknown command type"))?;
         self.note_work(applied);
         let permitted = self.system.auth.permit(&caller);
         if let Err(denied) = permitted.and_then(|permit| self.permits(&permit, &body)) {
@@ -438,7 +438,7 @@ impl<M: Machine> State<M> {
         let outcome = match body {
             command::Body::Machine(bytes) => {
                 let command =
-                    M::decode(bytes).ok_or_else(|| unknown("an unknown command of the machine"))?;
+                    M::decode(bytes).ok_or_else(|| unknown("unknown state machine command"))?;
                 self.execute_once(term, command, &caller, applied)
             }
             command::Body::Txn(txn) => {
@@ -451,7 +451,7 @@ impl<M: Machine> State<M> {
                 Outcome::Done(self.write(Write::DeleteRange(delete), term, answers, applied))
             }
             command::Body::GuardedWrite(GuardedWrite { guard, write }) => {
-                let write = write.ok_or_else(|| unknown("a write of an unknown kind"))?;
+                let write = write.ok_or_else(|| unknown("unknown write type"))?;
                 let guard = guard.unwrap_or_default();
                 Outcome::Done(match self.machine.check_guard(&self.context(), guard) {
                     Ok(()) => self.write(write, term, answers, applied),
@@ -534,12 +534,12 @@ impl<M: Machine> State<M> {
             }
             command::Body::ChangeAuth(change) => {
                 let changed = Arc::make_mut(&mut self.system.auth).change(change);
-                let changed = changed.ok_or_else(|| unknown("an unknown change of users"))?;
+                let changed = changed.ok_or_else(|| unknown("unknown auth change"))?;
                 AnswerBody::AuthChanged(changed)
             }
             command::Body::ChangeMembers(change) => {
                 let changed = self.system.change_members(change);
-                AnswerBody::Members(changed.ok_or_else(|| unknown("a change of members"))?)
+                AnswerBody::Members(changed.ok_or_else(|| unknown("unknown membership change"))?)
             }
             command::Body::FinishRestore(finish) => {
                 self.finish_restore(finish, applied);
@@ -556,7 +556,7 @@ impl<M: Machine> State<M> {
             | command::Body::Txn(_)
             | command::Body::Put(_)
             | command::Body::DeleteRange(_)
-            | command::Body::GuardedWrite(_) => return Err(unknown("a command of another kind")),
+            | command::Body::GuardedWrite(_) => return Err(unknown("unexpected command type")),
         })
     }
 
@@ -599,7 +599,7 @@ impl<M: Machine> State<M> {
     #[cfg(feature = "plants")]
     pub(crate) fn compact_locally(&mut self, revision: Revision) {
         let refused = self.keyspace.compact(revision).is_err();
-        tracing::debug!(revision, refused, "compacted without the log");
+        tracing::debug!(revision, refused, "compacted locally, bypassing the log");
     }
 
     fn publish_member(&mut self, member: PublishMember) -> AnswerBody<M> {
@@ -788,7 +788,7 @@ fn decode(index: Index, data: &Bytes) -> Result<Entry, Fatal> {
         index,
         what: what.to_owned(),
     };
-    let entry = Entry::decode(data.clone()).map_err(|_| unknown("it does not decode"))?;
+    let entry = Entry::decode(data.clone()).map_err(|_| unknown("it cannot be decoded"))?;
     if entry.encoded_len() == data.len() {
         Ok(entry)
     } else {

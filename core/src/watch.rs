@@ -374,7 +374,7 @@ impl Hub {
         let before = self.watchers.insert(id, watcher);
         assert!(
             before.is_none(),
-            "the name of a watcher is never used again"
+            "watcher IDs must not be reused"
         );
         let all = self.streams.entry(stream).or_default();
         all.watchers.insert(id);

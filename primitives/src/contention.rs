@@ -427,21 +427,21 @@ impl Rejection {
             Self::Held => described(
                 Kind::FailedPrecondition,
                 "LOCK_HELD",
-                "it is held, or others wait for it",
+                "already held, or other requests are waiting",
             ),
             Self::WaitTimedOut => described(
                 Kind::DeadlineExceeded,
                 "WAIT_TIMED_OUT",
-                "it was not free in time",
+                "timed out waiting for the lock or election",
             ),
-            Self::Cancelled => described(Kind::Cancelled, "CANCELLED", "the request was withdrawn"),
+            Self::Cancelled => described(Kind::Cancelled, "CANCELLED", "the request was cancelled"),
             Self::PlaceLost(loss) => {
                 let (text, detail) = match loss {
                     LossReason::Forced(reason) => {
-                        (format!("the place was taken away: {reason}"), Some(reason))
+                        (format!("the waiter was removed by force: {reason}"), Some(reason))
                     }
                     LossReason::KeyDeleted | LossReason::SessionEnded(_) => {
-                        ("the place was lost: its key is gone".to_owned(), None)
+                        ("the waiter was removed: its key was deleted".to_owned(), None)
                     }
                 };
                 let described = Described::new(Kind::Aborted, "PLACE_LOST", text);
@@ -453,7 +453,7 @@ impl Rejection {
             Self::AlreadyContending { token } => Described::new(
                 Kind::AlreadyExists,
                 "ALREADY_CONTENDING",
-                format!("the same owner has it or waits for it, with token {token}"),
+                format!("the same owner is already holding or waiting, with token {token}"),
             )
             .with("token", token),
             Self::NotHolder { forced: None } => described(
@@ -466,24 +466,24 @@ impl Rejection {
             } => Described::new(
                 Kind::FailedPrecondition,
                 "NOT_HOLDER",
-                format!("the grant was taken by force: {}", record.reason),
+                format!("the grant was released by force: {}", record.reason),
             )
             .with("forced", &record.reason),
-            Self::NotHeld => described(Kind::NotFound, "NOT_HELD", "nobody holds it"),
+            Self::NotHeld => described(Kind::NotFound, "NOT_HELD", "not currently held"),
             Self::TooManyRequests => described(
                 Kind::ResourceExhausted,
                 "TOO_MANY_REQUESTS",
-                "too many requests of the session are unfinished",
+                "the session has too many requests in flight",
             ),
             Self::TooManyHolds => described(
                 Kind::ResourceExhausted,
                 "TOO_MANY_ENTRIES",
-                "too many acquires share the grant",
+                "too many reentrant acquires share the grant",
             ),
             Self::TooManyLocks => described(
                 Kind::ResourceExhausted,
                 "TOO_MANY_LOCKS",
-                "the session holds, leads and waits for too many locks and elections",
+                "the session holds or waits for too many locks and elections",
             ),
         }
     }

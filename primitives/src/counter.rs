@@ -333,7 +333,7 @@ impl Primitive for Counters {
             }
             return Note::Reached(*value);
         }
-        let (_, key) = self.timers.first().expect("fired only when one is due");
+        let (_, key) = self.timers.first().expect("fired only when a timer is due");
         context.records.delete(key);
         Note::TimedOut
     }
@@ -480,27 +480,27 @@ impl Rejection {
             Self::OutOfBounds { value } => Described::new(
                 Kind::FailedPrecondition,
                 "OUT_OF_BOUNDS",
-                format!("the counter is at {value}, and the sum would lie beyond a bound"),
+                format!("the counter is at {value}, and the result would be out of bounds"),
             )
             .with("value", value),
             Self::NotExpected { value } => Described::new(
                 Kind::FailedPrecondition,
                 "NOT_EXPECTED",
-                format!("the counter is at {value}, not at the expected value"),
+                format!("the counter is at {value}, which is not the expected value"),
             )
             .with("value", value),
             Self::WaitTimedOut => Described::new(
                 Kind::DeadlineExceeded,
                 "WAIT_TIMED_OUT",
-                "the counter did not get so far in time",
+                "timed out waiting for the counter",
             ),
             Self::Withdrawn => {
-                Described::new(Kind::Cancelled, "CANCELLED", "the request was withdrawn")
+                Described::new(Kind::Cancelled, "CANCELLED", "the request was cancelled")
             }
             Self::TooManyWaits => Described::new(
                 Kind::ResourceExhausted,
                 "TOO_MANY_WAITS",
-                format!("{} wait for the counter already", limits::COUNTER_WAITS_MAX),
+                format!("the counter already has {} waiters", limits::COUNTER_WAITS_MAX),
             ),
         }
     }

@@ -19,7 +19,7 @@ pub struct Described {
 
 /// Categories of rejections, named after gRPC status codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "they are those of gRPC")]
+#[expect(missing_docs, reason = "same as the gRPC status codes")]
 pub enum Kind {
     InvalidArgument,
     NotFound,
@@ -55,7 +55,7 @@ pub fn session_ended(end: EndReason) -> Described {
         EndReason::Unknown => (
             Kind::NotFound,
             "SESSION_NOT_FOUND",
-            "there is no such session",
+            "session not found",
         ),
         EndReason::Expired => (
             Kind::FailedPrecondition,

@@ -58,10 +58,10 @@ pub enum Invalid {
     #[error("value is longer than {ELECTION_VALUE_BYTES_MAX} bytes")]
     ValueTooLong,
     /// A candidate's value would make it look like a lock contender.
-    #[error("value is that of a lock")]
+    #[error("value is reserved for locks")]
     ValueOfLock,
     /// A sequence has this name.
-    #[error("name is that of a sequence: its keys and those of a lock or election would mix")]
+    #[error("name is in use by a sequence, whose keys would collide with a lock or election")]
     NameOfSequence,
 }
 
@@ -136,7 +136,7 @@ pub fn contender_key(name: &str, session: SessionId, owner: &str) -> Result<Byte
     validate_name(name)?;
     validate_owner(owner)?;
     let mut key = String::with_capacity(name.len() + SUFFIX_BYTES);
-    write!(key, "{name}/{session}").expect("a string takes all that is written");
+    write!(key, "{name}/{session}").expect("writing to a String cannot fail");
     if !owner.is_empty() {
         key.push(':');
         percent_encode(owner, &mut key);

@@ -156,7 +156,7 @@ macro_rules! primitives {
 
         /// A command of a primitive.
         #[derive(Debug, PartialEq)]
-        #[expect(missing_docs, reason = "they are the primitives")]
+        #[expect(missing_docs, reason = "one variant per primitive")]
         #[expect(clippy::large_enum_variant, reason = "a command is decoded, run and dropped")]
         pub enum Command {
             $($Name(<$Family as Primitive>::Command),)*
@@ -164,42 +164,42 @@ macro_rules! primitives {
 
         /// The result of a successful command.
         #[derive(Clone, Debug, PartialEq)]
-        #[expect(missing_docs, reason = "they are the primitives")]
+        #[expect(missing_docs, reason = "one variant per primitive")]
         pub enum Reply {
             $($Name(<$Family as Primitive>::Reply),)*
         }
 
         /// The result of a command that changed nothing, or of a wait that failed.
         #[derive(Clone, Debug, PartialEq)]
-        #[expect(missing_docs, reason = "they are the primitives")]
+        #[expect(missing_docs, reason = "one variant per primitive")]
         pub enum Rejection {
             $($Name(<$Family as Primitive>::Rejection),)*
         }
 
         /// Why a command changed something.
         #[derive(Debug)]
-        #[expect(missing_docs, reason = "they are the primitives")]
+        #[expect(missing_docs, reason = "one variant per primitive")]
         pub enum Note {
             $($Name(<$Family as Primitive>::Note),)*
         }
 
         /// An event for a session.
         #[derive(Clone, Debug, PartialEq)]
-        #[expect(missing_docs, reason = "they are the primitives")]
+        #[expect(missing_docs, reason = "one variant per primitive")]
         pub enum Event {
             $($Name(<$Family as Primitive>::Event),)*
         }
 
         /// A read-only request.
         #[derive(Debug)]
-        #[expect(missing_docs, reason = "they are the primitives")]
+        #[expect(missing_docs, reason = "one variant per primitive")]
         pub enum Query {
             $($Name(<$Family as Primitive>::Query),)*
         }
 
         /// The response to a [`Query`].
         #[derive(Clone, Debug, PartialEq)]
-        #[expect(missing_docs, reason = "they are the primitives")]
+        #[expect(missing_docs, reason = "one variant per primitive")]
         pub enum QueryResult {
             $($Name(<$Family as Primitive>::QueryResult),)*
         }
@@ -400,7 +400,7 @@ macro_rules! primitives {
                 $(if self.$field.next_date() == date {
                     return Note::$Name(self.$field.fire(context));
                 })*
-                unreachable!("one of them is due first")
+                unreachable!("one primitive has the earliest timer")
             }
 
             fn outlives(&self, record: &Record, reason: EndReason, now: LogTime) -> Option<Bytes> {

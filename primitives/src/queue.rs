@@ -160,7 +160,7 @@ pub struct Event {
 
 /// How a job finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "they are outcomes")]
+#[expect(missing_docs, reason = "the variants are self-explanatory")]
 pub enum End {
     Done,
     Dead,
@@ -425,7 +425,7 @@ impl Primitive for Queues {
                 context.records.delete(&stored::rest_key(queue));
             }
             None => {
-                let (_, dated) = index.first_date().expect("fired only when one is due");
+                let (_, dated) = index.first_date().expect("fired only when a timer is due");
                 Commands::run(index, context, |it| it.dated(dated));
             }
         }
@@ -497,7 +497,7 @@ impl Rejection {
                 Described::new(
                     Kind::FailedPrecondition,
                     "STALE_CLAIMS",
-                    format!("these jobs are claimed no more, and nothing was done: {numbers}"),
+                    format!("stale claims, so nothing was changed; jobs: {numbers}"),
                 )
                 .with("jobs", numbers)
             }
@@ -511,7 +511,7 @@ impl Rejection {
                 Kind::ResourceExhausted,
                 "TOO_MANY_WAITS",
                 format!(
-                    "{} wait for jobs of the queue already",
+                    "the queue already has {} waiters",
                     limits::QUEUE_WAITS_MAX
                 ),
             ),
@@ -519,17 +519,17 @@ impl Rejection {
                 Kind::ResourceExhausted,
                 "TOO_MANY_JOBS",
                 format!(
-                    "the session has {} jobs, locks and other things already",
+                    "the session already has {} jobs, locks and other keys",
                     limits::SESSION_JOBS_MAX
                 ),
             ),
             Self::Withdrawn => {
-                Described::new(Kind::Cancelled, "CANCELLED", "the request was withdrawn")
+                Described::new(Kind::Cancelled, "CANCELLED", "the request was cancelled")
             }
             Self::BackoffAboveMax => Described::new(
                 Kind::InvalidArgument,
                 "INVALID_ARGUMENT",
-                "the backoff of the queue would be above its maximum backoff; change both",
+                "the queue's backoff would exceed its maximum backoff; change both",
             ),
         }
     }

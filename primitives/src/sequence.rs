@@ -211,7 +211,7 @@ fn put_next(context: &mut Context<'_>, name: &str, next: SequenceNext) -> Result
     };
     let newest = planted!(ForgetTheNewestNumber, 0, newest);
     let is_free = |number: &u64| context.overlay.get(&key(name, *number)).is_none();
-    let number = (newest + 1..).find(is_free).expect("numbers do not end");
+    let number = (newest + 1..).find(is_free).expect("a free number exists");
     let value = Sequence { newest: number }.encode_to_vec();
     context.records.put(record, value.into(), None);
     context.overlay.put(key(name, number), next.value, lease);
@@ -258,12 +258,12 @@ impl Rejection {
             Self::Invalid(invalid) => invalid.describe(),
             Self::SessionEnded(end) => session_ended(*end),
             Self::NoLease => {
-                Described::new(Kind::NotFound, "LEASE_NOT_FOUND", "there is no such lease")
+                Described::new(Kind::NotFound, "LEASE_NOT_FOUND", "lease not found")
             }
             Self::IsLock => Described::new(
                 Kind::FailedPrecondition,
                 "NAME_IN_USE",
-                "a lock or election has this name: its keys and those of a sequence would mix",
+                "name is in use by a lock or election, whose keys would collide with a sequence",
             ),
         }
     }

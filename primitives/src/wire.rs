@@ -38,7 +38,7 @@ pub(crate) fn keep(answer: &Result<Reply, Rejection>) -> Bytes {
 pub(crate) fn recall(kept: &Bytes) -> Result<Reply, Rejection> {
     let kept = KeptAnswer::decode(kept.clone());
     let answer = kept.ok().and_then(crate::recall);
-    answer.expect("it was kept by this machine")
+    answer.expect("the cached response was encoded by this state machine")
 }
 
 /// Maps each primitive to its schema fields. Locks and elections have dedicated fields; every other

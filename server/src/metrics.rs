@@ -53,11 +53,11 @@ const fn gauge(name: &'static str, help: &'static str) -> Metric {
 
 const REQUESTS: Metric = counter(
     "conclave_requests_total",
-    "Requests answered, by method and gRPC code.",
+    "Requests completed, by method and gRPC code.",
 );
 const IN_FLIGHT: Metric = gauge(
     "conclave_requests_in_flight",
-    "Requests that wait for their answer, and streams that are open, by method.",
+    "Requests in flight and open streams, by method.",
 );
 const CONNECTIONS: Metric = counter(
     "conclave_client_connections_total",
@@ -69,7 +69,7 @@ const PLAIN: Metric = gauge(
 );
 const CERTIFICATE_ENDS: Metric = gauge(
     "conclave_certificate_expiry_timestamp_seconds",
-    "When the certificate of a port ends.",
+    "Expiry time of the certificate, by port.",
 );
 const WATCHED: Metric = gauge(
     "conclave_watched_sessions",
@@ -77,66 +77,66 @@ const WATCHED: Metric = gauge(
 );
 const SLOW_READERS: Metric = counter(
     "conclave_slow_readers_total",
-    "Event streams cut because they were read too slowly.",
+    "Event streams disconnected because they were read too slowly.",
 );
-const WATCHERS: Metric = gauge("conclave_watchers", "Watchers of keys on this member.");
+const WATCHERS: Metric = gauge("conclave_watchers", "Key watchers on this member.");
 const WATCHERS_BEHIND: Metric = gauge(
     "conclave_watchers_behind",
-    "Watchers that are being caught up, or whose readers are slow.",
+    "Watchers that are catching up or have slow readers.",
 );
 const WATCH_EVENTS: Metric = counter(
     "conclave_watch_events_total",
-    "Events of keys that were told, once for each watcher.",
+    "Key events sent, counted once per watcher.",
 );
-const INFO: Metric = gauge("conclave_info", "Always 1; the labels say what runs.");
+const INFO: Metric = gauge("conclave_info", "Always 1; the labels describe the build.");
 const HAS_LEADER: Metric = gauge("conclave_has_leader", "Whether this member knows a leader.");
-const IS_LEADER: Metric = gauge("conclave_is_leader", "Whether this member leads.");
+const IS_LEADER: Metric = gauge("conclave_is_leader", "Whether this member is the leader.");
 const TERM: Metric = gauge("conclave_term", "The current Raft term.");
 const COMMITTED: Metric = gauge(
     "conclave_committed_index",
-    "The last entry known to be committed.",
+    "Index of the last entry known to be committed.",
 );
-const APPLIED: Metric = gauge("conclave_applied_index", "The last entry applied.");
-const LAST: Metric = gauge("conclave_last_index", "The last entry of the log.");
-const LOG_BYTES: Metric = gauge("conclave_log_bytes", "Bytes of the log on disk.");
+const APPLIED: Metric = gauge("conclave_applied_index", "Index of the last applied entry.");
+const LAST: Metric = gauge("conclave_last_index", "Index of the last log entry.");
+const LOG_BYTES: Metric = gauge("conclave_log_bytes", "Size of the log on disk, in bytes.");
 const INSTALLS: Metric = counter(
     "conclave_checkpoints_installed_total",
-    "Checkpoints of other members that this one has gone on from.",
+    "Checkpoints installed from other members.",
 );
-const REVISION: Metric = gauge("conclave_revision", "The newest revision of the keyspace.");
+const REVISION: Metric = gauge("conclave_revision", "Current revision of the keyspace.");
 const COMPACTED: Metric = gauge(
     "conclave_compacted_revision",
-    "The lowest revision that can be read; 0 if all can.",
+    "Oldest readable revision; 0 if nothing was compacted.",
 );
-const SESSIONS: Metric = gauge("conclave_sessions", "Sessions that are alive.");
-const KEYS: Metric = gauge("conclave_keys", "Keys that are there now.");
+const SESSIONS: Metric = gauge("conclave_sessions", "Live sessions.");
+const KEYS: Metric = gauge("conclave_keys", "Current number of keys.");
 const STATE_BYTES: Metric = gauge(
     "conclave_state_bytes",
     "Size of the state that counts against the quota, in bytes.",
 );
 const NO_SPACE: Metric = gauge(
     "conclave_alarm_nospace",
-    "Whether the state is at its quota and may not grow.",
+    "Whether the state has reached its quota and cannot grow.",
 );
 const TIMESTAMPS: Metric = counter(
     "conclave_timestamps_total",
-    "Timestamps that this member has given out as the leader.",
+    "Timestamps issued by this member as the leader.",
 );
 const CLOCKS: Metric = gauge(
     "conclave_clock_ahead_seconds",
-    "What the clock of a member is ahead of the date of the cluster; only the leader tells.",
+    "How far a member's clock is ahead of cluster time; reported only by the leader.",
 );
 const PEER_CONNECTED: Metric = gauge(
     "conclave_peer_connected",
-    "Whether the link to a member stands, by member.",
+    "Whether the peer connection is up, by member.",
 );
 const PEER_SENT: Metric = counter(
     "conclave_peer_messages_sent_total",
-    "Messages given to the link to a member.",
+    "Messages queued for sending to a member.",
 );
 const PEER_DROPPED: Metric = counter(
     "conclave_peer_messages_dropped_total",
-    "Messages to a member dropped because its link was down or full.",
+    "Messages to a member dropped because its connection was down or its queue was full.",
 );
 const PEER_RECEIVED: Metric = counter(
     "conclave_peer_messages_received_total",
@@ -144,27 +144,27 @@ const PEER_RECEIVED: Metric = counter(
 );
 const QUEUE_JOBS: Metric = gauge(
     "conclave_queue_jobs",
-    "Jobs of the 50 queues with the most jobs, by queue and status.",
+    "Jobs in the 50 queues with the most jobs, by queue and status.",
 );
 const QUEUE_OLDEST: Metric = gauge(
     "conclave_queue_oldest_ready_seconds",
-    "How long ago the oldest job was put that may be taken, by queue; 0: there is none.",
+    "Time since the oldest ready job was enqueued, by queue; 0 if there is none.",
 );
 const QUEUE_WORKERS: Metric = gauge(
     "conclave_queue_waiting",
-    "Takes that wait for jobs, by queue.",
+    "Take requests waiting for jobs, by queue.",
 );
 const QUEUE_EVENTS: Metric = counter(
     "conclave_queue_events_total",
-    "Jobs that were put, done, dead or cancelled, and failed attempts, by queue and event.",
+    "Jobs enqueued, done, dead or cancelled, and failed attempts, by queue and event.",
 );
 const MEMBERS: Metric = gauge(
     "conclave_members",
-    "Members of the cluster, by whether they vote.",
+    "Cluster members, by voting status.",
 );
 const BACKUP_SAVED: Metric = gauge(
     "conclave_snapshot_saved_timestamp_seconds",
-    "When the newest snapshot in --snapshot-dir was saved; 0: there is none.",
+    "Time when the latest snapshot in --snapshot-dir was saved; 0 if there is none.",
 );
 const BACKUPS_FAILED: Metric = counter(
     "conclave_snapshot_failures_total",
@@ -172,10 +172,10 @@ const BACKUPS_FAILED: Metric = counter(
 );
 const START_TIME: Metric = gauge(
     "process_start_time_seconds",
-    "When the process started, in seconds since 1970.",
+    "Process start time, in seconds since the Unix epoch.",
 );
-const RESIDENT: Metric = gauge("process_resident_memory_bytes", "Memory in use, in bytes.");
-const CPU: Metric = counter("process_cpu_seconds_total", "Processor time used.");
+const RESIDENT: Metric = gauge("process_resident_memory_bytes", "Resident memory, in bytes.");
+const CPU: Metric = counter("process_cpu_seconds_total", "CPU time used, in seconds.");
 
 #[cfg(test)]
 const CATALOGUE: [Metric; 41] = [
@@ -580,7 +580,7 @@ struct Page {
 impl Page {
     fn begin(&mut self, metric: Metric) {
         let Metric { name, kind, help } = metric;
-        writeln!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}").expect("a string grows");
+        writeln!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}").expect("cannot fail");
     }
 
     fn one(&mut self, metric: Metric, value: impl std::fmt::Display) {
@@ -601,7 +601,7 @@ impl Page {
             true => String::new(),
             false => format!("{{{}}}", labels.join(",")),
         };
-        writeln!(self.text, "{name}{labels} {value}").expect("a string grows");
+        writeln!(self.text, "{name}{labels} {value}").expect("cannot fail");
     }
 }
 

@@ -126,7 +126,7 @@ fn bind_unix(path: &Path) -> io::Result<TcpSocket> {
 fn remove_stale(path: &Path) -> io::Result<()> {
     match fs::symlink_metadata(path) {
         Ok(file) if !file.file_type().is_socket() => {
-            Err(io::Error::other("there is a file, and it is no socket"))
+            Err(io::Error::other("the path exists and is not a socket"))
         }
         Ok(_) if UnixStream::connect(path).is_ok() => Err(io::ErrorKind::AddrInUse.into()),
         Ok(_) => fs::remove_file(path),
@@ -224,7 +224,7 @@ pub(crate) async fn accept(
                 break (stream, place);
             }
             if !was_full {
-                tracing::warn!("refuses connections: raise the limit of open files for more");
+                tracing::warn!("connection limit reached: raise the open file limit");
             }
         };
         accepted();
@@ -278,12 +278,12 @@ pub(crate) fn incoming(
 #[derive(Debug, thiserror::Error)]
 #[expect(
     missing_docs,
-    reason = "the messages say it, and the fields are what they name"
+    reason = "documented by the error messages"
 )]
 pub enum BindError {
     #[error("{address} is in use by another process")]
     InUse { address: Address },
-    #[error("{url} names an unknown host")]
+    #[error("cannot resolve the host of {url}")]
     UnknownHost { url: Url, source: io::Error },
     #[error("cannot listen on {address}")]
     Failed { address: Address, source: io::Error },

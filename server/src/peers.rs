@@ -150,7 +150,7 @@ impl Peers {
             .is_taken_from(node, theirs.incarnation)
         {
             true => Err(format!(
-                "member {node} is known with another data directory"
+                "member {node} is registered with another data directory"
             )),
             false => Ok(()),
         }

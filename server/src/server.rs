@@ -232,13 +232,13 @@ impl Server {
     fn log_unfinished(&self) {
         if self.log_is_closed.load(Ordering::Relaxed) {
             tracing::info!(
-                "stopped before all memory was freed, or a checkpoint finished: the log is whole, \
+                "stopped before freeing all memory or finishing a checkpoint; the log is intact, \
                  and the next start needs neither"
             );
         } else {
             tracing::warn!(
-                "stopped while the disk was busy with the log: it may end without the newest \
-                 entries, none of which this member has acknowledged"
+                "stopped during a log write; the log may lack the newest entries, none of which \
+                 this member has acknowledged"
             );
         }
     }
@@ -317,8 +317,8 @@ impl Server {
         }
         tracing::warn!(
             data_dir = %self.context.settings.data_dir.display(),
-            "this member was removed from the cluster; to come back, delete the data directory, \
-             and start with --join"
+            "this member was removed from the cluster; to rejoin, delete the data directory and \
+             start with --join"
         );
     }
 

@@ -301,34 +301,34 @@ pub(crate) fn make_durable(path: &Path) -> io::Result<()> {
 #[derive(Debug, thiserror::Error)]
 #[expect(
     missing_docs,
-    reason = "the messages say it, and the fields are what they name"
+    reason = "documented by the error messages"
 )]
 pub enum StorageError {
     #[error("data directory {}", path.display())]
     Io { path: PathBuf, source: io::Error },
     #[error(
-        "{} is damaged, or of a newer version. If this is the only member, or it bootstrapped the \
-         cluster with its --initial-cluster and no restore came since, remove the file: the next \
-         start rebuilds it. Otherwise replace the member, or use --force-new-cluster if the \
-         majority is lost",
+        "{} is corrupt or from a newer version; if this is the only member, or it bootstrapped the \
+         cluster with its --initial-cluster and there has been no restore since, remove the file \
+         and the next start rebuilds it; otherwise replace the member, or use --force-new-cluster \
+         if the majority is lost",
         path.display()
     )]
     Members { path: PathBuf },
     #[error("data directory {} is in use by another process", path.display())]
     InUse { path: PathBuf },
-    #[error("the log in {} cannot be used", path.display())]
+    #[error("cannot use the log in {}", path.display())]
     Log { path: PathBuf, source: LogError },
-    #[error("the checkpoints in {} cannot be used", path.display())]
+    #[error("cannot use the checkpoints in {}", path.display())]
     Checkpoint { path: PathBuf, source: RestoreError },
     #[error(
-        "the log in data directory {} is gone; nothing was changed: restore the directory as it \
-         was, or remove it and add the member again as a new one",
+        "the log in data directory {} is missing; nothing was changed: restore the directory to \
+         its previous state, or remove it and add the member again as a new one",
         path.display()
     )]
     LogGone { path: PathBuf },
     #[error(
-        "data directory {} belongs to another cluster ({found:x}, not {own:x}); \
-         give another --data-dir, or the --initial-cluster and token it was made with",
+        "data directory {} belongs to another cluster ({found:x}, not {own:x}); use another \
+         --data-dir, or the --initial-cluster and token it was created with",
         path.display()
     )]
     OtherCluster { path: PathBuf, found: u64, own: u64 },
@@ -343,24 +343,25 @@ pub enum StorageError {
         own: NodeId,
     },
     #[error(
-        "data directory {} was made with another --initial-cluster; \
-         the members of a cluster cannot be changed this way",
+        "data directory {} was created with a different --initial-cluster; cluster membership \
+         cannot be changed this way",
         path.display()
     )]
     MembersChanged { path: PathBuf },
     #[error(
-        "--initial-cluster-state is existing, but data directory {} is empty; restore it, or \
-         name the other members with --initial-cluster or --join",
+        "--initial-cluster-state is existing, but data directory {} is empty; restore it, or list \
+         the other members with --initial-cluster or --join",
         path.display()
     )]
     EmptyButExisting { path: PathBuf },
     #[error(
-        "{} has the data of etcd: give Conclave another --data-dir, and fill that with `conclave \
-         snapshot restore`, from a snapshot of etcd",
+        "{} contains etcd data: use another --data-dir, and restore an etcd snapshot into it with \
+         `conclave snapshot restore`",
         path.display()
     )]
     OfEtcd { path: PathBuf },
-    #[error("a restore into {} did not finish: run it again, or delete the directory to give it up", path.display())]
+    #[error("a restore into {} did not finish: run it again, or delete the directory to abandon \
+        it", path.display())]
     RestoreUnfinished { path: PathBuf },
 }
 

@@ -43,10 +43,10 @@ impl Pace {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Untaken {
     /// The receiver disconnected.
-    #[error("nobody receives it any more")]
+    #[error("the receiver has disconnected")]
     Gone,
     /// The receiver is connected but stalled.
-    #[error("it is not received any more")]
+    #[error("the receiver has stalled")]
     Stalled,
 }
 

@@ -10,7 +10,7 @@ use super::{Auth, Kind, ROOT, Rights, Role, User, spans::Spans};
 
 /// Why a change to users or roles was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages say it")]
+#[expect(missing_docs, reason = "documented by the error messages")]
 pub enum Refusal {
     #[error("root user does not exist")]
     RootUserMissing,

@@ -20,7 +20,7 @@ impl Spans {
                 Some((_, Some(last))) if start <= *last => {
                     let longer = end.as_ref().is_none_or(|end| end > last);
                     if longer {
-                        spans.last_mut().expect("there is one").1 = end;
+                        spans.last_mut().expect("spans is not empty").1 = end;
                     }
                 }
                 _ => spans.push((start, end)),

@@ -34,10 +34,10 @@ pub(super) const FORMAT: u32 = 4;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Invalid {
     /// The manifest is missing.
-    #[error("it is not complete")]
+    #[error("it is incomplete")]
     Incomplete,
     /// The records do not match the manifest.
-    #[error("its records do not agree with its manifest")]
+    #[error("its records do not match its manifest")]
     Mismatch,
     /// A record is corrupt or was written by a newer version.
     #[error("record {number} cannot be read")]
@@ -46,13 +46,13 @@ pub enum Invalid {
         number: u64,
     },
     /// The format version is unsupported.
-    #[error("its format is version {found}, and this program reads version {FORMAT}")]
+    #[error("its format version is {found}, but this binary reads version {FORMAT}")]
     Format {
         /// The checkpoint's format version.
         found: u32,
     },
     /// This binary does not support the cluster's apply version.
-    #[error("it needs apply version {needed}, and this program supports {APPLY_VERSION}")]
+    #[error("it requires apply version {needed}, but this binary supports {APPLY_VERSION}")]
     ApplyVersion {
         /// The cluster's apply version.
         needed: u32,

@@ -65,7 +65,7 @@ impl Schedule {
         if planted!(CutBehindUnsyncedCheckpoint) {
             self.older = at;
         }
-        debug_assert!(at > self.newest, "checkpoints move on");
+        debug_assert!(at > self.newest, "checkpoint indexes must increase");
     }
 
     /// Whether a checkpoint is being written or received.
@@ -75,7 +75,7 @@ impl Schedule {
 
     /// Records that a checkpoint is being received. No write may be in progress, and none starts.
     pub fn receive(&mut self) {
-        debug_assert!(!self.is_writing, "one at a time");
+        debug_assert!(!self.is_writing, "a checkpoint is already in progress");
         self.is_writing = true;
     }
 
@@ -88,7 +88,7 @@ impl Schedule {
     ///
     /// Panics if one is being written: its state is being replaced, so it would never complete.
     pub fn install(&mut self, at: Index) {
-        assert!(!self.is_writing, "the state goes that is being written");
+        assert!(!self.is_writing, "state replaced during a checkpoint write");
         (self.older, self.newest) = (0, at);
     }
 

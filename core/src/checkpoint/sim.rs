@@ -72,7 +72,7 @@ impl SimCheckpoints {
         change(
             &mut stored
                 .get_mut(&slot)
-                .expect("the one to damage is there")
+                .expect("the checkpoint to corrupt exists")
                 .records,
         );
     }

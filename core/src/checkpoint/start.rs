@@ -37,7 +37,7 @@ pub fn restore<M: Machine>(
                 .membership
                 .has_other_voters(recovered.identity.node) =>
         {
-            tracing::warn!("no checkpoint is whole; one will be asked for from the leader");
+            tracing::warn!("no intact checkpoint; will request one from the leader");
             return Ok(None);
         }
         Err(refusal) => return Err(refusal),
@@ -65,7 +65,7 @@ pub fn choose(
                 return Ok(Some(frozen));
             }
             // Includes incomplete checkpoints.
-            Err(reason) => tracing::warn!(checkpoint = at, %reason, "passed over a checkpoint"),
+            Err(reason) => tracing::warn!(checkpoint = at, %reason, "skipped a checkpoint"),
         }
     }
     match recovered.first {
@@ -152,25 +152,25 @@ pub enum ReadError {
 }
 
 /// The advice appended to the errors below.
-const REMEDY: &str = "nothing was changed: restore this directory as it was";
+const REMEDY: &str = "nothing was changed: restore this directory to its previous state";
 
 /// Why a member cannot start from its checkpoints and its log.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// The checkpoints cannot be listed.
-    #[error("listing the checkpoints failed")]
+    #[error("cannot list checkpoints")]
     Store(#[source] io::Error),
     /// The log was compacted, and no valid checkpoint covers the removed entries.
     #[error(
-        "the log begins with entry {first}, and no checkpoint that is whole holds what was \
-         before; {REMEDY}"
+        "the log starts at entry {first}, and no intact checkpoint covers the earlier entries; \
+         {REMEDY}"
     )]
     NoCheckpoint {
         /// The first entry of the log.
         first: Index,
     },
     /// The only valid checkpoint ends before the log begins.
-    #[error("the checkpoint ends with entry {applied}, and the log begins with {first}; {REMEDY}")]
+    #[error("the checkpoint ends at entry {applied}, but the log starts at {first}; {REMEDY}")]
     Gap {
         /// The checkpoint's last entry.
         applied: Index,
@@ -178,7 +178,7 @@ pub enum RestoreError {
         first: Index,
     },
     /// The log has lost entries that were durable.
-    #[error("the checkpoint holds entry {applied}, and the log ends before entry {next}; {REMEDY}")]
+    #[error("the checkpoint has entry {applied}, but the log ends before entry {next}; {REMEDY}")]
     LogTooShort {
         /// The checkpoint's last entry.
         applied: Index,
@@ -186,7 +186,7 @@ pub enum RestoreError {
         next: Index,
     },
     /// The checkpoint and the log have different histories.
-    #[error("the checkpoint and the log differ in entry {applied}; {REMEDY}")]
+    #[error("the checkpoint and the log differ at entry {applied}; {REMEDY}")]
     OtherHistory {
         /// The checkpoint's last entry.
         applied: Index,

@@ -266,7 +266,7 @@ pub fn adopt(store: &mut impl CheckpointStore, at: Index) -> io::Result<()> {
             store.remove(other.into())?;
         }
     }
-    tracing::info!(checkpoint = at, "keeps a checkpoint of another member");
+    tracing::info!(checkpoint = at, "stored a checkpoint from another member");
     Ok(())
 }
 
@@ -287,16 +287,16 @@ pub fn keep_two(store: &mut impl CheckpointStore, newest: Index) -> io::Result<(
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
     /// The disk failed.
-    #[error("writing a checkpoint failed: {0}")]
+    #[error("cannot write a checkpoint: {0}")]
     Io(#[source] io::Error),
     /// The disk is full. Once space is freed, a restart recovers from the earlier checkpoints.
-    #[error("writing a checkpoint failed: the disk is full; make space and start again")]
+    #[error("cannot write a checkpoint: the disk is full; free up space and restart")]
     Full(#[source] io::Error),
     /// The newly written checkpoint failed verification.
-    #[error("a checkpoint that was just written does not verify: {0}")]
+    #[error("a newly written checkpoint failed verification: {0}")]
     NotReadBack(#[source] ReadError),
     /// The thread has ended.
-    #[error("checkpoints are not written any more")]
+    #[error("the checkpoint writer has stopped")]
     Ended,
 }
 

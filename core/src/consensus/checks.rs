@@ -15,19 +15,19 @@ impl Consensus {
         };
         let last = self.last_index();
         if message.from != from.0 || message.to != self.raw.raft.id {
-            return Err("names another sender or receiver");
+            return Err("wrong sender or receiver");
         }
         if (message.term == 0) != (message.msg_type == MsgReadIndex) {
-            return Err("has no term, or should have none");
+            return Err("missing or unexpected term");
         }
         match message.msg_type {
             MsgAppend => self.check_append(message),
             MsgSnapshot => self.check_offer(message),
             MsgHeartbeat if message.term >= self.term() && message.commit > last => {
-                Err("commits more than this log holds")
+                Err("commit index beyond the end of the log")
             }
             MsgAppendResponse if message.reject && message.reject_hint > message.index => {
-                Err("rejects something else than was sent")
+                Err("rejection hint beyond the rejected index")
             }
             // Only for the leader of that term: if this member led before a restart, a late
             // response may acknowledge more than its log now holds.
@@ -37,10 +37,10 @@ impl Consensus {
                     && message.term == self.term()
                     && message.index > last =>
             {
-                Err("acknowledges more than was sent")
+                Err("acknowledged index beyond the end of the log")
             }
             MsgReadIndex | MsgReadIndexResp if message.entries.len() != 1 => {
-                Err("asks for a read without a context")
+                Err("read index message without a context")
             }
             MsgHeartbeat
             | MsgAppendResponse
@@ -52,7 +52,7 @@ impl Consensus {
             | MsgRequestVote
             | MsgRequestVoteResponse
             | MsgTimeoutNow => Ok(()),
-            _ => Err("has a type that members do not exchange"),
+            _ => Err("unexpected message type"),
         }
     }
 
@@ -60,14 +60,14 @@ impl Consensus {
         let mut before = (message.index, message.log_term);
         if before.0 > 0 && before.1 == 0 {
             // raft-rs returns 0 as the term of any index after its log, so this would match.
-            return Err("appends behind an entry without a term");
+            return Err("append after an entry without a term");
         }
         for entry in message.entries.iter() {
             if Some(entry.index) != before.0.checked_add(1)
                 || entry.term < before.1
                 || entry.term > message.term
             {
-                return Err("appends entries out of order");
+                return Err("appended entries out of order");
             }
             before = (entry.index, entry.term);
             // Compacted entries cannot be compared, and raft-rs ignores them.
@@ -75,7 +75,7 @@ impl Consensus {
                 && entry.index > self.raw.store().last_included.0
                 && self.raw.raft.raft_log.term(entry.index).ok() != Some(entry.term);
             if replaces_committed && message.term >= self.term() {
-                return Err("replaces committed entries");
+                return Err("append overwrites committed entries");
             }
         }
         Ok(())
@@ -86,10 +86,10 @@ impl Consensus {
         let metadata = snapshot.get_metadata();
         let (index, term) = (metadata.index, metadata.term);
         if index == 0 || term == 0 || term > message.term || !snapshot.data.is_empty() {
-            return Err("offers what is no checkpoint");
+            return Err("invalid checkpoint offer");
         }
         if index == self.committed() && !self.holds((index, term)) {
-            return Err("offers another history");
+            return Err("offered checkpoint conflicts with the log");
         }
         Ok(())
     }

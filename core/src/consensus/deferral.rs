@@ -202,7 +202,7 @@ fn lazily_synced(mut append: Message) -> Message {
 /// Merges an append into the previous one, or returns it if they are not contiguous.
 #[expect(
     clippy::result_large_err,
-    reason = "the message is moved on at once, and boxing each would cost more"
+    reason = "the message is moved immediately, and boxing each one would cost more"
 )]
 fn join(before: &mut Message, after: Message) -> Result<(), Message> {
     let last = before.index + before.entries.len() as u64;

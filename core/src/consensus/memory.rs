@@ -76,9 +76,9 @@ impl MemoryLog {
 
     pub(super) fn append(&mut self, entries: &[Entry]) {
         if let Some(first) = entries.first() {
-            let place = self.place(first.index).expect("committed entries stay");
+            let place = self.place(first.index).expect("committed entries are immutable");
             self.entries.truncate(place);
-            assert_eq!(self.entries.len(), place, "a gap in the log");
+            assert_eq!(self.entries.len(), place, "gap in the log");
             self.entries.extend(entries.iter().cloned());
             self.changes.retain(|index| *index < first.index);
             self.changes.extend(changes(entries));
@@ -108,7 +108,7 @@ impl MemoryLog {
     /// The position of an existing or future entry; `None` if it was compacted.
     fn place(&self, index: Index) -> Option<usize> {
         let place = index.checked_sub(self.last_included.0 + 1)?;
-        Some(usize::try_from(place).expect("indexes fit in memory"))
+        Some(usize::try_from(place).expect("indexes fit in usize"))
     }
 }
 
@@ -127,7 +127,7 @@ impl Storage for MemoryLog {
     ) -> raft::Result<Vec<Entry>> {
         assert!(
             high <= self.last() + 1,
-            "raft asks for entries it has not appended"
+            "raft requested entries that it has not appended"
         );
         let compacted = raft::Error::Store(StorageError::Compacted);
         let (Some(low), Some(high)) = (self.place(low), self.place(high)) else {

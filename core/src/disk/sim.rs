@@ -112,7 +112,7 @@ impl SimDisk {
     /// Durably corrupts a file. Panics if it does not exist.
     pub fn damage(&mut self, name: &str, change: impl FnOnce(&mut Vec<u8>)) {
         let mut state = self.state();
-        let content = state.named(name).expect("the file to damage exists");
+        let content = state.named(name).expect("the file to corrupt exists");
         change(&mut content.bytes);
         content.unsynced.clear();
         content.durable_length = content.bytes.len();
@@ -217,7 +217,7 @@ impl State {
     fn check_power(&self) -> io::Result<()> {
         match self.power {
             Power::On | Power::OnFor(_) => Ok(()),
-            Power::Off => Err(io::Error::other("the power is off")),
+            Power::Off => Err(io::Error::other("simulated power failure")),
         }
     }
 

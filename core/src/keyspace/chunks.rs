@@ -28,7 +28,7 @@ impl<T> Chunks<T> {
             self.chunks
                 .push_back(VecDeque::with_capacity(CHUNK as usize));
         }
-        let last = self.chunks.back_mut().expect("there is one now");
+        let last = self.chunks.back_mut().expect("a chunk was just added");
         last.push_back(item);
         self.next += 1;
         number

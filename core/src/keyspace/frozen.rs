@@ -83,7 +83,7 @@ impl Walk {
                 true => past.next().map(|Past { ended, record }| (*ended, record)),
                 false => live.next().map(|Live(record)| (LIVES, record)),
             }
-            .expect("it was there to be seen");
+            .expect("the item was just peeked");
             walked = Some((&record.key, ended));
             if !meet(ended, record) {
                 break;

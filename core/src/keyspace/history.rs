@@ -175,7 +175,7 @@ impl History {
             if !self.has_superseded() {
                 return;
             }
-            let Past { ended, record } = self.versions.pop_first().expect("it has one");
+            let Past { ended, record } = self.versions.pop_first().expect("checked above");
             self.forget_first(&record.key);
             self.bytes -= record.bytes();
             dropped(ended, &record);
@@ -184,7 +184,7 @@ impl History {
 
     /// Removes the number of a key's first version.
     fn forget_first(&mut self, key: &Bytes) {
-        let numbers = self.of_keys.get_mut(key).expect("it had that version");
+        let numbers = self.of_keys.get_mut(key).expect("the key is indexed");
         numbers.pop_front();
         if numbers.is_empty() {
             self.of_keys.remove(key);

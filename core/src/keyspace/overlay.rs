@@ -79,7 +79,7 @@ impl<'a> Overlay<'a> {
     ///
     /// Panics if the key is empty.
     pub fn put(&mut self, key: Bytes, value: Bytes, lease: Option<SessionId>) {
-        assert!(!key.is_empty(), "a key is never empty");
+        assert!(!key.is_empty(), "key must not be empty");
         let revision = self.revision();
         let before = self.get(&key).cloned();
         let own = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
@@ -149,7 +149,7 @@ impl<'a> Overlay<'a> {
         Change {
             revision: self.revision(),
             sub: u32::try_from(self.changes.len())
-                .expect("a command has fewer writes than it has bytes or there are keys"),
+                .expect("the number of writes in a command fits in u32"),
             before,
             after,
             key,

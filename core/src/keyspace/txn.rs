@@ -66,25 +66,25 @@ pub enum TxnError {
     #[error("too many operations")]
     TooManyOperations,
     /// A put has both a value and `ignore_value`.
-    #[error("a value is given, and another one to be kept")]
+    #[error("value conflicts with ignore_value")]
     ValueGiven,
     /// A put has both a session and `ignore_lease`.
-    #[error("a session is given, and another one to be kept")]
+    #[error("lease conflicts with ignore_lease")]
     SessionGiven,
     /// A put has `ignore_value` or `ignore_lease`, but the key does not exist.
-    #[error("key is not there")]
+    #[error("key not found")]
     KeyNotFound,
     /// A put binds its key to a session that is not alive.
     #[error("session {0} is not alive")]
     SessionNotAlive(SessionId),
     /// A write to an internal key.
-    #[error("keys of the service are not for clients to write")]
+    #[error("key prefix is reserved")]
     Reserved,
     /// A range requests a compacted or future revision.
     #[error(transparent)]
     Revision(#[from] RevisionError),
     /// A range requests an unknown sort order.
-    #[error("unknown order")]
+    #[error("unknown sort order")]
     UnknownOrder,
     /// An operation or compare of an unknown kind.
     #[error("unknown operation")]

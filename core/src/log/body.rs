@@ -38,14 +38,14 @@ impl LogState {
         let (last_included, _) = batch.last_included.unwrap_or(self.last_included);
         if let Some((last_included, term)) = batch.last_included {
             if last_included < self.hard_state.commit {
-                return Err("a last included entry before what is committed");
+                return Err("a last included entry below the commit index");
             }
             if last_included == 0 || term == 0 {
                 return Err("a last included entry without a term");
             }
             next = last_included
                 .checked_add(1)
-                .ok_or("a last included entry at the end of all")?;
+                .ok_or("a last included index that overflows")?;
         }
         for entry in &batch.entries {
             if entry.term == 0 {
@@ -60,10 +60,10 @@ impl LogState {
             next = entry
                 .index
                 .checked_add(1)
-                .ok_or("an index at the end of all")?;
+                .ok_or("an entry index that overflows")?;
         }
         if batch.hard_state.unwrap_or(self.hard_state).commit >= next {
-            return Err("a commit index beyond the newest entry");
+            return Err("a commit index beyond the last entry");
         }
         Ok(next)
     }
@@ -91,7 +91,7 @@ pub(super) enum Malformed {
 
 impl From<TryGetError> for Malformed {
     fn from(_: TryGetError) -> Self {
-        Self::Content("a body that ends too early")
+        Self::Content("a truncated record body")
     }
 }
 
@@ -114,7 +114,7 @@ pub(super) fn put_header(buffer: &mut Vec<u8>, state: &LogState, layout: Layout)
 
 pub(super) fn header(mut body: Bytes) -> Result<(LogState, Layout), Malformed> {
     if body.try_get_u8()? != HEADER {
-        return Err(Malformed::Content("no header where one should be"));
+        return Err(Malformed::Content("a record that is not the expected header"));
     }
     let version = body.try_get_u32_le()?;
     if version != FORMAT_VERSION {
@@ -148,7 +148,7 @@ pub(super) fn header(mut body: Bytes) -> Result<(LogState, Layout), Malformed> {
         || next <= last_included.0
         || (last_included.0 > 0) != (last_included.1 > 0)
     {
-        return Err(Malformed::Content("a header that contradicts itself"));
+        return Err(Malformed::Content("an inconsistent header"));
     }
     finish(&body)?;
     Ok((state, layout))
@@ -193,7 +193,7 @@ pub(super) fn put_batch(buffer: &mut Vec<u8>, batch: &Batch) {
 /// The entries' data are slices of `body`.
 pub(super) fn batch(mut body: Bytes) -> Result<Batch, Malformed> {
     if body.try_get_u8()? != BATCH {
-        return Err(Malformed::Content("no batch where one should be"));
+        return Err(Malformed::Content("a record that is not the expected batch"));
     }
     let parts = body.try_get_u8()?;
     if parts & !(HAS_HARD_STATE | HAS_MEMBERSHIP | HAS_LAST_INCLUDED) != 0 {
@@ -225,7 +225,7 @@ fn entry(body: &mut Bytes) -> Result<LogEntry, Malformed> {
     };
     let length = body.try_get_u32_le()? as usize;
     if length > body.len() {
-        return Err(Malformed::Content("an entry that ends too early"));
+        return Err(Malformed::Content("a truncated entry"));
     }
     Ok(LogEntry {
         index,
@@ -267,7 +267,7 @@ fn membership(body: &mut Bytes) -> Result<Membership, Malformed> {
         admitted: match body.try_get_u8()? {
             0 => false,
             1 => true,
-            _ => return Err(Malformed::Content("neither admitted nor not")),
+            _ => return Err(Malformed::Content("an invalid admitted flag")),
         },
         ..Membership::default()
     };
@@ -285,7 +285,7 @@ fn finish(body: &Bytes) -> Result<(), Malformed> {
     if body.is_empty() {
         Ok(())
     } else {
-        Err(Malformed::Content("a body that goes on behind its end"))
+        Err(Malformed::Content("trailing bytes after the record body"))
     }
 }
 

@@ -17,7 +17,7 @@ pub enum LogError {
         source: io::Error,
     },
     /// The disk is full. Once space is freed, a restart recovers everything that was synced.
-    #[error("{doing} `{file}` failed: the disk is full; make space and start again")]
+    #[error("{doing} `{file}` failed: the disk is full; free up space and restart")]
     Full {
         /// The operation that failed.
         doing: &'static str,
@@ -29,8 +29,8 @@ pub enum LogError {
     },
     /// Durable data is missing or corrupt.
     #[error(
-        "`{file}` is damaged at byte {offset}: {reason}; nothing was changed: restore this \
-         directory as it was (this version cannot yet replace a member)"
+        "`{file}` is corrupt at byte {offset}: {reason}; nothing was changed: restore this \
+         directory to its previous state, or replace the member"
     )]
     Damaged {
         /// The file.
@@ -42,8 +42,8 @@ pub enum LogError {
     },
     /// The checksums match, but the contents are invalid, which indicates a bug.
     #[error(
-        "`{file}` contradicts itself at byte {offset}: {reason}; nothing was changed: please \
-         report this with a copy of the directory, and restore it as it was"
+        "`{file}` is inconsistent at byte {offset}: {reason}; nothing was changed: report a bug \
+         with a copy of the directory, and restore it to its previous state"
     )]
     Corrupt {
         /// The file.
@@ -55,7 +55,7 @@ pub enum LogError {
     },
     /// The format version is unsupported.
     #[error(
-        "`{file}` has version {found} of the log format; this program reads version {supported}"
+        "`{file}` has log format version {found}, but this binary reads version {supported}"
     )]
     Version {
         /// The file.
@@ -66,22 +66,22 @@ pub enum LogError {
         supported: u32,
     },
     /// A file has a malformed segment name.
-    #[error("`{file}` is not the name of a log segment (`log-` and 20 digits); move it away")]
+    #[error("`{file}` is not a valid log segment name (`log-` and 20 digits); move it away")]
     Name {
         /// The file.
         file: String,
     },
     /// A log already exists.
-    #[error("the directory holds a log already")]
+    #[error("the directory already contains a log")]
     Exists,
     /// The data is invalid and was not written.
-    #[error("refused to write {reason}")]
+    #[error("cannot write {reason}")]
     Invalid {
         /// What is wrong with it.
         reason: &'static str,
     },
     /// An earlier disk failure has disabled all writes.
-    #[error("the log is closed since its disk failed")]
+    #[error("the log is closed after a disk failure")]
     Poisoned,
 }
 

@@ -65,7 +65,7 @@ pub(super) fn read(disk: &impl Disk) -> Result<Contents, LogError> {
         match segment.record(0) {
             Some(record) => found = Some(Found::enter(found, segment, &record)?),
             None if number == newest => torn = Some(segment),
-            None => return Err(segment.damaged(0, "its header is damaged")),
+            None => return Err(segment.damaged(0, "its header is corrupt")),
         }
     }
     if let Some(torn) = &torn {
@@ -73,7 +73,7 @@ pub(super) fn read(disk: &impl Disk) -> Result<Contents, LogError> {
     }
     let Some(mut found) = found else {
         return match torn {
-            Some(torn) if newest > FIRST_SEGMENT => Err(torn.damaged(0, "its header is damaged")),
+            Some(torn) if newest > FIRST_SEGMENT => Err(torn.damaged(0, "its header is corrupt")),
             _ => Ok(Contents::HalfCreated),
         };
     };
@@ -85,7 +85,7 @@ pub(super) fn read(disk: &impl Disk) -> Result<Contents, LogError> {
             FIRST_SEGMENT => Ok(Contents::HalfCreated),
             _ => Err(found
                 .newest
-                .damaged(found.tail.at.offset, "its records are gone")),
+                .damaged(found.tail.at.offset, "its records are missing")),
         };
     }
     found.torn = torn;
@@ -111,7 +111,7 @@ fn row(disk: &impl Disk) -> Result<Vec<u64>, LogError> {
             return Err(LogError::Damaged {
                 file: segment_name(expected),
                 offset: 0,
-                reason: "the file is missing, and a later one is there",
+                reason: "the file is missing, but a later segment exists",
             });
         }
     }
@@ -138,7 +138,7 @@ impl Found {
     fn first(segment: Segment, header: &Record, state: LogState) -> Result<Self, LogError> {
         let is_first = state.next == 1 && header.link.previous == 0;
         if segment.number == FIRST_SEGMENT && !is_first {
-            return Err(segment.corrupt(0, "it is not the first of its row"));
+            return Err(segment.corrupt(0, "the first segment does not start the log"));
         }
         Ok(Self {
             first: state.next,
@@ -163,11 +163,11 @@ impl Found {
         state: &LogState,
     ) -> Result<Self, LogError> {
         if (header.link.previous, header.link.attested) != (self.tail.previous, self.tail.at) {
-            let reason = "the next segment follows something else";
+            let reason = "the next segment does not continue from this one";
             return Err(self.newest.damaged(self.tail.at.offset, reason));
         }
         if *state != self.state {
-            return Err(segment.corrupt(0, "its header restates something else"));
+            return Err(segment.corrupt(0, "its header does not match the preceding log state"));
         }
         self.older.push_back(Older {
             number: self.newest.number,
@@ -214,7 +214,7 @@ impl Found {
             .check(&batch)
             .map_err(|reason| self.newest.corrupt(offset, reason))?;
         if record.link.attested > record.link.at {
-            return Err(self.newest.corrupt(offset, "it attests what is behind it"));
+            return Err(self.newest.corrupt(offset, "the record marks later data as durable"));
         }
         self.state.advance(&batch, next);
         self.is_marked = batch.is_empty();
@@ -244,15 +244,15 @@ impl Found {
                     file: segment_name(link.attested.segment),
                     offset: 0,
                     reason: match torn {
-                        Some(_) => "its header is damaged",
-                        None => "the file is missing, and was there",
+                        Some(_) => "its header is corrupt",
+                        None => "the file is missing, but a record refers to it",
                     },
                 });
             }
             // A record exactly at the end that attests everything before it but does not continue
             // the chain was written after different records.
             if link.attested > end || (link.attested == end && link.at == end) {
-                let reason = "a later record says that what was here is durable";
+                let reason = "a later record marks this data as durable";
                 return Err(self.newest.damaged(end.offset, reason));
             }
         }
@@ -261,7 +261,7 @@ impl Found {
             _ => self.tail.attested,
         };
         if attested.segment == end.segment && self.length < self.layout.length(attested.offset) {
-            let reason = "it is shorter than it was when it was synced";
+            let reason = "it is shorter than its synced length";
             return Err(self.newest.damaged(self.length, reason));
         }
         Ok(())
@@ -384,11 +384,11 @@ impl Segment {
             return Err(self.damaged(0, "it is a copy of another segment"));
         }
         if !record::may_be_torn(&self.bytes) {
-            return Err(self.damaged(0, "it does not begin like a segment"));
+            return Err(self.damaged(0, "it does not start with a segment header"));
         }
         let begin = self.at(0);
         if self.records().any(|record| record.link.attested > begin) {
-            return Err(self.damaged(0, "a later record says that its header is durable"));
+            return Err(self.damaged(0, "a later record marks its header as durable"));
         }
         Ok(())
     }

@@ -26,7 +26,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
                 }
                 Done::Received(received) => {
                     if let Err(reason) = &received {
-                        tracing::warn!(%reason, "a checkpoint of another member did not arrive");
+                        tracing::warn!(%reason, "cannot receive a checkpoint from another member");
                     }
                     self.received = Some(received.ok());
                 }
@@ -85,8 +85,8 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         let sent = unpoisoned(self.shared.sent.lock()).iter().min().copied();
         let upto = self.schedule.compact_log(held, sent, log.bytes());
         if upto > held && !self.is_warned {
-            let reason = "the log is too long to keep it for a member that is away";
-            tracing::info!(upto, held, reason, "that member will get a checkpoint");
+            let reason = "the log is too large to retain for a lagging member";
+            tracing::info!(upto, held, reason, "a member will need a checkpoint");
         }
         self.is_warned = upto > held;
         // A log restarted after an installed checkpoint needs nothing before it.
@@ -96,7 +96,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         {
             self.replica.compact_log(upto);
             let bytes = log.bytes();
-            tracing::info!(upto, bytes, "cut the log");
+            tracing::info!(upto, bytes, "compacted the log");
             self.shared.log_bytes.store(bytes, Ordering::Relaxed);
         }
         Ok(())

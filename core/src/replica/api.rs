@@ -149,7 +149,7 @@ pub enum Failure {
         leader: Option<NodeId>,
     },
     /// Not all members of a new cluster have published their version. Definitely not applied.
-    #[error("a new cluster serves this once all its members have started")]
+    #[error("a new cluster serves this request only after all its members have started")]
     NotAgreed,
     /// A queue is full. Definitely not applied.
     #[error("too many requests")]

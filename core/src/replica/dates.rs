@@ -82,7 +82,7 @@ impl<M: Machine> Replica<M> {
         for (member, ahead_ms) in clocks.iter().filter(|(_, ahead_ms)| is_wrong(*ahead_ms)) {
             let mut before = self.status.clocks.iter();
             if !before.any(|(id, ahead_ms)| id == member && is_wrong(*ahead_ms)) {
-                tracing::warn!(%member, ahead_ms, "a clock is not at the date of the cluster");
+                tracing::warn!(%member, ahead_ms, "a member's clock differs from cluster time");
             }
         }
         if *self.status.clocks != clocks {

@@ -87,7 +87,7 @@ impl<M: Machine> Replica<M> {
             return Err(Fatal::Diverged { node, index });
         }
         if against > 0 {
-            tracing::error!(index, against, "another member has another state");
+            tracing::error!(index, against, "another member's state has diverged");
         }
         Ok(())
     }

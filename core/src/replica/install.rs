@@ -99,7 +99,7 @@ impl<M: Machine> Replica<M> {
     fn install(&mut self, state: State<M>) {
         let at = (state.applied(), state.term());
         if state.cluster() != self.state.cluster() {
-            tracing::error!(index = at.0, "was sent a checkpoint of another cluster");
+            tracing::error!(index = at.0, "received a checkpoint from another cluster");
             return;
         }
         let holds = self.consensus.holds(at);
@@ -114,8 +114,8 @@ impl<M: Machine> Replica<M> {
             self.install.want(first, self.consensus.committed());
             return;
         }
-        assert!(self.saving.is_done(), "the log is not at rest");
-        tracing::info!(index = at.0, keeps_log = holds, "installs a checkpoint");
+        assert!(self.saving.is_done(), "a log write is in progress");
+        tracing::info!(index = at.0, keeps_log = holds, "installing a checkpoint");
         self.consensus.restart(at);
         self.consensus.learn(state.system().roster());
         self.unapplied.clear();

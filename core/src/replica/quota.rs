@@ -36,7 +36,7 @@ impl<M: Machine> Replica<M> {
             tracing::warn!(
                 bytes,
                 quota,
-                "the state is at its quota: raises the alarm NOSPACE"
+                "storage quota reached; raising the NOSPACE alarm"
             );
         }
     }

@@ -141,7 +141,7 @@ impl<M: Machine> Reads<M> {
         else {
             return;
         };
-        let asked = self.asked.remove(position).expect("just found");
+        let asked = self.asked.remove(position).expect("the position was just found");
         if Some(asked.of) == of {
             self.confirmed.push_back((index, asked.asks));
         } else {

@@ -76,7 +76,7 @@ impl<M: Machine> Replica<M> {
         let leadership = self
             .leadership
             .as_mut()
-            .expect("only a leader takes renewals");
+            .expect("only a leader handles renewals");
         match &mut leadership.liveness {
             Some(liveness) => {
                 if !request.only_asks {
@@ -136,7 +136,7 @@ impl<M: Machine> Replica<M> {
         let Some(leadership) = &mut self.leadership else {
             return self.refuse_renewal(renewal.request.from);
         };
-        let liveness = leadership.liveness.as_mut().expect("renewals wait for it");
+        let liveness = leadership.liveness.as_mut().expect("liveness is initialized");
         let LeaderRequest {
             of,
             from,

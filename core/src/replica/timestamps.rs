@@ -216,7 +216,7 @@ impl<M: Machine> Replica<M> {
             count,
         } = request;
         if count > COUNT_MAX {
-            tracing::warn!(peer = %from, count, "dropped a malformed request for timestamps");
+            tracing::warn!(peer = %from, count, "dropped a malformed timestamp request");
             return;
         }
         let from = ReplyTo::There {

@@ -312,7 +312,7 @@ impl<M: Machine> State<M> {
             if reason == EndReason::Expired && planted!(ExpiryLeavesKeys) {
                 break;
             }
-            let record = self.keyspace.get(key).expect("keys of sessions are live");
+            let record = self.keyspace.get(key).expect("a session's keys exist");
             match self.machine.outlives(record, reason, now) {
                 Some(value) => overlay.put(key.clone(), value, None),
                 None => {

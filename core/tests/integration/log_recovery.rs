@@ -111,7 +111,7 @@ fn corruption_of_a_new_log_is_detected_immediately() {
     let message = refusal(&disk);
     assert!(message.contains("`log-00000000000000000001`"), "{message}");
     assert!(message.contains("restore this directory"), "{message}");
-    assert!(message.contains("cannot yet replace a member"), "{message}");
+    assert!(message.contains("or replace the member"), "{message}");
 }
 
 #[test]
@@ -306,7 +306,7 @@ fn a_batch_with_an_index_gap_is_rejected_and_changes_nothing() {
     let refused = log.append(&batch(3, 1)).unwrap_err();
     assert_eq!(
         refused.to_string(),
-        "refused to write a gap between two entries"
+        "cannot write a gap between two entries"
     );
     assert_eq!(disk.read(&segment(1)).unwrap(), before);
     write(&mut log, 2..=2);

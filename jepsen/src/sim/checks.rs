@@ -128,7 +128,7 @@ impl Checks {
 
     /// A node dropped a malformed peer message.
     pub(crate) fn malformed(&mut self, node: usize, why: &str) {
-        let what = format!("node {node} has dropped a message of another one that {why}");
+        let what = format!("node {node} dropped a malformed peer message: {why}");
         self.note(broken(WELL_FORMED, what));
     }
 

@@ -371,7 +371,7 @@ fn is_same_contender(change: &Change) -> bool {
 }
 
 fn uncount<K: Borrow<Q> + Ord, Q: Ord + ?Sized>(counts: &mut BTreeMap<K, usize>, of: &Q) {
-    let count = counts.get_mut(of).expect("it was counted when it came");
+    let count = counts.get_mut(of).expect("counted on insertion");
     *count -= 1;
     if *count == 0 {
         counts.remove(of);

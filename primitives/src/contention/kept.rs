@@ -27,7 +27,7 @@ pub(super) fn keep(answer: Result<&Reply, &Rejection>) -> Kept {
         Ok(Reply::Cancelled) => Kept::Cancelled(true),
         Ok(Reply::Proclaimed) => Kept::Proclaimed(true),
         Ok(Reply::Resigned) => Kept::Resigned(true),
-        Ok(Reply::ForceReleased(_)) => unreachable!("no session asks for it, so it has no number"),
+        Ok(Reply::ForceReleased(_)) => unreachable!("a forced release has no request ID"),
         Err(rejection) => Kept::Refused(Refusal {
             refusal: Some(refusal(rejection)),
         }),

@@ -441,7 +441,7 @@ pub(crate) fn contender(
 
 /// Unwraps a record that the index refers to.
 pub(crate) fn live(record: Option<&Record>) -> &Record {
-    record.expect("the index names live keys")
+    record.expect("the index refers only to live keys")
 }
 
 fn session_name(sessions: &Sessions, record: &Record) -> String {

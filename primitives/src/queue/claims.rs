@@ -80,7 +80,7 @@ impl Commands<'_, '_> {
             return None;
         }
         let wait = self.context.view().records.get(&stored::wait_key(wait));
-        let wait = wait.expect("the index has no other waits");
+        let wait = wait.expect("every indexed wait has a record");
         let JobWaiter {
             max, timeout_ms, ..
         } = stored::wait(wait);
@@ -133,7 +133,7 @@ impl Commands<'_, '_> {
         let mut taken = Vec::new();
         for number in ready.take(max) {
             let job = self.context.records.get(&stored::job_key(number));
-            let job = job.expect("the index has no other jobs").clone();
+            let job = job.expect("every indexed job has a record").clone();
             bytes += job.value.len();
             if bytes > limits::JOBS_TAKEN_BYTES_MAX && !taken.is_empty() {
                 break;

@@ -77,7 +77,7 @@ impl Growth {
         if !self.by_queue.contains_key(queue) {
             self.by_queue.insert(queue.to_owned(), (0, 0));
         }
-        let gained = self.by_queue.get_mut(queue).expect("it was made");
+        let gained = self.by_queue.get_mut(queue).expect("just inserted");
         gained.0 += jobs;
         gained.1 += bytes;
         *gained
@@ -420,7 +420,7 @@ impl<'a, 'b> Commands<'a, 'b> {
     pub(super) fn end_of_time(&mut self, number: JobNumber) {
         let before = self.state(number);
         let now = self.context.now();
-        let (_, status) = self.index.find(number).expect("it has a timer");
+        let (_, status) = self.index.find(number).expect("a job with a timer is indexed");
         let retries = self.retries(number);
         let state = match status {
             Status::Dead(_) | Status::Done(_) => {

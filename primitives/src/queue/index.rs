@@ -308,7 +308,7 @@ impl Index {
         if !self.queues.contains_key(name) {
             self.queues.insert(name.into(), QueueIndex::default());
         }
-        let queue = self.queues.get_mut(name).expect("it was made");
+        let queue = self.queues.get_mut(name).expect("just inserted");
         let was_idle = queue.idle_since();
         change(queue);
         let (is_idle, is_matched) = (queue.idle_since(), queue.is_matched());

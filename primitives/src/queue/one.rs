@@ -180,7 +180,7 @@ impl QueueIndex {
         if !self.groups.contains_key(name) {
             self.groups.insert(name.to_owned(), Group::default());
         }
-        let group = self.groups.get_mut(name).expect("it was made");
+        let group = self.groups.get_mut(name).expect("just inserted");
         let before = group.head();
         change(group);
         let after = group.head();

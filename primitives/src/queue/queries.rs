@@ -80,7 +80,7 @@ pub enum Which {
 
 /// The response to a [`Query`]. `more` marks a partial list; see [`Page`] for `next` and `skipped`.
 #[derive(Clone, Debug, PartialEq)]
-#[expect(missing_docs, reason = "they are what was asked for")]
+#[expect(missing_docs, reason = "the variants mirror `Query`")]
 pub enum QueryResult {
     Queues {
         queues: Vec<QueueInfo>,

@@ -98,7 +98,7 @@ impl Commands<'_, '_> {
                 .context
                 .records
                 .get(&key)
-                .expect("the index has no others");
+                .expect("every indexed result has a record");
             turnover.freed_bytes += size(&key, record.value.len());
             turnover.evicted += 1;
             turnover.last_evicted = *oldest;

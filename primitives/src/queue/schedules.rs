@@ -95,7 +95,7 @@ impl Commands<'_, '_> {
 
     fn reach_date(&mut self, name: &str) {
         let key = stored::schedule_key(name);
-        let record = self.context.records.get(&key).expect("it has a date");
+        let record = self.context.records.get(&key).expect("a due schedule exists");
         let mut schedule = stored::schedule(record);
         let date = schedule.dates.remove(0);
         let next = schedule.dates.first();
@@ -106,7 +106,7 @@ impl Commands<'_, '_> {
         if !self.has_policies() {
             self.write_schedule(key, &schedule);
             let put = self.put_all(job, &mut Growth::unlimited());
-            debug_assert!(put.is_ok(), "the name of its queue is valid");
+            debug_assert!(put.is_ok(), "the schedule's queue name is valid");
             return;
         }
         if conclave_core::planted!(PutADateTwice) {

@@ -24,7 +24,7 @@ pub enum Status {
 
 /// A queue's job counts per status. Blocked jobs are ready but wait for others in their group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[expect(missing_docs, reason = "they are statuses")]
+#[expect(missing_docs, reason = "one field per status")]
 pub struct Counts {
     pub ready: usize,
     pub blocked: usize,

@@ -157,5 +157,5 @@ pub(crate) fn is_well_formed(record: &Record) -> bool {
 
 /// The result shares the record's memory.
 fn decoded<M: Message + Default>(record: &Record) -> M {
-    M::decode(record.value.clone()).expect("only this machine writes these records")
+    M::decode(record.value.clone()).expect("only this state machine writes these records")
 }

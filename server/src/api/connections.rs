@@ -129,7 +129,7 @@ async fn serve_one(
             Some(error) if error.kind() == io::ErrorKind::InvalidData => {
                 acceptor.refuse(&from, &error.to_string());
             }
-            _ => tracing::debug!(error, "the connection of a client broke"),
+            _ => tracing::debug!(error, "client connection failed"),
         }
     }
     drop(place);

@@ -55,7 +55,7 @@ pub(crate) async fn is_ready(context: &ServiceContext) -> Result<(), String> {
     match time::timeout(READY_WITHIN, context.read(Query::Barrier)).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(refusal)) => Err(refusal.to_string()),
-        Err(_) => Err("a read got no answer in time".to_owned()),
+        Err(_) => Err("read timed out".to_owned()),
     }
 }
 

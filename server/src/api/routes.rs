@@ -161,8 +161,8 @@ fn native_services(
             ClusterServer::new(ClusterService(Arc::clone(context))),
             ChannelServer::new(ChannelService(Arc::clone(context))),
             HealthServer::new(health),
-            reflection_v1.expect("the schemas were compiled with this"),
-            reflection_v1alpha.expect("the schemas were compiled with this"),
+            reflection_v1.expect("the embedded descriptors are valid"),
+            reflection_v1alpha.expect("the embedded descriptors are valid"),
         ]
     )
 }

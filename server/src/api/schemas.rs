@@ -21,7 +21,7 @@ pub(crate) static SERVICES: LazyLock<BTreeSet<String>> = LazyLock::new(|| {
 
 pub(crate) fn public() -> FileDescriptorSet {
     let mut schemas = FileDescriptorSet::decode(conclave_proto::DESCRIPTORS)
-        .expect("the schemas were compiled with this");
+        .expect("the embedded descriptors are valid");
     schemas
         .file
         .retain(|file| file.package() != INTERNAL_PACKAGE);

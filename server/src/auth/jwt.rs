@@ -52,7 +52,7 @@ impl Jwt {
                 let key = private_key(options.method, &read(path)?);
                 let key = key.map_err(|error| failed(path, &error))?;
                 let public = public_part(options.method, &key);
-                let what = &"it does not fit the sign-method";
+                let what = &"the key does not match sign-method";
                 Some((key, public.ok_or_else(|| failed(path, what))?))
             }
             None => None,
@@ -72,7 +72,7 @@ impl Jwt {
         let (signs_with, reads_with) = match (own, given) {
             (Some((own, public)), given) => (Some(own), given.map_or(public, |(_, key)| key)),
             (None, Some((_, key))) => (None, key),
-            (None, None) => unreachable!("`JwtOptions::parse` wants one of them"),
+            (None, None) => unreachable!("`JwtOptions::parse` requires at least one key"),
         };
         let jwt = Self {
             header: Header::new(options.method),
@@ -83,7 +83,7 @@ impl Jwt {
         };
         match (jwt.token("root", 1), &options.public_key) {
             (Some(token), Some(path)) if jwt.login(&token).is_err() => {
-                Err(failed(path, &"it is not the public part of the priv-key"))
+                Err(failed(path, &"the key is not the public key of priv-key"))
             }
             _ => Ok(jwt),
         }
@@ -104,7 +104,7 @@ impl Jwt {
     pub(crate) fn login(&self, token: &str) -> Result<Identity, String> {
         let read: JwtResult<TokenData<Value>> = decode(token, &self.reads_with, &self.validation);
         let claims = read.map_err(|error| error.to_string())?.claims;
-        identity(&claims).ok_or_else(|| "its claims have no username, or not as text".to_owned())
+        identity(&claims).ok_or_else(|| "the username claim is missing or not a string".to_owned())
     }
 }
 
@@ -287,7 +287,7 @@ mod tests {
             let others = format!("sign-method={method},priv-key={key},pub-key={public}");
             let refused = Jwt::open(&options(&others).unwrap()).unwrap_err();
             assert!(
-                refused.to_string().contains("not the public part"),
+                refused.to_string().contains("not the public key"),
                 "{refused}"
             );
         }

@@ -103,7 +103,7 @@ impl Logins {
             (Some((login, issued_ms)), _) => {
                 if !is_marked(token) && self.has_empty_password(auth, &login).await {
                     return Err(
-                        "its user has the empty password; set one with `user passwd`".to_owned(),
+                        "the user has an empty password; set one with `user passwd`".to_owned(),
                     );
                 }
                 let is_valid = self.ttl.as_ref().is_none_or(|ttl| match issued_ms {
@@ -115,12 +115,12 @@ impl Logins {
                         key: Some(auth.key().clone()),
                         ..Caller::User(Arc::new(login)).into()
                     }),
-                    false => Err("it was not used within --auth-token-ttl".to_owned()),
+                    false => Err("the token was not used within --auth-token-ttl".to_owned()),
                 }
             }
             (None, Some(jwt)) => jwt.login(token),
             (None, None) => {
-                Err("this cluster has not given it, or auth was enabled anew".to_owned())
+                Err("the token was not issued by this cluster, or auth was re-enabled".to_owned())
             }
         }
     }
@@ -220,7 +220,7 @@ fn is_marked(token: &str) -> bool {
 
 fn token(auth: &Auth, user: &str, issued_ms: Option<u64>) -> String {
     let mut token = hex(user.as_bytes());
-    write!(token, ".{NOT_EMPTY}{}", auth.revision()).expect("a string takes all that is written");
+    write!(token, ".{NOT_EMPTY}{}", auth.revision()).expect("writing to a String cannot fail");
     token.extend(issued_ms.map(|ms| format!(".{ms}")));
     let signature = hmac::sign(&hmac_key(auth.key()), token.as_bytes());
     format!("{token}.{}", hex(signature.as_ref()))

@@ -33,7 +33,7 @@ impl Address {
         };
         // As in etcd, `unix://host:port` means a file with that name.
         match rest.strip_prefix("//").unwrap_or(rest) {
-            "" => Err(bad(flag, text, "it has no path")),
+            "" => Err(bad(flag, text, "missing path")),
             path => Ok(of_file(path.into())),
         }
     }
@@ -171,23 +171,23 @@ impl Url {
     pub(crate) fn parse(flag: &'static str, text: &str) -> Result<Self, OptionsError> {
         let bad = |what| bad(flag, text, what);
         if text.contains(['"', '\'']) {
-            return Err(bad("it has quotation marks in it; leave them out"));
+            return Err(bad("must not contain quotation marks"));
         }
         let (scheme, _) = text.split_once(':').unwrap_or_default();
         let is_tls = match scheme.to_ascii_lowercase().as_str() {
             "http" => false,
             "https" => true,
-            _ => return Err(bad("it must begin with http:// or https://")),
+            _ => return Err(bad("must start with http:// or https://")),
         };
-        let uri: Uri = text.parse().map_err(|_| bad("it is not a URL"))?;
+        let uri: Uri = text.parse().map_err(|_| bad("not a valid URL"))?;
         if !matches!(uri.path(), "" | "/") || uri.query().is_some() {
-            return Err(bad("it must end after the port"));
+            return Err(bad("must end after the port"));
         }
-        let authority = uri.authority().ok_or_else(|| bad("it has no host"))?;
+        let authority = uri.authority().ok_or_else(|| bad("missing host"))?;
         if authority.host().is_empty() || authority.as_str().contains('@') {
-            return Err(bad("it must be http://host:port"));
+            return Err(bad("must be http://host:port"));
         }
-        let port = authority.port_u16().ok_or_else(|| bad("it has no port"))?;
+        let port = authority.port_u16().ok_or_else(|| bad("missing port"))?;
         Ok(Self {
             is_tls,
             host: authority.host().to_ascii_lowercase(),

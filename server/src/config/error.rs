@@ -14,10 +14,10 @@ use crate::config::{
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(
     missing_docs,
-    reason = "the messages say it, and the fields are what they name"
+    reason = "documented by the error messages"
 )]
 pub enum OptionsError {
-    #[error("name `{name}` is empty, too long, or has `=`, `,` or control characters in it")]
+    #[error("name `{name}` is empty, too long, or contains `=`, `,` or control characters")]
     BadName { name: String },
     #[error("--{flag}: `{url}`: {what}")]
     BadUrl {
@@ -30,19 +30,19 @@ pub enum OptionsError {
     #[error("--auth-token: {what}")]
     AuthToken { what: String },
     #[error(
-        "other members have https addresses, but --listen-peer-urls has none: give it https, or \
-         say with --peer-tls what is meant"
+        "other members have https addresses, but --listen-peer-urls has none: use https there, or \
+         set --peer-tls explicitly"
     )]
     PlainPeers,
     #[error("--initial-cluster: `{entry}` is not name=url")]
     BadMember { entry: String },
-    #[error("--initial-cluster names `{name}` twice; a member has one peer address")]
+    #[error("--initial-cluster lists `{name}` twice; a member has only one peer address")]
     DuplicateName { name: String },
-    #[error("--initial-cluster gives {url} to two members")]
+    #[error("--initial-cluster assigns {url} to two members")]
     DuplicatePeerUrl { url: Url },
     #[error("--initial-cluster has {members} members; at most {VOTERS_MAX} are supported")]
     TooManyMembers { members: usize },
-    #[error("two members have the same id by chance; change --initial-cluster-token")]
+    #[error("two member IDs collide; change --initial-cluster-token")]
     IdCollision,
     #[error("--name is `{name}`, which --initial-cluster does not list")]
     NotInCluster { name: String },
@@ -56,9 +56,9 @@ pub enum OptionsError {
         listed: Url,
         advertised: Url,
     },
-    #[error("--{flag} is needed, because nobody can dial {listen}")]
+    #[error("--{flag} is required, because {listen} cannot be dialed")]
     NothingToAdvertise { flag: &'static str, listen: Url },
-    #[error("{address} is given twice as an address to listen on")]
+    #[error("listen address {address} is specified twice")]
     ListensTwice { address: Address },
     #[error(
         "--heartbeat-interval is {heartbeat_ms} ms; it must be {HEARTBEAT_MS_MIN} to \
@@ -83,10 +83,10 @@ pub enum OptionsError {
     )]
     TxnOperations { operations: usize },
     #[error(
-        "--auto-compaction-retention: `{text}` is not a time such as 1h or 30m, \
-         or, with --auto-compaction-mode=revision, a number"
+        "--auto-compaction-retention: `{text}` is not a duration such as 1h or 30m, or, with \
+         --auto-compaction-mode=revision, a number"
     )]
     CompactionRetention { text: String },
-    #[error("{threads} I/O threads were asked for; it must be at most {IO_THREADS_MAX}")]
+    #[error("{threads} I/O threads were requested; at most {IO_THREADS_MAX} are allowed")]
     IoThreads { threads: usize },
 }

@@ -36,23 +36,23 @@ impl JwtOptions {
                 ("sign-method", value) => {
                     let known = value.parse::<Algorithm>();
                     method =
-                        Some(known.map_err(|_| format!("{value} is no supported sign-method"))?);
+                        Some(known.map_err(|_| format!("{value} is not a supported sign-method"))?);
                 }
                 ("priv-key", value) => private_key = Some(value.into()),
                 ("pub-key", value) => public_key = Some(value.into()),
                 ("ttl", value) => {
                     let parsed = duration::parse(value).filter(|ttl| !ttl.is_zero());
-                    ttl = parsed.ok_or_else(|| format!("ttl {value} is no time such as 5m"))?;
+                    ttl = parsed.ok_or_else(|| format!("ttl {value} is not a duration like 5m"))?;
                 }
-                (name, _) => return Err(format!("jwt has no setting {name}")),
+                (name, _) => return Err(format!("unknown jwt option {name}")),
             }
         }
         let is_secret = method.is_some_and(|method| family(method) == AlgorithmFamily::Hmac);
         if private_key.is_none() && (public_key.is_none() || is_secret) {
-            return Err("jwt needs a priv-key, or a pub-key to check tokens of others".to_owned());
+            return Err("jwt requires a priv-key, or a pub-key to only verify tokens".to_owned());
         }
         Ok(Self {
-            method: method.ok_or("jwt needs a sign-method, such as RS256")?,
+            method: method.ok_or("jwt requires a sign-method, such as RS256")?,
             private_key,
             public_key,
             ttl,

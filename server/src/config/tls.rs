@@ -70,7 +70,7 @@ impl FromStr for PeerTls {
             "off" => Ok(Self::Off),
             "both" => Ok(Self::Both),
             "only" => Ok(Self::Only),
-            _ => Err("it must be off, both or only".to_owned()),
+            _ => Err("must be off, both or only".to_owned()),
         }
     }
 }
@@ -181,8 +181,8 @@ impl TlsOptions {
             },
             None => {
                 return refused(format!(
-                    "https needs a certificate: give --{prefix}cert-file and --{prefix}key-file, \
-                     or --{prefix}auto-tls; `conclave certs` makes some"
+                    "https requires a certificate: set --{prefix}cert-file and --{prefix}key-file, \
+                     or --{prefix}auto-tls; `conclave certs` generates certificates"
                 ));
             }
         };
@@ -245,14 +245,14 @@ impl TlsOptions {
         let can_prove_itself = self.cert_file.is_some() || self.client_cert_file.is_some();
         let what = if port == Port::Peers && !can_prove_itself {
             format!(
-                "{flag} cannot be enforced with --peer-auto-tls, whose certificates no CA has \
-                 signed: remove {flag} to encrypt without authentication, or give \
-                 --peer-cert-file and --peer-key-file; `conclave certs` makes some"
+                "{flag} cannot be enforced with --peer-auto-tls, whose certificates are \
+                 self-signed: remove {flag} to encrypt without authentication, or set \
+                 --peer-cert-file and --peer-key-file; `conclave certs` generates certificates"
             )
         } else if !self.demands() {
             let prefix = port.prefix();
             format!(
-                "{flag} needs --{prefix}trusted-ca-file: without it, no certificate is required"
+                "{flag} requires --{prefix}trusted-ca-file: without it, no certificate is required"
             )
         } else {
             return Ok(());
@@ -296,7 +296,7 @@ fn pair(
         (Some(cert), Some(key)) => Ok(Some(Pair { cert, key })),
         (None, None) => Ok(None),
         _ => Err(OptionsError::TlsSettings {
-            what: format!("--{prefix}cert-file and --{prefix}key-file must both be given"),
+            what: format!("--{prefix}cert-file and --{prefix}key-file must be set together"),
         }),
     }
 }
@@ -384,7 +384,7 @@ fn make(pair: &Pair, hosts: &[String], days: u32) -> Result<(), Error> {
         days,
     };
     issue::self_signed(&subject, pair)?;
-    tracing::info!(cert = %pair.cert.display(), ?hosts, "made a certificate for TLS");
+    tracing::info!(cert = %pair.cert.display(), ?hosts, "generated a TLS certificate");
     Ok(())
 }
 

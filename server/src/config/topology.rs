@@ -157,7 +157,7 @@ impl Topology {
 
     /// This member.
     pub fn own(&self) -> &Member {
-        self.member(self.own).expect("a topology has its own id")
+        self.member(self.own).expect("the topology includes this member")
     }
 
     /// Whether both have the same peer addresses, ignoring IDs.

@@ -26,15 +26,15 @@ fn consensus(page: &mut Page, snapshot: &Snapshot<'_>) {
         u8::from(status.leader.is_some()),
     );
     page.one(
-        gauge("etcd_server_is_leader", "Whether this member leads."),
+        gauge("etcd_server_is_leader", "Whether this member is the leader."),
         u8::from(status.role == Role::Leader),
     );
     page.one(
-        gauge("etcd_server_is_learner", "Whether this member has no vote."),
+        gauge("etcd_server_is_learner", "Whether this member is a learner."),
         u8::from(!status.roster.is_voter(snapshot.id)),
     );
     page.one(
-        counter("etcd_server_leader_changes_seen_total", "Leaders seen."),
+        counter("etcd_server_leader_changes_seen_total", "Leader changes seen."),
         status.leaders_seen.0,
     );
     page.one(
@@ -49,7 +49,7 @@ fn consensus(page: &mut Page, snapshot: &Snapshot<'_>) {
         status.applied,
     );
     page.one(
-        gauge("etcd_server_proposals_pending", "Entries not committed."),
+        gauge("etcd_server_proposals_pending", "Entries not yet committed."),
         status.last.saturating_sub(status.committed),
     );
     for (name, label) in [
@@ -65,17 +65,17 @@ fn consensus(page: &mut Page, snapshot: &Snapshot<'_>) {
 fn store(page: &mut Page, snapshot: &Snapshot<'_>) {
     let status = snapshot.status;
     page.one(
-        gauge("etcd_server_quota_backend_bytes", "The quota."),
+        gauge("etcd_server_quota_backend_bytes", "Storage quota in bytes."),
         snapshot.quota_bytes,
     );
     page.one(
-        gauge("etcd_mvcc_db_total_size_in_bytes", "Size of the state."),
+        gauge("etcd_mvcc_db_total_size_in_bytes", "State size in bytes."),
         status.state_bytes,
     );
     page.one(
         gauge(
             "etcd_mvcc_db_total_size_in_use_in_bytes",
-            "Size of the state.",
+            "State size in bytes.",
         ),
         status.state_bytes,
     );
@@ -86,14 +86,14 @@ fn store(page: &mut Page, snapshot: &Snapshot<'_>) {
     page.one(
         gauge(
             "etcd_debugging_mvcc_current_revision",
-            "The newest revision.",
+            "Current revision.",
         ),
         status.revision,
     );
     page.one(
         gauge(
             "etcd_debugging_mvcc_compact_revision",
-            "The oldest revision.",
+            "Compacted revision.",
         ),
         status.compacted,
     );
@@ -102,7 +102,7 @@ fn store(page: &mut Page, snapshot: &Snapshot<'_>) {
         status.watching.watchers,
     );
     page.one(
-        gauge("etcd_debugging_mvcc_slow_watcher_total", "Watchers behind."),
+        gauge("etcd_debugging_mvcc_slow_watcher_total", "Slow watchers."),
         status.watching.behind,
     );
     page.one(
@@ -121,7 +121,7 @@ fn work(page: &mut Page, metrics: &Metrics) {
         ("etcd_mvcc_delete_total", Method::KvDeleteRange),
         ("etcd_mvcc_txn_total", Method::KvTxn),
     ] {
-        let metric = counter(name, "Such calls that this member has served.");
+        let metric = counter(name, "Requests of this type served by this member.");
         page.one(metric, answered(method, Code::Ok));
     }
     let writes = [
@@ -135,27 +135,27 @@ fn work(page: &mut Page, metrics: &Metrics) {
     page.one(
         counter(
             "etcd_server_proposals_failed_total",
-            "Writes without a leader.",
+            "Writes that failed for lack of a leader.",
         ),
         failed.iter().sum::<u64>(),
     );
     page.one(
         counter(
             "etcd_network_client_grpc_received_bytes_total",
-            "Bytes from clients.",
+            "Bytes received from clients.",
         ),
         load(&metrics.received_bytes),
     );
     page.one(
         counter(
             "etcd_network_client_grpc_sent_bytes_total",
-            "Bytes to clients.",
+            "Bytes sent to clients.",
         ),
         load(&metrics.sent_bytes),
     );
     let syncs = histogram(
         "etcd_disk_wal_fsync_duration_seconds",
-        "Writes of the log, each with its sync.",
+        "Latency of log writes, including the sync.",
     );
     page.begin(syncs);
     metrics.syncs.render(page, syncs, &[]);
@@ -169,16 +169,16 @@ fn links(page: &mut Page, snapshot: &Snapshot<'_>) {
             page.series(metric, &[(label, &id)], load(counted(&link.counters)));
         }
     };
-    let sent = counter("etcd_network_peer_sent_bytes_total", "Bytes to a member.");
+    let sent = counter("etcd_network_peer_sent_bytes_total", "Bytes sent to a member.");
     each(sent, "To", |link| &link.sent_bytes);
     let received = counter(
         "etcd_network_peer_received_bytes_total",
-        "Bytes from a member.",
+        "Bytes received from a member.",
     );
     each(received, "From", |link| &link.received_bytes);
     let dropped = counter("etcd_network_peer_sent_failures_total", "Messages dropped.");
     each(dropped, "To", |link| &link.dropped);
-    let active = gauge("etcd_network_active_peers", "Whether a link stands.");
+    let active = gauge("etcd_network_active_peers", "Whether a peer is connected.");
     page.begin(active);
     for (id, link) in links() {
         let labels = [("Local", &*snapshot.id.to_string()), ("Remote", &id)];
@@ -186,7 +186,7 @@ fn links(page: &mut Page, snapshot: &Snapshot<'_>) {
     }
     let trips = histogram(
         "etcd_network_peer_round_trip_time_seconds",
-        "Round trips to a member.",
+        "Round-trip time to a member.",
     );
     page.begin(trips);
     for (id, link) in links() {
@@ -201,12 +201,12 @@ fn calls(page: &mut Page, metrics: &Metrics) {
     let methods: Vec<_> = methods
         .filter_map(|(method, counters)| Some((labels(*method)?, counters)))
         .collect();
-    let started = counter("grpc_server_started_total", "Calls of etcd's API begun.");
+    let started = counter("grpc_server_started_total", "etcd API calls started.");
     page.begin(started);
     for (labels, counters) in &methods {
         page.series(started, labels, load(&counters.started));
     }
-    let handled = counter("grpc_server_handled_total", "Calls of etcd's API ended.");
+    let handled = counter("grpc_server_handled_total", "etcd API calls completed.");
     page.begin(handled);
     for (labels, counters) in &methods {
         let counts = (0..)
@@ -218,7 +218,7 @@ fn calls(page: &mut Page, metrics: &Metrics) {
         }
     }
     if metrics.times_calls {
-        let times = histogram("grpc_server_handling_seconds", "How long calls took.");
+        let times = histogram("grpc_server_handling_seconds", "Call latency.");
         page.begin(times);
         for (labels, counters) in methods.iter().filter(|(_, it)| load(&it.started) > 0) {
             counters.times.render(page, times, labels);
@@ -252,9 +252,9 @@ fn name_in_go(code: Code) -> String {
 
 fn files(page: &mut Page) {
     if let Ok(open) = std::fs::read_dir("/proc/self/fd") {
-        page.one(gauge("process_open_fds", "Open files."), open.count());
+        page.one(gauge("process_open_fds", "Open file descriptors."), open.count());
     }
     if let Some(limit) = getrlimit(Resource::Nofile).current {
-        page.one(gauge("process_max_fds", "The limit of open files."), limit);
+        page.one(gauge("process_max_fds", "Open file limit."), limit);
     }
 }

@@ -140,7 +140,7 @@ impl Acceptor {
                 let reason = explain(&error).unwrap_or_else(|| error.to_string());
                 self.refuse(&from, &reason);
             }
-            Err(_) => self.refuse(&from, "it did not finish the TLS handshake in time"),
+            Err(_) => self.refuse(&from, "the TLS handshake timed out"),
         }
         None
     }
@@ -167,7 +167,7 @@ impl Acceptor {
         // Best effort.
         stream.write_all(NEEDS_TLS).await.ok();
         stream.shutdown().await.ok();
-        Err(io::Error::other("it speaks plain text, and this port TLS"))
+        Err(io::Error::other("plaintext connection to a TLS port"))
     }
 
     /// Logs a rejected connection.

@@ -56,7 +56,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
             Poll::Ready(outcome) => {
                 let arrived = &mut buffer.filled_mut()[before..];
                 if this.names.is_new() && is_handshake(arrived) {
-                    let reason = "it speaks TLS, and this port plain text";
+                    let reason = "TLS connection to a plaintext port";
                     return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, reason)));
                 }
                 let received = &this.metrics.received_bytes;

@@ -167,7 +167,7 @@ impl Claim {
             },
             Err(_) if !auth.is_enabled() => return Ok(Identity::default()),
             Err(why) => {
-                tracing::warn!(from = %address(), why, "refused a token");
+                tracing::warn!(from = %address(), why, "rejected a token");
                 return Err(Refusal::Denied(Denied::LoginOver));
             }
         };

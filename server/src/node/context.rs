@@ -298,8 +298,8 @@ impl ServiceContext {
                 let (caller, from) = (caller::current(), caller::address());
                 let (call, user) = (method.label(), caller.user().unwrap_or_default());
                 match &admitted {
-                    Ok(()) => tracing::info!(call, user, %from, "a call of an operator"),
-                    Err(why) => tracing::warn!(call, user, %from, %why, "refused a call"),
+                    Ok(()) => tracing::info!(call, user, %from, "admin call"),
+                    Err(why) => tracing::warn!(call, user, %from, %why, "rejected a call"),
                 }
                 admitted
             }
@@ -387,7 +387,7 @@ impl ServiceContext {
     /// The gRPC status for an error, with the leader's address where useful.
     pub(crate) fn status_of(&self, refusal: Refusal) -> tonic::Status {
         if let Refusal::Internal(what) = refusal {
-            tracing::error!(what, "a defect: the replica gave an answer of another kind");
+            tracing::error!(what, "bug: the replica returned an unexpected response type");
         }
         let leader = leader_address(&self.handle.status());
         refusal.into_status(leader.as_deref())

@@ -43,7 +43,7 @@ pub(crate) async fn run(
     metrics: Arc<Metrics>,
 ) -> Result<(), Fatal> {
     let mut wal_writer = WalWriter::start(Arc::clone(&arrived), Arc::clone(&metrics))
-        .map_err(|error| Fatal::Storage(format!("cannot start the thread for the log: {error}")))?;
+        .map_err(|error| Fatal::Storage(format!("cannot start the log writer thread: {error}")))?;
     let mut alarm = Alarm::new();
     loop {
         let wait = node.wait();

@@ -29,7 +29,7 @@ const WITHDRAW_PAUSE: Duration = Duration::from_millis(500);
 const ANOTHER_KIND: Refusal = Refusal::Internal("primitive");
 /// The client reused a request ID for a different request.
 pub(crate) const ANOTHER_REQUEST: Invalid =
-    Invalid::Argument("number: it is that of another request");
+    Invalid::Argument("number: already used for a different request");
 
 pub(crate) type Header = Option<v1::ResponseHeader>;
 
@@ -114,7 +114,7 @@ async fn withdraw(context: Arc<ServiceContext>, cancel: LockCancel) {
         }
     }
     tracing::warn!(lock = cancel.name, session = %format_args!("{:x}", cancel.session_id),
-        "an abandoned call could not be withdrawn");
+        "cannot cancel an abandoned call");
 }
 
 pub(crate) async fn query(

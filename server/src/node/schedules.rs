@@ -35,10 +35,10 @@ pub(crate) struct Page {
 pub(crate) fn calendar(schedule: &JobSchedule) -> Result<Box<dyn Calendar + Send>, Refusal> {
     let calendar: Result<Box<dyn Calendar + Send>, String> =
         match (schedule.cron.trim(), schedule.every_ms) {
-            ("", 0) => Err("cron, every_ms: one of them is needed".to_owned()),
+            ("", 0) => Err("cron, every_ms: one of them is required".to_owned()),
             ("", every_ms @ EVERY_MS_MIN..) => Ok(Box::new(Interval(every_ms))),
-            ("", _) => Err(format!("every_ms: it must be at least {EVERY_MS_MIN}")),
-            (_, 1..) => Err("cron, every_ms: there may be one of them".to_owned()),
+            ("", _) => Err(format!("every_ms: must be at least {EVERY_MS_MIN}")),
+            (_, 1..) => Err("cron, every_ms: only one may be set".to_owned()),
             (line, 0) => CronLine::new(line, schedule.zone.trim()).map(|it| Box::new(it) as _),
         };
     calendar.map_err(Refusal::Wrong)
@@ -52,8 +52,8 @@ pub(crate) fn checked(mut schedule: JobSchedule, now_ms: u64) -> Result<JobSched
         schedule.cron_as_written = std::mem::replace(&mut schedule.cron, translated);
     }
     match calendar(&schedule)?.after(now_ms, 1).is_empty() {
-        true if schedule.every_ms == 0 => Err(wrong("there is no such date in the future")),
-        true => Err(Refusal::Wrong("every_ms: it is too large".to_owned())),
+        true if schedule.every_ms == 0 => Err(wrong("matches no time in the future")),
+        true => Err(Refusal::Wrong("every_ms: too large".to_owned())),
         false => Ok(schedule),
     }
 }
@@ -100,7 +100,7 @@ async fn extend_page(context: &ServiceContext, query: Query) -> Option<String> {
     } = read(context, query).await?;
     let extend = async |(name, schedule)| {
         if let Err(refusal) = extend(context, name, &schedule, date_ms).await {
-            tracing::debug!(%refusal, "a schedule waits for its next dates");
+            tracing::debug!(%refusal, "cannot extend the run times of a schedule");
         }
     };
     stream::iter(schedules)
@@ -222,10 +222,10 @@ mod tests {
     #[test]
     fn an_invalid_schedule_is_rejected_with_the_reason() {
         for (cron, zone, every_ms, reason) in [
-            ("", "", 0, "one of them is needed"),
+            ("", "", 0, "one of them is required"),
             ("", "", 10, "at least 1000"),
             ("", "", u64::MAX, "too large"),
-            ("* * * * *", "", 5_000, "one of them"),
+            ("* * * * *", "", 5_000, "only one may be set"),
             ("61 * * * *", "", 0, "`61 * * * *`"),
             ("* * * * *", "Europe/Atlantis", 0, "Atlantis"),
             ("*/90 * * * *", "", 0, "step 90"),

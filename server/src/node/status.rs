@@ -45,7 +45,7 @@ pub(crate) enum Refusal {
     Denied(#[from] Denied),
     /// The login ended while a call waited or a stream was open. Unlike [`Denied::LoginOver`], the
     /// request may have taken effect, and clients retry it.
-    #[error("the login ended while the call was open: log in again and retry")]
+    #[error("the login became invalid during the call: log in again and retry")]
     LoginEnded,
     /// The state machine rejected the request.
     #[error("{}", .0.describe().text)]
@@ -58,7 +58,7 @@ pub(crate) enum Refusal {
     Revision(#[from] RevisionError),
     /// The state is at its quota, and the command would grow it.
     #[error(
-        "the state is at its quota: compact, or delete counters or end sessions, then clear the alarm"
+        "storage quota reached: compact, delete counters or end sessions, then clear the alarm"
     )]
     NoSpace,
     /// This attempt got no response from the state machine.
@@ -184,14 +184,14 @@ fn not_run_status(why: NotRun) -> (Code, &'static str) {
 
 fn not_run(why: NotRun) -> &'static str {
     match why {
-        NotRun::Over => "the request is over and does not run (again)",
-        NotRun::Superseded => "another process of the client has attached to the session",
-        NotRun::TooMany => "too many requests of the session are unfinished",
-        NotRun::WrongSecret => "that is not the secret of the session",
-        NotRun::Attached { .. } => "another attachment to the session is the present one",
+        NotRun::Over => "the request has already ended and will not run (again)",
+        NotRun::Superseded => "another client process has attached to the session",
+        NotRun::TooMany => "the session has too many requests in flight",
+        NotRun::WrongSecret => "wrong session secret",
+        NotRun::Attached { .. } => "the session has a different current attachment",
         NotRun::UpgradeUnfinished => {
-            "the upgrade is not finished: not all members have a version that knows this, \
-             or one holds the upgrade"
+            "the upgrade is not finished: not all members run a version that supports this \
+             request, or a member is holding the upgrade"
         }
     }
 }

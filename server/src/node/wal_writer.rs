@@ -21,7 +21,7 @@ use crate::metrics::Metrics;
 
 const GOES_ON_FOR: Duration = Duration::from_micros(limits::TURNS_DURING_SAVE_US);
 
-const LIVES: &str = "the thread that writes the log lives as long as who gives it work";
+const LIVES: &str = "the log writer thread outlives its sender";
 
 /// A handle to the writer thread. Dropping it waits for the save in progress.
 #[derive(Debug)]
@@ -58,7 +58,7 @@ impl WalWriter {
     /// Starts a save. No other save may be in progress.
     pub(crate) fn save(&mut self, save: Save<FileDisk>) {
         self.since = Some(Instant::now());
-        let to = self.to.as_ref().expect("it is not to end");
+        let to = self.to.as_ref().expect("the log writer is not stopping");
         assert!(to.send(save).is_ok(), "{LIVES}");
     }
 

@@ -105,7 +105,7 @@ impl WatchStream {
 
     pub(crate) async fn next(&mut self) -> Notice {
         let notice = self.notices.recv().await;
-        notice.expect("the other end goes when this does")
+        notice.expect("the sender lives as long as this receiver")
     }
 }
 

@@ -105,7 +105,7 @@ impl PeerService {
             .initial_connection_window_size(2 * WINDOW_BYTES);
         let service = TowerToHyperService::new(PeerServer::from_arc(self));
         if let Err(error) = http.serve_connection(TokioIo::new(stream), service).await {
-            tracing::debug!(%error, "the connection of a peer broke");
+            tracing::debug!(%error, "peer connection failed");
         }
     }
 
@@ -128,7 +128,7 @@ impl PeerService {
         };
         tokio::select! {
             ended = wire.carry(ReceiverStream::new(echoes), deliver) => {
-                tracing::debug!(peer = %from, ?ended, "the connection of a peer ended");
+                tracing::debug!(peer = %from, ?ended, "peer connection closed");
             }
             // The peer redials and learns of its removal from the rejection.
             () = self.peers.until(|known| known.roster.removed.contains(&from)) => {}
@@ -193,27 +193,27 @@ impl PeerService {
     fn identify(&self, greeting: Option<PeerGreeting>) -> Result<NodeId, String> {
         let own = &self.peers.greeting;
         let Some(theirs) = greeting else {
-            return Err("a connection begins with a greeting".to_owned());
+            return Err("the connection must start with a greeting".to_owned());
         };
         let node = NodeId(theirs.node);
         let mismatch = if theirs.protocol != own.protocol {
             format!(
-                "member {node} speaks version {} of the peer protocol, not {PROTOCOL}",
+                "member {node} uses peer protocol version {}, not {PROTOCOL}",
                 theirs.protocol
             )
         } else if theirs.cluster_id != own.cluster_id {
             format!(
-                "member {node} belongs to cluster {:x}, and this is a member of {:x}: \
-                 --initial-cluster or --initial-cluster-token differ, or one was restored or forced \
-                 without the other",
+                "member {node} belongs to cluster {:x}, but this member belongs to {:x}: \
+                 --initial-cluster or --initial-cluster-token differ, or only one of them was \
+                 restored or started with --force-new-cluster",
                 theirs.cluster_id, own.cluster_id
             )
         } else if theirs.node == own.node {
-            format!("member {node} dialled itself, or another process uses its id")
+            format!("member {node} dialed itself, or another process uses its ID")
         } else if self.peers.known.borrow().roster.removed.contains(&node) {
             format!("member {node} was removed from the cluster")
         } else if self.peers.link(node).is_none() {
-            format!("member {node} is not one of this cluster, or not known here yet")
+            format!("member {node} is not in this cluster, or not yet known to this member")
         } else {
             return self.peers.check_directory(&theirs).map(|()| node);
         };
@@ -222,7 +222,7 @@ impl PeerService {
 
     fn log_refusal(&self, refusal: &str) {
         if self.refusals.is_new(refusal.to_owned(), Instant::now()) {
-            tracing::warn!(reason = refusal, "refused a peer");
+            tracing::warn!(reason = refusal, "rejected a peer");
         }
     }
 }

@@ -110,7 +110,7 @@ async fn connect(
         && (theirs.node != first.dialled || theirs.cluster_id != peers.greeting.cluster_id)
     {
         return Err(LinkError::Refused(format!(
-            "member {:x} of cluster {:x} answers there",
+            "the address belongs to member {:x} of cluster {:x}",
             theirs.node, theirs.cluster_id
         )));
     }
@@ -136,7 +136,7 @@ pub(crate) async fn ask_for_roster(
     };
     let answer = exchange(&mut dial(dialler, url).await?, &question).await?;
     let cluster = answer.greeting.map(|greeting| greeting.cluster_id);
-    let too_old = || LinkError::Refused("its version cannot change members".to_owned());
+    let too_old = || LinkError::Refused("its version lacks membership changes".to_owned());
     cluster
         .zip(answer.roster.and_then(Roster::from_schema))
         .ok_or_else(too_old)
@@ -160,13 +160,13 @@ async fn exchange(wire: &mut Wire, first: &PeerFrame) -> Result<PeerFrame, LinkE
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LinkError {
-    #[error("it cannot be reached: {0}")]
+    #[error("unreachable: {0}")]
     Unreachable(io::Error),
-    #[error("it did not answer in time")]
+    #[error("timed out waiting for a response")]
     Silent,
-    #[error("it closed the connection")]
+    #[error("connection closed by the peer")]
     Closed,
-    #[error("the connection broke: {0}")]
+    #[error("connection failed: {0}")]
     Broken(io::Error),
     /// Retries cannot succeed until the configuration changes.
     #[error("{0}")]
@@ -187,7 +187,7 @@ impl LinkError {
         match (explain(&error), error.kind()) {
             (Some(reason), _) => Self::Refused(reason),
             (None, io::ErrorKind::InvalidData) => {
-                Self::Refused("what answers there is no member of a cluster".to_owned())
+                Self::Refused("the remote endpoint is not a cluster member".to_owned())
             }
             _ => Self::Broken(error),
         }
@@ -233,12 +233,12 @@ impl LinkLog<'_> {
         match error {
             LinkError::Refused(reason) => tracing::error!(
                 peer, %address, reason,
-                "a peer refuses this member; it is dialled until that is put right"
+                "a peer rejected this member; retrying until the cause is fixed"
             ),
             _ if self.reported == Reported::Nothing => {
-                tracing::info!(peer, %address, %error, "a peer is not there yet");
+                tracing::info!(peer, %address, %error, "a peer is not reachable yet");
             }
-            _ => tracing::warn!(peer, %address, %error, "lost the link to a peer"),
+            _ => tracing::warn!(peer, %address, %error, "lost the connection to a peer"),
         }
         self.reported = now;
     }

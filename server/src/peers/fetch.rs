@@ -70,12 +70,12 @@ pub(super) fn start(
         tracing::info!(
             peer = member.name,
             at_least = fetch.at_least,
-            "asks for a checkpoint"
+            "requesting a checkpoint"
         );
         match runtime.block_on(receive(member, dialler, greeting, fetch, &sink)) {
             Ok(bytes) => tracing::info!(peer = member.name, bytes, "received a checkpoint"),
             Err(error) => {
-                tracing::warn!(peer = member.name, %error, "a checkpoint did not come");
+                tracing::warn!(peer = member.name, %error, "cannot fetch a checkpoint");
             }
         }
         runtime.shutdown_background();
@@ -83,7 +83,7 @@ pub(super) fn start(
     };
     let name = "conclave-fetch".to_owned();
     if let Err(error) = thread::Builder::new().name(name).spawn(run) {
-        tracing::warn!(%error, "cannot start a thread to get a checkpoint");
+        tracing::warn!(%error, "cannot start the checkpoint fetch thread");
     }
 }
 
@@ -134,11 +134,11 @@ fn endpoint(member: &Member) -> Result<Endpoint, FetchError> {
 
 #[derive(Debug, thiserror::Error)]
 enum FetchError {
-    #[error("the member cannot be reached: {}", root(.0))]
+    #[error("the member is unreachable: {}", root(.0))]
     Unreachable(transport::Error),
-    #[error("the member did not answer in time")]
+    #[error("the member did not respond in time")]
     Silent,
-    #[error("this member is about to end")]
+    #[error("this member is shutting down")]
     Ending,
     #[error("{}", .0.message())]
     Refused(#[from] Status),
@@ -194,12 +194,12 @@ impl Sender {
 
     /// Starts sending the latest checkpoint. Requests a new one and fails if it lacks `at_least`.
     pub(super) fn send(self: &Arc<Self>, at_least: Index, peer: &str) -> Result<Chunks, Status> {
-        let busy = |_| Status::unavailable("another member is being sent a checkpoint");
+        let busy = |_| Status::unavailable("already sending a checkpoint to another member");
         let turn = Arc::clone(&self.turn).try_acquire_owned().map_err(busy)?;
         let at = self.handle.checkpoint();
         if at == 0 || at < at_least {
             self.handle.want_checkpoint(at_least);
-            let reason = format!("no checkpoint reaches up to entry {at_least} yet");
+            let reason = format!("no checkpoint includes entry {at_least} yet");
             return Err(Status::unavailable(reason));
         }
         let (chunks, stream) = mpsc::channel(QUEUED_MAX);
@@ -217,7 +217,7 @@ impl Sender {
         sent: Sent,
         chunks: mpsc::Sender<Result<CheckpointChunk, Status>>,
     ) {
-        tracing::info!(peer, checkpoint = at, "sends a checkpoint");
+        tracing::info!(peer, checkpoint = at, "sending a checkpoint");
         let began = time::Instant::now();
         let is_sent = read(self.store.clone(), at, &peer, chunks, STALLED_AFTER).await;
         drop(turn);
@@ -254,7 +254,7 @@ async fn read(
             tracing::warn!(
                 peer,
                 checkpoint = at,
-                "a member takes no more of a checkpoint; it may ask again"
+                "checkpoint transfer stalled; the member may request it again"
             );
             false
         }

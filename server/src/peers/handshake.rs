@@ -47,8 +47,8 @@ impl Peers {
             }
             return Err(format!(
                 "members {from} and {own} have different histories: one has lost its data \
-                 directory, or is left from another restore or bootstrap. Remove that member, and \
-                 start it with an empty directory and --join"
+                 directory, or is left over from another restore or bootstrap; remove that member, \
+                 and start it with an empty directory and --join"
             ));
         }
         if let Some(greeting) = &frame.greeting {
@@ -104,7 +104,7 @@ impl Peers {
         if self.is_sole_founder()
             && let Err(error) = storage::mark_replaced(&self.data_dir, node)
         {
-            tracing::error!(%error, "cannot mark the data directory; do not start it again");
+            tracing::error!(%error, "cannot mark the data directory; do not restart this member");
         }
         self.replaced.set(node).ok();
     }

@@ -79,10 +79,11 @@ fn seat_in(cluster: u64, roster: &Roster, own: &Member) -> Result<Topology, Join
 #[derive(Debug, thiserror::Error)]
 #[expect(
     missing_docs,
-    reason = "the messages say it, and the fields are what they name"
+    reason = "documented by the error messages"
 )]
 pub enum JoinError {
-    #[error("the data directory is empty, and no member of the existing cluster answers: {}", reasons.join("; "))]
+    #[error("the data directory is empty, and no member of the existing cluster responds: \
+        {}", reasons.join("; "))]
     Unreached { reasons: Vec<String> },
     #[error(
         "the cluster has no member at {url}: add it with `conclave member add {name} --peer-urls \
@@ -90,8 +91,8 @@ pub enum JoinError {
     )]
     NotAdded { name: String, url: Url },
     #[error(
-        "the data directory is empty, but member {id} at {url} has had one: check --data-dir. If \
-         it is lost, run `conclave member remove {id}`, and start with --join"
+        "the data directory is empty, but member {id} at {url} had one before: check --data-dir; \
+         if it is lost, run `conclave member remove {id}`, and start with --join"
     )]
     SeatTaken { id: NodeId, url: Url },
     #[error(

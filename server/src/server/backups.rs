@@ -65,7 +65,7 @@ impl Backups {
         let mut part = PartFile::create(&path)?;
         let hash = Export::prepare(&context.snapshots.store, at, false)?.write(|pages| {
             match context.on_loan.is_closed() {
-                true => Err(io::Error::other("the server stops")),
+                true => Err(io::Error::other("the server is stopping")),
                 false => part.file.write_all(pages),
             }
         })?;

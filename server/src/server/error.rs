@@ -26,13 +26,13 @@ pub enum ServerError {
     #[error(transparent)]
     Restore(#[from] RestoreError),
     /// The snapshot directory is not writable.
-    #[error("--snapshot-dir cannot be written")]
+    #[error("cannot write to --snapshot-dir")]
     Backups(#[source] io::Error),
     /// The server cannot listen on an address.
     #[error(transparent)]
     Bind(#[from] BindError),
     /// A certificate or key cannot be used.
-    #[error("TLS cannot be used")]
+    #[error("cannot set up TLS")]
     Tls(#[from] conclave_tls::Error),
     /// A key for login tokens cannot be used.
     #[error(transparent)]

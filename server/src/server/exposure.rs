@@ -28,15 +28,15 @@ pub(crate) fn dangers(
     let mut dangers = Vec::new();
     if is_open(&addresses.clients) {
         if !has_users && (has_plain_clients || !knows_clients) {
-            dangers.push("whoever reaches the client port may do everything: add users");
+            dangers.push("anyone reaching the client port has full access: enable authentication");
         }
         if has_users && has_plain_clients {
-            dangers.push("passwords of clients cross the network in plain text: add TLS");
+            dangers.push("client passwords are sent in plaintext: enable TLS");
         }
     }
     if is_open(&addresses.peers) && (settings.peer_mode != PeerTls::Only || !knows_peers) {
         dangers
-            .push("whoever reaches the peer port can pose as a member: add TLS with authorities");
+            .push("anyone who can reach the peer port can pose as a member: enable TLS with a CA");
     }
     dangers
 }
@@ -54,11 +54,12 @@ pub(crate) fn certificate_gaps(settings: &Settings) -> Vec<String> {
         let (who, prefix) = (port.name(), port.prefix());
         for address in addresses.iter().filter(|it| !it.is_tls()) {
             gaps.push(format!(
-                "{who} need no certificate at {address}, which accepts plain text"
+                "{who} need no certificate at {address}, which accepts plaintext"
             ));
         }
         if tls.trust.authorities.is_none() {
-            gaps.push(format!("certificates of {who} are accepted from every CA of this system: set --{prefix}trusted-ca-file"));
+            gaps.push(format!("certificates of {who} are accepted from any system CA: set \
+                --{prefix}trusted-ca-file"));
         }
     }
     let Some(peers) = peers.filter(|tls| !tls.has_allowed_names()) else {

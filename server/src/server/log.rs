@@ -54,7 +54,7 @@ pub(crate) fn log_start(settings: &Settings, addresses: &Addresses) {
         tracing::warn!("{gap}");
     }
     for url in settings.advertised_wildcards() {
-        tracing::warn!(%url, "advertises an address that other machines cannot dial");
+        tracing::warn!(%url, "advertising an address that other machines cannot dial");
     }
 }
 
@@ -66,8 +66,7 @@ fn log_idle_tls(settings: &Settings) {
     ] {
         if is_idle {
             tracing::warn!(
-                "the TLS settings for {port}s have no effect, since no {port} address begins with \
-                 https"
+                "the TLS settings for {port}s have no effect, because no {port} address uses https"
             );
         }
     }
@@ -77,7 +76,7 @@ pub(crate) fn log_leader(status: &Status, had_leader: bool) {
     let (term, role) = (status.term, role_name(status.role));
     let Some(leader) = status.leader else {
         if had_leader {
-            tracing::warn!(term, role, "no leader is known any more");
+            tracing::warn!(term, role, "the leader is no longer known");
         } else {
             tracing::info!(term, role, "no leader is known yet");
         }

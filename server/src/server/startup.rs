@@ -33,7 +33,7 @@ pub(crate) fn settings(options: &Options) -> Result<Settings, ServerError> {
         recorded => recorded?,
     };
     if recorded.as_ref().is_some_and(|it| options.lists_others(it)) {
-        tracing::warn!("--initial-cluster has other members than the data directory, which counts");
+        tracing::warn!("ignoring --initial-cluster: its members differ from the data directory");
     }
     let settings = options.validate_with(recorded)?;
     check_files(&settings)?;
@@ -68,8 +68,8 @@ pub(crate) fn force_if_asked(
         settings.topology = restore::force(settings, url)?;
     } else if options.force_new_cluster {
         tracing::warn!(
-            "ignores --force-new-cluster, which has been carried out: remove the flag. To force \
-             once more, delete {}",
+            "ignoring --force-new-cluster, which was already applied: remove the flag; to force \
+             again, delete {}",
             settings.data_dir.join(restore::FORCED).display()
         );
     }
@@ -113,7 +113,7 @@ fn join(options: &Options) -> Result<Option<Topology>, ServerError> {
         return Ok(None);
     }
     let dialler = Dialler::new(alone.peer_mode, alone.peer_tls.as_ref())?;
-    tracing::info!("the data directory is empty: asks the other members for its id");
+    tracing::info!("the data directory is empty: requesting this member's ID from the others");
     let find = || {
         let seat = joining::find_seat(alone.topology.own(), &others, &dialler);
         Ok(Some(runtime()?.block_on(seat)?))

@@ -115,7 +115,7 @@ fn follow_roster(settings: &Settings, peers: &Arc<Peers>) -> RosterOutlet {
         peers.follow(&topology);
         let members = topology.seated();
         let members = members.map(|it| format!("{} {} {:?}", it.id, it.peer_url, it.suffrage));
-        tracing::info!(members = ?members.collect::<Vec<_>>(), "the members have changed");
+        tracing::info!(members = ?members.collect::<Vec<_>>(), "cluster membership changed");
         Ok(())
     })
 }

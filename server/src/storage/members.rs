@@ -96,7 +96,7 @@ fn checksum(topology: &Topology) -> String {
     let mut text = format!("{FORMAT} {:x} {}", topology.cluster, topology.own().id);
     for member in topology.members() {
         let url = member.peer_url.with_tls(false);
-        write!(text, "\n{} {} {url}", member.id, member.name).expect("a string takes all");
+        write!(text, "\n{} {} {url}", member.id, member.name).expect("String writes cannot fail");
     }
     let mut bytes = text.into_bytes();
     // Founding members have no further fields.

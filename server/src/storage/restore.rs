@@ -151,7 +151,7 @@ pub(crate) fn force(settings: &Settings, peer_url: Url) -> Result<Topology, Rest
         revision = state.keyspace().revision(),
         peer_url = %topology.own().peer_url,
         old_files = %path.join(BEFORE).display(),
-        "made a new cluster of this member alone; the others need empty directories and --join"
+        "created a new cluster with only this member; the others need empty directories and --join"
     );
     Ok(topology)
 }
@@ -316,7 +316,7 @@ fn remove(directory: &Path) -> io::Result<()> {
 #[derive(Debug, thiserror::Error)]
 #[expect(
     missing_docs,
-    reason = "the messages say it, and the fields are what they name"
+    reason = "documented by the error messages"
 )]
 pub enum RestoreError {
     #[error(transparent)]
@@ -325,13 +325,13 @@ pub enum RestoreError {
     Storage(#[from] StorageError),
     #[error(transparent)]
     Entry(#[from] Fatal),
-    #[error("the snapshot cannot be read")]
+    #[error("cannot read the snapshot")]
     Snapshot(#[source] io::Error),
-    #[error("data directory {} is not empty: move it away, or give another --data-dir", path.display())]
+    #[error("data directory {} is not empty: move it, or use another --data-dir", path.display())]
     NotEmpty { path: PathBuf },
     #[error(
-        "{} has no data to make a cluster of; check --data-dir, take another \
-         member, or restore a snapshot",
+        "{} has no data to create a cluster from; check --data-dir, use another member, or restore \
+         a snapshot",
         path.display()
     )]
     NoState { path: PathBuf },

@@ -80,7 +80,7 @@ impl Snapshot {
     /// Opens a file and reads it once to compute its hash.
     pub fn open(path: &Path) -> io::Result<Self> {
         if !fs::metadata(path)?.is_file() {
-            return Err(invalid("it is no regular file"));
+            return Err(invalid("it is not a regular file"));
         }
         let file = File::open(path)?;
         let bytes = file.metadata()?.len();
@@ -190,7 +190,7 @@ impl PartFile {
     /// Creates the file, or reuses one left by a killed process. Fails if another is writing it.
     pub fn create(path: &Path) -> io::Result<Self> {
         if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
-            return Err(invalid("it is no regular file"));
+            return Err(invalid("it is not a regular file"));
         }
         let part = path.with_added_extension("part");
         let file = File::options()
@@ -211,7 +211,7 @@ impl PartFile {
 
     /// Syncs and verifies the file, then renames it to its final name.
     pub fn finish(mut self) -> io::Result<Snapshot> {
-        let part = self.part.as_ref().expect("it is finished once");
+        let part = self.part.as_ref().expect("finish is called only once");
         self.file.sync_all()?;
         let snapshot = Snapshot::open(part)?;
         if !snapshot.is_verified() {

@@ -21,7 +21,7 @@ pub(crate) fn check_kind(data_dir: &Path) -> Result<(), StorageError> {
         (false, _, true) => Err(StorageError::RestoreUnfinished { path }),
         (true, true, _) => Err(rejected(
             data_dir,
-            "it has the data of etcd (member/) next to that of Conclave. To serve a snapshot, run \
+            "it contains both etcd data (member/) and Conclave data; to serve a snapshot, run \
              `conclave snapshot restore` into an empty directory; to keep Conclave's data, move \
              member/ elsewhere",
         )),
@@ -43,18 +43,18 @@ pub(crate) fn check_neighbours(options: &Options) -> Result<(), StorageError> {
         let shown = other.display();
         if other.join(restore::UNSTARTED).exists() {
             Some(format!(
-                "a snapshot was restored to {shown} instead. Use that as --data-dir"
+                "a snapshot was restored to {shown} instead; use that as --data-dir"
             ))
         } else if !bootstraps {
             None
         } else if other.join(CHECKPOINTS).is_dir() && other.join(LOG).is_dir() {
             Some(format!(
-                "it is empty, but {shown} has data. Use that as --data-dir"
+                "it is empty, but {shown} has data; use that as --data-dir"
             ))
         } else if other.join(OF_ETCD).join("snap").is_dir() || snapshot::is_one(&other) {
             Some(format!(
-                "it is empty, but {shown} has a snapshot or the data of etcd. Import that with \
-                 `conclave snapshot restore`"
+                "it is empty, but {shown} has a snapshot or etcd data; import that with `conclave \
+                 snapshot restore`"
             ))
         } else {
             None

@@ -224,9 +224,9 @@ async fn a_peer_with_a_wrong_greeting_is_rejected_with_the_reason() {
         ),
         (
             Some(PeerGreeting { node: 1, ..good }),
-            "not one of this cluster",
+            "not in this cluster",
         ),
-        (Some(PeerGreeting { node: own, ..good }), "dialled itself"),
+        (Some(PeerGreeting { node: own, ..good }), "dialed itself"),
         (
             Some(PeerGreeting {
                 protocol: 9,

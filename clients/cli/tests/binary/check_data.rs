@@ -111,7 +111,7 @@ async fn check_data_reports_the_state_of_intact_and_broken_data_directories() {
     let why = refused.complaint();
     assert!(why.contains("a start would be refused"), "{why}");
     assert!(
-        why.contains("log-00000000000000000001` is damaged"),
+        why.contains("log-00000000000000000001` is corrupt"),
         "{why}"
     );
 }

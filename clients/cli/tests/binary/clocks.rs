@@ -130,7 +130,7 @@ async fn timestamps_grow_and_wrong_clocks_are_reported_to_operators() {
         })
         .await;
         let leader = cluster.leader().await;
-        assert!(cluster.log(leader).contains("the date jumps ahead"));
+        assert!(cluster.log(leader).contains("cluster time jumps"));
         set(&[0, 1, 2], 0);
         told(&cluster, 3, -ahead_ms).await;
         let accepted = cluster.run(["tso", "accept-clock", "-o", "json"]).await;

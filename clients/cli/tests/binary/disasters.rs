@@ -131,7 +131,7 @@ async fn a_failed_start_does_not_rearm_force_new_cluster() {
     cluster.kill(0);
     cluster.spawn_with(0, &[FORCE]);
     assert_value(&cluster, "v").await;
-    assert!(cluster.log(0).contains("ignores --force-new-cluster"));
+    assert!(cluster.log(0).contains("ignoring --force-new-cluster"));
 }
 
 #[tokio::test]
@@ -200,7 +200,7 @@ async fn no_server_starts_next_to_data_that_was_meant_for_it() {
     create("d.etcd/member/snap");
     rejects("--name d", "d.etcd").await;
     create("n0.conclave/member/snap");
-    rejects("--name n0", "data of etcd").await;
+    rejects("--name n0", "etcd data").await;
 }
 
 #[tokio::test]

@@ -222,7 +222,7 @@ async fn a_server_whose_disk_sync_fails_stops_and_the_others_continue() {
 #[tokio::test]
 async fn a_server_with_a_full_disk_stops_and_restarts_once_there_is_space() {
     if let Some(shimmed) = Shimmed::start_on("full", "full", 3, "/log/") {
-        ends_and_comes_back(shimmed, "the disk is full; make space and start again").await;
+        ends_and_comes_back(shimmed, "the disk is full; free up space and restart").await;
     }
 }
 
@@ -287,7 +287,7 @@ async fn ends_for_want_of_a_checkpoint(part: &'static str) {
     shimmed
         .ended(
             0,
-            "writing a checkpoint failed: the disk is full; make space",
+            "cannot write a checkpoint: the disk is full; free up space",
         )
         .await;
     assert!(held.len() > 10, "{}", held.len());

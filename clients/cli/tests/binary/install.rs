@@ -60,7 +60,7 @@ async fn a_server_behind_the_compacted_log_installs_a_checkpoint_and_rejoins() {
         writers.spawn(write(cluster.client(), Arc::clone(&stop)));
     }
     eventually("a log that is cut", || async {
-        let is_cut = |node| cluster.log(node).contains("cut the log");
+        let is_cut = |node| cluster.log(node).contains("compacted the log");
         (is_cut(leader) && is_cut(other)).then_some(())
     })
     .await;
@@ -69,7 +69,7 @@ async fn a_server_behind_the_compacted_log_installs_a_checkpoint_and_rejoins() {
     cluster.spawn(away);
     eventually("an installed checkpoint", || async {
         let log = cluster.log(away);
-        log.contains("keeps a checkpoint of another member")
+        log.contains("stored a checkpoint from another member")
             .then_some(())
     })
     .await;

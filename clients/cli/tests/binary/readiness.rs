@@ -13,7 +13,7 @@ async fn commands_name_the_member_that_a_first_start_waits_for() {
     (0..2).for_each(|node| cluster.spawn(node));
     eventually("two connected members", || async {
         let status = cluster.run(["status"]).await;
-        (status.stderr.matches("waits for n2").count() == 2).then_some(())
+        (status.stderr.matches("waiting for n2").count() == 2).then_some(())
     })
     .await;
     let status = cluster.run(["status", "-o", "json"]).await.json();
@@ -28,7 +28,7 @@ async fn commands_name_the_member_that_a_first_start_waits_for() {
     for (command, code) in commands.map(|(line, code)| (cluster.begin(line.split(' ')), code)) {
         let ended = command.ended().await;
         assert_eq!(ended.code, code, "{ended:?}");
-        assert!(ended.complaint().contains("waits for n2"), "{ended:?}");
+        assert!(ended.complaint().contains("waiting for n2"), "{ended:?}");
     }
 }
 

@@ -40,7 +40,7 @@ async fn kv_next_numbers_keys_in_sequence_and_its_name_cannot_be_locked() {
     assert!(
         refused
             .complaint()
-            .contains("a lock or election has this name"),
+            .contains("name is in use by a lock or election"),
         "{refused:?}"
     );
 }

@@ -64,14 +64,14 @@ async fn wrong_serve_flags_are_usage_errors_and_create_no_files() {
             &["--listen-client-urls", "127.0.0.1:1"],
             "--listen-client-urls",
         ),
-        (&["--listen-client-urls", "http://127.0.0.1"], "no port"),
+        (&["--listen-client-urls", "http://127.0.0.1"], "missing port"),
         (
             &["--listen-peer-urls", "http://127.0.0.1:99999"],
             "--listen-peer-urls",
         ),
         (
             &["--listen-peer-urls", "https://127.0.0.1:1"],
-            "https needs a certificate",
+            "https requires a certificate",
         ),
         (
             &["--listen-client-urls", "http://0.0.0.0:1"],
@@ -346,7 +346,7 @@ async fn a_data_directory_keeps_its_ids_and_members_whatever_the_flags_say() {
     assert!(
         cluster
             .log(0)
-            .contains("other members than the data directory")
+            .contains("members differ from the data directory")
     );
 }
 

@@ -178,10 +178,10 @@ async fn restore_rejects_a_corrupt_file_or_a_used_directory_without_changes() {
     let mut flipped = whole.clone();
     flipped[10_000] ^= 1;
     for (bytes, reason) in [
-        (&[][..], "no snapshot"),
-        (&[b'x'; 10_000], "no snapshot"),
+        (&[][..], "not a Conclave or etcd"),
+        (&[b'x'; 10_000], "not a Conclave or etcd"),
         (&flipped, "hash does not fit"),
-        (&whole[..20_000], "cut off"),
+        (&whole[..20_000], "truncated"),
         (&whole[..whole.len() - 32], "--skip-hash-check"),
     ] {
         fs::write(directory.path().join("wrong"), bytes).unwrap();
@@ -224,7 +224,7 @@ async fn a_forced_start_keeps_the_last_write_and_happens_once() {
     cluster.kill(0);
     cluster.spawn_with(0, FORCE);
     ready(cluster.ports(0).0).await;
-    assert!(cluster.log(0).contains("ignores --force-new-cluster"));
+    assert!(cluster.log(0).contains("ignoring --force-new-cluster"));
     assert_eq!(cluster.client().members().list().await.unwrap().len(), 2);
 }
 

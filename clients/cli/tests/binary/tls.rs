@@ -58,7 +58,7 @@ async fn each_side_names_the_cause_if_only_one_speaks_tls() {
     assert!(
         secure
             .log(0)
-            .contains("it speaks plain text, and this port TLS")
+            .contains("plaintext connection to a TLS port")
     );
 
     let ended = run(&["--endpoints", tls, "--cacert", &authority]).await;
@@ -82,7 +82,7 @@ async fn each_side_names_the_cause_if_only_one_speaks_tls() {
     assert!(
         insecure
             .log(0)
-            .contains("it speaks TLS, and this port plain text")
+            .contains("TLS connection to a plaintext port")
     );
 }
 
@@ -169,7 +169,7 @@ async fn members_migrate_to_tls_without_downtime() {
     cluster.stop(0).await;
     cluster.spawn(0);
     eventually("a refusal", || async {
-        let is_logged = |node| cluster.log(node).contains("it speaks plain text");
+        let is_logged = |node| cluster.log(node).contains("plaintext connection");
         (is_logged(1) && is_logged(2)).then_some(())
     })
     .await;

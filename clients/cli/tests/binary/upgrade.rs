@@ -186,8 +186,8 @@ async fn assert_equal(cluster: &mut Cluster) {
 fn is_complaint(line: &str) -> bool {
     // A 0.1.0 leader sometimes merges two non-consecutive messages. The follower drops them and
     // receives the entries again.
-    const BY_0_1_0: &str = "appends entries out of order";
-    let signs = ["ERROR", "another state", "a defect", "dropped a"];
+    const BY_0_1_0: &str = "entries out of order";
+    let signs = ["ERROR", "another state", "diverged", "a defect", "bug:", "dropped a"];
     signs.iter().any(|sign| line.contains(sign)) && !line.contains(BY_0_1_0)
 }
 

@@ -34,7 +34,7 @@ struct Run<'a, 'b> {
 
 impl Run<'_, '_> {
     fn txn(&mut self, txn: Txn) -> TxnReply {
-        let succeeded = self.chosen.next().expect("every transaction was looked at");
+        let succeeded = self.chosen.next().expect("every branch was chosen");
         #[cfg(feature = "plants")]
         let succeeded = planted!(
             CompareAfterOwnWrites,
@@ -79,7 +79,7 @@ impl Run<'_, '_> {
     }
 
     fn range(&self, range: Range) -> Found {
-        let mut selection = Selection::new(&range).expect("its order was looked at");
+        let mut selection = Selection::new(&range).expect("the sort order was validated");
         let (filter, limit) = (selection.filter(), selection.wanted());
         let keys = KeyRange::new(range.key, range.end);
         let mut piece = Piece::default();

@@ -92,13 +92,13 @@ calls! {
 async fn auth_enable(etcd: &Etcd, _: AuthEnableRequest) -> Result<AuthEnableResponse, Error> {
     let key = random::random_key();
     let header = change(etcd, Change::Enable(key)).await?;
-    tracing::info!("users and their permissions count from now on");
+    tracing::info!("authentication enabled");
     Ok(AuthEnableResponse { header })
 }
 
 async fn auth_disable(etcd: &Etcd, _: AuthDisableRequest) -> Result<AuthDisableResponse, Error> {
     let header = change(etcd, Change::Disable(true)).await?;
-    tracing::warn!("users do not count any more: everybody may do everything");
+    tracing::warn!("authentication disabled: all clients have full access");
     Ok(AuthDisableResponse { header })
 }
 
@@ -123,7 +123,7 @@ async fn authenticate(
         }
         let Some(user) = auth.users().get(&name) else {
             // Never log unknown usernames: they may be passwords.
-            return Err(failed("", "there is no such user"));
+            return Err(failed("", "user not found"));
         };
         if user.password_hash.is_empty() {
             return Err(AuthError::NoPassword.into());
@@ -131,7 +131,7 @@ async fn authenticate(
         let logins = &etcd.logins;
         let fits = logins.check(&name, password.clone(), &user.password_hash);
         if !fits.await {
-            return Err(failed(&name, "the password is wrong or empty"));
+            return Err(failed(&name, "wrong or empty password"));
         }
         // The check is slow, so the password may have changed in the meantime.
         let (_, now) = read(etcd).await?;
@@ -145,7 +145,7 @@ async fn authenticate(
 
 /// Logs why a login failed. The client gets only a generic error.
 fn failed(user: &str, why: &str) -> Error {
-    tracing::warn!(user, from = %caller::address(), why, "refused a login");
+    tracing::warn!(user, from = %caller::address(), why, "rejected a login");
     AuthError::Failed.into()
 }
 

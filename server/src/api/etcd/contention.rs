@@ -63,7 +63,7 @@ impl Drop for Lease {
         };
         tokio::spawn(caller::as_member(async move {
             if let Err(error) = context.priority_command(Body::CloseSession(close)).await {
-                tracing::debug!(%error, "the lease of an abandoned call will expire");
+                tracing::debug!(%error, "could not revoke the lease of an abandoned call");
             }
             drop(loan);
         }));

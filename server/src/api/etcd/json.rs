@@ -40,7 +40,7 @@ const METADATA_PREFIX: &str = "grpc-metadata-";
 
 static SCHEMAS: LazyLock<DescriptorPool> = LazyLock::new(|| {
     DescriptorPool::decode(conclave_proto::DESCRIPTORS)
-        .expect("the schemas were compiled with this")
+        .expect("the embedded descriptors are valid")
 });
 
 pub(crate) trait Services:
@@ -73,7 +73,7 @@ impl<S> Services for S where
 pub(crate) fn routes(services: &impl Services, bytes_max: usize) -> Router {
     let mut router = Router::new();
     for (name, path) in PATHS {
-        let method = Method::find(name).expect("every path stands for a method of the schemas");
+        let method = Method::find(name).expect("every path maps to a method in the schemas");
         for version in VERSIONS {
             let (method, services) = (method.clone(), services.clone());
             let json_max = bytes_max * JSON_FACTOR;
@@ -223,7 +223,7 @@ impl Messages {
             match messages.next().await {
                 Ok(message) => message.map(|message| (message, messages)),
                 Err(error) => {
-                    tracing::debug!(%error, "a stream of requests ends");
+                    tracing::debug!(%error, "request stream failed");
                     None
                 }
             }

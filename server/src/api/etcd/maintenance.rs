@@ -274,7 +274,7 @@ async fn move_leader(etcd: &Etcd, request: MoveLeaderRequest) -> Result<MoveLead
     if target == etcd.settings.topology.own().id {
         return Ok(MoveLeaderResponse::default());
     }
-    tracing::info!(to = %target, "leadership is to be handed over");
+    tracing::info!(to = %target, "transferring leadership");
     etcd.handle.hand_over(target);
     let handed_over = async {
         while etcd.handle.status().leader != Some(target) {

@@ -72,7 +72,7 @@ async fn prepare(
     tracing::info!(
         checkpoint = at,
         possibly_stale = is_stale,
-        "sends a snapshot"
+        "sending a snapshot"
     );
     let (store, to) = (source.store.clone(), blobs.clone());
     // Hold the permit while the checkpoint is being read, even if the call is dropped.
@@ -99,7 +99,7 @@ async fn choose_checkpoint(etcd: &Etcd, allows_stale: bool) -> Result<(Index, bo
     if allows_stale && etcd.0.read(Query::Barrier).await.is_err() {
         let has_state = etcd.read_local(Query::Barrier).await.is_ok();
         if has_state && etcd.handle.status().applied > 0 {
-            tracing::warn!("no majority responds, so the snapshot may lack acknowledged writes");
+            tracing::warn!("no quorum, so the snapshot may lack acknowledged writes");
             return Ok((local_checkpoint(etcd).await?, true));
         }
     }

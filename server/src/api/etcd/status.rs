@@ -180,7 +180,7 @@ impl Error {
     }
 
     /// The codes and messages that clients rely on.
-    #[expect(clippy::too_many_lines, reason = "one table")]
+    #[expect(clippy::too_many_lines, reason = "a single lookup table")]
     fn code_and_text(&self) -> (Code, &'static str) {
         match self {
             Self::Txn(error) => txn(*error),
@@ -374,7 +374,7 @@ fn refused(refusal: &Refusal) -> (Code, &'static str) {
         Refusal::Failed(failure) => failed(*failure),
         Refusal::NotRun(NotRun::UpgradeUnfinished) => UPGRADE_UNFINISHED,
         Refusal::Internal(what) => {
-            tracing::error!(what, "a defect: the replica gave an answer of another kind");
+            tracing::error!(what, "bug: the replica returned an unexpected response type");
             (Code::Internal, "etcdserver: internal error")
         }
         Refusal::Invalid(_)
@@ -384,7 +384,7 @@ fn refused(refusal: &Refusal) -> (Code, &'static str) {
         | Refusal::WaitEnded(_)
         | Refusal::Revision(_)
         | Refusal::SlowReader => {
-            tracing::error!(%refusal, "a defect: no call of this API fails like that");
+            tracing::error!(%refusal, "bug: unexpected error for the etcd API");
             (Code::Internal, "etcdserver: internal error")
         }
     }

@@ -511,13 +511,13 @@ fn fragments(mut whole: WatchResponse, bytes_max: usize) -> Vec<WatchResponse> {
         let length = event.encoded_len();
         // Includes the field's tag and length.
         let takes = 1 + prost::length_delimiter_len(length) + length;
-        let last = parts.last_mut().expect("there is always one");
+        let last = parts.last_mut().expect("parts is never empty");
         if !last.events.is_empty() && bytes + takes >= bytes_max {
             parts.push(whole.clone());
             bytes = empty;
         }
         bytes += takes;
-        let last = parts.last_mut().expect("there is always one");
+        let last = parts.last_mut().expect("parts is never empty");
         last.events.push(event);
     }
     if let Some(last) = parts.last_mut() {

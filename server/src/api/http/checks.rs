@@ -60,7 +60,7 @@ fn with_cause(context: &ServiceContext, reason: String) -> String {
     let missing = missing_members(context).join(", ");
     match context.handle.status().role {
         _ if missing.is_empty() => reason,
-        Role::Joining => format!("its first start waits for {missing}"),
+        Role::Joining => format!("first start is waiting for {missing}"),
         _ => format!("{reason}; no connection to {missing}"),
     }
 }
@@ -116,7 +116,7 @@ impl Check {
         match self {
             Self::None => Ok(()),
             Self::HasState if context.handle.status().is_behind => {
-                Err("this member waits for the state of another one".to_owned())
+                Err("this member is waiting for a checkpoint from another member".to_owned())
             }
             Self::Votes if !context.votes() => Err("this member is a learner".to_owned()),
             Self::HasState | Self::Votes => Ok(()),

@@ -66,7 +66,7 @@ async fn compact(
     request: v1::CompactRequest,
 ) -> Result<v1::CompactResponse, Refusal> {
     let revision = request.revision;
-    tracing::info!(revision, "history is to be compacted");
+    tracing::info!(revision, "compacting history");
     let body = Body::Compact(Compact { revision });
     let answer = context.command(body).await?;
     let AnswerBody::Compacted(Ok(())) = answer.body else {
@@ -77,7 +77,7 @@ async fn compact(
 }
 
 async fn disarm(context: &ServiceContext) -> Result<v1::DisarmResponse, Refusal> {
-    tracing::info!("alarms are to be cleared");
+    tracing::info!("clearing alarms");
     let body = Body::NoSpace(NoSpace {
         raised: false,
         member: 0,
@@ -88,7 +88,7 @@ async fn disarm(context: &ServiceContext) -> Result<v1::DisarmResponse, Refusal>
 }
 
 async fn accept_clocks(context: &ServiceContext) -> Result<v1::AcceptClocksResponse, Refusal> {
-    tracing::info!("the date is to be what most clocks say");
+    tracing::info!("resetting cluster time to match most clocks");
     let body = Body::AcceptClocks(internal::AcceptClocks::default());
     let answer = context.command(body).await?;
     let AnswerBody::Date { date_ms } = answer.body else {

@@ -82,7 +82,7 @@ pub(crate) async fn wait(
         .as_ref()
         .is_none_or(|number| number.request == 0)
     {
-        return Err(Invalid::Argument("number: a wait needs one, to be withdrawn by").into());
+        return Err(Invalid::Argument("number: required, so that the wait can be cancelled").into());
     }
     let of = Of {
         name: request.name,

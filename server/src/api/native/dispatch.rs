@@ -15,7 +15,7 @@ use crate::{
 
 pub(crate) type Running = BoxFuture<'static, Result<Bytes, Status>>;
 
-const MALFORMED: Invalid = Invalid::Argument("request: it is not that of the method");
+const MALFORMED: Invalid = Invalid::Argument("request: cannot be decoded for this method");
 
 macro_rules! define_call {
     (

@@ -121,7 +121,7 @@ impl Attachments {
             forced,
         })) = answer.body
         else {
-            return Err(Refusal::Internal("grants of a session"));
+            return Err(Refusal::Internal("session grants"));
         };
         let Some(followed) = self.sessions.get_mut(&session) else {
             return Ok(None);

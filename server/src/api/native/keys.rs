@@ -47,7 +47,7 @@ pub(crate) async fn write(
 ) -> Result<v1::WriteKeysResponse, Refusal> {
     check_size(context, &request)?;
     let guard = validate::guard(request.guard)?;
-    let guard = guard.ok_or(Invalid::Argument("guard: there is none"))?;
+    let guard = guard.ok_or(Invalid::Argument("guard: required"))?;
     let write = match request.write {
         Some(Asked::Put(put)) => {
             let put = convert::put(put);
@@ -64,7 +64,7 @@ pub(crate) async fn write(
             txn::check(&txn, context.settings.max_txn_ops).map_err(wrong)?;
             Write::Txn(txn)
         }
-        None => return Err(Invalid::Argument("write: there is none").into()),
+        None => return Err(Invalid::Argument("write: required").into()),
     };
     let write = GuardedWrite {
         guard: Some(guard),
@@ -127,7 +127,7 @@ pub(crate) async fn next(
     check_size(context, &request)?;
     let number = match request.session_id {
         0 if is_unnumbered(request.number.as_ref()) => Request::default(),
-        0 => return Err(Invalid::Argument("number: only calls of a session have one").into()),
+        0 => return Err(Invalid::Argument("number: only allowed with a session").into()),
         _ => validate::number(request.number)?,
     };
     let next = SequenceNext {

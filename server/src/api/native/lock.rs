@@ -108,7 +108,7 @@ pub(crate) async fn cancel(
 ) -> Result<v1::CancelResponse, Refusal> {
     validate::contender(&request.name, request.session_id, &request.owner)?;
     if !(1..=limits::REQUEST_NUMBER_MAX).contains(&request.request) {
-        return Err(Invalid::Argument("request: it must be the number of an Acquire").into());
+        return Err(Invalid::Argument("request: must be the number of an Acquire request").into());
     }
     let v1::CancelRequest {
         name,
@@ -148,7 +148,7 @@ async fn force_release(
         reason,
         token,
         skip_delay,
-        "a lock is to be released by force"
+        "force-releasing a lock"
     );
     let command = Command::LockForceRelease(LockForceRelease {
         name,

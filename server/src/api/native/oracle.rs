@@ -75,7 +75,7 @@ pub(crate) async fn get(
     request: v1::GetTimestampsRequest,
 ) -> Result<v1::GetTimestampsResponse, Refusal> {
     if request.count > COUNT_MAX {
-        return Err(Invalid::Argument("count: there may be 1,000,000 in a call").into());
+        return Err(Invalid::Argument("count: must be at most 1,000,000").into());
     }
     let answer = context.timestamps(request.count.max(1).into()).await?;
     match answer.body {

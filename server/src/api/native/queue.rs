@@ -42,7 +42,7 @@ use crate::{
 };
 
 const ANOTHER_KIND: Refusal = Refusal::Internal("queue");
-const TOO_MANY: Invalid = Invalid::Argument("jobs: there may be 1,000 in a call");
+const TOO_MANY: Invalid = Invalid::Argument("jobs: at most 1,000 are allowed per call");
 /// Maximum wait for a call without a request ID. Bounds how long a vanished client stays queued.
 const UNNUMBERED_WAIT_MS_MAX: u64 = 60_000;
 
@@ -120,7 +120,7 @@ pub(crate) async fn take(
     validate::lock_name(&request.queue)?;
     let number = request.number.as_ref().map_or(0, |number| number.request);
     if number == 0 && request.timeout_ms == 0 {
-        let lasting = "timeout_ms: a claim by a call without a number needs one";
+        let lasting = "timeout_ms: required for a call without a request number";
         return Err(Invalid::Argument(lasting).into());
     }
     if number == 0
@@ -128,7 +128,7 @@ pub(crate) async fn take(
             .wait_ms
             .is_none_or(|wait_ms| wait_ms > UNNUMBERED_WAIT_MS_MAX)
     {
-        let long = "wait_ms: without a number, a call waits for a minute at most";
+        let long = "wait_ms: must be at most one minute without a request number";
         return Err(Invalid::Argument(long).into());
     }
     let caller = Caller {
@@ -226,7 +226,7 @@ async fn execute(
     } = caller;
     let request = match session_id {
         0 if number.as_ref().is_some_and(|number| number.request != 0) => {
-            return Err(Invalid::Argument("number: only calls of a session have one").into());
+            return Err(Invalid::Argument("number: only allowed with a session").into());
         }
         0 => Request::default(),
         _ => {

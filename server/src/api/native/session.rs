@@ -98,7 +98,7 @@ pub(crate) async fn attach(
         ..
     } = request;
     if wanted.len() > limits::REQUESTS_OPEN_MAX {
-        return Err(Invalid::Argument("wanted: there are too many").into());
+        return Err(Invalid::Argument("wanted: too many entries").into());
     }
     let attach = Body::AttachSession(AttachSession {
         session_id,
@@ -169,7 +169,7 @@ pub(crate) async fn withdraw(
     let session_id = validate::session(request.session_id)?.0;
     let request = validate::number(request.number)?;
     if request.number == 0 {
-        return Err(Invalid::Argument("number: it must be that of a request that waits").into());
+        return Err(Invalid::Argument("number: must identify a waiting request").into());
     }
     let withdraw = Body::WithdrawRequest(WithdrawRequest {
         session_id,

@@ -34,7 +34,7 @@ pub(crate) fn guard(guard: Option<v1::Guard>) -> Result<Option<Guard>, Invalid> 
 /// Validates a list filter: one name, or all names after `after`.
 pub(crate) fn listed(name: String, after: &str) -> Result<Option<String>, Invalid> {
     if after.len() > limits::NAME_BYTES_MAX {
-        return Err(Invalid::Argument("after: it is longer than any name"));
+        return Err(Invalid::Argument("after: exceeds the maximum name length"));
     }
     if name.is_empty() {
         return Ok(None);
@@ -94,7 +94,7 @@ pub(crate) fn secret(secret: &[u8]) -> Result<(), Invalid> {
     if secret.is_empty() || secret.len() == limits::SECRET_BYTES {
         Ok(())
     } else {
-        Err(Invalid::Argument("secret: it must have 16 bytes, or none"))
+        Err(Invalid::Argument("secret: must be 16 bytes or empty"))
     }
 }
 
@@ -107,11 +107,11 @@ pub(crate) fn number(number: Option<v1::RequestNumber>) -> Result<Request, Inval
         unfinished,
     } = number.unwrap_or_default();
     if request.max(acknowledged) > limits::REQUEST_NUMBER_MAX {
-        return Err(Invalid::Argument("number: it must be less than 2^63"));
+        return Err(Invalid::Argument("number: must be less than 2^63"));
     }
     if unfinished.len() > limits::REQUESTS_OPEN_MAX || !unfinished.is_sorted_by(|a, b| a < b) {
         return Err(Invalid::Argument(
-            "number: unfinished must be in order, and at most 4,096",
+            "number: unfinished must be sorted and have at most 4,096 entries",
         ));
     }
     Ok(Request {

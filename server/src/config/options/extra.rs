@@ -43,7 +43,7 @@ impl FromStr for QueueNames {
             "auto" => Ok(Self::Auto),
             "always" => Ok(Self::Always),
             "never" => Ok(Self::Never),
-            _ => Err("it must be auto, always or never".to_owned()),
+            _ => Err("must be auto, always or never".to_owned()),
         }
     }
 }

@@ -94,7 +94,7 @@ impl PeerCheck {
             {
                 tracing::warn!(
                     reason,
-                    "accepted a peer only because it has server.pem of `conclave certs`"
+                    "accepted a peer only because it uses server.pem from `conclave certs`"
                 );
             }
         });

@@ -99,8 +99,8 @@ fn stepped(part: &str, (name, lowest, highest): (&str, u32, u32)) -> Result<Stri
     let values = highest - lowest + 1;
     if step.parse::<u32>().is_ok_and(|step| step > values) {
         return Err(format!(
-            "the step {step} is more than the {values} {name} that it counts within; use an \
-             interval (--every) instead"
+            "step {step} exceeds the field's range of {values} {name}; use an interval (--every) \
+             instead"
         ));
     }
     Ok(match range.parse::<u32>() {

@@ -25,19 +25,19 @@ use super::{
 pub(super) fn check_complete(file: &Reader<'_>) -> io::Result<()> {
     if !file.has_both_metas {
         return Err(invalid(
-            "a meta page of it is damaged, so its last transaction may be lost",
+            "a meta page is corrupt, so its last transaction may be lost",
         ));
     }
     // Conclave writes no free pages.
     if file.unused_pages()? > 0 && file.has(schema::OWN) && !import::has_been_in_etcd(file)? {
         return Err(invalid(
-            "it is damaged: some of its pages cannot be reached",
+            "it is corrupt: some pages are unreachable",
         ));
     }
     let needed = [schema::LEASES, schema::AUTH, schema::USERS, schema::ROLES];
     if let Some(bucket) = needed.into_iter().find(|bucket| !file.has(bucket)) {
         return Err(invalid(format!(
-            "it is damaged: it has no bucket `{bucket}`"
+            "it is corrupt: bucket `{bucket}` is missing"
         )));
     }
     // Corruption here would turn authentication off.
@@ -54,7 +54,7 @@ fn check_history(file: &Reader<'_>) -> io::Result<()> {
     file.each(schema::KEYS, Order::Ascending, |at, stored| {
         if number(at)? > newest + 1 {
             return Err(invalid(format!(
-                "it is damaged: revision {} is missing",
+                "it is corrupt: revision {} is missing",
                 newest + 1
             )));
         }

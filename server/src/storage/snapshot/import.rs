@@ -24,12 +24,12 @@ type Sessions = BTreeMap<i64, CheckpointSession>;
 /// Passes all records to the sink. Returns their origin and the newest revision.
 pub(super) fn read(file: &Reader<'_>, sink: Sink<'_>) -> io::Result<(Origin, Revision)> {
     if !file.has(schema::KEYS) || !file.has(schema::META) {
-        return Err(invalid("it is the database of another program"));
+        return Err(invalid("it is another application's database"));
     }
     let sealed = file.get(schema::OWN_META, schema::SEAL)?;
     let sealed: Option<Seal> = sealed.as_deref().map(decode).transpose()?;
     if sealed.is_some_and(|seal| seal.format != schema::FORMAT) {
-        return Err(invalid("a newer version of Conclave wrote it"));
+        return Err(invalid("it was written by a newer version of Conclave"));
     }
     let mut sessions = leases(file)?;
     let found = keys(file, &sessions, sink)?;
@@ -41,13 +41,13 @@ pub(super) fn read(file: &Reader<'_>, sink: Sink<'_>) -> io::Result<(Origin, Rev
         Some(seal) if seal.revision < found.revision && was_in_etcd => Origin::EtcdAfterConclave,
         Some(_) => {
             return Err(invalid(
-                "it is damaged: its keys do not match their checksum",
+                "it is corrupt: its keys do not match their checksum",
             ));
         }
     };
     ensure(sealed.is_some() == file.has(schema::OWN))?;
     file.each(schema::OWN, Order::Ascending, |_, stored| {
-        let unknown = || invalid("a record of it is damaged, or of a newer version");
+        let unknown = || invalid("a record is corrupt or from a newer version");
         match checkpoint::decode(stored).ok_or_else(unknown)? {
             // Always keep this record: it tracks which timestamps were issued.
             system @ Record::System(_) => sink(system)?,

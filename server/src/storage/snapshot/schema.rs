@@ -176,7 +176,7 @@ pub(super) fn role_of(stored: authpb::Role) -> io::Result<CheckpointRole> {
 }
 
 fn text(bytes: Bytes) -> io::Result<String> {
-    String::from_utf8(bytes.into()).map_err(|_| invalid("a user or role in it is not UTF-8"))
+    String::from_utf8(bytes.into()).map_err(|_| invalid("a user or role name is not valid UTF-8"))
 }
 
 fn unsigned(number: i64) -> io::Result<u64> {
@@ -188,5 +188,5 @@ pub(super) fn ensure(is_intact: bool) -> io::Result<()> {
 }
 
 pub(super) fn damaged() -> io::Error {
-    invalid("a record of it is damaged")
+    invalid("a record is corrupt")
 }

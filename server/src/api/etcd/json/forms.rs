@@ -66,7 +66,7 @@ pub(crate) fn refused(status: &Status, is_stream: bool) -> Response {
 
 /// The error for an oversized message, with the code that gRPC uses.
 pub(super) fn too_large(bytes_max: usize) -> Status {
-    Status::resource_exhausted(format!("a JSON message may have {bytes_max} bytes"))
+    Status::resource_exhausted(format!("JSON message is larger than {bytes_max} bytes"))
 }
 
 fn append(message: &DynamicMessage, json: &mut Vec<u8>) -> Result<(), Status> {

@@ -22,7 +22,7 @@ pub(super) fn new_jobs(jobs: Vec<v1::NewJob>) -> Result<Vec<internal::NewJob>, I
     let bytes: usize = jobs.iter().map(prost::Message::encoded_len).sum();
     if bytes > limits::JOBS_PUT_BYTES_MAX {
         return Err(Invalid::Argument(
-            "jobs: they have more than 1.25 MiB together",
+            "jobs: total size must be at most 1.25 MiB",
         ));
     }
     jobs.into_iter().map(new_job).collect()
@@ -34,17 +34,17 @@ pub(super) fn new_job(job: v1::NewJob) -> Result<internal::NewJob, Invalid> {
     let headers_bytes: usize = headers.map(|(name, value)| name.len() + value.len()).sum();
     let is_long = |label: &str| label.len() > limits::JOB_LABEL_BYTES_MAX;
     if job.body.len() > limits::JOB_BYTES_MAX {
-        return Err(Invalid::Argument("body: it is longer than 1 MiB"));
+        return Err(Invalid::Argument("body: must be at most 1 MiB"));
     }
     if headers_bytes > limits::JOB_HEADERS_BYTES_MAX {
-        return Err(Invalid::Argument("headers: they are longer than 16 KiB"));
+        return Err(Invalid::Argument("headers: must be at most 16 KiB"));
     }
     if job.delay_ms != 0 && job.due_ms != 0 {
-        let both = "delay_ms, due_ms: there may be one of them";
+        let both = "delay_ms, due_ms: only one may be set";
         return Err(Invalid::Argument(both));
     }
     if is_long(&job.group) || is_long(&job.key) {
-        let long = "group, key: they may have 1,024 bytes each";
+        let long = "group, key: must be at most 1,024 bytes each";
         return Err(Invalid::Argument(long));
     }
     let headers = job.headers.into_iter();
@@ -84,7 +84,7 @@ pub(super) fn reports(request: v1::FinishJobsRequest) -> Result<internal::QueueF
         return Err(TOO_MANY);
     }
     if extensions.iter().any(|it| it.timeout_ms == 0) {
-        return Err(Invalid::Argument("timeout_ms: an extension needs one"));
+        return Err(Invalid::Argument("timeout_ms: required to extend a claim"));
     }
     let extension = |it: v1::JobExtension| internal::JobExtension {
         claim: it.claim.map(claim),
@@ -186,11 +186,11 @@ pub(super) fn settings(settings: v1::QueueSettings) -> internal::Queue {
 
 pub(super) fn policy(policy: v1::QueuePolicy) -> Result<internal::QueuePolicy, Invalid> {
     if policy.jitter_percent() > 100 {
-        return Err(Invalid::Argument("jitter_percent: it may be 100 at most"));
+        return Err(Invalid::Argument("jitter_percent: must be at most 100"));
     }
     if policy.rate_period_ms() > RATE_PERIOD_MS_MAX {
         return Err(Invalid::Argument(
-            "rate_period_ms: it may be a year at most",
+            "rate_period_ms: must be at most one year",
         ));
     }
     Ok(internal::QueuePolicy {

@@ -49,7 +49,7 @@ pub(crate) async fn set_policy(
     validate::lock_name(&request.queue)?;
     let bytes_max = request.settings.and_then(|settings| settings.bytes_max);
     if matches!(bytes_max, Some(1..QUEUE_BYTES_MIN)) {
-        return Err(Invalid::Argument("bytes_max: it must be at least 2,097,152, or 0").into());
+        return Err(Invalid::Argument("bytes_max: must be 0 or at least 2,097,152").into());
     }
     let configure = Command::Configure(QueueConfigure {
         queue: request.queue,
@@ -128,7 +128,7 @@ pub(crate) async fn purge(
 ) -> Result<v1::PurgeQueueResponse, Refusal> {
     validate::lock_name(&request.queue)?;
     if request.dead_only && request.with_settings {
-        let both = "dead_only, with_settings: there may be one of them";
+        let both = "dead_only, with_settings: only one may be set";
         return Err(Invalid::Argument(both).into());
     }
     let purge = Command::Purge(QueuePurge {
@@ -219,7 +219,7 @@ pub(crate) async fn show(
     request: v1::ShowJobsRequest,
 ) -> Result<v1::ShowJobsResponse, Refusal> {
     let which = v1::show_jobs_request::Which::try_from(request.which);
-    let which = match which.map_err(|_| Invalid::Argument("which: there is no such kind"))? {
+    let which = match which.map_err(|_| Invalid::Argument("which: unknown value"))? {
         v1::show_jobs_request::Which::Next if request.with_retrying => Which::NextAndRetrying,
         v1::show_jobs_request::Which::Next => Which::Next,
         v1::show_jobs_request::Which::All => Which::All(request.after),

@@ -33,12 +33,12 @@ pub(crate) async fn schedule(
 ) -> Result<v1::ScheduleJobResponse, Refusal> {
     let name = request.name;
     validate::lock_name(&name)?;
-    let job = request.job.ok_or(Invalid::Argument("job: there is none"))?;
+    let job = request.job.ok_or(Invalid::Argument("job: required"))?;
     if job.due_ms != 0 {
-        return Err(Invalid::Argument("due_ms: the schedule says when").into());
+        return Err(Invalid::Argument("due_ms: not allowed in a schedule").into());
     }
     if request.cron.len().max(request.zone.len()) > limits::JOB_LABEL_BYTES_MAX {
-        return Err(Invalid::Argument("cron, zone: they may have 1,024 bytes each").into());
+        return Err(Invalid::Argument("cron, zone: must be at most 1,024 bytes each").into());
     }
     let declared = JobSchedule {
         job: Some(new_job(job)?),

@@ -49,7 +49,7 @@ pub(crate) async fn wait_claim(
     request: v1::WaitClaimRequest,
 ) -> Result<v1::WaitClaimResponse, Refusal> {
     let claim = request.claim.filter(|claim| claim.token != 0);
-    let claim = claim.ok_or(Invalid::Argument("claim: it needs a number and a token"))?;
+    let claim = claim.ok_or(Invalid::Argument("claim: number and token are required"))?;
     let state = |seen: &Seen| match (seen, outcome(seen)) {
         (Ok(job), _) if job.token == claim.token => State::Live,
         (_, Outcome::Cancelled) => State::Cancelled,
@@ -71,7 +71,7 @@ async fn watch(
     mut is_over: impl FnMut(&Seen) -> bool,
 ) -> Result<(Header, Seen), Refusal> {
     if wait_ms > UNNUMBERED_WAIT_MS_MAX {
-        return Err(Invalid::Argument("wait_ms: it may be a minute at most").into());
+        return Err(Invalid::Argument("wait_ms: must be at most one minute").into());
     }
     let until = Instant::now() + Duration::from_millis(wait_ms);
     let mut watch = context.hub.jobs.watch(number);

@@ -40,9 +40,9 @@ const TIMEOUT_MS: u64 = 30_000;
 const TIMEOUT_MS_MIN: u64 = 1_000;
 /// Claim extensions per timeout period, while the worker is active.
 const EXTENSIONS: u32 = 4;
-const STARTED: &str = "start: only the first request has it";
-const SILENT: &str = "the worker has said nothing for as long as `timeout_ms`; \
-     an empty request every third of that is enough";
+const STARTED: &str = "start: only allowed in the first request";
+const SILENT: &str = "the worker sent nothing for `timeout_ms`; send an empty request every third \
+    of that interval";
 /// Maximum in-flight requests per worker. Reading pauses at the limit.
 const FINISHING_MAX: usize = 64;
 
@@ -80,17 +80,17 @@ pub(super) async fn open(
         request: Some(Request::Start(mut start)),
     })) = requests.next().await
     else {
-        return Err(Invalid::Argument("start: the first request has to have it").into());
+        return Err(Invalid::Argument("start: required in the first request").into());
     };
     validate::lock_name(&start.queue)?;
     start.credit = start.credit.max(1);
     if start.claims.len().max(start.credit as usize) > limits::JOBS_TAKEN_MAX {
-        return Err(Invalid::Argument("credit: a worker has 1,000 jobs at most").into());
+        return Err(Invalid::Argument("credit: at most 1,000 jobs are allowed per worker").into());
     }
     start.timeout_ms = match start.timeout_ms {
         0 => TIMEOUT_MS,
         TIMEOUT_MS_MIN.. => start.timeout_ms,
-        _ => return Err(Invalid::Argument("timeout_ms: it must be at least 1,000").into()),
+        _ => return Err(Invalid::Argument("timeout_ms: must be at least 1,000").into()),
     };
     let known = start.claims.iter().map(|JobClaim { number, token }| {
         let (token, ends) = (*token, false);

@@ -77,9 +77,9 @@ impl<'a> Reader<'a> {
             .filter_map(|at| meta(file, at));
         let has_both_metas = metas.clone().count() == 2;
         let meta = metas.max_by_key(|meta| meta.transaction);
-        let meta = meta.ok_or_else(|| invalid("it is no snapshot of Conclave or etcd"))?;
+        let meta = meta.ok_or_else(|| invalid("it is not a Conclave or etcd snapshot"))?;
         if meta.pages > file.metadata()?.len() / meta.page_bytes {
-            return Err(invalid("it is cut off"));
+            return Err(invalid("it is truncated"));
         }
         let (mut buckets, mut root_pages) = (BTreeMap::new(), Visited::new());
         let reader = Self {
@@ -281,5 +281,5 @@ fn part(page: &[u8], at: usize, bytes: usize) -> io::Result<&[u8]> {
 }
 
 fn damaged() -> io::Error {
-    invalid("a page of it is damaged")
+    invalid("a page is corrupt")
 }

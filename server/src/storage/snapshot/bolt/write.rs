@@ -109,7 +109,7 @@ impl<V> Layout<V> {
     }
 
     fn meta(&self, id: u64) -> Vec<u8> {
-        let (root, _) = self.nodes.last().expect("there is a root");
+        let (root, _) = self.nodes.last().expect("the tree has a root");
         let mut page = header(id, META, 0, 1);
         for field in [MAGIC, VERSION, PAGE_BYTES as u32, 0] {
             page.put_u32_le(field);
@@ -160,7 +160,7 @@ impl<V> Node<V> {
                 }
             };
             if value.len() != *bytes {
-                return Err(io::Error::other("a value has changed meanwhile"));
+                return Err(io::Error::other("a value changed during the export"));
             }
             page.extend_from_slice(fields.map(u32::to_le_bytes).as_flattened());
             data.extend_from_slice(key);
