@@ -42,7 +42,7 @@ pub(crate) fn check(certificate: &X509Certificate<'_>, usage: Usage) -> Result<(
     for extension in certificate.extensions() {
         if let Some(fault) = extension_fault(extension) {
             let fault = format!("has the extension {}, which {fault}", extension.oid);
-            return Err(reissue(certificate, &fault, "without that"));
+            return Err(reissue(certificate, &fault, "without that extension"));
         }
     }
     check_usage(certificate, usage)
@@ -63,7 +63,7 @@ fn check_fields(certificate: &X509Certificate<'_>) -> Result<(), Error> {
     {
         ("has a negative serial number", "with a positive one")
     } else if certificate.extensions_map().is_err() {
-        ("has an extension twice", "without the duplicate")
+        ("has a duplicate extension", "without the duplicate")
     } else if subject.any(|attribute| names::text(attribute).is_none()) {
         ("has an invalid string in its subject", "with UTF8String")
     } else if alternative_names(certificate).iter().any(is_malformed) {
@@ -119,7 +119,7 @@ fn extension_fault(extension: &X509Extension<'_>) -> Option<&'static str> {
         }
         ParsedExtension::CertificatePolicies(policies) => {
             let distinct = BTreeSet::from_iter(policies.iter().map(|it| it.policy_id.as_bytes()));
-            (distinct.len() < policies.len()).then_some("has a policy twice")
+            (distinct.len() < policies.len()).then_some("has a duplicate policy")
         }
         _ => None,
     }
@@ -163,7 +163,7 @@ fn check_usage(certificate: &X509Certificate<'_>, usage: Usage) -> Result<(), Er
         return Ok(());
     }
     let fix = format!("with {name} in extendedKeyUsage");
-    Err(reissue(certificate, "is for other purposes", &fix))
+    Err(reissue(certificate, "is not valid for this purpose", &fix))
 }
 
 pub(crate) fn check_dates(certificate: &X509Certificate<'_>, time: UnixTime) -> Result<(), Error> {

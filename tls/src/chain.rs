@@ -98,11 +98,11 @@ impl Search<'_> {
         if certificate::check_dates(issuer, self.now).is_err() {
             let (from, to) = (issuer.validity().not_before, issuer.validity().not_after);
             let fault = format!("is a CA that is valid only from {from} to {to}");
-            return Err(reissue(issuer, &fault, "with current dates"));
+            return Err(reissue(issuer, &fault, "with a current validity period"));
         }
         let (fault, fix) = if !is_ca {
             (
-                "signed another but is not a CA",
+                "signed another certificate but is not a CA",
                 "with basicConstraints=CA:TRUE if it should be one",
             )
         } else if key_usage.is_some_and(|it| !it.value.key_cert_sign()) {

@@ -47,26 +47,26 @@ fn words(error: &RustlsError) -> String {
     use AlertDescription as Alert;
     let known = match error {
         RustlsError::AlertReceived(alert) => match alert {
-            Alert::CertificateRequired => "the other side demands a certificate",
+            Alert::CertificateRequired => "the remote side requires a certificate",
             Alert::UnknownCA => {
-                "the other side does not trust the authority of this side's certificate"
+                "the remote side does not trust the CA of the local certificate"
             }
-            Alert::CertificateExpired => "this side's certificate has expired or is not valid yet",
-            Alert::CertificateRevoked => "this side's certificate is revoked",
+            Alert::CertificateExpired => "the local certificate has expired or is not valid yet",
+            Alert::CertificateRevoked => "the local certificate is revoked",
             Alert::BadCertificate | Alert::CertificateUnknown | Alert::AccessDenied => {
-                "the other side does not accept this side's certificate; its log says why"
+                "the remote side rejected the local certificate; see its log for the reason"
             }
             _ => return error.to_string(),
         },
         RustlsError::InvalidCertificate(CertificateError::UnknownIssuer) => {
-            "no trusted authority has signed the certificate of the other side"
+            "the remote certificate is not signed by a trusted CA"
         }
         RustlsError::InvalidCertificate(CertificateError::Revoked) => {
-            "the certificate of the other side is revoked"
+            "the remote certificate is revoked"
         }
         RustlsError::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) => {
             return format!(
-                "the certificate of the other side ended on {}",
+                "the remote certificate expired on {}",
                 date(*not_after)
             );
         }
@@ -75,13 +75,13 @@ fn words(error: &RustlsError) -> String {
             ..
         }) => {
             let date = date(*not_before);
-            return format!("the certificate of the other side is not valid before {date}");
+            return format!("the remote certificate is not valid before {date}");
         }
         RustlsError::InvalidCertificate(CertificateError::Other(reason)) => {
             return reason.0.to_string();
         }
-        RustlsError::NoCertificatesPresented => "the other side presents no certificate",
-        RustlsError::InvalidMessage(_) => "the other side does not speak TLS",
+        RustlsError::NoCertificatesPresented => "the remote side presented no certificate",
+        RustlsError::InvalidMessage(_) => "the remote side does not speak TLS",
         _ => return error.to_string(),
     };
     known.to_owned()

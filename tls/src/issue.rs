@@ -117,7 +117,7 @@ fn params(subject: &Subject<'_>) -> Result<CertificateParams, Error> {
     for host in subject.hosts {
         let name = host.strip_prefix("*.").unwrap_or(host);
         if ServerName::try_from(name).is_err() {
-            let message = format!("`{host}` is neither the name of a host nor an IP address");
+            let message = format!("`{host}` is neither a host name nor an IP address");
             return Err(Error::Settings(message));
         }
     }
@@ -166,5 +166,5 @@ fn remove(path: &Path) -> io::Result<()> {
 }
 
 fn cannot_sign(error: rcgen::Error) -> Error {
-    Error::Settings(format!("cannot make a certificate: {error}"))
+    Error::Settings(format!("cannot create a certificate: {error}"))
 }

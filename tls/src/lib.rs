@@ -95,7 +95,7 @@ fn host(name: &GeneralName<'_>) -> Option<String> {
 #[derive(Debug, thiserror::Error)]
 #[expect(
     missing_docs,
-    reason = "the messages say it, and the fields are what they name"
+    reason = "the messages and field names are self-explanatory"
 )]
 pub enum Error {
     #[error("cannot read {}: {cause}", path.display())]

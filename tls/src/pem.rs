@@ -34,15 +34,16 @@ pub(crate) fn watch(files: Pair) -> Result<Reloading<CertifiedKey>, Error> {
 pub(crate) fn pair(pair: &Pair) -> Result<CertifiedKey, Error> {
     let key = any_supported_type(&key(&pair.key)?).map_err(|_| {
         let what = format!(
-            "the key is damaged or unsupported; reissue the certificate for a key that is {SUPPORTED_KEYS}"
+            "the key is corrupt or unsupported; reissue the certificate for a key that is \
+             {SUPPORTED_KEYS}"
         );
         unusable(&pair.key, what)
     })?;
     let chain = certificates(&pair.cert)?;
-    let damaged = |_| unusable(&pair.cert, "the certificate is damaged".to_owned());
+    let damaged = |_| unusable(&pair.cert, "the certificate is corrupt".to_owned());
     let leaf = parse(&chain[0]).map_err(damaged)?;
     if key.public_key().as_deref() != Some(leaf.public_key().raw) {
-        let what = format!("{} is not its key", pair.key.display());
+        let what = format!("the key {} does not match the certificate", pair.key.display());
         return Err(unusable(&pair.cert, what));
     }
     warn_of_expiry(&pair.cert, &leaf);
@@ -55,7 +56,7 @@ pub(crate) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
         let is_encrypted = bytes.windows(9).any(|word| word == b"ENCRYPTED");
         let what = match error {
             _ if is_encrypted => "the key is encrypted; decrypt it with `openssl pkey`",
-            pem::Error::NoItemsFound => "there is no private key in PEM format",
+            pem::Error::NoItemsFound => "no private key found in PEM format",
             error => describe(&error),
         };
         unusable(path, what.to_owned())
@@ -69,7 +70,7 @@ fn describe(error: &pem::Error) -> &'static str {
             "invalid PEM: BEGIN and END must each be on a line of their own; check for lost line \
              breaks or a truncated file"
         }
-        _ => "invalid PEM: the text between BEGIN and END is damaged",
+        _ => "invalid PEM: the text between BEGIN and END is corrupt",
     }
 }
 
@@ -90,7 +91,7 @@ pub(crate) fn warn_of_expiry(path: &Path, certificate: &X509Certificate<'_>) {
 
 /// Reads all certificates in a file, which must have at least one.
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    all(path, "there is no certificate in PEM format")
+    all(path, "no certificate found in PEM format")
 }
 
 /// Reads the CRLs in a PEM or DER file.
@@ -101,7 +102,7 @@ pub(crate) fn revocation_lists(
     if bytes.first() == Some(&DER) {
         return Ok(vec![bytes.into()]);
     }
-    all(path, "there is no revocation list")
+    all(path, "no revocation list found")
 }
 
 fn all<T: PemObject>(path: &Path, none: &str) -> Result<Vec<T>, Error> {
@@ -124,14 +125,14 @@ fn read(path: &Path) -> Result<Vec<u8>, Error> {
         cause,
     };
     if fs::metadata(path).map_err(failed)?.len() > FILE_BYTES_MAX {
-        return Err(unusable(path, "it is larger than 16 MiB".to_owned()));
+        return Err(unusable(path, "the file is larger than 16 MiB".to_owned()));
     }
     let bytes = fs::read(path).map_err(failed)?;
     if bytes.first() == Some(&DER) {
         return Ok(bytes);
     }
     if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
-        return Err(unusable(path, "it is UTF-16; save it as UTF-8".to_owned()));
+        return Err(unusable(path, "the file is UTF-16; save it as UTF-8".to_owned()));
     }
     let text = bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&bytes);
     let lines = text.split(|byte| matches!(byte, b'\n' | b'\r'));

@@ -90,7 +90,7 @@ impl Protocol {
         for name in &self.suites {
             let is_known = provider.cipher_suites.iter().any(|suite| is(suite, name));
             if !is_known && is_unsafe(name) {
-                tracing::warn!(suite = name, "left out a cipher suite that is not safe");
+                tracing::warn!(suite = name, "ignoring an insecure cipher suite");
             } else if !is_known {
                 return refuse(format!("unexpected TLS cipher suite {name:?}"));
             }
@@ -102,7 +102,7 @@ impl Protocol {
         if provider.cipher_suites.iter().all(|it| it.tls13().is_some())
             && self.max == Some(Version::Tls12)
         {
-            return refuse("none of the cipher suites is safe".to_owned());
+            return refuse("none of the cipher suites is secure".to_owned());
         }
         Ok(Arc::new(provider))
     }

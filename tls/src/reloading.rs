@@ -70,11 +70,11 @@ impl<T> Reloading<T> {
             match made {
                 Ok(value) => {
                     newest.value = Arc::new(value);
-                    tracing::info!(files = ?self.files, "TLS goes on with changed files");
+                    tracing::info!(files = ?self.files, "reloaded the TLS files");
                 }
                 Err(_) if !has_changed => {}
                 Err(error) => {
-                    tracing::warn!(%error, "TLS goes on with what the files had before");
+                    tracing::warn!(%error, "failed to reload the TLS files; using the old ones");
                 }
             }
             newest.stamps = stamps;

@@ -61,7 +61,7 @@ impl LoadedTrust {
     pub(crate) fn new(trust: Trust) -> Result<Self, Error> {
         for host in &trust.hosts {
             ServerName::try_from(host.strip_prefix("*.").unwrap_or(host))
-                .map_err(|_| Error::Settings(format!("`{host}` is no host name")))?;
+                .map_err(|_| Error::Settings(format!("`{host}` is not a valid host name")))?;
         }
         let ca_file = trust.authorities.clone();
         let files = Vec::from_iter(ca_file.clone());
@@ -131,7 +131,7 @@ impl Verifier {
         } = &*self.trust;
         if !hosts.is_empty() && !hosts.iter().any(|host| names.covers(host)) {
             return Err(rejected(
-                "the certificate is valid for none of the allowed hosts",
+                "the certificate is not valid for any of the allowed hosts",
             ));
         }
         let name = names.common_name.clone().unwrap_or_default();

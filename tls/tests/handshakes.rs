@@ -163,16 +163,16 @@ async fn each_side_reports_why_a_certificate_is_rejected() {
         (Ok("alice".to_owned()), Ok(()))
     );
     for (pair, by_server, by_client) in [
-        (None, "presents no certificate", "demands a certificate"),
+        (None, "presented no certificate", "requires a certificate"),
         (
             Some(&expired),
-            "ended on Jan  1 00:00:00 2020",
+            "expired on Jan  1 00:00:00 2020",
             "has expired",
         ),
         (
             Some(&stranger),
-            "no trusted authority",
-            "does not trust the authority",
+            "not signed by a trusted CA",
+            "does not trust the CA",
         ),
     ] {
         let (server, client) = meet(&accepting, &connector(pair, &authorities), "localhost").await;
@@ -186,7 +186,7 @@ async fn each_side_reports_why_a_certificate_is_rejected() {
     assert!(elsewhere.contains("not valid for name"), "{elsewhere}");
     let others = files.write("others.pem", &foreign.pem);
     let (_, unknown) = meet(&accepting, &connector(Some(&client), &others), "localhost").await;
-    assert!(unknown.unwrap_err().contains("no trusted authority"));
+    assert!(unknown.unwrap_err().contains("not signed by a trusted CA"));
 }
 
 #[tokio::test]
@@ -229,7 +229,7 @@ async fn revoked_and_disallowed_certificates_are_rejected() {
     };
     let accepting = acceptor(&server, Some(elsewhere));
     let refused = meet(&accepting, &alice, "localhost").await.0.unwrap_err();
-    assert!(refused.contains("none of the allowed hosts"));
+    assert!(refused.contains("any of the allowed hosts"));
 }
 
 #[tokio::test]

@@ -131,7 +131,7 @@ async fn within(
     work: impl Future<Output = Result<u8, Failure>>,
 ) -> Result<u8, Failure> {
     let result = tokio::time::timeout(limit.unwrap_or(Duration::MAX), work).await;
-    let late = "--command-timeout has passed; a change may still take effect";
+    let late = "--command-timeout expired; a change may still take effect";
     result.unwrap_or_else(|_| Err(Failure::new(UNREACHED, late)))
 }
 

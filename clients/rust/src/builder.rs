@@ -24,7 +24,7 @@ use crate::{
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]
-#[must_use = "it connects only with `connect`"]
+#[must_use = "a builder does nothing until `connect` is called"]
 pub struct ClientBuilder {
     endpoints: Vec<String>,
     authorities: Option<PathBuf>,
@@ -84,7 +84,7 @@ impl ClientBuilder {
     pub fn token(mut self, token: &str) -> Result<Self, Error> {
         let login = Login::with_token(token).ok_or_else(|| Error::InvalidArgument {
             reason: "INVALID_TOKEN".to_owned(),
-            message: "the token has characters that no token has".to_owned(),
+            message: "the token contains invalid characters".to_owned(),
         })?;
         self.login = Some(login);
         Ok(self)

@@ -360,7 +360,7 @@ impl Client {
         let mut asked = JoinSet::new();
         for (position, (endpoint, channel)) in servers.into_iter().enumerate() {
             let silent = Error::Unreachable {
-                message: "no answer".to_owned(),
+                message: "no response".to_owned(),
             };
             endpoints.push(ServerStatus {
                 endpoint,

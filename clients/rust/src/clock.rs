@@ -16,7 +16,7 @@ pub(crate) fn now() -> Micros {
     #[cfg(not(any(target_os = "linux", target_os = "android")))]
     let time = clock_gettime(ClockId::Monotonic);
     let seconds = u64::try_from(time.tv_sec).expect("the time since boot is not negative");
-    let nanoseconds = u64::try_from(time.tv_nsec).expect("a part of a second is not negative");
+    let nanoseconds = u64::try_from(time.tv_nsec).expect("the nanoseconds are not negative");
     seconds * 1_000_000 + nanoseconds / 1_000
 }
 

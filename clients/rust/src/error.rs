@@ -29,7 +29,7 @@ pub enum Error {
         problem: &'static str,
     },
     /// A TLS file cannot be used.
-    #[error("TLS cannot be used: {message}")]
+    #[error("invalid TLS configuration: {message}")]
     Tls {
         /// The file, and what is wrong with it.
         message: String,
@@ -43,11 +43,11 @@ pub enum Error {
         message: String,
     },
     /// The lock or leadership is already held, and the call was set not to wait.
-    #[error("someone else holds it")]
+    #[error("the lock or leadership is already held")]
     LockHeld,
     /// The wait timed out before the lock was granted, the election was won, or the counter reached
     /// the value.
-    #[error("it was not granted in time")]
+    #[error("the wait timed out")]
     WaitTimedOut,
     /// The request was cancelled.
     #[error("the request was cancelled")]
@@ -59,19 +59,19 @@ pub enum Error {
         message: String,
     },
     /// This session and owner already holds or is waiting for the lock or leadership.
-    #[error("this session and owner already have it or wait for it")]
+    #[error("this session and owner already holds or is waiting for the lock or leadership")]
     AlreadyContending,
     /// The grant with this token is not, or is no longer, held.
-    #[error("it is not held with this token: {message}")]
+    #[error("not held with this token: {message}")]
     NotHolder {
         /// Details about the grant.
         message: String,
     },
     /// The lock is not held.
-    #[error("nobody holds it")]
+    #[error("the lock is not held")]
     NotHeld,
     /// The sum would be out of bounds; the counter is unchanged.
-    #[error("the counter is at {value}, and the sum would lie beyond a bound")]
+    #[error("the counter is at {value}, and the sum would be out of bounds")]
     OutOfBounds {
         /// The counter's current value.
         value: i64,
@@ -89,16 +89,16 @@ pub enum Error {
         queue: String,
     },
     /// The claims on these jobs are stale: the jobs were completed, deleted or reassigned.
-    #[error("{}: the claim had ended; done, gone, or with somebody else", listed(.jobs))]
+    #[error("{}: stale claim: completed, deleted or reassigned", listed(.jobs))]
     ClaimLost {
         /// The job numbers.
         jobs: Vec<u64>,
     },
     /// The session has ended, and everything bound to it is lost.
-    #[error("the session is over: {0}")]
+    #[error("the session has ended: {0}")]
     SessionLost(LossReason),
     /// The lease does not exist, or has ended.
-    #[error("there is no such lease; it was revoked, has expired, or never was")]
+    #[error("lease not found: it was revoked, has expired, or never existed")]
     LeaseNotFound,
     /// The requested history has been compacted.
     #[error("{}", given_up(*.compacted))]
@@ -119,7 +119,7 @@ pub enum Error {
         message: String,
     },
     /// The call was sent, but its outcome is unknown.
-    #[error("the call may have had its effect: {message}")]
+    #[error("the call may have taken effect: {message}")]
     OutcomeUnknown {
         /// How the last attempt failed.
         message: String,
@@ -142,9 +142,9 @@ fn listed(jobs: &[u64]) -> String {
 fn given_up(compacted: i64) -> String {
     let what = match compacted {
         0 => "the history of that revision".to_owned(),
-        compacted => format!("what happened before revision {compacted}"),
+        compacted => format!("the history before revision {compacted}"),
     };
-    format!("{what} is given up: read what is there now, and watch from the revision after that")
+    format!("{what} has been compacted: read the current state and watch from the next revision")
 }
 
 impl Error {
@@ -193,7 +193,7 @@ impl Error {
     fn older_server() -> Error {
         Error::Server {
             reason: UPGRADE_UNFINISHED.to_owned(),
-            message: "the server is older than this call: upgrade it".to_owned(),
+            message: "the server is too old for this call; upgrade it".to_owned(),
         }
     }
 }
@@ -357,7 +357,7 @@ fn etcd(status: &Status) -> Option<Failure> {
         }),
         ("user name is empty", _) => refused(Error::Server {
             reason: "LOGIN_NEEDED".to_owned(),
-            message: "this cluster asks for a user, and none was given".to_owned(),
+            message: "authentication required".to_owned(),
         }),
         ("permission denied", _) => refused(Error::Server {
             reason: "PERMISSION_DENIED".to_owned(),
@@ -366,14 +366,14 @@ fn etcd(status: &Status) -> Option<Failure> {
         // The status codes of these two would imply an unknown outcome.
         ("unhealthy cluster", _) => refused(Error::Server {
             reason: "NO_MAJORITY".to_owned(),
-            message: "this change could cost the majority: first start or remove the members that \
-                      are down, or add one"
+            message: "this change could cause a loss of quorum; first start or remove the members \
+                that are down, or add a member"
                 .to_owned(),
         }),
         ("re-configuration failed due to not enough started members", _) => {
             refused(Error::Server {
                 reason: "NO_MAJORITY".to_owned(),
-                message: "too few members would be left to vote".to_owned(),
+                message: "too few voting members would remain".to_owned(),
             })
         }
         (_, Code::InvalidArgument) => refused(Error::InvalidArgument {
@@ -451,7 +451,7 @@ fn causes(status: &Status) -> impl Iterator<Item = &(dyn std::error::Error + 'st
 pub(crate) fn incomplete(field: &str) -> Error {
     Error::Server {
         reason: "INCOMPLETE_ANSWER".to_owned(),
-        message: format!("the answer lacks `{field}`"),
+        message: format!("the response is missing `{field}`"),
     }
 }
 

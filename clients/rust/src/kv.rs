@@ -523,7 +523,7 @@ impl Txn {
 
 /// A condition without its comparison: which property of which keys to compare.
 #[derive(Clone, Debug)]
-#[must_use = "it is compared with something"]
+#[must_use = "a condition is incomplete without a comparison"]
 pub struct Compared {
     keys: KeyRange,
     target: pb::compare::CompareTarget,
@@ -558,7 +558,7 @@ impl Compare {
 
 /// A condition without its comparison: the keys whose values to compare.
 #[derive(Clone, Debug)]
-#[must_use = "it is compared with something"]
+#[must_use = "a condition is incomplete without a comparison"]
 pub struct ComparedValue(KeyRange);
 
 /// The four comparisons. For a range, the comparison must hold for every key.

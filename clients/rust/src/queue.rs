@@ -304,7 +304,7 @@ impl Queue {
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]
-#[must_use = "nothing is sent until it is awaited"]
+#[must_use = "a request does nothing unless awaited"]
 pub struct Take {
     queue: Queue,
     max: u32,
@@ -420,7 +420,7 @@ impl Drop for PendingTake {
         core.dropped_takes.send_modify(|count| *count += 1);
         core.transport().runtime().clone().spawn(async move {
             if let Err(error) = withdraw(&dropped).await {
-                tracing::debug!(%error, "a take that was dropped was not withdrawn");
+                tracing::debug!(%error, "failed to cancel a dropped take");
             }
             core.dropped_takes.send_modify(|count| *count -= 1);
         });
@@ -483,7 +483,7 @@ impl Finish {
             };
             ask(core, attempt).await
         });
-        async { sent.await.expect("it neither panics nor is stopped") }
+        async { sent.await.expect("the task does not panic and is not aborted") }
     }
 }
 
@@ -505,7 +505,7 @@ pub(crate) fn in_queues(
         0..=JOBS_BYTES_MAX => Ok(jobs),
         bytes => Err(Error::InvalidArgument {
             reason: "INVALID_ARGUMENT".to_owned(),
-            message: format!("the jobs have {bytes} bytes together, and may have 1.25 MiB"),
+            message: format!("the jobs total {bytes} bytes; the limit is 1.25 MiB"),
         }),
     }
 }

@@ -30,7 +30,7 @@ use crate::{
 
 /// A resumed session, with its locks and elections; see [`Client::resume`].
 #[derive(Debug)]
-#[must_use = "dropped, everything is given up"]
+#[must_use = "dropping it releases everything that was resumed"]
 pub struct Resumed {
     /// The resumed session.
     pub session: Session,
@@ -48,7 +48,7 @@ pub struct Resumed {
 /// A lock request from an earlier run of this program, which kept its place in the queue. Await it
 /// to acquire the lock; dropping it cancels the request.
 #[derive(Debug)]
-#[must_use = "dropped, its place is given up"]
+#[must_use = "dropping it cancels the lock request"]
 pub struct Waiting {
     session: Session,
     pending: Pending,
@@ -83,7 +83,7 @@ impl IntoFuture for Waiting {
 /// A campaign that an earlier run of this program began. Await it to become the leader; dropping it
 /// withdraws the candidate.
 #[derive(Debug)]
-#[must_use = "dropped, it is withdrawn"]
+#[must_use = "dropping it withdraws the candidate"]
 pub struct Candidacy {
     session: Session,
     pending: Pending,

@@ -326,7 +326,7 @@ impl Drop for Handle {
         let runtime = core.transport.runtime().clone();
         runtime.spawn(async move {
             if let Err(error) = core.close().await {
-                tracing::debug!(%error, session = core.id, "not closed, will expire");
+                tracing::debug!(%error, session = core.id, "close failed; the session will expire");
             }
         });
     }
@@ -488,7 +488,7 @@ impl Core {
     fn life(&self) -> MutexGuard<'_, Life> {
         self.life
             .lock()
-            .expect("no panic while the session is locked")
+            .expect("the session mutex is not poisoned")
     }
 }
 

@@ -195,7 +195,7 @@ impl Transport {
         if addresses.is_empty() {
             return Err(Error::InvalidEndpoint {
                 endpoint: String::new(),
-                problem: "at least one is needed",
+                problem: "at least one endpoint is required",
             });
         }
         let routes = Routes::new(addresses);
@@ -285,7 +285,7 @@ impl Transport {
     ) -> Result<C::Answer, Failed> {
         let calls = self.servers().connections[index].calls::<C>();
         let answered = timeout(limit, calls.call(request)).await;
-        let silent = |_| Err(Status::deadline_exceeded("no answer"));
+        let silent = |_| Err(Status::deadline_exceeded("no response"));
         self.settle(index, answered.unwrap_or_else(silent))
     }
 
@@ -576,7 +576,7 @@ impl Transport {
     fn servers(&self) -> MutexGuard<'_, Servers> {
         self.servers
             .lock()
-            .expect("no panic while the servers are locked")
+            .expect("the servers mutex is not poisoned")
     }
 }
 

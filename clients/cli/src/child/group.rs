@@ -140,7 +140,7 @@ impl Group {
         if timeout(MOMENT, &mut emptied).await.is_err() {
             if let Some(left) = self.described() {
                 output::complain(&format!(
-                    "the command has ended, but processes that it started still run: {left}; \
+                    "the command has exited, but its child processes are still running: {left}; \
                      {waiting}"
                 ));
             }
@@ -250,14 +250,14 @@ pub(crate) async fn ended(command: &mut Child) -> io::Result<ExitStatus> {
             return status;
         }
     }
-    output::complain("the command is stopped; it may be that it cannot read from a terminal");
+    output::complain("the command is suspended, possibly because it cannot read from the terminal");
     command.wait().await
 }
 
 fn signal_each(processes: &[Pid], signal: Signal) {
     for process in processes {
         if let Err(error) = kill_process(*process, signal) {
-            tracing::debug!(%process, %error, "the process has ended");
+            tracing::debug!(%process, %error, "failed to signal the process");
         }
     }
 }

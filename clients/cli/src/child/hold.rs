@@ -184,7 +184,7 @@ where
         HASTY_GOODBYE
     };
     if let Ok(Err(error)) = timeout(patience, opened.close()).await {
-        tracing::debug!(%error, "the session will expire");
+        tracing::debug!(%error, "failed to close the session; it will expire");
     }
     outcome
 }
@@ -272,7 +272,7 @@ async fn supervise(held: Held, args: &[OsString], signals: &mut Signals) -> Resu
     };
     let grace = grace(held.session().ttl());
     let margin = margin(held.session().ttl());
-    let kept = format!("the {} is not given up before they end", held.described());
+    let kept = format!("the {} is held until they exit", held.described());
     let mut finished = pin!(group.finished(&mut child, &kept));
     let danger = loop {
         tokio::select! {
@@ -292,7 +292,7 @@ async fn supervise(held: Held, args: &[OsString], signals: &mut Signals) -> Resu
         // The lock is not lost yet, but would be if the command kept running.
         None => Failure::new(
             LOST,
-            format!("{} lost: no server renews it", held.described()),
+            format!("{} lost: cannot renew it on any server", held.described()),
         ),
     };
     output::complain(&format!("{}; stopping the command", failure.message));
@@ -315,7 +315,7 @@ async fn supervise(held: Held, args: &[OsString], signals: &mut Signals) -> Resu
     }
     watchdog.end().await;
     if danger.is_none() && timeout(HASTY_GOODBYE, held.give_up()).await.is_err() {
-        tracing::debug!("not released, will expire");
+        tracing::debug!("release timed out; the session will expire");
     }
     Ok(failure.code)
 }
@@ -368,11 +368,11 @@ async fn give_up(held: Held, code: u8) -> Result<u8, Failure> {
         Ok(Ok(())) => Ok(code),
         Ok(Err(error)) => Err(Failure::new(
             LOST,
-            format!("{described} was lost before the end: {error}"),
+            format!("{described} was lost before it was released: {error}"),
         )),
         Err(_) => {
             output::complain(&format!(
-                "no server takes the {described} back; it is free after its TTL"
+                "timed out releasing the {described}; it will be released when its TTL expires"
             ));
             Ok(code)
         }
@@ -396,8 +396,8 @@ fn margin(ttl: Duration) -> Duration {
 pub(crate) fn in_the_way(name: &str, key: &[u8]) -> String {
     let key = String::from_utf8_lossy(key);
     format!(
-        "nobody holds `{name}`: the key `{key}` is in the way, which is not that of a lock; \
-         if it can go, `conclave kv del '{key}'` deletes it"
+        "`{name}` is not held, but is blocked by the non-lock key `{key}`; if the key is not \
+         needed, delete it with `conclave kv del '{key}'`"
     )
 }
 

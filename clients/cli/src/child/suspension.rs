@@ -14,7 +14,7 @@ pub(crate) fn suspend(command: Group, may_go_on: impl FnOnce() -> bool) {
     }
     command.stop();
     if let Err(error) = kill_process(getpid(), Signal::STOP) {
-        tracing::debug!(%error, "this process cannot be stopped");
+        tracing::debug!(%error, "failed to suspend this process");
     }
     match may_go_on() {
         true => command.signal(Signal::CONT),

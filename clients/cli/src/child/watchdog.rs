@@ -67,7 +67,7 @@ impl Watchdog {
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()?;
-        let leader = pid(&child).ok_or_else(|| io::Error::other("the watchdog ended at once"))?;
+        let leader = pid(&child).ok_or_else(|| io::Error::other("the watchdog exited early"))?;
         let group = Group::led_by(leader);
         Ok(Watchdog { child, group })
     }
@@ -88,7 +88,7 @@ impl Watchdog {
     pub(crate) async fn end(mut self) {
         self.group.end();
         if let Err(error) = self.child.wait().await {
-            tracing::debug!(%error, "the watchdog cannot be waited for");
+            tracing::debug!(%error, "failed to wait for the watchdog");
         }
     }
 }
@@ -104,13 +104,13 @@ pub(crate) fn run() -> Result<u8, Failure> {
         drop(unix::signal(SignalKind::from_raw(number)));
     }
     if let Err(error) = fs::write("/proc/self/comm", NAME) {
-        tracing::debug!(%error, "the watchdog keeps the name of its binary");
+        tracing::debug!(%error, "failed to set the watchdog's process name");
     }
     io::stdout().write_all(READY)?;
     io::stdout().flush()?;
     // Nothing is written to this pipe; it closes when the parent exits.
     let end = io::stdin().read_to_end(&mut Vec::new());
-    tracing::debug!(?end, "the parent is gone");
+    tracing::debug!(?end, "the parent process has exited");
     Group::led_by(getpid()).kill();
     Ok(GENERAL)
 }

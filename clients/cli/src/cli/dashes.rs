@@ -106,7 +106,7 @@ fn tip(command: &Command, args: &[OsString], at: usize) -> Option<String> {
         false => "",
     };
     Some(format!(
-        "if '{word}' is no flag, write '-- {word}{rest}', after all flags"
+        "if '{word}' is not a flag, write '-- {word}{rest}' after all flags"
     ))
 }
 

@@ -85,7 +85,7 @@ async fn close(sessions: Vec<Session>) -> Result<(), Failure> {
         let closing = sessions.by_ref().take(PREPARING).map(|session| {
             spawn_local(async move {
                 if let Err(error) = session.close().await {
-                    tracing::debug!(%error, "the session will expire");
+                    tracing::debug!(%error, "failed to close the session; it will expire");
                 }
             })
         });
@@ -105,7 +105,7 @@ async fn all<T>(running: Vec<JoinHandle<T>>) -> Result<Vec<T>, Failure> {
 
 /// Converts a task panic into a failure.
 fn joined<T>(result: Result<T, JoinError>) -> Result<T, Failure> {
-    result.map_err(|error| Failure::new(GENERAL, format!("a client ended early: {error}")))
+    result.map_err(|error| Failure::new(GENERAL, format!("a client stopped early: {error}")))
 }
 
 fn is_lost(error: &Error) -> bool {

@@ -137,9 +137,9 @@ fn check_client(dir: &Path, client: &str) -> Result<(), Failure> {
     // Some file systems ignore case.
     let is_reserved = ["ca", "ca-key", "server", "server-key"].contains(&&*client.to_lowercase());
     let fault = if client.is_empty() || client.contains('/') || client.starts_with('.') {
-        "cannot be the name of a file"
+        "is not a valid file name"
     } else if client == "member" {
-        "is the name in the certificate of members; choose another name"
+        "is the name in the peer certificate; choose another name"
     } else if is_reserved || contains(cert, "PRIVATE KEY-") || contains(key, "CERTIFICATE-") {
         "would overwrite a file of another certificate; choose another name"
     } else {
@@ -172,7 +172,7 @@ fn advice(files: &Certificates, hosts: &[String]) -> String {
         .map(|(flag, file)| format!("{flag} {}", file.display()));
     let (for_clients, for_peers) = (flags[..3].join(" "), flags[3..].join(" "));
     let servers = format!(
-        "The certificate of the servers is for {all}.\n\n\
+        "The server certificate is valid for {all}.\n\n\
          Give each server these flags, and https:// in all its URLs:\n  \
          {for_clients} \\\n  \
          {for_peers}\n\n"

@@ -52,7 +52,7 @@ pub(crate) fn run(args: &CheckDataArgs, global: &Global) -> Result<u8, Failure> 
     }
     match &inspection.start {
         Err(refusal) => {
-            let message = format!("a start would be refused: {}", in_full(refusal));
+            let message = format!("a server would fail to start: {}", in_full(refusal));
             Err(Failure::new(GENERAL, message))
         }
         Ok(_) if inspection.is_whole() => Ok(0),
@@ -90,13 +90,13 @@ fn rows(inspection: &Inspection) -> Vec<Row> {
         Ok(start) => {
             let from = match start.checkpoint {
                 Some(at) => format!("checkpoint {at} and "),
-                None if start.needs_leader => "a checkpoint of the leader and ".to_owned(),
+                None if start.needs_leader => "a checkpoint from the leader and ".to_owned(),
                 None => String::new(),
             };
-            let details = format!("from {from}{} entries of the log", start.entries);
+            let details = format!("from {from}{} log entries", start.entries);
             row("start", "ok", details)
         }
-        Err(_) => row("start", "refused", "why is said below".to_owned()),
+        Err(_) => row("start", "refused", "see the error below".to_owned()),
     });
     rows
 }

@@ -43,7 +43,7 @@ pub(crate) async fn run(args: CompactArgs, global: Global) -> Result<u8, Failure
     client.compact(revision).await?;
     match global.output {
         Format::Json => output::json(&json!({ "compacted_revision": revision }))?,
-        Format::Table => output::text(&format!("history begins with revision {revision} now\n"))?,
+        Format::Table => output::text(&format!("compacted history before revision {revision}\n"))?,
     }
     Ok(0)
 }
@@ -57,7 +57,7 @@ fn newest_revision(servers: &[ServerStatus]) -> Result<u64, Failure> {
         let errors = servers.iter().filter_map(|it| it.status.as_ref().err());
         match errors.min_by_key(|error| error.is_retryable()) {
             Some(error) => error.clone().into(),
-            None => Failure::new(GENERAL, "no server has sent its revision; give one"),
+            None => Failure::new(GENERAL, "no server reported its revision; specify one"),
         }
     })
 }
@@ -67,7 +67,7 @@ pub(crate) async fn disarm(global: Global) -> Result<u8, Failure> {
     connect(&global)?.disarm().await?;
     match global.output {
         Format::Json => output::json(&json!({ "disarmed": true }))?,
-        Format::Table => output::text("all alarms are cleared\n")?,
+        Format::Table => output::text("all alarms cleared\n")?,
     }
     Ok(0)
 }

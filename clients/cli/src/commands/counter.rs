@@ -151,7 +151,7 @@ pub(crate) async fn run(args: CounterArgs, global: Global) -> Result<u8, Failure
         CounterCommand::Add(args) => {
             let bounds = (args.min.unwrap_or(i64::MIN), args.max.unwrap_or(i64::MAX));
             if bounds.0 > bounds.1 {
-                return Err(Failure::new(USAGE, "--min is above --max"));
+                return Err(Failure::new(USAGE, "--min is greater than --max"));
             }
             let add =
                 async |counter: Counter| counter.add_within(args.amount, bounds.0..=bounds.1).await;
@@ -210,7 +210,7 @@ where
     let failure = match ended {
         Ended::Done(Ok(value)) => {
             return show(&name, value, global.output).map_err(|failure| {
-                let changed = format!("the counter is changed, and at {value}: {failure}");
+                let changed = format!("the counter was changed to {value}: {failure}");
                 Failure::new(failure.code, changed)
             });
         }
@@ -220,7 +220,7 @@ where
         Ended::Done(Err(Error::NotHolder { .. })) => {
             let lock = grant.map_or(String::new(), |(lock, _)| lock);
             let lost = format!(
-                "`{}` is lost: the counter is not changed",
+                "`{}` was lost: the counter was not changed",
                 output::plain(&lock)
             );
             return Err(Failure::new(HELD, lost));
@@ -263,7 +263,7 @@ async fn wait(args: WaitArgs, global: &Global) -> Result<u8, Failure> {
             Err(failure) if failure.code == UNREACHED && has_begun && !is_over => {}
             Ok(Ended::Done(Err(Error::WaitTimedOut))) => {
                 let (name, at_least) = (output::plain(name), args.at_least);
-                let late = format!("`{name}` has not reached {at_least} in time");
+                let late = format!("timed out waiting for `{name}` to reach {at_least}");
                 return Err(Failure::new(TIMED_OUT, late));
             }
             Ok(Ended::Done(Err(error))) => return Err(error.into()),

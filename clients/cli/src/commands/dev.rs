@@ -202,7 +202,7 @@ async fn use_cluster(
     }
     output::text(&hints(servers, &environment))?;
     tokio::select! {
-        () = watch(servers) => Err(Failure::new(GENERAL, "all servers have ended")),
+        () = watch(servers) => Err(Failure::new(GENERAL, "all servers have exited")),
         _ = signals.end() => Ok(0),
     }
 }
@@ -221,10 +221,10 @@ fn ports(first: u16, nodes: u16) -> Result<Vec<u16>, Failure> {
             .filter(|most| *most > 0);
         let advice = match most {
             Some(most) => format!("--port may be at most {most}"),
-            None => "there are not enough ports for so many".to_owned(),
+            None => "there are not enough ports for that many servers".to_owned(),
         };
         let message =
-            format!("{nodes} servers from port {first} on would need port {highest}: {advice}");
+            format!("{nodes} servers starting at port {first} would need port {highest}: {advice}");
         return Err(Failure::new(USAGE, message));
     }
     Ok(ports
@@ -238,7 +238,7 @@ fn ports(first: u16, nodes: u16) -> Result<Vec<u16>, Failure> {
 fn check_free(ports: &[u16]) -> Result<(), Failure> {
     for port in ports.iter().flat_map(|port| [*port, port + 1]) {
         TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| {
-            let advice = "choose others with --port";
+            let advice = "choose other ports with --port";
             Failure::new(
                 GENERAL,
                 format!("cannot use port {port}: {error}; {advice}"),
@@ -352,7 +352,7 @@ async fn ready(servers: &mut [Server], tls: Option<&Tls>) -> Result<(), Failure>
             }
             () = sleep(LOOK) => none_has_ended(servers)?,
             () = sleep_until(deadline) => {
-                return Err(not_ready(&servers[*first].plan, "is not ready in time"));
+                return Err(not_ready(&servers[*first].plan, "did not become ready in time"));
             }
         }
     }
@@ -369,7 +369,7 @@ fn none_has_ended(servers: &mut [Server]) -> Result<(), Failure> {
     {
         if let Some(status) = child.try_wait()? {
             *has_ended = true;
-            return Err(not_ready(plan, &format!("ended: {status}")));
+            return Err(not_ready(plan, &format!("exited: {status}")));
         }
     }
     Ok(())
@@ -414,14 +414,14 @@ fn hints(servers: &[Server], environment: &Environment) -> String {
     let mut text = format!(
         "\nIn another terminal:\n{}  \
          conclave lock demo -- sleep 30     hold a lock while a command runs\n  \
-         conclave lock demo --try -- true   be refused meanwhile\n  \
-         conclave locks                     see who holds, and who waits\n  \
-         conclave status                    see who leads\n",
+         conclave lock demo --try -- true   fail while the lock is held\n  \
+         conclave locks                     list holders and waiters\n  \
+         conclave status                    show the Raft leader\n",
         exports.collect::<String>()
     );
     for server in servers {
         if let Some(id) = server.child.id() {
-            text.push_str(&format!("  kill -9 {id:<26} lose {}\n", server.plan.name));
+            text.push_str(&format!("  kill -9 {id:<26} crash {}\n", server.plan.name));
         }
     }
     text.push_str("\nCtrl-C stops the cluster.\n");
@@ -436,7 +436,7 @@ async fn watch(servers: &mut [Server]) {
             if let Ok(Some(status)) = server.child.try_wait() {
                 server.has_ended = true;
                 running -= 1;
-                output::complain(&format!("server {} ended: {status}", server.plan.name));
+                output::complain(&format!("server {} exited: {status}", server.plan.name));
             }
         }
         sleep(LOOK).await;
@@ -501,7 +501,7 @@ fn signal_child(child: &Child, signal: Signal) {
     if let Some(id) = id
         && let Err(error) = kill_process(id, signal)
     {
-        tracing::debug!(%error, "the process has ended");
+        tracing::debug!(%error, "failed to signal the process");
     }
 }
 

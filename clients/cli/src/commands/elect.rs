@@ -149,7 +149,7 @@ fn show(observed: &Observed, format: Format) -> Result<(), Failure> {
 /// The suffix for a line if earlier changes may have been missed.
 fn gap(missed: bool) -> &'static str {
     match missed {
-        true => "  (changes before this were missed)",
+        true => "  (earlier changes were missed)",
         false => "",
     }
 }

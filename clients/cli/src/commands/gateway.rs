@@ -90,7 +90,7 @@ pub(crate) async fn run(args: GatewayArgs, global: Global) -> Result<u8, Failure
         signal(SignalKind::interrupt())?,
     );
     let addresses = Vec::from_iter(targets.iter().map(|it| &*it.address)).join(", ");
-    output::complain(&format!("passes connections at {own} on to {addresses}"));
+    output::complain(&format!("forwarding connections from {own} to {addresses}"));
     supervisor::notify(supervisor::READY);
     tokio::select! {
         () = accept(listener, Arc::new(Servers::new(targets, args.retry_delay))) => {}
@@ -121,19 +121,19 @@ async fn discover(args: &GatewayArgs, domain: &str) -> Result<Vec<Target>, Failu
             Ok(()) => verified.push(target),
             Err(error) => {
                 let reason = conclave_tls::explain(&error).unwrap_or_else(|| error.to_string());
-                output::complain(&format!("skips {}: {reason}", target.address));
+                output::complain(&format!("skipping {}: {reason}", target.address));
             }
         }
     }
     match verified.is_empty() {
-        true => Err(Failure::new(UNREACHED, "no discovered server was verified")),
+        true => Err(Failure::new(UNREACHED, "none of the discovered servers could be verified")),
         false => Ok(verified),
     }
 }
 
 async fn verify(connector: &Connector, target: &Target, name: &str) -> io::Result<()> {
     if target.scheme != "https" {
-        return Err(io::Error::other("its record is not for TLS"));
+        return Err(io::Error::other("its SRV record is not a TLS record"));
     }
     let handshake = async {
         let stream = TcpStream::connect(&target.address).await?;
@@ -180,7 +180,7 @@ async fn listen(address: &str) -> io::Result<TcpListener> {
         .await
         .into_iter()
         .min_by_key(SocketAddr::is_ipv6);
-    let found = found.ok_or_else(|| io::Error::other("it is not host:port of a known host"))?;
+    let found = found.ok_or_else(|| io::Error::other("not a resolvable host:port"))?;
     net::bind_tcp(found)?.listen(BACKLOG)
 }
 

@@ -76,7 +76,7 @@ fn guarded(kv: Kv, guard: Guard) -> Result<Kv, Failure> {
 /// Converts a write error into a failure. A lost lock or leadership has its own exit code.
 fn unguarded(error: Error) -> Failure {
     match error {
-        Error::NotHolder { .. } => Failure::new(HELD, format!("nothing is written: {error}")),
+        Error::NotHolder { .. } => Failure::new(HELD, format!("nothing was written: {error}")),
         error => error.into(),
     }
 }
@@ -115,7 +115,7 @@ async fn next(args: NextArgs, global: &Global) -> Result<u8, Failure> {
         Ended::Done(Err(error)) => return Err(unguarded(error)),
         Ended::Stopped(code) => Failure::new(code, "stopped"),
     };
-    let in_doubt = format!("{failure}; the key may be there");
+    let in_doubt = format!("{failure}; the key may have been written");
     Err(Failure::new(failure.code, in_doubt))
 }
 
@@ -139,7 +139,7 @@ async fn get(client: &Client, args: GetArgs, format: Format) -> Result<u8, Failu
     let is_single = args.keys.end.is_none() && !args.keys.prefix && !args.keys.from;
     if is_single && found.count == 0 && !args.count_only {
         let key = output::shown(&bytes_of(&args.keys.key));
-        return Err(Failure::new(GENERAL, format!("there is no key `{key}`")));
+        return Err(Failure::new(GENERAL, format!("key `{key}` not found")));
     }
     Ok(0)
 }
@@ -211,7 +211,7 @@ async fn compact(client: &Client, args: CompactKvArgs, format: Format) -> Result
     client.kv().compact(revision, physical).await?;
     match format {
         Format::Json => output::json(&json!({ "compacted_revision": revision }))?,
-        Format::Table => output::text(&format!("history begins with revision {revision} now\n"))?,
+        Format::Table => output::text(&format!("compacted history before revision {revision}\n"))?,
     }
     Ok(0)
 }

@@ -94,7 +94,7 @@ async fn keep(lease: conclave_client::Lease, format: Format) -> Result<u8, Failu
         }
         tokio::select! {
             changed = changes.changed() => changed.map_err(|_| {
-                Failure::new(GENERAL, "nothing renews the lease any more")
+                Failure::new(GENERAL, "the lease is no longer being renewed")
             })?,
             () = &mut unread => return Ok(0),
         }

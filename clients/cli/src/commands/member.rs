@@ -111,9 +111,9 @@ pub(crate) async fn run(args: MemberArgs, global: Global) -> Result<u8, Failure>
 pub(crate) async fn all(members: &Members) -> Result<Vec<MemberInfo>, Failure> {
     members.list().await.map_err(|error| {
         let hint = match &error {
-            Error::Unreachable { .. } => "; a majority must run, see `conclave status`",
+            Error::Unreachable { .. } => "; a majority must be up, see `conclave status`",
             Error::Server { reason, .. } if reason == "Unimplemented" => {
-                "no clients are served at this address: is it the port for members?"
+                "; this address does not serve clients: is it the peer port?"
             }
             _ => "",
         };

@@ -79,12 +79,12 @@ pub(crate) async fn run(args: QueueArgs, global: Global) -> Result<u8, Failure> 
 /// The message for a nonexistent queue: one without settings, jobs or waiting workers.
 fn unknown(queue: &str) -> String {
     let queue = output::plain(queue);
-    format!("there is no queue `{queue}` now: it has neither jobs nor settings nor workers")
+    format!("queue `{queue}` not found: it has no jobs, settings or workers")
 }
 
 async fn take(queues: &Queues, args: TakeArgs, format: Format) -> Result<u8, Failure> {
     if args.timeout.is_zero() {
-        return Err(Failure::new(USAGE, "--timeout must be more than 0"));
+        return Err(Failure::new(USAGE, "--timeout must be greater than 0"));
     }
     let queue = &args.queue.queue;
     let started = Instant::now();
@@ -102,9 +102,9 @@ async fn take(queues: &Queues, args: TakeArgs, format: Format) -> Result<u8, Fai
     let found = queues.queue(queue).await?.unwrap_or_default();
     let trouble = show::trouble(&found).join(", ");
     let why = match (show::left(&found), trouble.is_empty()) {
-        (0, _) => "has no job".to_owned(),
-        (left, true) => format!("has {}, but none that is ready", show::count(left)),
-        (left, false) => format!("has {}, but none to give: {trouble}", show::count(left)),
+        (0, _) => "has no jobs".to_owned(),
+        (left, true) => format!("has {}, but none is ready", show::count(left)),
+        (left, false) => format!("has {}, but none can be claimed: {trouble}", show::count(left)),
     };
     let queue = output::plain(queue);
     Err(Failure::new(TIMED_OUT, format!("`{queue}` {why}")))

@@ -329,7 +329,7 @@ pub(crate) fn fail_at_size_limit() -> io::Result<()> {
 /// Parses the snapshot interval. Snapshot file names have one-second resolution.
 fn interval(text: &str) -> Result<Duration, String> {
     let interval = Some(duration::parse(text)?).filter(|interval| interval.as_secs() > 0);
-    interval.ok_or_else(|| "it must be at least 1s".to_owned())
+    interval.ok_or_else(|| "must be at least 1s".to_owned())
 }
 
 /// Logs to stderr.
@@ -343,7 +343,7 @@ fn start_logging(args: &ServeArgs) -> Result<(), Failure> {
     // `EnvFilter` would treat an unknown level as a module name and log nothing else.
     let is_level = |part: &str| part.contains('=') || part.trim().parse::<LevelFilter>().is_ok();
     if !level.split(',').all(is_level) {
-        return Err(refused("it must be debug, info, warn or error"));
+        return Err(refused("must be debug, info, warn or error"));
     }
     let filter = EnvFilter::try_new(level).map_err(|error| refused(&error.to_string()))?;
     let logging = tracing_subscriber::fmt()
@@ -360,8 +360,8 @@ fn start_logging(args: &ServeArgs) -> Result<(), Failure> {
 /// Stops this process on stdin EOF, which means that the parent has exited.
 fn stop_on_stdin_eof() {
     let ended = io::copy(&mut io::stdin(), &mut io::sink());
-    tracing::info!(?ended, "stdin has ended; stopping");
+    tracing::info!(?ended, "stdin closed; stopping");
     if let Err(error) = kill_process(getpid(), Signal::TERM) {
-        tracing::error!(%error, "cannot stop");
+        tracing::error!(%error, "failed to stop");
     }
 }

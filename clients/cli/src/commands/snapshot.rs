@@ -275,10 +275,10 @@ impl Source {
         step("checking the hash");
         let snapshot = Snapshot::open(&self.file).map_err(about(&self.file))?;
         let problem = match snapshot.is_intact {
-            Some(false) if !self.skip_hash_check => "it is damaged: its hash does not fit",
+            Some(false) if !self.skip_hash_check => "the file is corrupt: hash mismatch",
             None if !self.skip_hash_check => {
-                "it ends without a hash: it is cut off, or it is etcd's member/snap/db, which needs \
-                 --skip-hash-check"
+                "the file has no trailing hash: it is truncated, or it is etcd's member/snap/db, \
+                 which needs --skip-hash-check"
             }
             _ => {
                 step("reading the records");
@@ -309,8 +309,8 @@ fn warn_of_losses(snapshot: &Snapshot, contents: &Contents) {
     }
     if contents.origin == Origin::EtcdAfterConclave {
         output::complain(
-            "etcd has changed keys since this data left Conclave: the queues, counters and \
-             sequences of that time are left out",
+            "etcd has changed keys since this data was exported from Conclave: skipping the \
+             queues, counters and sequences from that export",
         );
     }
 }

@@ -87,7 +87,7 @@ fn no_status(servers: &[ServerStatus], probes: &[Readiness]) -> Failure {
         return rejection.clone().into();
     }
     let troubles = Vec::from_iter(servers.iter().zip(probes).filter_map(trouble)).join("; ");
-    Failure::new(UNREACHED, format!("no server sent its status; {troubles}"))
+    Failure::new(UNREACHED, format!("no server reported its status; {troubles}"))
 }
 
 fn is_wrong(clock: &Clock) -> bool {
@@ -108,7 +108,7 @@ fn tell_of(clock: &Clock, status: &StatusResponse) {
         "ahead of"
     };
     output::complain(&format!(
-        "the clock of {name} is {off} {side} the date of the cluster"
+        "the clock of {name} is {off} {side} the cluster's wall-clock time"
     ));
 }
 

@@ -76,7 +76,7 @@ async fn accept_clock(global: Global) -> Result<u8, Failure> {
         Format::Json => output::json(&json!({ "date_ms": date_ms }))?,
         Format::Table => {
             let date = date::show(date_ms);
-            output::text(&format!("the date of the cluster is {date} now\n"))?;
+            output::text(&format!("the cluster's wall-clock time is now {date}\n"))?;
         }
     }
     Ok(0)

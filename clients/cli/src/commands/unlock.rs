@@ -40,7 +40,7 @@ pub(crate) struct UnlockArgs {
 /// `conclave unlock`. Sends the current holder's token, so that a later holder is never evicted.
 pub(crate) async fn run(args: UnlockArgs, global: Global) -> Result<u8, Failure> {
     let client = connect(&global)?;
-    let not_held = || Failure::new(GENERAL, format!("nobody holds `{}`", args.name));
+    let not_held = || Failure::new(GENERAL, format!("`{}` is not held", args.name));
     let lock = client.lock_info(&args.name).await?.ok_or_else(not_held)?;
     let holder = lock.holder.ok_or_else(not_held)?;
     let token = Some(holder.token);
@@ -71,7 +71,7 @@ pub(crate) async fn run(args: UnlockArgs, global: Global) -> Result<u8, Failure>
             output::json(&json!({ "lock": args.name, "released": contender(&released) }))?;
         }
         Format::Table => output::text(&format!(
-            "`{}` is taken from session {} {}, token {}\n",
+            "released `{}` from session {} {}, token {}\n",
             args.name,
             session_hex(released.session_id),
             released.session_name,
@@ -84,6 +84,6 @@ pub(crate) async fn run(args: UnlockArgs, global: Global) -> Result<u8, Failure>
 fn delayed(name: &str, left_ms: u64) -> Failure {
     let left = duration::show(left_ms);
     let text =
-        format!("nobody holds `{name}`: its lock-delay ends in {left}; --skip-delay ends it now");
+        format!("`{name}` is not held: its lock-delay ends in {left}; --skip-delay ends it now");
     Failure::new(GENERAL, text)
 }

@@ -218,8 +218,8 @@ pub(crate) async fn auth(args: AuthArgs, global: Global) -> Result<u8, Failure> 
     let is_enabled = users.is_enabled().await?;
     match global.output {
         Format::Json => output::json(&json!({ "enabled": is_enabled }))?,
-        Format::Table if is_enabled => output::text("clients need a user\n")?,
-        Format::Table => output::text("everybody may do everything\n")?,
+        Format::Table if is_enabled => output::text("authentication is enabled\n")?,
+        Format::Table => output::text("authentication is disabled\n")?,
     }
     Ok(0)
 }
@@ -332,16 +332,16 @@ fn end(permission: &Permission) -> String {
 fn new_password(user: &str) -> Result<String, Failure> {
     /// bcrypt's input limit.
     const BYTES_MAX: usize = 72;
-    let password = password(&format!("Password of {user}: "))?;
+    let password = password(&format!("Password for {user}: "))?;
     if password.is_empty() {
         return Err(Failure::new(USAGE, "the password is empty"));
     }
     if password.len() > BYTES_MAX {
-        let message = format!("a password has up to {BYTES_MAX} bytes");
+        let message = format!("a password must be at most {BYTES_MAX} bytes");
         return Err(Failure::new(USAGE, message));
     }
-    if io::stdin().is_terminal() && self::password("Once more: ")? != password {
-        return Err(Failure::new(USAGE, "the passwords differ"));
+    if io::stdin().is_terminal() && self::password("Confirm password: ")? != password {
+        return Err(Failure::new(USAGE, "the passwords do not match"));
     }
     Ok(password)
 }

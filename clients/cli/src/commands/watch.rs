@@ -64,7 +64,7 @@ async fn serve(
             }
             waiting = latest(waiting);
         }
-        let event = waiting.pop_front().expect("there was one");
+        let event = waiting.pop_front().expect("an event is pending");
         let mut child = start(&event, args, group)?;
         let (code, ended_by) = finish(&mut child, &event, group, signals).await?;
         if let Some(signal) = ended_by {
@@ -136,11 +136,11 @@ async fn finish(
     let value = event.kv.value.clone();
     let feed = tokio::spawn(async move {
         if let Err(error) = stdin.write_all(&value).await {
-            tracing::debug!(%error, "the command does not read its value");
+            tracing::debug!(%error, "failed to write the value to the command's stdin");
         }
     });
     let mut end = None;
-    let mut finished = pin!(group.finished(child, "`conclave watch` waits for them"));
+    let mut finished = pin!(group.finished(child, "`conclave watch` is waiting for them"));
     let code = loop {
         tokio::select! {
             code = &mut finished => break code?,

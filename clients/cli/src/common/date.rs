@@ -63,7 +63,8 @@ fn unambiguous(date: DateTime, zone: &TimeZone) -> Result<Timestamp, String> {
     let candidates = zone.to_ambiguous_timestamp(date);
     match candidates.is_ambiguous() {
         true => Err(
-            "clocks change then, so this time comes twice or never; add an offset such as +01:00"
+            "this time is ambiguous or does not exist because of a clock change; add an offset \
+             such as +01:00"
                 .to_owned(),
         ),
         false => candidates.unambiguous().map_err(|error| error.to_string()),
@@ -75,7 +76,7 @@ fn local_zone() -> Result<TimeZone, String> {
     match (TimeZone::try_system(), env::var_os("TZ")) {
         (Ok(zone), _) => Ok(zone),
         (Err(_), None) => Ok(TimeZone::UTC),
-        (Err(_), Some(name)) => Err(format!("TZ={} is no time zone", name.display())),
+        (Err(_), Some(name)) => Err(format!("TZ={} is not a valid time zone", name.display())),
     }
 }
 
@@ -148,8 +149,8 @@ mod tests {
             ("soon", "expected"),
             ("18:00", "expected"),
             ("2026-13-01 00:00", "expected"),
-            ("2026-03-29 02:30", "clocks change"),
-            ("2026-10-25 02:30", "clocks change"),
+            ("2026-03-29 02:30", "clock change"),
+            ("2026-10-25 02:30", "clock change"),
             ("2026-01-01 06:00+01:00 PM", "PM"),
             ("2026-01-01 18:00 IST", "unknown time zone"),
             ("2026-01-01T18:00[Mars/Olympus]", "unknown time zone"),

@@ -76,7 +76,7 @@ impl SrvArgs {
         targets.dedup_by(|a, b| a.address == b.address);
         match targets.is_empty() {
             true => Err(failed(format!(
-                "there are no SRV records for {} or {}",
+                "no SRV records found for {} or {}",
                 names[0].1, names[1].1
             ))),
             false => Ok(targets),

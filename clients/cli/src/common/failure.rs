@@ -27,7 +27,7 @@ pub(crate) const NOT_EXECUTABLE: u8 = 126;
 pub(crate) const NOT_FOUND: u8 = 127;
 
 /// Hint for users who have not specified endpoints.
-pub(crate) const ENDPOINTS_HINT: &str = "; --endpoints, or CONCLAVE_ENDPOINTS, says where they are";
+pub(crate) const ENDPOINTS_HINT: &str = "; set the servers with --endpoints or CONCLAVE_ENDPOINTS";
 
 /// A command failure.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -64,10 +64,10 @@ impl From<Error> for Failure {
             // Users who specified endpoints do not need the hint.
             Error::Unreachable { message } if message.contains(DEFAULT_ENDPOINT) => ENDPOINTS_HINT,
             Error::Server { reason, .. } if reason == "LOGIN_NEEDED" => {
-                "; name one with --user, or CONCLAVE_USER"
+                "; specify a user with --user or CONCLAVE_USER"
             }
             Error::Server { message, .. } if message.contains("root user does not") => {
-                "; `conclave help auth` shows how to begin"
+                "; see `conclave help auth` for the setup steps"
             }
             _ => "",
         };
@@ -91,7 +91,7 @@ pub(crate) fn chain(error: &dyn std::error::Error) -> String {
     }
     // Match on the text, since a disk error may already have been converted to a string.
     if text.contains(&io::Error::from(Errno::FBIG).to_string()) {
-        text.push_str("; raise the limit on it (ulimit -f, LimitFSIZE=) and start again");
+        text.push_str("; raise the file size limit (ulimit -f, LimitFSIZE=) and restart");
     }
     text
 }

@@ -30,7 +30,7 @@ pub(crate) fn bytes() -> impl TypedValueParser<Value = OsString> {
 
 /// Parses the value of an optional boolean flag.
 pub(crate) fn switch(text: &str) -> Result<bool, &'static str> {
-    boolean(text).ok_or("it must be true or false")
+    boolean(text).ok_or("must be true or false")
 }
 
 /// Whether a flag without `=` takes the next word as its value.

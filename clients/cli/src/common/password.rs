@@ -28,7 +28,7 @@ pub(crate) fn password(prompt: &str) -> Result<String, Failure> {
         output::complain_verbatim("\n");
     }
     if read? == 0 {
-        return Err(Failure::new(USAGE, "there is no password on stdin"));
+        return Err(Failure::new(USAGE, "no password on stdin"));
     }
     Ok(line.trim_end_matches(['\n', '\r']).to_owned())
 }

@@ -102,7 +102,7 @@ pub(crate) fn pid(child: &Child) -> Option<Pid> {
 
 /// Builds a command from a non-empty argument list.
 pub(crate) fn command(words: &[OsString]) -> Command {
-    let (program, arguments) = words.split_first().expect("there is a program to run");
+    let (program, arguments) = words.split_first().expect("the command is not empty");
     let mut command = Command::new(program);
     command.args(arguments);
     command

@@ -56,7 +56,7 @@ pub(crate) fn grant() -> Result<(String, u64), Failure> {
     env::var(GUARD_NAME).ok().zip(token).ok_or_else(|| {
         Failure::new(
             USAGE,
-            "--guard is for commands that `conclave lock` or `conclave elect` runs",
+            "--guard works only in commands run by `conclave lock` or `conclave elect`",
         )
     })
 }

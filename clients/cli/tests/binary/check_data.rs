@@ -109,7 +109,7 @@ async fn check_data_reports_the_state_of_intact_and_broken_data_directories() {
     let refused = check(&cluster, Path::new(path)).await;
     assert_eq!(refused.code, 1, "{refused:?}");
     let why = refused.complaint();
-    assert!(why.contains("a start would be refused"), "{why}");
+    assert!(why.contains("a server would fail to start"), "{why}");
     assert!(
         why.contains("log-00000000000000000001` is corrupt"),
         "{why}"

@@ -54,8 +54,8 @@ async fn a_gateway_with_a_ca_uses_only_verified_servers() {
     ));
     ready(tls).await;
     for (flags, expected) in [
-        ("own/ca.pem", &*format!("on to localhost:{tls}\n")),
-        ("other/ca.pem", "no discovered server was verified"),
+        ("own/ca.pem", &*format!(" to localhost:{tls}\n")),
+        ("other/ca.pem", "none of the discovered servers"),
         ("other/ca.pem --insecure-discovery=true", ", localhost:"),
     ] {
         let gateway = directory.begin(&format!(
@@ -89,7 +89,7 @@ async fn servers_and_a_gateway_find_the_members_in_the_dns() {
             clients[n], peers[n]
         ))
     };
-    for (n, name, reason) in [(3, "x", "none of them is this"), (0, "y", "no SRV records")] {
+    for (n, name, reason) in [(3, "x", "not this member at"), (0, "y", "no SRV records")] {
         let ended = serve(n, name).ended().await;
         assert!(ended.complaint().contains(reason), "{ended:?}");
     }

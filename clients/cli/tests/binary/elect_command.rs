@@ -133,7 +133,7 @@ async fn background_processes_of_the_command_keep_the_leadership() {
     eventually("a word on it", || async {
         let reported = leader
             .stderr()
-            .contains("leadership of `db` is not given up");
+            .contains("leadership of `db` is held until");
         reported.then_some(())
     })
     .await;

@@ -124,7 +124,7 @@ async fn kv_commands_write_read_and_delete_keys() {
         assert_eq!(deleted["deleted"], 2);
         assert_eq!(deleted["previous"][0]["key"], "a/1");
         let gone = shell.run(&["kv", "get", "a/1"]).await;
-        assert_eq!((gone.code, gone.complaint()), (1, "there is no key `a/1`"));
+        assert_eq!((gone.code, gone.complaint()), (1, "key `a/1` not found"));
         assert_eq!(shell.run(&["kv", "get", ""]).await.code, 64);
         assert_eq!(
             shell
@@ -265,7 +265,7 @@ async fn watch_waits_for_background_processes_before_the_next_change() {
         let line = ["watch", "l", "--rev", &revision, "--events", "2", "--"];
         let watching = shell.begin(&[&line[..], &["sh", "-c", script]].concat());
         eventually("a word on it", || async {
-            let reported = watching.stderr().contains("`conclave watch` waits");
+            let reported = watching.stderr().contains("`conclave watch` is waiting");
             reported.then_some(())
         })
         .await;

@@ -250,7 +250,7 @@ async fn a_forced_unlock_ends_the_holders_command_and_reports_the_reason() {
     let unknown = cluster.run(["unlock", "unknown", "--force", "--reason", "x"]);
     let unknown = unknown.await;
     assert_eq!(unknown.code, 1);
-    assert_eq!(unknown.complaint(), "nobody holds `unknown`");
+    assert_eq!(unknown.complaint(), "`unknown` is not held");
 }
 
 #[tokio::test]
@@ -353,7 +353,7 @@ async fn the_lock_is_held_until_all_processes_of_the_command_have_ended() {
         holder.signal(signal);
         eventually("a word on it", || async {
             let stderr = holder.stderr();
-            let reported = stderr.contains("the lock `x` is not given up");
+            let reported = stderr.contains("the lock `x` is held until");
             (reported && stderr.contains(&format!("{worker} (sh)"))).then_some(())
         })
         .await;
@@ -374,7 +374,7 @@ async fn background_processes_keep_the_lock_and_receive_signals() {
     let holder = cluster.begin(["lock", "x", "--", "sh", "-c", &script]);
     worker_id(&cluster, "left").await;
     eventually("a word on it", || async {
-        holder.stderr().contains("is not given up").then_some(())
+        holder.stderr().contains("is held until").then_some(())
     })
     .await;
     holder.signal(Signal::TERM);
@@ -491,7 +491,7 @@ async fn lock_reports_that_its_command_is_suspended() {
     let script = "echo $$; kill -STOP $$; exit 3";
     let holder = cluster.begin(["lock", "x", "--", "sh", "-c", script]);
     eventually("a word on it", || async {
-        let reported = holder.stderr().contains("the command is stopped");
+        let reported = holder.stderr().contains("the command is suspended");
         reported.then_some(())
     })
     .await;
@@ -698,7 +698,7 @@ async fn a_plain_key_that_blocks_a_lock_is_named_in_the_error() {
     assert_eq!(cluster.run(["kv", "put", "deploy/x", "1"]).await.code, 0);
     let refused = cluster.run(["lock", "deploy", "--try", "--", "true"]).await;
     assert_eq!(refused.code, 73);
-    let hint = "the key `deploy/x` is in the way, which is not that of a lock";
+    let hint = "is blocked by the non-lock key `deploy/x`";
     assert!(refused.stderr.contains(hint), "{}", refused.stderr);
     let taken = cluster
         .run(["unlock", "deploy", "--force", "--reason", "x"])

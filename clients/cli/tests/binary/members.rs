@@ -133,7 +133,7 @@ async fn a_join_that_cannot_start_leaves_no_member_behind() {
         (format!("--listen-client-urls=http://{first}"), "in use"),
         (
             "--data-dir=/proc/conclave".to_owned(),
-            "removed this member again",
+            "removed this member from the cluster",
         ),
     ] {
         cluster.spawn_with(1, &["--join", &first, &flag]);

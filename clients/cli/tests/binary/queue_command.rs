@@ -37,7 +37,7 @@ async fn queue_commands_put_take_and_finish_jobs() {
     assert_eq!(first.code, 0, "{first:?}");
     let again = cluster.run(put).await;
     assert_eq!((again.code, &again.stdout), (0, &first.stdout));
-    assert!(again.complaint().contains("has the key"), "{again:?}");
+    assert!(again.complaint().contains("has the same key"), "{again:?}");
     let take = ["queue", "take", "mail", "-o", "json"];
     let taken = cluster.run(take).await.json();
     assert_eq!(
@@ -45,7 +45,7 @@ async fn queue_commands_put_take_and_finish_jobs() {
         (&"hello".into(), &"me".into())
     );
     let none = cluster.run(take).await;
-    assert_eq!((none.code, none.complaint()), (124, "`mail` has no job"));
+    assert_eq!((none.code, none.complaint()), (124, "`mail` has no jobs"));
 
     let (number, token) = (taken["number"].to_string(), taken["token"].to_string());
     let failed = [
@@ -59,7 +59,7 @@ async fn queue_commands_put_take_and_finish_jobs() {
     let token = cluster.run(take).await.json()["token"].to_string();
     assert_eq!(cluster.run(["queue", "ack", &number, &token]).await.code, 0);
     let nobody = cluster.run(["queue", "pause", "mial"]).await;
-    assert!(nobody.complaint().contains("no queue `mial`"), "{nobody:?}");
+    assert!(nobody.complaint().contains("`mial` not found"), "{nobody:?}");
 }
 
 #[tokio::test]
@@ -110,7 +110,7 @@ async fn a_worker_reports_a_full_next_queue_and_returns_its_job_on_a_signal() {
     worker.signal(Signal::TERM);
     let ended = worker.ended().await;
     assert_eq!(ended.code, 0);
-    assert!(ended.stderr.contains("is given back"), "{}", ended.stderr);
+    assert!(ended.stderr.contains("was released"), "{}", ended.stderr);
     assert_eq!(stats(&cluster, "a").await["ready"], 1);
     assert_eq!(stats(&cluster, "b").await["trouble"][0], "full");
     assert_eq!(stats(&cluster, "none").await["trouble"], json!([]));

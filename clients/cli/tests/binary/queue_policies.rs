@@ -128,7 +128,7 @@ async fn a_command_is_stopped_when_its_job_is_cancelled_or_times_out() {
         assert_eq!(sleeps(), idle);
     }
     assert!(
-        worker.stderr().contains("job 1: it was cancelled"),
+        worker.stderr().contains("job 1: the job was cancelled"),
         "{}",
         worker.stderr()
     );

@@ -177,7 +177,7 @@ async fn settings_that_cannot_be_honoured_stop_the_start() {
     for (flag, reason) in [
         (
             "--feature-gates LeaseCheckpoint=true,Other=true",
-            "only gates",
+            "gates are known",
         ),
         ("--enable-grpc-gateway=no", "true or false"),
         ("--config-file config", "rename that to 01.conclave"),

@@ -29,7 +29,7 @@ async fn kv_next_numbers_keys_in_sequence_and_its_name_cannot_be_locked() {
     let refused = cluster.run(lost).await;
     assert_eq!(refused.code, 1);
     assert!(
-        refused.stderr.contains("no such lease"),
+        refused.stderr.contains("lease not found"),
         "{}",
         refused.stderr
     );

@@ -64,7 +64,7 @@ async fn each_side_names_the_cause_if_only_one_speaks_tls() {
     let ended = run(&["--endpoints", tls, "--cacert", &authority]).await;
     assert_eq!(ended.code, 69, "{ended:?}");
     // The server alerts the client before it logs.
-    let reason = "presents no certificate";
+    let reason = "presented no certificate";
     eventually(reason, || async {
         secure.log(0).contains(reason).then_some(())
     })
@@ -113,7 +113,7 @@ async fn a_server_generates_its_own_certificate() {
     let ended = cluster.run(line).await;
     assert_eq!(ended.code, 69);
     let reason = ended.complaint();
-    assert!(reason.contains("no trusted authority"), "{reason}");
+    assert!(reason.contains("not signed by a trusted CA"), "{reason}");
 
     cluster.stop(0).await;
     cluster.spawn(0);
@@ -192,7 +192,7 @@ async fn certificates_for_more_hosts_and_clients_are_added() {
         (["--client", "a/b"], "a/b"),
         (["--client", "ca"], "ca"),
         (["--client", "ca-key"], "overwrite"),
-        (["--client", "member"], "of members"),
+        (["--client", "member"], "peer certificate"),
         (["--client", "Server-Key"], "overwrite"),
         (["--client", "alice-key"], "overwrite"),
         (["--client", "api"], "overwrite"),

@@ -117,7 +117,7 @@ async fn a_cluster_with_one_ca_is_upgraded_behind_nat_and_moves_to_a_peer_ca() {
 #[tokio::test]
 async fn a_client_certificate_does_not_open_the_peer_port() {
     for (own, ca_file, reason) in [
-        (MEMBER, "peer/ca.pem", "no trusted authority"),
+        (MEMBER, "peer/ca.pem", "not signed by a trusted CA"),
         (SERVER, "ca.pem", "issued to the client `client`"),
     ] {
         let mut nat = BehindNat::start(Path::new(CURRENT), flags(&[own, SKIP], ca_file));

@@ -47,7 +47,7 @@ async fn probe(endpoint: String, channel: Channel) -> Readiness {
     let (result, missing_members) = match checked {
         Ok(Ok(response)) => (verdict(&response), texts(&response, "conclave-missing-bin")),
         Ok(Err(status)) => unreachable(describe(&status)),
-        Err(_) => unreachable("no answer".to_owned()),
+        Err(_) => unreachable("no response".to_owned()),
     };
     Readiness {
         endpoint,

@@ -45,7 +45,7 @@ pub struct Users {
 
 /// What a permission allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the names say it")]
+#[expect(missing_docs, reason = "the names are self-explanatory")]
 pub enum Access {
     Read,
     Write,

@@ -289,7 +289,7 @@ impl Drop for Lease {
         let runtime = core.transport.runtime().clone();
         runtime.spawn(async move {
             if let Err(error) = core.revoke().await {
-                tracing::debug!(%error, lease = core.id, "not revoked, will expire");
+                tracing::debug!(%error, lease = core.id, "revoke failed; the lease will expire");
             }
         });
     }
@@ -307,7 +307,7 @@ impl Core {
     fn state(&self) -> MutexGuard<'_, SessionState> {
         self.state
             .lock()
-            .expect("no panic while the lease is locked")
+            .expect("the lease mutex is not poisoned")
     }
 }
 
@@ -365,7 +365,7 @@ async fn renew_once(
         .lease_keep_alive(once.chain(tokio_stream::pending()))
         .await?;
     let answer = answers.into_inner().message().await?;
-    let ended = || tonic::Status::unavailable("the stream ended without an answer");
+    let ended = || tonic::Status::unavailable("the stream ended without a response");
     answer.map(Response::new).ok_or_else(ended)
 }
 

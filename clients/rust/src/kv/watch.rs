@@ -192,7 +192,7 @@ impl Open {
         if self.heard.silence() < ANSWERS_WITHIN {
             // A large response is still arriving.
         } else if unanswered_max == 0 || self.is_asked && self.unanswered >= unanswered_max {
-            return Err(Status::deadline_exceeded("the server is silent"));
+            return Err(Status::deadline_exceeded("the server is unresponsive"));
         } else if self.is_asked {
             let line = Line::new(self.channel.clone());
             self.read.spawn(revision_reached(line, key.clone()));
@@ -208,7 +208,7 @@ impl Open {
             request_union: Some(progress),
         };
         if self.requests.try_send(progress).is_err() {
-            tracing::trace!("the last question was not even sent");
+            tracing::trace!("failed to send the progress request");
         }
         self.is_asked = true;
         self.unanswered += 1;
@@ -220,7 +220,7 @@ impl Watching {
         if watch.0.start_revision < 0 {
             return Err(Error::InvalidArgument {
                 reason: "INVALID_REVISION".to_owned(),
-                message: "a watch cannot begin at a negative revision".to_owned(),
+                message: "a watch cannot start at a negative revision".to_owned(),
             });
         }
         let began = Instant::now();
@@ -335,7 +335,7 @@ impl Watcher {
                 if let Failure::Refused(error) = failure {
                     return Err(self.end(error));
                 }
-                tracing::debug!(?failure, "a watch goes on with another stream");
+                tracing::debug!(?failure, "resuming the watch on a new stream");
                 self.broken = Some(failure.message());
                 self.backoff.pause(moved).await;
                 Ok(Step::Nothing)
@@ -357,7 +357,7 @@ impl Watcher {
             request_union: Some(create),
         };
         let sent = requests.try_send(create);
-        sent.expect("there is room for one");
+        sent.expect("the new channel has capacity");
         let mut request = Request::new(ReceiverStream::new(receiver));
         let metadata = request.metadata_mut();
         metadata.insert(REQUIRE_LEADER, MetadataValue::from_static("true"));
@@ -365,7 +365,7 @@ impl Watcher {
         let heard = line.heard();
         let mut client = WatchClient::new(line).max_decoding_message_size(ANSWER_BYTES_MAX);
         let opened = timeout(ATTEMPT_TIMEOUT, client.watch(request)).await;
-        let opened = opened.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")));
+        let opened = opened.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response")));
         self.stream = Some(Open {
             index,
             channel,

@@ -384,7 +384,7 @@ impl Drop for Held {
             let core = session.core();
             if let Err(error) = give_up.run(core).await {
                 let name = &give_up.contended.name;
-                tracing::debug!(%error, name, "what was dropped was not given up");
+                tracing::debug!(%error, name, "failed to release a dropped lock or leadership");
             }
             core.has_left(&give_up.contended);
         });

@@ -251,7 +251,7 @@ impl Drop for PendingWait {
         runtime.spawn(async move {
             let attempt = || withdraw(&core, request);
             if let Err(error) = until_answered(&core, request, attempt).await {
-                tracing::debug!(%error, request, "a wait that was dropped was not withdrawn");
+                tracing::debug!(%error, request, "failed to cancel a dropped wait");
             }
         });
     }

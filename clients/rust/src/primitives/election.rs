@@ -35,7 +35,7 @@ use crate::{
 /// # async fn serve(_term: u64) {}
 /// ```
 #[derive(Clone, Debug)]
-#[must_use = "nothing is sent until it is awaited"]
+#[must_use = "a request does nothing unless awaited"]
 pub struct Campaign {
     session: Session,
     election: Contended,
@@ -46,7 +46,7 @@ pub struct Campaign {
 /// Leadership of an election. Dropping it resigns in the background and ignores errors;
 /// [`Leadership::resign`] reports them.
 #[derive(Debug)]
-#[must_use = "dropped, it is given up"]
+#[must_use = "dropping it resigns the leadership"]
 pub struct Leadership {
     held: Held,
     /// Serializes calls to [`Leadership::proclaim`].
@@ -173,7 +173,7 @@ impl Leadership {
             drop(turn);
             proclaimed
         });
-        proclaimed.await.expect("it neither panics nor is stopped")
+        proclaimed.await.expect("the task does not panic and is not aborted")
     }
 
     /// Resigns and waits for the cluster to confirm, for as long as the session lives. If the
@@ -252,7 +252,7 @@ where
                 if let Some(leadership) = Arc::into_inner(leadership)
                     && let Err(error) = leadership.resign().await
                 {
-                    tracing::debug!(%error, "leadership went before it was resigned");
+                    tracing::debug!(%error, "failed to resign the leadership");
                 }
                 return Ok(done);
             }

@@ -29,7 +29,7 @@ use crate::{
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]
-#[must_use = "nothing is sent until it is awaited"]
+#[must_use = "a request does nothing unless awaited"]
 pub struct LockRequest {
     session: Session,
     lock: Contended,
@@ -40,7 +40,7 @@ pub struct LockRequest {
 /// A held lock. Dropping the guard releases the lock in the background and ignores errors;
 /// [`LockGuard::release`] reports them.
 #[derive(Debug)]
-#[must_use = "dropped, it releases the lock"]
+#[must_use = "dropping it releases the lock"]
 pub struct LockGuard(pub(crate) Held);
 
 impl LockRequest {

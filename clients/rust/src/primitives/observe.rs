@@ -161,7 +161,7 @@ impl Follower {
                     after_revision: self.reported,
                 });
                 let opened = timeout(ATTEMPT_TIMEOUT, opening).await;
-                let opened = opened.unwrap_or_else(|_| Err(Status::unavailable("no answer")));
+                let opened = opened.unwrap_or_else(|_| Err(Status::unavailable("no response")));
                 let opened = opened.map_err(|status| (index, Some(status)))?;
                 self.stream.insert(Open {
                     index,

@@ -132,7 +132,7 @@ impl Timestamps {
             // A server violated the ordering. Fail, since the caller's data may depend on it.
             return Err(Error::Server {
                 reason: "TIMESTAMP_WENT_BACK".to_owned(),
-                message: format!("there was {before} before {first}"),
+                message: format!("received timestamp {first} after {before}"),
             });
         }
         let end = first + u64::from(count);
@@ -148,6 +148,6 @@ impl Timestamps {
 
 fn stopped() -> Error {
     Error::Unreachable {
-        message: "the runtime of this client has stopped".to_owned(),
+        message: "the client's runtime has shut down".to_owned(),
     }
 }

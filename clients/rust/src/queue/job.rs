@@ -66,7 +66,7 @@ impl Clone for Job {
 ///
 /// [`Take::timeout`]: crate::Take::timeout
 #[derive(Debug)]
-#[must_use = "dropped, the job counts as failed"]
+#[must_use = "dropping it fails the attempt"]
 pub struct Claim {
     queue: Queue,
     job: Job,
@@ -351,8 +351,8 @@ impl Drop for Claim {
             return;
         }
         let error = match thread::panicking() {
-            true => "its worker panicked",
-            false => "its worker has dropped it",
+            true => "the worker panicked",
+            false => "the worker dropped the claim",
         };
         let finish = Finish::from(self.nacked(error.to_owned()));
         drop(finish.send(&self.queue.session));

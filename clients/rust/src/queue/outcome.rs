@@ -69,10 +69,10 @@ pub enum ClaimEnd {
 impl fmt::Display for ClaimEnd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Cancelled => f.write_str("it was cancelled"),
+            Self::Cancelled => f.write_str("the job was cancelled"),
             Self::TimedOut => f.write_str("the attempt timed out"),
-            Self::Ended => f.write_str("its claim was taken away"),
-            Self::SessionLost(reason) => write!(f, "the session is lost: {reason}"),
+            Self::Ended => f.write_str("the claim was lost"),
+            Self::SessionLost(reason) => write!(f, "the session was lost: {reason}"),
         }
     }
 }
@@ -118,7 +118,7 @@ pub(crate) async fn of_claim(transport: &Arc<Transport>, claim: JobClaim) -> Cla
             Ok(State::Ended) => return ClaimEnd::Ended,
             // An old member, or a revoked permission. Neither ends the claim.
             Err(error) => {
-                tracing::debug!(%error, "a claim cannot be watched for now");
+                tracing::debug!(%error, "failed to watch the claim; retrying");
                 sleep(POLL).await;
             }
         }

@@ -59,7 +59,7 @@ const PASSING: [&str; 4] = [
 /// # Ok(()) }
 /// # async fn resize(_image: &[u8]) -> std::io::Result<Vec<u8>> { Ok(Vec::new()) }
 /// ```
-#[must_use = "nothing is taken until it runs"]
+#[must_use = "a worker claims no jobs until it is run"]
 pub struct Worker {
     queue: Queue,
     jobs: usize,
@@ -193,7 +193,7 @@ impl Worker {
                 biased;
                 () = &mut self.stop => break Ok(()),
                 Some(done) = running.join_next() => over(done)?,
-                claims = async { taken.expect("there is room").await }, if free > 0 => {
+                claims = async { taken.expect("a slot is free").await }, if free > 0 => {
                     taking = None;
                     let claims = match claims {
                         Ok(claims) => claims,
@@ -223,7 +223,7 @@ async fn take(queue: Queue, free: usize) -> Result<Vec<Claim>, Error> {
     loop {
         match queue.take().max(max).await {
             Err(error) if passes(&error) => {
-                tracing::warn!(%error, "no jobs for now");
+                tracing::warn!(%error, "failed to claim jobs; retrying");
                 sleep(PAUSE).await;
             }
             claims => return claims,
@@ -261,7 +261,7 @@ async fn finish<N: Into<Next>, E: fmt::Display>(
         Ok(Err(error)) => return unless_lost(claim.nack(error.to_string()).await),
         Err(ClaimEnd::SessionLost(reason)) => return Err(Error::SessionLost(reason)),
         Err(end) => {
-            tracing::warn!(job = claim.number(), %end, "a job is stopped");
+            tracing::warn!(job = claim.number(), %end, "stopped the job");
             let session = claim.session();
             claim.end();
             return tokio::select! {
@@ -287,7 +287,7 @@ async fn complete(
     loop {
         match claim.complete(result.clone(), jobs.clone()).await {
             Err(Error::QueueFull { queue }) => {
-                tracing::debug!(queue, "what comes next has to wait: the queue is full");
+                tracing::debug!(queue, "the queue is full; waiting to enqueue the follow-up jobs");
                 let stops = timeout(PAUSE, stops.wait_for(|stops| *stops));
                 let is_over = stops.await.is_ok();
                 if is_over {
@@ -308,7 +308,7 @@ fn unless_lost(finished: Result<(), Error>) -> Result<(), Error> {
     match finished {
         Err(error @ Error::SessionLost(_)) => Err(error),
         Err(error) => {
-            tracing::warn!(%error, "a job may run again");
+            tracing::warn!(%error, "failed to report the job's outcome; it may run again");
             Ok(())
         }
         Ok(()) => Ok(()),

@@ -85,7 +85,7 @@ impl FromStr for Credentials {
         };
         parse().ok_or_else(|| Error::InvalidArgument {
             reason: "INVALID_CREDENTIALS".to_owned(),
-            message: "credentials are ID:SECRET, both in hexadecimal".to_owned(),
+            message: "credentials must be ID:SECRET, both in hexadecimal".to_owned(),
         })
     }
 }

@@ -50,7 +50,7 @@ impl Events {
         if let Some(requests) = &following.requests
             && requests.send(core.watch_request()).is_err()
         {
-            tracing::trace!("the stream has just ended; the next one asks for all");
+            tracing::trace!("the event stream ended; the next one subscribes to all sessions");
         }
         if !following.is_running {
             following.is_running = true;
@@ -81,7 +81,7 @@ impl Events {
                 continue;
             };
             let failure = Failure::from(status);
-            tracing::debug!(?failure, "the stream of session events broke");
+            tracing::debug!(?failure, "the session event stream failed");
             let moved = transport.note_failure(index, &failure);
             backoff.pause(moved).await;
         }
@@ -99,7 +99,7 @@ impl Events {
     ) -> Result<(), Status> {
         let opening = client.watch(UnboundedReceiverStream::new(requests));
         let opened = timeout(ATTEMPT_TIMEOUT, opening).await;
-        let opened = opened.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")));
+        let opened = opened.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response")));
         let mut events = opened?.into_inner();
         loop {
             tokio::select! {
@@ -166,7 +166,7 @@ impl Events {
     fn following(&self) -> MutexGuard<'_, Following> {
         self.following
             .lock()
-            .expect("no panic while the sessions are locked")
+            .expect("the sessions mutex is not poisoned")
     }
 }
 

@@ -134,7 +134,7 @@ pub(crate) async fn long_poll<C: Call<Answer: Answer>>(
             result = &mut call => return transport.settle(index, result),
             () = transport.left(index) => {}
             () = &mut late, if limit.is_some() => {
-                let silent = Status::deadline_exceeded("no answer");
+                let silent = Status::deadline_exceeded("no response");
                 return transport.settle(index, Err(silent));
             }
         }
@@ -165,7 +165,7 @@ pub(crate) fn wait_ms(wait: Option<Duration>, left: Option<Duration>) -> Option<
 /// The failure of a call whose server the client has switched away from.
 fn left_behind() -> Failure {
     Failure::Unknown {
-        message: "the server was left".to_owned(),
+        message: "the client switched to another server".to_owned(),
         is_reached: true,
     }
 }

@@ -91,7 +91,7 @@ impl Unanswered {
     /// renewals are probably hung, so the entire client fails over from them.
     fn end(&mut self, attempt: Attempt, is_answered: bool, transport: &Transport) {
         let position = self.0.iter().position(|(other, _)| *other == attempt);
-        let position = position.expect("each ends once");
+        let position = position.expect("each attempt ends once");
         let (_, answered) = self.0.remove(position);
         let earlier = self.0[..position].iter().map(|(_, server)| *server);
         if is_answered {
@@ -151,7 +151,7 @@ fn note(state: &mut SessionState, attempt: Attempt, renewed: Result<(), Failed>)
             ..
         }) => state.ended(now, reason),
         Err(failed) => {
-            tracing::debug!(failure = ?failed.failure, "not renewed");
+            tracing::debug!(failure = ?failed.failure, "failed to renew the session");
             state.renewal_failed(now, attempt);
         }
     }

@@ -101,7 +101,7 @@ impl<S: AsyncRead + Unpin> Watched<S> {
         let speaks_tls = bytes.starts_with(b"HTTP/1.") || bytes.first() == Some(&ALERT);
         self.contact.note(match bytes.get(FRAME_TYPE) {
             Some(&SETTINGS) | None if !speaks_tls => Known::Answered,
-            _ if speaks_tls => Known::Refused("the server wants TLS: use https://".to_owned()),
+            _ if speaks_tls => Known::Refused("the server requires TLS: use https://".to_owned()),
             _ => Known::Refused("the server does not speak gRPC".to_owned()),
         });
     }

@@ -73,7 +73,7 @@ impl Heard {
             match timeout(left, &mut call).await {
                 Ok(result) => return result,
                 Err(_) if self.silence() < limit => {}
-                Err(_) => return Err(Status::deadline_exceeded("no answer")),
+                Err(_) => return Err(Status::deadline_exceeded("no response")),
             }
         }
     }
@@ -89,7 +89,7 @@ pub(crate) async fn sign_of_life<T>(
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<Option<T>, Status> {
     let asked = timeout(SIGN_WITHIN, call).await;
-    match asked.unwrap_or_else(|_| Err(Status::deadline_exceeded("the server is silent"))) {
+    match asked.unwrap_or_else(|_| Err(Status::deadline_exceeded("the server is unresponsive"))) {
         Ok(answer) => Ok(Some(answer.into_inner())),
         Err(status) => match Failure::from(status.clone()) {
             Failure::Refused(_) | Failure::Overloaded { .. } => Ok(None),

@@ -100,8 +100,8 @@ impl Login {
         let login = tokio::spawn(async move { login.log_in(server).await });
         let ended = tokio::select! {
             _ = token.wait_for(|token| *token != Token::Unknown) => return Ok(self.known()),
-            ended = login => ended.unwrap_or_else(|_| failed("the program is ending")),
-            () = sleep(CALL_WAITS) => failed("no answer to the login"),
+            ended = login => ended.unwrap_or_else(|_| failed("the process is shutting down")),
+            () = sleep(CALL_WAITS) => failed("no response to the login request"),
         };
         ended.map_err(|status| {
             let trouble = AuthFailure::of_login(&status);
@@ -118,7 +118,7 @@ impl Login {
             return Ok(known);
         }
         let Some(Password { user, password }) = &self.password else {
-            return Err(Status::unauthenticated("the token is not accepted"));
+            return Err(Status::unauthenticated("the token was rejected"));
         };
         let request = AuthenticateRequest {
             name: user.clone(),
@@ -129,11 +129,11 @@ impl Login {
             login: None,
         });
         let answered = timeout(LOGIN_WITHIN, server.authenticate(request)).await;
-        let silent = |_| Err(Status::deadline_exceeded("no answer to the login"));
+        let silent = |_| Err(Status::deadline_exceeded("no response to the login request"));
         let token = match answered.unwrap_or_else(silent) {
             Ok(answer) => {
                 let value = answer.into_inner().token.parse();
-                Token::Known(value.map_err(|_| Status::internal("the token is no text"))?)
+                Token::Known(value.map_err(|_| Status::internal("the token is not valid text"))?)
             }
             Err(status) if status.message() == NOT_NEEDED => Token::NotNeeded,
             Err(status) => return Err(status),

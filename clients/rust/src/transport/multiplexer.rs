@@ -182,9 +182,9 @@ impl Calls {
         drop(waiting);
         match outcome {
             Ok(Ok(outcome)) => C::answer(outcome)
-                .ok_or_else(|| Status::internal("the answer belongs to another kind of request")),
+                .ok_or_else(|| Status::internal("the response does not match the request type")),
             Ok(Err(status)) => Err(status),
-            Err(_) => Err(Status::unavailable("the stream of calls ended")),
+            Err(_) => Err(Status::unavailable("the call stream ended")),
         }
     }
 
@@ -192,7 +192,7 @@ impl Calls {
         &self,
         request: Request,
     ) -> (u64, Arc<Line>, oneshot::Receiver<Result<Outcome, Status>>) {
-        let mut line = self.line.lock().expect("no panic while this is locked");
+        let mut line = self.line.lock().expect("the mutex is not poisoned");
         if line.state().phase == Phase::Ended {
             *line = Arc::default();
         }
@@ -211,7 +211,7 @@ impl Calls {
 
 impl Drop for Calls {
     fn drop(&mut self) {
-        let line = self.line.get_mut().expect("no panic while this is locked");
+        let line = self.line.get_mut().expect("the mutex is not poisoned");
         line.state().end();
     }
 }
@@ -220,12 +220,12 @@ impl Line {
     /// Runs the stream until it ends, and then fails the outstanding calls.
     async fn run(self: Arc<Self>, client: ChannelClient<Channel>) {
         let status = match self.carry(client).await {
-            Ok(()) => Status::unavailable("the server ended the stream of calls"),
+            Ok(()) => Status::unavailable("the server ended the call stream"),
             // No call was sent.
             Err(status) if AuthFailure::of(&status).is_some() => status,
             // The status is about the stream, so it must not look like a rejection of the calls.
             Err(status) if status.code() != Code::Unavailable => {
-                Status::unavailable(format!("the stream of calls broke: {}", status.message()))
+                Status::unavailable(format!("the call stream failed: {}", status.message()))
             }
             Err(status) => status,
         };
@@ -253,7 +253,7 @@ impl Line {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no panic while this is locked")
+        self.0.lock().expect("the mutex is not poisoned")
     }
 }
 
@@ -278,7 +278,7 @@ impl State {
             let result = match outcome {
                 Some(Outcome::Error(error)) => Err(status(error)),
                 Some(outcome) => Ok(outcome),
-                None => Err(Status::internal("an answer of an unknown kind")),
+                None => Err(Status::internal("unknown response type")),
             };
             // Sending fails only if the caller has stopped waiting.
             caller.send(result).ok();

@@ -197,7 +197,7 @@ pub(crate) fn normalize(address: &str, prefers_tls: bool) -> Result<String, Erro
         Some((host, port)) if !bare_v6 => (
             host,
             port.parse()
-                .map_err(|_| invalid("the port is not a number up to 65535"))?,
+                .map_err(|_| invalid("the port must be a number up to 65535"))?,
         ),
         _ => (rest, DEFAULT_PORT),
     };
@@ -210,7 +210,7 @@ pub(crate) fn normalize(address: &str, prefers_tls: bool) -> Result<String, Erro
             .bytes()
             .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b'_'));
     if !is_v6 && !is_name {
-        return Err(invalid("the host is neither a name nor an IP address"));
+        return Err(invalid("the host is neither a host name nor an IP address"));
     }
     let scheme = if is_tls { TLS } else { "" };
     Ok(format!("{scheme}{host}:{port}"))

@@ -106,7 +106,7 @@ pub(super) async fn run(load: Load, global: Global) -> Result<u8, Failure> {
     let clients = clients(&global, connections).await?;
     let work = measure(&clients, &load);
     let (tally, hot) = LocalSet::new().run_until(work).await?;
-    let tally = tally.get().expect("the time has begun and is over");
+    let tally = tally.get().expect("the measurement has finished");
     report(&load, connections, tally, &hot, global.output)
 }
 
@@ -197,7 +197,8 @@ async fn hold(
     for (group, some) in sessions.chunks(PREPARING).enumerate() {
         let holding = some.iter().enumerate().map(|(number, session)| {
             let session = session.clone();
-            let number = u32::try_from(group * PREPARING + number).expect("fewer than locks");
+            let number = u32::try_from(group * PREPARING + number).expect("fewer sessions \
+                than locks");
             let first = number * HELD_PER_SESSION;
             let locks = first..count.min(first + HELD_PER_SESSION);
             let run = run.to_owned();
@@ -296,7 +297,7 @@ fn report(
     let code = tally.report(of, done, format)?;
     if load.hot && format == Format::Table {
         output::text(&format!(
-            "a hand-off: p50 {handoff_p50_us} us, p99 {handoff_p99_us} us\n"
+            "handoff: p50 {handoff_p50_us} us, p99 {handoff_p99_us} us\n"
         ))?;
     }
     Ok(code)

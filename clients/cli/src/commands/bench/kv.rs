@@ -59,7 +59,7 @@ async fn measure(load: &BenchKv, connections: u32, global: &Global) -> Result<Rc
     all(running.collect()).await?;
     let keys = Delete::new(KeyRange::prefix(run.clone()));
     if let Err(error) = clients[0].kv().delete(keys).await {
-        complain(&format!("keys under {run} may be left: {error}"));
+        complain(&format!("failed to delete the keys under {run}: {error}"));
     }
     Ok(tally)
 }

@@ -52,12 +52,12 @@ pub(super) async fn run(load: BenchQueue, global: Global) -> Result<u8, Failure>
         "connections": connections,
     });
     let done = match load.batch {
-        1 => "jobs put, taken and acknowledged",
-        _ => "batches of jobs put, taken and acknowledged",
+        1 => "jobs enqueued, claimed and acknowledged",
+        _ => "batches of jobs enqueued, claimed and acknowledged",
     };
     let code = tally.report(of, done, global.output)?;
     if load.batch > 1 && global.output == Format::Table {
-        output::text(&format!("a batch has {} jobs\n", load.batch))?;
+        output::text(&format!("{} jobs per batch\n", load.batch))?;
     }
     Ok(code)
 }
@@ -94,7 +94,7 @@ async fn measure(load: &BenchQueue, clients: &[Client]) -> Result<Rc<Tally>, Fai
         finished?;
     }
     if let Err(error) = clients[0].queues().delete(&name, |_| ()).await {
-        output::complain(&format!("the queue {name} may be left: {error}"));
+        output::complain(&format!("failed to delete the queue {name}: {error}"));
     }
     Ok(tally)
 }

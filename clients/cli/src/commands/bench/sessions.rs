@@ -116,7 +116,7 @@ async fn vanish(load: &BenchSessions, global: &Global, name: &str) -> Result<Kep
     });
     result
         .await
-        .map_err(|_| Failure::new(GENERAL, "the client of the sessions ended early"))?
+        .map_err(|_| Failure::new(GENERAL, "the client holding the sessions stopped early"))?
 }
 
 /// Returns the time from abandonment until the last session expired, or `None` if some did not.

@@ -52,7 +52,7 @@ struct Figures {
 
 impl Tally {
     pub(super) fn new(start: Instant, time: Duration) -> Tally {
-        let seconds = usize::try_from(time.as_secs()).expect("a run takes less than an age");
+        let seconds = usize::try_from(time.as_secs()).expect("the seconds fit in usize");
         Tally {
             start,
             end: start + time,
@@ -126,9 +126,9 @@ impl Tally {
                 output::json(&of)?;
             }
             Format::Table => output::text(&format!(
-                "{ops} {done} in {seconds} s, {ops_s} a second, {ops_s_min} in the worst second\n\
-                 latency: p50 {p50_us} us, p99 {p99_us} us, max {max_us} us\n\
-                 errors {errors}, violations {violations}\n"
+                "{ops} {done} in {seconds} s, {ops_s} per second, {ops_s_min} in the worst \
+                 second\nlatency: p50 {p50_us} us, p99 {p99_us} us, max {max_us} us\nerrors \
+                 {errors}, violations {violations}\n"
             ))?,
         }
         Ok(if ops > 0 && violations == 0 {

@@ -406,5 +406,5 @@ fn lease_id(text: &str) -> Result<i64, String> {
     let digits = text.strip_prefix("0x").unwrap_or(text);
     let id = u64::from_str_radix(digits, 16);
     id.map(u64::cast_signed)
-        .map_err(|_| "a lease is up to 16 hexadecimal digits".to_owned())
+        .map_err(|_| "a lease ID must be 1 to 16 hexadecimal digits".to_owned())
 }

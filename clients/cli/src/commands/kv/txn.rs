@@ -46,7 +46,7 @@ pub(super) fn of_text(text: &[u8]) -> Result<Txn, Failure> {
         match (line.is_empty(), part) {
             (true, _) => part += 1,
             (false, 0..=2) => parts[part].push(line.to_vec()),
-            (false, _) => return Err(usage("there are more than three parts")),
+            (false, _) => return Err(usage("the transaction has more than three sections")),
         }
     }
     let [conditions, then, otherwise] = &parts;
@@ -59,7 +59,7 @@ fn of_lines(
     otherwise: &[Vec<u8>],
 ) -> Result<Txn, Failure> {
     if then.is_empty() && otherwise.is_empty() {
-        return Err(usage("there is nothing to do: give operations"));
+        return Err(usage("the transaction has no operations"));
     }
     let conditions: Vec<Compare> = conditions
         .iter()
@@ -84,7 +84,7 @@ fn operation(line: &[u8]) -> Result<Op, Failure> {
     })?;
     Ok(match parsed {
         Operation::Put(put) if put.value.is_none() && !put.keep_value => {
-            return Err(usage("a put of a transaction needs its value"));
+            return Err(usage("a put in a transaction requires a value"));
         }
         Operation::Put(put) => {
             let value = put.value.clone().unwrap_or_default();
@@ -98,7 +98,7 @@ fn operation(line: &[u8]) -> Result<Op, Failure> {
 /// Parses `WHAT(KEY) OP VALUE`, with or without quotes and spaces.
 fn condition(line: &[u8]) -> Result<Compare, Failure> {
     let wrong = |why: &str| usage(&format!("`{}`: {why}", String::from_utf8_lossy(line)));
-    let form = || wrong("a condition is WHAT(KEY) OP VALUE, such as mod(key) = 17");
+    let form = || wrong("expected a condition WHAT(KEY) OP VALUE, such as mod(key) = 17");
     let open = line
         .iter()
         .position(|byte| *byte == b'(')
@@ -132,7 +132,7 @@ fn condition(line: &[u8]) -> Result<Compare, Failure> {
             let id = u64::from_str_radix(&text, 16).ok();
             (Compare::lease(key), id.map(u64::cast_signed))
         }
-        _ => return Err(wrong("WHAT is value, version, create, mod or lease")),
+        _ => return Err(wrong("WHAT must be value, version, create, mod or lease")),
     };
     let number: i64 = number.ok_or_else(|| wrong("VALUE is not a number"))?;
     Ok(match operator {
@@ -181,7 +181,7 @@ fn quoted(
 ) -> Result<(), Failure> {
     loop {
         match bytes.next() {
-            None => return Err(usage("a quote is not closed")),
+            None => return Err(usage("unterminated quote")),
             Some(byte) if *byte == quote => return Ok(()),
             Some(b'\\') if quote == b'"' => word.push(escaped(bytes)?),
             Some(byte) => word.push(*byte),
@@ -197,7 +197,7 @@ fn escaped(bytes: &mut Peekable<Iter<'_, u8>>) -> Result<u8, Failure> {
             let mut digit = || char::from(*bytes.next()?).to_digit(16);
             let byte = digit().zip(digit()).map(|(high, low)| high * 16 + low);
             let byte = byte.and_then(|byte| u8::try_from(byte).ok());
-            byte.ok_or_else(|| usage("\\x is followed by two hexadecimal digits"))
+            byte.ok_or_else(|| usage("\\x must be followed by two hexadecimal digits"))
         }
         Some(byte @ (b'"' | b'\\')) => Ok(*byte),
         _ => Err(usage("unknown escape in double quotes")),

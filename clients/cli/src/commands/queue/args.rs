@@ -427,5 +427,5 @@ fn rate(text: &str) -> Result<(u32, Duration), String> {
         .ok()
         .filter(|it| !it.is_zero());
     let rate = count.trim().parse().ok().zip(period);
-    rate.ok_or_else(|| "expected a whole number per time, such as 100/s, 5/m or 1/10s".to_owned())
+    rate.ok_or_else(|| "expected a rate such as 100/s, 5/m or 1/10s".to_owned())
 }

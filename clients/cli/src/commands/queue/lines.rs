@@ -68,7 +68,7 @@ impl<R: AsyncRead + Unpin> Lines<R> {
         let invalid = || {
             Failure::new(
                 USAGE,
-                "the input begins like UTF-16, but is not valid as that",
+                "the input starts like UTF-16, but is not valid UTF-16",
             )
         };
         let mut units = Vec::new();

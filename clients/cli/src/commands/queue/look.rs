@@ -33,7 +33,7 @@ pub(super) async fn peek(queues: &Queues, args: PeekArgs, format: Format) -> Res
 
 pub(super) async fn job(queues: &Queues, number: u64, format: Format) -> Result<(), Failure> {
     let job = queues.job(number).await?;
-    let gone = || Failure::new(GENERAL, format!("there is no job {number}"));
+    let gone = || Failure::new(GENERAL, format!("job {number} not found"));
     Ok(show::job(&job.ok_or_else(gone)?, format)?)
 }
 

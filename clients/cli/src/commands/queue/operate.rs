@@ -55,7 +55,7 @@ pub(super) async fn run(
             let deleted = queues.delete(&args.queue, |done| progress.tell(done));
             show::count_of(&args.queue, deleted.await?, "deleted", format)?;
         }
-        _ => unreachable!("others do the other commands"),
+        _ => unreachable!("the other commands are handled elsewhere"),
     }
     Ok(0)
 }
@@ -81,7 +81,7 @@ async fn unschedule(queues: &Queues, name: &str) -> Result<(), Failure> {
         let name = output::plain(name);
         return Err(Failure::new(
             GENERAL,
-            format!("there is no schedule `{name}`"),
+            format!("schedule `{name}` not found"),
         ));
     }
     Ok(queues.unschedule(name).await?)
@@ -102,7 +102,7 @@ async fn redrive(queues: &Queues, args: RedriveArgs, format: Format) -> Result<u
         });
         if !is_dead {
             let queue = output::plain(queue);
-            let other = format!("job {number} is no dead job of `{queue}`: nothing was done");
+            let other = format!("job {number} is not a dead job in `{queue}`; nothing was changed");
             return Err(Failure::new(GENERAL, other));
         }
     }
@@ -151,8 +151,8 @@ fn changed(asked: &[u64], done: &[u64], how: &str, format: Format) -> Result<u8,
         more => format!(" and {} more", more - 1),
     };
     let why = match how {
-        "cancelled" => "not there, or claimed while the cluster is being upgraded",
-        _ => "not there, claimed, done, or dead while another job has the key",
+        "cancelled" => "not found, or claimed during a cluster upgrade",
+        _ => "not found, claimed, done, or dead while another job has the same key",
     };
     let text = format!("not {how}: job {first}{more}: {why}");
     Err(Failure::new(GENERAL, text))
@@ -160,7 +160,7 @@ fn changed(asked: &[u64], done: &[u64], how: &str, format: Format) -> Result<u8,
 
 async fn pause(queues: &Queues, queue: &str, is_paused: bool) -> Result<(), Failure> {
     if queues.queue(queue).await?.is_none() {
-        let text = format!("{}; `conclave queue create` makes it", unknown(queue));
+        let text = format!("{}; create it with `conclave queue create`", unknown(queue));
         return Err(Failure::new(GENERAL, text));
     }
     let settings = QueueSettings {

@@ -81,7 +81,7 @@ pub(super) async fn run(mut args: PutArgs, global: &Global) -> Result<u8, Failur
         }
         Ended::Done(Err(Error::NotHolder { .. })) => {
             let lock = guard.map_or(String::new(), |(lock, _)| lock);
-            let lost = format!("`{}` is lost", output::plain(&lock));
+            let lost = format!("`{}` was lost", output::plain(&lock));
             (Failure::new(HELD, lost), true)
         }
         Ended::Done(Err(error)) => {
@@ -91,13 +91,13 @@ pub(super) async fn run(mut args: PutArgs, global: &Global) -> Result<u8, Failur
         Ended::Stopped(code) => (Failure::new(code, "stopped"), is_first),
     };
     let put = match (args.lines, is_known) {
-        (true, true) => format!("; {} put before", show::count(put.len() as u64)),
+        (true, true) => format!("; {} already enqueued", show::count(put.len() as u64)),
         (true, false) => {
             let put = show::count(put.len() as u64);
-            format!("; {put} put before, and perhaps some more")
+            format!("; {put} already enqueued, possibly more")
         }
         (false, true) => String::new(),
-        (false, false) => "; perhaps the job was put".to_owned(),
+        (false, false) => "; the job may have been enqueued".to_owned(),
     };
     Err(Failure::new(failure.code, format!("{failure}{put}")))
 }
@@ -110,14 +110,15 @@ fn prepare_wait(args: &mut PutArgs) {
     }
     let body = args.body.as_ref().and_then(|it| it.to_str()).unwrap_or("");
     if limit.is_none() && body.ends_with(char::is_alphabetic) && duration::parse(body).is_ok() {
-        output::complain("the body looks like a duration; a time limit is given as --wait=TIME");
+        output::complain("the body looks like a duration; to set a timeout, use --wait=TIME");
     }
 }
 
 async fn results(put: &[PutJob], limit: Option<Duration>, global: &Global) -> Result<u8, Failure> {
     if let Some(PutJob { number, .. }) = put.iter().find(|put| !put.is_new) {
         output::complain(&format!(
-            "nothing was put: job {number} has the key, and a result only if it is kept"
+            "nothing was enqueued: job {number} has the same key, and has a result only if its \
+             result is retained"
         ));
     }
     let numbers = Vec::from_iter(put.iter().map(|put| put.number));
@@ -137,7 +138,7 @@ fn shown(put: &[PutJob], is_many: bool, format: Format) -> Result<u8, Failure> {
         }
         Format::Table => {
             for number in known {
-                let text = format!("nothing was put: job {number} has the key");
+                let text = format!("nothing was enqueued: job {number} has the same key");
                 output::complain(&text);
             }
             let numbers = put.iter().map(|put| format!("{}\n", put.number));
@@ -213,7 +214,7 @@ fn body(given: Option<OsString>, file: Option<&std::path::Path>) -> Result<Vec<u
         }
         _ => {
             if io::stdin().is_terminal() {
-                output::complain("the body is read from the terminal: Ctrl-D ends it");
+                output::complain("reading the body from the terminal; press Ctrl-D to finish");
             }
             read(&mut io::stdin().lock(), "stdin")?
         }

@@ -32,16 +32,16 @@ pub(super) async fn run(
     });
     let mut waits = VecDeque::from_iter(spawned.by_ref().take(WAITS_MAX));
     for (at, number) in numbers.iter().enumerate() {
-        let wait = waits.pop_front().expect("each job has one");
+        let wait = waits.pop_front().expect("each job has a wait task");
         waits.extend(spawned.next());
         let unfinished = |code, why: &str| {
             let left = Vec::from_iter(numbers[at..].iter().map(u64::to_string)).join(" ");
-            Failure::new(code, format!("{why}; to go on: conclave queue wait {left}"))
+            Failure::new(code, format!("{why}; to keep waiting: conclave queue wait {left}"))
         };
         let outcome = tokio::select! {
-            waited = wait => match waited.expect("it neither panics nor is aborted") {
+            waited = wait => match waited.expect("the task does not panic and is not aborted") {
                 Ok(Some(outcome)) => outcome,
-                Ok(None) => return Err(unfinished(TIMED_OUT, "the job is not finished in time")),
+                Ok(None) => return Err(unfinished(TIMED_OUT, "timed out waiting for the job")),
                 Err(error) if error.is_retryable() => return Err(unfinished(UNREACHED, &error.to_string())),
                 Err(error) => return Err(error.into()),
             },
@@ -78,7 +78,8 @@ fn show(number: u64, outcome: &JobOutcome, format: Format) -> Result<u8, Failure
     let (status, code, problem) = match outcome {
         JobOutcome::Done(_) => ("done", 0, String::new()),
         JobOutcome::ResultDropped => {
-            let why = "is done, but its result was dropped: it was longer than 64 KiB, found no room, or is gone";
+            let why = "is done, but its result was dropped: it exceeded 64 KiB, there was no space \
+                for it, or it is no longer stored";
             ("done", DAMAGED, why.to_owned())
         }
         JobOutcome::Dead(error) => (
@@ -88,7 +89,7 @@ fn show(number: u64, outcome: &JobOutcome, format: Format) -> Result<u8, Failure
         ),
         JobOutcome::Cancelled => ("cancelled", GENERAL, "was cancelled".to_owned()),
         _ => {
-            let why = "does not exist, or has finished and is not kept (--keep-result)";
+            let why = "does not exist, or has finished and was not retained (--keep-result)";
             ("unknown", GENERAL, why.to_owned())
         }
     };

@@ -158,7 +158,8 @@ impl Worker {
                 biased;
                 signal = signals.next() => self.ask.send_modify(|asked| hear(asked, signal)),
                 _ = reaping.tick() => self.runner.orphans.reap(),
-                taken = async { taking.as_mut().expect("it is enabled").await }, if taking.is_some() => {
+                taken = async { taking.as_mut().expect("checked \
+                    by `if`").await }, if taking.is_some() => {
                     taking = None;
                     match taken {
                         Ok(claims) if claims.is_empty() => return,
@@ -167,7 +168,7 @@ impl Worker {
                     }
                 }
                 Some(ended) = self.running.join_next() => {
-                    let (watchdog, result) = ended.expect("a job neither panics nor is aborted");
+                    let (watchdog, result) = ended.expect("the job task does not panic");
                     self.idle.extend(watchdog);
                     result.unwrap_or_else(|halt| self.halt(halt));
                     if self.runner.args.drain && self.running.is_empty() {
@@ -260,10 +261,10 @@ async fn drained(queues: &Queues, queue: &str, failures: u64) -> Result<(), Fail
     }
     match failures {
         0 => Ok(()),
-        1 => Err(Failure::new(GENERAL, "a job has failed")),
+        1 => Err(Failure::new(GENERAL, "a job failed")),
         failures => Err(Failure::new(
             GENERAL,
-            format!("jobs have failed {failures} times"),
+            format!("jobs failed {failures} times"),
         )),
     }
 }
@@ -274,7 +275,7 @@ fn hear(asked: &mut Asked, signal: Signal) {
     if is_first_end {
         // Commands wake on every change and must not receive the previous signal again.
         (asked.is_ending, asked.signal) = (true, None);
-        output::complain("no more jobs are taken; those under way end, or get the next signal");
+        output::complain("no longer claiming jobs; running jobs finish, or get the next signal");
     } else {
         let before = asked.signal.map_or(0, |(_, count)| count);
         asked.signal = Some((signal, before + 1));

@@ -66,7 +66,7 @@ fn warn_of_origin(origin: &str) {
     } else if host.is_none_or(|(_, host)| host.contains(['/', '*'])) {
         tracing::warn!(
             origin,
-            "--cors: this matches no page; write scheme://host[:port]"
+            "--cors: this origin matches no page; use scheme://host[:port]"
         );
     }
 }

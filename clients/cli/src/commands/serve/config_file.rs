@@ -44,14 +44,14 @@ pub(super) fn read(path: &Path, serve: &Command) -> Result<Vec<(String, String)>
     };
     let size = fs::metadata(path).map_err(|error| refused(error.to_string()))?;
     if size.len() > FILE_BYTES_MAX {
-        return Err(refused("it is larger than 1 MiB".to_owned()));
+        return Err(refused("the file is larger than 1 MiB".to_owned()));
     }
     let bytes = fs::read(path).map_err(|error| refused(error.to_string()))?;
     parse(&bytes, serve).map_err(refused)
 }
 
 fn parse(bytes: &[u8], serve: &Command) -> Result<Vec<(String, String)>, String> {
-    let text = std::str::from_utf8(bytes).map_err(|_| "it is not UTF-8".to_owned())?;
+    let text = std::str::from_utf8(bytes).map_err(|_| "the file is not valid UTF-8".to_owned())?;
     let text = text.trim_start_matches('\u{feff}');
     if text.trim().is_empty() {
         return Ok(Vec::new());
@@ -75,7 +75,7 @@ fn flatten(file: &Value) -> Result<Vec<(String, &Value)>, String> {
     let keys = match file {
         Value::Null => return Ok(Vec::new()),
         Value::Object(keys) => keys,
-        _ => return Err("it has no `key: value`".to_owned()),
+        _ => return Err("the file has no `key: value` entries".to_owned()),
     };
     let (mut nested, mut top) = (Vec::new(), Vec::new());
     for (key, value) in keys {
@@ -85,7 +85,7 @@ fn flatten(file: &Value) -> Result<Vec<(String, &Value)>, String> {
                 nested.extend(keys.iter().map(|(key, value)| (flag(prefix, key), value)));
             }
             (Some(_), Value::Null) => {}
-            (Some(_), _) => return Err(format!("`{key}` must have settings below it")),
+            (Some(_), _) => return Err(format!("`{key}` must contain nested settings")),
             (None, _) => top.push((key, value)),
         }
     }
@@ -107,7 +107,7 @@ fn joined(key: &str, spelled: &Value) -> Result<String, String> {
         }
         // Some of etcd's discovery settings have no equivalent flags here.
         Value::Object(_) if !key.starts_with("discovery-") => {
-            Err(format!("`{key}` must have a value, not settings"))
+            Err(format!("`{key}` must be a value, not nested settings"))
         }
         scalar => Ok(scalar.as_str().unwrap_or_default().to_owned()),
     }

@@ -45,7 +45,7 @@ impl EtcdFlag {
             _ if value.is_empty() || self.idle.contains(&value) => Outcome::Idle,
             Some(reason) => Outcome::Refused(reason),
             None if self.name == FEATURE_GATES && !value.split(',').all(is_harmless_gate) => {
-                Outcome::Refused("only gates of etcd 3.6 and 3.7 are known, as NAME=true|false")
+                Outcome::Refused("only etcd 3.6 and 3.7 gates are known, as NAME=true|false")
             }
             None => Outcome::Ignored,
         }
@@ -102,7 +102,7 @@ const GATES: &[&str] = &[
 ];
 
 const DISCOVERY: &str =
-    "there is no discovery service; use --initial-cluster, --discovery-srv or --join";
+    "the discovery service is not supported; use --initial-cluster, --discovery-srv or --join";
 
 const ETCD_FLAGS: &[EtcdFlag] = &[
     // Cluster identity.
@@ -122,7 +122,7 @@ const ETCD_FLAGS: &[EtcdFlag] = &[
     value("discovery-cacert", &[]),
     value("discovery-user", &[]),
     value("discovery-password", &[]),
-    value("proxy", &["off"]).refused("a server is no proxy; clients name all --endpoints"),
+    value("proxy", &["off"]).refused("proxy mode is not supported; use --endpoints"),
     value("proxy-failure-wait", &["5000"]),
     value("proxy-refresh-interval", &["30000"]),
     value("proxy-dial-timeout", &["1000"]),

@@ -29,16 +29,15 @@ pub(super) async fn join(options: &mut Options, global: &Global) -> Result<Optio
     };
     if others.is_empty() || (is_local(&own) && !others.iter().any(|url| is_local(url))) {
         let message = format!(
-            "--join: the other members cannot reach this one at {own}; give it an address of its \
-             own with --listen-peer-urls"
+            "--join: the other members cannot reach this member at {own}; set a reachable address \
+             with --listen-peer-urls"
         );
         return Err(Failure::new(USAGE, message));
     }
     let has_tls = |url: &str| url.contains("s://");
     if has_tls(&own) != has_tls(others[0]) && options.peer_tls_mode.is_none() {
         let message = format!(
-            "--join: this member is at {own}, and another at {}; give it the same settings for \
-             TLS between members",
+            "--join: this member is at {own}, but another is at {}; use the same peer TLS settings",
             others[0]
         );
         return Err(Failure::new(USAGE, message));
@@ -48,7 +47,7 @@ pub(super) async fn join(options: &mut Options, global: &Global) -> Result<Optio
         let id = member::add(&members, &all, &options.name, &own, false)
             .await?
             .id;
-        tracing::info!(member = format_args!("{id:x}"), "was added");
+        tracing::info!(member = format_args!("{id:x}"), "added this member to the cluster");
         added = Some(id);
     }
     options.initial_cluster = others.iter().map(|url| format!("={url}")).collect();
@@ -60,8 +59,9 @@ pub(super) async fn join(options: &mut Options, global: &Global) -> Result<Optio
 /// Undoes [`join`] for a member that could not start.
 pub(super) async fn leave(id: u64, global: &Global) -> Result<(), Failure> {
     match connect(global)?.members().remove(id).await {
-        Ok(_) => tracing::info!("removed this member again, since it cannot start"),
-        Err(error) => tracing::warn!(%error, "start again, or run `conclave member remove {id:x}`"),
+        Ok(_) => tracing::info!("removed this member from the cluster because it failed to start"),
+        Err(error) => tracing::warn!(%error, "failed to remove this member; start it again, or run \
+            `conclave member remove {id:x}`"),
     }
     Ok(())
 }
@@ -71,7 +71,7 @@ pub(super) async fn discover(options: &mut Options, srv: &SrvArgs) -> Result<(),
     if !options.initial_cluster.is_empty() {
         return Err(Failure::new(
             USAGE,
-            "--discovery-srv and --initial-cluster both name the members: give one",
+            "--discovery-srv and --initial-cluster both list the members; use only one",
         ));
     }
     let own = own_url(options)?.to_string();
@@ -102,12 +102,12 @@ pub(super) async fn discover(options: &mut Options, srv: &SrvArgs) -> Result<(),
     let found = Vec::from_iter(targets.iter().map(|it| &*it.address)).join(", ");
     if !is_listed {
         let message = format!(
-            "--discovery-srv: the records name {found}, and none of them is this member at {own}; \
-             check --initial-advertise-peer-urls"
+            "--discovery-srv: the records list {found}, but not this member at {own}; check \
+             --initial-advertise-peer-urls"
         );
         return Err(Failure::new(USAGE, message));
     }
-    tracing::info!(members = found, "found the members in the DNS");
+    tracing::info!(members = found, "discovered the members through DNS");
     options.initial_advertise_peer_urls.clear();
     Ok(())
 }

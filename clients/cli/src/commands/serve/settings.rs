@@ -134,7 +134,7 @@ impl Settings {
         match self.given.entry(name.to_owned()) {
             Entry::Occupied(before) if is_list => {
                 output::complain(&format!(
-                    "--{name} is given more than once; the lists are joined"
+                    "--{name} was given more than once; merging the lists"
                 ));
                 let list = &mut before.into_mut().value;
                 list.push(",");
@@ -203,7 +203,7 @@ impl Settings {
     fn complain_of_unknown(&self) {
         if !self.unknown.is_empty() {
             let unknown = self.unknown.join(", ");
-            output::complain(&format!("ignores what is no setting: {unknown}"));
+            output::complain(&format!("ignoring unknown settings: {unknown}"));
         }
     }
 
@@ -268,7 +268,7 @@ impl Given {
             _ => return Ok(trimmed),
         };
         let message = format!(
-            "{} has {what} around it: `{value}`; leave them out",
+            "{} has {what} around it: `{value}`; remove them",
             self.origin
         );
         Err(Failure::new(USAGE, message))
@@ -281,7 +281,7 @@ impl Given {
         match flag.map_or(Outcome::Ignored, |flag| flag.outcome(&value)) {
             Outcome::Idle => {}
             Outcome::Ignored => {
-                output::complain(&format!("{origin} has no effect here; going on without it"));
+                output::complain(&format!("{origin} has no effect; ignoring it"));
             }
             Outcome::Refused(reason) => {
                 let message = format!("{origin} is `{value}`, but {reason}");

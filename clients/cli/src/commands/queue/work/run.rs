@@ -87,7 +87,7 @@ impl Runner {
             Ok(Ok((code, printed))) => self.report(claim, code, printed).await,
             Ok(Err(error)) => Err(error.into()),
             Err(ClaimEnd::SessionLost(reason)) => {
-                let text = format!("the session is lost: {reason}; its commands are killed");
+                let text = format!("session lost: {reason}; killing its commands");
                 Err(Failure::new(LOST, text))
             }
             // Dropping the claim reports it, which no longer has any effect.
@@ -150,7 +150,7 @@ impl Runner {
         mut child: Child,
     ) -> (Result<io::Result<(u8, Printed)>, ClaimEnd>, bool) {
         let pipes = Pipes::of(&mut child, self.args.then.is_none());
-        let id = pid(&child).expect("it was not waited for yet");
+        let id = pid(&child).expect("the child has not been reaped yet");
         let finished = self.finished(job, group, (id, child));
         let mut running = pin!(pipes.carry(job.body().clone(), finished));
         let end = tokio::select! {
@@ -189,7 +189,7 @@ impl Runner {
             }
         }
         output::complain(&format!(
-            "job {}: some of its processes may still run",
+            "job {}: some of its processes may still be running",
             job.number()
         ));
         (Err(end), true)
@@ -208,7 +208,7 @@ impl Runner {
             let status = group::ended(&mut child).await;
             self.orphans.ended(id);
             if self.orphans.any_since(started) {
-                let waiting = format!("job {} is not done before they end", job.number());
+                let waiting = format!("job {} is not finished until they exit", job.number());
                 group.outlasted(&waiting).await;
             }
             status.map(exit_code)
@@ -233,7 +233,7 @@ impl Runner {
             (0, _) => self.done(claim, printed.output).await,
             (SNOOZES, Some(delay)) => claim.snooze(delay).await,
             (GIVES_UP, _) => {
-                self.complain(&claim, &format!("exit code {code}; it is dead"));
+                self.complain(&claim, &format!("exit code {code}; the job is dead"));
                 claim.bury(why(code, &printed.errors)).await
             }
             _ => {
@@ -254,7 +254,7 @@ impl Runner {
         self.failures.set(self.failures.get() + 1);
         let (number, attempt) = (job.number(), job.attempt());
         output::complain(&format!(
-            "job {number} has failed, attempt {attempt}: {what}"
+            "job {number} failed on attempt {attempt}: {what}"
         ));
     }
 
@@ -264,7 +264,7 @@ impl Runner {
             return claim.ack_with(output).await;
         };
         if output.len() > OUTPUT_BYTES_MAX {
-            let long = "it has printed more than 1 MiB";
+            let long = "the command's output exceeds 1 MiB";
             self.complain(&claim, long);
             return claim.nack(long).await;
         }
@@ -277,7 +277,7 @@ impl Runner {
                 Err(error @ Error::QueueFull { .. }) => {
                     if !is_told {
                         let number = claim.number();
-                        output::complain(&format!("{error}: job {number} waits for room"));
+                        output::complain(&format!("{error}: job {number} is waiting for space"));
                     }
                     is_told = true;
                 }
@@ -287,7 +287,7 @@ impl Runner {
                 () = sleep(FULL_PAUSE) => {}
                 _ = asked.wait_for(|asked| asked.is_ending) => {
                     let number = claim.number();
-                    output::complain(&format!("job {number} is given back, and runs again"));
+                    output::complain(&format!("job {number} was released and will run again"));
                     return claim.release().await;
                 }
             }
