@@ -89,7 +89,7 @@ pub struct User {
     /// The auth revision of the last password change.
     pub password_revision: u64,
     /// Derived from the roles.
-    pub(crate) rights: Rights,
+    pub(crate) rights: EffectivePermissions,
 }
 
 /// A set of permissions.
@@ -110,7 +110,7 @@ pub enum Kind {
 
 /// The union of the permissions of a user's roles.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Rights {
+pub(crate) struct EffectivePermissions {
     is_root: bool,
     reads: Spans,
     writes: Spans,
@@ -120,7 +120,7 @@ pub(crate) struct Rights {
 #[derive(Clone, Copy, Debug)]
 pub struct Permit<'a> {
     /// `None` permits everything.
-    user: Option<(&'a str, &'a Rights)>,
+    user: Option<(&'a str, &'a EffectivePermissions)>,
 }
 
 impl Default for Auth {
@@ -165,7 +165,7 @@ impl Auth {
     /// Returns the caller's permissions. As in etcd, a certificate for an unknown user counts as a
     /// user without roles: clients that log in as another user need leases first.
     pub fn permit<'a>(&'a self, caller: &'a Caller) -> Result<Permit<'a>, Denied> {
-        static NONE: Rights = Rights {
+        static NONE: EffectivePermissions = EffectivePermissions {
             is_root: false,
             reads: Spans::NONE,
             writes: Spans::NONE,
@@ -238,8 +238,8 @@ impl Permit<'_> {
         self.user.map(|(name, _)| name.to_owned())
     }
 
-    fn check(&self, is_permitted: impl Fn(&Rights) -> bool) -> Result<(), Denied> {
-        let permits = |(_, rights): (_, &Rights)| rights.is_root || is_permitted(rights);
+    fn check(&self, is_permitted: impl Fn(&EffectivePermissions) -> bool) -> Result<(), Denied> {
+        let permits = |(_, rights): (_, &EffectivePermissions)| rights.is_root || is_permitted(rights);
         match self.user.is_none_or(permits) {
             true => Ok(()),
             false => Err(Denied::NotPermitted),

@@ -378,7 +378,7 @@ impl Consensus {
 
     /// If a commit is late, makes all followers sync immediately, including lazy ones. Call this
     /// whenever an entry may have been proposed or committed.
-    pub(crate) fn be_urgent_if_late(&mut self, now_us: u64) {
+    pub(crate) fn expedite_if_late(&mut self, now_us: u64) {
         let (last, committed) = (self.last_index(), self.committed());
         if self.leads() && self.deferral.becomes_late(last, committed, now_us) {
             self.raw.raft.bcast_append();
@@ -412,7 +412,7 @@ impl Consensus {
             }
             self.raw.mut_store().hard_state = hard_state.clone();
         }
-        let (mut messages, bound) = part(&mut ready);
+        let (mut messages, bound) = split_by_durability(&mut ready);
         if self.leads() && self.unsaved_term.is_some() {
             // A sole voter leads before its term is durable. After a crash it would reuse that term
             // for entries other than those its learners received.
@@ -490,7 +490,7 @@ impl Consensus {
 
 /// Splits messages into those to send immediately and those that must wait for a sync. raft-rs
 /// holds back all of a follower's messages, but a ReadIndex request promises nothing.
-fn part(ready: &mut Ready) -> (Vec<Message>, Vec<Message>) {
+fn split_by_durability(ready: &mut Ready) -> (Vec<Message>, Vec<Message>) {
     let (mut messages, bound) = (ready.take_messages(), ready.take_persisted_messages());
     let asks = |message: &Message| message.msg_type == MessageType::MsgReadIndex;
     let (asking, bound): (Vec<_>, _) = bound.into_iter().partition(asks);

@@ -13,13 +13,13 @@ use conclave_proto::internal::ClockReading;
 use crate::{clock::Now, ids::NodeId, planted};
 
 /// The interval between clock polls, once a peer has responded.
-const ASK_EVERY_US: u64 = 1_000_000;
+const POLL_INTERVAL_US: u64 = 1_000_000;
 /// The interval before the first response.
-const ASK_AGAIN_US: u64 = 100_000;
+const INITIAL_POLL_INTERVAL_US: u64 = 100_000;
 /// Slower responses are too imprecise to use.
-const ANSWER_WITHIN_US: u64 = 1_000_000;
+const ROUND_TRIP_US_MAX: u64 = 1_000_000;
 /// How long a reading stays valid.
-const KNOWN_FOR_US: u64 = 60_000_000;
+const READING_TTL_US: u64 = 60_000_000;
 
 /// A jump of at least this much is logged, since it makes jobs due.
 const JUMP_US: u64 = 60_000_000;
@@ -98,7 +98,7 @@ impl Dates {
 
     /// The clocks of the members that responded recently.
     fn fresh(&self, now: Now) -> impl Iterator<Item = (&NodeId, i64)> {
-        let is_fresh = move |since_us: u64| now.boot_us < since_us + KNOWN_FOR_US;
+        let is_fresh = move |since_us: u64| now.boot_us < since_us + READING_TTL_US;
         let others = self.others.iter();
         others.filter_map(move |(id, (ahead_us, since_us))| {
             is_fresh(*since_us).then_some((id, *ahead_us))
@@ -142,7 +142,7 @@ impl Dates {
             return None;
         }
         let is_known = !self.others.is_empty();
-        self.next_ask_us = now.boot_us + if is_known { ASK_EVERY_US } else { ASK_AGAIN_US };
+        self.next_ask_us = now.boot_us + if is_known { POLL_INTERVAL_US } else { INITIAL_POLL_INTERVAL_US };
         Some(ClockReading {
             asked_us: now.boot_us,
             date_ms: 0,
@@ -165,7 +165,7 @@ impl Dates {
         }
         // The response may be late or meant for an earlier process.
         let took_us = now.boot_us.checked_sub(asked_us);
-        if let Some(took_us) = took_us.filter(|took_us| *took_us <= ANSWER_WITHIN_US) {
+        if let Some(took_us) = took_us.filter(|took_us| *took_us <= ROUND_TRIP_US_MAX) {
             let ahead_us = ahead_us(date_ms, asked_us + took_us / 2);
             self.others.insert(from, (ahead_us, now.boot_us));
         }
@@ -286,7 +286,7 @@ mod tests {
         assert_eq!(dates.read(at(5_000, 3_000), 3), YEAR_MS + 5_000);
         hear(&mut dates, 2, 5_000, 9_000);
         assert_eq!(dates.read(at(5_001, 9_000), 3), YEAR_MS + 14_001);
-        let later_ms = 5_001 + KNOWN_FOR_US / 1_000;
+        let later_ms = 5_001 + READING_TTL_US / 1_000;
         assert_eq!(dates.read(at(later_ms, 0), 3), YEAR_MS + later_ms + 9_000);
     }
 }

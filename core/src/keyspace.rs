@@ -141,7 +141,7 @@ pub struct Change {
 #[derive(Clone)]
 pub struct Keyspace {
     revision: Revision,
-    /// See [`Self::begin_anew`]; 0 if the cluster was never restored.
+    /// See [`Self::reset_to_revision`]; 0 if the cluster was never restored.
     restored_at: Revision,
     /// The latest version of every existing key.
     live: BTreeSet<Live>,
@@ -279,7 +279,7 @@ impl Keyspace {
         revision: Option<Revision>,
     ) -> impl Iterator<Item = &Record> {
         let at = revision.unwrap_or(self.revision);
-        self.looked_at(range, at).filter_map(|(_, record)| record)
+        self.scan_versions(range, at).filter_map(|(_, record)| record)
     }
 
     /// Reads the first chunk of a range at `revision`, which must be readable. Visits at most
@@ -294,7 +294,7 @@ impl Keyspace {
         steps: usize,
     ) -> Piece {
         let mut piece = Piece::default();
-        for (key, record) in self.looked_at(range, revision) {
+        for (key, record) in self.scan_versions(range, revision) {
             if piece.steps == steps {
                 piece.next = Some(key.clone());
                 break;
@@ -309,7 +309,7 @@ impl Keyspace {
 
     /// All live or historical keys within a range's bounds, in order, each with its version at `at`
     /// unless it had none or the range excludes it. The work per key is bounded.
-    fn looked_at(
+    fn scan_versions(
         &self,
         range: &KeyRange,
         at: Revision,
@@ -391,7 +391,7 @@ impl Keyspace {
 
     /// Jumps to a higher revision after a restore and compacts there, since clients may have seen
     /// earlier changes that this keyspace never had.
-    pub(crate) fn begin_anew(&mut self, revision: Revision) {
+    pub(crate) fn reset_to_revision(&mut self, revision: Revision) {
         (self.revision, self.restored_at) = (revision, revision);
         self.past.compact(revision);
         self.changes.compact(revision);

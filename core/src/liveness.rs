@@ -75,7 +75,7 @@ impl Liveness {
     }
 
     /// Finishes a renewal: confirmed (with its arrival time) or abandoned.
-    pub(crate) fn renewal_over(&mut self, id: SessionId, confirmed_arrival_us: Option<u64>) {
+    pub(crate) fn finish_renewal(&mut self, id: SessionId, confirmed_arrival_us: Option<u64>) {
         let Some(life) = self.sessions.get_mut(&id) else {
             return;
         };
@@ -162,7 +162,7 @@ mod tests {
         let mut liveness = one(1);
         liveness.renewal_arrived(A);
         assert_eq!(liveness.expire(5_000, 10, |_| 1), [], "its renewal waits");
-        liveness.renewal_over(A, Some(900));
+        liveness.finish_renewal(A, Some(900));
         assert_eq!(liveness.expire(1_900, 10, |_| 1), []);
         assert_eq!(liveness.expire(1_901, 10, |_| 1), [A]);
     }
@@ -185,7 +185,7 @@ mod tests {
     fn an_abandoned_renewal_does_not_extend_the_session() {
         let mut liveness = one(1);
         liveness.renewal_arrived(A);
-        liveness.renewal_over(A, None);
+        liveness.finish_renewal(A, None);
         assert_eq!(liveness.expire(1_001, 10, |_| 1), [A]);
     }
 
@@ -194,8 +194,8 @@ mod tests {
         let mut liveness = one(1);
         liveness.renewal_arrived(A);
         liveness.renewal_arrived(A);
-        liveness.renewal_over(A, Some(800));
-        liveness.renewal_over(A, Some(100));
+        liveness.finish_renewal(A, Some(800));
+        liveness.finish_renewal(A, Some(100));
         assert_eq!(liveness.expire(1_700, 10, |_| 1), []);
     }
 }

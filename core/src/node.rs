@@ -48,7 +48,7 @@ use crate::{
 };
 
 /// How often a waiting node checks whether the checkpoint writer has room.
-const ROOM_EVERY: Duration = Duration::from_millis(2);
+const WRITER_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The idle time after which the log gets a mark; see [`Log::mark`].
 const MARK_AFTER_US: u64 = 50_000;
 
@@ -258,7 +258,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         let next_us = self.replica.next_turn_us().min(save_us);
         let wait = Duration::from_micros(next_us.saturating_sub(now().boot_us));
         if can_read_frozen {
-            wait.min(ROOM_EVERY)
+            wait.min(WRITER_POLL_INTERVAL)
         } else {
             wait
         }

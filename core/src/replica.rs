@@ -66,9 +66,9 @@ use self::{
     members::Announced,
     outbox::Outbox,
     queries::Queries,
-    reads::{Ask, AskBody, LeaderRequest, Reads, ReplyTo},
+    reads::{PendingRead, PendingReadBody, LeaderRequest, Reads, ReplyTo},
     saving::Saving,
-    timestamps::TimestampAsk,
+    timestamps::TimestampDemand,
     versions::Submission,
     waiting::Clients,
 };
@@ -162,7 +162,7 @@ struct Arrived {
     piggybacked: Vec<SessionId>,
     forwarded: Vec<(NodeId, Forward)>,
     renewals: Vec<LeaderRequest>,
-    timestamps: Vec<TimestampAsk>,
+    timestamps: Vec<TimestampDemand>,
 }
 
 impl<M: Machine> Replica<M> {
@@ -354,8 +354,8 @@ impl<M: Machine> Replica<M> {
         self.dispatch();
         self.send_awaited_commits();
         self.broadcast_commit();
-        self.consensus.be_urgent_if_late(now.boot_us);
-        self.ask_for_confirmation();
+        self.consensus.expedite_if_late(now.boot_us);
+        self.request_confirmation();
         let batch = self.take_ready();
         Ok(Begun {
             messages: self.outbox.take(),
@@ -368,10 +368,10 @@ impl<M: Machine> Replica<M> {
         self.send_awaited_commits();
         let batch = self.take_ready();
         assert!(batch.is_none(), "only new input produces a batch to save");
-        self.consensus.be_urgent_if_late(self.now.boot_us);
+        self.consensus.expedite_if_late(self.now.boot_us);
         let mut work = 0;
         while work < limits::CHANGES_PER_TURN_MAX
-            && !self.lets_others_begin()
+            && !self.delays_slow_entry()
             && let Some(entry) = self.unapplied.pop_front()
         {
             work += self.apply(&entry)?;
@@ -380,12 +380,12 @@ impl<M: Machine> Replica<M> {
             .catch_up(self.state.keyspace(), &mut self.output.notices);
         self.follow_role();
         self.schedule_commit_broadcast();
-        self.fail_what_lost_its_leader();
+        self.fail_on_leader_change();
         self.answer_reads();
-        self.go_on_hashing();
+        self.continue_hashing();
         self.answer_ended_renewals();
         if mem::take(&mut self.has_ticked) {
-            self.give_up_late();
+            self.fail_timed_out();
         }
         self.broadcast_digest();
         self.plan_fetch();
@@ -428,15 +428,15 @@ impl<M: Machine> Replica<M> {
                 query,
                 caller,
             } if planted!(SerializableAsLinearizable) => {
-                self.may_be_read(number, query, caller);
+                self.enqueue_read(number, query, caller);
             }
             Input::Read {
                 number,
                 query,
                 caller,
-            } => self.reads.add(Ask {
+            } => self.reads.add(PendingRead {
                 deadline_us: self.request_deadline_us(),
-                body: AskBody::Read {
+                body: PendingReadBody::Read {
                     number,
                     query,
                     caller,
@@ -446,7 +446,7 @@ impl<M: Machine> Replica<M> {
                 number,
                 query,
                 caller,
-            } => self.may_be_read(number, query, caller),
+            } => self.enqueue_read(number, query, caller),
             Input::Watch(request) => self.watch(request),
             Input::Renew { number, of, caller } => match self.permits_renewal(&caller, of) {
                 Ok(()) => self.arrived.renewals.push(LeaderRequest {
@@ -483,7 +483,7 @@ impl<M: Machine> Replica<M> {
         self.consensus.tick();
         self.promote_staging();
         self.broadcast_min_matched();
-        self.ask_for_dates();
+        self.poll_clocks();
     }
 
     fn watch(&mut self, request: watch::Request) {

@@ -220,12 +220,12 @@ impl<M: Machine> State<M> {
     }
 
     /// Hashes up to `max` more versions or `max_bytes` of values. Returns the hash once complete.
-    pub(crate) fn go_on_hashing(&mut self, max: usize, max_bytes: usize) -> Option<Hashed> {
-        self.keyspace.go_on_hashing(max, max_bytes)
+    pub(crate) fn continue_hashing(&mut self, max: usize, max_bytes: usize) -> Option<Hashed> {
+        self.keyspace.continue_hashing(max, max_bytes)
     }
 
-    pub(crate) fn give_up_hash(&mut self) {
-        self.keyspace.give_up_hash();
+    pub(crate) fn abort_hash(&mut self) {
+        self.keyspace.abort_hash();
     }
 
     /// Restores the state from a frozen view. Applying continues after [`State::applied`].

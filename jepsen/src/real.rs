@@ -95,9 +95,9 @@ Exit codes:
 /// servers restart first and the machine may be shared.
 const RECOVERY: Duration = Duration::from_secs(20);
 /// Timeout for the first election, and for each condition at the end.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Polling interval for these conditions.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between progress messages.
 const PROGRESS: Duration = Duration::from_secs(60);
 
@@ -174,7 +174,7 @@ struct Report {
 
 /// Runs the `real` command.
 pub(crate) fn run(options: &Options) -> ExitCode {
-    let seed = options.seed.unwrap_or_else(seed_of_date);
+    let seed = options.seed.unwrap_or_else(seed_from_clock);
     match prepare_and_run(options, seed) {
         Ok(code) => code,
         Err(trouble) => {
@@ -220,7 +220,7 @@ fn prepare_and_run(options: &Options, seed: u64) -> io::Result<ExitCode> {
         }
         let locks = u64::from(options.locks);
         let world = Arc::new(World::new(history, cluster.endpoints(), locks));
-        let report = rehearse(options, seed, &mut cluster, &world).await?;
+        let report = run_phases(options, seed, &mut cluster, &world).await?;
         if report.violation.is_none() {
             cluster.remove_data()?;
         }
@@ -229,7 +229,7 @@ fn prepare_and_run(options: &Options, seed: u64) -> io::Result<ExitCode> {
 }
 
 /// Runs all phases.
-async fn rehearse(
+async fn run_phases(
     options: &Options,
     seed: u64,
     cluster: &mut Cluster,
@@ -246,7 +246,7 @@ async fn rehearse(
         let caller = Caller::new(world, index, clients, rng).map_err(io::Error::other)?;
         callers.spawn(caller.work());
     }
-    let mut crew = crew::hire(world, options.workers, &mut rng)?;
+    let mut crew = crew::spawn_all(world, options.workers, &mut rng)?;
     let progress = tokio::spawn(report_progress(Arc::clone(world)));
     let plan = Plan {
         members: options.members,
@@ -286,14 +286,14 @@ async fn recover(
     world.note(recovered);
     world.stop();
     let ended = async { while callers.join_next().await.is_some() {} };
-    if timeout(PATIENCE, ended).await.is_err() {
+    if timeout(WAIT_TIMEOUT, ended).await.is_err() {
         world.note(broken("liveness", "a client does not end".to_owned()));
     }
     let client = world.endpoints.client().map_err(io::Error::other)?;
-    world.note(until(PATIENCE, async || crew::are_done(&client).await).await);
-    world.note(until(PATIENCE, async || bank::is_whole(&client).await).await);
+    world.note(until(WAIT_TIMEOUT, async || crew::are_done(&client).await).await);
+    world.note(until(WAIT_TIMEOUT, async || bank::is_whole(&client).await).await);
     crew.shutdown().await;
-    let drained = until(PATIENCE, async || drained(cluster, &client, world).await).await;
+    let drained = until(WAIT_TIMEOUT, async || drained(cluster, &client, world).await).await;
     world.note(drained);
     world.note(cluster.all_run()?);
     for node in cluster.members() {
@@ -312,10 +312,10 @@ async fn first_start(cluster: &mut Cluster) -> io::Result<()> {
     let observer = cluster.observer();
     let began = Instant::now();
     while observer.leader().await.is_none() {
-        if began.elapsed() > PATIENCE {
+        if began.elapsed() > WAIT_TIMEOUT {
             return Err(io::Error::other("no server leads after the first start"));
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -328,7 +328,7 @@ async fn until(patience: Duration, verdict: impl AsyncFn() -> Verdict) -> Verdic
         if now.is_ok() || began.elapsed() > patience {
             return now;
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -426,7 +426,7 @@ fn build() -> io::Result<PathBuf> {
     Err(io::Error::other("the binary cannot be built"))
 }
 
-fn seed_of_date() -> u64 {
+fn seed_from_clock() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.map_or(0, |since| since.as_millis() as u64)
 }

@@ -204,7 +204,7 @@ impl Primitive for Queues {
         view: View<'_>,
         query: &Query,
     ) -> Result<(), Denied> {
-        self.permits_question(permit, view, query)
+        self.permits_queue_query(permit, view, query)
     }
 
     fn known_since(command: &QueueCommand) -> u32 {
@@ -413,7 +413,7 @@ impl Primitive for Queues {
         }
         match index.first_timer().filter(|(due, _)| *due <= now) {
             Some((_, Timer::Job(number))) => {
-                Commands::run(index, context, |it| it.end_of_time(*number));
+                Commands::run(index, context, |it| it.fire_job_timer(*number));
             }
             Some((_, Timer::Result(number))) => {
                 context.records.delete(&stored::result_key(*number));
@@ -422,7 +422,7 @@ impl Primitive for Queues {
                 context.records.delete(&stored::wait_key(*wait));
             }
             Some((_, Timer::Rest(queue))) => {
-                context.records.delete(&stored::rest_key(queue));
+                context.records.delete(&stored::throttle_key(queue));
             }
             None => {
                 let (_, dated) = index.first_date().expect("fired only when a timer is due");

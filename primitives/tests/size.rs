@@ -34,15 +34,15 @@ const OVER_PERCENT_MAX: u64 = 25;
 /// versions of few keys, which use little more than half their reported size.
 const UNDER_PERCENT_MAX: u64 = 65;
 /// Commands per entry.
-const LOT: usize = 256;
+const BATCH_SIZE: usize = 256;
 
 type Done = Answer<Primitives>;
 
-struct Made {
+struct Fixture {
     state: State<Primitives>,
 }
 
-impl Made {
+impl Fixture {
     fn new() -> Self {
         Self {
             state: State::new(7),
@@ -54,7 +54,7 @@ impl Made {
         let mut commands = commands.into_iter().peekable();
         let mut outcomes = Vec::new();
         while commands.peek().is_some() {
-            let lot = commands.by_ref().take(LOT).map(|body| Command {
+            let lot = commands.by_ref().take(BATCH_SIZE).map(|body| Command {
                 origin: Some(Origin::default()),
                 body: Some(body),
                 caller: None,
@@ -129,20 +129,20 @@ fn write(kind: Kind) -> Body {
     })
 }
 
-fn plain_keys() -> Made {
-    let mut made = Made::new();
+fn plain_keys() -> Fixture {
+    let mut made = Fixture::new();
     made.run((0..60_000).map(|number| put(format!("config/service/{number:08}"), 60)));
     made
 }
 
-fn versions_of_few_keys() -> Made {
-    let mut made = Made::new();
+fn versions_of_few_keys() -> Fixture {
+    let mut made = Fixture::new();
     made.run((0..60_000).map(|number| put(format!("config/service/{:08}", number % 5_000), 60)));
     made
 }
 
-fn deleted_keys() -> Made {
-    let mut made = Made::new();
+fn deleted_keys() -> Fixture {
+    let mut made = Fixture::new();
     for round in 0..60 {
         made.run((0..1_000).map(|number| put(format!("job/{round}/{number}"), 60)));
         let (key, end) = (format!("job/{round}/"), format!("job/{round}0"));
@@ -155,14 +155,14 @@ fn deleted_keys() -> Made {
     made
 }
 
-fn large_values() -> Made {
-    let mut made = Made::new();
+fn large_values() -> Fixture {
+    let mut made = Fixture::new();
     made.run((0..1_000).map(|number| put(format!("blob/{number}"), 20_000)));
     made
 }
 
-fn held_locks() -> Made {
-    let mut made = Made::new();
+fn held_locks() -> Fixture {
+    let mut made = Fixture::new();
     let sessions = made.open(60);
     for number in 0..1_000 {
         let at = sessions.iter().enumerate();
@@ -171,23 +171,23 @@ fn held_locks() -> Made {
     made
 }
 
-fn sessions_with_a_lock_each() -> Made {
-    let mut made = Made::new();
+fn sessions_with_a_lock_each() -> Fixture {
+    let mut made = Fixture::new();
     let sessions = made.open(30_000);
     let each = (0..).zip(&sessions);
     made.run(each.map(|(number, id)| acquire(format!("shard/{number}"), *id, 1)));
     made
 }
 
-fn waiters() -> Made {
-    let mut made = Made::new();
+fn waiters() -> Fixture {
+    let mut made = Fixture::new();
     let sessions = made.open(30_000);
     made.run(sessions.iter().map(|id| acquire("hot".to_owned(), *id, 1)));
     made
 }
 
-fn released_locks() -> Made {
-    let mut made = Made::new();
+fn released_locks() -> Fixture {
+    let mut made = Fixture::new();
     let sessions = made.open(60);
     for number in 0..1_000 {
         let name = |at: usize| format!("bench-{at}");
@@ -213,7 +213,7 @@ fn released_locks() -> Made {
 
 #[test]
 fn the_reported_state_size_is_close_to_the_allocated_memory() {
-    type Make = fn() -> Made;
+    type Make = fn() -> Fixture;
     let mixes: [(&str, Make); 8] = [
         ("plain keys", plain_keys),
         ("versions of few keys", versions_of_few_keys),

@@ -6,7 +6,7 @@ macro_rules! define_methods {
     (
         gives_back { $($Freeing:ident $freeing_label:literal => $free:path,)* }
         wants { $($Unary:ident $unary_label:literal => $work:path,)* }
-        others { $($Other:ident $label:literal needs $Needs:ident,)* }
+        others { $($Other:ident $label:literal needs $AccessLevel:ident,)* }
     ) => {
         /// An RPC method.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,10 +30,10 @@ macro_rules! define_methods {
             }
 
             /// The access level required when authentication is enabled.
-            pub(crate) fn needs(self) -> Needs {
+            pub(crate) fn needs(self) -> AccessLevel {
                 match self {
-                    $(Self::$Freeing)|* | $(Self::$Unary)|* => Needs::Permissions,
-                    $(Self::$Other => Needs::$Needs,)*
+                    $(Self::$Freeing)|* | $(Self::$Unary)|* => AccessLevel::Permissions,
+                    $(Self::$Other => AccessLevel::$AccessLevel,)*
                 }
             }
         }
@@ -68,7 +68,7 @@ pub(crate) fn is_logged(path: &str) -> bool {
     static LOGGED: LazyLock<HashSet<&str>> = LazyLock::new(|| {
         let methods = Method::ALL.iter().copied();
         methods
-            .filter(|method| method.needs() == Needs::Root || *method == Method::Authenticate)
+            .filter(|method| method.needs() == AccessLevel::Root || *method == Method::Authenticate)
             .map(Method::label)
             .collect()
     });
@@ -80,7 +80,7 @@ pub(crate) fn is_logged(path: &str) -> bool {
 
 /// The access level that a call requires when authentication is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Needs {
+pub(crate) enum AccessLevel {
     /// None: the call reveals nothing or is a login.
     Nobody,
     /// Any authenticated user.

@@ -42,9 +42,9 @@ const FILES_RESERVED: usize = 256;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// TCP keepalive idle time and interval. HTTP/1 has no pings, and dead clients may hold streams.
-const SILENT_FOR: Duration = Duration::from_secs(10);
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(10);
 /// Unacknowledged probes before a connection is closed.
-const SIGNS_ASKED: u32 = 3;
+const KEEPALIVE_PROBES: u32 = 3;
 
 /// An address that is reserved but not yet listening.
 #[derive(Debug)]
@@ -104,9 +104,9 @@ pub fn bind_tcp(address: SocketAddr) -> io::Result<TcpSocket> {
     socket.set_reuseaddr(true)?;
     // Accepted connections inherit these options.
     sockopt::set_socket_keepalive(&socket, true)?;
-    sockopt::set_tcp_keepidle(&socket, SILENT_FOR)?;
-    sockopt::set_tcp_keepintvl(&socket, SILENT_FOR)?;
-    sockopt::set_tcp_keepcnt(&socket, SIGNS_ASKED)?;
+    sockopt::set_tcp_keepidle(&socket, KEEPALIVE_IDLE)?;
+    sockopt::set_tcp_keepintvl(&socket, KEEPALIVE_IDLE)?;
+    sockopt::set_tcp_keepcnt(&socket, KEEPALIVE_PROBES)?;
     socket.bind(address)?;
     Ok(socket)
 }

@@ -337,10 +337,10 @@ impl Server {
     async fn leave(&self) {
         self.phase.send_replace(Phase::Draining);
         self.context.hub.close();
-        let (clients, on_loan) = (&self.clients_served, &self.context.on_loan);
+        let (clients, pending_cleanup) = (&self.clients_served, &self.context.pending_cleanup);
         clients.close();
-        on_loan.close();
-        let left = async { tokio::join!(clients.wait(), on_loan.wait()) };
+        pending_cleanup.close();
+        let left = async { tokio::join!(clients.wait(), pending_cleanup.wait()) };
         time::timeout(LEAVE_WITHIN, left).await.ok();
         self.finish_for_others().await;
         self.context.handle.stop();

@@ -12,18 +12,18 @@ use tokio::sync::mpsc::{self, error::TrySendError};
 /// Maximum transfer rate. Leaves a third of one CPU, and of a typical disk, for lock clients.
 const BYTES_PER_S: u64 = 48 << 20;
 /// Polling interval while the queue is full.
-const ROOM_AFTER: Duration = Duration::from_millis(2);
+const FULL_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How long a receiver may stall before the transfer is aborted.
-pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(30);
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Limits the rate at which a blocking thread reads a checkpoint.
 #[derive(Debug)]
-pub(crate) struct Pace {
+pub(crate) struct RateLimiter {
     read_bytes: u64,
     began: Instant,
 }
 
-impl Pace {
+impl RateLimiter {
     pub(crate) fn new() -> Self {
         Self {
             read_bytes: 0,
@@ -41,7 +41,7 @@ impl Pace {
 
 /// Why a transfer ended early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Untaken {
+pub(crate) enum TransferError {
     /// The receiver disconnected.
     #[error("the receiver has disconnected")]
     Gone,
@@ -56,18 +56,18 @@ pub(crate) fn put<T>(
     to: &mpsc::Sender<T>,
     mut message: T,
     patience: Duration,
-) -> Result<(), Untaken> {
+) -> Result<(), TransferError> {
     let began = Instant::now();
     loop {
         message = match to.try_send(message) {
             Ok(()) => return Ok(()),
-            Err(TrySendError::Closed(_)) => return Err(Untaken::Gone),
+            Err(TrySendError::Closed(_)) => return Err(TransferError::Gone),
             Err(TrySendError::Full(_)) if began.elapsed() >= patience => {
-                return Err(Untaken::Stalled);
+                return Err(TransferError::Stalled);
             }
             Err(TrySendError::Full(back)) => back,
         };
-        thread::sleep(ROOM_AFTER);
+        thread::sleep(FULL_POLL_INTERVAL);
     }
 }
 
@@ -78,11 +78,11 @@ mod tests {
     #[test]
     fn a_slow_reader_receives_every_item() {
         let (to, mut receiver) = mpsc::channel(1);
-        let puts = thread::spawn(move || (0..20).try_for_each(|n| put(&to, n, STALLED_AFTER)));
+        let puts = thread::spawn(move || (0..20).try_for_each(|n| put(&to, n, STALL_TIMEOUT)));
         let mut taken = Vec::new();
         while let Some(number) = receiver.blocking_recv() {
             taken.push(number);
-            thread::sleep(2 * ROOM_AFTER);
+            thread::sleep(2 * FULL_POLL_INTERVAL);
         }
         assert_eq!(puts.join().unwrap(), Ok(()));
         assert_eq!(taken, (0..20).collect::<Vec<_>>());
@@ -91,10 +91,10 @@ mod tests {
     #[test]
     fn a_stalled_reader_is_distinguished_from_a_disconnected_one() {
         let (to, receiver) = mpsc::channel(1);
-        let patience = 5 * ROOM_AFTER;
+        let patience = 5 * FULL_POLL_INTERVAL;
         assert_eq!(put(&to, 1, patience), Ok(()));
-        assert_eq!(put(&to, 2, patience), Err(Untaken::Stalled));
+        assert_eq!(put(&to, 2, patience), Err(TransferError::Stalled));
         drop(receiver);
-        assert_eq!(put(&to, 3, STALLED_AFTER), Err(Untaken::Gone));
+        assert_eq!(put(&to, 3, STALL_TIMEOUT), Err(TransferError::Gone));
     }
 }

@@ -18,7 +18,7 @@ use crate::{
 const STANDARD: &[u8] = &[0x55, 0x1d];
 /// Key usage, alternative names, basic and name constraints, CRL distribution points, policies,
 /// policy mappings and constraints, extended key usage, and "inhibit any policy".
-const UNDERSTOOD: [u8; 10] = [15, 17, 19, 30, 31, 32, 33, 36, 37, 54];
+const SUPPORTED_EXTENSIONS: [u8; 10] = [15, 17, 19, 30, 31, 32, 33, 36, 37, 54];
 /// The subject and authority key identifiers, which must not be critical.
 const KEY_IDENTIFIERS: [u8; 2] = [14, 35];
 
@@ -94,9 +94,9 @@ fn extension_fault(extension: &X509Extension<'_>) -> Option<&'static str> {
     let number = extension.oid.as_bytes().strip_prefix(STANDARD);
     let is_among = |numbers: &[u8]| matches!(number, Some([it]) if numbers.contains(it));
     match extension.parsed_extension() {
-        _ if extension.critical && !is_among(&UNDERSTOOD) => Some("is critical and unsupported"),
+        _ if extension.critical && !is_among(&SUPPORTED_EXTENSIONS) => Some("is critical and unsupported"),
         ParsedExtension::ParseError { .. }
-            if is_among(&UNDERSTOOD)
+            if is_among(&SUPPORTED_EXTENSIONS)
                 || is_among(&KEY_IDENTIFIERS)
                 || extension.oid == OID_PKIX_AUTHORITY_INFO_ACCESS =>
         {
@@ -166,7 +166,7 @@ fn check_usage(certificate: &X509Certificate<'_>, usage: Usage) -> Result<(), Er
     Err(reissue(certificate, "is not valid for this purpose", &fix))
 }
 
-pub(crate) fn check_dates(certificate: &X509Certificate<'_>, time: UnixTime) -> Result<(), Error> {
+pub(crate) fn check_validity_period(certificate: &X509Certificate<'_>, time: UnixTime) -> Result<(), Error> {
     let validity = certificate.validity();
     let [not_before, not_after] = [validity.not_before, validity.not_after].map(|date| {
         let seconds = date.timestamp().try_into().unwrap_or(0);

@@ -33,7 +33,7 @@ pub(crate) struct Search<'a> {
 
 impl Search<'_> {
     pub(crate) fn verify(&self, leaf: &X509Certificate<'_>) -> Result<(), Error> {
-        certificate::check_dates(leaf, self.now)?;
+        certificate::check_validity_period(leaf, self.now)?;
         certificate::check(leaf, self.usage)?;
         for presented in [leaf].into_iter().chain(self.intermediates) {
             self.revoked.check(presented)?;
@@ -95,7 +95,7 @@ impl Search<'_> {
         let key_usage = issuer.key_usage().ok().flatten();
         // Certificates before X.509 v3 have no CA flag.
         let is_ca = issuer.is_ca() || (is_root && issuer.version() != X509Version::V3);
-        if certificate::check_dates(issuer, self.now).is_err() {
+        if certificate::check_validity_period(issuer, self.now).is_err() {
             let (from, to) = (issuer.validity().not_before, issuer.validity().not_after);
             let fault = format!("is a CA that is valid only from {from} to {to}");
             return Err(reissue(issuer, &fault, "with a current validity period"));

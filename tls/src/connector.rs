@@ -14,7 +14,7 @@ use tokio_rustls::TlsConnector;
 use crate::{
     Error, Pair, Protocol, Stream, Trust, pem,
     reloading::Reloading,
-    trust::{Anyone, LoadedTrust},
+    trust::{AcceptAnyServer, LoadedTrust},
 };
 
 /// Performs client-side handshakes.
@@ -61,7 +61,7 @@ impl Connector {
         let algorithms = builder.crypto_provider().signature_verification_algorithms;
         let verifier: Arc<dyn ServerCertVerifier> = match &self.servers {
             Some(trust) => trust.verifier(algorithms),
-            None => Arc::new(Anyone(algorithms)),
+            None => Arc::new(AcceptAnyServer(algorithms)),
         };
         let builder = builder
             .dangerous()

@@ -232,9 +232,9 @@ impl ServerCertVerifier for Verifier {
 
 /// Accepts any certificate, checking only that the peer holds its key.
 #[derive(Debug)]
-pub(crate) struct Anyone(pub(crate) WebPkiSupportedAlgorithms);
+pub(crate) struct AcceptAnyServer(pub(crate) WebPkiSupportedAlgorithms);
 
-impl ServerCertVerifier for Anyone {
+impl ServerCertVerifier for AcceptAnyServer {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

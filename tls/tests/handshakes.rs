@@ -119,7 +119,7 @@ async fn sockets() -> (TcpStream, TcpStream) {
 }
 
 /// Connects and returns each side's result. On success, the server's is the client's common name.
-async fn meet(
+async fn handshake(
     acceptor: &Acceptor,
     connector: &Connector,
     host: &str,
@@ -159,7 +159,7 @@ async fn each_side_reports_why_a_certificate_is_rejected() {
 
     let good = connector(Some(&client), &authorities);
     assert_eq!(
-        meet(&accepting, &good, "localhost").await,
+        handshake(&accepting, &good, "localhost").await,
         (Ok("alice".to_owned()), Ok(()))
     );
     for (pair, by_server, by_client) in [
@@ -175,17 +175,17 @@ async fn each_side_reports_why_a_certificate_is_rejected() {
             "does not trust the CA",
         ),
     ] {
-        let (server, client) = meet(&accepting, &connector(pair, &authorities), "localhost").await;
+        let (server, client) = handshake(&accepting, &connector(pair, &authorities), "localhost").await;
         let (server, client) = (server.unwrap_err(), client.unwrap_err());
         assert!(server.contains(by_server), "{server}");
         assert!(client.contains(by_client), "{client}");
     }
 
-    let (_, elsewhere) = meet(&accepting, &good, "127.0.0.1").await;
+    let (_, elsewhere) = handshake(&accepting, &good, "127.0.0.1").await;
     let elsewhere = elsewhere.unwrap_err();
     assert!(elsewhere.contains("not valid for name"), "{elsewhere}");
     let others = files.write("others.pem", &foreign.pem);
-    let (_, unknown) = meet(&accepting, &connector(Some(&client), &others), "localhost").await;
+    let (_, unknown) = handshake(&accepting, &connector(Some(&client), &others), "localhost").await;
     assert!(unknown.unwrap_err().contains("not signed by a trusted CA"));
 }
 
@@ -209,26 +209,26 @@ async fn revoked_and_disallowed_certificates_are_rejected() {
         ..trusting(&authorities)
     };
     let accepting = acceptor(&server, Some(list));
-    let (refused, told) = meet(&accepting, &bob, "localhost").await;
+    let (refused, told) = handshake(&accepting, &bob, "localhost").await;
     assert!(refused.unwrap_err().contains("is revoked"));
     assert!(told.unwrap_err().contains("is revoked"));
-    assert!(meet(&accepting, &alice, "localhost").await.1.is_ok());
+    assert!(handshake(&accepting, &alice, "localhost").await.1.is_ok());
 
     let only = Trust {
         common_names: vec!["alice".to_owned()],
         ..trusting(&authorities)
     };
     let accepting = acceptor(&server, Some(only));
-    let refused = meet(&accepting, &bob, "localhost").await.0.unwrap_err();
+    let refused = handshake(&accepting, &bob, "localhost").await.0.unwrap_err();
     assert_eq!(refused, "the common name `bob` is not allowed");
-    assert!(meet(&accepting, &alice, "localhost").await.1.is_ok());
+    assert!(handshake(&accepting, &alice, "localhost").await.1.is_ok());
 
     let elsewhere = Trust {
         hosts: vec!["other.example".to_owned()],
         ..trusting(&authorities)
     };
     let accepting = acceptor(&server, Some(elsewhere));
-    let refused = meet(&accepting, &alice, "localhost").await.0.unwrap_err();
+    let refused = handshake(&accepting, &alice, "localhost").await.0.unwrap_err();
     assert!(refused.contains("any of the allowed hosts"));
 }
 
@@ -246,8 +246,8 @@ async fn a_self_signed_certificate_is_accepted_if_it_is_trusted() {
     };
     let accepting = acceptor(&pair, Some(trusting(&cert)));
     let connecting = connector(Some(&pair), &cert);
-    assert!(meet(&accepting, &connecting, "localhost").await.0.is_ok());
-    let (_, elsewhere) = meet(&accepting, &connecting, "127.0.0.1").await;
+    assert!(handshake(&accepting, &connecting, "localhost").await.0.is_ok());
+    let (_, elsewhere) = handshake(&accepting, &connecting, "127.0.0.1").await;
     assert!(elsewhere.is_err());
 }
 
@@ -259,21 +259,21 @@ async fn changed_files_apply_to_the_next_connection() {
     let server = files.signed(&old, "server", |_| ());
     let accepting = acceptor(&server, Some(trusting(&authorities)));
     let connecting = connector(Some(&server), &authorities);
-    assert!(meet(&accepting, &connecting, "localhost").await.0.is_ok());
+    assert!(handshake(&accepting, &connecting, "localhost").await.0.is_ok());
 
     // Connections keep working while the files are replaced one by one.
     files.write("ca.pem", "half");
-    assert!(meet(&accepting, &connecting, "localhost").await.0.is_ok());
+    assert!(handshake(&accepting, &connecting, "localhost").await.0.is_ok());
     files.write("ca.pem", &format!("{}{}", old.pem, new.pem));
-    assert!(meet(&accepting, &connecting, "localhost").await.0.is_ok());
+    assert!(handshake(&accepting, &connecting, "localhost").await.0.is_ok());
     files.signed(&new, "server", |_| ());
-    assert!(meet(&accepting, &connecting, "localhost").await.0.is_ok());
+    assert!(handshake(&accepting, &connecting, "localhost").await.0.is_ok());
     files.write("ca.pem", &new.pem);
-    assert!(meet(&accepting, &connecting, "localhost").await.0.is_ok());
+    assert!(handshake(&accepting, &connecting, "localhost").await.0.is_ok());
 
     let stranger = files.signed(&old, "stranger", |_| ());
     let stranger = connector(Some(&stranger), &authorities);
-    assert!(meet(&accepting, &stranger, "localhost").await.0.is_err());
+    assert!(handshake(&accepting, &stranger, "localhost").await.0.is_err());
 }
 
 #[tokio::test]
@@ -293,9 +293,9 @@ async fn both_sides_enforce_their_configured_tls_versions() {
     let accepting = Acceptor::new(server, None, newest, &["x"]).unwrap();
     let servers = Servers::Trusted(trusting(&authorities));
     let connecting = Connector::new(None, servers, oldest).unwrap();
-    assert!(meet(&accepting, &connecting, "localhost").await.0.is_err());
+    assert!(handshake(&accepting, &connecting, "localhost").await.0.is_err());
     let any = Connector::new(None, Servers::Any, Protocol::default()).unwrap();
-    assert!(meet(&accepting, &any, "127.0.0.1").await.1.is_ok());
+    assert!(handshake(&accepting, &any, "127.0.0.1").await.1.is_ok());
 }
 
 #[test]
@@ -398,7 +398,7 @@ fn stock_client(
 }
 
 /// Returns the handshake kind, or `None` if the client is rejected.
-async fn visit(acceptor: &Acceptor, client: &TlsConnector) -> Option<HandshakeKind> {
+async fn handshake_kind_of(acceptor: &Acceptor, client: &TlsConnector) -> Option<HandshakeKind> {
     let (dialled, accepted) = sockets().await;
     let server = async { acceptor.accept(accepted).await?.write_all(b"x").await };
     let client = async {
@@ -427,7 +427,7 @@ async fn no_side_resumes_a_session() {
             .with_no_client_auth();
         let server = TlsAcceptor::from(Arc::new(server.with_cert_resolver(own())));
         for _ in 0..2 {
-            assert_eq!(visit(&accepting, &client).await, Some(HandshakeKind::Full));
+            assert_eq!(handshake_kind_of(&accepting, &client).await, Some(HandshakeKind::Full));
             let (dialled, accepted) = sockets().await;
             let (ours, theirs) = tokio::join!(
                 connecting.connect("localhost", dialled, "x"),
@@ -470,15 +470,15 @@ async fn a_broken_file_does_not_hold_back_a_revocation_or_a_new_ca_file() {
             presenting(der(&it.cert), &it.key),
         )
     });
-    assert!(visit(&accepting, &bob).await.is_some());
+    assert!(handshake_kind_of(&accepting, &bob).await.is_some());
     files.write("server-key.pem", "");
     fs::rename(files.write("new", REVOKED), files.0.join("crl.pem")).unwrap();
-    assert!(visit(&accepting, &bob).await.is_none());
-    assert!(visit(&accepting, &alice).await.is_some());
+    assert!(handshake_kind_of(&accepting, &bob).await.is_none());
+    assert!(handshake_kind_of(&accepting, &alice).await.is_some());
     files.write("crl.pem", "");
-    assert!(visit(&accepting, &bob).await.is_none());
+    assert!(handshake_kind_of(&accepting, &bob).await.is_none());
     files.write("ca.pem", &Authority::new("other").pem);
-    assert!(visit(&accepting, &alice).await.is_none());
+    assert!(handshake_kind_of(&accepting, &alice).await.is_none());
 }
 
 #[tokio::test]
@@ -489,7 +489,7 @@ async fn a_certificate_is_rejected_without_its_key_or_with_a_changed_byte() {
     let accepting = acceptor(&server, Some(trusting(&ca)));
     let is_accepted = async |version, certificate, key| {
         let client = stock_client(version, &ca, presenting(certificate, key));
-        visit(&accepting, &client).await.is_some()
+        handshake_kind_of(&accepting, &client).await.is_some()
     };
     let good = der(&alice.cert);
     for version in rustls::ALL_VERSIONS {
@@ -514,7 +514,7 @@ async fn clients_apply_the_same_rules_to_servers() {
     let (files, authority) = (Files::new(), Authority::new("own"));
     let ca = files.write("ca.pem", &authority.pem);
     let dial = async |pair: &Pair, ca: &Path, host| {
-        meet(&acceptor(pair, None), &connector(None, ca), host)
+        handshake(&acceptor(pair, None), &connector(None, ca), host)
             .await
             .1
     };

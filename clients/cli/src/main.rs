@@ -26,7 +26,7 @@ use crate::{
         snapshot, status, tso, unlock, users, watch,
     },
     common::{
-        failure::{Failure, UNREACHED, USAGE},
+        failure::{Failure, UNREACHABLE, USAGE},
         global::Global,
         output,
         runtime::run,
@@ -117,7 +117,7 @@ impl Call {
         let work = Box::pin(work);
         run(within(self.limit, async {
             match work.await {
-                Err(failure) if failure.code == UNREACHED => {
+                Err(failure) if failure.code == UNREACHABLE => {
                     Err(readiness::explain(failure, &self.global).await)
                 }
                 result => result,
@@ -132,7 +132,7 @@ async fn within(
 ) -> Result<u8, Failure> {
     let result = tokio::time::timeout(limit.unwrap_or(Duration::MAX), work).await;
     let late = "--command-timeout expired; a change may still take effect";
-    result.unwrap_or_else(|_| Err(Failure::new(UNREACHED, late)))
+    result.unwrap_or_else(|_| Err(Failure::new(UNREACHABLE, late)))
 }
 
 /// Prints help to stdout, and usage errors to stderr with exit code 64.
@@ -143,7 +143,7 @@ fn explain(error: &clap::Error) -> Result<u8, Failure> {
             Ok(0)
         }
         ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
-            output::complain_verbatim(&dashes::rendered(error));
+            output::report_verbatim(&dashes::rendered(error));
             Ok(USAGE)
         }
         _ => {

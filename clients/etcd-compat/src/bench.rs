@@ -55,7 +55,7 @@ struct Plan {
 }
 
 impl Plan {
-    fn goes_on(&self) -> bool {
+    fn is_running(&self) -> bool {
         Instant::now() < self.end
     }
 
@@ -176,7 +176,7 @@ async fn workload(
         for number in 0..LOGINS_BESIDE {
             let plan = plan.clone();
             running.push(tokio::task::spawn_local(async move {
-                while plan.goes_on() {
+                while plan.is_running() {
                     log_in(&plan, number).await?;
                 }
                 Ok(())
@@ -202,9 +202,9 @@ async fn workload(
         }));
     }
     tokio::time::sleep_until(plan.begin.into()).await;
-    let before = processor_time(pids);
+    let before = cpu_time(pids);
     tokio::time::sleep_until(plan.end.into()).await;
-    let used = processor_time(pids) - before;
+    let used = cpu_time(pids) - before;
     for client in running {
         client.await??;
     }
@@ -266,7 +266,7 @@ impl Measured {
 }
 
 /// The user and system CPU time of these processes so far.
-fn processor_time(pids: &[String]) -> Duration {
+fn cpu_time(pids: &[String]) -> Duration {
     /// The unit of CPU times in /proc.
     const TICKS_PER_SECOND: u64 = 100;
     let ticks = pids.iter().map(|pid| {
@@ -339,7 +339,7 @@ fn keys_of(plan: &Plan, number: usize) -> impl FnMut() -> String {
 async fn put(plan: &Plan, number: usize) -> Result<(), Failure> {
     let mut client = plan.client(number);
     let mut key = keys_of(plan, number);
-    while plan.goes_on() {
+    while plan.is_running() {
         let since = Instant::now();
         client.put(key(), VALUE, None).await?;
         plan.done(since);
@@ -348,7 +348,7 @@ async fn put(plan: &Plan, number: usize) -> Result<(), Failure> {
 }
 
 async fn login(plan: &Plan, number: usize) -> Result<(), Failure> {
-    while plan.goes_on() {
+    while plan.is_running() {
         let since = Instant::now();
         log_in(plan, number).await?;
         plan.done(since);
@@ -369,7 +369,7 @@ async fn get(plan: &Plan, number: usize) -> Result<(), Failure> {
     if plan.keys == 0 {
         client.put(key(), VALUE, None).await?;
     }
-    while plan.goes_on() {
+    while plan.is_running() {
         let since = Instant::now();
         client.get(key(), None).await?;
         plan.done(since);
@@ -379,7 +379,7 @@ async fn get(plan: &Plan, number: usize) -> Result<(), Failure> {
 
 async fn lock(plan: &Plan, number: usize, lease: i64, name: String) -> Result<(), Failure> {
     let mut client = plan.client(number);
-    while plan.goes_on() {
+    while plan.is_running() {
         let since = Instant::now();
         let options = LockOptions::new().with_lease(lease);
         let held = client.lock(name.as_str(), Some(options)).await?;
@@ -392,7 +392,7 @@ async fn lock(plan: &Plan, number: usize, lease: i64, name: String) -> Result<()
 async fn campaign(plan: &Plan, number: usize, lease: i64) -> Result<(), Failure> {
     let mut client = plan.client(number);
     let name = format!("{}/{number}", plan.name);
-    while plan.goes_on() {
+    while plan.is_running() {
         let since = Instant::now();
         let won = client.campaign(name.as_str(), "value", lease).await?;
         let leader = won.leader().ok_or("no leader key")?.clone();
@@ -406,7 +406,7 @@ async fn campaign(plan: &Plan, number: usize, lease: i64) -> Result<(), Failure>
 async fn keep_alive(plan: &Plan, number: usize, lease: i64) -> Result<(), Failure> {
     let mut client = plan.client(number);
     let (mut keeper, mut answers) = client.lease_keep_alive(lease).await?;
-    while plan.goes_on() {
+    while plan.is_running() {
         let since = Instant::now();
         keeper.keep_alive().await?;
         let kept = answers.message().await?.ok_or("the stream has ended")?;
@@ -428,7 +428,7 @@ async fn watch(plan: &Plan, number: usize) -> Result<(), Failure> {
         .watch(key.as_str(), Some(WatchOptions::new()))
         .await?;
     stream.message().await?.ok_or("the stream has ended")?;
-    while plan.goes_on() {
+    while plan.is_running() {
         let since = Instant::now();
         let (put, event) = tokio::join!(client.put(key.as_str(), VALUE, None), async {
             let event = stream.message().await;

@@ -16,7 +16,7 @@ use crate::access::Access;
 type Checked = Result<(), Box<dyn Error>>;
 
 /// Only a hung call takes this long.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Calls {
     access: Access,
@@ -34,17 +34,17 @@ pub async fn run(endpoints: &[String], access: Access, may_refuse: &[String]) ->
         made: Vec::new(),
         refused: Vec::new(),
     };
-    timeout(PATIENCE, calls.kv()).await??;
-    timeout(PATIENCE, calls.txn()).await??;
-    timeout(PATIENCE, calls.watch()).await??;
-    timeout(PATIENCE, calls.lease()).await??;
-    timeout(PATIENCE, calls.lock()).await??;
-    timeout(PATIENCE, calls.election()).await??;
-    timeout(PATIENCE, calls.compact()).await??;
-    timeout(PATIENCE, calls.maintenance()).await??;
-    timeout(PATIENCE, calls.move_leader(endpoints)).await??;
-    timeout(PATIENCE, calls.cluster()).await??;
-    timeout(PATIENCE, calls.auth(endpoints)).await??;
+    timeout(TIMEOUT, calls.kv()).await??;
+    timeout(TIMEOUT, calls.txn()).await??;
+    timeout(TIMEOUT, calls.watch()).await??;
+    timeout(TIMEOUT, calls.lease()).await??;
+    timeout(TIMEOUT, calls.lock()).await??;
+    timeout(TIMEOUT, calls.election()).await??;
+    timeout(TIMEOUT, calls.compact()).await??;
+    timeout(TIMEOUT, calls.maintenance()).await??;
+    timeout(TIMEOUT, calls.move_leader(endpoints)).await??;
+    timeout(TIMEOUT, calls.cluster()).await??;
+    timeout(TIMEOUT, calls.auth(endpoints)).await??;
     calls.endpoints(endpoints).await?;
     println!(
         "{} calls, {} of them refused",
@@ -70,7 +70,7 @@ fn check(holds: bool, what: &str) -> Checked {
 }
 
 /// Whether a gRPC code means a deliberate rejection rather than a failure.
-fn says_no(code: i32) -> bool {
+fn is_rejection(code: i32) -> bool {
     const INVALID_ARGUMENT: i32 = 3;
     const NOT_FOUND: i32 = 5;
     const FAILED_PRECONDITION: i32 = 9;
@@ -98,7 +98,7 @@ impl Calls {
         self.made.push(name);
         match result {
             Ok(value) => Ok(Some(value)),
-            Err(etcd_client::Error::GRpcStatus(status)) if says_no(status.code() as i32) => {
+            Err(etcd_client::Error::GRpcStatus(status)) if is_rejection(status.code() as i32) => {
                 self.refused.push((name, status.message().to_owned()));
                 Ok(None)
             }
@@ -545,7 +545,7 @@ impl Calls {
             .options()?
             .with_require_leader(true)
             .with_keep_alive(Duration::from_secs(10), Duration::from_secs(10))
-            .with_timeout(PATIENCE);
+            .with_timeout(TIMEOUT);
         let mut client = Client::connect(&endpoints[..1], Some(required)).await?;
         for endpoint in endpoints {
             client.add_endpoint(endpoint).await?;

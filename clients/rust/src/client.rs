@@ -22,7 +22,7 @@ use crate::{
     queue::admin::Queues,
     resume::{Resumed, resume},
     session::{Session, SessionOptions, credentials::Credentials, events::Events},
-    transport::{ANSWER_BYTES_MAX, ATTEMPT_TIMEOUT, LIST_TIMEOUT, PATIENCE, Transport, pages},
+    transport::{RESPONSE_BYTES_MAX, ATTEMPT_TIMEOUT, LIST_TIMEOUT, CALL_TIMEOUT, Transport, pages},
 };
 
 /// A client for one cluster. Cheap to clone: clones share their connections.
@@ -199,7 +199,7 @@ impl Client {
             let request = v1::LeaderRequest { name: name.clone() };
             async move { ElectionClient::new(line).leader(request).await }
         };
-        let answer = self.transport.read(PATIENCE, ATTEMPT_TIMEOUT, call).await?;
+        let answer = self.transport.read(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call).await?;
         Ok(answer.leader)
     }
 
@@ -275,10 +275,10 @@ impl Client {
         };
         let answer = if token.is_some() {
             self.transport
-                .repeat(PATIENCE, ATTEMPT_TIMEOUT, call)
+                .repeat(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call)
                 .await?
         } else {
-            self.transport.once(PATIENCE, call).await?
+            self.transport.once(CALL_TIMEOUT, call).await?
         };
         answer.released.ok_or_else(|| incomplete("released"))
     }
@@ -293,7 +293,7 @@ impl Client {
             let request = request.clone();
             async move { LockClient::new(line).check(request).await }
         };
-        let answer = self.transport.read(PATIENCE, ATTEMPT_TIMEOUT, call).await?;
+        let answer = self.transport.read(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call).await?;
         Ok(answer.held)
     }
 
@@ -304,10 +304,10 @@ impl Client {
             let request = v1::ListSessionsRequest { limit: 0, after };
             let call = |line| async move {
                 let mut client =
-                    SessionClient::new(line).max_decoding_message_size(ANSWER_BYTES_MAX);
+                    SessionClient::new(line).max_decoding_message_size(RESPONSE_BYTES_MAX);
                 client.list(request).await
             };
-            let page = self.transport.read(PATIENCE, LIST_TIMEOUT, call).await?;
+            let page = self.transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await?;
             Ok((page.sessions, page.more))
         };
         pages::all(|session: &SessionInfo| session.session_id, page).await
@@ -324,7 +324,7 @@ impl Client {
             let request = v1::CompactRequest { revision };
             ClusterClient::new(line).compact(request).await
         };
-        let compacted = self.transport.repeat(PATIENCE, ATTEMPT_TIMEOUT, call).await;
+        let compacted = self.transport.repeat(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call).await;
         match compacted {
             Err(Error::Server { reason, .. }) if reason == "REVISION_COMPACTED" => Ok(()),
             compacted => compacted.map(drop),
@@ -337,7 +337,7 @@ impl Client {
             let request = v1::DisarmRequest {};
             ClusterClient::new(line).disarm(request).await
         };
-        let disarmed = self.transport.repeat(PATIENCE, ATTEMPT_TIMEOUT, call).await;
+        let disarmed = self.transport.repeat(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call).await;
         disarmed.map(drop)
     }
 
@@ -349,7 +349,7 @@ impl Client {
             let request = v1::AcceptClocksRequest {};
             ClusterClient::new(line).accept_clocks(request).await
         };
-        let accepted = self.transport.repeat(PATIENCE, ATTEMPT_TIMEOUT, call).await;
+        let accepted = self.transport.repeat(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call).await;
         accepted.map(|accepted| accepted.date_ms)
     }
 
@@ -396,11 +396,11 @@ impl Client {
             let request = request.clone();
             async move {
                 let mut client =
-                    ElectionClient::new(line).max_decoding_message_size(ANSWER_BYTES_MAX);
+                    ElectionClient::new(line).max_decoding_message_size(RESPONSE_BYTES_MAX);
                 client.list(request).await
             }
         };
-        self.transport.read(PATIENCE, LIST_TIMEOUT, call).await
+        self.transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await
     }
 
     async fn list_locks(
@@ -416,10 +416,10 @@ impl Client {
         let call = |line| {
             let request = request.clone();
             async move {
-                let mut client = LockClient::new(line).max_decoding_message_size(ANSWER_BYTES_MAX);
+                let mut client = LockClient::new(line).max_decoding_message_size(RESPONSE_BYTES_MAX);
                 client.list(request).await
             }
         };
-        self.transport.read(PATIENCE, LIST_TIMEOUT, call).await
+        self.transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await
     }
 }

@@ -30,7 +30,7 @@ use self::keys::{KeyRange, KeyValue};
 use crate::{
     error::{Error, incomplete},
     transport::{
-        ANSWER_BYTES_MAX, PATIENCE, READ_TIMEOUT, Transport, answers,
+        RESPONSE_BYTES_MAX, CALL_TIMEOUT, READ_TIMEOUT, Transport, answers,
         idle_timeout::{Line, sign_of_life},
     },
 };
@@ -206,11 +206,11 @@ impl Kv {
         let call = |line| {
             let request = request.clone();
             async move {
-                let mut keys = KeysClient::new(line).max_decoding_message_size(ANSWER_BYTES_MAX);
+                let mut keys = KeysClient::new(line).max_decoding_message_size(RESPONSE_BYTES_MAX);
                 keys.write(request).await
             }
         };
-        Ok(self.transport.once(PATIENCE, call).await?.written)
+        Ok(self.transport.once(CALL_TIMEOUT, call).await?.written)
     }
 
     /// Reads keys. Linearizable, unless [`Get::serializable`] is set.
@@ -224,16 +224,16 @@ impl Kv {
             let call = |line: Line| {
                 let request = request.clone();
                 let mut read = client(line.clone());
-                while_it_serves(line, async move { read.range(request).await })
+                while_server_alive(line, async move { read.range(request).await })
             };
-            let answer = self.transport.read(PATIENCE, PATIENCE, call).await?;
+            let answer = self.transport.read(CALL_TIMEOUT, CALL_TIMEOUT, call).await?;
             return Ok(answer.into());
         }
         let call = |line| {
             let request = request.clone();
             async move { client(line).range(request).await }
         };
-        let answer = self.transport.read(PATIENCE, READ_TIMEOUT, call).await?;
+        let answer = self.transport.read(CALL_TIMEOUT, READ_TIMEOUT, call).await?;
         Ok(answer.into())
     }
 
@@ -254,7 +254,7 @@ impl Kv {
             let request = request.clone();
             async move { client(line).put(request).await }
         };
-        Ok(self.transport.once(PATIENCE, call).await?.into())
+        Ok(self.transport.once(CALL_TIMEOUT, call).await?.into())
     }
 
     /// Deletes keys. Succeeds even if none match.
@@ -273,7 +273,7 @@ impl Kv {
             let request = request.clone();
             async move { client(line).delete_range(request).await }
         };
-        Ok(self.transport.once(PATIENCE, call).await?.into())
+        Ok(self.transport.once(CALL_TIMEOUT, call).await?.into())
     }
 
     /// Checks the conditions, and runs the operations of the matching branch atomically: all at one
@@ -294,16 +294,16 @@ impl Kv {
             let call = |line: Line| {
                 let request = request.clone();
                 let mut read = client(line.clone());
-                while_it_serves(line, async move { read.txn(request).await })
+                while_server_alive(line, async move { read.txn(request).await })
             };
-            let answer = self.transport.read(PATIENCE, PATIENCE, call).await?;
+            let answer = self.transport.read(CALL_TIMEOUT, CALL_TIMEOUT, call).await?;
             return Ok(answer.into());
         }
         let call = |line| {
             let request = request.clone();
             async move { client(line).txn(request).await }
         };
-        Ok(self.transport.once(PATIENCE, call).await?.into())
+        Ok(self.transport.once(CALL_TIMEOUT, call).await?.into())
     }
 
     /// Compacts history below a revision; current keys are kept. With `physical`, the call waits
@@ -316,18 +316,18 @@ impl Kv {
         let request = pb::CompactionRequest { revision, physical };
         let call = |line: Line| {
             let mut kv = client(line.clone());
-            while_it_serves(line, async move { kv.compact(request).await })
+            while_server_alive(line, async move { kv.compact(request).await })
         };
         let is_done = |error: &Error| matches!(error, Error::Compacted { .. });
         self.transport
-            .complete(PATIENCE, PATIENCE, is_done, call)
+            .complete(CALL_TIMEOUT, CALL_TIMEOUT, is_done, call)
             .await
     }
 }
 
 /// Awaits a slow call for as long as its server is alive. While the server is silent, this probes
 /// it with small reads, whose responses count as activity. The call fails if they get none.
-async fn while_it_serves<T>(
+async fn while_server_alive<T>(
     line: Line,
     call: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Status> {
@@ -363,7 +363,7 @@ pub(crate) async fn revision_reached(line: Line, key: Bytes) -> Result<Option<i6
 }
 
 fn client(line: Line) -> KvClient<Line> {
-    KvClient::new(line).max_decoding_message_size(ANSWER_BYTES_MAX)
+    KvClient::new(line).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }
 
 impl Get {

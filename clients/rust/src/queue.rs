@@ -28,7 +28,7 @@ use crate::{
     error::Error,
     session::{
         Session,
-        numbered::{self, ask, long_poll, repeat, until_answered, wait_ms},
+        numbered::{self, ask, long_poll, repeat, retry_until_response, wait_ms},
         renewals::Renewable as _,
     },
     transport::{
@@ -358,7 +358,7 @@ impl Take {
             let left = self.wait.map(|wait| wait.saturating_sub(started.elapsed()));
             pending.attempt(self.wait, left)
         };
-        let taken = until_answered(core, pending.request, attempt).await;
+        let taken = retry_until_response(core, pending.request, attempt).await;
         pending.is_over = true;
         let taken = taken?;
         // After a suspend, the response may contain jobs that have since been reassigned.
@@ -433,7 +433,7 @@ async fn withdraw(take: &PendingTake) -> Result<(), Error> {
     let core = take.queue.session.core();
     repeat(core, || numbered::withdraw(core, take.request)).await?;
     let again = || take.attempt(Some(Duration::ZERO), Some(Duration::ZERO));
-    match until_answered(core, take.request, again).await {
+    match retry_until_response(core, take.request, again).await {
         Ok(taken) => {
             let claims = claims(&take.queue, taken);
             let finish = Finish {

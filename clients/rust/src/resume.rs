@@ -25,7 +25,7 @@ use crate::{
         requests::{Granted, Requests},
     },
     session_state::SessionState,
-    transport::{ATTEMPT_TIMEOUT, PATIENCE},
+    transport::{ATTEMPT_TIMEOUT, CALL_TIMEOUT},
 };
 
 /// A resumed session, with its locks and elections; see [`Client::resume`].
@@ -147,7 +147,7 @@ pub(crate) async fn resume(
     wanted.iter().for_each(|request| requests.resume(*request));
     let ttl = Duration::from_millis(attached.ttl_ms);
     let session = Session::start(client, credentials.clone(), ttl, state, requests);
-    Ok(take_up(session, attached, wanted))
+    Ok(adopt_grants(session, attached, wanted))
 }
 
 async fn attach(
@@ -160,7 +160,7 @@ async fn attach(
     };
     client
         .transport
-        .repeat(PATIENCE, ATTEMPT_TIMEOUT, call)
+        .repeat(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call)
         .await
 }
 
@@ -179,7 +179,7 @@ async fn confirm(
         sent = clock::now();
         request
     };
-    let renewed = client.transport.repeat_call(PATIENCE, attempt).await?;
+    let renewed = client.transport.retry_call(CALL_TIMEOUT, attempt).await?;
     if renewed.ttl_ms == 0 {
         return Err(incomplete("ttl_ms"));
     }
@@ -189,7 +189,7 @@ async fn confirm(
 
 /// Creates guards for the held grants and requests for the waits. A request in `wanted` that is no
 /// longer queued has completed (a grant would be among the held ones), so its ID is retired.
-fn take_up(session: Session, attached: AttachSessionResponse, mut wanted: Vec<u64>) -> Resumed {
+fn adopt_grants(session: Session, attached: AttachSessionResponse, mut wanted: Vec<u64>) -> Resumed {
     let revision = attached.header.map_or(u64::MAX, |header| header.revision);
     let mut resumed = Resumed {
         session,

@@ -42,7 +42,7 @@ use crate::{
     },
     queue::Queue,
     session_state::{LossReason, SessionState, Status},
-    transport::{Failed, PATIENCE, Transport},
+    transport::{Failed, CALL_TIMEOUT, Transport},
 };
 
 /// Options for opening a session.
@@ -94,7 +94,7 @@ pub(crate) struct Core {
     credentials: Credentials,
     transport: Arc<Transport>,
     events: Arc<Events>,
-    life: Mutex<Life>,
+    life: Mutex<SessionInner>,
     status: watch::Sender<Status>,
     /// Wakes tasks that wait for the loss of the session or of a grant.
     losses: Notify,
@@ -107,7 +107,7 @@ pub(crate) struct Core {
 }
 
 #[derive(Debug)]
-struct Life {
+struct SessionInner {
     state: SessionState,
     requests: Requests,
     grants: Grants,
@@ -115,7 +115,7 @@ struct Life {
     leaving: BTreeMap<Contended, usize>,
 }
 
-impl Life {
+impl SessionInner {
     fn end_request(&mut self, request: u64) {
         self.requests.end(request);
         if self.requests.is_idle() {
@@ -140,7 +140,7 @@ impl Session {
     /// cluster deduplicates them. If no server responds within half the TTL, the session may be
     /// close to expiry; later attempts then open a new one, and the first expires unrenewed.
     pub(crate) async fn open(client: &Client, options: SessionOptions) -> Result<Session, Error> {
-        let give_up = Instant::now() + PATIENCE;
+        let give_up = Instant::now() + CALL_TIMEOUT;
         loop {
             let left = give_up.saturating_duration_since(Instant::now());
             let patience = left.min(options.ttl / 2);
@@ -175,7 +175,7 @@ impl Session {
         let sent = clock::now();
         let opening = client
             .transport
-            .repeat_call(patience, || request.clone())
+            .retry_call(patience, || request.clone())
             .await;
         let opened = opening?;
         if opened.session_id == 0 || opened.ttl_ms == 0 {
@@ -211,7 +211,7 @@ impl Session {
             credentials,
             transport: Arc::clone(&client.transport),
             events: Arc::clone(&client.events),
-            life: Mutex::new(Life {
+            life: Mutex::new(SessionInner {
                 state,
                 requests,
                 grants: Grants::default(),
@@ -416,7 +416,7 @@ impl Core {
     pub(crate) async fn takes_withdrawn(&self) {
         let mut dropped = self.dropped_takes.subscribe();
         let none = async { dropped.wait_for(|dropped| *dropped == 0).await.is_ok() };
-        timeout(PATIENCE, none).await.ok();
+        timeout(CALL_TIMEOUT, none).await.ok();
     }
 
     pub(crate) fn grant_lost(&self, token: u64, reason: LossReason) {
@@ -477,7 +477,7 @@ impl Core {
             session_id: self.id,
             attachment: self.attachment,
         };
-        match self.transport.repeat_call(PATIENCE, || request).await {
+        match self.transport.retry_call(CALL_TIMEOUT, || request).await {
             // The session lives on: another process has attached to it.
             Err(error @ Error::SessionLost(LossReason::Superseded)) => Err(error),
             Ok(_) | Err(Error::SessionLost(_)) => Ok(()),
@@ -485,7 +485,7 @@ impl Core {
         }
     }
 
-    fn life(&self) -> MutexGuard<'_, Life> {
+    fn life(&self) -> MutexGuard<'_, SessionInner> {
         self.life
             .lock()
             .expect("the session mutex is not poisoned")

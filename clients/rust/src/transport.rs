@@ -43,7 +43,7 @@ use crate::{
 };
 
 /// How long a call outside a session is retried. Longer than a leader election takes.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for lists, which may be slower than other calls.
 pub(crate) const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for one attempt of an ordinary call, after which another server is tried.
@@ -51,7 +51,7 @@ pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The attempt timeout for key reads and lease calls, some of which are slower.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum response size; lists can be long.
-pub(crate) const ANSWER_BYTES_MAX: usize = 256 << 20;
+pub(crate) const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// The minimum interval between leader searches.
 const SEARCH_PAUSE: Duration = Duration::from_secs(1);
 
@@ -233,8 +233,8 @@ impl Transport {
     }
 
     /// The server for a hedged attempt while the `silent` ones have not responded.
-    pub(crate) fn beside(&self, silent: &[usize]) -> usize {
-        self.servers().routes.beside(silent, clock::now())
+    pub(crate) fn hedge_server(&self, silent: &[usize]) -> usize {
+        self.servers().routes.hedge_server(silent, clock::now())
     }
 
     /// Records that a later attempt at another server won. Fails over if `index` is current.
@@ -291,12 +291,12 @@ impl Transport {
 
     /// Retries an idempotent session call until a server responds or `patience` elapses. `request`
     /// builds the request for each attempt.
-    pub(crate) async fn repeat_call<C: Call<Answer: Answer>>(
+    pub(crate) async fn retry_call<C: Call<Answer: Answer>>(
         self: &Arc<Self>,
         patience: Duration,
         mut request: impl FnMut() -> C,
     ) -> Result<C::Answer, Error> {
-        self.until_answered(patience, || self.call(ATTEMPT_TIMEOUT, request()))
+        self.retry_until_response(patience, || self.call(ATTEMPT_TIMEOUT, request()))
             .await
     }
 
@@ -369,7 +369,7 @@ impl Transport {
             }
             attempted
         };
-        match self.until_answered(patience, attempt).await {
+        match self.retry_until_response(patience, attempt).await {
             Err(error) if may_be_done.load(Ordering::Relaxed) && is_done(&error) => Ok(()),
             completed => completed.map(drop),
         }
@@ -385,7 +385,7 @@ impl Transport {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        self.until_answered(patience, || self.attempt(limit, &call))
+        self.retry_until_response(patience, || self.attempt(limit, &call))
             .await
     }
 
@@ -418,7 +418,7 @@ impl Transport {
         }
     }
 
-    async fn until_answered<T, F>(
+    async fn retry_until_response<T, F>(
         &self,
         patience: Duration,
         mut attempt: impl FnMut() -> F,

@@ -25,7 +25,7 @@ async fn session(servers: &Servers, ttl: Duration) -> Session {
     client.session(options).await.unwrap()
 }
 
-async fn patient_session(servers: &Servers) -> Session {
+async fn long_lived_session(servers: &Servers) -> Session {
     session(servers, Duration::from_secs(60)).await
 }
 
@@ -33,7 +33,7 @@ async fn patient_session(servers: &Servers) -> Session {
 async fn the_client_follows_a_change_of_leader() {
     let servers = Servers::start(3).await;
     servers.lead(2);
-    let session = patient_session(&servers).await;
+    let session = long_lived_session(&servers).await;
     let guard = session.lock("a").await.unwrap();
     assert_eq!(guard.token(), servers.holder("a").unwrap().token);
     servers.lead(1);
@@ -49,11 +49,11 @@ async fn the_client_follows_a_change_of_leader() {
 #[tokio::test]
 async fn a_request_whose_response_was_lost_is_retried_and_runs_once() {
     let servers = Servers::start(2).await;
-    let session = patient_session(&servers).await;
-    servers.inject(Fault::LoseAnswer);
+    let session = long_lived_session(&servers).await;
+    servers.inject(Fault::LoseResponse);
     let guard = session.lock("a").await.unwrap();
     assert_eq!(servers.grants(), 1);
-    servers.inject(Fault::LoseAnswer);
+    servers.inject(Fault::LoseResponse);
     guard.release().await.unwrap();
     assert!(servers.holder("a").is_none());
 }
@@ -61,7 +61,7 @@ async fn a_request_whose_response_was_lost_is_retried_and_runs_once() {
 #[tokio::test]
 async fn the_client_switches_away_from_a_hanging_server() {
     let servers = Servers::start(2).await;
-    let session = patient_session(&servers).await;
+    let session = long_lived_session(&servers).await;
     servers.hang(0);
     servers.lead(1);
     let acquired = timeout(LONG, session.lock("a").try_now().into_future()).await;
@@ -71,8 +71,8 @@ async fn the_client_switches_away_from_a_hanging_server() {
 #[tokio::test]
 async fn dropped_waits_guards_and_sessions_are_released_on_the_server() {
     let servers = Servers::start(1).await;
-    let holder = patient_session(&servers).await;
-    let waiter = patient_session(&servers).await;
+    let holder = long_lived_session(&servers).await;
+    let waiter = long_lived_session(&servers).await;
     let guard = holder.lock("a").await.unwrap();
     let waiting = waiter.lock("a").into_future();
     assert!(timeout(Duration::from_millis(200), waiting).await.is_err());
@@ -88,7 +88,7 @@ async fn dropped_waits_guards_and_sessions_are_released_on_the_server() {
 #[tokio::test]
 async fn a_session_can_reacquire_a_lock_right_after_dropping_its_guard() {
     let servers = Servers::start(1).await;
-    let session = patient_session(&servers).await;
+    let session = long_lived_session(&servers).await;
     for _ in 0..3 {
         drop(session.lock("a").try_now().await.unwrap());
     }
@@ -101,7 +101,7 @@ async fn a_session_can_reacquire_a_lock_right_after_dropping_its_guard() {
 async fn a_guard_outlives_its_session_handle() {
     let servers = Servers::start(1).await;
     let guard = {
-        let session = patient_session(&servers).await;
+        let session = long_lived_session(&servers).await;
         session.lock("a").await.unwrap()
     };
     assert_eq!(guard.session().status(), Status::Active);
@@ -112,7 +112,7 @@ async fn a_guard_outlives_its_session_handle() {
 #[tokio::test]
 async fn each_lock_failure_has_its_own_error() {
     let servers = Servers::start(1).await;
-    let session = patient_session(&servers).await;
+    let session = long_lived_session(&servers).await;
     let guard = session.lock("a").owner("x").await.unwrap();
     let other = session.lock("a").owner("y");
     assert!(matches!(
@@ -131,7 +131,7 @@ async fn each_lock_failure_has_its_own_error() {
 #[tokio::test]
 async fn a_forced_release_reaches_the_guard_with_its_reason() {
     let servers = Servers::start(1).await;
-    let session = patient_session(&servers).await;
+    let session = long_lived_session(&servers).await;
     let guard = session.lock("a").await.unwrap();
     servers
         .until(|state| state.sessions.values().all(Option::is_some))
@@ -156,7 +156,7 @@ async fn a_forced_release_reaches_the_guard_with_its_reason() {
 #[tokio::test]
 async fn a_forced_release_is_retried_on_the_leader_if_it_was_not_applied() {
     let servers = Servers::start(2).await;
-    let session = patient_session(&servers).await;
+    let session = long_lived_session(&servers).await;
     let _guard = session.lock("a").await.unwrap();
     // The new client's first endpoint is not the leader.
     servers.lead(1);
@@ -193,7 +193,7 @@ async fn a_session_that_cannot_be_renewed_becomes_suspect_and_is_lost_for_good()
 #[tokio::test]
 async fn a_lock_wait_times_out_even_if_the_server_hangs() {
     let servers = Servers::start(1).await;
-    let session = patient_session(&servers).await;
+    let session = long_lived_session(&servers).await;
     servers.hang(0);
     let wait = session.lock("a").wait(Duration::from_millis(100));
     let ended = timeout(LONG, wait.into_future()).await.unwrap();

@@ -18,7 +18,7 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 /// A timeout that only a hang exceeds.
 const LONG: Duration = Duration::from_secs(20);
 /// Longer than an observer spends searching for a responsive server.
-const BEYOND_PATIENCE: Duration = Duration::from_millis(5_500);
+const BEYOND_SEARCH_TIMEOUT: Duration = Duration::from_millis(5_500);
 
 fn client(servers: &Servers) -> Client {
     Client::connect(servers.addresses()).unwrap()
@@ -52,7 +52,7 @@ async fn an_idle_observer_survives_a_broken_stream() {
         let observed = observer.next().await;
         (observer, observed)
     });
-    sleep(BEYOND_PATIENCE).await;
+    sleep(BEYOND_SEARCH_TIMEOUT).await;
     servers.end_observers(0, &Status::unavailable("connection reset"));
     servers
         .until(|state| state.elections.observed.len() == 2)

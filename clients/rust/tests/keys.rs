@@ -144,7 +144,7 @@ async fn a_watch_switches_away_from_a_silent_server() {
 #[tokio::test]
 async fn a_watch_without_events_stays_on_its_server() {
     let (talkative, terse) = (Servers::start(2).await, Servers::start(2).await);
-    terse.state().is_terse = true;
+    terse.state().withholds_progress = true;
     let (talkative_client, terse_client) = (client(&talkative), client(&terse));
     let begun = tokio::join!(
         talkative_client.watch(Watch::new("k")),
@@ -167,7 +167,7 @@ async fn a_watch_without_events_stays_on_its_server() {
 #[tokio::test]
 async fn an_idle_watch_switches_away_from_a_hanging_server() {
     let servers = Servers::start(2).await;
-    servers.state().is_terse = true;
+    servers.state().withholds_progress = true;
     let mut watching = client(&servers).watch(Watch::new("k")).await.unwrap();
     servers.hang(0);
     servers.mute(&[0]);
@@ -181,7 +181,7 @@ async fn an_idle_watch_switches_away_from_a_hanging_server() {
 #[tokio::test]
 async fn a_slow_range_read_succeeds_while_the_server_is_responsive() {
     let servers = Servers::start(1).await;
-    servers.state().range_takes = Duration::from_secs(7);
+    servers.state().range_delay = Duration::from_secs(7);
     let kv = client(&servers).kv();
     let read = kv.get(KeyRange::prefix("a"));
     timeout(LONG, read).await.unwrap().unwrap();

@@ -6,7 +6,7 @@ use conclave_proto::internal::{
     RolePermission, UserRole, change_auth::Change, permission,
 };
 
-use super::{Auth, Kind, ROOT, Rights, Role, User, spans::Spans};
+use super::{Auth, Kind, ROOT, EffectivePermissions, Role, User, spans::Spans};
 
 /// Why a change to users or roles was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -91,7 +91,7 @@ impl Auth {
             password_hash,
             roles: Default::default(),
             password_revision: self.revision,
-            rights: Rights::default(),
+            rights: EffectivePermissions::default(),
         };
         self.users.insert(name, user);
         Ok(())
@@ -125,7 +125,7 @@ impl Auth {
         }
         if of.roles.insert(role) {
             self.revision += 1;
-            self.renew_rights(&user);
+            self.recompute_permissions(&user);
         }
         Ok(())
     }
@@ -139,7 +139,7 @@ impl Auth {
             return Err(Refusal::RoleNotGranted);
         }
         self.revision += 1;
-        self.renew_rights(user);
+        self.recompute_permissions(user);
         Ok(())
     }
 
@@ -165,7 +165,7 @@ impl Auth {
             if let Some(user) = self.users.get_mut(&user) {
                 user.roles.remove(name);
             }
-            self.renew_rights(&user);
+            self.recompute_permissions(&user);
         }
         Ok(())
     }
@@ -180,7 +180,7 @@ impl Auth {
         let of = self.roles.get_mut(&role).ok_or(Refusal::RoleNotFound)?;
         of.permissions.insert((key, end), kind_of(kind));
         self.revision += 1;
-        self.renew_rights_of(&role);
+        self.recompute_permissions_of(&role);
         Ok(())
     }
 
@@ -192,7 +192,7 @@ impl Auth {
         let removed = of.permissions.remove(&range);
         removed.ok_or(Refusal::PermissionNotGranted)?;
         self.revision += 1;
-        self.renew_rights_of(&grant.role);
+        self.recompute_permissions_of(&grant.role);
         Ok(())
     }
 
@@ -202,13 +202,13 @@ impl Auth {
         users.map(|(name, _)| name.clone()).collect()
     }
 
-    fn renew_rights_of(&mut self, role: &str) {
+    fn recompute_permissions_of(&mut self, role: &str) {
         for user in self.users_of(role) {
-            self.renew_rights(&user);
+            self.recompute_permissions(&user);
         }
     }
 
-    fn renew_rights(&mut self, name: &str) {
+    fn recompute_permissions(&mut self, name: &str) {
         let Some(user) = self.users.get_mut(name) else {
             return;
         };
@@ -218,7 +218,7 @@ impl Auth {
             let permitted = all.iter().filter(|(_, kind)| **kind != other);
             Spans::union(permitted.map(|((key, end), _)| (key, end)))
         };
-        user.rights = Rights {
+        user.rights = EffectivePermissions {
             is_root: user.roles.contains(ROOT),
             reads: spans(Kind::Write),
             writes: spans(Kind::Read),
@@ -273,10 +273,10 @@ impl Auth {
             password_hash,
             roles: roles.into_iter().collect(),
             password_revision,
-            rights: Rights::default(),
+            rights: EffectivePermissions::default(),
         };
         self.users.insert(name.clone(), user);
-        self.renew_rights(&name);
+        self.recompute_permissions(&name);
     }
 
     pub(crate) fn restore_role(&mut self, role: CheckpointRole) {

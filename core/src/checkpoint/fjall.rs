@@ -54,12 +54,12 @@ impl fmt::Debug for Shared {
 }
 
 /// A guard that prevents removal of the checkpoint.
-struct Reading<'a> {
+struct ReadGuard<'a> {
     store: &'a FjallCheckpoints,
     slot: Slot,
 }
 
-impl Drop for Reading<'_> {
+impl Drop for ReadGuard<'_> {
     /// The last reader closes the database, under the lock so that nothing reopens it meanwhile.
     fn drop(&mut self) {
         let mut read = self.store.being_read();
@@ -77,7 +77,7 @@ impl Drop for Reading<'_> {
 pub struct OpenCheckpoint<'a> {
     // Dropped before the reader that may close the database.
     records: Keyspace,
-    reading: Reading<'a>,
+    reading: ReadGuard<'a>,
 }
 
 impl fmt::Debug for OpenCheckpoint<'_> {
@@ -141,7 +141,7 @@ impl FjallCheckpoints {
         };
         shared.readings += 1;
         let records = shared.records.clone();
-        let reading = Reading { store: self, slot };
+        let reading = ReadGuard { store: self, slot };
         Ok(OpenCheckpoint { records, reading })
     }
 

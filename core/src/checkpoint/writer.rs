@@ -19,7 +19,7 @@ use super::{CheckpointStore, Invalid, Part, ReadError, Slot, read, records, veri
 use crate::{ids::Index, limits, machine::Machine, state::State};
 
 /// How often the thread checks for shutdown while waiting for records.
-const GIVEN_UP_EVERY: Duration = Duration::from_millis(50);
+const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Accepts another member's checkpoint records, in order and in batches. Dropping it ends the
 /// transfer; the manifest shows whether the checkpoint is complete.
@@ -29,18 +29,18 @@ pub type Sink = SyncSender<Vec<Bytes>>;
 #[derive(Debug)]
 pub struct Writer<M: Machine> {
     /// `None` once shutdown has begun.
-    orders: Option<Sender<Order>>,
+    orders: Option<Sender<Task>>,
     /// Accepts the parts of the checkpoint in progress.
     parts: Option<Sender<Part>>,
     /// The number of queued parts.
     waiting: Arc<AtomicUsize>,
     results: Receiver<Result<Done<M>, WriteError>>,
-    is_given_up: Arc<AtomicBool>,
+    is_aborted: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 #[derive(Debug)]
-enum Order {
+enum Task {
     /// Write a checkpoint. `newest` is the newest valid one so far.
     Write {
         at: Index,
@@ -74,8 +74,8 @@ impl<M: Machine + Send + 'static> Writer<M> {
     pub fn start(store: impl CheckpointStore + Send + 'static) -> io::Result<Self> {
         let (orders, received) = channel();
         let (done, results) = channel();
-        let is_given_up = Arc::new(AtomicBool::new(false));
-        let given_up = Arc::clone(&is_given_up);
+        let is_aborted = Arc::new(AtomicBool::new(false));
+        let given_up = Arc::clone(&is_aborted);
         let run = move || run(store, &received, &done, &given_up);
         let thread = Builder::new()
             .name("conclave-checkpoint".to_owned())
@@ -85,7 +85,7 @@ impl<M: Machine + Send + 'static> Writer<M> {
             parts: None,
             waiting: Arc::default(),
             results,
-            is_given_up,
+            is_aborted,
             thread: Some(thread),
         })
     }
@@ -101,7 +101,7 @@ impl<M: Machine + Send + 'static> Writer<M> {
             parts,
             waiting: Arc::clone(&self.waiting),
         };
-        self.order(Order::Write { at, newest, parts });
+        self.order(Task::Write { at, newest, parts });
     }
 
     /// Whether the queue has room for another part.
@@ -125,16 +125,16 @@ impl<M: Machine + Send + 'static> Writer<M> {
     /// Starts writing received records to the incoming slot. The sink blocks if the disk is slow.
     pub fn receive(&self) -> Sink {
         let (sink, records) = sync_channel(limits::CHECKPOINT_CHUNKS_QUEUED_MAX);
-        self.order(Order::Receive(records));
+        self.order(Task::Receive(records));
         sink
     }
 
     /// Renames the incoming checkpoint to `at`, to match the log, and removes all others.
     pub fn adopt(&self, at: Index) {
-        self.order(Order::Adopt(at));
+        self.order(Task::Adopt(at));
     }
 
-    fn order(&self, order: Order) {
+    fn order(&self, order: Task) {
         if let Some(orders) = &self.orders {
             // If the thread has ended, `poll` reports why.
             orders.send(order).ok();
@@ -153,7 +153,7 @@ impl<M: Machine + Send + 'static> Writer<M> {
 
 impl<M: Machine> Drop for Writer<M> {
     fn drop(&mut self) {
-        self.is_given_up.store(true, Ordering::Relaxed);
+        self.is_aborted.store(true, Ordering::Relaxed);
         self.orders = None;
         if let Some(thread) = self.thread.take() {
             // In a release build, a panic in the thread has already aborted the process.
@@ -164,9 +164,9 @@ impl<M: Machine> Drop for Writer<M> {
 
 fn run<M: Machine>(
     mut store: impl CheckpointStore,
-    orders: &Receiver<Order>,
+    orders: &Receiver<Task>,
     done: &Sender<Result<Done<M>, WriteError>>,
-    is_given_up: &AtomicBool,
+    is_aborted: &AtomicBool,
 ) {
     // Startup did not use this checkpoint, so it is obsolete.
     if let Err(error) = store.remove(Slot::Incoming) {
@@ -175,12 +175,12 @@ fn run<M: Machine>(
     }
     while let Ok(order) = orders.recv() {
         let result = match order {
-            Order::Write { at, newest, parts } => {
-                let parts = std::iter::from_fn(|| parts.next(is_given_up));
-                write(&mut store, at, parts, newest, is_given_up)
+            Task::Write { at, newest, parts } => {
+                let parts = std::iter::from_fn(|| parts.next(is_aborted));
+                write(&mut store, at, parts, newest, is_aborted)
             }
-            Order::Receive(records) => receive(&mut store, &records, is_given_up),
-            Order::Adopt(at) => adopt(&mut store, at)
+            Task::Receive(records) => receive(&mut store, &records, is_aborted),
+            Task::Adopt(at) => adopt(&mut store, at)
                 .map(|()| Done::Adopted(at))
                 .map_err(WriteError::from),
         };
@@ -198,16 +198,16 @@ fn write<M: Machine>(
     at: Index,
     parts: impl Iterator<Item = Part>,
     newest: Index,
-    is_given_up: &AtomicBool,
+    is_aborted: &AtomicBool,
 ) -> Result<Done<M>, WriteError> {
     keep_two(store, newest)?;
     let mut written = 0u64;
     let mut rows = records(parts)
-        .take_while(|_| !is_given_up.load(Ordering::Relaxed))
+        .take_while(|_| !is_aborted.load(Ordering::Relaxed))
         .inspect(|_| written += 1);
     store.write(at.into(), &mut rows)?;
     drop(rows);
-    if is_given_up.load(Ordering::Relaxed) {
+    if is_aborted.load(Ordering::Relaxed) {
         store.remove(at.into())?;
         return Err(WriteError::Ended);
     }
@@ -220,11 +220,11 @@ fn write<M: Machine>(
 fn receive<M: Machine>(
     store: &mut impl CheckpointStore,
     records: &Receiver<Vec<Bytes>>,
-    is_given_up: &AtomicBool,
+    is_aborted: &AtomicBool,
 ) -> Result<Done<M>, WriteError> {
-    let chunks = std::iter::from_fn(|| next(records, is_given_up));
+    let chunks = std::iter::from_fn(|| next(records, is_aborted));
     store.write(Slot::Incoming, &mut chunks.flatten())?;
-    if is_given_up.load(Ordering::Relaxed) {
+    if is_aborted.load(Ordering::Relaxed) {
         return Err(WriteError::Ended);
     }
     let received = match read(store, Slot::Incoming) {
@@ -239,17 +239,17 @@ fn receive<M: Machine>(
 }
 
 impl Parts {
-    fn next(&self, is_given_up: &AtomicBool) -> Option<Part> {
-        let part = next(&self.parts, is_given_up)?;
+    fn next(&self, is_aborted: &AtomicBool) -> Option<Part> {
+        let part = next(&self.parts, is_aborted)?;
         self.waiting.fetch_sub(1, Ordering::Relaxed);
         Some(part)
     }
 }
 
 /// The next item; `None` on shutdown or if the sender is gone.
-fn next<T>(incoming: &Receiver<T>, is_given_up: &AtomicBool) -> Option<T> {
-    while !is_given_up.load(Ordering::Relaxed) {
-        match incoming.recv_timeout(GIVEN_UP_EVERY) {
+fn next<T>(incoming: &Receiver<T>, is_aborted: &AtomicBool) -> Option<T> {
+    while !is_aborted.load(Ordering::Relaxed) {
+        match incoming.recv_timeout(SHUTDOWN_POLL_INTERVAL) {
             Ok(item) => return Some(item),
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => break,

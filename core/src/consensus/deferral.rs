@@ -46,14 +46,14 @@ pub(super) struct Deferral {
     serves_until_us: BTreeMap<u64, u64>,
     held: BTreeMap<u64, DeferredAppend>,
     /// The entry whose commit is being timed.
-    awaited: Option<Awaited>,
+    awaited: Option<TimedCommit>,
     is_late: bool,
     /// The smoothed commit latency, excluding late commits.
     typical_us: u64,
 }
 
 #[derive(Debug)]
-struct Awaited {
+struct TimedCommit {
     entry: Index,
     since_us: u64,
 }
@@ -104,7 +104,7 @@ impl Deferral {
             }
         }
         self.is_late = false;
-        self.awaited = (committed < last).then_some(Awaited {
+        self.awaited = (committed < last).then_some(TimedCommit {
             entry: last,
             since_us: now_us,
         });

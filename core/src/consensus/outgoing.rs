@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// The context of an append that needs no response.
-const NO_ANSWER: &[u8] = b"-";
+const NO_RESPONSE: &[u8] = b"-";
 
 impl Consensus {
     /// Returns the new and deferred messages to send now.
@@ -35,7 +35,7 @@ impl Consensus {
         for message in &mut leaving {
             self.note_sent_commit(message);
             if self.has_only_commit(message) {
-                message.context = Bytes::from_static(NO_ANSWER);
+                message.context = Bytes::from_static(NO_RESPONSE);
             }
         }
         leaving
@@ -51,7 +51,7 @@ impl Consensus {
 
     /// Passes a peer's message to raft-rs. If no response is wanted, drops only the expected ack.
     pub(super) fn step_quietly(&mut self, message: Message) {
-        let expected = (message.context == NO_ANSWER && message.entries.is_empty())
+        let expected = (message.context == NO_RESPONSE && message.entries.is_empty())
             .then_some((message.from, message.index));
         // An error means that the message is obsolete.
         self.raw.step(message).ok();

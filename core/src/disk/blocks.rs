@@ -17,7 +17,7 @@ use rustix::fs::OFlags;
 /// The block size in bytes: at least the alignment that any disk requires.
 const BLOCK: usize = 4096;
 /// How many bytes of an existing file are loaded at a time.
-const AHEAD: u64 = 1 << 20;
+const READ_AHEAD_BYTES: u64 = 1 << 20;
 #[cfg(target_os = "linux")]
 const DIRECT: OFlags = OFlags::DIRECT;
 #[cfg(not(target_os = "linux"))]
@@ -32,7 +32,7 @@ pub(super) struct BlockFile {
     is_direct: bool,
     /// The logical length, which may end within a block.
     length: u64,
-    part: Part,
+    part: AlignedBuffer,
     /// The dirty blocks of `part`.
     unwritten: Option<Range<usize>>,
     is_synced: bool,
@@ -40,7 +40,7 @@ pub(super) struct BlockFile {
 
 /// A run of the file's blocks, in aligned memory.
 #[derive(Debug, Default)]
-struct Part {
+struct AlignedBuffer {
     /// The block-aligned file offset.
     start: u64,
     /// One block longer than the content, to allow for alignment.
@@ -62,7 +62,7 @@ impl BlockFile {
             path,
             file,
             is_direct,
-            part: Part::default(),
+            part: AlignedBuffer::default(),
             unwritten: None,
             is_synced: true,
         })
@@ -127,7 +127,7 @@ impl BlockFile {
             self.part.start + blocks.start as u64,
         );
         if let Err(error) = self.file.write_all_at(bytes, at) {
-            self.file = self.through_the_cache(error)?;
+            self.file = self.reopen_buffered(error)?;
             self.is_direct = false;
             self.file.write_all_at(bytes, at)?;
         }
@@ -139,14 +139,14 @@ impl BlockFile {
     }
 
     /// Loads the region for a write, reading ahead for the sequential writes that follow.
-    fn load(&mut self, offset: u64, end: u64) -> io::Result<Part> {
+    fn load(&mut self, offset: u64, end: u64) -> io::Result<AlignedBuffer> {
         const BLOCK_U64: u64 = BLOCK as u64;
         let start = offset / BLOCK_U64 * BLOCK_U64;
-        let ahead = self.length.min(start + AHEAD);
+        let ahead = self.length.min(start + READ_AHEAD_BYTES);
         let length = end.max(ahead).next_multiple_of(BLOCK_U64) - start;
         let there = self.length.min(start + length);
         let length = usize::try_from(length).map_err(|_| io::ErrorKind::FileTooLarge)?;
-        let mut part = Part::zeros(start, length);
+        let mut part = AlignedBuffer::zeros(start, length);
         let mut at = start;
         while at < there {
             // Direct I/O requires reading full blocks.
@@ -156,7 +156,7 @@ impl BlockFile {
                 Ok(read) => at += read as u64,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => {
-                    self.file = self.through_the_cache(error)?;
+                    self.file = self.reopen_buffered(error)?;
                     self.is_direct = false;
                 }
             }
@@ -166,7 +166,7 @@ impl BlockFile {
 
     /// Reopens the file without direct I/O if that may have caused `error`. Some file systems
     /// reject direct I/O, or this block size, only at the first read or write.
-    fn through_the_cache(&self, error: io::Error) -> io::Result<File> {
+    fn reopen_buffered(&self, error: io::Error) -> io::Result<File> {
         if error.kind() != io::ErrorKind::InvalidInput || !self.is_direct {
             return Err(error);
         }
@@ -175,7 +175,7 @@ impl BlockFile {
     }
 }
 
-impl Part {
+impl AlignedBuffer {
     fn zeros(start: u64, length: usize) -> Self {
         let room = vec![0; length + BLOCK].into_boxed_slice();
         let begin = room.as_ptr().align_offset(BLOCK);

@@ -114,7 +114,7 @@ impl Keyspace {
         max: usize,
         max_bytes: u64,
     ) -> Excerpt {
-        let mut taking = Taking {
+        let mut taking = ExcerptBuilder {
             keyspace: self,
             of,
             max,
@@ -197,7 +197,7 @@ impl Keyspace {
 }
 
 /// Builds an [`Excerpt`].
-struct Taking<'a> {
+struct ExcerptBuilder<'a> {
     keyspace: &'a Keyspace,
     of: &'a Interest,
     max: usize,
@@ -206,7 +206,7 @@ struct Taking<'a> {
     excerpt: Excerpt,
 }
 
-impl Taking<'_> {
+impl ExcerptBuilder<'_> {
     fn is_full(&self) -> bool {
         self.excerpt.looked_at >= self.max || self.bytes >= self.max_bytes
     }

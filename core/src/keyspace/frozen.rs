@@ -45,7 +45,7 @@ pub struct Versions {
 }
 
 /// The end revision of a live version.
-const LIVES: Revision = Revision::MAX;
+const STILL_LIVE: Revision = Revision::MAX;
 
 /// An incremental walk that visits each version once, except those compacted ahead of it.
 #[derive(Clone, Debug, Default)]
@@ -56,8 +56,8 @@ pub(super) struct Walk {
 
 impl Walk {
     /// Visits up to `max` versions, or until `meet` returns false. `meet` receives each version
-    /// with its end revision or `LIVES`. Returns whether the walk has finished.
-    pub(super) fn go_on(
+    /// with its end revision or `STILL_LIVE`. Returns whether the walk has finished.
+    pub(super) fn advance(
         &mut self,
         live: &BTreeSet<Live>,
         past: &History,
@@ -66,7 +66,7 @@ impl Walk {
     ) -> bool {
         let at = self.at.clone();
         let from = match &at {
-            (key, LIVES) => Bound::Excluded(&key[..]),
+            (key, STILL_LIVE) => Bound::Excluded(&key[..]),
             (key, _) => Bound::Included(&key[..]),
         };
         let mut live = live.range::<[u8], _>((from, Bound::Unbounded)).peekable();
@@ -81,7 +81,7 @@ impl Walk {
             };
             let (ended, record) = match is_past {
                 true => past.next().map(|Past { ended, record }| (*ended, record)),
-                false => live.next().map(|Live(record)| (LIVES, record)),
+                false => live.next().map(|Live(record)| (STILL_LIVE, record)),
             }
             .expect("the item was just peeked");
             walked = Some((&record.key, ended));
@@ -139,7 +139,7 @@ impl KeysCursor {
     /// Visits up to `max` versions. Returns whether it has finished.
     pub(super) fn walk(&mut self, live: &BTreeSet<Live>, past: &History, max: usize) -> bool {
         let frozen = &mut self.frozen;
-        self.walk.go_on(live, past, max, |ended, record| {
+        self.walk.advance(live, past, max, |ended, record| {
             frozen.take(ended, record);
             true
         })

@@ -102,10 +102,10 @@ impl Keyspace {
     }
 
     /// Hashes up to `max` more versions or `max_bytes` of values. Returns the hash once complete.
-    pub(crate) fn go_on_hashing(&mut self, max: usize, max_bytes: usize) -> Option<Hashed> {
+    pub(crate) fn continue_hashing(&mut self, max: usize, max_bytes: usize) -> Option<Hashed> {
         let Hashing { walk, sum } = self.hashing.0.as_mut()?;
         let mut left = max_bytes;
-        let is_whole = walk.go_on(&self.live, &self.past, max, |ended, record| {
+        let is_whole = walk.advance(&self.live, &self.past, max, |ended, record| {
             sum.add(ended, record);
             left = left.saturating_sub(record.value.len());
             left > 0
@@ -126,7 +126,7 @@ impl Keyspace {
         })
     }
 
-    pub(crate) fn give_up_hash(&mut self) {
+    pub(crate) fn abort_hash(&mut self) {
         self.hashing.0 = None;
     }
 }
@@ -185,7 +185,7 @@ mod tests {
     fn hash_of(keyspace: &Keyspace, revision: Option<Revision>, scope: Scope) -> Hashed {
         let mut keyspace = keyspace.clone();
         keyspace.begin_hash(revision, scope).unwrap();
-        keyspace.go_on_hashing(usize::MAX, usize::MAX).unwrap()
+        keyspace.continue_hashing(usize::MAX, usize::MAX).unwrap()
     }
 
     fn hash(keyspace: &Keyspace, revision: Option<Revision>) -> Hashed {
@@ -213,7 +213,7 @@ mod tests {
             .unwrap();
         let mut round = 0;
         let hashed = loop {
-            if let Some(hashed) = keyspace.go_on_hashing(3, usize::MAX) {
+            if let Some(hashed) = keyspace.continue_hashing(3, usize::MAX) {
                 break hashed;
             }
             round += 1;
@@ -274,7 +274,7 @@ mod tests {
             .unwrap();
         let mut rounds = 0;
         let hashed = loop {
-            if let Some(hashed) = keyspace.go_on_hashing(10, usize::MAX) {
+            if let Some(hashed) = keyspace.continue_hashing(10, usize::MAX) {
                 break hashed;
             }
             rounds += 1;
@@ -299,7 +299,7 @@ mod tests {
                 .begin_hash(Some(keyspace.revision() + 1), Scope::Revision)
                 .is_err()
         );
-        assert_eq!(keyspace.go_on_hashing(9, 9), None, "nothing is under way");
+        assert_eq!(keyspace.continue_hashing(9, 9), None, "nothing is under way");
     }
 
     #[test]
@@ -309,8 +309,8 @@ mod tests {
             write(&mut keyspace, key, &"x".repeat(100));
         }
         keyspace.begin_hash(None, Scope::Revision).unwrap();
-        assert_eq!(keyspace.go_on_hashing(9, 150), None);
-        assert_eq!(keyspace.go_on_hashing(9, 150), Some(hash(&keyspace, None)));
+        assert_eq!(keyspace.continue_hashing(9, 150), None);
+        assert_eq!(keyspace.continue_hashing(9, 150), Some(hash(&keyspace, None)));
     }
 
     #[test]

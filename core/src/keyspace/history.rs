@@ -11,7 +11,7 @@ use super::{KeyRange, Record, chunks::Chunks};
 use crate::ids::Revision;
 
 /// How many versions are sampled to find the middle of the history.
-const LOOKED_AT_MAX: usize = 4_096;
+const SAMPLES_MAX: usize = 4_096;
 
 /// A queue of past versions. Adding one costs a key lookup, regardless of the number of versions.
 ///
@@ -123,7 +123,7 @@ impl History {
 
     /// The revision by which about half of the bytes had ended; `None` if the history is empty.
     pub(super) fn middle(&self) -> Option<Revision> {
-        let step = self.len() / LOOKED_AT_MAX + 1;
+        let step = self.len() / SAMPLES_MAX + 1;
         let some = || {
             let numbers = self.versions.numbers().step_by(step);
             numbers.map(|number| &self.versions[number])

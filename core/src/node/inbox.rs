@@ -19,16 +19,16 @@ use crate::{
 pub(super) struct Inbox<M: Machine> {
     pub(super) peers: Vec<Input<M>>,
     peer_bytes: usize,
-    renewals: Queue<Asked<M>, Responder<M>>,
-    priority_commands: Queue<Asked<M>, Responder<M>>,
-    work: Queue<Asked<M>, Responder<M>>,
+    renewals: Queue<CallerRequest<M>, Responder<M>>,
+    priority_commands: Queue<CallerRequest<M>, Responder<M>>,
+    work: Queue<CallerRequest<M>, Responder<M>>,
     pub(super) watches: Queue<watch::Request, ()>,
     pub(super) hand_over: Option<NodeId>,
     pub(super) stopping: bool,
 }
 
 /// A request and its caller.
-pub(super) type Asked<M> = (Request<M>, Caller);
+pub(super) type CallerRequest<M> = (Request<M>, Caller);
 
 /// A FIFO of requests and their responders, bounded by count and bytes.
 pub(super) struct Queue<T, R> {
@@ -125,7 +125,7 @@ impl<M: Machine> Default for Inbox<M> {
 
 impl<M: Machine> Inbox<M> {
     /// Takes the client requests, highest priority first.
-    pub(super) fn take_requests(&mut self) -> impl Iterator<Item = (Asked<M>, Responder<M>)> {
+    pub(super) fn take_requests(&mut self) -> impl Iterator<Item = (CallerRequest<M>, Responder<M>)> {
         let (renewals, commands) = (&mut self.renewals, &mut self.priority_commands);
         let queues = [renewals, commands, &mut self.work].map(mem::take);
         queues.into_iter().flat_map(Queue::into_iter)

@@ -68,7 +68,7 @@ impl<M: Machine> Replica<M> {
             self.consensus.send_commit_to_all(entry.index);
         }
         self.output.events.extend(events);
-        self.follow_lives(entry.term, &lives);
+        self.track_session_lifecycle(entry.term, &lives);
         Ok(work)
     }
 }

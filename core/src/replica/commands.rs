@@ -100,7 +100,7 @@ impl<M: Machine> Replica<M> {
         let before = self.consensus.last_index();
         for (commands, keys) in packed(commands, touched) {
             if self.propose(commands) && keys > limits::ENTRY_KEYS_MAX {
-                self.will_take_long();
+                self.mark_slow_entry();
             }
         }
         self.note_piggybacked(before);
@@ -168,7 +168,7 @@ impl<M: Machine> Replica<M> {
             EntryKind::Membership => self.consensus.propose_roster(entry.encode_to_vec()),
         };
         if !is_taken {
-            self.refuse_commands(entry.commands);
+            self.reject_commands(entry.commands);
             return false;
         }
         let index = self.consensus.last_index();
@@ -186,9 +186,9 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Rejects commands that are not in the log and never will be.
-    pub(super) fn refuse_commands(&mut self, commands: Vec<Command>) {
+    pub(super) fn reject_commands(&mut self, commands: Vec<Command>) {
         for origin in commands.into_iter().filter_map(|command| command.origin) {
-            self.refuse_command(&origin);
+            self.reject_command(&origin);
         }
     }
 
@@ -367,7 +367,7 @@ impl<M: Machine> Replica<M> {
             self.fail(number, failure);
         }
         for renewal in renewals {
-            self.refuse_renewal(renewal.from);
+            self.reject_renewal(renewal.from);
         }
     }
 
@@ -385,17 +385,17 @@ impl<M: Machine> Replica<M> {
             for origin in commands.into_iter().filter_map(|command| command.origin) {
                 let number = origin.number;
                 if term == self.taken.term() && self.taken.is_new(from, boot, number) {
-                    self.outbox.refuse_command((from, boot), number);
+                    self.outbox.reject_command((from, boot), number);
                 }
             }
         }
     }
 
     /// Rejects a command that was accepted but could not be proposed.
-    fn refuse_command(&mut self, origin: &Origin) {
+    fn reject_command(&mut self, origin: &Origin) {
         if !self.is_mine(origin) {
             let sender = (NodeId(origin.node), origin.boot);
-            self.outbox.refuse_command(sender, origin.number);
+            self.outbox.reject_command(sender, origin.number);
             return;
         }
         if self.clients.commands.remove(&origin.number).is_none() {

@@ -41,7 +41,7 @@ impl<M: Machine> Replica<M> {
     }
 
     /// On the leader, periodically polls the other members' clocks.
-    pub(super) fn ask_for_dates(&mut self) {
+    pub(super) fn poll_clocks(&mut self) {
         if self.leadership.is_none() || !self.are_dates_known() {
             return;
         }

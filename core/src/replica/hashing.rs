@@ -12,13 +12,13 @@ use crate::{
 /// Hash requests, served in order.
 #[derive(Debug, Default)]
 pub(super) struct Hashings {
-    asked: VecDeque<Asked>,
+    asked: VecDeque<HashRequest>,
     /// Whether the first one has started.
     is_begun: bool,
 }
 
 #[derive(Debug)]
-struct Asked {
+struct HashRequest {
     number: RequestNumber,
     revision: Option<Revision>,
     /// The timeout, by CLOCK_BOOTTIME. By then the client is probably gone.
@@ -46,7 +46,7 @@ impl<M: Machine> Replica<M> {
         if self.hashings.asked.len() >= limits::HASHINGS_MAX {
             return self.fail(number, Failure::Overloaded);
         }
-        self.hashings.asked.push_back(Asked {
+        self.hashings.asked.push_back(HashRequest {
             number,
             revision,
             deadline_us: self.now.boot_us + limits::HASHING_US_MAX,
@@ -54,8 +54,8 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Does one iteration's worth of hashing.
-    pub(super) fn go_on_hashing(&mut self) {
-        let Some(Asked {
+    pub(super) fn continue_hashing(&mut self) {
+        let Some(HashRequest {
             number, revision, ..
         }) = self.hashings.asked.front()
         else {
@@ -71,7 +71,7 @@ impl<M: Machine> Replica<M> {
             limits::DRAWN_PER_TURN_MAX,
             limits::HASHED_BYTES_PER_TURN_MAX,
         );
-        let hashed = begun.map(|()| self.state.go_on_hashing(max, max_bytes));
+        let hashed = begun.map(|()| self.state.continue_hashing(max, max_bytes));
         if let Some(hashed) = hashed.transpose() {
             self.hashings.asked.pop_front();
             self.hashings.is_begun = false;
@@ -80,7 +80,7 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Fails requests whose deadline has passed, oldest first.
-    pub(super) fn give_up_late_hashings(&mut self) {
+    pub(super) fn fail_timed_out_hashings(&mut self) {
         let now_us = self.now.boot_us;
         while let Some(late) = self.hashings.asked.front()
             && late.deadline_us <= now_us
@@ -88,7 +88,7 @@ impl<M: Machine> Replica<M> {
             let number = late.number;
             self.hashings.asked.pop_front();
             self.hashings.is_begun = false;
-            self.state.give_up_hash();
+            self.state.abort_hash();
             self.fail(number, Failure::Overloaded);
         }
     }

@@ -132,7 +132,7 @@ impl<M: Machine> Replica<M> {
         self.clock.follow(self.state.system().log_time());
         self.dates.follow(self.state.system().date_ms(), self.now);
         self.fail_pending(|_| true);
-        self.look_after(waiting);
+        self.resume_waiters(waiting);
         self.output.installed = Some(at.0);
     }
 
@@ -149,7 +149,7 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Responds to the waiting requests from the new state, or registers them as waiters again.
-    fn look_after(&mut self, waiting: Vec<WaitingRequests>) {
+    fn resume_waiters(&mut self, waiting: Vec<WaitingRequests>) {
         for WaitingRequests { request, asked_by } in waiting {
             for asked in asked_by {
                 match request.and_then(|(session, number)| self.state.outcome_of(session, number)) {

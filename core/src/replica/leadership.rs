@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::{
     Replica, Role, batching::Batching, compaction::Compactor, members::Followers,
-    piggybacked::Piggybacked, reads::RenewalAsk, timestamps::Timestamps,
+    piggybacked::Piggybacked, reads::AcceptedRenewal, timestamps::Timestamps,
 };
 use crate::{
     ids::{Index, NodeId, RequestNumber, SessionId, Term},
@@ -19,7 +19,7 @@ use crate::{
 const BROADCAST_COMMIT_WITHIN_US: u64 = 1_000;
 
 /// How long the leader delays applying a slow entry, so that all followers learn of its commit.
-const KNOWN_BEFORE_US: u64 = 5_000;
+const SLOW_ENTRY_DELAY_US: u64 = 5_000;
 
 #[derive(Debug)]
 pub(super) struct Leadership {
@@ -27,9 +27,9 @@ pub(super) struct Leadership {
     /// Set once the term's first entry is applied; until then some sessions may be unknown.
     pub(super) liveness: Option<Liveness>,
     /// Renewals that arrived before `liveness` was set.
-    pub(super) early: Vec<RenewalAsk>,
+    pub(super) early: Vec<AcceptedRenewal>,
     /// Renewals of sessions whose expiry is proposed. They receive its outcome.
-    pub(super) parked: BTreeMap<SessionId, Vec<RenewalAsk>>,
+    pub(super) parked: BTreeMap<SessionId, Vec<AcceptedRenewal>>,
     /// The newest entry that expires sessions.
     pub(super) expiry_entry: Index,
     /// When expiry resumes after a full entry or a stall, by CLOCK_BOOTTIME.
@@ -119,7 +119,7 @@ impl<M: Machine> Replica<M> {
             return;
         }
         if let Some(mut leadership) = self.leadership.take() {
-            self.refuse_commands(leadership.batching.take());
+            self.reject_commands(leadership.batching.take());
             #[cfg(feature = "plants")]
             {
                 self.old.liveness = leadership.liveness;
@@ -128,7 +128,7 @@ impl<M: Machine> Replica<M> {
             let parked = leadership.parked.into_values().flatten();
             let given_up = leadership.early.into_iter().chain(parked);
             for renewal in given_up.chain(self.reads.take_renewals()) {
-                self.refuse_renewal(renewal.request.from);
+                self.reject_renewal(renewal.request.from);
             }
             for ask in leadership.timestamps.into_waiting() {
                 self.reply_timestamps(ask, None);
@@ -156,7 +156,7 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Notes that the newest entry will block every member for a while when it is applied.
-    pub(super) fn will_take_long(&mut self) {
+    pub(super) fn mark_slow_entry(&mut self) {
         if let Some(leadership) = &mut self.leadership
             && self.consensus.roster().voters().count() > 1
         {
@@ -166,7 +166,7 @@ impl<M: Machine> Replica<M> {
 
     /// Whether to delay the next entry so that followers apply it concurrently. Otherwise they
     /// would start an election while the leader is blocked, and then block one after the other.
-    pub(super) fn lets_others_begin(&mut self) -> bool {
+    pub(super) fn delays_slow_entry(&mut self) -> bool {
         let (Some(leadership), Some(next)) = (&mut self.leadership, self.unapplied.front()) else {
             return false;
         };
@@ -175,7 +175,7 @@ impl<M: Machine> Replica<M> {
         }
         let from_us = *leadership.long_from_us.get_or_insert_with(|| {
             self.consensus.send_commit_to_all(next.index);
-            self.now.boot_us + KNOWN_BEFORE_US
+            self.now.boot_us + SLOW_ENTRY_DELAY_US
         });
         if self.now.boot_us < from_us {
             return true;

@@ -22,7 +22,7 @@ use crate::{
 
 /// How long a removed member waits for a peer to confirm the removal. If it was the leader at the
 /// commit, the others may have no other way to learn of it.
-const REMOVED_STAYS_US: u64 = 60_000_000;
+const REMOVAL_GRACE_US: u64 = 60_000_000;
 
 /// A leader's view of its followers' health.
 #[derive(Debug, Default)]
@@ -60,7 +60,7 @@ impl<M: Machine> Replica<M> {
             Ok(next) if !next.is_voter(self.config.node) => {
                 // The client retries with the next leader.
                 self.consensus.hand_over();
-                self.refuse_commands(vec![command]);
+                self.reject_commands(vec![command]);
             }
             Ok(next) => self.propose_roster(next, command),
             Err(refusal) => {
@@ -68,7 +68,7 @@ impl<M: Machine> Replica<M> {
                 match self.state.system().apply_version() >= ROSTER_SINCE {
                     true => drop(self.propose(vec![command])),
                     // The outdated member, which remains, would stop at this entry.
-                    false => self.refuse_commands(vec![command]),
+                    false => self.reject_commands(vec![command]),
                 }
             }
         }
@@ -192,7 +192,7 @@ impl<M: Machine> Replica<M> {
         let roster = Arc::clone(self.roster());
         if roster.removed.contains(&self.config.node) {
             let leaves_us = &mut self.announced.leaves_us;
-            let leaves_us = *leaves_us.get_or_insert(self.now.boot_us + REMOVED_STAYS_US);
+            let leaves_us = *leaves_us.get_or_insert(self.now.boot_us + REMOVAL_GRACE_US);
             self.status.is_removed |= leaves_us <= self.now.boot_us;
         }
         // Until a founder is admitted, the record lists the members it must contact.

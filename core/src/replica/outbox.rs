@@ -30,7 +30,7 @@ impl Outbox {
         self.messages.extend(messages);
     }
 
-    pub(super) fn refuse_command(&mut self, from: Start, number: RequestNumber) {
+    pub(super) fn reject_command(&mut self, from: Start, number: RequestNumber) {
         self.refused.entry(from).or_default().push(number);
     }
 

@@ -92,7 +92,7 @@ impl<M: Machine> Replica<M> {
         {
             // Their commands were rejected.
             for renewal in mem::take(&mut piggybacked.fresh) {
-                liveness.renewal_over(renewal.session, None);
+                liveness.finish_renewal(renewal.session, None);
             }
         }
     }
@@ -108,7 +108,7 @@ impl<M: Machine> Replica<M> {
             && let Some(liveness) = &mut leadership.liveness
         {
             leadership.piggybacked.proposed.pop_front();
-            liveness.renewal_over(renewal.session, Some(renewal.arrived_us));
+            liveness.finish_renewal(renewal.session, Some(renewal.arrived_us));
         }
     }
 }

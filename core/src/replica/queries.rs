@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use super::{AnswerBody, Failure, Query, Replica, reads::AskBody};
+use super::{AnswerBody, Failure, Query, Replica, reads::PendingReadBody};
 use crate::{
     auth::{Auth, Caller, Denied, Permit},
     ids::{RequestNumber, Revision, SessionId},
@@ -69,7 +69,7 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Queues a read that needs no further confirmation.
-    pub(super) fn may_be_read(&mut self, number: RequestNumber, query: Query<M>, caller: Caller) {
+    pub(super) fn enqueue_read(&mut self, number: RequestNumber, query: Query<M>, caller: Caller) {
         if self.queries.readable.len() >= limits::READABLE_MAX {
             return self.fail(number, Failure::Overloaded);
         }
@@ -84,17 +84,17 @@ impl<M: Machine> Replica<M> {
     pub(super) fn answer_reads(&mut self) {
         for ask in self.reads.take_ready(self.state.applied()) {
             match ask.body {
-                AskBody::Read {
+                PendingReadBody::Read {
                     number,
                     query,
                     caller,
-                } => self.may_be_read(number, query, caller),
-                AskBody::Command(command) => self.take_or_refuse(command),
-                AskBody::Renewal(renewal) => self.renew(renewal),
-                AskBody::Timestamps(ask) => self.give_timestamps(ask),
+                } => self.enqueue_read(number, query, caller),
+                PendingReadBody::Command(command) => self.accept_or_reject(command),
+                PendingReadBody::Renewal(renewal) => self.renew(renewal),
+                PendingReadBody::Timestamps(ask) => self.give_timestamps(ask),
             }
         }
-        self.share_out_timestamps();
+        self.issue_timestamps();
         self.queries.steps_left = limits::READ_STEPS_PER_TURN_MAX;
         let auth = Arc::clone(self.state.system().auth());
         while self.queries.steps_left > 0

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use super::{Query, Replica, timestamps::TimestampAsk, versions::Submission};
+use super::{Query, Replica, timestamps::TimestampDemand, versions::Submission};
 use crate::{
     auth::Caller,
     ids::{Attachment, Index, NodeId, RequestNumber, Term},
@@ -15,14 +15,14 @@ use crate::{
 
 /// A request that waits for a quorum to confirm the leader.
 #[derive(Debug)]
-pub(super) struct Ask<M: Machine> {
+pub(super) struct PendingRead<M: Machine> {
     /// The timeout, by CLOCK_BOOTTIME.
     pub(super) deadline_us: u64,
-    pub(super) body: AskBody<M>,
+    pub(super) body: PendingReadBody<M>,
 }
 
 #[derive(Debug)]
-pub(super) enum AskBody<M: Machine> {
+pub(super) enum PendingReadBody<M: Machine> {
     Read {
         number: RequestNumber,
         query: Query<M>,
@@ -31,23 +31,23 @@ pub(super) enum AskBody<M: Machine> {
     /// This node must catch up before rejecting the command; see [`super::versions`].
     Command(Submission),
     /// Only on a leader.
-    Renewal(RenewalAsk),
+    Renewal(AcceptedRenewal),
     /// Only on a leader.
-    Timestamps(TimestampAsk),
+    Timestamps(TimestampDemand),
 }
 
-impl<M: Machine> Ask<M> {
-    fn into_renewal(self) -> Option<RenewalAsk> {
+impl<M: Machine> PendingRead<M> {
+    fn into_renewal(self) -> Option<AcceptedRenewal> {
         match self.body {
-            AskBody::Read { .. } | AskBody::Command(_) | AskBody::Timestamps(_) => None,
-            AskBody::Renewal(renewal) => Some(renewal),
+            PendingReadBody::Read { .. } | PendingReadBody::Command(_) | PendingReadBody::Timestamps(_) => None,
+            PendingReadBody::Renewal(renewal) => Some(renewal),
         }
     }
 }
 
 /// A renewal that the leader has accepted.
 #[derive(Debug)]
-pub(super) struct RenewalAsk {
+pub(super) struct AcceptedRenewal {
     pub(super) request: LeaderRequest,
     /// The arrival time on this leader's clock.
     pub(super) arrived_us: u64,
@@ -79,17 +79,17 @@ pub(super) enum ReplyTo {
 #[derive(Debug)]
 pub(super) struct Reads<M: Machine> {
     sequence: u64,
-    fresh: Vec<Ask<M>>,
-    asked: VecDeque<Asked<M>>,
-    confirmed: VecDeque<(Index, Vec<Ask<M>>)>,
+    fresh: Vec<PendingRead<M>>,
+    asked: VecDeque<ConfirmationRound<M>>,
+    confirmed: VecDeque<(Index, Vec<PendingRead<M>>)>,
 }
 
 #[derive(Debug)]
-struct Asked<M: Machine> {
+struct ConfirmationRound<M: Machine> {
     sequence: u64,
     of: (NodeId, Term),
     retry_us: u64,
-    asks: Vec<Ask<M>>,
+    asks: Vec<PendingRead<M>>,
 }
 
 impl<M: Machine> Default for Reads<M> {
@@ -104,7 +104,7 @@ impl<M: Machine> Default for Reads<M> {
 }
 
 impl<M: Machine> Reads<M> {
-    pub(super) fn add(&mut self, ask: Ask<M>) {
+    pub(super) fn add(&mut self, ask: PendingRead<M>) {
         self.fresh.push(ask);
     }
 
@@ -123,7 +123,7 @@ impl<M: Machine> Reads<M> {
             self.sequence = 1;
         }
         let asks = std::mem::take(&mut self.fresh);
-        self.asked.push_back(Asked {
+        self.asked.push_back(ConfirmationRound {
             sequence: self.sequence,
             of,
             retry_us,
@@ -162,7 +162,7 @@ impl<M: Machine> Reads<M> {
     }
 
     /// Takes the requests that the state at `applied` can serve.
-    pub(super) fn take_ready(&mut self, applied: Index) -> Vec<Ask<M>> {
+    pub(super) fn take_ready(&mut self, applied: Index) -> Vec<PendingRead<M>> {
         let mut ready = Vec::new();
         for _ in 0..self.confirmed.len() {
             let (index, asks) = self.confirmed.pop_front().expect("counted");
@@ -176,17 +176,17 @@ impl<M: Machine> Reads<M> {
     }
 
     /// Takes the requests whose deadline has passed.
-    pub(super) fn take_late(&mut self, now_us: u64) -> Vec<Ask<M>> {
+    pub(super) fn take_late(&mut self, now_us: u64) -> Vec<PendingRead<M>> {
         self.take(|ask| ask.deadline_us <= now_us)
     }
 
     /// Takes all renewals, which a former leader cannot serve.
-    pub(super) fn take_renewals(&mut self) -> Vec<RenewalAsk> {
-        let renewals = self.take(|ask| matches!(ask.body, AskBody::Renewal(_)));
-        renewals.into_iter().filter_map(Ask::into_renewal).collect()
+    pub(super) fn take_renewals(&mut self) -> Vec<AcceptedRenewal> {
+        let renewals = self.take(|ask| matches!(ask.body, PendingReadBody::Renewal(_)));
+        renewals.into_iter().filter_map(PendingRead::into_renewal).collect()
     }
 
-    fn take(&mut self, which: impl Fn(&Ask<M>) -> bool) -> Vec<Ask<M>> {
+    fn take(&mut self, which: impl Fn(&PendingRead<M>) -> bool) -> Vec<PendingRead<M>> {
         let asked = self.asked.iter_mut().map(|asked| &mut asked.asks);
         let confirmed = self.confirmed.iter_mut().map(|(_, asks)| asks);
         let mut taken = Vec::new();
@@ -204,7 +204,7 @@ impl<M: Machine> Replica<M> {
         self.consensus.leader().is_some() && self.consensus.has_committed_in_term()
     }
 
-    pub(super) fn ask_for_confirmation(&mut self) {
+    pub(super) fn request_confirmation(&mut self) {
         let of = self.leader_and_term();
         self.reads.renew_stale(of, self.now.boot_us);
         if let Some(of) = of

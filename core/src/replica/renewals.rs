@@ -8,7 +8,7 @@ use conclave_proto::internal::{
 
 use super::{
     AnswerBody, Failure, Replica,
-    reads::{Ask, AskBody, LeaderRequest, RenewalAsk, ReplyTo},
+    reads::{PendingRead, PendingReadBody, LeaderRequest, AcceptedRenewal, ReplyTo},
     waiting::PendingRenewal,
 };
 use crate::{
@@ -69,7 +69,7 @@ impl<M: Machine> Replica<M> {
     pub(super) fn take_renewal(&mut self, request: LeaderRequest) {
         let arrived_us = self.clock.micros();
         let deadline_us = self.request_deadline_us();
-        let renewal = RenewalAsk {
+        let renewal = AcceptedRenewal {
             request,
             arrived_us,
         };
@@ -85,9 +85,9 @@ impl<M: Machine> Replica<M> {
                 if planted!(RenewWithoutConfirmation) {
                     return self.renew(renewal);
                 }
-                self.reads.add(Ask {
+                self.reads.add(PendingRead {
                     deadline_us,
-                    body: AskBody::Renewal(renewal),
+                    body: PendingReadBody::Renewal(renewal),
                 });
             }
             None => leadership.early.push(renewal),
@@ -119,7 +119,7 @@ impl<M: Machine> Replica<M> {
                         only_asks,
                     });
                 }
-                ReplyTo::There { .. } => self.refuse_renewal(from),
+                ReplyTo::There { .. } => self.reject_renewal(from),
             }
         }
         if !renewals.is_empty() {
@@ -132,9 +132,9 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Performs a renewal. A quorum has confirmed this leader since it arrived.
-    pub(super) fn renew(&mut self, renewal: RenewalAsk) {
+    pub(super) fn renew(&mut self, renewal: AcceptedRenewal) {
         let Some(leadership) = &mut self.leadership else {
-            return self.refuse_renewal(renewal.request.from);
+            return self.reject_renewal(renewal.request.from);
         };
         let liveness = leadership.liveness.as_mut().expect("liveness is initialized");
         let LeaderRequest {
@@ -155,11 +155,11 @@ impl<M: Machine> Replica<M> {
                 self.reply_renewal(from, reply);
             }
             Some(session) if session.requests.fences(of.number) => {
-                liveness.renewal_over(id, None);
+                liveness.finish_renewal(id, None);
                 self.reply_renewal(from, superseded());
             }
             Some(session) => {
-                liveness.renewal_over(id, Some(renewal.arrived_us));
+                liveness.finish_renewal(id, Some(renewal.arrived_us));
                 let ttl_ms = session.ttl_ms;
                 self.reply_renewal(from, renewed(ttl_ms));
             }
@@ -167,7 +167,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    fn renewal_ended(&mut self, renewal: &RenewalAsk) {
+    fn renewal_ended(&mut self, renewal: &AcceptedRenewal) {
         match renewal.request.from {
             ReplyTo::Here(number) => {
                 let reason = self.state.system().end_reason(renewal.request.of.session);
@@ -187,7 +187,7 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Replies that this request definitely renewed nothing.
-    pub(super) fn refuse_renewal(&mut self, from: ReplyTo) {
+    pub(super) fn reject_renewal(&mut self, from: ReplyTo) {
         self.reply_renewal(from, refused());
     }
 
@@ -202,7 +202,7 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Updates the leader's deadlines when sessions open and end.
-    pub(super) fn follow_lives(&mut self, term: Term, lives: &[Life]) {
+    pub(super) fn track_session_lifecycle(&mut self, term: Term, lives: &[Life]) {
         let now_us = self.clock.micros();
         let Some(leadership) = &mut self.leadership else {
             return;

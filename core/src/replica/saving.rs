@@ -28,14 +28,14 @@ pub(super) struct Saving {
     /// The total number of batches returned.
     given: u64,
     /// One per unsynced batch, in order.
-    bound: VecDeque<Bound>,
+    bound: VecDeque<UnsyncedBatch>,
     /// The durable log matches memory up to here, except for entries that `bound` batches replace.
     durable: Index,
 }
 
 /// The work that waits until a batch and all earlier ones are durable.
 #[derive(Debug)]
-struct Bound {
+struct UnsyncedBatch {
     batch: u64,
     /// The deadline for starting the write.
     due_us: u64,
@@ -75,7 +75,7 @@ impl Saving {
         self.bound.is_empty()
     }
 
-    fn next_done(&mut self, batches: u64) -> Option<Bound> {
+    fn next_done(&mut self, batches: u64) -> Option<UnsyncedBatch> {
         self.bound.front().filter(|first| first.batch <= batches)?;
         let done = self.bound.pop_front()?;
         self.durable = done.last;
@@ -126,7 +126,7 @@ impl<M: Machine> Replica<M> {
         messages.extend(prepared.bound.into_iter().map(raft_message));
         if let Some(batch) = &batch {
             self.saving.given += 1;
-            self.saving.bound.push_back(Bound {
+            self.saving.bound.push_back(UnsyncedBatch {
                 batch: self.saving.given,
                 due_us,
                 kept: kept(batch),
@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn replaced_entries_do_not_count_as_saved_until_the_new_ones_are() {
-        let bound = |batch, kept, last| Bound {
+        let bound = |batch, kept, last| UnsyncedBatch {
             batch,
             due_us: 0,
             kept,

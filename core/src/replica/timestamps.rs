@@ -12,7 +12,7 @@ use super::{
     AnswerBody, Failure, Replica, TIMER_RETRY_US,
     commands::own,
     leadership::Leadership,
-    reads::{Ask, AskBody, ReplyTo},
+    reads::{PendingRead, PendingReadBody, ReplyTo},
 };
 use crate::{
     ids::{Index, NodeId, RequestNumber, Term},
@@ -29,7 +29,7 @@ const COUNT_MAX: u64 = 1 << 40;
 
 /// A request for `count` consecutive timestamps.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct TimestampAsk {
+pub(super) struct TimestampDemand {
     pub(super) from: ReplyTo,
     pub(super) count: u64,
 }
@@ -40,7 +40,7 @@ pub(super) struct Timestamps {
     /// Set once the first entry of the term is applied.
     oracle: Option<Oracle>,
     /// Confirmed requests that wait until more timestamps are reserved.
-    waiting: VecDeque<TimestampAsk>,
+    waiting: VecDeque<TimestampDemand>,
     /// Whether any were issued since the reservation was last checked.
     is_used: bool,
     /// The newest entry that reserves more.
@@ -88,7 +88,7 @@ impl Timestamps {
     }
 
     /// The requests that this leader will not serve.
-    pub(super) fn into_waiting(self) -> impl Iterator<Item = TimestampAsk> {
+    pub(super) fn into_waiting(self) -> impl Iterator<Item = TimestampDemand> {
         self.waiting.into_iter()
     }
 }
@@ -96,29 +96,29 @@ impl Timestamps {
 impl<M: Machine> Replica<M> {
     pub(super) fn take_timestamps(&mut self, number: RequestNumber, count: u64) {
         if self.state.system().apply_version() < SINCE {
-            return self.refuse_unknown(number);
+            return self.reject_unknown(number);
         }
         let from = ReplyTo::Here(number);
-        self.arrived.timestamps.push(TimestampAsk { from, count });
+        self.arrived.timestamps.push(TimestampDemand { from, count });
     }
 
     /// Queues this iteration's requests for a leadership confirmation.
-    pub(super) fn confirm_timestamps(&mut self, asks: Vec<TimestampAsk>) {
+    pub(super) fn confirm_timestamps(&mut self, asks: Vec<TimestampDemand>) {
         let deadline_us = self.request_deadline_us();
         for ask in asks {
             if planted!(GiveTimestampsUnconfirmed) {
                 self.give_timestamps(ask);
                 continue;
             }
-            self.reads.add(Ask {
+            self.reads.add(PendingRead {
                 deadline_us,
-                body: AskBody::Timestamps(ask),
+                body: PendingReadBody::Timestamps(ask),
             });
         }
     }
 
     /// Queues a request. A quorum has confirmed this leader since it arrived.
-    pub(super) fn give_timestamps(&mut self, ask: TimestampAsk) {
+    pub(super) fn give_timestamps(&mut self, ask: TimestampDemand) {
         match &mut self.leadership {
             Some(leadership) => leadership.timestamps.waiting.push_back(ask),
             None => self.reply_timestamps(ask, None),
@@ -126,7 +126,7 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Serves waiting requests while enough timestamps are reserved.
-    pub(super) fn share_out_timestamps(&mut self) {
+    pub(super) fn issue_timestamps(&mut self) {
         let is_any_waiting = |leadership: &Leadership| !leadership.timestamps.waiting.is_empty();
         if !self.leadership.as_ref().is_some_and(is_any_waiting) {
             return;
@@ -184,7 +184,7 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Requests timestamps from the leader for this iteration's clients.
-    pub(super) fn forward_timestamps(&mut self, leader: NodeId, asks: Vec<TimestampAsk>) {
+    pub(super) fn forward_timestamps(&mut self, leader: NodeId, asks: Vec<TimestampDemand>) {
         let mut own = Vec::new();
         for ask in asks {
             match ask.from {
@@ -224,7 +224,7 @@ impl<M: Machine> Replica<M> {
             boot,
             number,
         };
-        self.arrived.timestamps.push(TimestampAsk { from, count });
+        self.arrived.timestamps.push(TimestampDemand { from, count });
     }
 
     pub(super) fn receive_timestamps(&mut self, reply: &TimestampReply) {
@@ -238,13 +238,13 @@ impl<M: Machine> Replica<M> {
         for (number, count) in pending.asks {
             let from = ReplyTo::Here(number);
             let first = (reply.first != 0).then_some(next);
-            self.reply_timestamps(TimestampAsk { from, count }, first);
+            self.reply_timestamps(TimestampDemand { from, count }, first);
             next += count;
         }
     }
 
     /// Replies with the first timestamp, or with none, in which case the client may retry.
-    pub(super) fn reply_timestamps(&mut self, ask: TimestampAsk, first: Option<u64>) {
+    pub(super) fn reply_timestamps(&mut self, ask: TimestampDemand, first: Option<u64>) {
         match (ask.from, first) {
             (ReplyTo::Here(number), Some(first)) => {
                 self.answer(number, AnswerBody::Timestamps { first });
@@ -265,7 +265,7 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Fails lost requests to the leader. Retrying is safe, since unused timestamps are harmless.
-    pub(super) fn give_up_timestamps(&mut self, lost: impl Fn(&PendingTimestamps) -> bool) {
+    pub(super) fn fail_timestamp_requests(&mut self, lost: impl Fn(&PendingTimestamps) -> bool) {
         let leader = self.consensus.leader();
         let given_up = self
             .clients

@@ -10,7 +10,7 @@ use conclave_proto::internal::{Command, RaiseApplyVersion, change_members::Chang
 use super::{
     Answer, AnswerBody, Failure, Replica,
     commands::own,
-    reads::{Ask, AskBody},
+    reads::{PendingRead, PendingReadBody},
 };
 use crate::{
     APPLY_VERSION, APPLY_VERSION_FIRST, ROSTER_SINCE,
@@ -86,9 +86,9 @@ impl<M: Machine> Replica<M> {
             self.arrived.commands.push((command.number, taken));
             self.arrived.piggybacked.extend(command.renews);
         } else if self.may_read() {
-            self.reads.add(Ask {
+            self.reads.add(PendingRead {
                 deadline_us: self.request_deadline_us(),
-                body: AskBody::Command(command),
+                body: PendingReadBody::Command(command),
             });
         } else {
             let leader = self.consensus.leader();
@@ -97,16 +97,16 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Accepts or rejects a command after catching up with the leader.
-    pub(super) fn take_or_refuse(&mut self, command: Submission) {
+    pub(super) fn accept_or_reject(&mut self, command: Submission) {
         match self.is_known_to_all(&command.body) {
             true if command.renews.is_some() => self.reject_piggybacked(&command),
             true => self.take_command(command),
-            false => self.refuse_unknown(command.number),
+            false => self.reject_unknown(command.number),
         }
     }
 
     /// Rejects a request that some members may not know.
-    pub(super) fn refuse_unknown(&mut self, number: RequestNumber) {
+    pub(super) fn reject_unknown(&mut self, number: RequestNumber) {
         if self.state.system().apply_version() == 0 {
             return self.fail(number, Failure::NotAgreed);
         }

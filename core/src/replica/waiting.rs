@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Answer, AnswerBody, Failure, Replica, reads::AskBody, timestamps::Asked, versions::Submission,
+    Answer, AnswerBody, Failure, Replica, reads::PendingReadBody, timestamps::Asked, versions::Submission,
 };
 use crate::{
     ids::{Index, NodeId, RequestNumber, SessionId, Term},
@@ -133,7 +133,7 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Fails commands sent under another leader or term. They may still be applied unnoticed.
-    pub(super) fn fail_what_lost_its_leader(&mut self) {
+    pub(super) fn fail_on_leader_change(&mut self) {
         let now_under = self.leader_and_term();
         if now_under == self.clients.served_under {
             return;
@@ -144,34 +144,34 @@ impl<M: Machine> Replica<M> {
 
     /// Fails the requests pending under the matching leaders and terms.
     pub(super) fn fail_pending(&mut self, lost: impl Fn((NodeId, Term)) -> bool) {
-        self.give_up_timestamps(|pending| lost(pending.under()));
+        self.fail_timestamp_requests(|pending| lost(pending.under()));
         for number in self.clients.take_lost(lost) {
             self.fail(number, Failure::OutcomeUnknown);
         }
     }
 
-    pub(super) fn give_up_late(&mut self) {
-        self.give_up_late_hashings();
+    pub(super) fn fail_timed_out(&mut self) {
+        self.fail_timed_out_hashings();
         let now_us = self.now.boot_us;
         let leader = self.consensus.leader();
         for ask in self.reads.take_late(now_us) {
             match ask.body {
-                AskBody::Read { number, .. } | AskBody::Command(Submission { number, .. }) => {
+                PendingReadBody::Read { number, .. } | PendingReadBody::Command(Submission { number, .. }) => {
                     self.fail(number, Failure::NotLeader { leader });
                 }
-                AskBody::Renewal(renewal) => {
+                PendingReadBody::Renewal(renewal) => {
                     if !renewal.request.only_asks
                         && let Some(leadership) = &mut self.leadership
                         && let Some(liveness) = &mut leadership.liveness
                     {
-                        liveness.renewal_over(renewal.request.of.session, None);
+                        liveness.finish_renewal(renewal.request.of.session, None);
                     }
-                    self.refuse_renewal(renewal.request.from);
+                    self.reject_renewal(renewal.request.from);
                 }
-                AskBody::Timestamps(ask) => self.reply_timestamps(ask, None),
+                PendingReadBody::Timestamps(ask) => self.reply_timestamps(ask, None),
             }
         }
-        self.give_up_timestamps(|pending| pending.is_late(now_us));
+        self.fail_timestamp_requests(|pending| pending.is_late(now_us));
         while let Some(late) = self.queries.readable.front()
             && late.deadline_us <= now_us
         {

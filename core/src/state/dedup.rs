@@ -75,7 +75,7 @@ impl<M: Machine> State<M> {
         match self.sessions.get(id)?.requests.status(number) {
             RequestStatus::Waiting(place) => Some(Outcome::Waiting(place.clone())),
             RequestStatus::Answered(answered) => {
-                Some(Outcome::Done(answer_again(self.term, answered)))
+                Some(Outcome::Done(replay_response(self.term, answered)))
             }
             RequestStatus::New | RequestStatus::Over => None,
         }
@@ -114,14 +114,14 @@ impl<M: Machine> State<M> {
             RequestStatus::Over => refused(self, NotRun::Over),
             RequestStatus::Waiting(place) => ControlFlow::Break(Outcome::Waiting(place.clone())),
             RequestStatus::Answered(answered) => {
-                ControlFlow::Break(Outcome::Done(answer_again(term, answered)))
+                ControlFlow::Break(Outcome::Done(replay_response(term, answered)))
             }
         }
     }
 }
 
 /// Replays the stored response, with its original revision.
-fn answer_again<M: Machine>(term: Term, answered: &Answered) -> Answer<M> {
+fn replay_response<M: Machine>(term: Term, answered: &Answered) -> Answer<M> {
     let body = match &answered.reply {
         KeptReply::Machine(kept) => AnswerBody::Machine(M::recall(kept)),
         KeptReply::NoSpace => AnswerBody::NoSpace,

@@ -44,7 +44,7 @@ impl<M: Machine> State<M> {
         let date_ms = self.system.date_ms();
         let version = self.system.apply_version();
         let revision = first_revision(self.keyspace.revision(), date_ms, version);
-        self.keyspace.begin_anew(revision);
+        self.keyspace.reset_to_revision(revision);
         self.system.timestamps_end = beyond(
             self.system.timestamps_end,
             oracle::first_of(date_ms + oracle::LEAD_MS_MAX),

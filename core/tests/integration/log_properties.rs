@@ -137,7 +137,7 @@ fn layouts() -> impl Strategy<Value = Layout> {
 }
 
 /// The model's initial state. The membership record is long so that a crash can tear a header.
-fn founded() -> Recovered {
+fn initial_state() -> Recovered {
     Recovered {
         identity: Identity {
             cluster: 0xc1,
@@ -243,7 +243,7 @@ impl World {
             layout,
             log: None,
             is_created: false,
-            states: vec![founded()],
+            states: vec![initial_state()],
             batches: VecDeque::new(),
             lost: VecDeque::new(),
             stamp: 0,
@@ -396,7 +396,7 @@ impl World {
             identity,
             membership,
             ..
-        } = founded();
+        } = initial_state();
         let log = Log::create_with(self.disk.clone(), self.layout, identity, membership)?;
         Ok((log, None))
     }
@@ -477,14 +477,14 @@ proptest! {
                         expected.entries.retain(|entry| entry.index >= first);
                     });
                 } else {
-                    prop_assert!(whole.is_whole(&damaged), "damage was not noticed");
+                    prop_assert!(whole.is_intact(&damaged), "damage was not noticed");
                 }
                 prop_assert_eq!(recovered, expected);
             }
             Err(error) => {
-                let is_damaged = !whole.is_whole(&damaged) || whole.is_longer(&damaged);
+                let is_damaged = !whole.is_intact(&damaged) || whole.is_truncated(&damaged);
                 prop_assert!(is_damaged, "refused without damage: {error}");
-                prop_assert!(is_refusal(&error), "{error}");
+                prop_assert!(is_corruption(&error), "{error}");
                 prop_assert_eq!(files(&disk), damaged, "a refusal changes nothing");
             }
         }
@@ -511,7 +511,7 @@ proptest! {
                 let recovered = opened.map(|(_, recovered)| recovered);
                 prop_assert_eq!(recovered.as_ref(), states.iter().nth_back(1));
             }
-            Err(error) => prop_assert!(is_refusal(&error), "{error}"),
+            Err(error) => prop_assert!(is_corruption(&error), "{error}"),
         }
     }
 }
@@ -531,19 +531,19 @@ fn the_model_notices_a_disk_that_does_not_sync() {
     assert!(outcome.is_err(), "no case noticed");
 }
 
-fn is_refusal(error: &LogError) -> bool {
+fn is_corruption(error: &LogError) -> bool {
     matches!(error, LogError::Damaged { .. } | LogError::Corrupt { .. })
 }
 
 /// Writes and syncs the batches. Returns the disk and the state after each batch.
 fn written(shapes: &[Shape], layout: Layout) -> (SimDisk, Vec<Recovered>) {
     let disk = SimDisk::new();
-    let mut states = vec![founded()];
+    let mut states = vec![initial_state()];
     let Recovered {
         identity,
         membership,
         ..
-    } = founded();
+    } = initial_state();
     let mut log = Log::create_with(disk.clone(), layout, identity, membership).unwrap();
     for (shape, stamp) in shapes.iter().zip(1..) {
         let newest = &states[states.len() - 1];
@@ -599,14 +599,14 @@ impl Attested {
     }
 
     /// Whether the newest segment was truncated after its records.
-    fn is_longer(&self, damaged: &Files) -> bool {
+    fn is_truncated(&self, damaged: &Files) -> bool {
         let newest = [&self.files, damaged].map(|files| files.last().map(|(_, b)| b.len()));
         newest[0] > newest[1]
     }
 
-    fn is_whole(&self, damaged: &Files) -> bool {
+    fn is_intact(&self, damaged: &Files) -> bool {
         let newest = &self.files[self.files.len() - 1].0;
-        let is_whole = |(old, new): (&File, &File)| {
+        let is_intact = |(old, new): (&File, &File)| {
             let end = if old.0 == *newest {
                 self.newest.start
             } else {
@@ -614,7 +614,7 @@ impl Attested {
             };
             old.0 == new.0 && new.1.get(..end) == Some(&old.1[..end])
         };
-        self.files.len() == damaged.len() && self.files.iter().zip(damaged).all(is_whole)
+        self.files.len() == damaged.len() && self.files.iter().zip(damaged).all(is_intact)
     }
 }
 
@@ -634,7 +634,7 @@ fn last_record(segment: &[u8]) -> std::ops::Range<usize> {
 
 /// Disk corruption. The numbers select what is corrupted.
 #[derive(Clone, Debug)]
-enum Damage {
+enum Corruption {
     Flip { at: usize, bit: u8 },
     Overwrite { at: usize, length: usize, with: u8 },
     Cut { file: usize, at: usize },
@@ -643,21 +643,21 @@ enum Damage {
     Replace { file: usize, by: usize },
 }
 
-fn damages() -> impl Strategy<Value = Damage> {
+fn damages() -> impl Strategy<Value = Corruption> {
     let number = any::<usize>;
     let with = prop_oneof![Just(0), any::<u8>()];
     prop_oneof![
-        6 => (number(), 0..8_u8).prop_map(|(at, bit)| Damage::Flip { at, bit }),
+        6 => (number(), 0..8_u8).prop_map(|(at, bit)| Corruption::Flip { at, bit }),
         6 => (number(), 1..2_000_usize, with)
-            .prop_map(|(at, length, with)| Damage::Overwrite { at, length, with }),
-        2 => (number(), number()).prop_map(|(file, at)| Damage::Cut { file, at }),
-        1 => number().prop_map(|file| Damage::Remove { file }),
-        1 => (number(), number()).prop_map(|(one, other)| Damage::Swap { one, other }),
-        1 => (number(), number()).prop_map(|(file, by)| Damage::Replace { file, by }),
+            .prop_map(|(at, length, with)| Corruption::Overwrite { at, length, with }),
+        2 => (number(), number()).prop_map(|(file, at)| Corruption::Cut { file, at }),
+        1 => number().prop_map(|file| Corruption::Remove { file }),
+        1 => (number(), number()).prop_map(|(one, other)| Corruption::Swap { one, other }),
+        1 => (number(), number()).prop_map(|(file, by)| Corruption::Replace { file, by }),
     ]
 }
 
-impl Damage {
+impl Corruption {
     fn inflict(&self, files: &mut Files) {
         let count = files.len();
         let total: usize = files.iter().map(|(_, bytes)| bytes.len()).sum();

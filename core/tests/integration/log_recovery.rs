@@ -42,7 +42,7 @@ fn open(disk: &SimDisk) -> (Log<SimDisk>, Recovered) {
     Log::open_with(disk.clone(), TINY).unwrap().unwrap()
 }
 
-fn refusal(disk: &SimDisk) -> String {
+fn open_error(disk: &SimDisk) -> String {
     Log::open(disk.clone())
         .expect_err("this is refused")
         .to_string()
@@ -108,7 +108,7 @@ fn corruption_of_a_new_log_is_detected_immediately() {
     let log = create(&disk);
     assert!(!log.wants_mark());
     disk.damage(&segment(1), |bytes| bytes[60] ^= 1);
-    let message = refusal(&disk);
+    let message = open_error(&disk);
     assert!(message.contains("`log-00000000000000000001`"), "{message}");
     assert!(message.contains("restore this directory"), "{message}");
     assert!(message.contains("or replace the member"), "{message}");
@@ -185,7 +185,7 @@ fn a_mark_syncs_appended_batches_and_makes_their_corruption_detectable() {
         let data = bytes.windows(100).position(|bytes| bytes == [b'x'; 100]);
         bytes[data.unwrap()] = b'y';
     });
-    assert!(refusal(&disk).contains("durable"));
+    assert!(open_error(&disk).contains("durable"));
 }
 
 #[test]
@@ -215,7 +215,7 @@ fn a_missing_segment_is_rejected() {
     write(&mut log, 1..=20);
     let mut gap = disk.fork();
     gap.remove(&segment(2)).unwrap();
-    let message = refusal(&gap);
+    let message = open_error(&gap);
     assert!(message.contains(&segment(2)), "{message}");
     assert!(message.contains("missing"), "{message}");
     // Without its first segment, the log looks compacted and requires a covering checkpoint.
@@ -226,7 +226,7 @@ fn a_missing_segment_is_rejected() {
     let count = disk.list().unwrap().len() as u64;
     let copied = disk.read(&segment(count)).unwrap();
     disk.write(&segment(count + 1), 0, &copied).unwrap();
-    assert!(refusal(&disk).contains("copy"));
+    assert!(open_error(&disk).contains("copy"));
 }
 
 #[test]
@@ -244,7 +244,7 @@ fn files_with_malformed_segment_names_are_rejected() {
         let mut disk = SimDisk::new();
         create(&disk);
         disk.write(name, 0, b"").unwrap();
-        assert!(refusal(&disk).contains(name));
+        assert!(open_error(&disk).contains(name));
     }
 }
 
@@ -375,7 +375,7 @@ fn a_log_is_not_compacted_up_to_an_unsynced_segment() {
     assert!(log.compact(index - 1).unwrap());
     let mut damaged = disk.fork();
     damaged.damage(&segment(2), |bytes| bytes[60] ^= 1);
-    refusal(&damaged);
+    open_error(&damaged);
 }
 
 #[test]
@@ -405,7 +405,7 @@ fn a_missing_or_corrupt_newest_segment_is_rejected() {
     assert!(newest > segment(2), "{newest}");
     let mut missing = whole.fork();
     missing.remove(&newest).unwrap();
-    let message = refusal(&missing);
+    let message = open_error(&missing);
     assert!(message.contains(&newest), "{message}");
     for change in [
         (|bytes| bytes.fill(0)) as fn(&mut Vec<u8>),
@@ -414,7 +414,7 @@ fn a_missing_or_corrupt_newest_segment_is_rejected() {
     ] {
         let mut damaged = whole.fork();
         damaged.damage(&newest, change);
-        let message = refusal(&damaged);
+        let message = open_error(&damaged);
         assert!(message.contains(&newest), "{message}");
     }
 }
@@ -463,7 +463,7 @@ fn a_corrupt_closing_record_of_a_segment_is_rewritten() {
     drop(log);
     assert_eq!(disk.read(before).unwrap(), closed);
     disk.remove(newest).unwrap();
-    refusal(&disk);
+    open_error(&disk);
 }
 
 #[test]
@@ -484,6 +484,6 @@ fn a_log_with_only_a_header_is_replaced_if_new_and_rejected_if_compacted() {
     let newest = disk.list().unwrap().pop().unwrap();
     assert_eq!(disk.list().unwrap(), std::slice::from_ref(&newest));
     disk.damage(&newest, |bytes| bytes[end..].fill(0));
-    let message = refusal(&disk);
+    let message = open_error(&disk);
     assert!(message.contains(&newest), "{message}");
 }

@@ -123,7 +123,7 @@ impl Machine for Register {
             return Err("not a letter");
         }
         let letter = match &letter[..] {
-            b"#" if TURN_OF.get() == NodeId(3) => Bytes::from_static(b"%"),
+            b"#" if CURRENT_NODE.get() == NodeId(3) => Bytes::from_static(b"%"),
             _ => letter,
         };
         let old = context
@@ -213,7 +213,7 @@ const PLACE: WaiterId = WaiterId {
 
 thread_local! {
     /// The node that is currently running, for the deliberate bug in [`Register`].
-    static TURN_OF: Cell<NodeId> = const { Cell::new(NodeId(0)) };
+    static CURRENT_NODE: Cell<NodeId> = const { Cell::new(NodeId(0)) };
 }
 
 type Outcomes = BTreeMap<RequestNumber, Result<AnswerBody<Register>, Failure>>;
@@ -383,7 +383,7 @@ impl Cluster {
         if node.fatal.is_some() || (node.inbox.is_empty() && !due) {
             return false;
         }
-        TURN_OF.set(id);
+        CURRENT_NODE.set(id);
         match node.turn(now) {
             Ok(messages) => self.deliver(id, messages),
             Err(fatal) => self.nodes.get_mut(&id).unwrap().fatal = Some(fatal),
@@ -464,7 +464,7 @@ impl Cluster {
         self.send(node, command::Body::Txn(txn))
     }
 
-    fn say(&mut self, from: NodeId, to: NodeId, message: peer_message::Message) {
+    fn send_peer(&mut self, from: NodeId, to: NodeId, message: peer_message::Message) {
         let message = Some(message);
         let message = PeerMessage { message };
         self.input(to, Input::Peer { from, message });
@@ -481,10 +481,10 @@ impl Cluster {
         }
     }
 
-    fn say_raft(&mut self, message: &raft::eraftpb::Message) {
+    fn send_raft(&mut self, message: &raft::eraftpb::Message) {
         let (from, to) = (NodeId(message.from), NodeId(message.to));
         let bytes = message.write_to_bytes().unwrap();
-        self.say(from, to, peer_message::Message::Raft(bytes.into()));
+        self.send_peer(from, to, peer_message::Message::Raft(bytes.into()));
     }
 
     fn term(&self) -> Term {
@@ -1367,7 +1367,7 @@ fn a_proposed_command_is_not_rejected_when_a_late_copy_arrives() {
     // The command is proposed. Then the leader sees a higher term and receives the command again.
     let mut news = cluster.raft(follower, leader, MessageType::MsgHeartbeatResponse);
     news.term += 1;
-    cluster.say_raft(&news);
+    cluster.send_raft(&news);
     for message in copies {
         cluster.input(
             leader,
@@ -1390,7 +1390,7 @@ fn a_command_that_reaches_a_deposed_leader_is_rejected_as_not_applied() {
     let number = cluster.append(follower, "a");
     let mut news = cluster.raft(follower, leader, MessageType::MsgHeartbeatResponse);
     news.term += 1;
-    cluster.say_raft(&news);
+    cluster.send_raft(&news);
     cluster.turn(leader);
     cluster.turn(follower);
     cluster.turn(leader);
@@ -1411,7 +1411,7 @@ fn duplicates_from_before_a_restart_of_their_sender_are_ignored() {
     let first = forward(follower, 8, 1, term, "a");
     let second = forward(follower, 9, 1, term, "b");
     for message in [&first, &second, &first, &second] {
-        cluster.say(follower, leader, message.clone());
+        cluster.send_peer(follower, leader, message.clone());
         cluster.settle();
     }
     assert_eq!(cluster.register(leader), "ab");
@@ -1526,7 +1526,7 @@ fn messages_that_raft_would_panic_on_are_dropped() {
     read.entries.push(Entry::default());
     messages.push(read);
     for message in messages {
-        cluster.say_raft(&message);
+        cluster.send_raft(&message);
         cluster.settle();
     }
     let number = cluster.append(leader, "a");
@@ -1740,7 +1740,7 @@ fn a_member_with_a_diverged_state_stops_and_the_others_continue() {
         let index = (1 << 32) + ahead * limits::DIGEST_EVERY;
         let digest = StateDigest { index, digest: 1 };
         let message = peer_message::Message::StateDigest(digest);
-        cluster.say(node, NodeId(3), message);
+        cluster.send_peer(node, NodeId(3), message);
     }
     cluster.append(node, "#");
     cluster.run_ms(100);
@@ -1775,11 +1775,11 @@ fn the_minimum_match_index_never_exceeds_the_last_entry() {
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let last = cluster.nodes[&follower].replica.status().last;
     let held = |index| peer_message::Message::Held(Held { index });
-    cluster.say(leader, follower, held(last + 1_000));
-    cluster.say(leader, follower, held(u64::MAX));
+    cluster.send_peer(leader, follower, held(last + 1_000));
+    cluster.send_peer(leader, follower, held(u64::MAX));
     cluster.settle();
     assert!(cluster.nodes[&follower].replica.min_matched() <= last);
-    cluster.say(leader, follower, held(last));
+    cluster.send_peer(leader, follower, held(last));
     cluster.settle();
     assert!(cluster.nodes[&follower].replica.min_matched() >= last);
 }

@@ -509,7 +509,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 /// A chunked read in progress.
-struct Reading {
+struct ChunkedRead {
     selection: Selection,
     rest: Option<KeyRange>,
     at: Revision,
@@ -517,7 +517,7 @@ struct Reading {
     expected: Found,
 }
 
-impl Reading {
+impl ChunkedRead {
     fn begin(range: &Range, steps: usize, model: &Model) -> Option<Self> {
         let (newest, keys) = model.now();
         model.readable(range.revision, newest).ok()?;
@@ -532,7 +532,7 @@ impl Reading {
         })
     }
 
-    fn go_on(&mut self, keyspace: &Keyspace) {
+    fn read_chunk(&mut self, keyspace: &Keyspace) {
         let Some(rest) = self.rest.take() else { return };
         let (filter, wanted) = (self.selection.filter(), self.selection.wanted());
         let mut piece = keyspace.piece(&rest, self.at, &filter, wanted, self.steps);
@@ -577,7 +577,7 @@ proptest! {
     fn transactions_and_ranges_match_the_model(steps in vec(step(), 1..24)) {
         let mut model = Model::new();
         let mut keyspace = Keyspace::new();
-        let mut reading: Vec<Reading> = Vec::new();
+        let mut reading: Vec<ChunkedRead> = Vec::new();
         for step in steps {
             match step {
                 Step::Txn(txn) => {
@@ -613,17 +613,17 @@ proptest! {
                     }
                 }
                 Step::Read(range, steps) => {
-                    reading.extend(Reading::begin(&range, steps, &model));
+                    reading.extend(ChunkedRead::begin(&range, steps, &model));
                 }
             }
             prop_assert_eq!(keyspace.revision(), model.now().0);
             for reading in &mut reading {
-                reading.go_on(&keyspace);
+                reading.read_chunk(&keyspace);
             }
         }
         for mut reading in reading {
             while reading.rest.is_some() {
-                reading.go_on(&keyspace);
+                reading.read_chunk(&keyspace);
             }
             prop_assert_eq!(reading.selection.finish(), reading.expected);
         }

@@ -86,7 +86,7 @@ impl Acknowledged {
     }
 
     /// A node reports that a client still contends with a token that it gave up.
-    pub(crate) fn stumbled(&self, token: u64) -> Verdict {
+    pub(crate) fn still_contending(&self, token: u64) -> Verdict {
         if self.released.contains_key(&token) {
             return broken(
                 NAME,
@@ -97,7 +97,7 @@ impl Acknowledged {
     }
 
     /// Checks the final status of all sessions, and the tokens of all live keys.
-    pub(crate) fn in_the_end(
+    pub(crate) fn check_final(
         &self,
         known: impl Fn(i64) -> Known,
         alive: impl IntoIterator<Item = u64>,
@@ -133,24 +133,24 @@ mod tests {
     fn finds_a_lost_session() {
         let mut checker = Acknowledged::default();
         checker.opened(1);
-        checker.in_the_end(|_| Known::Alive, []).unwrap();
-        checker.in_the_end(|_| Known::Ended, []).unwrap();
-        let verdict = checker.in_the_end(|_| Known::Nothing, []);
+        checker.check_final(|_| Known::Alive, []).unwrap();
+        checker.check_final(|_| Known::Ended, []).unwrap();
+        let verdict = checker.check_final(|_| Known::Nothing, []);
         assert_eq!(verdict.unwrap_err().checker, "acknowledged");
         checker.closed(1);
-        checker.in_the_end(|_| Known::Ended, []).unwrap();
-        assert!(checker.in_the_end(|_| Known::Alive, []).is_err());
+        checker.check_final(|_| Known::Ended, []).unwrap();
+        assert!(checker.check_final(|_| Known::Alive, []).is_err());
     }
 
     #[test]
     fn finds_a_lost_release() {
         let mut checker = Acknowledged::default();
         checker.released(5, 9).unwrap();
-        checker.in_the_end(|_| Known::Alive, [6]).unwrap();
-        assert!(checker.in_the_end(|_| Known::Alive, [6, 5]).is_err());
+        checker.check_final(|_| Known::Alive, [6]).unwrap();
+        assert!(checker.check_final(|_| Known::Alive, [6, 5]).is_err());
         checker.granted(5, 8).unwrap();
         assert!(checker.granted(5, 9).is_err());
-        assert!(checker.stumbled(5).is_err());
+        assert!(checker.still_contending(5).is_err());
         checker.granted(6, 9).unwrap();
     }
 

@@ -10,7 +10,7 @@ use super::{Verdict, broken};
 const NAME: &str = "counted";
 
 /// Upper bound on server clock drift, in percent.
-const CLOCKS_ARE_RIGHT_TO: u64 = 10;
+const CLOCK_DRIFT_PERCENT: u64 = 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct Counted {
@@ -56,12 +56,12 @@ impl Counted {
 
     /// A wait, first called at `called_us`, timed out after `wait_ms` by the servers' clocks.
     pub(crate) fn timed_out(&self, called_us: u64, wait_ms: u64, at_least: i64) -> Verdict {
-        let patience_us = wait_ms * 1_000 * (100 - CLOCKS_ARE_RIGHT_TO) / 100;
+        let timeout_us = wait_ms * 1_000 * (100 - CLOCK_DRIFT_PERCENT) / 100;
         let later = self
             .reported
             .partition_point(|(_, value)| *value < at_least);
         match self.reported.get(later) {
-            Some((at_us, value)) if *at_us < called_us + patience_us => broken(
+            Some((at_us, value)) if *at_us < called_us + timeout_us => broken(
                 NAME,
                 format!("a wait for {at_least} ended in vain, and {value} was reached in time"),
             ),

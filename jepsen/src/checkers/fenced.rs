@@ -70,7 +70,7 @@ impl Fenced {
     }
 
     /// Checks the final list of elements.
-    pub(crate) fn in_the_end(&self, lock: u64, elements: &[u64]) -> Verdict {
+    pub(crate) fn check_final(&self, lock: u64, elements: &[u64]) -> Verdict {
         let Some(guarded) = self.locks.get(&lock) else {
             return Ok(());
         };
@@ -126,10 +126,10 @@ mod tests {
         checker.acknowledged(0, 50);
         checker.acknowledged(0, 51);
         checker.refused_element(0, 52);
-        checker.in_the_end(0, &[50, 51]).unwrap();
-        checker.in_the_end(1, &[]).unwrap();
-        assert!(checker.in_the_end(0, &[50]).is_err());
-        assert!(checker.in_the_end(0, &[50, 51, 52]).is_err());
-        assert!(checker.in_the_end(0, &[50, 51, 51]).is_err());
+        checker.check_final(0, &[50, 51]).unwrap();
+        checker.check_final(1, &[]).unwrap();
+        assert!(checker.check_final(0, &[50]).is_err());
+        assert!(checker.check_final(0, &[50, 51, 52]).is_err());
+        assert!(checker.check_final(0, &[50, 51, 51]).is_err());
     }
 }

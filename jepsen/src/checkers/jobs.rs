@@ -25,10 +25,10 @@ const NEXT: &str = "jobs_next";
 /// The default attempt limit.
 pub(crate) const ATTEMPTS_MAX: u32 = 4;
 /// Upper bound on server clock drift, in percent.
-const CLOCKS_ARE_RIGHT_TO: u64 = 10;
+const CLOCK_DRIFT_PERCENT: u64 = 10;
 /// How far the cluster's wall clock may be ahead of true time while most clocks are correct. It may
 /// follow elapsed time alone for a minute.
-pub(super) const DATES_ARE_RIGHT_TO_US: u64 = 6_000_000;
+pub(super) const WALL_CLOCK_ERROR_US: u64 = 6_000_000;
 
 /// The options of a new job; 0 means unset.
 #[derive(Clone, Copy, Debug, Default)]
@@ -168,7 +168,7 @@ impl Jobs {
         if put.is_refused {
             return broken(NEXT, format!("job {number} was refused, and runs"));
         }
-        let is_due = now_us + DATES_ARE_RIGHT_TO_US >= put.spec.due_us;
+        let is_due = now_us + WALL_CLOCK_ERROR_US >= put.spec.due_us;
         if now_us < put.called_us + at_least_us(put.spec.delay_ms) || !is_due {
             return broken(DELAY, format!("job {number} runs before its time"));
         }
@@ -211,7 +211,7 @@ impl Jobs {
     }
 
     /// Checks the final state. `left` maps the numbers of the remaining jobs to their bodies.
-    pub(crate) fn in_the_end(&self, left: &BTreeMap<u64, u64>) -> Verdict {
+    pub(crate) fn check_final(&self, left: &BTreeMap<u64, u64>) -> Verdict {
         let heard_of = self.jobs.values().filter_map(|job| job.body);
         let bodies: BTreeSet<u64> = heard_of.chain(left.values().copied()).collect();
         for (body, put) in &self.puts {
@@ -219,7 +219,7 @@ impl Jobs {
         }
         self.in_order()?;
         self.in_groups()?;
-        self.keys_are_alone()
+        self.keys_are_unique()
     }
 
     /// `is_put`: the job appeared in a response or in `left`.
@@ -314,7 +314,7 @@ impl Jobs {
         Ok(())
     }
 
-    fn keys_are_alone(&self) -> Verdict {
+    fn keys_are_unique(&self) -> Verdict {
         let mut alive = BTreeMap::new();
         for (number, job, put) in self.known().filter(|(_, _, put)| put.spec.key != 0) {
             let of = (put.spec.queue, put.spec.key);
@@ -334,7 +334,7 @@ impl Jobs {
 
 /// The shortest true duration that a server's clock may measure as `ms`.
 pub(super) fn at_least_us(ms: u64) -> u64 {
-    ms * 1_000 * (100 - CLOCKS_ARE_RIGHT_TO) / 100
+    ms * 1_000 * (100 - CLOCK_DRIFT_PERCENT) / 100
 }
 
 #[cfg(test)]
@@ -380,12 +380,12 @@ mod tests {
     #[test]
     fn finds_lost_jobs_and_finished_jobs_that_remain() {
         let mut jobs = put(&[PLAIN]);
-        assert_eq!(checker(jobs.in_the_end(&BTreeMap::new())), KEPT);
-        assert_eq!(jobs.in_the_end(&[(1, 1)].into()), Ok(()));
+        assert_eq!(checker(jobs.check_final(&BTreeMap::new())), KEPT);
+        assert_eq!(jobs.check_final(&[(1, 1)].into()), Ok(()));
         take(&mut jobs, 1, 20, 1).unwrap();
         ack(&mut jobs, 1, 20).unwrap();
-        assert_eq!(jobs.in_the_end(&BTreeMap::new()), Ok(()));
-        assert_eq!(checker(jobs.in_the_end(&[(1, 1)].into())), KEPT);
+        assert_eq!(jobs.check_final(&BTreeMap::new()), Ok(()));
+        assert_eq!(checker(jobs.check_final(&[(1, 1)].into())), KEPT);
     }
 
     #[test]
@@ -406,7 +406,7 @@ mod tests {
         let mut jobs = put(&[PLAIN, PLAIN]);
         take(&mut jobs, 2, 30, 1).unwrap();
         take(&mut jobs, 1, 31, 1).unwrap();
-        assert_eq!(checker(jobs.in_the_end(&left)), ORDER);
+        assert_eq!(checker(jobs.check_final(&left)), ORDER);
         let urgent = Spec {
             priority: 1,
             ..PLAIN
@@ -414,7 +414,7 @@ mod tests {
         let mut jobs = put(&[PLAIN, urgent]);
         take(&mut jobs, 1, 30, 1).unwrap();
         take(&mut jobs, 2, 31, 1).unwrap();
-        assert_eq!(checker(jobs.in_the_end(&left)), ORDER);
+        assert_eq!(checker(jobs.check_final(&left)), ORDER);
     }
 
     #[test]
@@ -424,16 +424,16 @@ mod tests {
         let mut jobs = put(&[grouped, grouped]);
         take(&mut jobs, 1, 30, 1).unwrap();
         take(&mut jobs, 2, 31, 1).unwrap();
-        assert_eq!(jobs.in_the_end(&left), Ok(()));
+        assert_eq!(jobs.check_final(&left), Ok(()));
         take(&mut jobs, 1, 32, 2).unwrap();
-        assert_eq!(checker(jobs.in_the_end(&left)), GROUP);
+        assert_eq!(checker(jobs.check_final(&left)), GROUP);
         let keyed = Spec { key: 1, ..PLAIN };
         let mut jobs = put(&[keyed, keyed]);
         take(&mut jobs, 1, 15, 1).unwrap();
         take(&mut jobs, 2, 31, 1).unwrap();
-        assert_eq!(jobs.in_the_end(&left), Ok(()));
+        assert_eq!(jobs.check_final(&left), Ok(()));
         take(&mut jobs, 1, 32, 2).unwrap();
-        assert_eq!(checker(jobs.in_the_end(&left)), KEY);
+        assert_eq!(checker(jobs.check_final(&left)), KEY);
     }
 
     #[test]
@@ -461,12 +461,12 @@ mod tests {
         take(&mut jobs, 1, 20, 1).unwrap();
         jobs.begins(0, 2, PLAIN, Some(claim(1, 20)));
         jobs.begins_to_ack(claim(1, 20));
-        assert_eq!(jobs.in_the_end(&[(1, 1)].into()), Ok(()));
-        assert_eq!(jobs.in_the_end(&[(2, 2)].into()), Ok(()));
+        assert_eq!(jobs.check_final(&[(1, 1)].into()), Ok(()));
+        assert_eq!(jobs.check_final(&[(2, 2)].into()), Ok(()));
         let both = [(1, 1), (2, 2)].into();
-        assert_eq!(checker(jobs.in_the_end(&both)), NEXT);
-        assert_eq!(checker(jobs.in_the_end(&BTreeMap::new())), NEXT);
+        assert_eq!(checker(jobs.check_final(&both)), NEXT);
+        assert_eq!(checker(jobs.check_final(&BTreeMap::new())), NEXT);
         jobs.refused(2);
-        assert_eq!(checker(jobs.in_the_end(&[(2, 2)].into())), NEXT);
+        assert_eq!(checker(jobs.check_final(&[(2, 2)].into())), NEXT);
     }
 }

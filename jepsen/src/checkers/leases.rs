@@ -78,7 +78,7 @@ pub(crate) struct Leader {
 }
 
 #[derive(Debug)]
-struct Opening {
+struct Incarnation {
     /// Identifies this incarnation of the lease ID.
     number: i64,
     ttl_ms: u64,
@@ -92,7 +92,7 @@ struct Opening {
     settled: Option<(Moment, u64)>,
 }
 
-impl Opening {
+impl Incarnation {
     fn is_alive_within(&self, from_us: u64, to_us: u64) -> bool {
         self.opened_us <= to_us && self.ended_us.is_none_or(|ended_us| ended_us >= from_us)
     }
@@ -105,7 +105,7 @@ impl Opening {
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
     /// The incarnations of each ID, in order.
-    openings: BTreeMap<i64, Vec<Opening>>,
+    openings: BTreeMap<i64, Vec<Incarnation>>,
     count: i64,
     /// Committed grants without a response yet: ID, number and TTL.
     granted: BTreeMap<Origin, (i64, i64, u64)>,
@@ -138,7 +138,7 @@ impl Leases {
         self.count += 1;
         let before = openings.last().map_or(0, |last| last.renewing);
         let in_vain = self.in_vain.get(&id).copied().unwrap_or(0);
-        openings.push(Opening {
+        openings.push(Incarnation {
             number: self.count,
             ttl_ms,
             opened_us: at.true_us,
@@ -260,13 +260,13 @@ impl Leases {
         }
     }
 
-    fn opening(&mut self, id: i64, number: i64) -> Option<&mut Opening> {
+    fn opening(&mut self, id: i64, number: i64) -> Option<&mut Incarnation> {
         let openings = self.openings.get_mut(&id)?;
         openings.iter_mut().find(|opening| opening.number == number)
     }
 }
 
-impl Opening {
+impl Incarnation {
     /// The upper bound on the remaining time for a request sent at `asked`.
     fn left_ms_max(&self, asked: Moment, leader: Leader) -> u64 {
         let settled = self.settled.filter(|(settled, _)| {

@@ -11,7 +11,7 @@ use super::{Verdict, broken};
 const NAME: &str = "observed";
 
 /// The leader's term and proclaimed value; `None` if there is no leader.
-pub(crate) type Said = Option<(u64, u64)>;
+pub(crate) type LeaderState = Option<(u64, u64)>;
 
 /// The revisions that one observer has received: `after + 1..=upto`.
 #[derive(Clone, Copy, Debug)]
@@ -23,16 +23,16 @@ struct Reported {
 #[derive(Debug, Default)]
 pub(crate) struct Observed {
     /// By election and revision.
-    history: BTreeMap<(usize, u64), Said>,
+    history: BTreeMap<(usize, u64), LeaderState>,
     /// By node and election.
     reported: BTreeMap<(usize, usize), Reported>,
     /// By election and revision: the initial state of an observer that started outside `stretches`.
-    found: BTreeMap<(usize, u64), Said>,
+    found: BTreeMap<(usize, u64), LeaderState>,
     /// By election and start revision: the end of an interval in which some observer received every
     /// change. No observer covered the gaps between the intervals.
     stretches: BTreeMap<(usize, u64), u64>,
     /// Acknowledged proclamations, with their revisions.
-    proclaimed: Vec<(usize, u64, Said)>,
+    proclaimed: Vec<(usize, u64, LeaderState)>,
 }
 
 impl Observed {
@@ -42,7 +42,7 @@ impl Observed {
         node: usize,
         election: usize,
         revision: u64,
-        said: Said,
+        said: LeaderState,
     ) -> Verdict {
         let reported = Reported {
             after: revision,
@@ -56,12 +56,12 @@ impl Observed {
             self.found.insert((election, revision), said);
             return Ok(());
         }
-        self.is_so(election, revision, revision + 1, said)
+        self.check_state(election, revision, revision + 1, said)
     }
 
     /// Checks `said` against the newest state up to `revision`, among reported changes and initial
     /// states below `found_below`.
-    fn is_so(&self, election: usize, revision: u64, found_below: u64, said: Said) -> Verdict {
+    fn check_state(&self, election: usize, revision: u64, found_below: u64, said: LeaderState) -> Verdict {
         let reported = self
             .history
             .range((election, 0)..=(election, revision))
@@ -86,7 +86,7 @@ impl Observed {
         node: usize,
         election: usize,
         revision: u64,
-        said: Said,
+        said: LeaderState,
     ) -> Verdict {
         if let Some(known) = self.history.get(&(election, revision)) {
             if *known != said {
@@ -109,9 +109,9 @@ impl Observed {
         self.terms_grow(election, revision, said)
     }
 
-    fn terms_grow(&self, election: usize, revision: u64, said: Said) -> Verdict {
+    fn terms_grow(&self, election: usize, revision: u64, said: LeaderState) -> Verdict {
         let Some((term, _)) = said else { return Ok(()) };
-        let term_of = |said: &Said| said.map(|(term, _)| term);
+        let term_of = |said: &LeaderState| said.map(|(term, _)| term);
         let before = self.history.range((election, 0)..(election, revision));
         let before = before.rev().find_map(|(_, said)| term_of(said));
         let after = self
@@ -167,7 +167,7 @@ impl Observed {
             return broken(NAME, what);
         }
         let mut found = self.found.range((election, behind + 1)..=(election, upto));
-        found.try_for_each(|((_, at), said)| self.is_so(election, *at, *at, *said))
+        found.try_for_each(|((_, at), said)| self.check_state(election, *at, *at, *said))
     }
 
     pub(crate) fn proclaimed(&mut self, election: usize, revision: u64, said: (u64, u64)) {
@@ -175,7 +175,7 @@ impl Observed {
     }
 
     /// Checks that no acknowledged proclamation is missing from the history.
-    pub(crate) fn in_the_end(&self) -> Verdict {
+    pub(crate) fn check_final(&self) -> Verdict {
         for (election, revision, said) in &self.proclaimed {
             let is_observed = self.reported.iter().any(|((_, of), reported)| {
                 of == election && (reported.after + 1..=reported.upto).contains(revision)
@@ -211,7 +211,7 @@ mod tests {
         let mut observed = observed();
         observed.reported(1, 1, 6, Some((6, 0))).unwrap();
         observed.proclaimed(1, 8, (6, 1));
-        observed.in_the_end().unwrap();
+        observed.check_final().unwrap();
         observed.begins(1, 1, 8, Some((6, 1))).unwrap();
         observed.left_out(0, 1, 5, 9, &[6, 8, 9]).unwrap();
         // A different election.
@@ -226,7 +226,7 @@ mod tests {
         assert!(observed.begins(1, 1, 8, None).is_err());
         assert!(observed.left_out(1, 1, 5, 9, &[6, 9]).is_err());
         observed.proclaimed(1, 7, (6, 3));
-        assert!(observed.in_the_end().is_err());
+        assert!(observed.check_final().is_err());
     }
 
     #[test]

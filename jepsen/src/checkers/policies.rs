@@ -92,7 +92,7 @@ impl Policies {
         }
     }
 
-    pub(crate) fn in_the_end(&self) -> Verdict {
+    pub(crate) fn check_final(&self) -> Verdict {
         let claims = Vec::from_iter(&self.claims);
         for (at, ((token, number), seen)) in claims.iter().enumerate() {
             if self
@@ -164,19 +164,19 @@ mod tests {
     fn finds_too_many_claims_at_once_and_per_second() {
         let mut policies = claimed(9, 250);
         policies.reported(claim(1), 35, 0, 0);
-        assert_eq!(policies.in_the_end(), Ok(()));
+        assert_eq!(policies.check_final(), Ok(()));
         policies.reported(claim(2), 36, 0, 0);
-        assert_eq!(checker(policies.in_the_end()), CONCURRENCY);
-        assert_eq!(checker(claimed(9, 100).in_the_end()), RATE);
+        assert_eq!(checker(policies.check_final()), CONCURRENCY);
+        assert_eq!(checker(claimed(9, 100).check_final()), RATE);
     }
 
     #[test]
     fn finds_jobs_that_ignore_a_cancellation_or_a_snooze() {
         let mut policies = claimed(1, 1);
         policies.cancelled(1, 11);
-        assert_eq!(policies.in_the_end(), Ok(()));
+        assert_eq!(policies.check_final(), Ok(()));
         policies.reported(claim(1), 12, 0, 0);
-        assert_eq!(checker(policies.in_the_end()), CANCEL);
+        assert_eq!(checker(policies.check_final()), CANCEL);
         let mut policies = claimed(1, 1);
         policies.reported(claim(1), 11, 1_000, 500);
         policies.taken(
@@ -187,7 +187,7 @@ mod tests {
             2_000,
             3_000,
         );
-        assert_eq!(checker(policies.in_the_end()), SNOOZE);
+        assert_eq!(checker(policies.check_final()), SNOOZE);
     }
 
     #[test]

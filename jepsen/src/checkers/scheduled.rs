@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Verdict, broken, jobs::DATES_ARE_RIGHT_TO_US};
+use super::{Verdict, broken, jobs::WALL_CLOCK_ERROR_US};
 
 /// Each scheduled time enqueues at most one job, and never early.
 const ONCE: &str = "schedule_once";
@@ -24,7 +24,7 @@ impl Scheduled {
         if *self.jobs.entry(date_ms).or_insert(number) != number {
             return broken(ONCE, format!("job {number} is the second for its date"));
         }
-        if date_ms > now_ms + DATES_ARE_RIGHT_TO_US / 1_000 {
+        if date_ms > now_ms + WALL_CLOCK_ERROR_US / 1_000 {
             return broken(ONCE, format!("job {number} was put before its date"));
         }
         match first.abs_diff(date_ms) % EVERY_MS {

@@ -20,14 +20,14 @@ const NAME: &str = "watched";
 
 /// A watcher's key range and event filter.
 #[derive(Clone, Debug)]
-pub(crate) struct Wanted {
+pub(crate) struct WatchFilter {
     pub(crate) start: Bytes,
     pub(crate) end: Bytes,
     pub(crate) puts: bool,
     pub(crate) deletes: bool,
 }
 
-impl Wanted {
+impl WatchFilter {
     fn takes(&self, event: &Event) -> bool {
         let kind = match event.after {
             Some(_) => self.puts,
@@ -39,7 +39,7 @@ impl Wanted {
 
 #[derive(Debug)]
 struct Watcher {
-    wanted: Wanted,
+    wanted: WatchFilter,
     /// The lowest revision not yet delivered; `None` until the start revision is known.
     next: Option<Revision>,
 }
@@ -51,7 +51,7 @@ pub(crate) struct Watched {
 
 impl Watched {
     /// A watcher starts at a revision, or with future events (`None`).
-    pub(crate) fn begins(&mut self, watcher: u64, wanted: Wanted, next: Option<Revision>) {
+    pub(crate) fn begins(&mut self, watcher: u64, wanted: WatchFilter, next: Option<Revision>) {
         self.watchers.insert(watcher, Watcher { wanted, next });
     }
 
@@ -243,7 +243,7 @@ mod tests {
     }
 
     fn watcher(next: Option<Revision>) -> Watched {
-        let wanted = Wanted {
+        let wanted = WatchFilter {
             start: "a".into(),
             end: "c".into(),
             puts: true,

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use conclave_client::Client;
 use tokio::time::sleep;
 
-use super::{history::Ending, world::World};
+use super::{history::Completion, world::World};
 use crate::checkers::{Verdict, broken};
 
 #[expect(dead_code, unreachable_pub, reason = "it is a program for people")]
@@ -46,9 +46,9 @@ pub(crate) async fn audit(world: Arc<World>) {
     let store = enter(client).await;
     while !world.is_stopping() {
         match total(&store).await {
-            Ok(TOTAL) => world.completed("audit", "ok", Ending::Ok),
+            Ok(TOTAL) => world.completed("audit", "ok", Completion::Ok),
             Ok(other) => world.note(missing(other)),
-            Err(_) => world.completed("audit", "failed", Ending::Fail),
+            Err(_) => world.completed("audit", "failed", Completion::Fail),
         }
         sleep(PAUSE).await;
     }

@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use super::{
-    history::Ending,
+    history::Completion,
     world::{Belief, World},
 };
 use crate::rng::Rng;
@@ -118,7 +118,7 @@ impl Caller {
     fn returned(
         &mut self,
         call: Call,
-        ending: Ending,
+        ending: Completion,
         how: &'static str,
         value: &str,
     ) -> (u64, u64) {
@@ -131,7 +131,7 @@ impl Caller {
             .history
             .complete(self.process, ending, operation, value, now_us);
         self.world.completed(operation, how, ending);
-        if ending == Ending::Info {
+        if ending == Completion::Info {
             self.process += self.count as u64;
         }
         (called_us, now_us)
@@ -166,7 +166,7 @@ impl Caller {
         match self.client.session(options).await {
             Ok(session) => {
                 let value = format!("\"{:x}\"", session.id());
-                let when = self.returned(call, Ending::Ok, "ok", &value);
+                let when = self.returned(call, Completion::Ok, "ok", &value);
                 Some((session, when))
             }
             Err(error) => {
@@ -178,12 +178,12 @@ impl Caller {
 
     fn failed(&mut self, call: Call, error: &Error, value: &str) -> (u64, u64) {
         let (ending, how) = match error {
-            Error::LockHeld => (Ending::Fail, "held"),
-            Error::WaitTimedOut => (Ending::Fail, "timed-out"),
-            Error::SessionLost(_) => (Ending::Info, "session-lost"),
-            Error::OutcomeUnknown { .. } => (Ending::Info, "unknown"),
-            Error::PlaceLost { .. } | Error::NotHolder { .. } => (Ending::Info, "lost"),
-            _ => (Ending::Fail, "failed"),
+            Error::LockHeld => (Completion::Fail, "held"),
+            Error::WaitTimedOut => (Completion::Fail, "timed-out"),
+            Error::SessionLost(_) => (Completion::Info, "session-lost"),
+            Error::OutcomeUnknown { .. } => (Completion::Info, "unknown"),
+            Error::PlaceLost { .. } | Error::NotHolder { .. } => (Completion::Info, "lost"),
+            _ => (Completion::Fail, "failed"),
         };
         self.returned(call, ending, how, value)
     }
@@ -215,7 +215,7 @@ impl Caller {
         match result {
             Some(Ok(guard)) => {
                 let value = format!("[\"{}\" {}]", lock.name, guard.token());
-                let when = self.returned(call, Ending::Ok, "granted", &value);
+                let when = self.returned(call, Completion::Ok, "granted", &value);
                 self.world
                     .granted(lock.key, session.id(), guard.token(), when);
                 self.hold(&lock, guard, when.1).await
@@ -230,7 +230,7 @@ impl Caller {
             None => {
                 self.world
                     .not_granted(lock.key, session.id(), call.called_us);
-                self.returned(call, Ending::Info, "withdrawn", &value);
+                self.returned(call, Completion::Info, "withdrawn", &value);
                 false
             }
         }
@@ -303,11 +303,11 @@ impl Caller {
             self.world.put(lock.key, token, self.index, what)
         });
         if put.is_ok() {
-            self.returned(call, Ending::Ok, "ok", &value);
+            self.returned(call, Completion::Ok, "ok", &value);
         } else {
             let trusts = !guard.remaining().is_zero();
             self.world.refused(lock.key, token, trusts);
-            self.returned(call, Ending::Fail, "fenced", &value);
+            self.returned(call, Completion::Fail, "fenced", &value);
         }
     }
 
@@ -317,7 +317,7 @@ impl Caller {
         match self.client.check(&lock.name, token).await {
             Ok(holds) => {
                 let value = format!("[\"{}\" {token} {holds}]", lock.name);
-                let when = self.returned(call, Ending::Ok, "ok", &value);
+                let when = self.returned(call, Completion::Ok, "ok", &value);
                 if holds {
                     self.world.holds(lock.key, token, when);
                 } else if !guard.remaining().is_zero() {
@@ -338,7 +338,7 @@ impl Caller {
         let call = self.call("release", &value);
         match guard.release().await {
             Ok(()) => {
-                let when = self.returned(call, Ending::Ok, "ok", &value);
+                let when = self.returned(call, Completion::Ok, "ok", &value);
                 self.world.released(lock.key, token, when);
                 true
             }
@@ -374,12 +374,12 @@ impl Caller {
         let was_alive = !session.remaining().is_zero();
         let is_closed = match session.close().await {
             Ok(()) if was_alive => {
-                let when = self.returned(call, Ending::Ok, "ok", &value);
+                let when = self.returned(call, Completion::Ok, "ok", &value);
                 self.world.closed(id, when);
                 true
             }
             Ok(()) => {
-                self.returned(call, Ending::Info, "session-lost", &value);
+                self.returned(call, Completion::Info, "session-lost", &value);
                 self.world.left(id, trusted_us);
                 false
             }
@@ -399,7 +399,7 @@ impl Caller {
             Ok(sessions) => {
                 let is_there = sessions.iter().any(|session| session.session_id == id);
                 let value = format!("[\"{id:x}\" {is_there}]");
-                let when = self.returned(call, Ending::Ok, "ok", &value);
+                let when = self.returned(call, Completion::Ok, "ok", &value);
                 self.world.saw(id, is_there, when);
             }
             Err(error) => {
@@ -480,7 +480,7 @@ impl Caller {
             })
             .collect();
         let value = format!("[{}]", pairs.join(" "));
-        let when = self.returned(call, Ending::Ok, "ok", &value);
+        let when = self.returned(call, Completion::Ok, "ok", &value);
         for (lock, holder) in locks.iter().zip(holders) {
             self.world.listed(lock.key, holder, when);
         }

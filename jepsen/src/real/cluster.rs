@@ -29,9 +29,9 @@ use crate::{
 };
 
 /// Polling interval for process exit.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Timeout for stopping a server.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The server processes, which are killed on drop.
 #[derive(Debug)]
@@ -87,8 +87,8 @@ impl Cluster {
             let ports = Ports {
                 clients,
                 peers,
-                proxied_clients: network.stand_before_clients(node, clients).await?,
-                proxied_peers: network.stand_before_peers(node, peers).await?,
+                proxied_clients: network.start_client_proxy(node, clients).await?,
+                proxied_peers: network.start_peer_proxy(node, peers).await?,
             };
             let control = directory.join(format!("{}.shim", name(node)));
             let shim = library.map(|library| Shim::new(library, control));
@@ -155,7 +155,7 @@ impl Cluster {
             .current_dir(&self.directory)
             .env_clear()
             .kill_on_drop(true);
-        let output = timeout(PATIENCE, command.output()).await??;
+        let output = timeout(WAIT_TIMEOUT, command.output()).await??;
         match output.status.success() {
             true => Ok(()),
             false => Err(io::Error::other(format!("{line}: {output:?}"))),
@@ -224,7 +224,7 @@ impl Cluster {
             .stdout(log.try_clone()?)
             .stderr(log);
         let child = command.spawn()?;
-        self.network.is_process(node, Some(child.id()));
+        self.network.set_process(node, Some(child.id()));
         self.servers[node].child = Some(child);
         Ok(())
     }
@@ -269,7 +269,7 @@ impl Cluster {
         let Some(mut child) = self.servers[node].child.take() else {
             return Ok(false);
         };
-        self.network.is_process(node, None);
+        self.network.set_process(node, None);
         child.kill()?;
         child.wait()?;
         Ok(true)
@@ -278,7 +278,7 @@ impl Cluster {
     /// Stops a server with SIGTERM and waits for it. Returns whether it exited with 0.
     pub(crate) async fn stop(&mut self, node: usize) -> io::Result<bool> {
         self.signal(node, Signal::TERM)?;
-        let code = self.ended(node, PATIENCE).await?;
+        let code = self.ended(node, WAIT_TIMEOUT).await?;
         Ok(code == Some(0))
     }
 
@@ -304,13 +304,13 @@ impl Cluster {
         loop {
             if let Some(code) = self.exit_code(node)? {
                 self.servers[node].child = None;
-                self.network.is_process(node, None);
+                self.network.set_process(node, None);
                 return Ok(Some(code));
             }
             if Instant::now() >= until {
                 return Ok(None);
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -19,7 +19,7 @@ use tokio::{
 
 use super::{
     bank,
-    history::Ending,
+    history::Completion,
     worker::QUEUES,
     world::{Belief, World},
 };
@@ -34,7 +34,7 @@ use crate::{
 /// The producer waits while this many jobs are outstanding.
 const BACKLOG: u64 = 500;
 /// Polling interval for the backlog.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a worker runs before it is killed or paused.
 const LIFE_MS: (u64, u64) = (500, 10_000);
 /// How long a worker is paused: longer than its session TTL.
@@ -43,7 +43,7 @@ const STOP_MS: (u64, u64) = (2_500, 5_000);
 const JOBS: u64 = 1 << 62;
 
 /// Starts the workers, the producer, and the bank audit.
-pub(crate) fn hire(world: &Arc<World>, workers: u16, rng: &mut Rng) -> io::Result<JoinSet<()>> {
+pub(crate) fn spawn_all(world: &Arc<World>, workers: u16, rng: &mut Rng) -> io::Result<JoinSet<()>> {
     let mut crew = JoinSet::new();
     if workers == 0 {
         return Ok(crew);
@@ -56,7 +56,7 @@ pub(crate) fn hire(world: &Arc<World>, workers: u16, rng: &mut Rng) -> io::Resul
     for place in 0..workers {
         let (world, rng) = (Arc::clone(world), Rng::new(rng.next()));
         let output = writer.try_clone()?;
-        crew.spawn(async move { complain(&world, employ(&world, place, output, rng).await) });
+        crew.spawn(async move { complain(&world, supervise_worker(&world, place, output, rng).await) });
     }
     Ok(crew)
 }
@@ -92,7 +92,7 @@ async fn put_jobs(world: Arc<World>, mut rng: Rng) {
         .expect("others have connected with them");
     while !world.is_stopping() {
         let Ok(session) = client.session(SessionOptions::default()).await else {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
             continue;
         };
         let queue = session.queue(QUEUES[0]);
@@ -101,7 +101,7 @@ async fn put_jobs(world: Arc<World>, mut rng: Rng) {
                 Ok(queues) if left(&queues) < BACKLOG => {
                     put(&world, &queue, &mut body, &mut rng).await;
                 }
-                _ => sleep(LOOK).await,
+                _ => sleep(POLL_INTERVAL).await,
             }
         }
         // If no server responds, the session expires.
@@ -123,7 +123,7 @@ async fn put(world: &World, queue: &Queue, body: &mut u64, rng: &mut Rng) {
         }
         Ok(())
     };
-    world.tell_of_jobs(begin);
+    world.report_jobs(begin);
     let new_jobs = jobs.iter().map(|(body, spec)| {
         let job = NewJob::new(body.to_string()).delay(Duration::from_millis(spec.delay_ms));
         match spec.group {
@@ -134,16 +134,16 @@ async fn put(world: &World, queue: &Queue, body: &mut u64, rng: &mut Rng) {
     match queue.put_all(new_jobs).await {
         Ok(put) => {
             for ((body, _), put) in jobs.iter().zip(&put) {
-                world.completed("put", "ok", Ending::Ok);
+                world.completed("put", "ok", Completion::Ok);
                 // The revision matters only for priorities, which these jobs do not have.
-                world.tell_of_jobs(|known| known.put(*body, put.number, 0));
+                world.report_jobs(|known| known.put(*body, put.number, 0));
             }
         }
-        Err(Error::SessionLost(_)) => world.completed("put", "unknown", Ending::Info),
+        Err(Error::SessionLost(_)) => world.completed("put", "unknown", Completion::Info),
         Err(_) => {
-            world.completed("put", "failed", Ending::Fail);
+            world.completed("put", "failed", Completion::Fail);
             for (body, _) in &jobs {
-                world.tell_of_jobs(|known| {
+                world.report_jobs(|known| {
                     known.refused(*body);
                     Ok(())
                 });
@@ -164,7 +164,7 @@ fn spec(rng: &mut Rng) -> Spec {
 }
 
 /// Spawns one worker after another, until the future is dropped.
-async fn employ(world: &World, place: u16, output: PipeWriter, mut rng: Rng) -> io::Result<()> {
+async fn supervise_worker(world: &World, place: u16, output: PipeWriter, mut rng: Rng) -> io::Result<()> {
     for count in 0..=u16::MAX {
         // Not 0: a worker's bodies begin at its serial << 32, and `put_jobs` uses lower ones.
         let serial = 1 + (u32::from(place) << 16 | u32::from(count));
@@ -225,9 +225,9 @@ fn hear(world: &World, worker: u64, verb: &str, claim: Claim, more: &[u64]) {
     match (verb, more) {
         ("taken", &[attempt, body]) => {
             let how = if attempt == 1 { "first" } else { "again" };
-            world.completed("take", how, Ending::Ok);
+            world.completed("take", how, Completion::Ok);
             let told = Some((u32::try_from(attempt).unwrap_or(u32::MAX), body));
-            world.tell_of_jobs(|known| known.taken(now_us, claim, told));
+            world.report_jobs(|known| known.taken(now_us, claim, told));
         }
         ("ends", &[next, since_us, until_us]) => {
             world.believed(Belief {
@@ -238,7 +238,7 @@ fn hear(world: &World, worker: u64, verb: &str, claim: Claim, more: &[u64]) {
                 since_us: world.history.at_us(since_us),
                 until_us: world.history.at_us(until_us),
             });
-            world.tell_of_jobs(|known| {
+            world.report_jobs(|known| {
                 known.begins_to_ack(claim);
                 if next != 0 {
                     let spec = Spec {
@@ -251,8 +251,8 @@ fn hear(world: &World, worker: u64, verb: &str, claim: Claim, more: &[u64]) {
             });
         }
         ("ended", &[next, next_number]) => {
-            world.completed("finish", "ok", Ending::Ok);
-            world.tell_of_jobs(|known| {
+            world.completed("finish", "ok", Completion::Ok);
+            world.report_jobs(|known| {
                 known.acked(claim)?;
                 match next {
                     0 => Ok(()),
@@ -261,8 +261,8 @@ fn hear(world: &World, worker: u64, verb: &str, claim: Claim, more: &[u64]) {
             });
         }
         ("stale", &[next, is_trusted]) => {
-            world.completed("finish", "stale", Ending::Fail);
-            world.tell_of_jobs(|known| {
+            world.completed("finish", "stale", Completion::Fail);
+            world.report_jobs(|known| {
                 known.not_acked(claim);
                 known.refused(next);
                 match is_trusted {

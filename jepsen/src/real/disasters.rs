@@ -10,7 +10,7 @@ use conclave_client::Client;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    LOOK, PATIENCE,
+    POLL_INTERVAL, WAIT_TIMEOUT,
     cluster::{Cluster, name},
     first_start,
     ledger::Ledger,
@@ -201,7 +201,7 @@ impl Run {
         }
         for node in &members {
             self.serves(*node).await?;
-            let until = Instant::now() + PATIENCE;
+            let until = Instant::now() + WAIT_TIMEOUT;
             while !self.ledger.write(&self.client(*node)?).await {
                 pause_or_give_up(until, *node).await?;
             }
@@ -219,7 +219,7 @@ impl Run {
 
     /// Waits until a member is a voter, and checks the data that it serves.
     async fn serves(&self, node: usize) -> Result<(), Stop> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + WAIT_TIMEOUT;
         loop {
             let role = self.cluster.observer().status(node).await.map(|it| it.role);
             if matches!(role.as_deref(), Some("follower" | "leader"))
@@ -265,7 +265,7 @@ impl Run {
 
 /// Sleeps before the next call to a member, and reports a violation after the deadline.
 async fn pause_or_give_up(until: Instant, node: usize) -> Result<(), Stop> {
-    sleep(LOOK).await;
+    sleep(POLL_INTERVAL).await;
     match Instant::now() < until {
         true => Ok(()),
         false => Err(Stop::Violation(Violation {

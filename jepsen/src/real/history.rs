@@ -19,7 +19,7 @@ pub(crate) fn monotonic_us() -> u64 {
 
 /// The outcome of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ending {
+pub(crate) enum Completion {
     /// It took effect.
     Ok,
     /// It definitely did not take effect.
@@ -76,15 +76,15 @@ impl History {
     pub(crate) fn complete(
         &self,
         process: u64,
-        ending: Ending,
+        ending: Completion,
         operation: &str,
         value: &str,
         now_us: u64,
     ) {
         let kind = match ending {
-            Ending::Ok => ":ok",
-            Ending::Fail => ":fail",
-            Ending::Info => ":info",
+            Completion::Ok => ":ok",
+            Completion::Fail => ":fail",
+            Completion::Info => ":info",
         };
         self.line(&process.to_string(), kind, operation, value, now_us);
     }

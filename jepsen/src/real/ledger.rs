@@ -64,7 +64,7 @@ impl Ledger {
     /// Requests one of each of `NUMBERS`, and checks that it exceeds all earlier ones.
     pub(super) async fn count(&mut self, client: &Client) -> Result<Verdict, Error> {
         let session = client.session(SessionOptions::default()).await?;
-        let lock = session.lock("fence").wait(super::PATIENCE).await?;
+        let lock = session.lock("fence").wait(super::WAIT_TIMEOUT).await?;
         let drawn = [
             lock.token(),
             client.timestamp().await?,

@@ -7,7 +7,7 @@ use conclave_client::Members;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    LOOK,
+    POLL_INTERVAL,
     cluster::{Cluster, name},
     world::World,
 };
@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Timeout for a membership change under faults.
-const PATIENCE: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Removes a running member, which must then exit on its own.
 pub(crate) async fn remove(
@@ -26,8 +26,8 @@ pub(crate) async fn remove(
     world: &World,
     rng: &mut Rng,
 ) -> io::Result<()> {
-    strike_off(node, cluster, world, rng).await?;
-    match cluster.ended(node, PATIENCE).await? {
+    remove_from_cluster(node, cluster, world, rng).await?;
+    match cluster.ended(node, WAIT_TIMEOUT).await? {
         Some(0) => cluster.wipe(node)?,
         code => world.note(broken(
             STAYS_UP,
@@ -46,7 +46,7 @@ pub(crate) async fn replace(
 ) -> io::Result<()> {
     cluster.kill(node)?;
     cluster.wipe(node)?;
-    strike_off(node, cluster, world, rng).await?;
+    remove_from_cluster(node, cluster, world, rng).await?;
     add(node, cluster, world, rng).await
 }
 
@@ -59,7 +59,7 @@ pub(crate) async fn add(
 ) -> io::Result<()> {
     cluster.join(node)?;
     kill_one(600, cluster, rng).await?;
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + WAIT_TIMEOUT;
     while !world.is_broken() {
         let role = cluster.observer().status(node).await.map(|it| it.role);
         if matches!(role.as_deref(), Some("follower" | "leader")) {
@@ -68,7 +68,7 @@ pub(crate) async fn add(
         if Instant::now() >= until {
             world.note(broken("liveness", format!("{} never votes", name(node))));
         }
-        match cluster.ended(node, LOOK).await? {
+        match cluster.ended(node, POLL_INTERVAL).await? {
             // A joining server exits if it reaches no majority for a few seconds.
             Some(1 | 69) if !cluster.data_dir(node).exists() => cluster.start(node)?,
             Some(code) => world.note(broken(
@@ -81,14 +81,14 @@ pub(crate) async fn add(
     Ok(())
 }
 
-async fn strike_off(
+async fn remove_from_cluster(
     node: usize,
     cluster: &mut Cluster,
     world: &World,
     rng: &mut Rng,
 ) -> io::Result<()> {
     let operator = cluster.observer().operator().map_err(io::Error::other)?;
-    let removal = timeout(PATIENCE, until_unlisted(operator.members(), name(node)));
+    let removal = timeout(WAIT_TIMEOUT, until_unlisted(operator.members(), name(node)));
     let (removed, killed) = tokio::join!(removal, kill_one(60, cluster, rng));
     if removed.is_err() {
         world.note(broken(
@@ -108,7 +108,7 @@ async fn until_unlisted(members: Members, name: String) {
             // The next list shows the outcome.
             members.remove(member.id).await.ok();
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

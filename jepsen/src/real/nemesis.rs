@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     cluster::{Cluster, Observer, name},
     members,
-    proxy::{Link, Network, Way},
+    proxy::{Link, Network, LinkMode},
     shim::Counter,
     world::World,
 };
@@ -166,17 +166,17 @@ pub(crate) async fn trouble(
         // Several copies of each, so that the cluster size varies.
         kinds.extend(OF_MEMBERS.repeat(4));
     }
-    let mut machines = Row::new(&kinds, plan, rng);
-    let mut network = Row::new(OF_NETWORK, plan, rng);
-    let wires = Wires {
+    let mut machines = FaultSeries::new(&kinds, plan, rng);
+    let mut network = FaultSeries::new(OF_NETWORK, plan, rng);
+    let wires = NetworkFaults {
         network: Arc::clone(cluster.network()),
         observer: cluster.observer(),
         nodes: cluster.size(),
     };
     let until = Instant::now() + plan.length;
     let (on_machines, ()) = tokio::join!(
-        machines.hurt_machines(cluster, world, until),
-        network.hurt_network(&wires, world, until),
+        machines.inject_machine_faults(cluster, world, until),
+        network.inject_network_faults(&wires, world, until),
     );
     on_machines?;
     machines.tally.0.append(&mut network.tally.0);
@@ -188,7 +188,7 @@ pub(crate) fn heal(cluster: &mut Cluster) -> io::Result<()> {
     cluster.network().heal();
     for node in 0..cluster.size() {
         if let Some(shim) = cluster.shim(node) {
-            shim.mend_disk()?;
+            shim.heal_disk()?;
             shim.drift(0)?;
             shim.shift_date(0)?;
         }
@@ -200,7 +200,7 @@ pub(crate) fn heal(cluster: &mut Cluster) -> io::Result<()> {
 
 /// One series of faults.
 #[derive(Debug)]
-struct Row {
+struct FaultSeries {
     kinds: Vec<Fault>,
     deck: Vec<Fault>,
     slot: Duration,
@@ -209,7 +209,7 @@ struct Row {
     tally: Tally,
 }
 
-impl Row {
+impl FaultSeries {
     fn new(kinds: &[Fault], plan: &Plan, rng: &mut Rng) -> Self {
         let kinds = plan.enabled(kinds);
         // Use less than an equal share, to leave time for retrying faults that had no effect.
@@ -252,7 +252,7 @@ impl Row {
         }
     }
 
-    async fn hurt_machines(
+    async fn inject_machine_faults(
         &mut self,
         cluster: &mut Cluster,
         world: &World,
@@ -401,7 +401,7 @@ impl Row {
         }
         sleep(self.part_of_slot(0, 30)).await;
         if let Some(shim) = cluster.shim(node) {
-            shim.mend_disk()?;
+            shim.heal_disk()?;
         }
         cluster.start(node)?;
         Ok(code.is_some() && count(cluster, node, counter)? > before)
@@ -448,7 +448,7 @@ impl Row {
         }
         sleep(span).await;
         if let Some(shim) = cluster.shim(node) {
-            shim.mend_disk()?;
+            shim.heal_disk()?;
         }
         Ok(count(cluster, node, counter)? > before)
     }
@@ -462,7 +462,7 @@ impl Row {
         }
     }
 
-    async fn hurt_network(&mut self, wires: &Wires, world: &World, until: Instant) {
+    async fn inject_network_faults(&mut self, wires: &NetworkFaults, world: &World, until: Instant) {
         while Instant::now() < until && !world.is_broken() {
             sleep(self.part_of_slot(20, 40)).await;
             let Some((fault, span)) = self.deal() else {
@@ -501,13 +501,13 @@ fn edn(nodes: &[usize]) -> String {
 
 /// The handles for injecting network faults.
 #[derive(Debug)]
-struct Wires {
+struct NetworkFaults {
     network: Arc<Network>,
     observer: Observer,
     nodes: usize,
 }
 
-impl Wires {
+impl NetworkFaults {
     fn disturbed(&self) -> u64 {
         self.network.links().map(Link::disturbed).sum()
     }
@@ -546,9 +546,9 @@ impl Wires {
         });
         let Some(one) = one else { return Vec::new() };
         let bad = if rng.chance(500_000) {
-            Way::Held
+            LinkMode::Held
         } else {
-            Way::Lost
+            LinkMode::Lost
         };
         match fault {
             Fault::Split => {
@@ -561,13 +561,13 @@ impl Wires {
                 self.part(&[one], bad, bad);
                 self.part_clients(&[one], bad, rng);
             }
-            Fault::OneWay if rng.chance(500_000) => self.part(&[one], bad, Way::Open),
-            Fault::OneWay => self.part(&[one], Way::Open, bad),
+            Fault::OneWay if rng.chance(500_000) => self.part(&[one], bad, LinkMode::Open),
+            Fault::OneWay => self.part(&[one], LinkMode::Open, bad),
             Fault::ClientsApart => self.network.client(one).set(bad, bad),
-            Fault::RepliesHeld => self.network.client(one).set(Way::Open, bad),
+            Fault::RepliesHeld => self.network.client(one).set(LinkMode::Open, bad),
             _ => {
                 for link in self.network.links() {
-                    let mut delay = || Way::Late(Duration::from_millis(rng.between(1, 40)));
+                    let mut delay = || LinkMode::Late(Duration::from_millis(rng.between(1, 40)));
                     let [forth, back] = [delay(), delay()];
                     link.set(forth, back);
                 }
@@ -586,7 +586,7 @@ impl Wires {
     }
 
     /// Sets the links from `side` to the other servers to `out`, and the reverse links to `into`.
-    fn part(&self, side: &[usize], out: Way, into: Way) {
+    fn part(&self, side: &[usize], out: LinkMode, into: LinkMode) {
         for inner in side {
             for outer in (0..self.nodes).filter(|node| !side.contains(node)) {
                 self.network.peer(*inner, outer).set(out, out);
@@ -596,7 +596,7 @@ impl Wires {
     }
 
     /// Sometimes also partitions clients from `side`.
-    fn part_clients(&self, side: &[usize], bad: Way, rng: &mut Rng) {
+    fn part_clients(&self, side: &[usize], bad: LinkMode, rng: &mut Rng) {
         if rng.chance(500_000) {
             for node in side {
                 self.network.client(*node).set(bad, bad);

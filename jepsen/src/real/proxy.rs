@@ -30,7 +30,7 @@ const CHUNK_BYTES: usize = 16 << 10;
 
 /// How one direction of a link treats data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Way {
+pub(crate) enum LinkMode {
     /// Forwards it.
     Open,
     /// Forwards it after a delay.
@@ -45,9 +45,9 @@ pub(crate) enum Way {
 #[derive(Debug)]
 pub(crate) struct Link {
     /// From the connecting side.
-    forth: watch::Sender<Way>,
+    forth: watch::Sender<LinkMode>,
     /// To the connecting side.
-    back: watch::Sender<Way>,
+    back: watch::Sender<LinkMode>,
     cuts: watch::Sender<u64>,
     disturbed: AtomicU64,
 }
@@ -55,15 +55,15 @@ pub(crate) struct Link {
 impl Link {
     fn new() -> Self {
         Self {
-            forth: watch::Sender::new(Way::Open),
-            back: watch::Sender::new(Way::Open),
+            forth: watch::Sender::new(LinkMode::Open),
+            back: watch::Sender::new(LinkMode::Open),
             cuts: watch::Sender::new(0),
             disturbed: AtomicU64::new(0),
         }
     }
 
     /// Sets both directions.
-    pub(crate) fn set(&self, forth: Way, back: Way) {
+    pub(crate) fn set(&self, forth: LinkMode, back: LinkMode) {
         self.forth.send_replace(forth);
         self.back.send_replace(back);
     }
@@ -121,12 +121,12 @@ impl Network {
     /// Opens all links.
     pub(crate) fn heal(&self) {
         for link in self.links() {
-            link.set(Way::Open, Way::Open);
+            link.set(LinkMode::Open, LinkMode::Open);
         }
     }
 
     /// Records a server's process ID; `None` if it is down.
-    pub(crate) fn is_process(&self, node: usize, process: Option<u32>) {
+    pub(crate) fn set_process(&self, node: usize, process: Option<u32>) {
         let mut processes = self
             .processes
             .lock()
@@ -135,30 +135,30 @@ impl Network {
     }
 
     /// Starts a proxy for clients in front of a server's port. Returns the proxy's port.
-    pub(crate) async fn stand_before_clients(
+    pub(crate) async fn start_client_proxy(
         self: &Arc<Self>,
         node: usize,
         port: u16,
     ) -> io::Result<u16> {
         let link = Arc::clone(&self.clients[node]);
-        stand_before(port, move |_, _| Some(Arc::clone(&link))).await
+        start_proxy(port, move |_, _| Some(Arc::clone(&link))).await
     }
 
     /// Starts a proxy for peers in front of a server's port. Returns the proxy's port.
-    pub(crate) async fn stand_before_peers(
+    pub(crate) async fn start_peer_proxy(
         self: &Arc<Self>,
         node: usize,
         port: u16,
     ) -> io::Result<u16> {
         let network = Arc::clone(self);
-        stand_before(port, move |dialler, outside| {
-            let from = network.who_dials(dialler, outside)?;
+        start_proxy(port, move |dialler, outside| {
+            let from = network.source_node(dialler, outside)?;
             Some(Arc::clone(&network.peers[from][node]))
         })
         .await
     }
 
-    fn who_dials(&self, local: u16, remote: u16) -> Option<usize> {
+    fn source_node(&self, local: u16, remote: u16) -> Option<usize> {
         let inode = socket_inode(local, remote)?;
         let socket = format!("socket:[{inode}]");
         let processes = self
@@ -173,7 +173,7 @@ impl Network {
 
 /// Starts a proxy in front of `port`, and returns the proxy's port. `link` maps a connection's
 /// source port and the proxy's port to its link, or to `None` if the source is gone.
-async fn stand_before(
+async fn start_proxy(
     port: u16,
     link: impl Fn(u16, u16) -> Option<Arc<Link>> + Send + 'static,
 ) -> io::Result<u16> {
@@ -236,7 +236,7 @@ async fn carry(outer: TcpStream, port: u16, link: Arc<Link>) {
 async fn pump(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
-    mut way: watch::Receiver<Way>,
+    mut way: watch::Receiver<LinkMode>,
     disturbed: &AtomicU64,
 ) -> io::Result<()> {
     let mut chunk = vec![0; CHUNK_BYTES];
@@ -246,20 +246,20 @@ async fn pump(
             return Ok(());
         }
         let now = *way.borrow_and_update();
-        if now != Way::Open {
+        if now != LinkMode::Open {
             disturbed.fetch_add(1, Ordering::Relaxed);
         }
         match now {
-            Way::Open => {}
-            Way::Late(delay) => sleep(delay).await,
-            Way::Held => {
-                let opened = way.wait_for(|way| *way != Way::Held).await;
+            LinkMode::Open => {}
+            LinkMode::Late(delay) => sleep(delay).await,
+            LinkMode::Held => {
+                let opened = way.wait_for(|way| *way != LinkMode::Held).await;
                 if opened.is_err() {
                     return Ok(());
                 }
             }
-            Way::Lost => {
-                let opened = way.wait_for(|way| *way != Way::Lost);
+            LinkMode::Lost => {
+                let opened = way.wait_for(|way| *way != LinkMode::Lost);
                 let mut nowhere = tokio::io::sink();
                 tokio::select! {
                     _ = opened => return Ok(()),
@@ -288,7 +288,7 @@ mod tests {
                 });
             }
         });
-        let outside = network.stand_before_clients(0, port).await.unwrap();
+        let outside = network.start_client_proxy(0, port).await.unwrap();
         TcpStream::connect((Ipv4Addr::LOCALHOST, outside))
             .await
             .unwrap()
@@ -315,7 +315,7 @@ mod tests {
         let mut stream = echo(&network).await;
         say(&mut stream, b"open").await;
         assert_eq!(&hear(&mut stream).await.unwrap(), b"open");
-        network.client(0).set(Way::Open, Way::Held);
+        network.client(0).set(LinkMode::Open, LinkMode::Held);
         say(&mut stream, b"held").await;
         until_disturbed(network.client(0)).await;
         network.heal();
@@ -326,7 +326,7 @@ mod tests {
     async fn a_connection_that_lost_data_is_closed() {
         let network = Network::new(1);
         let mut stream = echo(&network).await;
-        network.client(0).set(Way::Lost, Way::Open);
+        network.client(0).set(LinkMode::Lost, LinkMode::Open);
         say(&mut stream, b"lost").await;
         until_disturbed(network.client(0)).await;
         network.heal();
@@ -346,15 +346,15 @@ mod tests {
     #[tokio::test]
     async fn the_proxy_knows_which_process_opened_a_connection() {
         let network = Network::new(3);
-        network.is_process(2, Some(std::process::id()));
+        network.set_process(2, Some(std::process::id()));
         let (listener, port) = listen().await.unwrap();
         let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))
             .await
             .unwrap();
         let (_, dialler) = listener.accept().await.unwrap();
-        assert_eq!(network.who_dials(dialler.port(), port), Some(2));
-        network.is_process(2, None);
-        assert_eq!(network.who_dials(dialler.port(), port), None);
+        assert_eq!(network.source_node(dialler.port(), port), Some(2));
+        network.set_process(2, None);
+        assert_eq!(network.source_node(dialler.port(), port), None);
         drop(stream);
     }
 }

@@ -132,7 +132,7 @@ impl Shim {
     }
 
     /// Ends all disk faults.
-    pub(crate) fn mend_disk(&self) -> io::Result<()> {
+    pub(crate) fn heal_disk(&self) -> io::Result<()> {
         self.write(Field::SyncMode, SYNC_AS_USUAL)?;
         self.write(Field::DiskIsFull, 0)
     }

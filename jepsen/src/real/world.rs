@@ -12,7 +12,7 @@ use std::{
 
 use super::{
     endpoints::Endpoints,
-    history::{Ending, History},
+    history::{Completion, History},
     store::{Fenced as Refused, Store},
 };
 use crate::checkers::{
@@ -57,7 +57,7 @@ pub(crate) struct Belief {
 /// An acquire whose client saw no grant. It may still have been granted for a while, and other
 /// clients may have seen that.
 #[derive(Clone, Copy, Debug)]
-struct Maybe {
+struct AbandonedAcquire {
     lock: u64,
     session: i64,
     called_us: u64,
@@ -85,7 +85,7 @@ struct Evidence {
     timestamps: Timestamps,
     liveness: Liveness,
     granted: BTreeSet<u64>,
-    maybes: Vec<Maybe>,
+    maybes: Vec<AbandonedAcquire>,
     sightings: Vec<Sighting>,
     beliefs: Vec<Belief>,
     /// Completions by operation and outcome.
@@ -163,7 +163,7 @@ impl World {
     }
 
     /// Reports to the jobs checker.
-    pub(crate) fn tell_of_jobs(&self, tell: impl FnOnce(&mut Jobs) -> Verdict) {
+    pub(crate) fn report_jobs(&self, tell: impl FnOnce(&mut Jobs) -> Verdict) {
         let mut evidence = self.evidence();
         let verdict = tell(&mut evidence.jobs);
         evidence.note(verdict);
@@ -184,10 +184,10 @@ impl World {
     }
 
     /// Counts a completion.
-    pub(crate) fn completed(&self, operation: &'static str, how: &'static str, ending: Ending) {
+    pub(crate) fn completed(&self, operation: &'static str, how: &'static str, ending: Completion) {
         let mut evidence = self.evidence();
         *evidence.completed.entry((operation, how)).or_default() += 1;
-        evidence.unknown += u64::from(ending == Ending::Info);
+        evidence.unknown += u64::from(ending == Completion::Info);
     }
 
     /// A client receives a grant.
@@ -206,7 +206,7 @@ impl World {
 
     /// An acquire ended without a grant, as far as its client knows.
     pub(crate) fn not_granted(&self, lock: u64, session: i64, called_us: u64) {
-        let maybe = Maybe {
+        let maybe = AbandonedAcquire {
             lock,
             session,
             called_us,
@@ -367,10 +367,10 @@ impl Evidence {
         let verdict = self.beliefs_agree();
         self.note(verdict);
         let lists = self.store.lists();
-        let wrong = lists.map(|(lock, elements)| self.fenced.in_the_end(lock, elements));
+        let wrong = lists.map(|(lock, elements)| self.fenced.check_final(lock, elements));
         let wrong = wrong.collect::<Verdict>();
         self.note(wrong);
-        let verdict = self.jobs.in_the_end(&BTreeMap::new());
+        let verdict = self.jobs.check_final(&BTreeMap::new());
         self.note(verdict);
         self.explain_sightings();
         let mut undecided = Vec::new();

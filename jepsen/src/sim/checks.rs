@@ -22,7 +22,7 @@ use conclave_proto::internal::{Campaign, LockContender};
 use prost::Message as _;
 
 use super::{
-    context::{About, Call},
+    context::{CallInfo, Call},
     jobs::{QUEUES, body},
     plain::Plain,
     replay::Replay,
@@ -40,7 +40,7 @@ use crate::checkers::{
     linearizable::{ABSENT, Action, Linearizable, Operation},
     liveness::Liveness,
     lock_delay::LockDelay,
-    observed::{Observed, Said},
+    observed::{Observed, LeaderState},
     once::Once,
     one_holder::OneHolder,
     policies::Policies,
@@ -135,7 +135,7 @@ impl Checks {
     /// A node receives a call and assigns it a number.
     pub(crate) fn arrived(&mut self, node: usize, number: u64, call: &Call) {
         match call.about {
-            About::Acquire {
+            CallInfo::Acquire {
                 lock,
                 session,
                 request,
@@ -143,7 +143,7 @@ impl Checks {
             } => {
                 self.wakeups.arrived(node, lock, number, session, request);
             }
-            About::Acquire {
+            CallInfo::Acquire {
                 lock,
                 session,
                 request,
@@ -156,8 +156,8 @@ impl Checks {
     }
 
     /// A node responded to a call or dropped it.
-    pub(crate) fn dropped(&mut self, node: usize, number: u64, about: About) {
-        if let About::Acquire { lock, .. } = about {
+    pub(crate) fn dropped(&mut self, node: usize, number: u64, about: CallInfo) {
+        if let CallInfo::Acquire { lock, .. } = about {
             self.wakeups.answered(node, lock, number);
         }
     }
@@ -200,7 +200,7 @@ impl Checks {
     /// A node responds to a call. Returns whether this request ID had an earlier response.
     pub(crate) fn answered(
         &mut self,
-        about: About,
+        about: CallInfo,
         sent: Moment,
         answer: &Answer<Primitives>,
         now_us: u64,
@@ -208,20 +208,20 @@ impl Checks {
     ) -> bool {
         let is_again = self.answered_once(about, answer, state);
         let verdict = match (about, &answer.body) {
-            (About::Open { first_sent }, AnswerBody::SessionOpened { session, ttl_ms }) => {
+            (CallInfo::Open { first_sent }, AnswerBody::SessionOpened { session, ttl_ms }) => {
                 self.acknowledged.opened(session.0);
                 self.early_expiry.renewed(session.0, first_sent, *ttl_ms)
             }
-            (About::Renew { session }, AnswerBody::Renewed { ttl_ms }) => {
+            (CallInfo::Renew { session }, AnswerBody::Renewed { ttl_ms }) => {
                 self.early_expiry.renewed(session, sent, *ttl_ms)
             }
-            (About::Close { session }, AnswerBody::Done) => {
+            (CallInfo::Close { session }, AnswerBody::Done) => {
                 self.acknowledged.closed(session);
                 Ok(())
             }
             (
-                About::Acquire { lock, session, .. }
-                | About::PlainLock(Plain { lock, session, .. }),
+                CallInfo::Acquire { lock, session, .. }
+                | CallInfo::PlainLock(Plain { lock, session, .. }),
                 AnswerBody::Machine(Ok(primitives::Reply::Contention(LockReply::Granted {
                     token,
                     ..
@@ -232,7 +232,7 @@ impl Checks {
                 self.note(verdict);
                 self.granted(lock, session, *token, answer.revision, state.keyspace())
             }
-            (About::Proclaim { lock, token, said }, AnswerBody::Machine(Ok(_))) => {
+            (CallInfo::Proclaim { lock, token, said }, AnswerBody::Machine(Ok(_))) => {
                 self.observed
                     .proclaimed(lock, answer.revision, (token, said));
                 Ok(())
@@ -252,15 +252,15 @@ impl Checks {
     /// Skips ended sessions, whose requests are no longer recorded.
     fn answered_once(
         &mut self,
-        about: About,
+        about: CallInfo,
         answer: &Answer<Primitives>,
         state: &State<Primitives>,
     ) -> bool {
         let (session, number) = match about {
-            About::Acquire {
+            CallInfo::Acquire {
                 session, request, ..
             }
-            | About::Release {
+            | CallInfo::Release {
                 session, request, ..
             } if request != 0 => (session, request),
             _ => return false,
@@ -306,13 +306,13 @@ impl Checks {
 
     /// `shared` skips lost holders: their key stays during the lock delay, and any release removes
     /// it.
-    fn released(&mut self, about: About, revision: u64, state: &State<Primitives>) -> Verdict {
+    fn released(&mut self, about: CallInfo, revision: u64, state: &State<Primitives>) -> Verdict {
         let is_lost = |token, session| {
             let is_forced = state.system().forced_release(token).is_some();
             is_forced || state.sessions().get(SessionId(session)).is_none()
         };
         match about {
-            About::Release {
+            CallInfo::Release {
                 lock,
                 token,
                 session,
@@ -331,7 +331,7 @@ impl Checks {
                     .any(|record| record.create_revision == token);
                 shared::released(token, left, is_there)
             }
-            About::UndoneRelease { token, session } if !is_lost(token, session) => {
+            CallInfo::UndoneRelease { token, session } if !is_lost(token, session) => {
                 shared::released_again(token)
             }
             _ => Ok(()),
@@ -386,7 +386,7 @@ impl Checks {
         let observations = observer.take(&excerpt.events);
         let reported: Vec<Revision> = observations.iter().map(|one| one.revision).collect();
         for observation in observations {
-            let said: Said = observation.leader.map(said);
+            let said: LeaderState = observation.leader.map(said);
             let verdict = self
                 .observed
                 .reported(node, election, observation.revision, said);
@@ -411,7 +411,7 @@ impl Checks {
     }
 
     /// Runs the final checks: nothing is left over, and all nodes have applied `upto`.
-    pub(crate) fn in_the_end(
+    pub(crate) fn check_final(
         &mut self,
         now_us: u64,
         locks: usize,
@@ -463,9 +463,9 @@ impl Checks {
         }
         if let Some(replica) = running.first() {
             self.rebuilt(replica);
-            let verdict = self.jobs.in_the_end(&jobs_of(replica.state()));
+            let verdict = self.jobs.check_final(&jobs_of(replica.state()));
             self.note(verdict);
-            self.note(self.policies.in_the_end());
+            self.note(self.policies.check_final());
             self.nothing_is_forgotten(now_us, locks, replica);
         }
     }
@@ -490,7 +490,7 @@ impl Checks {
                 .collect();
             keys
         });
-        let verdict = self.acknowledged.in_the_end(known, alive);
+        let verdict = self.acknowledged.check_final(known, alive);
         self.note(verdict);
         let keys: Vec<u64> = self.linearizable.keys().collect();
         for key in keys {
@@ -505,7 +505,7 @@ impl Checks {
         }
         let verdict = self.linearizable.verdict();
         self.note(verdict);
-        let verdict = self.observed.in_the_end();
+        let verdict = self.observed.check_final();
         self.note(verdict);
     }
 }

@@ -27,14 +27,14 @@ use conclave_proto::v1::RequestNumber;
 use super::{
     alarm::{Alarm, Owner},
     clock::{self, Clock},
-    context::{About, CallBody, Reply, SimContext},
-    link::{CallOutcome, Link, Pending, Refusal, has_no_space, outcome},
+    context::{CallInfo, CallBody, Reply, SimContext},
+    link::{CallOutcome, Link, Pending, FinalRejection, has_no_space, outcome},
     tally::{Fault, Operation},
 };
 use crate::checkers::early_expiry::Moment;
 use acquire::Acquiring;
-use comeback::{Attaching, Before, lock_of};
-use hold::{Aside, Holding, Releasing};
+use comeback::{Attaching, SavedSession, lock_of};
+use hold::{ExtraCall, Holding, Releasing};
 
 #[derive(Debug)]
 pub(crate) struct LockClient {
@@ -52,7 +52,7 @@ pub(crate) struct LockClient {
     /// Renewals in flight.
     renewals: Vec<(u64, Attempt)>,
     /// An extra call that the step does not wait for.
-    aside: Option<(u64, Aside)>,
+    aside: Option<(u64, ExtraCall)>,
     /// The lock and token of the last release.
     released: Option<(usize, u64)>,
     /// The token of the last lost grant. Late responses that share this grant are ignored.
@@ -92,7 +92,7 @@ enum Step {
     /// The process crashed. Later it reattaches to its session, or opens another.
     Gone {
         until_us: u64,
-        before: Option<Before>,
+        before: Option<SavedSession>,
     },
     /// Reattaching to its session.
     Attach(Attaching),
@@ -143,7 +143,7 @@ impl LockClient {
             self.link.abandon(pending, context);
             self.step_ended(Reply::Broken, context);
         }
-        self.go_on(context);
+        self.make_progress(context);
     }
 
     /// Handles a response or event from a server.
@@ -164,10 +164,10 @@ impl LockClient {
             self.aside = None;
             self.aside_ended(aside, reply, context);
         }
-        self.go_on(context);
+        self.make_progress(context);
     }
 
-    fn go_on(&mut self, context: &mut SimContext) {
+    fn make_progress(&mut self, context: &mut SimContext) {
         self.renew(context);
         self.act(context);
         let step_us = match (&self.step, self.pending) {
@@ -203,14 +203,14 @@ impl LockClient {
         if let Some(attempt) = poll.renew {
             if !self.renewals.is_empty() && context.rng.chance(500_000) {
                 // An earlier renewal is still pending, so try another server.
-                self.link.move_on(None, context);
+                self.link.switch_server(None, context);
                 context.attach(id, self.link.actor, self.link.node);
             }
             let body = CallBody::Renew(Attachment {
                 session: SessionId(id),
                 number: session.requests.attachment(),
             });
-            let call = self.link.send(body, About::Renew { session: id }, context);
+            let call = self.link.send(body, CallInfo::Renew { session: id }, context);
             self.renewals.push((call, attempt));
             if self.renewals.len() > 8 {
                 self.renewals.remove(0);
@@ -238,7 +238,7 @@ impl LockClient {
                 }
             }
             (
-                Outcome::Refused(Refusal::Rejected(primitives::Rejection::Contention(
+                Outcome::Refused(FinalRejection::Rejected(primitives::Rejection::Contention(
                     Rejection::SessionEnded(reason),
                 ))),
                 _,
@@ -247,7 +247,7 @@ impl LockClient {
             }
             (_, hint) => {
                 session.state.renewal_failed(now, attempt);
-                self.link.move_on(hint, context);
+                self.link.switch_server(hint, context);
             }
         }
     }
@@ -310,7 +310,7 @@ impl LockClient {
     fn die(&mut self, context: &mut SimContext) {
         context.tally.fault(Fault::ClientDeath);
         context.trace(format_args!("client {} dies", self.actor()));
-        let before = self.session.as_ref().map(|session| Before {
+        let before = self.session.as_ref().map(|session| SavedSession {
             id: session.id,
             secret: session.secret.clone(),
         });
@@ -342,7 +342,7 @@ impl LockClient {
             Step::Acquire(acquiring)
                 if !acquiring.is_withdrawn() && acquiring.withdraw_us <= context.now_us =>
             {
-                if context.troubled() && context.rng.chance(200_000) {
+                if context.faults_active() && context.rng.chance(200_000) {
                     return self.die(context);
                 }
                 acquiring.withdraw();
@@ -375,7 +375,7 @@ impl LockClient {
         };
         let has_space = !has_no_space(&reply);
         let (outcome, hint) = outcome(reply);
-        if let Outcome::Refused(Refusal::Rejected(primitives::Rejection::Contention(
+        if let Outcome::Refused(FinalRejection::Rejected(primitives::Rejection::Contention(
             Rejection::SessionEnded(reason),
         ))) = &outcome
             && let Some(session) = &mut self.session
@@ -387,12 +387,12 @@ impl LockClient {
         if matches!(outcome, Outcome::NotApplied | Outcome::Unknown) {
             context.did(Operation::Unknown);
             self.retry_us = context.now_us + context.rng.between(5_000, 60_000);
-            self.link.move_on(hint, context);
+            self.link.switch_server(hint, context);
             if let Some(session) = &self.session {
                 context.attach(session.id, self.link.actor, self.link.node);
             }
         }
-        if let (Outcome::Refused(Refusal::NotRun(why)), Some(session)) = (&outcome, &self.session) {
+        if let (Outcome::Refused(FinalRejection::NotRun(why)), Some(session)) = (&outcome, &self.session) {
             let verdict = context.checks.once.refused(session.id, &format!("{why:?}"));
             context.checks.note(verdict);
         }
@@ -411,7 +411,7 @@ impl LockClient {
         }
     }
 
-    fn rest_a_little(&mut self, context: &mut SimContext) {
+    fn idle_briefly(&mut self, context: &mut SimContext) {
         // A long idle period lets late messages from earlier steps arrive.
         let rest_us = match context.rng.chance(20_000) {
             true => context.rng.between(100_000, 2_000_000),
@@ -440,18 +440,18 @@ impl LockClient {
             metadata: [("seed".to_owned(), "simulated".to_owned())].into(),
             secret: opening.secret.clone(),
         });
-        let about = About::Open {
+        let about = CallInfo::Open {
             first_sent: opening.first_sent,
         };
         self.opening = Some(opening);
-        let patience_us = context.rng.between(200_000, 1_000_000);
+        let timeout_us = context.rng.between(200_000, 1_000_000);
         self.copy_sometimes(&body, about, context);
         let call = CallBody::Command(body);
-        self.pending = Some(self.link.call(call, about, patience_us, context));
+        self.pending = Some(self.link.call(call, about, timeout_us, context));
     }
 
     /// Sometimes duplicates a call, which must still execute only once.
-    fn copy_sometimes(&mut self, body: &command::Body, about: About, context: &mut SimContext) {
+    fn copy_sometimes(&mut self, body: &command::Body, about: CallInfo, context: &mut SimContext) {
         if is_copied(context) {
             self.link.send_copy(body.clone(), about, context);
         }
@@ -482,7 +482,7 @@ impl LockClient {
         context.did(Operation::SessionOpened);
         context.attach(session.0, self.link.actor, self.link.node);
         self.link.served(context);
-        self.rest_a_little(context);
+        self.idle_briefly(context);
     }
 
     fn choose(&mut self, context: &mut SimContext) {
@@ -507,11 +507,11 @@ impl LockClient {
             session_id: session,
             attachment: live.requests.attachment(),
         });
-        let patience_us = context.rng.between(200_000, 1_000_000);
+        let timeout_us = context.rng.between(200_000, 1_000_000);
         let call = CallBody::Command(body);
         self.pending = Some(
             self.link
-                .call(call, About::Close { session }, patience_us, context),
+                .call(call, CallInfo::Close { session }, timeout_us, context),
         );
     }
 
@@ -525,7 +525,7 @@ impl LockClient {
 
 /// Whether a call is sent twice.
 fn is_copied(context: &mut SimContext) -> bool {
-    context.troubled() && context.rng.chance(50_000)
+    context.faults_active() && context.rng.chance(50_000)
 }
 
 fn secret(context: &mut SimContext) -> Bytes {
@@ -549,7 +549,7 @@ fn internal(number: RequestNumber) -> Request {
     }
 }
 
-fn without_answer(outcome: CallOutcome) -> Outcome<(), Refusal> {
+fn without_answer(outcome: CallOutcome) -> Outcome<(), FinalRejection> {
     match outcome {
         Outcome::Answered(_) => Outcome::Answered(()),
         Outcome::Refused(rejection) => Outcome::Refused(rejection),

@@ -85,7 +85,7 @@ pub(crate) enum Event {
     /// Machines and links are updated to match the cluster configuration.
     Members,
     /// The next fault is due.
-    Trouble,
+    InjectFault,
     /// A partition or a storm ends, unless a newer network fault has begun.
     NetworkHeals { since: u64 },
     /// All faults stop.
@@ -103,7 +103,7 @@ pub(crate) struct Call {
     pub(crate) sent: Moment,
     pub(crate) body: CallBody,
     /// For the checkers.
-    pub(crate) about: About,
+    pub(crate) about: CallInfo,
 }
 
 /// The request of a call.
@@ -121,7 +121,7 @@ pub(crate) enum CallBody {
 
 /// The metadata of a call, for the checkers.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum About {
+pub(crate) enum CallInfo {
     Open {
         /// When the first attempt was sent. Retries open the same session, which dates from then.
         first_sent: Moment,
@@ -476,7 +476,7 @@ impl SimContext {
     }
 
     /// Whether the fault phase is still active.
-    pub(crate) fn troubled(&self) -> bool {
+    pub(crate) fn faults_active(&self) -> bool {
         self.now_us < self.settings.heal_us
     }
 

@@ -10,8 +10,8 @@ use conclave_proto::internal::{
 };
 
 use super::{
-    context::{About, CallBody, Reply, SimContext},
-    link::{NO_SPACE_REST_US, Pending, Refusal, has_no_space, outcome},
+    context::{CallInfo, CallBody, Reply, SimContext},
+    link::{NO_SPACE_BACKOFF_US, Pending, FinalRejection, has_no_space, outcome},
     pace::{Pace, Paced},
     tally::Operation,
 };
@@ -23,20 +23,20 @@ const TTL_MS: u64 = 8_000;
 pub(crate) struct CounterClient {
     pace: Pace<()>,
     session: Option<(i64, Requests)>,
-    asks: Option<Ask>,
+    asks: Option<PendingRequest>,
 }
 
 /// A request with an ID and no response yet.
 #[derive(Clone, Copy, Debug)]
-struct Ask {
+struct PendingRequest {
     number: u64,
     /// The time of the first attempt.
     called_us: u64,
-    what: What,
+    what: RequestKind,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum What {
+enum RequestKind {
     /// Adds 1. `known` is the counter's value as known at the first call.
     Add {
         known: i64,
@@ -52,7 +52,7 @@ enum What {
     },
 }
 
-impl What {
+impl RequestKind {
     fn choose(context: &mut SimContext) -> Self {
         let known = context.checks.counted.known();
         match context.rng.below(10) {
@@ -119,7 +119,7 @@ impl CounterClient {
             ttl_ms: TTL_MS,
             ..OpenSession::default()
         };
-        let about = About::Open {
+        let about = CallInfo::Open {
             first_sent: context.moment(),
         };
         let body = CallBody::Command(command::Body::OpenSession(open));
@@ -131,10 +131,10 @@ impl CounterClient {
         let Some((session, requests)) = &mut self.session else {
             return;
         };
-        let ask = *self.asks.get_or_insert_with(|| Ask {
+        let ask = *self.asks.get_or_insert_with(|| PendingRequest {
             number: requests.begin(),
             called_us: context.now_us,
-            what: What::choose(context),
+            what: RequestKind::choose(context),
         });
         let number = requests.number(ask.number);
         let request = Request {
@@ -147,10 +147,10 @@ impl CounterClient {
         if context.rng.chance(100_000) {
             self.pace
                 .link
-                .send_copy(body.clone(), About::Other, context);
+                .send_copy(body.clone(), CallInfo::Other, context);
         }
         let body = CallBody::CommandOf(SessionId(*session), body);
-        self.pace.call(body, About::Other, (), context);
+        self.pace.call(body, CallInfo::Other, (), context);
     }
 
     /// The request was applied or rejected.
@@ -161,19 +161,19 @@ impl CounterClient {
         }
         let (now_us, counted) = (context.now_us, &mut context.checks.counted);
         let verdict = match (ask.what, result) {
-            (What::Add { known }, Ok(sum)) => {
+            (RequestKind::Add { known }, Ok(sum)) => {
                 context.tally.operation(Operation::Counted);
                 counted.added(now_us, known, sum)
             }
-            (What::Wait { at_least, .. }, Ok(value)) => {
+            (RequestKind::Wait { at_least, .. }, Ok(value)) => {
                 context.tally.operation(Operation::CountReached);
                 counted.reached(now_us, at_least, value)
             }
-            (What::Wait { at_least, wait_ms }, Err(Rejection::WaitTimedOut)) => {
+            (RequestKind::Wait { at_least, wait_ms }, Err(Rejection::WaitTimedOut)) => {
                 context.tally.operation(Operation::CountNotReached);
                 counted.timed_out(ask.called_us, wait_ms, at_least)
             }
-            (What::Next { known, .. }, Ok(number)) => {
+            (RequestKind::Next { known, .. }, Ok(number)) => {
                 context.tally.operation(Operation::Numbered);
                 context.checks.numbered.added(now_us, known, number)
             }
@@ -217,7 +217,7 @@ impl Paced for CounterClient {
             }
             context.did(Operation::NoSpace);
             self.pace.link.served(context);
-            return self.pace.rest(NO_SPACE_REST_US, context);
+            return self.pace.rest(NO_SPACE_BACKOFF_US, context);
         }
         match outcome(reply) {
             (Outcome::Answered(answer), _) => match answer.body {
@@ -232,10 +232,10 @@ impl Paced for CounterClient {
                 )))) => self.decided(Ok(number.cast_signed()), context),
                 other => unreachable!("no answer to this client: {other:?}"),
             },
-            (Outcome::Refused(Refusal::Rejected(primitives::Rejection::Counter(why))), _) => {
+            (Outcome::Refused(FinalRejection::Rejected(primitives::Rejection::Counter(why))), _) => {
                 self.decided(Err(&why), context);
             }
-            (Outcome::Refused(Refusal::NotRun(NotRun::UpgradeUnfinished)), _) => {
+            (Outcome::Refused(FinalRejection::NotRun(NotRun::UpgradeUnfinished)), _) => {
                 context.did(Operation::NotUpgraded);
             }
             (Outcome::Refused(_), _) => self.lost(),

@@ -3,7 +3,7 @@
 use super::{
     context::{Event, Reply, SimContext},
     node::Node,
-    settings::Weather,
+    settings::NetworkConditions,
     tally::Fault,
 };
 
@@ -48,12 +48,12 @@ enum Kind {
 
 /// Injects one fault, and schedules the next.
 pub(crate) fn trouble(nodes: &mut [Node], actors: usize, context: &mut SimContext) {
-    if !context.troubled() {
+    if !context.faults_active() {
         return;
     }
     let gap_us = context.settings.fault_gap_us;
     let next_us = context.now_us + context.rng.between(gap_us / 2, gap_us * 3 / 2);
-    context.schedule(next_us, Event::Trouble);
+    context.schedule(next_us, Event::InjectFault);
     let Some(kind) = choose(context) else { return };
     context.trace(format_args!("trouble: {kind:?}"));
     match kind {
@@ -199,7 +199,7 @@ fn storm(context: &mut SimContext) {
     let late = context.rng.between(0, 400_000);
     let late_us = context.rng.between(10_000, 2_000_000);
     let delay_us = context.rng.between(300, 20_000);
-    context.network.storm(Weather {
+    context.network.storm(NetworkConditions {
         lost,
         doubled,
         late,

@@ -13,8 +13,8 @@ use conclave_proto::internal::{
 };
 
 use super::{
-    context::{About, CallBody, Reply, SimContext},
-    link::{NO_SPACE_REST_US, Pending, Refusal, has_no_space, outcome},
+    context::{CallInfo, CallBody, Reply, SimContext},
+    link::{NO_SPACE_BACKOFF_US, Pending, FinalRejection, has_no_space, outcome},
     node::date_ms,
     pace::{Pace, Paced},
     tally::Operation,
@@ -35,7 +35,7 @@ pub(crate) struct JobClient {
     /// The number of queues configured so far.
     set_up: usize,
     claims: Vec<Claimed>,
-    asks: Option<Ask>,
+    asks: Option<PendingRequest>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -49,15 +49,15 @@ struct Claimed {
 
 /// A request with an ID and no response yet.
 #[derive(Clone, Debug)]
-struct Ask {
+struct PendingRequest {
     number: u64,
     /// The time of the first attempt.
     called_us: u64,
-    what: What,
+    what: RequestKind,
 }
 
 #[derive(Clone, Debug)]
-enum What {
+enum RequestKind {
     SetUp,
     /// Bodies and settings of new jobs.
     Put(Vec<(u64, Spec)>),
@@ -99,16 +99,16 @@ impl JobClient {
             ttl_ms: TTL_MS,
             ..OpenSession::default()
         };
-        let about = About::Open {
+        let about = CallInfo::Open {
             first_sent: context.moment(),
         };
         let body = CallBody::Command(command::Body::OpenSession(open));
         self.pace.call(body, about, (), context);
     }
 
-    fn choose(&mut self, context: &mut SimContext) -> What {
+    fn choose(&mut self, context: &mut SimContext) -> RequestKind {
         if self.set_up < QUEUES.len() {
-            return What::SetUp;
+            return RequestKind::SetUp;
         }
         if !self.claims.is_empty() && context.rng.chance(700_000) {
             let claimed = self.claims[context.rng.index(self.claims.len())];
@@ -133,14 +133,14 @@ impl JobClient {
             if matches!(end, End::Acked(_)) {
                 context.checks.jobs.begins_to_ack(claimed.claim);
             }
-            return What::Finish { claimed, end };
+            return RequestKind::Finish { claimed, end };
         }
         if context.rng.chance(450_000) {
             let count = context.rng.between(1, 3);
             let jobs = (0..count).map(|_| self.job(context));
-            return What::Put(jobs.collect());
+            return RequestKind::Put(jobs.collect());
         }
-        What::Take {
+        RequestKind::Take {
             queue: context.rng.index(QUEUES.len()),
             max: context.rng.between(1, 3) as u32,
             wait_ms: context.rng.between(0, 1_000),
@@ -176,7 +176,7 @@ impl JobClient {
             let Some((_, requests)) = &mut self.session else {
                 return;
             };
-            self.asks = Some(Ask {
+            self.asks = Some(PendingRequest {
                 number: requests.begin(),
                 called_us: context.now_us,
                 what,
@@ -200,10 +200,10 @@ impl JobClient {
         if context.rng.chance(100_000) {
             self.pace
                 .link
-                .send_copy(body.clone(), About::Other, context);
+                .send_copy(body.clone(), CallInfo::Other, context);
         }
         let body = CallBody::CommandOf(session, body);
-        self.pace.call(body, About::Other, (), context);
+        self.pace.call(body, CallInfo::Other, (), context);
     }
 
     /// The request was applied.
@@ -211,17 +211,17 @@ impl JobClient {
         let Some(ask) = self.end_ask() else { return };
         let jobs = &mut context.checks.jobs;
         let verdict = match (ask.what, reply) {
-            (What::SetUp, _) => {
+            (RequestKind::SetUp, _) => {
                 self.set_up += 1;
                 Ok(())
             }
-            (What::Put(put), QueueReply::Numbers(numbers)) => {
+            (RequestKind::Put(put), QueueReply::Numbers(numbers)) => {
                 context.tally.operation(Operation::JobPut);
                 let mut put = put.iter().zip(numbers.all);
                 put.try_for_each(|((body, _), number)| jobs.put(*body, number, revision))
             }
             (
-                What::Take {
+                RequestKind::Take {
                     queue, timeout_ms, ..
                 },
                 QueueReply::Taken(taken),
@@ -239,7 +239,7 @@ impl JobClient {
                     .iter()
                     .try_for_each(|(claimed, told)| jobs.taken(now_us, claimed.claim, *told))
             }
-            (What::Finish { claimed, end }, reply) => {
+            (RequestKind::Finish { claimed, end }, reply) => {
                 self.forget(claimed.claim);
                 match reply {
                     QueueReply::Finished(stale) if !stale.is_empty() => {
@@ -266,8 +266,8 @@ impl JobClient {
         let Some(ask) = self.end_ask() else { return };
         let jobs = &mut context.checks.jobs;
         match ask.what {
-            What::Put(put) => put.iter().for_each(|(body, _)| jobs.refused(*body)),
-            What::Finish { claimed, end } => {
+            RequestKind::Put(put) => put.iter().for_each(|(body, _)| jobs.refused(*body)),
+            RequestKind::Finish { claimed, end } => {
                 not_acked(jobs, claimed, end);
                 if is_stale {
                     self.forget(claimed.claim);
@@ -277,11 +277,11 @@ impl JobClient {
                     }
                 }
             }
-            What::SetUp | What::Take { .. } => {}
+            RequestKind::SetUp | RequestKind::Take { .. } => {}
         }
     }
 
-    fn end_ask(&mut self) -> Option<Ask> {
+    fn end_ask(&mut self) -> Option<PendingRequest> {
         let ask = self.asks.take()?;
         if let Some((_, requests)) = &mut self.session {
             requests.end(ask.number);
@@ -301,9 +301,9 @@ impl JobClient {
     }
 }
 
-fn command(what: &What, set_up: usize) -> Command {
+fn command(what: &RequestKind, set_up: usize) -> Command {
     match what {
-        What::SetUp => Command::Configure(QueueConfigure {
+        RequestKind::SetUp => Command::Configure(QueueConfigure {
             queue: QUEUES[set_up].to_owned(),
             settings: Some(Queue {
                 attempts_max: Some(ATTEMPTS_MAX),
@@ -311,10 +311,10 @@ fn command(what: &What, set_up: usize) -> Command {
                 ..Queue::default()
             }),
         }),
-        What::Put(jobs) => Command::Put(QueuePut {
+        RequestKind::Put(jobs) => Command::Put(QueuePut {
             jobs: jobs.iter().map(new_job).collect(),
         }),
-        What::Take {
+        RequestKind::Take {
             queue,
             max,
             wait_ms,
@@ -326,7 +326,7 @@ fn command(what: &What, set_up: usize) -> Command {
             timeout_ms: *timeout_ms,
             tag: 0,
         }),
-        What::Finish { claimed, end } => {
+        RequestKind::Finish { claimed, end } => {
             let claim = JobClaim {
                 number: claimed.claim.number,
                 token: claimed.claim.token,
@@ -447,7 +447,7 @@ impl Paced for JobClient {
             self.refused(false, context);
             context.did(Operation::NoSpace);
             self.pace.link.served(context);
-            return self.pace.rest(NO_SPACE_REST_US, context);
+            return self.pace.rest(NO_SPACE_BACKOFF_US, context);
         }
         match outcome(reply) {
             (Outcome::Answered(answer), _) => match answer.body {
@@ -459,13 +459,13 @@ impl Paced for JobClient {
                 }
                 other => unreachable!("no answer to this client: {other:?}"),
             },
-            (Outcome::Refused(Refusal::Rejected(primitives::Rejection::Queue(why))), _) => {
+            (Outcome::Refused(FinalRejection::Rejected(primitives::Rejection::Queue(why))), _) => {
                 match why {
                     Rejection::StaleClaims(_) => self.refused(true, context),
                     _ => self.lost(),
                 }
             }
-            (Outcome::Refused(Refusal::NotRun(NotRun::UpgradeUnfinished)), _) => {
+            (Outcome::Refused(FinalRejection::NotRun(NotRun::UpgradeUnfinished)), _) => {
                 context.did(Operation::NotUpgraded);
             }
             (Outcome::Refused(_), _) => self.lost(),

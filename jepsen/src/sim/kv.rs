@@ -15,7 +15,7 @@ use conclave_proto::internal::Compare;
 
 use self::generate::{Drawn, draw};
 use super::{
-    context::{About, CallBody, Reply, SimContext},
+    context::{CallInfo, CallBody, Reply, SimContext},
     link::{Pending, outcome},
     pace::{Pace, Paced},
     tally::Operation as Counted,
@@ -62,7 +62,7 @@ impl KvClient {
     }
 
     fn call(&mut self, body: CallBody, in_flight: InFlight, context: &mut SimContext) {
-        self.pace.call(body, About::Other, in_flight, context);
+        self.pace.call(body, CallInfo::Other, in_flight, context);
     }
 }
 

@@ -15,8 +15,8 @@ use conclave_proto::internal::{
 };
 
 use super::{
-    context::{About, CallBody, Reply, SimContext},
-    link::{Pending, Refusal, outcome},
+    context::{CallInfo, CallBody, Reply, SimContext},
+    link::{Pending, FinalRejection, outcome},
     pace::{Pace, Paced},
     tally::Operation as Counted,
 };
@@ -86,9 +86,9 @@ impl LeaseClient {
 
     fn call(&mut self, body: CallBody, in_flight: InFlight, context: &mut SimContext) {
         let about = match in_flight {
-            InFlight::Grant { .. } => About::Grant,
-            InFlight::Of(call) => About::Lease(call),
-            InFlight::Bind(_) | InFlight::KeysOf(_) => About::Other,
+            InFlight::Grant { .. } => CallInfo::Grant,
+            InFlight::Of(call) => CallInfo::Lease(call),
+            InFlight::Bind(_) | InFlight::KeysOf(_) => CallInfo::Other,
         };
         self.pace.call(body, about, in_flight, context);
     }
@@ -239,7 +239,7 @@ impl Paced for LeaseClient {
         match outcome {
             Outcome::Answered(answer) => self.answered(in_flight, pending, &answer, context),
             // The lease has ended.
-            Outcome::Refused(Refusal::Rejected(_)) => {
+            Outcome::Refused(FinalRejection::Rejected(_)) => {
                 if let InFlight::Of(
                     Call::Renew(id) | Call::Bind(id) | Call::TimeLeft(id) | Call::Revoke(id),
                 )

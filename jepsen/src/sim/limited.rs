@@ -14,7 +14,7 @@ use conclave_proto::internal::{
 };
 
 use super::{
-    context::{About, CallBody, Reply, SimContext},
+    context::{CallInfo, CallBody, Reply, SimContext},
     link::{Pending, has_no_space, outcome},
     pace::{Pace, Paced},
     tally::Operation,
@@ -30,15 +30,15 @@ const CLAIM_MS: u64 = 3 * ATTEMPT_TIMEOUT_MS;
 
 #[derive(Debug)]
 pub(crate) struct LimitedClient {
-    pace: Pace<(What, u64)>,
+    pace: Pace<(RequestKind, u64)>,
     is_set_up: bool,
     claims: Vec<Claim>,
     /// The call that must come next.
-    next: Option<What>,
+    next: Option<RequestKind>,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum What {
+pub(crate) enum RequestKind {
     SetUp,
     Put,
     Take,
@@ -60,10 +60,10 @@ impl LimitedClient {
         }
     }
 
-    fn choose(&mut self, context: &mut SimContext) -> What {
+    fn choose(&mut self, context: &mut SimContext) -> RequestKind {
         // Setting the same policy again must not refill the bucket.
         if !self.is_set_up || context.rng.chance(30_000) {
-            return What::SetUp;
+            return RequestKind::SetUp;
         }
         let Some(claim) = self
             .claims
@@ -72,31 +72,31 @@ impl LimitedClient {
             .filter(|_| context.rng.chance(750_000))
         else {
             return if context.rng.chance(400_000) {
-                What::Put
+                RequestKind::Put
             } else {
-                What::Take
+                RequestKind::Take
             };
         };
         match context.rng.below(8) {
-            0 => What::Extend(claim),
+            0 => RequestKind::Extend(claim),
             // The claim stays, so that a report follows.
-            1 => What::Cancel(claim),
-            2 => What::Snooze(self.claims.remove(0), context.rng.between(1, 2_000)),
-            _ => What::Ack(self.claims.remove(0)),
+            1 => RequestKind::Cancel(claim),
+            2 => RequestKind::Snooze(self.claims.remove(0), context.rng.between(1, 2_000)),
+            _ => RequestKind::Ack(self.claims.remove(0)),
         }
     }
 
     fn done(
         &mut self,
-        (what, called_us): (What, u64),
+        (what, called_us): (RequestKind, u64),
         reply: QueueReply,
         revision: u64,
         context: &mut SimContext,
     ) {
         let policies = &mut context.checks.policies;
         match (what, reply) {
-            (What::SetUp, _) => self.is_set_up = true,
-            (What::Take, QueueReply::Taken(taken)) => {
+            (RequestKind::SetUp, _) => self.is_set_up = true,
+            (RequestKind::Take, QueueReply::Taken(taken)) => {
                 for job in taken {
                     let claim = Claim {
                         number: job.number,
@@ -106,19 +106,19 @@ impl LimitedClient {
                     self.claims.push(claim);
                 }
             }
-            (What::Cancel(claim), QueueReply::Numbers(numbers)) if !numbers.all.is_empty() => {
+            (RequestKind::Cancel(claim), QueueReply::Numbers(numbers)) if !numbers.all.is_empty() => {
                 policies.cancelled(claim.number, revision);
                 context.did(Operation::JobCancelled);
             }
-            (What::Snooze(claim, delay_ms), QueueReply::Finished(stale)) if stale.is_empty() => {
+            (RequestKind::Snooze(claim, delay_ms), QueueReply::Finished(stale)) if stale.is_empty() => {
                 policies.reported(claim, revision, called_us, delay_ms);
                 context.did(Operation::JobSnoozed);
             }
-            (What::Ack(claim) | What::Extend(claim), QueueReply::Finished(stale))
+            (RequestKind::Ack(claim) | RequestKind::Extend(claim), QueueReply::Finished(stale))
                 if stale.is_empty() =>
             {
                 policies.reported(claim, revision, called_us, 0);
-                self.next = Some(What::Show(claim, matches!(what, What::Ack(_))));
+                self.next = Some(RequestKind::Show(claim, matches!(what, RequestKind::Ack(_))));
             }
             _ => {}
         }
@@ -142,19 +142,19 @@ fn result(claim: Claim) -> Bytes {
     claim.token.to_be_bytes().to_vec().into()
 }
 
-fn body(what: What) -> CallBody {
+fn body(what: RequestKind) -> CallBody {
     let of = |Claim { number, token }| Some(JobClaim { number, token });
     let mut finish = QueueFinish::default();
     match what {
-        What::SetUp => return command(set_up()),
-        What::Put => {
+        RequestKind::SetUp => return command(set_up()),
+        RequestKind::Put => {
             let job = NewJob {
                 queue: QUEUE.to_owned(),
                 ..NewJob::default()
             };
             return command(Command::Put(QueuePut { jobs: vec![job; 2] }));
         }
-        What::Take => {
+        RequestKind::Take => {
             return command(Command::Take(QueueTake {
                 queue: QUEUE.to_owned(),
                 max: 2,
@@ -163,24 +163,24 @@ fn body(what: What) -> CallBody {
                 tag: 0,
             }));
         }
-        What::Cancel(claim) => {
+        RequestKind::Cancel(claim) => {
             let numbers = vec![claim.number];
             return command(Command::Delete(QueueDelete {
                 numbers,
                 claimed: true,
             }));
         }
-        What::Show(claim, _) => return read(Query::Numbers(vec![claim.number])),
-        What::Ack(claim) => finish.results.push(JobResult {
+        RequestKind::Show(claim, _) => return read(Query::Numbers(vec![claim.number])),
+        RequestKind::Ack(claim) => finish.results.push(JobResult {
             claim: of(claim),
             result: result(claim),
             dropped: false,
         }),
-        What::Snooze(claim, delay_ms) => finish.snoozes.push(JobSnooze {
+        RequestKind::Snooze(claim, delay_ms) => finish.snoozes.push(JobSnooze {
             claim: of(claim),
             delay_ms,
         }),
-        What::Extend(claim) => finish.extensions.push(JobExtension {
+        RequestKind::Extend(claim) => finish.extensions.push(JobExtension {
             claim: of(claim),
             timeout_ms: CLAIM_MS,
         }),
@@ -245,7 +245,7 @@ pub(super) fn answered<C>(
 }
 
 impl Paced for LimitedClient {
-    type Call = (What, u64);
+    type Call = (RequestKind, u64);
 
     fn pace(&mut self) -> &mut Pace<Self::Call> {
         &mut self.pace
@@ -255,7 +255,7 @@ impl Paced for LimitedClient {
         self.pace.wander(context);
         let what = self.next.take().unwrap_or_else(|| self.choose(context));
         self.pace
-            .call(body(what), About::Other, (what, context.now_us), context);
+            .call(body(what), CallInfo::Other, (what, context.now_us), context);
     }
 
     fn ended(&mut self, call: Self::Call, _: Pending, reply: Reply, context: &mut SimContext) {
@@ -265,7 +265,7 @@ impl Paced for LimitedClient {
                 self.done(call, reply, revision, context);
             }
             (
-                What::Show(claim, is_acked),
+                RequestKind::Show(claim, is_acked),
                 Some((
                     _,
                     AnswerBody::Query(primitives::QueryResult::Queue(QueryResult::Jobs {

@@ -1,7 +1,7 @@
 //! The connection logic of simulated clients: server selection, call IDs and outcomes.
 
 use super::{
-    context::{About, Call, CallBody, Reply, SimContext},
+    context::{CallInfo, Call, CallBody, Reply, SimContext},
     tally::Fault,
 };
 use conclave_client::requests::Outcome;
@@ -48,7 +48,7 @@ impl Link {
     }
 
     /// Sends a call to the current server, and returns its ID.
-    pub(crate) fn send(&mut self, body: CallBody, about: About, context: &mut SimContext) -> u64 {
+    pub(crate) fn send(&mut self, body: CallBody, about: CallInfo, context: &mut SimContext) -> u64 {
         self.send_to(self.node, body, about, context)
     }
 
@@ -56,7 +56,7 @@ impl Link {
     pub(crate) fn send_copy(
         &mut self,
         body: command::Body,
-        about: About,
+        about: CallInfo,
         context: &mut SimContext,
     ) {
         context.tally.fault(Fault::CallRepeated);
@@ -68,7 +68,7 @@ impl Link {
         &mut self,
         node: usize,
         body: CallBody,
-        about: About,
+        about: CallInfo,
         context: &mut SimContext,
     ) -> u64 {
         self.calls += 1;
@@ -91,8 +91,8 @@ impl Link {
     pub(crate) fn call(
         &mut self,
         body: CallBody,
-        about: About,
-        patience_us: u64,
+        about: CallInfo,
+        timeout_us: u64,
         context: &mut SimContext,
     ) -> Pending {
         let id = self.send(body, about, context);
@@ -102,7 +102,7 @@ impl Link {
             id,
             node: self.node,
             sent_us,
-            until_us: sent_us + patience_us,
+            until_us: sent_us + timeout_us,
             newest: model.revision(),
             compacted: model.compacted(),
         }
@@ -132,7 +132,7 @@ impl Link {
     }
 
     /// Switches to another server, usually the leader if a response named it.
-    pub(crate) fn move_on(&mut self, hint: Option<usize>, context: &mut SimContext) {
+    pub(crate) fn switch_server(&mut self, hint: Option<usize>, context: &mut SimContext) {
         self.node = match hint {
             Some(leader) if context.rng.chance(700_000) => leader,
             _ => context.other_server(self.node),
@@ -141,11 +141,11 @@ impl Link {
 }
 
 /// The outcome of a call: a response, a final rejection, or whether it may have been applied.
-pub(crate) type CallOutcome = Outcome<Answer<Primitives>, Refusal>;
+pub(crate) type CallOutcome = Outcome<Answer<Primitives>, FinalRejection>;
 
 /// A final rejection: a retry would be rejected too.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Refusal {
+pub(crate) enum FinalRejection {
     /// By the primitives.
     Rejected(primitives::Rejection),
     /// Because of the session's record of its requests.
@@ -172,9 +172,9 @@ pub(crate) fn outcome(reply: Reply) -> (CallOutcome, Option<usize>) {
             Outcome::NotApplied
         }
         AnswerBody::Denied(why) => panic!("a client may do everything, but was refused: {why}"),
-        AnswerBody::NotRun(why) => Outcome::Refused(Refusal::NotRun(why)),
-        AnswerBody::Machine(Err(rejection)) => Outcome::Refused(Refusal::Rejected(rejection)),
-        AnswerBody::SessionEnded(reason) => Outcome::Refused(Refusal::Rejected(
+        AnswerBody::NotRun(why) => Outcome::Refused(FinalRejection::NotRun(why)),
+        AnswerBody::Machine(Err(rejection)) => Outcome::Refused(FinalRejection::Rejected(rejection)),
+        AnswerBody::SessionEnded(reason) => Outcome::Refused(FinalRejection::Rejected(
             primitives::Rejection::Contention(Rejection::SessionEnded(reason)),
         )),
         _ => Outcome::Answered(answer),
@@ -183,7 +183,7 @@ pub(crate) fn outcome(reply: Reply) -> (CallOutcome, Option<usize>) {
 }
 
 /// The backoff after a rejection for lack of space.
-pub(crate) const NO_SPACE_REST_US: u64 = 200_000;
+pub(crate) const NO_SPACE_BACKOFF_US: u64 = 200_000;
 
 /// Whether a call was rejected because the state is at its quota.
 pub(crate) fn has_no_space(reply: &Reply) -> bool {

@@ -14,7 +14,7 @@ use conclave_proto::internal::{
 };
 
 use super::{
-    context::{About, CallBody, Event, Reply, SimContext},
+    context::{CallInfo, CallBody, Event, Reply, SimContext},
     link::{Pending, outcome},
     node::{Node, id, index},
     pace::{Pace, Paced},
@@ -90,7 +90,7 @@ impl Paced for Resizer {
             change: Some(change),
             decision: None,
         }));
-        self.pace.call(body, About::Other, operation, context);
+        self.pace.call(body, CallInfo::Other, operation, context);
     }
 
     fn ended(&mut self, operation: Operation, _: Pending, reply: Reply, context: &mut SimContext) {

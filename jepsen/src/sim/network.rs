@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::settings::{Settings, Weather};
+use super::settings::{Settings, NetworkConditions};
 use crate::checkers::early_expiry::NODES_MAX;
 
 /// Each direction is blocked separately, so that a link can fail one way.
@@ -12,8 +12,8 @@ pub(crate) struct Network {
     cut: BTreeSet<(usize, usize)>,
     /// Between client and node, both ways.
     client_cut: BTreeSet<(usize, usize)>,
-    usual: Weather,
-    weather: Weather,
+    usual: NetworkConditions,
+    weather: NetworkConditions,
     /// For each link between nodes: the latest arrival so far.
     latest: Vec<u64>,
     /// The number of the newest fault. The end of an older one must not undo it.
@@ -32,7 +32,7 @@ impl Network {
         }
     }
 
-    pub(crate) fn weather(&self) -> Weather {
+    pub(crate) fn weather(&self) -> NetworkConditions {
         self.weather
     }
 
@@ -67,7 +67,7 @@ impl Network {
         self.client_cut.insert((actor, node));
     }
 
-    pub(crate) fn storm(&mut self, weather: Weather) {
+    pub(crate) fn storm(&mut self, weather: NetworkConditions) {
         self.weather = weather;
     }
 
@@ -80,7 +80,7 @@ impl Network {
 
     /// Ends all network faults for the rest of the run.
     pub(crate) fn calm(&mut self) {
-        self.usual = Weather::CALM;
+        self.usual = NetworkConditions::CALM;
         self.heal();
     }
 

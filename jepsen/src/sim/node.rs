@@ -34,7 +34,7 @@ pub(crate) use self::install::{Step, happens};
 use super::{
     alarm::Alarm,
     clock::Clock,
-    context::{About, SimContext},
+    context::{CallInfo, SimContext},
 };
 use crate::checkers::early_expiry::Moment;
 
@@ -123,7 +123,7 @@ struct Caller {
     actor: usize,
     id: u64,
     sent: Moment,
-    about: About,
+    about: CallInfo,
     is_command: bool,
 }
 

@@ -12,8 +12,8 @@ use conclave_proto::internal::{
 
 use super::{
     checks::lock_name,
-    context::{About, CallBody, Reply, SimContext},
-    link::{Pending, Refusal, outcome},
+    context::{CallInfo, CallBody, Reply, SimContext},
+    link::{Pending, FinalRejection, outcome},
     pace::{Pace, Paced},
     tally::Operation,
     users,
@@ -35,7 +35,7 @@ impl Operator {
     pub(crate) fn new(actor: usize, context: &mut SimContext) -> Self {
         context.operator = actor;
         let settings = &context.settings;
-        let until_us = match settings.is_scarce() {
+        let until_us = match settings.has_small_quota() {
             // Clients cannot finish without space, so the operator runs longer.
             true => settings.end_us.saturating_sub(2_000_000),
             false => settings.drain_us,
@@ -71,7 +71,7 @@ impl Paced for Operator {
             };
             let force = primitive_command::Contention::LockForceRelease(force);
             CallBody::Command(conclave_primitives::command(force))
-        } else if context.settings.is_scarce()
+        } else if context.settings.has_small_quota()
             && (self.made_room || context.draining || context.rng.chance(600_000))
         {
             // First compact to make room, then clear the alarm.
@@ -99,7 +99,7 @@ impl Paced for Operator {
             CallBody::Read(Query::Machine(query))
         };
         self.pace
-            .call_for(1_000_000, body, About::Other, (), context);
+            .call_for(1_000_000, body, CallInfo::Other, (), context);
     }
 
     fn ended(&mut self, (): (), _: Pending, reply: Reply, context: &mut SimContext) {
@@ -157,7 +157,7 @@ impl Paced for Operator {
             ) => self.changes += 1,
             (
                 Outcome::Answered(_)
-                | Outcome::Refused(Refusal::Rejected(primitives::Rejection::Contention(
+                | Outcome::Refused(FinalRejection::Rejected(primitives::Rejection::Contention(
                     Rejection::NotHeld,
                 ))),
                 _,
@@ -165,7 +165,7 @@ impl Paced for Operator {
             (_, hint) => self.pace.not_served(hint, context),
         }
         self.pace.link.served(context);
-        let rest_us = match context.settings.is_scarce() {
+        let rest_us = match context.settings.has_small_quota() {
             true => context.rng.between(50_000, 500_000),
             false => context.rng.between(200_000, 1_500_000),
         };

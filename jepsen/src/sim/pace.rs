@@ -2,7 +2,7 @@
 
 use super::{
     alarm::{Alarm, Owner},
-    context::{About, CallBody, Reply, SimContext},
+    context::{CallInfo, CallBody, Reply, SimContext},
     link::{Link, Pending},
     tally::Operation,
 };
@@ -110,7 +110,7 @@ impl<C> Pace<C> {
     /// Occasionally switches to another server at random.
     pub(crate) fn wander(&mut self, context: &mut SimContext) {
         if context.rng.chance(50_000) {
-            self.link.move_on(None, context);
+            self.link.switch_server(None, context);
         }
     }
 
@@ -121,22 +121,22 @@ impl<C> Pace<C> {
     }
 
     /// Sends a call with a random timeout. The liveness checker tracks it.
-    pub(crate) fn call(&mut self, body: CallBody, about: About, call: C, context: &mut SimContext) {
-        let patience_us = context.rng.between(200_000, 1_500_000);
-        self.call_for(patience_us, body, about, call, context);
+    pub(crate) fn call(&mut self, body: CallBody, about: CallInfo, call: C, context: &mut SimContext) {
+        let timeout_us = context.rng.between(200_000, 1_500_000);
+        self.call_for(timeout_us, body, about, call, context);
     }
 
     /// Like `call`, with an explicit timeout.
     pub(crate) fn call_for(
         &mut self,
-        patience_us: u64,
+        timeout_us: u64,
         body: CallBody,
-        about: About,
+        about: CallInfo,
         call: C,
         context: &mut SimContext,
     ) {
         self.link.begins(context);
-        let pending = self.link.call(body, about, patience_us, context);
+        let pending = self.link.call(body, about, timeout_us, context);
         self.in_flight = Some((call, pending));
         self.rearm(context);
     }
@@ -144,7 +144,7 @@ impl<C> Pace<C> {
     /// Switches to another server after a call was not served.
     pub(crate) fn not_served(&mut self, hint: Option<usize>, context: &mut SimContext) {
         self.link.gone(context);
-        self.link.move_on(hint, context);
+        self.link.switch_server(hint, context);
     }
 
     /// Like `not_served`, with a backoff, for a call that may have been applied.

@@ -16,8 +16,8 @@ use conclave_proto::internal::{
 
 use super::{
     checks::lock_name,
-    context::{About, CallBody, Event, Reply, SimContext},
-    link::{NO_SPACE_REST_US, Pending, Refusal, has_no_space, outcome},
+    context::{CallInfo, CallBody, Event, Reply, SimContext},
+    link::{NO_SPACE_BACKOFF_US, Pending, FinalRejection, has_no_space, outcome},
     pace::{Pace, Paced},
     tally::Operation,
 };
@@ -124,7 +124,7 @@ impl PlainClient {
             ttl_ms: context.rng.between(1_000, 2_500),
             ..OpenSession::default()
         };
-        let about = About::Open {
+        let about = CallInfo::Open {
             first_sent: context.moment(),
         };
         let body = CallBody::Command(command::Body::OpenSession(open));
@@ -143,10 +143,10 @@ impl PlainClient {
             tag: self.pace.fresh_value() | (limits::REQUEST_NUMBER_MAX + 1),
         };
         let body = CallBody::CommandOf(SessionId(lease.id), plain.acquire());
-        let patience_us = context.rng.between(20_000, 1_500_000);
-        let (about, in_flight) = (About::PlainLock(plain), InFlight::Lock(lock));
+        let timeout_us = context.rng.between(20_000, 1_500_000);
+        let (about, in_flight) = (CallInfo::PlainLock(plain), InFlight::Lock(lock));
         self.pace
-            .call_for(patience_us, body, about, in_flight, context);
+            .call_for(timeout_us, body, about, in_flight, context);
     }
 
     fn unlock(&mut self, context: &mut SimContext) {
@@ -159,7 +159,7 @@ impl PlainClient {
         };
         let body = CallBody::Command(command::Body::DeleteRange(delete));
         self.pace
-            .call(body, About::PlainUnlock, InFlight::Unlock, context);
+            .call(body, CallInfo::PlainUnlock, InFlight::Unlock, context);
     }
 
     fn answered(
@@ -292,14 +292,14 @@ impl Paced for PlainClient {
             // Other clients may use up the quota for a long time.
             context.did(Operation::NoSpace);
             self.pace.link.served(context);
-            return self.pace.rest(NO_SPACE_REST_US, context);
+            return self.pace.rest(NO_SPACE_BACKOFF_US, context);
         }
         match outcome(reply) {
             (Outcome::Answered(answer), _) => {
                 self.answered(in_flight, pending, answer, context);
                 self.pace.link.served(context);
             }
-            (Outcome::Refused(Refusal::Rejected(_) | Refusal::NotRun(_)), _) => {
+            (Outcome::Refused(FinalRejection::Rejected(_) | FinalRejection::NotRun(_)), _) => {
                 // The lease has ended, or its key was removed.
                 self.lease = None;
                 self.pace.link.served(context);

@@ -11,7 +11,7 @@ use conclave_proto::internal::{
 };
 
 use super::{
-    context::{About, CallBody, Reply, SimContext},
+    context::{CallInfo, CallBody, Reply, SimContext},
     limited::{answered, command, read},
     link::Pending,
     node::date_ms,
@@ -111,7 +111,7 @@ impl Paced for Scheduler {
 
     fn begin(&mut self, context: &mut SimContext) {
         let body = self.next.take().map_or_else(|| choose(context), command);
-        self.pace.call(body, About::Other, (), context);
+        self.pace.call(body, CallInfo::Other, (), context);
     }
 
     fn ended(&mut self, (): (), _: Pending, reply: Reply, context: &mut SimContext) {

@@ -11,7 +11,7 @@ use crate::{
 /// Heartbeat interval and election timeout of the nodes, with the defaults of `conclave serve`.
 pub(crate) const HEARTBEAT_MS: u64 = 100;
 /// How long a watcher waits for a message before it considers its stream broken.
-pub(crate) const PATIENCE_US: u64 = 1_500_000;
+pub(crate) const WATCH_TIMEOUT_US: u64 = 1_500_000;
 
 /// See [`HEARTBEAT_MS`].
 pub(crate) const ELECTION_MS: u64 = 500;
@@ -25,7 +25,7 @@ pub(crate) const RETENTION: Retention = Retention {
 
 /// Network reliability and latency during the fault phase.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Weather {
+pub(crate) struct NetworkConditions {
     /// Per million messages.
     pub(crate) lost: u64,
     /// Per million messages.
@@ -38,7 +38,7 @@ pub(crate) struct Weather {
     pub(crate) late_us: u64,
 }
 
-impl Weather {
+impl NetworkConditions {
     pub(crate) const CALM: Self = Self {
         lost: 0,
         doubled: 0,
@@ -63,7 +63,7 @@ pub(crate) struct Settings {
     pub(crate) timestamp_clients: usize,
     pub(crate) locks: usize,
     pub(crate) registers: u64,
-    pub(crate) weather: Weather,
+    pub(crate) weather: NetworkConditions,
     /// The typical sync latency.
     pub(crate) sync_us: u64,
     /// Entries between two checkpoints of a node.
@@ -93,7 +93,7 @@ pub(crate) struct Settings {
 
 impl Settings {
     /// Whether the cluster runs out of space at times.
-    pub(crate) fn is_scarce(&self) -> bool {
+    pub(crate) fn has_small_quota(&self) -> bool {
         self.quota_bytes < limits::QUOTA_BYTES_DEFAULT
     }
 
@@ -116,7 +116,7 @@ impl Settings {
             timestamp_clients: rng.between(1, 3) as usize,
             locks: rng.between(1, 4) as usize,
             registers: rng.between(1, 3),
-            weather: Weather {
+            weather: NetworkConditions {
                 lost: *pick(rng, &[0, 2_000, 10_000, 30_000]),
                 doubled: *pick(rng, &[0, 2_000, 20_000]),
                 late: *pick(rng, &[0, 1_000, 10_000]),

@@ -18,11 +18,11 @@ const CLOSED_US_MAX: u64 = 2_000_000;
 #[derive(Debug, Default)]
 pub(crate) struct Streams {
     names: u64,
-    open: BTreeMap<StreamId, Line>,
+    open: BTreeMap<StreamId, Connection>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Line {
+struct Connection {
     actor: usize,
     node: usize,
     /// The arrival times of the newest request and notice; later ones must not overtake them.
@@ -39,7 +39,7 @@ impl SimContext {
 
     pub(crate) fn open_stream(&mut self, actor: usize, node: usize) -> StreamId {
         let stream = StreamId(self.stream_name());
-        let line = Line {
+        let line = Connection {
             actor,
             node,
             asked_us: 0,
@@ -87,7 +87,7 @@ impl SimContext {
     }
 
     /// The stream, if it is open and survives another message.
-    fn carried(&mut self, stream: StreamId) -> Option<Line> {
+    fn carried(&mut self, stream: StreamId) -> Option<Connection> {
         let line = *self.streams.open.get(&stream)?;
         let lost = self.network.weather().lost / 10;
         if self.network.is_client_cut(line.actor, line.node) || self.rng.chance(lost) {
@@ -107,7 +107,7 @@ impl SimContext {
             return;
         };
         self.tally.fault(Fault::StreamBroken);
-        let Line { actor, node, .. } = line;
+        let Connection { actor, node, .. } = line;
         if self.rng.chance(800_000) {
             let at_us = self.now_us + self.rng.below(NOTICED_US_MAX);
             let notice = None;
@@ -124,7 +124,7 @@ impl SimContext {
 
     /// Breaks all streams of a node, or those of one client.
     pub(crate) fn break_streams(&mut self, node: usize, actor: Option<usize>) {
-        let is_hit = |line: &Line| line.node == node && actor.is_none_or(|one| one == line.actor);
+        let is_hit = |line: &Connection| line.node == node && actor.is_none_or(|one| one == line.actor);
         let open = self.streams.open.iter();
         let hit = open.filter(|(_, line)| is_hit(line));
         let hit: Vec<StreamId> = hit.map(|(stream, _)| *stream).collect();

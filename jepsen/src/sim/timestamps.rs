@@ -4,7 +4,7 @@ use conclave_client::requests::Outcome;
 use conclave_core::replica::AnswerBody;
 
 use super::{
-    context::{About, CallBody, Reply, SimContext},
+    context::{CallInfo, CallBody, Reply, SimContext},
     link::{Pending, outcome},
     pace::{Pace, Paced},
     tally::Operation,
@@ -44,7 +44,7 @@ impl Paced for TimestampClient {
             known: context.checks.timestamps.highest(),
         };
         let body = CallBody::Timestamps(ask.count);
-        self.pace.call(body, About::Other, ask, context);
+        self.pace.call(body, CallInfo::Other, ask, context);
     }
 
     fn ended(&mut self, ask: Ask, _: Pending, reply: Reply, context: &mut SimContext) {

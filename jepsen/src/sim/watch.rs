@@ -18,11 +18,11 @@ use super::{
     alarm::{Alarm, Owner},
     context::SimContext,
     link::Link,
-    settings::PATIENCE_US,
+    settings::WATCH_TIMEOUT_US,
     tally::{Fault, Operation},
 };
 use crate::{
-    checkers::{Verdict, Violation, watched::Wanted},
+    checkers::{Verdict, Violation, watched::WatchFilter},
     rng::Rng,
 };
 
@@ -51,7 +51,7 @@ struct Watching {
     name: u64,
     /// Its ID on the stream.
     watcher: WatcherId,
-    wanted: Wanted,
+    wanted: WatchFilter,
     state: WatchState,
     is_created: bool,
     /// When it is cancelled.
@@ -88,7 +88,7 @@ impl WatchClient {
         let alive_us = self.heard_us.max(self.slow_until_us);
         match self.stream {
             None if self.connects_us <= now_us => self.connect(context),
-            Some(stream) if alive_us + PATIENCE_US < now_us => {
+            Some(stream) if alive_us + WATCH_TIMEOUT_US < now_us => {
                 // The stream broke without a notification.
                 context.break_stream(stream);
                 self.broken(context);
@@ -99,7 +99,7 @@ impl WatchClient {
             self.begin(context);
         }
         if let Some(stream) = self.stream {
-            self.go_on(stream, context);
+            self.make_progress(stream, context);
         }
         let soon_us = now_us + context.rng.between(50_000, 200_000);
         self.alarm.set(soon_us, context);
@@ -108,11 +108,11 @@ impl WatchClient {
     fn begin(&mut self, context: &mut SimContext) {
         self.goal = Some(context.checks.serializable.model.revision());
         self.link.begins(context);
-        if context.troubled() && context.rng.chance(50_000) {
+        if context.faults_active() && context.rng.chance(50_000) {
             context.tally.fault(Fault::ReaderSlow);
             self.slow_until_us = context.now_us + context.rng.between(200_000, 2_000_000);
         }
-        self.has_come(context);
+        self.check_goal(context);
     }
 
     fn connect(&mut self, context: &mut SimContext) {
@@ -128,23 +128,23 @@ impl WatchClient {
     fn broken(&mut self, context: &mut SimContext) {
         self.stream = None;
         self.connects_us = context.now_us + context.rng.between(1_000, 300_000);
-        self.link.move_on(None, context);
+        self.link.switch_server(None, context);
         // No server is working towards the goal any more.
         self.goal = None;
         self.link.gone(context);
     }
 
     /// Reports consumed bytes to the node. In production, the server does this for its streams.
-    fn say_what_is_read(&mut self, stream: StreamId, context: &mut SimContext) {
+    fn report_consumed(&mut self, stream: StreamId, context: &mut SimContext) {
         if self.unread > 0 && self.slow_until_us <= context.now_us {
             let bytes = std::mem::take(&mut self.unread);
             context.ask(stream, Request::Consumed { stream, bytes });
         }
     }
 
-    fn go_on(&mut self, stream: StreamId, context: &mut SimContext) {
+    fn make_progress(&mut self, stream: StreamId, context: &mut SimContext) {
         let now_us = context.now_us;
-        self.say_what_is_read(stream, context);
+        self.report_consumed(stream, context);
         let over = self.watches.iter_mut();
         for watch in over.filter(|watch| watch.is_created && watch.until_us <= now_us) {
             // A notice will confirm the cancellation, so request it only once.
@@ -176,7 +176,7 @@ impl WatchClient {
         self.heard_us = context.now_us;
         let verdict = self.take(stream, notice, context);
         context.checks.note(verdict);
-        self.has_come(context);
+        self.check_goal(context);
     }
 
     fn take(&mut self, stream: StreamId, notice: Notice, context: &mut SimContext) -> Verdict {
@@ -201,7 +201,7 @@ impl WatchClient {
                 self.unread += bytes;
                 let is_much = self.unread >= context.settings.watch_queue_bytes / 4;
                 if is_much {
-                    self.say_what_is_read(stream, context);
+                    self.report_consumed(stream, context);
                 }
                 let checks = &mut context.checks;
                 let (watched, model) = (&mut checks.watched, &checks.serializable.model);
@@ -278,11 +278,11 @@ impl WatchClient {
     }
 
     /// Completes the goal if all watchers have reached it.
-    fn has_come(&mut self, context: &mut SimContext) {
+    fn check_goal(&mut self, context: &mut SimContext) {
         let Some(goal) = self.goal else { return };
         let watched = &context.checks.watched;
-        let has_come = |watch: &Watching| watched.upto(watch.name).is_some_and(|upto| upto >= goal);
-        if self.watches.iter().all(has_come) {
+        let check_goal = |watch: &Watching| watched.upto(watch.name).is_some_and(|upto| upto >= goal);
+        if self.watches.iter().all(check_goal) {
             self.goal = None;
             self.next_us = context.now_us + context.rng.between(50_000, 400_000);
             self.link.served(context);
@@ -351,7 +351,7 @@ impl Watching {
     }
 }
 
-fn wanted(rng: &mut Rng) -> Wanted {
+fn wanted(rng: &mut Rng) -> WatchFilter {
     let key = |number: u64| format!("kv/{number:02}");
     let first = rng.below(12);
     let (start, end) = match rng.below(8) {
@@ -363,7 +363,7 @@ fn wanted(rng: &mut Rng) -> Wanted {
         _ => ("\0".into(), "\0".into()),
     };
     let filter = rng.below(10);
-    Wanted {
+    WatchFilter {
         start: start.into(),
         end: end.into(),
         puts: filter != 0,

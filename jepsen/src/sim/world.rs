@@ -176,7 +176,7 @@ impl World {
             .collect();
         let actors = actors(&mut context);
         let (heal_us, drain_us) = (context.settings.heal_us, context.settings.drain_us);
-        context.schedule(context.settings.fault_gap_us, Event::Trouble);
+        context.schedule(context.settings.fault_gap_us, Event::InjectFault);
         if members {
             context.schedule(0, Event::Members);
         }
@@ -275,7 +275,7 @@ impl World {
             Event::StreamClosed { node, stream } => nodes[node].stream_closed(stream, context),
             Event::Reply { actor, id, reply } => actors[actor].hear(id, reply, context),
             Event::Members => members::tend(nodes, context),
-            Event::Trouble => faults::trouble(nodes, actors.len(), context),
+            Event::InjectFault => faults::trouble(nodes, actors.len(), context),
             Event::NetworkHeals { since } => context.network.end(since),
             Event::Heal => self.heal(),
             Event::Drain => self.drain(),
@@ -340,7 +340,7 @@ impl World {
         let upto = self.end.unwrap_or(0);
         self.context
             .checks
-            .in_the_end(now_us, locks, upto, &replicas);
+            .check_final(now_us, locks, upto, &replicas);
     }
 }
 

@@ -55,9 +55,9 @@ pub struct Contenders {
 
 /// How a command changed the queues.
 #[derive(Debug, Default)]
-pub(crate) struct Shift {
+pub(crate) struct QueueChanges {
     /// Pre-existing contenders in order of removal, including those that left a lock-delay.
-    pub(crate) gone: Vec<Gone>,
+    pub(crate) gone: Vec<RemovedContender>,
     /// New holders, sorted by name.
     pub(crate) granted: Vec<Ticket>,
     /// The keys of removed candidates.
@@ -65,7 +65,7 @@ pub(crate) struct Shift {
 }
 
 #[derive(Debug)]
-pub(crate) struct Gone {
+pub(crate) struct RemovedContender {
     pub(crate) ticket: Ticket,
     /// Whether it was the holder rather than a waiter.
     pub(crate) held: bool,
@@ -159,8 +159,8 @@ impl Contenders {
 
     /// Applies the changes of one command. Holders are determined only at the end, so a contender
     /// that was first only in the middle of the command never held the lock.
-    pub(crate) fn update(&mut self, changes: &[Change]) -> Shift {
-        let mut shift = Shift::default();
+    pub(crate) fn update(&mut self, changes: &[Change]) -> QueueChanges {
+        let mut shift = QueueChanges::default();
         let mut holders = BTreeMap::<Bytes, Option<Ticket>>::new();
         // Contenders that replaced a lock-delay in this command, and so count as new.
         let mut over_delays = BTreeSet::new();
@@ -196,7 +196,7 @@ impl Contenders {
                 && !over_delays.contains(&ticket)
             {
                 let session = before.and_then(|record| record.lease);
-                shift.gone.push(Gone {
+                shift.gone.push(RemovedContender {
                     held: holder.as_ref() == Some(&ticket),
                     ticket,
                     session,
@@ -286,7 +286,7 @@ impl Contenders {
                 self.deadlines.remove(&ticket);
                 self.timers.remove(&(end, ticket.clone()));
             }
-            uncount(&mut self.elections, ticket.name());
+            decrement(&mut self.elections, ticket.name());
         }
         if let Some(record) = &change.after {
             self.insert_companion(record);
@@ -309,7 +309,7 @@ impl Contenders {
             (None, Some(_)) => self.insert_plain_wait(&change.key),
             (Some(_), None) => {
                 if let Some(lock) = name::plain_wait_of(&change.key) {
-                    uncount(&mut self.plain_waits, &lock);
+                    decrement(&mut self.plain_waits, &lock);
                 }
             }
             _ => {}
@@ -339,7 +339,7 @@ impl Contenders {
         let ticket = Ticket::of(record, lock);
         let kind = self.tickets.remove(&ticket)?;
         if let Some(session) = contends_as(record) {
-            uncount(&mut self.of_sessions, &session);
+            decrement(&mut self.of_sessions, &session);
         }
         if let Some(end) = kind.end() {
             self.timers.remove(&(end, ticket.clone()));
@@ -370,7 +370,7 @@ fn is_same_contender(change: &Change) -> bool {
         && ContenderKind::of(before) == ContenderKind::of(after)
 }
 
-fn uncount<K: Borrow<Q> + Ord, Q: Ord + ?Sized>(counts: &mut BTreeMap<K, usize>, of: &Q) {
+fn decrement<K: Borrow<Q> + Ord, Q: Ord + ?Sized>(counts: &mut BTreeMap<K, usize>, of: &Q) {
     let count = counts.get_mut(of).expect("counted on insertion");
     *count -= 1;
     if *count == 0 {
@@ -379,7 +379,7 @@ fn uncount<K: Borrow<Q> + Ord, Q: Ord + ?Sized>(counts: &mut BTreeMap<K, usize>,
 }
 
 /// Whether this is a contender (native or etcd) or lock-delay, not just a key that contains a `/`.
-pub(crate) fn is_of_name(record: &Record) -> bool {
+pub(crate) fn is_lock_key(record: &Record) -> bool {
     contends_as(record).is_some() || ContenderKind::of(record).is_delay()
 }
 

@@ -32,8 +32,8 @@ use super::{
     Executed, QueryResult, Rejection, Reply,
     contenders::Contenders,
     places::{
-        Contender, Note, Room, asked_again, done, found, has_others, hold_of, is_holder, live,
-        not_holder, put_companion, remove, remove_if_restored, waits_with,
+        Contender, Note, ListBudget, handle_retry, done, found, has_others, hold_of, is_holder, live,
+        not_holder, put_companion, remove, remove_if_restored, waiting_on,
     },
     value,
 };
@@ -113,7 +113,7 @@ pub(crate) fn campaign(
     remove_if_restored(contenders, context, &key);
     if let Some(record) = context.overlay.get(&key).cloned() {
         if plain && leads(&record) {
-            return Ok(campaign_on(
+            return Ok(campaign_again(
                 contenders, context, &lock, &record, value, request,
             ));
         }
@@ -136,12 +136,12 @@ pub(crate) fn campaign(
     };
     context.overlay.put(key.clone(), value, Some(id));
     put_companion(context, campaign_key(&key), &campaign, Some(id));
-    Ok(waits_with(live(context.overlay.get(&key))))
+    Ok(waiting_on(live(context.overlay.get(&key))))
 }
 
 /// Handles a campaign whose candidate (or etcd lock contender) already exists. As in etcd's
 /// election service, this proclaims the value even if another candidate leads.
-fn campaign_on(
+fn campaign_again(
     contenders: &Contenders,
     context: &mut Context<'_>,
     lock: &Bytes,
@@ -152,7 +152,7 @@ fn campaign_on(
     if record.value != value {
         context.overlay.put(record.key.clone(), value, record.lease);
     }
-    asked_again(contenders, context, lock, record, request);
+    handle_retry(contenders, context, lock, record, request);
     found(contenders, lock, record)
 }
 
@@ -220,7 +220,7 @@ pub(crate) fn leads(first: &Record) -> bool {
 /// Rejects a value that would make the candidate look like a lock contender. Servers check the
 /// length, since the etcd API has a higher limit than the native one.
 fn validate_value(value: &Bytes) -> Result<(), Invalid> {
-    match value::is_of_lock(value) {
+    match value::is_lock_value(value) {
         true => Err(Invalid::ValueOfLock),
         false => Ok(()),
     }
@@ -244,7 +244,7 @@ pub(crate) fn elections(
     after: String,
     limit: usize,
 ) -> QueryResult {
-    let mut room = Room::new();
+    let mut room = ListBudget::new();
     let mut info = |lock: Bytes| election_info(contenders, view, &lock, &mut room);
     if let Some(name) = name {
         let lock = Bytes::from(name);
@@ -291,7 +291,7 @@ fn election_info(
     contenders: &Contenders,
     view: View<'_>,
     lock: &Bytes,
-    room: &mut Room,
+    room: &mut ListBudget,
 ) -> ElectionInfo {
     let queue = contenders.queue(lock).enumerate();
     let (candidates, candidates_total) = room.list(contenders, view, queue);

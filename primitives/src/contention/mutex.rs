@@ -42,11 +42,11 @@ use prost::Message as _;
 
 use super::{
     Executed, QueryResult, Rejection, Reply,
-    contenders::{Contenders, Ticket, is_of_name},
+    contenders::{Contenders, Ticket, is_lock_key},
     places::{
-        Contender, Note, Room, asked_again, asked_by, contender, done, found, has_others, hold_of,
+        Contender, Note, ListBudget, handle_retry, is_requested_by, contender, done, found, has_others, hold_of,
         is_candidate, is_first, is_holder, leave, listed, live, not_holder, put_companion, remove,
-        remove_if_restored, rewrite, waits_with,
+        remove_if_restored, rewrite, waiting_on,
     },
     value::{self, native},
 };
@@ -114,7 +114,7 @@ pub(crate) fn acquire(
     };
     let value = value.encode_to_vec().into();
     context.overlay.put(key.clone(), value, Some(id));
-    Ok(waits_with(live(context.overlay.get(&key))))
+    Ok(waiting_on(live(context.overlay.get(&key))))
 }
 
 /// Acquires the lock as etcd's lock service does. The key has no value, and all requests of a
@@ -139,7 +139,7 @@ fn acquire_plain(
         None => {
             let lease = Some(session);
             context.overlay.put(key.clone(), Bytes::new(), lease);
-            waits_with(live(context.overlay.get(&key)))
+            waiting_on(live(context.overlay.get(&key)))
         }
     };
     let is_plain = before
@@ -159,7 +159,7 @@ fn acquire_plain(
         let lease = before.map_or(Some(session), |record| record.lease);
         put_companion(context, plain_wait_key(&key), &campaign, lease);
     } else if let Some(record) = before.filter(|_| is_plain) {
-        asked_again(contenders, context, lock, &record, request);
+        handle_retry(contenders, context, lock, &record, request);
     }
     Ok(executed)
 }
@@ -178,7 +178,7 @@ fn join(
     let is_holder = is_holder(contenders, lock, record);
     let shared = native(record).filter(|value| is_holder && value.reentrant && reentrant);
     let Some(mut value) =
-        shared.filter(|_| hold != 0 && !asked_by(contenders, context, record, hold))
+        shared.filter(|_| hold != 0 && !is_requested_by(contenders, context, record, hold))
     else {
         return Err(Rejection::AlreadyContending { token });
     };
@@ -247,7 +247,7 @@ pub(crate) fn force_release(
         return Err(not_holder(context, &lock, token));
     }
     let record = live(context.overlay.get(&holder.waiter.key)).clone();
-    if !is_of_name(&record) {
+    if !is_lock_key(&record) {
         return Err(Rejection::NotHeld);
     }
     let session = record.lease.and_then(|id| context.session(id).ok());
@@ -271,7 +271,7 @@ pub(crate) fn force_release(
             reason: reason.clone(),
         });
     }
-    match value::left_by(&record, context.now()) {
+    match value::lock_delay_value(&record, context.now()) {
         Some(left) if !skip_delay => {
             context.gives_back();
             context.overlay.put(record.key, left, None);
@@ -298,7 +298,7 @@ pub(crate) fn outlives(
     }
     let lock = lock_of(&record.key)?;
     let holder = Some(record).filter(|record| is_holder(contenders, &lock, record))?;
-    value::left_by(holder, now)
+    value::lock_delay_value(holder, now)
 }
 
 /// Returns the named lock, or a page of locks sorted by name.
@@ -309,7 +309,7 @@ pub(crate) fn locks(
     after: String,
     limit: usize,
 ) -> QueryResult {
-    let mut room = Room::new();
+    let mut room = ListBudget::new();
     let info = |first| lock_info(contenders, view, first, &mut room);
     if let Some(name) = name {
         let first = contenders.first(&Bytes::from(name));
@@ -341,10 +341,10 @@ pub(crate) fn locks(
 fn is_lock(contenders: &Contenders, view: View<'_>, name: &Bytes) -> bool {
     let queue = contenders.queue(name).take(limits::LIST_QUEUE_LOOKED_AT);
     let mut records = queue.map(|ticket| live(view.keyspace.get(&ticket.waiter.key)));
-    records.any(is_of_name)
+    records.any(is_lock_key)
 }
 
-fn lock_info(contenders: &Contenders, view: View<'_>, first: &Ticket, room: &mut Room) -> LockInfo {
+fn lock_info(contenders: &Contenders, view: View<'_>, first: &Ticket, room: &mut ListBudget) -> LockInfo {
     let lock = first.lock();
     let queue = contenders.queue(&lock).enumerate().skip(1);
     let (waiters, waiters_total) = room.list(contenders, view, queue);
@@ -368,6 +368,6 @@ fn is_undone_by(
     match value::delay(record) {
         Some(left) if hold == 0 => !left.reentrant,
         Some(left) => value::holds(&left).any(|other| other == hold),
-        None => hold == 0 || asked_by(contenders, context, record, hold),
+        None => hold == 0 || is_requested_by(contenders, context, record, hold),
     }
 }

@@ -68,7 +68,7 @@ impl Observer {
         for events in events.chunk_by(is_same) {
             let before = self.leader();
             for event in events {
-                self.happened(event);
+                self.apply_event(event);
             }
             let leader = self.leader();
             if leader != before {
@@ -79,7 +79,7 @@ impl Observer {
         observed
     }
 
-    fn happened(&mut self, event: &Event) {
+    fn apply_event(&mut self, event: &Event) {
         if let Some(created) = self.created.remove(&event.key) {
             self.contenders.remove(&(created, event.key.clone()));
         }

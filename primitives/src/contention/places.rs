@@ -22,7 +22,7 @@ use prost::Message as _;
 
 use super::{
     Event, Executed, QueryResult, Rejection, Reply, Settled,
-    contenders::{Contenders, Shift, Ticket},
+    contenders::{Contenders, QueueChanges, Ticket},
     value::{self, native},
 };
 use crate::{
@@ -136,7 +136,7 @@ pub(crate) fn cancel(
         context.session(id).map_err(Rejection::SessionEnded)?;
     }
     let found = context.overlay.get(&key).cloned();
-    match found.filter(|record| asked_by(contenders, context, record, hold)) {
+    match found.filter(|record| is_requested_by(contenders, context, record, hold)) {
         Some(record) => leave(contenders, context, &record, hold),
         None if is_numbered => forestall(context, id, hold)?,
         None => {}
@@ -217,7 +217,7 @@ pub(crate) fn fire(contenders: &Contenders, context: &mut Context<'_>) -> Note {
 }
 
 /// Reports the ended waits, the new holders and the lost grants.
-pub(crate) fn settle(shift: Shift, cause: Cause<'_, Note>) -> Settled {
+pub(crate) fn settle(shift: QueueChanges, cause: Cause<'_, Note>) -> Settled {
     let mut settled = Settled::default();
     for gone in shift.gone {
         if !gone.held {
@@ -375,12 +375,12 @@ pub(crate) fn listed(
 }
 
 /// How many more contenders one response may list and count.
-pub(crate) struct Room {
+pub(crate) struct ListBudget {
     shown: usize,
     counted: usize,
 }
 
-impl Room {
+impl ListBudget {
     pub(crate) fn new() -> Self {
         Self {
             shown: limits::LIST_WAITERS_MAX,
@@ -459,7 +459,7 @@ pub(crate) fn done(reply: Reply, note: Note) -> Executed {
 }
 
 /// A command that waits under its contender's key. `settle` may end the wait at once.
-pub(crate) fn waits_with(record: &Record) -> Executed {
+pub(crate) fn waiting_on(record: &Record) -> Executed {
     Executed {
         outcome: Outcome::Waiting(WaiterId::of(record)),
         note: Note::Kept,
@@ -473,7 +473,7 @@ pub(crate) fn found(contenders: &Contenders, lock: &Bytes, record: &Record) -> E
             let (key, token) = (record.key.clone(), record.create_revision);
             done(Reply::Granted { key, token }, Note::Kept)
         }
-        false => waits_with(record),
+        false => waiting_on(record),
     }
 }
 
@@ -571,7 +571,7 @@ pub(crate) fn put_companion(
 /// While the contender waits, only the newest call can withdraw it. Once it holds, no call can:
 /// this call returns the grant, so a late withdrawal of an earlier call must not end it. A
 /// contender with a request ID is left unchanged.
-pub(crate) fn asked_again(
+pub(crate) fn handle_retry(
     contenders: &Contenders,
     context: &mut Context<'_>,
     lock: &Bytes,
@@ -604,7 +604,7 @@ pub(crate) fn hold_of(request: Option<&conclave_proto::internal::Request>, tag: 
 }
 
 /// Whether the request with this ID or tag created or shares the key.
-pub(crate) fn asked_by(
+pub(crate) fn is_requested_by(
     contenders: &Contenders,
     context: &Context<'_>,
     record: &Record,

@@ -88,7 +88,7 @@ pub(crate) fn session_of(record: &Record) -> Option<SessionId> {
 
 /// The lock-delay value for a holder that is lost now, if it requested a delay. It retains the
 /// acquires that share the grant, so that only releasing the last one ends the delay early.
-pub(crate) fn left_by(holder: &Record, now: LogTime) -> Option<Bytes> {
+pub(crate) fn lock_delay_value(holder: &Record, now: LogTime) -> Option<Bytes> {
     let value = native(holder).filter(|value| value.delay_ms != 0)?;
     let left = LockContender {
         wait_until_ms: 0,
@@ -127,7 +127,7 @@ pub(crate) fn end_of(now: LogTime, ms: u64) -> LogTime {
 }
 
 /// Whether this is the value of a native lock contender.
-pub(crate) fn is_of_lock(value: &Bytes) -> bool {
+pub(crate) fn is_lock_value(value: &Bytes) -> bool {
     lock_value(value).is_some()
 }
 
@@ -136,7 +136,7 @@ fn decode(record: &Record) -> Option<LockContender> {
 }
 
 fn lock_value(bytes: &Bytes) -> Option<LockContender> {
-    if !may_begin(*bytes.first()?) {
+    if !is_possible_first_byte(*bytes.first()?) {
         return None;
     }
     let value = LockContender::decode(bytes.clone()).ok()?;
@@ -146,7 +146,7 @@ fn lock_value(bytes: &Bytes) -> Option<LockContender> {
 
 /// A cheap filter for most foreign values: whether a [`LockContender`] without unknown fields can
 /// start with this byte, the first of a field tag.
-fn may_begin(byte: u8) -> bool {
+fn is_possible_first_byte(byte: u8) -> bool {
     const VARINTS: [u8; 7] = [0x08, 0x10, 0x18, 0x20, 0x28, 0x30, 0x38];
     const PACKED: u8 = 0x3a;
     const FIXED: u8 = 0x45;
@@ -197,13 +197,13 @@ mod tests {
         assert_eq!(lock_value(&whole), Some(all));
         // The offsets of the fields: six take two bytes each, and the list takes three.
         for from in [0, 2, 4, 6, 8, 10, 12, 15] {
-            assert!(is_of_lock(&whole.slice(from..)), "{from}");
+            assert!(is_lock_value(&whole.slice(from..)), "{from}");
         }
-        assert!(!is_of_lock(&whole.slice(1..)));
+        assert!(!is_lock_value(&whole.slice(1..)));
         // A two-byte tag adds one byte, and an unpacked list saves one.
         let odd = [0xb8, 0, 1, 0x45, 0x7e, 0x1a, 0x9c, 0xc0];
-        assert!(is_of_lock(&Bytes::copy_from_slice(&odd)));
-        assert!(!is_of_lock(&Bytes::new()));
+        assert!(is_lock_value(&Bytes::copy_from_slice(&odd)));
+        assert!(!is_lock_value(&Bytes::new()));
     }
 
     #[test]

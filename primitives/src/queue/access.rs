@@ -42,7 +42,7 @@ impl Queues {
         }
     }
 
-    pub(super) fn permits_question(
+    pub(super) fn permits_queue_query(
         &self,
         permit: &Permit<'_>,
         view: View<'_>,

@@ -39,7 +39,7 @@ impl Commands<'_, '_> {
         let index = self.index.queue(&take.queue);
         let is_try = take.wait_ms == Some(0);
         // Jobs that are ready now may belong to requests that have waited longer.
-        if is_try || !index.is_some_and(QueueIndex::is_owed) {
+        if is_try || !index.is_some_and(QueueIndex::has_deliverable_jobs) {
             let taken = self.claim_ready(&take.queue, session, take.max, take.timeout_ms);
             if !taken.is_empty() || is_try {
                 return Ok(Outcome::Done(Reply::Taken(taken)));
@@ -73,9 +73,9 @@ impl Commands<'_, '_> {
     /// Hands ready jobs to the longest-waiting request and ends its wait. If this entry has used up
     /// its work budget or the rate limit is reached, throttles the queue and returns `None`.
     pub(super) fn hand_over(&mut self, queue: &str, wait: Revision) -> Option<Vec<Taken>> {
-        if let Some(until) = self.rests_until(queue) {
+        if let Some(until) = self.throttle_deadline(queue) {
             let until = until.to_be_bytes().to_vec();
-            let key = stored::rest_key(queue);
+            let key = stored::throttle_key(queue);
             self.context.records.put(key, until.into(), None);
             return None;
         }
@@ -90,7 +90,7 @@ impl Commands<'_, '_> {
         Some(taken)
     }
 
-    fn rests_until(&self, queue: &str) -> Option<LogTime> {
+    fn throttle_deadline(&self, queue: &str) -> Option<LogTime> {
         let view = self.context.view();
         match Bucket::of(self.index.policy(queue)) {
             Some(bucket) if bucket.tokens(view, queue) == 0 => Some(bucket.next_token(view, queue)),

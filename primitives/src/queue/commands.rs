@@ -19,12 +19,12 @@ use super::{
     POLICIES_SINCE, Rejection, Reply,
     index::{Index, JobNumber},
     one::QueueIndex,
-    results::Turnover,
+    results::ResultChanges,
     retries::{Retries, TIMED_OUT},
     settings::{JOBS_MAX, with_defaults},
     status::Status,
     stored,
-    totals::Additions,
+    totals::TotalsDeltas,
 };
 use crate::name::validate_name;
 
@@ -32,8 +32,8 @@ use crate::name::validate_name;
 pub(super) struct Commands<'a, 'b> {
     pub(super) index: &'a Index,
     pub(super) context: &'a mut Context<'b>,
-    pub(super) totals: Additions<'a>,
-    pub(super) turnover: Turnover,
+    pub(super) totals: TotalsDeltas<'a>,
+    pub(super) turnover: ResultChanges,
 }
 
 /// The numbers of the enqueued jobs, in order.
@@ -101,8 +101,8 @@ impl<'a, 'b> Commands<'a, 'b> {
         let mut commands = Self {
             index,
             context,
-            totals: Additions::new(),
-            turnover: Turnover::default(),
+            totals: TotalsDeltas::new(),
+            turnover: ResultChanges::default(),
         };
         let result = work(&mut commands);
         commands.write_totals();
@@ -244,13 +244,13 @@ impl<'a, 'b> Commands<'a, 'b> {
         rescheduled.retain(|number| {
             let found = self.index.find(*number);
             let may = found.is_some_and(|(_, status)| claimed || !status.is_claimed());
-            may && self.run_again(*number, (delay_ms, due_ms), &mut growth)
+            may && self.requeue(*number, (delay_ms, due_ms), &mut growth)
         });
         rescheduled
     }
 
     /// Requeues a job, resetting its attempts if it was dead. Returns whether it succeeded.
-    fn run_again(
+    fn requeue(
         &mut self,
         number: JobNumber,
         (delay_ms, due_ms): (u64, u64),
@@ -297,7 +297,7 @@ impl<'a, 'b> Commands<'a, 'b> {
         let mut growth = Growth::default();
         let which = (redrive.after, redrive.up_to, true);
         self.step(&redrive.queue, which, |this, number| {
-            this.run_again(number, (0, 0), &mut growth)
+            this.requeue(number, (0, 0), &mut growth)
         })
     }
 
@@ -318,7 +318,7 @@ impl<'a, 'b> Commands<'a, 'b> {
             return true;
         }
         if status.is_live()
-            && let Some((queue, mut job)) = self.job_in_force(number)
+            && let Some((queue, mut job)) = self.effective_job(number)
         {
             if !may_keep {
                 job.result_kept_ms = 0;
@@ -417,7 +417,7 @@ impl<'a, 'b> Commands<'a, 'b> {
     }
 
     /// Handles a job's log-time or wall-clock timer.
-    pub(super) fn end_of_time(&mut self, number: JobNumber) {
+    pub(super) fn fire_job_timer(&mut self, number: JobNumber) {
         let before = self.state(number);
         let now = self.context.now();
         let (_, status) = self.index.find(number).expect("a job with a timer is indexed");
@@ -448,7 +448,7 @@ impl<'a, 'b> Commands<'a, 'b> {
     }
 
     /// A job's queue, and the job with that queue's defaults applied.
-    pub(super) fn job_in_force(&self, number: JobNumber) -> Option<(&'a str, Job)> {
+    pub(super) fn effective_job(&self, number: JobNumber) -> Option<(&'a str, Job)> {
         let (queue, _) = self.index.find(number)?;
         let job = stored::job(self.context.records.get(&stored::job_key(number))?);
         Some((queue, with_defaults(job, self.index.policy(queue))))

@@ -22,7 +22,7 @@ use super::{
     one::{Entry, Extras, QueueIndex},
     results::Results,
     status::Status,
-    stored::{self, JOBS, QUEUES, RESTS, RESULTS, SCHEDULES, STATES, TOTALS, WAITS},
+    stored::{self, JOBS, QUEUES, THROTTLES, RESULTS, SCHEDULES, STATES, TOTALS, WAITS},
 };
 
 /// A job's number, never reused within the cluster.
@@ -36,7 +36,7 @@ pub(super) struct Index {
     jobs: BTreeMap<JobNumber, Entry>,
     queues: BTreeMap<Arc<str>, QueueIndex>,
     timers: BTreeSet<(LogTime, Timer)>,
-    dates: BTreeSet<(u64, Dated)>,
+    dates: BTreeSet<(u64, WallClockTimer)>,
     /// Queues that have both ready jobs and waiting requests. `fire` hands these jobs over right
     /// after the command, so this is empty between commands.
     matched: BTreeSet<Arc<str>>,
@@ -75,7 +75,7 @@ pub(super) enum Timer {
 
 /// A wall-clock timer.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Dated {
+pub(super) enum WallClockTimer {
     /// A job becomes ready.
     Job(JobNumber),
     /// A schedule enqueues a job.
@@ -90,7 +90,7 @@ impl Index {
             // Add the state together with the job: a dead job may have the same key as a live one.
             index.add_job(record, state.map(stored::state));
         }
-        for prefix in [QUEUES, WAITS, SCHEDULES, RESTS, TOTALS, RESULTS] {
+        for prefix in [QUEUES, WAITS, SCHEDULES, THROTTLES, TOTALS, RESULTS] {
             let range = KeyRange::prefix(prefix);
             records.range(&range).for_each(|record| index.write(record));
         }
@@ -122,7 +122,7 @@ impl Index {
         let key = &record.key;
         if key.starts_with(JOBS) {
             self.add_job(record, None);
-        } else if let Some(name) = stored::name_behind(TOTALS, key) {
+        } else if let Some(name) = stored::name_after(TOTALS, key) {
             self.change_queue(&name, |queue| {
                 queue.totals_revision = Some(record.mod_revision)
             });
@@ -139,13 +139,13 @@ impl Index {
                 self.tagged.insert(wait.request, revision);
             }
             self.change_queue(&wait.queue, |queue| queue.waits.insert(revision));
-        } else if let Some(name) = stored::name_behind(SCHEDULES, key) {
+        } else if let Some(name) = stored::name_after(SCHEDULES, key) {
             self.add_schedule(name, &stored::schedule(record));
-        } else if let Some(name) = stored::name_behind(RESTS, key) {
+        } else if let Some(name) = stored::name_after(THROTTLES, key) {
             let timer = Timer::Rest(name.as_str().into());
-            self.timers.insert((stored::rest_until(record), timer));
+            self.timers.insert((stored::throttled_until(record), timer));
             self.change_queue(&name, |queue| queue.rests = true);
-        } else if let Some(name) = stored::name_behind(QUEUES, key) {
+        } else if let Some(name) = stored::name_after(QUEUES, key) {
             let settings = stored::settings(record);
             self.change_queue(&name, |queue| queue.settings = Some(settings));
         }
@@ -158,7 +158,7 @@ impl Index {
         } else if key.starts_with(RESULTS) {
             self.timers.remove(&result_timer(record));
             self.results.remove(record);
-        } else if let Some(name) = stored::name_behind(TOTALS, key) {
+        } else if let Some(name) = stored::name_after(TOTALS, key) {
             self.change_queue(&name, |queue| queue.totals_revision = None);
         } else if key.starts_with(SCHEDULES) {
             self.remove_schedule(record);
@@ -170,11 +170,11 @@ impl Index {
             self.tagged.remove(&wait.request);
             self.change_queue(&wait.queue, |queue| queue.waits.remove(&revision));
             return Some(Effect::WaitEnded(WaiterId::of(record)));
-        } else if let Some(name) = stored::name_behind(RESTS, key) {
+        } else if let Some(name) = stored::name_after(THROTTLES, key) {
             let timer = Timer::Rest(name.as_str().into());
-            self.timers.remove(&(stored::rest_until(record), timer));
+            self.timers.remove(&(stored::throttled_until(record), timer));
             self.change_queue(&name, |queue| queue.rests = false);
-        } else if let Some(name) = stored::name_behind(QUEUES, key) {
+        } else if let Some(name) = stored::name_after(QUEUES, key) {
             self.change_queue(&name, |queue| queue.settings = None);
         }
         None
@@ -257,7 +257,7 @@ impl Index {
             self.timers.insert((due, Timer::Job(number)));
         }
         if let Some(date) = entry.status.date() {
-            self.dates.insert((date, Dated::Job(number)));
+            self.dates.insert((date, WallClockTimer::Job(number)));
         }
     }
 
@@ -266,7 +266,7 @@ impl Index {
             self.timers.remove(&(due, Timer::Job(number)));
         }
         if let Some(date) = entry.status.date() {
-            self.dates.remove(&(date, Dated::Job(number)));
+            self.dates.remove(&(date, WallClockTimer::Job(number)));
         }
     }
 
@@ -282,18 +282,18 @@ impl Index {
         self.reached.insert((schedule.reached_ms, name.clone()));
         let next = schedule.dates.first().filter(|_| !waits_for_more);
         self.dates
-            .extend(next.map(|date| (*date, Dated::Schedule(name))));
+            .extend(next.map(|date| (*date, WallClockTimer::Schedule(name))));
     }
 
     fn remove_schedule(&mut self, record: &Record) {
-        let Some(name) = stored::name_behind(SCHEDULES, &record.key) else {
+        let Some(name) = stored::name_after(SCHEDULES, &record.key) else {
             return;
         };
         self.short_schedules.remove(&name);
         let schedule = stored::schedule(record);
         self.reached.remove(&(schedule.reached_ms, name.clone()));
         if let Some(date) = schedule.dates.first() {
-            self.dates.remove(&(*date, Dated::Schedule(name)));
+            self.dates.remove(&(*date, WallClockTimer::Schedule(name)));
         }
     }
 
@@ -344,7 +344,7 @@ impl Index {
         self.timers.first()
     }
 
-    pub(super) fn first_date(&self) -> Option<&(u64, Dated)> {
+    pub(super) fn first_date(&self) -> Option<&(u64, WallClockTimer)> {
         self.dates.first()
     }
 

@@ -19,7 +19,7 @@ use super::{
 };
 
 /// How many priorities are examined to find a queue's oldest ready job.
-const PRIORITIES_LOOKED_AT: usize = 64;
+const PRIORITIES_SCANNED_MAX: usize = 64;
 
 /// The index entry of a job.
 #[derive(Debug, PartialEq)]
@@ -195,11 +195,11 @@ impl QueueIndex {
 
     /// Whether the queue must hand out jobs now.
     pub(super) fn is_matched(&self) -> bool {
-        !self.rests && self.is_owed()
+        !self.rests && self.has_deliverable_jobs()
     }
 
     /// Whether there are ready jobs for waiting requests.
-    pub(super) fn is_owed(&self) -> bool {
+    pub(super) fn has_deliverable_jobs(&self) -> bool {
         !self.ready.is_empty()
             && !self.waits.is_empty()
             && !self.is_paused()
@@ -287,7 +287,7 @@ impl QueueIndex {
     pub(super) fn oldest_ready(&self) -> Option<JobNumber> {
         let mut first = self.ready.first().copied();
         let mut oldest = None;
-        for _ in 0..PRIORITIES_LOOKED_AT {
+        for _ in 0..PRIORITIES_SCANNED_MAX {
             let Some((Reverse(priority), number)) = first else {
                 break;
             };

@@ -15,7 +15,7 @@ use super::{
     index::{Index, JobNumber},
     one::QueueIndex,
     rate::Bucket,
-    settings::{in_force, with_defaults},
+    settings::{effective_settings, with_defaults},
     status::{Counts, Status},
     stored,
     totals::Totals,
@@ -198,7 +198,7 @@ pub(super) fn answer(index: &Index, view: View<'_>, query: Query) -> QueryResult
         Query::Schedules { after, limit } => {
             let limit = at_most(limit, limits::LIST_QUEUES_MAX);
             let behind = [&stored::schedule_key(&after)[..], b"\0"].concat();
-            let end = Bytes::from_static(stored::BEHIND_SCHEDULES);
+            let end = Bytes::from_static(stored::SCHEDULES_END);
             let range = KeyRange::new(behind.into(), end);
             schedules(view, view.records.range(&range), limit)
         }
@@ -228,7 +228,7 @@ fn queue_info(view: View<'_>, name: &str, queue: &QueueIndex) -> QueueInfo {
         bytes: queue.bytes,
         waits: queue.waits.len(),
         oldest_ready_ms: queue.oldest_ready().and_then(age_ms),
-        settings: in_force(
+        settings: effective_settings(
             queue.settings.unwrap_or_default(),
             view.system.apply_version(),
         ),
@@ -333,7 +333,7 @@ fn schedules<'a>(
     records: impl Iterator<Item = &'a Record>,
     limit: usize,
 ) -> QueryResult {
-    let name = |record: &Record| stored::name_behind(stored::SCHEDULES, &record.key);
+    let name = |record: &Record| stored::name_after(stored::SCHEDULES, &record.key);
     let page = Page::read(records, limit, |record| {
         name(record).is_some_and(|name| Kind::Schedule.read(&view.reader, &name).is_ok())
     });

@@ -74,7 +74,7 @@ impl Commands<'_, '_> {
     /// Fills the bucket, and ends the wait for its next token.
     pub(super) fn reset_rate(&mut self, queue: &str) {
         if self.context.records.delete(&stored::rate_key(queue)) {
-            self.context.records.delete(&stored::rest_key(queue));
+            self.context.records.delete(&stored::throttle_key(queue));
         }
     }
 }

@@ -73,7 +73,7 @@ impl Commands<'_, '_> {
     /// Deletes a completed job. If its key must be retained, drops only the body and headers.
     fn ack(&mut self, ack: JobResult, growth: &mut Growth) -> Reported {
         let (number, state, _) = self.claimed(ack.claim)?;
-        let Some((queue, job)) = self.job_in_force(number) else {
+        let Some((queue, job)) = self.effective_job(number) else {
             return Ok(());
         };
         self.totals.entry(queue).or_default().done += 1;

@@ -24,7 +24,7 @@ pub(super) struct Results {
 
 /// How the current command has changed the retained jobs so far.
 #[derive(Debug, Default)]
-pub(super) struct Turnover {
+pub(super) struct ResultChanges {
     added_bytes: u64,
     freed_bytes: u64,
     evicted: usize,
@@ -85,7 +85,7 @@ impl Commands<'_, '_> {
         };
         let turnover = &mut self.turnover;
         let fits =
-            |it: &Turnover| results.bytes + it.added_bytes + bytes - it.freed_bytes <= budget;
+            |it: &ResultChanges| results.bytes + it.added_bytes + bytes - it.freed_bytes <= budget;
         let newer = (Bound::Excluded(turnover.last_evicted), Bound::Unbounded);
         for oldest in results.oldest_first.range(newer) {
             // A result that can never fit must not evict the others.

@@ -10,7 +10,7 @@ use super::{
     POLICIES_SINCE,
     commands::after,
     index::{Index, JobNumber},
-    settings::in_force,
+    settings::effective_settings,
 };
 
 /// The error of a job whose attempt has timed out.
@@ -30,7 +30,7 @@ impl<'a> Retries<'a> {
         let queue = index.find(number).map_or("", |(queue, _)| queue);
         Self {
             number,
-            settings: in_force(index.settings(queue), system.apply_version()),
+            settings: effective_settings(index.settings(queue), system.apply_version()),
             system,
         }
     }

@@ -10,7 +10,7 @@ use prost::Message as _;
 use super::{
     Rejection,
     commands::{Commands, Growth, or},
-    index::Dated,
+    index::WallClockTimer,
     stored,
 };
 use crate::name::validate_name;
@@ -86,10 +86,10 @@ impl Commands<'_, '_> {
     }
 
     /// Handles the wall-clock timer of a job or schedule.
-    pub(super) fn dated(&mut self, dated: &Dated) {
+    pub(super) fn dated(&mut self, dated: &WallClockTimer) {
         match dated {
-            Dated::Job(number) => self.end_of_time(*number),
-            Dated::Schedule(name) => self.reach_date(name),
+            WallClockTimer::Job(number) => self.fire_job_timer(*number),
+            WallClockTimer::Schedule(name) => self.reach_date(name),
         }
     }
 

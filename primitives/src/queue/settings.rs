@@ -18,7 +18,7 @@ const BACKOFF_MS: u64 = 1_000;
 const BACKOFF_MS_MAX: u64 = 60 * 60 * 1_000;
 
 /// The effective settings, with defaults for unset ones.
-pub(super) fn in_force(settings: Queue, apply_version: u32) -> Queue {
+pub(super) fn effective_settings(settings: Queue, apply_version: u32) -> Queue {
     let backoff_ms = or(settings.backoff_ms(), BACKOFF_MS);
     let longest_ms = match apply_version >= POLICIES_SINCE {
         true => backoff_ms.max(BACKOFF_MS_MAX),

@@ -32,10 +32,10 @@ pub(super) const QUEUES: &[u8] = b"queue/";
 pub(super) const JOBS: &[u8] = b"job/";
 pub(super) const STATES: &[u8] = b"job-state/";
 pub(super) const WAITS: &[u8] = b"job-wait/";
-pub(super) const RESTS: &[u8] = b"job-rest/";
+pub(super) const THROTTLES: &[u8] = b"job-rest/";
 pub(super) const SCHEDULES: &[u8] = b"job-schedule/";
 /// The first key after all schedules.
-pub(super) const BEHIND_SCHEDULES: &[u8] = b"job-schedule0";
+pub(super) const SCHEDULES_END: &[u8] = b"job-schedule0";
 const RATES: &[u8] = b"job-rate/";
 pub(super) const TOTALS: &[u8] = b"job-totals/";
 pub(super) const RESULTS: &[u8] = b"job-result/";
@@ -57,8 +57,8 @@ pub(super) fn wait_key(revision: Revision) -> Bytes {
     [WAITS, &revision.to_be_bytes()].concat().into()
 }
 
-pub(super) fn rest_key(queue: &str) -> Bytes {
-    [RESTS, queue.as_bytes()].concat().into()
+pub(super) fn throttle_key(queue: &str) -> Bytes {
+    [THROTTLES, queue.as_bytes()].concat().into()
 }
 
 pub(super) fn schedule_key(name: &str) -> Bytes {
@@ -83,12 +83,12 @@ pub(super) fn number(key: &[u8]) -> u64 {
     u64::from_be_bytes(*digits)
 }
 
-pub(super) fn name_behind(prefix: &[u8], key: &[u8]) -> Option<String> {
+pub(super) fn name_after(prefix: &[u8], key: &[u8]) -> Option<String> {
     let name = key.strip_prefix(prefix)?;
     Some(String::from_utf8_lossy(name).into_owned())
 }
 
-pub(super) fn rest_until(record: &Record) -> LogTime {
+pub(super) fn throttled_until(record: &Record) -> LogTime {
     number(&record.value)
 }
 
@@ -148,7 +148,7 @@ pub(crate) fn is_well_formed(record: &Record) -> bool {
         FinishedJob::decode(value).is_ok()
     } else if named(TOTALS) {
         QueueTotals::decode(value).is_ok()
-    } else if named(RESTS) || named(RATES) {
+    } else if named(THROTTLES) || named(RATES) {
         value.len() == 8
     } else {
         key == NEWEST && JobNumber::decode(value).is_ok()

@@ -28,7 +28,7 @@ pub struct Totals {
 }
 
 /// A command's increments to the totals records, by queue.
-pub(super) type Additions<'a> = BTreeMap<&'a str, QueueTotals>;
+pub(super) type TotalsDeltas<'a> = BTreeMap<&'a str, QueueTotals>;
 
 impl Totals {
     pub(super) fn of(view: View<'_>, name: &str, queue: &QueueIndex) -> Self {

@@ -34,7 +34,7 @@ enum Action {
     Pass(u64),
 }
 
-type Reported = Result<i64, Rejection>;
+type CounterResult = Result<i64, Rejection>;
 
 #[derive(Clone, Debug)]
 struct Wait {
@@ -73,7 +73,7 @@ impl World {
     }
 
     /// Removes the matching waits and returns their expected responses.
-    fn end(&mut self, ends: impl Fn(&Wait) -> bool, why: &Reported) -> Vec<(WaiterId, Reported)> {
+    fn end(&mut self, ends: impl Fn(&Wait) -> bool, why: &CounterResult) -> Vec<(WaiterId, CounterResult)> {
         let (ended, rest) = self.waits.drain(..).partition(ends);
         self.waits = rest;
         let ended: Vec<Wait> = ended;
@@ -84,7 +84,7 @@ impl World {
     }
 
     /// Ends the waits whose threshold the counter has reached.
-    fn reached(&mut self, name: &str) -> Vec<(WaiterId, Reported)> {
+    fn reached(&mut self, name: &str) -> Vec<(WaiterId, CounterResult)> {
         let value = self.value(name);
         self.end(
             |wait| wait.name == name && wait.at_least <= value,
@@ -168,7 +168,7 @@ impl World {
         id: SessionId,
         is_bound: bool,
         command: Command,
-        expected: Reported,
+        expected: CounterResult,
     ) {
         let (outcome, applied) = self.run(name, id, command);
         assert_eq!(done(outcome), expected);
@@ -252,14 +252,14 @@ impl World {
     }
 }
 
-fn done(outcome: Outcome<AnswerBody<Primitives>>) -> Reported {
+fn done(outcome: Outcome<AnswerBody<Primitives>>) -> CounterResult {
     match outcome {
         Outcome::Done(AnswerBody::Machine(answer)) => of_counter(answer),
         other => panic!("{other:?}"),
     }
 }
 
-fn of_counter(answer: Result<primitives::Reply, primitives::Rejection>) -> Reported {
+fn of_counter(answer: Result<primitives::Reply, primitives::Rejection>) -> CounterResult {
     match answer {
         Ok(primitives::Reply::Counter(value)) => Ok(value),
         Err(primitives::Rejection::Counter(why)) => Err(why),
@@ -268,7 +268,7 @@ fn of_counter(answer: Result<primitives::Reply, primitives::Rejection>) -> Repor
 }
 
 /// Ignores the order of waits that end together, which the model does not define.
-fn assert_same(applied: Applied<Primitives>, mut expected: Vec<(WaiterId, Reported)>) {
+fn assert_same(applied: Applied<Primitives>, mut expected: Vec<(WaiterId, CounterResult)>) {
     let resolved = applied.resolved.into_iter();
     let mut resolved: Vec<_> = resolved
         .map(|end| (end.place, of_counter(end.result)))

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::harness::{Driver, Step, ask, of_locks, reported_by_locks};
+use crate::harness::{Driver, Step, ask, lock_result, lock_event};
 use bytes::Bytes;
 use conclave_core::{
     ids::{Revision, SessionId},
@@ -34,7 +34,7 @@ const NAMES: [&str; 2] = ["e", "e/f"];
 const OWNERS: [&str; 2] = ["", "o"];
 
 #[derive(Clone, Copy, Debug)]
-struct Who {
+struct ContenderIndex {
     session: usize,
     name: usize,
     owner: usize,
@@ -43,44 +43,44 @@ struct Who {
 #[derive(Clone, Debug)]
 enum Action {
     Campaign {
-        who: Who,
+        who: ContenderIndex,
         wait_ms: Option<u64>,
         value: u8,
         plain: bool,
     },
     /// Uses the contender's own term plus `off`.
     Proclaim {
-        who: Who,
+        who: ContenderIndex,
         off: u64,
         value: u8,
     },
     Resign {
-        who: Who,
+        who: ContenderIndex,
         off: u64,
     },
     /// Cancels the newest request or the one before it.
     Cancel {
-        who: Who,
+        who: ContenderIndex,
         back: u64,
     },
     Acquire {
-        who: Who,
+        who: ContenderIndex,
         plain: bool,
     },
     Release {
-        who: Who,
+        who: ContenderIndex,
     },
     Force {
         name: usize,
     },
     /// Puts keys in one transaction as an etcd client would, with or without a lease.
     Put {
-        who: Vec<Who>,
+        who: Vec<ContenderIndex>,
         value: u8,
         lease: bool,
     },
     Delete {
-        who: Who,
+        who: ContenderIndex,
     },
     End {
         session: usize,
@@ -115,10 +115,10 @@ struct Waiter {
 }
 
 /// A leader's term, key, value and proclaim revision. Keys of one transaction share a term.
-type Reign = (Revision, Bytes, Bytes, Revision);
+type Leadership = (Revision, Bytes, Bytes, Revision);
 /// Leader changes, each with its revision.
-type Reigns = Vec<(Revision, Option<Reign>)>;
-type Reported = (WaiterId, Result<Reply, Rejection>);
+type LeaderHistory = Vec<(Revision, Option<Leadership>)>;
+type Resolution = (WaiterId, Result<Reply, Rejection>);
 
 struct World {
     driver: Driver,
@@ -126,7 +126,7 @@ struct World {
     places: Vec<Waiter>,
     last_tag: u64,
     /// By election.
-    history: BTreeMap<usize, Reigns>,
+    history: BTreeMap<usize, LeaderHistory>,
     opened: usize,
 }
 
@@ -177,7 +177,7 @@ impl World {
         self.driver.state.keyspace().revision()
     }
 
-    fn key(&self, who: Who) -> String {
+    fn key(&self, who: ContenderIndex) -> String {
         let session = self.sessions[who.session];
         format!("{}/{session}{}", NAMES[who.name], owner_suffix(who.owner))
     }
@@ -204,11 +204,11 @@ impl World {
         self.holder(name).filter(|holder| holder.role != Role::Lock)
     }
 
-    fn token(&self, who: Who) -> Revision {
+    fn token(&self, who: ContenderIndex) -> Revision {
         self.find(&self.key(who)).map_or(1, |place| place.token)
     }
 
-    fn contender(&self, who: Who) -> (String, i64, String) {
+    fn contender(&self, who: ContenderIndex) -> (String, i64, String) {
         let session = self.sessions[who.session].0;
         (
             NAMES[who.name].to_owned(),
@@ -226,7 +226,7 @@ impl World {
         for key in &expected.gone {
             self.places.retain(|place| place.key != *key);
         }
-        let mut reported: Vec<Reported> = Vec::new();
+        let mut reported: Vec<Resolution> = Vec::new();
         let mut events = Vec::new();
         for place in before.iter().filter(|p| expected.gone.contains(&p.key)) {
             let held = holders[place.name] == Some(place.at());
@@ -261,13 +261,13 @@ impl World {
         &self,
         step: Step,
         expected: Expected,
-        mut reported: Vec<Reported>,
+        mut reported: Vec<Resolution>,
         mut events: Vec<(SessionId, Revision, LossReason)>,
     ) {
         match step.outcome {
             Outcome::Waiting(place) => assert_eq!(Some(place), expected.waits_at),
             Outcome::Done(answer) => match answer.body {
-                AnswerBody::Machine(result) => match of_locks(result) {
+                AnswerBody::Machine(result) => match lock_result(result) {
                     Ok(Reply::ForceReleased(_)) => assert!(expected.is_forced),
                     result => assert_eq!(Some(result), expected.answer),
                 },
@@ -276,14 +276,14 @@ impl World {
             },
         }
         let resolved = step.applied.resolved.into_iter();
-        let mut resolved: Vec<Reported> = resolved
-            .map(|end| (end.place, of_locks(end.result)))
+        let mut resolved: Vec<Resolution> = resolved
+            .map(|end| (end.place, lock_result(end.result)))
             .collect();
         let seen = step.applied.events.into_iter();
         let mut seen: Vec<_> = seen
             .filter_map(|event| match event.body {
                 SessionEventBody::Machine(reported) => {
-                    let Event::GrantLost { grant, reason } = reported_by_locks(reported);
+                    let Event::GrantLost { grant, reason } = lock_event(reported);
                     Some((event.session, grant.token, reason))
                 }
                 _ => None,
@@ -345,7 +345,7 @@ impl World {
         }))
     }
 
-    fn insert(&mut self, who: Who, role: Role, value: Bytes, session: Option<SessionId>, tag: u64) {
+    fn insert(&mut self, who: ContenderIndex, role: Role, value: Bytes, session: Option<SessionId>, tag: u64) {
         let token = self.revision();
         self.places.push(Waiter {
             name: who.name,
@@ -361,7 +361,7 @@ impl World {
 
     fn campaign(
         &mut self,
-        who: Who,
+        who: ContenderIndex,
         wait_ms: Option<u64>,
         value: u8,
         plain: bool,
@@ -431,13 +431,13 @@ impl World {
         (step, expected)
     }
 
-    fn is_leader(&self, who: Who, token: Revision) -> bool {
+    fn is_leader(&self, who: ContenderIndex, token: Revision) -> bool {
         let key = self.key(who);
         let leader = self.leader(who.name);
         leader.is_some_and(|leader| leader.key == key && leader.token == token)
     }
 
-    fn proclaim(&mut self, who: Who, off: u64, value: u8) -> (Step, Expected) {
+    fn proclaim(&mut self, who: ContenderIndex, off: u64, value: u8) -> (Step, Expected) {
         let token = self.token(who) + off;
         let leads = self.is_leader(who, token);
         let (name, session_id, owner) = self.contender(who);
@@ -471,7 +471,7 @@ impl World {
     }
 
     /// Forced releases are read from the real state.
-    fn not_holder(&self, who: Who, token: Revision) -> Rejection {
+    fn not_holder(&self, who: ContenderIndex, token: Revision) -> Rejection {
         let forced = self.driver.state.system().forced_release(token);
         let forced = forced.filter(|forced| forced.lock == NAMES[who.name]);
         Rejection::NotHolder {
@@ -479,7 +479,7 @@ impl World {
         }
     }
 
-    fn resign(&mut self, who: Who, off: u64) -> (Step, Expected) {
+    fn resign(&mut self, who: ContenderIndex, off: u64) -> (Step, Expected) {
         let token = self.token(who) + off;
         let leads = self.is_leader(who, token);
         let (name, session_id, owner) = self.contender(who);
@@ -500,7 +500,7 @@ impl World {
         (step, expected)
     }
 
-    fn cancel(&mut self, who: Who, back: u64) -> (Step, Expected) {
+    fn cancel(&mut self, who: ContenderIndex, back: u64) -> (Step, Expected) {
         let found = self.find(&self.key(who)).cloned();
         let newest = found.as_ref().map_or(self.last_tag, |place| place.tag);
         let entry = newest.saturating_sub(back).max(1 << 63);
@@ -522,7 +522,7 @@ impl World {
         (step, expected)
     }
 
-    fn acquire(&mut self, who: Who, plain: bool) -> (Step, Expected) {
+    fn acquire(&mut self, who: ContenderIndex, plain: bool) -> (Step, Expected) {
         self.last_tag += 1;
         let tag = self.last_tag;
         let (name, session_id, owner) = self.contender(who);
@@ -570,7 +570,7 @@ impl World {
         (step, expected)
     }
 
-    fn release(&mut self, who: Who) -> (Step, Expected) {
+    fn release(&mut self, who: ContenderIndex) -> (Step, Expected) {
         let token = self.token(who);
         let (name, session_id, owner) = self.contender(who);
         let key = self.key(who);
@@ -611,8 +611,8 @@ impl World {
         (step, expected)
     }
 
-    fn put(&mut self, who: &[Who], value: u8, lease: bool) -> (Step, Expected) {
-        let session = |who: &Who| lease.then(|| self.sessions[who.session]);
+    fn put(&mut self, who: &[ContenderIndex], value: u8, lease: bool) -> (Step, Expected) {
+        let session = |who: &ContenderIndex| lease.then(|| self.sessions[who.session]);
         let puts = who.iter().map(|who| {
             Kind::Put(Put {
                 key: self.key(*who).into(),
@@ -629,7 +629,7 @@ impl World {
         (step, Expected::default())
     }
 
-    fn was_put(&mut self, who: Who, value: u8, lease: bool) {
+    fn was_put(&mut self, who: ContenderIndex, value: u8, lease: bool) {
         let key = self.key(who);
         let session = lease.then(|| self.sessions[who.session]);
         let revision = self.revision();
@@ -773,7 +773,7 @@ impl World {
         }
     }
 
-    fn observed(&self, name: &str, revision: Revision) -> (Option<Reign>, Reigns) {
+    fn observed(&self, name: &str, revision: Revision) -> (Option<Leadership>, LeaderHistory) {
         let keyspace = self.driver.state.keyspace();
         let range = Observer::range(name);
         let records = keyspace.range(&range, Some(revision)).cloned();
@@ -792,8 +792,8 @@ impl World {
     }
 }
 
-fn who() -> impl Strategy<Value = Who> {
-    (0..SESSIONS, 0..NAMES.len(), 0..OWNERS.len()).prop_map(|(session, name, owner)| Who {
+fn who() -> impl Strategy<Value = ContenderIndex> {
+    (0..SESSIONS, 0..NAMES.len(), 0..OWNERS.len()).prop_map(|(session, name, owner)| ContenderIndex {
         session,
         name,
         owner,
@@ -801,11 +801,11 @@ fn who() -> impl Strategy<Value = Who> {
 }
 
 /// One or more distinct contenders.
-fn whos() -> impl Strategy<Value = Vec<Who>> {
-    prop::collection::vec(who(), 1..4).prop_map(|mut whos| {
+fn contenders() -> impl Strategy<Value = Vec<ContenderIndex>> {
+    prop::collection::vec(who(), 1..4).prop_map(|mut contenders| {
         let mut keys = BTreeSet::new();
-        whos.retain(|who| keys.insert((who.session, who.name, who.owner)));
-        whos
+        contenders.retain(|who| keys.insert((who.session, who.name, who.owner)));
+        contenders
     })
 }
 
@@ -822,7 +822,7 @@ fn action() -> impl Strategy<Value = Action> {
         2 => (who(), any::<bool>()).prop_map(|(who, plain)| Action::Acquire { who, plain }),
         2 => who().prop_map(|who| Action::Release { who }),
         1 => (0..NAMES.len()).prop_map(|name| Action::Force { name }),
-        2 => (whos(), 0u8..4, any::<bool>()).prop_map(|(who, value, lease)| Action::Put { who, value, lease }),
+        2 => (contenders(), 0u8..4, any::<bool>()).prop_map(|(who, value, lease)| Action::Put { who, value, lease }),
         1 => who().prop_map(|who| Action::Delete { who }),
         1 => (0..SESSIONS, any::<bool>()).prop_map(|(session, expires)| Action::End { session, expires }),
         2 => (0u64..15).prop_map(|ms| Action::Pass { ms }),

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::harness::{self, Driver, Step, of_locks, reported_by_locks};
+use crate::harness::{self, Driver, Step, lock_result, lock_event};
 use bytes::Bytes;
 use conclave_core::{
     ids::{Revision, SessionId},
@@ -46,7 +46,7 @@ const REASON: &str = "because";
 
 /// A contender, as indexes of its session, lock and owner.
 #[derive(Clone, Copy, Debug)]
-struct Who {
+struct ContenderIndex {
     session: usize,
     lock: usize,
     owner: usize,
@@ -55,20 +55,20 @@ struct Who {
 #[derive(Clone, Debug)]
 enum Action {
     Acquire {
-        who: Who,
-        number: Number,
-        how: How,
+        who: ContenderIndex,
+        number: RequestSpec,
+        how: AcquireOptions,
     },
     /// Uses the contender's token plus `off`, and the newest hold or the one `back` before it.
     Release {
-        who: Who,
-        number: Number,
+        who: ContenderIndex,
+        number: RequestSpec,
         off: u64,
         back: Option<u64>,
     },
     /// Cancels the request ID `back` before the newest, which may never have been used.
     Cancel {
-        who: Who,
+        who: ContenderIndex,
         back: u64,
     },
     /// Keeps only the waiting request whose ID is `back` before the newest.
@@ -93,8 +93,8 @@ enum Action {
 
 /// How to build a request's ID, which makes the request safe to retry.
 #[derive(Clone, Copy, Debug)]
-struct Number {
-    which: Which,
+struct RequestSpec {
+    which: IdChoice,
     /// How far the acknowledged ID lags behind the newest. `None` acknowledges nothing.
     lag: Option<u64>,
     /// Whether the request before the acknowledged one is unfinished.
@@ -104,7 +104,7 @@ struct Number {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Which {
+enum IdChoice {
     None,
     Fresh,
     /// Reuses the ID this far before the newest.
@@ -121,14 +121,14 @@ enum Slot {
 
 /// The outcome of a request.
 #[derive(Debug, PartialEq)]
-enum Comes {
+enum RequestOutcome {
     Waiting(WaiterId),
     Answered(Result<Reply, Rejection>),
     NotRun(NotRun),
 }
 
 #[derive(Clone, Copy, Debug)]
-struct How {
+struct AcquireOptions {
     wait_ms: Option<u64>,
     delay_ms: u64,
     reentrant: bool,
@@ -136,7 +136,7 @@ struct How {
 
 #[derive(Clone, Debug)]
 enum Key {
-    Native(Who),
+    Native(ContenderIndex),
     Other(usize),
 }
 
@@ -182,7 +182,7 @@ struct Model {
 }
 
 /// The resolved waits and session events of a command.
-type Seen = (
+type Effects = (
     Vec<(WaiterId, Result<Reply, Rejection>)>,
     Vec<(SessionId, Event)>,
 );
@@ -250,14 +250,14 @@ impl Model {
         self.places.iter().find(|place| place.key == key)
     }
 
-    fn key(&self, who: Who) -> String {
+    fn key(&self, who: ContenderIndex) -> String {
         format!(
             "{}/{:x}{}",
             LOCKS[who.lock], self.sessions[who.session].0, OWNERS[who.owner].1
         )
     }
 
-    fn place(&self, who: Who, value: &LockContender) -> Waiter {
+    fn place(&self, who: ContenderIndex, value: &LockContender) -> Waiter {
         Waiter {
             lock: LOCKS[who.lock].to_owned(),
             key: self.key(who),
@@ -287,7 +287,7 @@ impl Model {
         place
     }
 
-    fn request(&mut self, who: Who, number: Number) -> Request {
+    fn request(&mut self, who: ContenderIndex, number: RequestSpec) -> Request {
         let (newest, attachment) = self
             .used
             .entry(self.sessions[who.session])
@@ -295,9 +295,9 @@ impl Model {
         let acknowledged = number.lag.map_or(0, |lag| newest.saturating_sub(lag));
         let before = acknowledged.saturating_sub(1);
         let request = match number.which {
-            Which::None => 0,
-            Which::Again(back) => newest.saturating_sub(back),
-            Which::Fresh => {
+            IdChoice::None => 0,
+            IdChoice::Again(back) => newest.saturating_sub(back),
+            IdChoice::Fresh => {
                 *newest += 1;
                 *newest
             }
@@ -311,9 +311,9 @@ impl Model {
     }
 
     /// Deduplicates a request. Returns its outcome if it must not run.
-    fn admit(&mut self, id: SessionId, request: &Request) -> Option<Comes> {
+    fn admit(&mut self, id: SessionId, request: &Request) -> Option<RequestOutcome> {
         if request.attachment.max(1) < self.used[&id].1 {
-            return Some(Comes::NotRun(NotRun::Superseded));
+            return Some(RequestOutcome::NotRun(NotRun::Superseded));
         }
         for number in 1..=request.acknowledged {
             let waits = matches!(self.slots.get(&(id, number)), Some(Slot::Waiting(_)));
@@ -322,28 +322,28 @@ impl Model {
             }
         }
         Some(match self.slots.get(&(id, request.number))? {
-            Slot::Waiting(at) => Comes::Waiting(at.clone()),
-            Slot::Answered(answer) => Comes::Answered(answer.clone()),
-            Slot::Over => Comes::NotRun(NotRun::Over),
+            Slot::Waiting(at) => RequestOutcome::Waiting(at.clone()),
+            Slot::Answered(answer) => RequestOutcome::Answered(answer.clone()),
+            Slot::Over => RequestOutcome::NotRun(NotRun::Over),
         })
     }
 
     /// Runs a request at most once.
-    fn once(&mut self, who: Who, request: &Request, run: impl FnOnce(&mut Self) -> Comes) -> Comes {
+    fn once(&mut self, who: ContenderIndex, request: &Request, run: impl FnOnce(&mut Self) -> RequestOutcome) -> RequestOutcome {
         let id = self.sessions[who.session];
         if let Some(known) = self.admit(id, request) {
             return known;
         }
-        let comes = run(self);
-        let slot = match &comes {
-            Comes::Waiting(at) => Slot::Waiting(at.clone()),
-            Comes::Answered(answer) => Slot::Answered(answer.clone()),
-            Comes::NotRun(_) => return comes,
+        let outcome_of = run(self);
+        let slot = match &outcome_of {
+            RequestOutcome::Waiting(at) => Slot::Waiting(at.clone()),
+            RequestOutcome::Answered(answer) => Slot::Answered(answer.clone()),
+            RequestOutcome::NotRun(_) => return outcome_of,
         };
         if request.number != 0 {
             self.slots.insert((id, request.number), slot);
         }
-        comes
+        outcome_of
     }
 
     /// Stores the responses of waits that have ended.
@@ -387,22 +387,22 @@ impl Model {
         self.revision += 1;
     }
 
-    fn acquire(&mut self, who: Who, request: u64, how: How) -> Comes {
+    fn acquire(&mut self, who: ContenderIndex, request: u64, how: AcquireOptions) -> RequestOutcome {
         let key = self.key(who);
         if let Some(place) = self.find(&key).cloned() {
             let token = place.token;
             let is_shared = self.holds(&place) && place.reentrant && how.reentrant;
             if request == 0 || !is_shared || place.requests.contains(&request) {
-                return Comes::Answered(Err(Rejection::AlreadyContending { token }));
+                return RequestOutcome::Answered(Err(Rejection::AlreadyContending { token }));
             }
             let places = self.places.iter_mut();
             let requests = places.filter(|place| place.key == key);
             requests.for_each(|place| place.requests.push(request));
             self.revision += 1;
-            return Comes::Answered(Ok(granted(&place)));
+            return RequestOutcome::Answered(Ok(granted(&place)));
         }
         if how.wait_ms == Some(0) && self.first(LOCKS[who.lock]).is_some() {
-            return Comes::Answered(Err(Rejection::Held));
+            return RequestOutcome::Answered(Err(Rejection::Held));
         }
         let value = LockContender {
             request,
@@ -417,10 +417,10 @@ impl Model {
         let at = place.at();
         self.places.push(place);
         self.revision += 1;
-        Comes::Waiting(at)
+        RequestOutcome::Waiting(at)
     }
 
-    fn release(&mut self, who: Who, token: Revision, entry: u64) -> Result<Reply, Rejection> {
+    fn release(&mut self, who: ContenderIndex, token: Revision, entry: u64) -> Result<Reply, Rejection> {
         let key = self.key(who);
         let lock = LOCKS[who.lock];
         let is_meant = |place: &Waiter| {
@@ -446,7 +446,7 @@ impl Model {
         Rejection::NotHolder { forced }
     }
 
-    fn cancel(&mut self, who: Who, request: u64) {
+    fn cancel(&mut self, who: ContenderIndex, request: u64) {
         let id = self.sessions[who.session];
         let key = self.key(who);
         let is_known =
@@ -615,7 +615,7 @@ impl Model {
     }
 
     /// Derives the effects of a change by comparing with the previous model.
-    fn since(&self, before: &Self, refusal: &Rejection, loss: Option<&LossReason>) -> Seen {
+    fn since(&self, before: &Self, refusal: &Rejection, loss: Option<&LossReason>) -> Effects {
         let (mut resolved, mut events) = (Vec::new(), Vec::new());
         let is =
             |place: &Waiter, other: &Waiter| (&place.key, place.token) == (&other.key, other.token);
@@ -703,7 +703,7 @@ impl World {
         self.model.resolve(&resolved);
         expected.0.extend(resolved);
         expected.1.extend(events);
-        self.note_grants(&applied);
+        self.check_grants_increase(&applied);
         assert_same(seen(applied), expected);
         assert_eq!(self.driver.state.keyspace().revision(), self.model.revision);
         self.check_queries();
@@ -789,7 +789,7 @@ impl World {
         used.map_or(0, |(newest, _)| *newest)
     }
 
-    fn acquire(&mut self, who: Who, number: Number, how: How) -> Applied<Primitives> {
+    fn acquire(&mut self, who: ContenderIndex, number: RequestSpec, how: AcquireOptions) -> Applied<Primitives> {
         let request = self.model.request(who, number);
         let (name, session_id, owner) = self.names(who);
         let step = self.driver.run(command(Command::LockAcquire(LockAcquire {
@@ -803,14 +803,14 @@ impl World {
             ..LockAcquire::default()
         })));
         let acquire = |model: &mut Model| model.acquire(who, request.number, how);
-        assert_eq!(comes(&step), self.model.once(who, &request, acquire));
+        assert_eq!(outcome_of(&step), self.model.once(who, &request, acquire));
         step.applied
     }
 
     fn release(
         &mut self,
-        who: Who,
-        number: Number,
+        who: ContenderIndex,
+        number: RequestSpec,
         off: u64,
         back: Option<u64>,
     ) -> Applied<Primitives> {
@@ -831,8 +831,8 @@ impl World {
             request: Some(request.clone()),
         };
         let step = self.driver.run(command(Command::LockRelease(release)));
-        let release = |model: &mut Model| Comes::Answered(model.release(who, token, entry));
-        assert_eq!(comes(&step), self.model.once(who, &request, release));
+        let release = |model: &mut Model| RequestOutcome::Answered(model.release(who, token, entry));
+        assert_eq!(outcome_of(&step), self.model.once(who, &request, release));
         step.applied
     }
 
@@ -861,7 +861,7 @@ impl World {
         step.applied
     }
 
-    fn cancel(&mut self, who: Who, entry: u64) -> Applied<Primitives> {
+    fn cancel(&mut self, who: ContenderIndex, entry: u64) -> Applied<Primitives> {
         let (name, session_id, owner) = self.names(who);
         let cancel = LockCancel {
             name,
@@ -887,7 +887,7 @@ impl World {
         };
         let step = self.driver.run(command(Command::LockForceRelease(force)));
         match (answer(&step), self.model.force(lock, token, skip_delay)) {
-            (Ok(Reply::ForceReleased(released)), Ok(place)) => self.shows(&released, &place, 0),
+            (Ok(Reply::ForceReleased(released)), Ok(place)) => self.assert_contender(&released, &place, 0),
             (Err(rejection), Err(expected)) => assert_eq!(rejection, expected),
             (answer, expected) => panic!("{answer:?} instead of {expected:?}"),
         }
@@ -929,7 +929,7 @@ impl World {
         step.applied
     }
 
-    fn names(&self, who: Who) -> (String, i64, String) {
+    fn names(&self, who: ContenderIndex) -> (String, i64, String) {
         let session = self.model.sessions[who.session].0;
         (
             LOCKS[who.lock].to_owned(),
@@ -938,16 +938,16 @@ impl World {
         )
     }
 
-    fn token_of(&self, who: Who) -> Revision {
+    fn token_of(&self, who: ContenderIndex) -> Revision {
         self.model
             .find(&self.model.key(who))
             .map_or(1, |place| place.token)
     }
 
     /// Checks that a lock's grants increase: by token, then by key within one transaction.
-    fn note_grants(&mut self, applied: &Applied<Primitives>) {
+    fn check_grants_increase(&mut self, applied: &Applied<Primitives>) {
         for resolved in &applied.resolved {
-            if let Ok(Reply::Granted { key, token }) = &of_locks(resolved.result.clone()) {
+            if let Ok(Reply::Granted { key, token }) = &lock_result(resolved.result.clone()) {
                 let lock = lock_of(key).expect("only contenders are granted anything");
                 let grant = (*token, key.clone());
                 let before = self.reported.insert(lock, grant.clone());
@@ -969,7 +969,7 @@ impl World {
             let shown: Vec<&Contender> = [&info.holder].into_iter().chain(&info.waiters).collect();
             assert_eq!(shown.len(), queue.len());
             for (at, (contender, place)) in shown.into_iter().zip(&queue).enumerate() {
-                self.shows(contender, place, at);
+                self.assert_contender(contender, place, at);
             }
             // No wake-up is lost: the first contender has been notified.
             let first = (info.holder.token, info.holder.key.clone());
@@ -1069,7 +1069,7 @@ impl World {
         assert!(forced.iter().eq(expected));
     }
 
-    fn shows(&self, contender: &Contender, place: &Waiter, at: usize) {
+    fn assert_contender(&self, contender: &Contender, place: &Waiter, at: usize) {
         let left = place.delay_until.saturating_sub(self.model.now);
         assert_eq!(contender.key, place.key);
         assert_eq!(
@@ -1087,12 +1087,12 @@ impl World {
     }
 }
 
-fn comes(step: &Step) -> Comes {
+fn outcome_of(step: &Step) -> RequestOutcome {
     match &step.outcome {
-        Outcome::Waiting(at) => Comes::Waiting(at.clone()),
+        Outcome::Waiting(at) => RequestOutcome::Waiting(at.clone()),
         Outcome::Done(answer) => match &answer.body {
-            AnswerBody::NotRun(why) => Comes::NotRun(*why),
-            _ => Comes::Answered(self::answer(step)),
+            AnswerBody::NotRun(why) => RequestOutcome::NotRun(*why),
+            _ => RequestOutcome::Answered(self::answer(step)),
         },
     }
 }
@@ -1100,31 +1100,31 @@ fn comes(step: &Step) -> Comes {
 fn answer(step: &Step) -> Result<Reply, Rejection> {
     match &step.outcome {
         Outcome::Done(answer) => match &answer.body {
-            AnswerBody::Machine(result) => of_locks(result.clone()),
+            AnswerBody::Machine(result) => lock_result(result.clone()),
             other => panic!("the machine answered {other:?}"),
         },
         Outcome::Waiting(place) => panic!("waits at {place:?}"),
     }
 }
 
-fn seen(applied: Applied<Primitives>) -> Seen {
+fn seen(applied: Applied<Primitives>) -> Effects {
     let resolved = applied
         .resolved
         .into_iter()
-        .map(|wait| (wait.place, of_locks(wait.result)))
+        .map(|wait| (wait.place, lock_result(wait.result)))
         .collect();
     let events = applied
         .events
         .into_iter()
         .filter_map(|event| match event.body {
-            SessionEventBody::Machine(body) => Some((event.session, reported_by_locks(body))),
+            SessionEventBody::Machine(body) => Some((event.session, lock_event(body))),
             SessionEventBody::SessionEnded(_) | SessionEventBody::SessionAttached { .. } => None,
         });
     (resolved, events.collect())
 }
 
 /// Ignores the order of a command's effects, which the model does not define.
-fn assert_same((resolved, events): Seen, (mut resolved_expected, mut events_expected): Seen) {
+fn assert_same((resolved, events): Effects, (mut resolved_expected, mut events_expected): Effects) {
     let (mut resolved, mut events) = (resolved, events);
     for list in [&mut resolved, &mut resolved_expected] {
         list.sort_by_key(|resolved| format!("{resolved:?}"));
@@ -1139,8 +1139,8 @@ fn encoded(value: LockContender) -> Bytes {
     value.encode_to_vec().into()
 }
 
-fn who() -> impl Strategy<Value = Who> {
-    (0..SESSIONS, 0..LOCKS.len(), 0..OWNERS.len()).prop_map(|(session, lock, owner)| Who {
+fn who() -> impl Strategy<Value = ContenderIndex> {
+    (0..SESSIONS, 0..LOCKS.len(), 0..OWNERS.len()).prop_map(|(session, lock, owner)| ContenderIndex {
         session,
         lock,
         owner,
@@ -1178,22 +1178,22 @@ fn writes() -> impl Strategy<Value = Vec<(Key, Option<Write>)>> {
 fn action() -> impl Strategy<Value = Action> {
     let wait_ms = prop_oneof![Just(None), Just(Some(0)), (1u64..30).prop_map(Some)];
     let delay_ms = prop_oneof![Just(0u64), 1u64..30];
-    let how = (wait_ms, delay_ms, any::<bool>()).prop_map(|(wait_ms, delay_ms, reentrant)| How {
+    let how = (wait_ms, delay_ms, any::<bool>()).prop_map(|(wait_ms, delay_ms, reentrant)| AcquireOptions {
         wait_ms,
         delay_ms,
         reentrant,
     });
     let which = || {
         prop_oneof![
-            1 => Just(Which::None),
-            4 => Just(Which::Fresh),
-            1 => (0u64..4).prop_map(Which::Again),
+            1 => Just(IdChoice::None),
+            4 => Just(IdChoice::Fresh),
+            1 => (0u64..4).prop_map(IdChoice::Again),
         ]
     };
     let lag = || prop_oneof![2 => Just(None), 1 => (0u64..5).prop_map(Some)];
     let number = || {
         (which(), lag(), any::<bool>(), prop::bool::weighted(0.05)).prop_map(
-            |(which, lag, leaves_one, is_old)| Number {
+            |(which, lag, leaves_one, is_old)| RequestSpec {
                 which,
                 lag,
                 leaves_one,

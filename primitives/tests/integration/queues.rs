@@ -23,7 +23,7 @@ use conclave_proto::internal::{
 };
 use proptest::prelude::*;
 
-use crate::harness::{DATE_MS, Driver};
+use crate::harness::{EPOCH_MS, Driver};
 
 const QUEUES: [&str; 2] = ["a", "a/b"];
 const SESSIONS: usize = 3;
@@ -42,7 +42,7 @@ const RESULT_KEPT_MS: u64 = 12;
 
 #[derive(Clone, Debug)]
 enum Action {
-    Put(Vec<New>),
+    Put(Vec<JobSpec>),
     Take {
         max: usize,
         wait_ms: Option<u64>,
@@ -52,7 +52,7 @@ enum Action {
     Finish {
         back: usize,
         end: End,
-        then: Vec<New>,
+        then: Vec<JobSpec>,
     },
     Pause(bool),
     Reschedule {
@@ -76,7 +76,7 @@ enum End {
     Done,
     Failed(Option<u64>),
     /// Failed permanently; not retried.
-    Hopeless,
+    FailedPermanently,
     Extended(u64),
     Released,
     Snoozed(u64),
@@ -84,7 +84,7 @@ enum End {
 
 /// A job to enqueue. A group or key of 0 means none.
 #[derive(Clone, Copy, Debug)]
-struct New {
+struct JobSpec {
     priority: i32,
     delay_ms: u64,
     group: u8,
@@ -116,7 +116,7 @@ enum Status {
 struct Job {
     number: JobNumber,
     queue: &'static str,
-    new: New,
+    new: JobSpec,
     attempts: u32,
     status: Status,
     /// The job becomes dead if it is still waiting at this time.
@@ -141,8 +141,8 @@ struct Wait {
 }
 
 /// The job numbers in a response, or the rejection.
-type Reported = Result<Vec<JobNumber>, Rejection>;
-type Ended = Vec<(WaiterId, Reported)>;
+type QueueResult = Result<Vec<JobNumber>, Rejection>;
+type Ended = Vec<(WaiterId, QueueResult)>;
 
 struct World {
     driver: Driver,
@@ -159,7 +159,7 @@ struct World {
     /// The token bucket's level, in milliseconds of refill.
     bucket_ms: u64,
     /// The rate-limited queue delivers no jobs until this time.
-    rests: Option<u64>,
+    throttled_until: Option<u64>,
 }
 
 impl World {
@@ -178,7 +178,7 @@ impl World {
             has_policies: version >= 5,
             history: History::default(),
             bucket_ms: BURST_MAX * TOKEN_MS,
-            rests: None,
+            throttled_until: None,
         };
         for queue in QUEUES {
             world.pause(queue, 0, false);
@@ -333,7 +333,7 @@ impl World {
         let redriven = (0..self.jobs.len())
             .filter(|at| {
                 let job = &self.jobs[*at];
-                job.queue == queue && job.is_dead() && self.run_again(*at, 0)
+                job.queue == queue && job.is_dead() && self.requeue(*at, 0)
             })
             .count();
         assert_eq!(done(outcome), Ok(vec![redriven as u64]));
@@ -358,7 +358,7 @@ impl World {
         if whole {
             *self.totals(queue) = Totals::default();
             if self.is_limited(queue) {
-                (self.bucket_ms, self.rests) = (BURST_MAX * TOKEN_MS, None);
+                (self.bucket_ms, self.throttled_until) = (BURST_MAX * TOKEN_MS, None);
             }
             self.pause(queue, session, false);
         }
@@ -374,14 +374,14 @@ impl World {
         let (outcome, applied) = self.run(session, reschedule);
         let is_it = |job: &Job| job.number == number && (claimed || !job.is_claimed());
         let found = self.jobs.iter().position(is_it);
-        let found = found.filter(|at| self.run_again(*at, delay_ms));
+        let found = found.filter(|at| self.requeue(*at, delay_ms));
         let rescheduled: Vec<_> = found.map(|_| number).into_iter().collect();
         assert_eq!(done(outcome), Ok(rescheduled));
         self.assert_handed_over(applied, Vec::new());
     }
 
     /// Requeues a job. Returns whether that was possible.
-    fn run_again(&mut self, at: usize, delay_ms: u64) -> bool {
+    fn requeue(&mut self, at: usize, delay_ms: u64) -> bool {
         let (from, expires) = (self.after(delay_ms), self.after(delay_ms + WAITING_MS_MAX));
         let Job { queue, new, .. } = self.jobs[at];
         match self.jobs[at].status {
@@ -409,7 +409,7 @@ impl World {
     }
 
     /// Enqueues all jobs or none. Returns all job numbers, followed by those of the duplicates.
-    fn put(&mut self, queue: &'static str, new: &[New]) -> Reported {
+    fn put(&mut self, queue: &'static str, new: &[JobSpec]) -> QueueResult {
         let before = (self.jobs.clone(), self.newest);
         let (mut numbers, mut known) = (Vec::new(), Vec::new());
         for new in new {
@@ -546,7 +546,7 @@ impl World {
         self.assert_handed_over(applied, Vec::new());
     }
 
-    fn finish(&mut self, queue: &'static str, session: usize, back: usize, end: End, then: &[New]) {
+    fn finish(&mut self, queue: &'static str, session: usize, back: usize, end: End, then: &[JobSpec]) {
         let Some(at) = self.claims.len().checked_sub(back + 1) else {
             return;
         };
@@ -577,7 +577,7 @@ impl World {
                 delay_ms,
                 dead: false,
             }),
-            End::Hopeless => finish.nacks.push(JobNack {
+            End::FailedPermanently => finish.nacks.push(JobNack {
                 claim: of,
                 dead: true,
                 ..JobNack::default()
@@ -620,14 +620,14 @@ impl World {
             End::Done => {
                 self.totals(queue).done += 1;
                 self.keep(queue, number, Some(result(number)));
-                let New { key, keeps_key, .. } = self.jobs[at].new;
+                let JobSpec { key, keeps_key, .. } = self.jobs[at].new;
                 match key != 0 && keeps_key {
                     true => self.jobs[at].status = Status::Done(self.after(KEY_KEPT_MS)),
                     false => drop(self.jobs.remove(at)),
                 }
             }
             End::Failed(delay_ms) => self.fail(at, delay_ms),
-            End::Hopeless => {
+            End::FailedPermanently => {
                 self.totals(queue).failed += 1;
                 self.die(at);
             }
@@ -729,14 +729,14 @@ impl World {
             let all = times
                 .chain(waits)
                 .chain(dated)
-                .chain(self.rests.map(|until| (0, until, 2, 0, 0)));
+                .chain(self.throttled_until.map(|until| (0, until, 2, 0, 0)));
             let first = all.filter(|(_, due, ..)| *due <= now).min();
             let Some((_, _, kind, _, at)) = first else {
                 break;
             };
             match kind {
-                0 => self.end_of_time(at),
-                2 => self.rests = None,
+                0 => self.fire_timer(at),
+                2 => self.throttled_until = None,
                 _ => ended.push((self.waits.remove(at).place, Ok(Vec::new()))),
             }
             ended.extend(self.hand_over(&tokens));
@@ -744,7 +744,7 @@ impl World {
         assert_eq!(reported(applied), sorted(ended));
     }
 
-    fn end_of_time(&mut self, at: usize) {
+    fn fire_timer(&mut self, at: usize) {
         let now = self.driver.now;
         let job = &mut self.jobs[at];
         match job.status {
@@ -766,11 +766,11 @@ impl World {
         for queue in QUEUES {
             while !self.ready(queue).is_empty()
                 && self.allowed(queue).0 > 0
-                && (self.rests.is_none() || !self.is_limited(queue))
+                && (self.throttled_until.is_none() || !self.is_limited(queue))
                 && let Some(at) = self.waits.iter().position(|wait| wait.queue == queue)
             {
                 if self.allowed(queue).1 == 0 {
-                    self.rests = Some(self.driver.now + TOKEN_MS - self.bucket_ms);
+                    self.throttled_until = Some(self.driver.now + TOKEN_MS - self.bucket_ms);
                     break;
                 }
                 let wait = self.waits.remove(at);
@@ -788,7 +788,7 @@ impl World {
         assert_eq!(reported(applied), sorted(ended));
     }
 
-    fn schemas(&self, queue: &str, new: &[New]) -> Vec<NewJob> {
+    fn schemas(&self, queue: &str, new: &[JobSpec]) -> Vec<NewJob> {
         let now = self.driver.now;
         new.iter().map(|new| schema(queue, *new, now)).collect()
     }
@@ -831,7 +831,7 @@ fn result(number: JobNumber) -> Bytes {
     number.to_string().into()
 }
 
-fn schema(queue: &str, new: New, now: u64) -> NewJob {
+fn schema(queue: &str, new: JobSpec, now: u64) -> NewJob {
     let name = |number| match number {
         0 => String::new(),
         number => format!("{number}"),
@@ -843,7 +843,7 @@ fn schema(queue: &str, new: New, now: u64) -> NewJob {
         priority: new.priority,
         delay_ms: if new.is_dated { 0 } else { new.delay_ms },
         due_ms: match new.is_dated && new.delay_ms != 0 {
-            true => DATE_MS + now + new.delay_ms,
+            true => EPOCH_MS + now + new.delay_ms,
             false => 0,
         },
         group: name(new.group),
@@ -853,14 +853,14 @@ fn schema(queue: &str, new: New, now: u64) -> NewJob {
     }
 }
 
-fn done(outcome: Outcome<AnswerBody<Primitives>>) -> Reported {
+fn done(outcome: Outcome<AnswerBody<Primitives>>) -> QueueResult {
     match outcome {
         Outcome::Done(AnswerBody::Machine(answer)) => numbers(answer),
         other => panic!("{other:?}"),
     }
 }
 
-fn numbers(answer: Result<primitives::Reply, primitives::Rejection>) -> Reported {
+fn numbers(answer: Result<primitives::Reply, primitives::Rejection>) -> QueueResult {
     match answer {
         Ok(primitives::Reply::Queue(Reply::Numbers(numbers))) => {
             Ok([numbers.all, numbers.known].concat())
@@ -908,13 +908,13 @@ fn sorted(mut ended: Ended) -> Ended {
     ended
 }
 
-fn new_job() -> impl Strategy<Value = New> {
+fn new_job() -> impl Strategy<Value = JobSpec> {
     let delay_ms = prop_oneof![3 => Just(0), 1 => 1..9_u64];
     let label = || prop_oneof![2 => Just(0), 1 => 1..3_u8];
     let flags = any::<(bool, bool)>();
     let all = (-1..2_i32, delay_ms, label(), label(), flags);
     all.prop_map(
-        |(priority, delay_ms, group, key, (keeps_key, is_dated))| New {
+        |(priority, delay_ms, group, key, (keeps_key, is_dated))| JobSpec {
             priority,
             delay_ms,
             group,
@@ -931,7 +931,7 @@ fn action() -> impl Strategy<Value = Action> {
     let end = prop_oneof![
         4 => Just(End::Done),
         2 => prop::option::of(0..9_u64).prop_map(End::Failed),
-        1 => Just(End::Hopeless),
+        1 => Just(End::FailedPermanently),
         1 => (0..20_u64).prop_map(End::Extended),
         1 => Just(End::Released),
         1 => (1..9_u64).prop_map(End::Snoozed),

@@ -31,7 +31,7 @@ mod sequence;
 
 use std::{collections::BTreeMap, env, fmt::Write as _, fs, path::Path};
 
-use crate::harness::{Driver, Step, ask, of_locks, reported_by_locks};
+use crate::harness::{Driver, Step, ask, lock_result, lock_event};
 use bytes::Bytes;
 use conclave_core::{
     ids::SessionId,
@@ -194,7 +194,7 @@ fn above_the_quota_a_reentrant_lock_can_still_be_released_and_force_released() {
 fn outcome(step: Step) -> Result<Reply, Rejection> {
     match step.outcome {
         Outcome::Done(answer) => match answer.body {
-            AnswerBody::Machine(result) => of_locks(result),
+            AnswerBody::Machine(result) => lock_result(result),
             other => panic!("no answer of the mutex: {other:?}"),
         },
         Outcome::Waiting(place) => panic!("waits at {place:?}"),
@@ -231,12 +231,12 @@ struct Script {
 }
 
 /// The arguments of a command: positional and `name=value`.
-struct Words<'a> {
+struct Args<'a> {
     plain: Vec<&'a str>,
     named: BTreeMap<&'a str, &'a str>,
 }
 
-impl<'a> Words<'a> {
+impl<'a> Args<'a> {
     fn new(line: &'a str) -> Self {
         // A reason takes the rest of its line.
         let (line, reason) = match line.split_once(" reason=") {
@@ -303,7 +303,7 @@ impl Script {
     }
 
     fn execute(&mut self, line: &str) -> String {
-        let words = Words::new(line);
+        let words = Args::new(line);
         let mut plain = words.plain.iter().copied();
         let verb = plain.next().unwrap();
         let rest: Vec<&str> = plain.collect();
@@ -373,7 +373,7 @@ impl Script {
         }
     }
 
-    fn lock_command(&self, verb: &str, rest: &[&str], words: &Words<'_>) -> Command {
+    fn lock_command(&self, verb: &str, rest: &[&str], words: &Args<'_>) -> Command {
         if verb == "force" {
             return Command::LockForceRelease(LockForceRelease {
                 name: rest[0].to_owned(),
@@ -407,7 +407,7 @@ impl Script {
         &self,
         verb: &str,
         rest: &[&str],
-        words: &Words<'_>,
+        words: &Args<'_>,
         request: Request,
     ) -> Command {
         let session_id = self.session(rest[0]).0;
@@ -459,7 +459,7 @@ impl Script {
         }
     }
 
-    fn txn(&self, put: bool, keys: &[&str], words: &Words<'_>) -> Body {
+    fn txn(&self, put: bool, keys: &[&str], words: &Args<'_>) -> Body {
         let lease = words
             .named
             .get("lease")
@@ -492,7 +492,7 @@ impl Script {
         })
     }
 
-    fn ask(&self, verb: &str, first: &str, words: &Words<'_>) -> String {
+    fn ask(&self, verb: &str, first: &str, words: &Args<'_>) -> String {
         let name = (!first.is_empty()).then(|| first.to_owned());
         let after = words.text("after");
         let limit = usize::try_from(words.number("limit").unwrap_or_default()).unwrap();
@@ -655,7 +655,7 @@ impl Script {
                     format!("attachment {attachment}")
                 }
                 SessionEventBody::Machine(reported) => {
-                    let Event::GrantLost { grant, reason } = reported_by_locks(reported);
+                    let Event::GrantLost { grant, reason } = lock_event(reported);
                     let owner = with_owner(&grant.owner);
                     let (lock, token, why) = (grant.lock, grant.token, loss(reason));
                     let what = if grant.is_candidate {
@@ -683,7 +683,7 @@ impl Script {
             Err(primitives::Rejection::Sequence(why)) => {
                 format!("refused: {}", sequence::refusal(&why))
             }
-            of_lock => self.result_of_lock(of_locks(of_lock)),
+            of_lock => self.result_of_lock(lock_result(of_lock)),
         }
     }
 
@@ -804,7 +804,7 @@ fn not_run(why: NotRun) -> String {
 }
 
 /// Pads the `secret` argument to the required length, unless it is empty.
-fn secret(words: &Words<'_>) -> Bytes {
+fn secret(words: &Args<'_>) -> Bytes {
     let mut secret = words.text("secret").into_bytes();
     if !secret.is_empty() {
         secret.resize(limits::SECRET_BYTES, b'.');

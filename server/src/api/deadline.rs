@@ -36,7 +36,7 @@ where
     let Some(timeout) = asked(request.headers()) else {
         return Either::Left(serve(request));
     };
-    let form = Form::of(&request);
+    let form = ResponseFormat::of(&request);
     let mut timer = Box::pin(time::sleep(timeout));
     let work = serve(request);
     Either::Right(Box::pin(async move {
@@ -73,7 +73,7 @@ fn exceeded() -> Status {
 
 /// The response format.
 #[derive(Clone, Copy, Debug)]
-enum Form {
+enum ResponseFormat {
     Grpc,
     /// A single HTTP response.
     Http,
@@ -81,7 +81,7 @@ enum Form {
     JsonLines,
 }
 
-impl Form {
+impl ResponseFormat {
     fn of<B>(request: &Request<B>) -> Self {
         if is_grpc(request.headers()) {
             Self::Grpc
@@ -130,7 +130,7 @@ impl Form {
 struct Bounded {
     body: Body,
     timer: Pin<Box<Sleep>>,
-    form: Form,
+    form: ResponseFormat,
 }
 
 impl HttpBody for Bounded {

@@ -115,32 +115,32 @@ pub(crate) fn add_services(
 impl Etcd {
     async fn command(&self, command: impl Into<ClientCommand>) -> Result<Answer, Error> {
         let command = command.into();
-        patiently(is_untaken, || self.0.command(command.clone())).await
+        with_retries(is_not_accepted, || self.0.command(command.clone())).await
     }
 
     /// Replicates a command that releases a resource, ahead of other commands.
     async fn priority_command(&self, command: impl Into<ClientCommand>) -> Result<Answer, Error> {
         let command = command.into();
-        patiently(is_untaken, || self.0.priority_command(command.clone())).await
+        with_retries(is_not_accepted, || self.0.priority_command(command.clone())).await
     }
 
     async fn read(&self, query: impl Fn() -> Query<Primitives>) -> Result<Answer, Error> {
-        patiently(is_unanswered, || self.0.read(query())).await
+        with_retries(is_unanswered, || self.0.read(query())).await
     }
 
     async fn time_left(&self, session: SessionId) -> Result<Answer, Error> {
-        patiently(is_unanswered, || self.0.time_left(session)).await
+        with_retries(is_unanswered, || self.0.time_left(session)).await
     }
 
     /// Renews a session. The lease counts from the start of the last attempt.
     async fn renew(&self, of: Attachment) -> Result<Answer, Error> {
-        patiently(is_unanswered, || self.0.renew(of)).await
+        with_retries(is_unanswered, || self.0.renew(of)).await
     }
 }
 
 /// Retries `attempt` on errors that `may_repeat` accepts, for up to [`LEADER_WITHIN`]. Never
 /// cancels a running attempt, because its request may already have been accepted.
-async fn patiently<T, F>(
+async fn with_retries<T, F>(
     may_repeat: fn(&Refusal) -> bool,
     attempt: impl Fn() -> F,
 ) -> Result<T, Error>
@@ -162,13 +162,13 @@ where
 }
 
 /// Whether no member accepted the request, so it can never be applied.
-fn is_untaken(refusal: &Refusal) -> bool {
+fn is_not_accepted(refusal: &Refusal) -> bool {
     matches!(refusal, Refusal::Failed(Failure::NotLeader { .. }))
 }
 
 /// Whether the request got no response. A read-only request can then be retried.
 fn is_unanswered(refusal: &Refusal) -> bool {
-    is_untaken(refusal) || matches!(refusal, Refusal::Failed(Failure::OutcomeUnknown))
+    is_not_accepted(refusal) || matches!(refusal, Refusal::Failed(Failure::OutcomeUnknown))
 }
 
 impl Etcd {

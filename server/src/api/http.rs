@@ -61,7 +61,7 @@ pub(crate) async fn is_ready(context: &ServiceContext) -> Result<(), String> {
 
 /// Compatible with etcd's `/health`.
 async fn health(State(context): State<Arc<ServiceContext>>, uri: Uri) -> Response {
-    let (status, health, reason) = match illness(&context, uri.query().unwrap_or_default()).await {
+    let (status, health, reason) = match unhealthy_reason(&context, uri.query().unwrap_or_default()).await {
         None => (StatusCode::OK, "true", String::new()),
         Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, "false", reason),
     };
@@ -72,7 +72,7 @@ async fn health(State(context): State<Arc<ServiceContext>>, uri: Uri) -> Respons
 
 /// Why the member is unhealthy, in etcd's wording. The query can exclude alarms, and
 /// `serializable=true` checks only local state.
-async fn illness(context: &ServiceContext, query: &str) -> Option<String> {
+async fn unhealthy_reason(context: &ServiceContext, query: &str) -> Option<String> {
     let has = |parameter: &str| query.split('&').any(|given| given == parameter);
     let status = context.handle.status();
     if status.is_out_of_space() && !has("exclude=NOSPACE") {

@@ -31,7 +31,7 @@ use crate::{
     api::etcd::status,
     auth::identity::Identity,
     node::{
-        caller::{self, Claim, ClientAddress},
+        caller::{self, Credentials, ClientAddress},
         context::ServiceContext,
     },
 };
@@ -49,14 +49,14 @@ type Serve = dyn Fn(Request<Body>) -> Work + Send + Sync;
 /// The services by name. Cheap to clone, which happens per connection and per JSON call.
 #[derive(Clone, Default)]
 pub(crate) struct Services {
-    by_name: Arc<BTreeMap<&'static str, Forms>>,
+    by_name: Arc<BTreeMap<&'static str, ServiceVariants>>,
     /// Used to authenticate callers.
     context: Option<Arc<ServiceContext>>,
 }
 
 /// Two instances of a service: for uncompressed and for compressed calls.
 #[derive(Clone)]
-struct Forms {
+struct ServiceVariants {
     plain: Arc<Serve>,
     compressing: Arc<Serve>,
 }
@@ -87,7 +87,7 @@ impl Services {
         // Clone per call because `call` needs `&mut`. Skip `poll_ready`: tonic is always ready.
         let serve =
             |service: S| -> Arc<Serve> { Arc::new(move |request| service.clone().call(request)) };
-        let forms = Forms {
+        let forms = ServiceVariants {
             plain: serve(plain),
             compressing: serve(compressing),
         };
@@ -104,9 +104,9 @@ impl Services {
     }
 
     /// Handles a call as the user identified by its token or client certificate.
-    pub(crate) fn answer(&self, request: Request<Body>) -> PendingAnswer {
+    pub(crate) fn answer(&self, request: Request<Body>) -> ResponseFuture {
         let path = request.uri().path_and_query().cloned();
-        let claim = Claim::of(&request);
+        let claim = Credentials::of(&request);
         let address = request.extensions().get::<ClientAddress>().cloned();
         let work = match (&self.context, claim) {
             (Some(context), Some(claim)) => {
@@ -129,7 +129,7 @@ impl Services {
             Some(address) => Box::pin(caller::at(address, work)),
             None => work,
         };
-        PendingAnswer { path, work }
+        ResponseFuture { path, work }
     }
 
     async fn answer_as(
@@ -166,13 +166,13 @@ fn service(path: &str) -> &str {
 impl Service<Request<Body>> for Services {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = PendingAnswer;
+    type Future = ResponseFuture;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<Body>) -> PendingAnswer {
+    fn call(&mut self, request: Request<Body>) -> ResponseFuture {
         self.answer(request)
     }
 }
@@ -183,12 +183,12 @@ impl fmt::Debug for Services {
     }
 }
 
-pub(crate) struct PendingAnswer {
+pub(crate) struct ResponseFuture {
     path: Option<PathAndQuery>,
     work: Work,
 }
 
-impl Future for PendingAnswer {
+impl Future for ResponseFuture {
     type Output = Result<Response<Body>, Infallible>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {

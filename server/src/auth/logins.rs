@@ -132,7 +132,7 @@ impl Logins {
         };
         let check = |hash: &String| {
             let (logins, hash) = (Arc::clone(self), hash.clone());
-            let fits = async move { logins.slowly(move || bcrypt::verify("", &hash)).await };
+            let fits = async move { logins.run_blocking(move || bcrypt::verify("", &hash)).await };
             tokio::spawn(fits)
                 .map(|fits| !matches!(fits, Ok(Ok(false))))
                 .boxed()
@@ -157,7 +157,7 @@ impl Logins {
             return Some(LOCKED.to_owned());
         }
         let cost = self.cost;
-        let hash = self.slowly(move || {
+        let hash = self.run_blocking(move || {
             let parts = bcrypt::hash_with_result(password, cost)?;
             // The version that etcd writes.
             Ok(parts.format_for_version(Version::TwoA))
@@ -176,7 +176,7 @@ impl Logins {
             return true;
         }
         let of = hash.to_owned();
-        let fits = self.slowly(move || bcrypt::verify(password, &of)).await;
+        let fits = self.run_blocking(move || bcrypt::verify(password, &of)).await;
         let fits = fits.unwrap_or(false);
         if fits {
             let mut checked = self.checked.lock().unwrap_or_else(PoisonError::into_inner);
@@ -194,7 +194,7 @@ impl Logins {
         known.is_some_and(|(of, known)| of == hash && known == fast)
     }
 
-    async fn slowly<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, BcryptError> + Send + 'static,
     ) -> Result<T, BcryptError> {

@@ -157,7 +157,7 @@ impl Url {
     }
 
     /// Whether both have the same host and port.
-    pub(crate) fn is_same_place(&self, other: &Self) -> bool {
+    pub(crate) fn is_same_endpoint(&self, other: &Self) -> bool {
         self.with_tls(other.is_tls) == *other
     }
 

@@ -262,7 +262,7 @@ impl Options {
             Some(recorded) => recorded,
             None => self.topology(&listen_peer)?,
         };
-        topology.turn_to_tls(peer_mode != PeerTls::Off);
+        topology.set_tls(peer_mode != PeerTls::Off);
         let listen_peer = places(listen_peer, self.peer_tls_mode);
         let listen_metrics = addresses("listen-metrics-urls", &self.listen_metrics_urls)?;
         check_distinct(&[&listen_client, &listen_peer, &listen_metrics])?;
@@ -482,7 +482,7 @@ impl Options {
             .collect::<Result<_, _>>()?;
         let topology = Topology::new(&self.name, members, &self.initial_cluster_token)?;
         match advertised {
-            Some(advertised) if !advertised.is_same_place(&topology.own().peer_url) => {
+            Some(advertised) if !advertised.is_same_endpoint(&topology.own().peer_url) => {
                 Err(OptionsError::AdvertiseMismatch {
                     name: self.name.clone(),
                     listed: topology.own().peer_url.clone(),

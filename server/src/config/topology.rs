@@ -131,7 +131,7 @@ impl Topology {
             removed: roster.removed.clone(),
         };
         topology.rename(&own.name);
-        topology.turn_to_tls(own.peer_url.is_tls());
+        topology.set_tls(own.peer_url.is_tls());
         topology
     }
 
@@ -164,13 +164,13 @@ impl Topology {
     pub(crate) fn is_same_list(&self, other: &Self) -> bool {
         self.members.len() == other.members.len()
             && self.members.iter().all(|member| {
-                let is_same = |it: &Member| member.peer_url.is_same_place(&it.peer_url);
+                let is_same = |it: &Member| member.peer_url.is_same_endpoint(&it.peer_url);
                 other.members.iter().any(is_same)
             })
     }
 
     /// Sets whether peers use TLS. This is a local setting, not part of their stored addresses.
-    pub(crate) fn turn_to_tls(&mut self, is_tls: bool) {
+    pub(crate) fn set_tls(&mut self, is_tls: bool) {
         for member in &mut self.members {
             member.peer_url = member.peer_url.with_tls(is_tls);
         }

@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use crate::{
     config::keepalive::Keepalive,
     metrics::Metrics,
-    net::{authority::Names, keepalive::Silence},
+    net::{authority::Names, keepalive::IdleTimer},
 };
 
 #[derive(Debug)]
@@ -22,7 +22,7 @@ pub(crate) struct ClientStream<S> {
     stream: S,
     names: Names,
     /// `None` if there is no idle timeout.
-    silence: Option<Silence>,
+    silence: Option<IdleTimer>,
     metrics: Arc<Metrics>,
 }
 
@@ -70,7 +70,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
             // Only HTTP/2 has pings.
             Poll::Pending => match &mut this.silence {
                 Some(silence) if this.names.is_http_2() => {
-                    silence.goes_on(context)?;
+                    silence.check_timeout(context)?;
                     Poll::Pending
                 }
                 _ => Poll::Pending,

@@ -17,19 +17,19 @@ impl Keepalive {
     }
 
     /// The watchdog for one connection; `None` if keepalive is off.
-    pub(crate) fn watch(self) -> Option<Silence> {
+    pub(crate) fn watch(self) -> Option<IdleTimer> {
         let ping_after = self.ping_after()?;
-        Some(Silence::new(ping_after.saturating_add(self.timeout)))
+        Some(IdleTimer::new(ping_after.saturating_add(self.timeout)))
     }
 }
 
 /// Checks per idle timeout.
-const LOOKS: u32 = 4;
+const CHECKS_PER_TIMEOUT: u32 = 4;
 
 /// A connection's idle timer. It may fire up to a quarter of the timeout late, so that a request
 /// only needs to set a flag instead of reading the clock.
 #[derive(Debug)]
-pub(crate) struct Silence {
+pub(crate) struct IdleTimer {
     look_every: Duration,
     timer: Pin<Box<Sleep>>,
     /// Whether the timer will wake the connection's task.
@@ -40,9 +40,9 @@ pub(crate) struct Silence {
     looks: u32,
 }
 
-impl Silence {
+impl IdleTimer {
     fn new(limit: Duration) -> Self {
-        let look_every = limit / LOOKS;
+        let look_every = limit / CHECKS_PER_TIMEOUT;
         Self {
             look_every,
             timer: Box::pin(time::sleep(look_every)),
@@ -58,7 +58,7 @@ impl Silence {
     }
 
     /// Called when there is nothing to read. Fails if the idle timeout has expired.
-    pub(crate) fn goes_on(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+    pub(crate) fn check_timeout(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         if self.is_set && !self.timer.is_elapsed() {
             return Ok(());
         }
@@ -67,7 +67,7 @@ impl Silence {
                 true => 0,
                 false => self.looks + 1,
             };
-            if self.looks == LOOKS {
+            if self.looks == CHECKS_PER_TIMEOUT {
                 return Err(io::ErrorKind::TimedOut.into());
             }
             let next = Instant::now() + self.look_every;

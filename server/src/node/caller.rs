@@ -120,12 +120,12 @@ where
 
 /// A client's unverified credentials.
 #[derive(Debug)]
-pub(crate) enum Claim {
+pub(crate) enum Credentials {
     Token(String),
     Certificate(CertifiedUser),
 }
 
-impl Claim {
+impl Credentials {
     /// Extracts the request's credentials, if any. A token takes precedence over a certificate.
     pub(crate) fn of(request: &Request<Body>) -> Option<Self> {
         // Clients still send their expired token when they log in again.

@@ -25,7 +25,7 @@ use tonic::{Code, Response};
 use crate::{
     auth::logins::Logins,
     config::options::Settings,
-    methods::{Method, Needs},
+    methods::{Method, AccessLevel},
     metrics::{Counted, Metrics},
     node::{
         caller,
@@ -65,7 +65,7 @@ pub(crate) struct ServiceContext {
     next_tag: Arc<AtomicU64>,
     /// Tracks what this member must release before it stops: leases granted for waiting calls, and
     /// jobs claimed for disconnected clients.
-    pub(crate) on_loan: TaskTracker,
+    pub(crate) pending_cleanup: TaskTracker,
 }
 
 /// The components of a [`ServiceContext`].
@@ -97,7 +97,7 @@ impl ServiceContext {
             mailboxes: parts.mailboxes.into(),
             // Starts at a random number, so that tags differ from those of other processes.
             next_tag: Arc::new(AtomicU64::new(random::random())),
-            on_loan: TaskTracker::new(),
+            pending_cleanup: TaskTracker::new(),
         }
     }
 
@@ -120,7 +120,7 @@ impl ServiceContext {
             mailbox,
             mailboxes: Arc::clone(&self.mailboxes),
             next_tag: Arc::clone(&self.next_tag),
-            on_loan: self.on_loan.clone(),
+            pending_cleanup: self.pending_cleanup.clone(),
         }
     }
 
@@ -146,7 +146,7 @@ impl ServiceContext {
         &self,
         command: impl Into<ClientCommand>,
     ) -> Result<Answer, Refusal> {
-        self.ask_once_agreed(command.into(), Request::Command).await
+        self.submit_once_agreed(command.into(), Request::Command).await
     }
 
     /// Replicates a command that releases a resource, ahead of other commands.
@@ -154,7 +154,7 @@ impl ServiceContext {
         &self,
         command: impl Into<ClientCommand>,
     ) -> Result<Answer, Refusal> {
-        self.ask_once_agreed(command.into(), Request::PriorityCommand)
+        self.submit_once_agreed(command.into(), Request::PriorityCommand)
             .await
     }
 
@@ -183,7 +183,7 @@ impl ServiceContext {
     pub(crate) async fn timestamps(&self, count: u64) -> Result<Answer, Refusal> {
         caller::check_login(self)?;
         self.admit_user()?;
-        self.ask_once_agreed(count, Request::Timestamps).await
+        self.submit_once_agreed(count, Request::Timestamps).await
     }
 
     /// Hashes this member's keys at a revision, by default the latest.
@@ -193,7 +193,7 @@ impl ServiceContext {
 
     /// Retries while a new cluster agrees on an apply version, which is quick if all members are
     /// up. Until then it rejects newer request types.
-    async fn ask_once_agreed<T: Clone>(
+    async fn submit_once_agreed<T: Clone>(
         &self,
         what: T,
         request: fn(T) -> Request<Primitives>,
@@ -291,9 +291,9 @@ impl ServiceContext {
     pub(crate) async fn admit_caller(&self, method: Method) -> Result<(), Refusal> {
         caller::check_login(self)?;
         match method.needs() {
-            Needs::Nobody | Needs::Permissions => Ok(()),
-            Needs::User => self.admit_user(),
-            Needs::Root => {
+            AccessLevel::Nobody | AccessLevel::Permissions => Ok(()),
+            AccessLevel::User => self.admit_user(),
+            AccessLevel::Root => {
                 let admitted = self.admit_root(method).await;
                 let (caller, from) = (caller::current(), caller::address());
                 let (call, user) = (method.label(), caller.user().unwrap_or_default());

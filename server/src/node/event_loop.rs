@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// Yields per iteration after sending messages, so that the links can write them to their sockets.
-const STEPS_BACK: usize = 3;
+const YIELDS_AFTER_SEND: usize = 3;
 
 /// Runs the event loop until the node stops or fails. The node's inbox notifies `arrived`.
 /// `log_is_closed` is set after the last log write; freeing a large state and finishing its
@@ -61,7 +61,7 @@ pub(crate) async fn run(
             node.saved(saved)?;
         }
         if let Some(save) = node.begin_turn()? {
-            for _ in 0..STEPS_BACK {
+            for _ in 0..YIELDS_AFTER_SEND {
                 task::yield_now().await;
             }
             match node.has_arrived() {

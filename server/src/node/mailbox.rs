@@ -19,11 +19,11 @@ pub(crate) type Outcome = Result<Answer, Failure>;
 /// One thread's pending responses and events.
 #[derive(Default)]
 pub(crate) struct Mailbox {
-    letters: Mutex<Vec<Letter>>,
+    letters: Mutex<Vec<Delivery>>,
     posted: Notify,
 }
 
-enum Letter {
+enum Delivery {
     Answer(oneshot::Sender<Outcome>, Outcome),
     Notice(mpsc::UnboundedSender<Notice>, Notice),
 }
@@ -37,12 +37,12 @@ impl fmt::Debug for Mailbox {
 impl Mailbox {
     /// Adds a response. It is delivered only after [`Mailbox::post`].
     pub(crate) fn put(&self, to: oneshot::Sender<Outcome>, outcome: Outcome) {
-        self.letters().push(Letter::Answer(to, outcome));
+        self.letters().push(Delivery::Answer(to, outcome));
     }
 
     /// Adds an event for a stream, like [`Mailbox::put`].
     pub(crate) fn put_notice(&self, to: mpsc::UnboundedSender<Notice>, notice: Notice) {
-        self.letters().push(Letter::Notice(to, notice));
+        self.letters().push(Delivery::Notice(to, notice));
     }
 
     /// Wakes the owning thread if there is anything to deliver.
@@ -60,14 +60,14 @@ impl Mailbox {
             for letter in letters {
                 // An error means that the receiver was dropped.
                 match letter {
-                    Letter::Answer(to, outcome) => drop(to.send(outcome)),
-                    Letter::Notice(to, notice) => drop(to.send(notice)),
+                    Delivery::Answer(to, outcome) => drop(to.send(outcome)),
+                    Delivery::Notice(to, notice) => drop(to.send(notice)),
                 }
             }
         }
     }
 
-    fn letters(&self) -> MutexGuard<'_, Vec<Letter>> {
+    fn letters(&self) -> MutexGuard<'_, Vec<Delivery>> {
         // Ignore poisoning: nothing panics in the middle of an update.
         self.letters.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -20,7 +20,7 @@ use futures_util::stream::{self, Stream};
 
 use crate::node::{caller, context::ServiceContext, status::Refusal, watch_streams::WatchStream};
 
-const ANOTHER_KIND: Refusal = Refusal::Internal("observer");
+const UNEXPECTED_RESPONSE: Refusal = Refusal::Internal("observer");
 
 struct Observing {
     context: Arc<ServiceContext>,
@@ -105,7 +105,7 @@ async fn read(
             false => context.read_local(query).await?,
         };
         let AnswerBody::Range(Ok(piece)) = answer.body else {
-            return Err(ANOTHER_KIND);
+            return Err(UNEXPECTED_RESPONSE);
         };
         let at = *at.get_or_insert(answer.revision);
         records.extend(piece.records);
@@ -153,7 +153,7 @@ impl Observing {
             }
             Notice::Canceled {
                 compacted: None, ..
-            } => return Err(ANOTHER_KIND),
+            } => return Err(UNEXPECTED_RESPONSE),
             Notice::Denied { why, .. } => return Err(Refusal::Denied(why)),
             Notice::Refused { .. } => return Err(Failure::Overloaded.into()),
             Notice::Created { .. } | Notice::Progress { .. } => {}

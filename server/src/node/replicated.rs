@@ -26,9 +26,9 @@ const WITHDRAW_FOR: Duration = Duration::from_secs(60);
 /// Backoff between attempts.
 const WITHDRAW_PAUSE: Duration = Duration::from_millis(500);
 
-const ANOTHER_KIND: Refusal = Refusal::Internal("primitive");
+const UNEXPECTED_RESPONSE: Refusal = Refusal::Internal("primitive");
 /// The client reused a request ID for a different request.
-pub(crate) const ANOTHER_REQUEST: Invalid =
+pub(crate) const REQUEST_ID_REUSED: Invalid =
     Invalid::Argument("number: already used for a different request");
 
 pub(crate) type Header = Option<v1::ResponseHeader>;
@@ -55,14 +55,14 @@ async fn run_renewing(
         false => context.command(command).await?,
     };
     let AnswerBody::Machine(Ok(reply)) = answer.body else {
-        return Err(ANOTHER_KIND);
+        return Err(UNEXPECTED_RESPONSE);
     };
     Ok((context.header(answer.revision, answer.term), reply))
 }
 
 /// Runs a queueing command that has no request ID, so its client cannot cancel it. The server tags
 /// it, and withdraws it by that tag if the call is dropped or its outcome is unknown.
-pub(crate) async fn run_unnumbered(
+pub(crate) async fn run_without_request_id(
     context: &Arc<ServiceContext>,
     (name, session_id, owner): (String, i64, String),
     renews: Option<SessionId>,
@@ -123,7 +123,7 @@ pub(crate) async fn query(
 ) -> Result<(Header, primitives::QueryResult), Refusal> {
     let answer = context.read(Query::Machine(query)).await?;
     let AnswerBody::Query(found) = answer.body else {
-        return Err(ANOTHER_KIND);
+        return Err(UNEXPECTED_RESPONSE);
     };
     Ok((context.header(answer.revision, answer.term), found))
 }

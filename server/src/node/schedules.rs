@@ -5,7 +5,7 @@ mod cron;
 
 use std::{sync::Arc, time::Duration};
 
-use conclave_core::replica::{AnswerBody, Query as Asked, Role};
+use conclave_core::replica::{AnswerBody, Query as ReplicaQuery, Role};
 use conclave_primitives::{
     self as primitives,
     queue::{Calendar, Interval, Query, QueryResult, more_dates},
@@ -18,7 +18,7 @@ use self::cron::{CronLine, translate};
 use crate::node::{context::ServiceContext, status::Refusal};
 
 /// How often the leader checks for schedules that need run times.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum schedules extended concurrently.
 const EXTENDING_MAX: usize = 32;
 /// The minimum interval of a schedule.
@@ -60,7 +60,7 @@ pub(crate) fn checked(mut schedule: JobSchedule, now_ms: u64) -> Result<JobSched
 
 /// Reads schedules from this member's applied state.
 pub(crate) async fn read(context: &ServiceContext, query: Query) -> Option<Page> {
-    let query = Asked::Machine(primitives::Query::Queue(query));
+    let query = ReplicaQuery::Machine(primitives::Query::Queue(query));
     match context.read_local(query).await.ok()?.body {
         AnswerBody::Query(primitives::QueryResult::Queue(QueryResult::Schedules {
             schedules,
@@ -79,7 +79,7 @@ pub(crate) async fn read(context: &ServiceContext, query: Query) -> Option<Page>
 /// Adds run times to schedules while this member is the leader.
 pub(crate) async fn keep(context: Arc<ServiceContext>) {
     loop {
-        time::sleep(LOOK_EVERY).await;
+        time::sleep(POLL_INTERVAL).await;
         if context.handle.status().role != Role::Leader {
             continue;
         }

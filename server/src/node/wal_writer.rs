@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 
 use crate::metrics::Metrics;
 
-const GOES_ON_FOR: Duration = Duration::from_micros(limits::TURNS_DURING_SAVE_US);
+const SAVE_OVERLAP_MAX: Duration = Duration::from_micros(limits::TURNS_DURING_SAVE_US);
 
 const LIVES: &str = "the log writer thread outlives its sender";
 
@@ -62,9 +62,9 @@ impl WalWriter {
         assert!(to.send(save).is_ok(), "{LIVES}");
     }
 
-    /// Returns the result of a finished save. Blocks once the save has exceeded [`GOES_ON_FOR`].
+    /// Returns the result of a finished save. Blocks once the save has exceeded [`SAVE_OVERLAP_MAX`].
     pub(crate) fn saved(&mut self) -> Option<Saved<FileDisk>> {
-        let is_late = self.since?.elapsed() > GOES_ON_FOR;
+        let is_late = self.since?.elapsed() > SAVE_OVERLAP_MAX;
         let saved = match is_late {
             true => Some(self.from.recv().expect(LIVES)),
             false => match self.from.try_recv() {

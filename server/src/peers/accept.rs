@@ -152,7 +152,7 @@ impl PeerService {
                 self.peers.meet(&self.handle, NodeId(theirs.node), first)
             }
             None => {
-                self.peers.meet_foreigner(first);
+                self.peers.handle_foreign_greeting(first);
                 Ok(())
             }
         };

@@ -34,7 +34,7 @@ use tower::service_fn;
 use super::{Link, dialler::Dialler};
 use crate::{
     config::{options::Member, tls::HTTP_2},
-    throttle::{self, Pace, STALLED_AFTER, Untaken},
+    throttle::{self, RateLimiter, STALL_TIMEOUT, TransferError},
 };
 
 /// Interval and timeout of the HTTP/2 pings that detect a dead host.
@@ -47,12 +47,12 @@ const MESSAGE_BYTES_MAX: usize = 2 << 30;
 /// How long the receiver waits for the next chunk.
 const CHUNK_WITHIN: Duration = Duration::from_secs(10);
 /// The receiver's polling interval while its disk is slower than the network.
-const ROOM_AFTER: Duration = Duration::from_millis(2);
+const FULL_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Chunks buffered for the network.
 const QUEUED_MAX: usize = 8;
 /// Minimum time to retain the log after a sent checkpoint. The receiver verifies the checkpoint,
 /// which is faster than sending it, and then needs the following entries.
-const KEEPS_LOG: Duration = Duration::from_secs(60);
+const LOG_RETENTION_MIN: Duration = Duration::from_secs(60);
 
 /// Fetches a checkpoint on a new thread. The sink is always dropped at the end; the records
 /// themselves show whether they are complete.
@@ -169,7 +169,7 @@ async fn put(sink: &Sink, mut records: Vec<Bytes>) -> Result<(), FetchError> {
             Err(TrySendError::Full(back)) => records = back,
             Err(TrySendError::Disconnected(_)) => return Err(FetchError::Ending),
         }
-        time::sleep(ROOM_AFTER).await;
+        time::sleep(FULL_POLL_INTERVAL).await;
     }
 }
 
@@ -219,11 +219,11 @@ impl Sender {
     ) {
         tracing::info!(peer, checkpoint = at, "sending a checkpoint");
         let began = time::Instant::now();
-        let is_sent = read(self.store.clone(), at, &peer, chunks, STALLED_AFTER).await;
+        let is_sent = read(self.store.clone(), at, &peer, chunks, STALL_TIMEOUT).await;
         drop(turn);
         if is_sent {
             tracing::info!(peer, checkpoint = at, "sent a checkpoint");
-            time::sleep(KEEPS_LOG.max(began.elapsed())).await;
+            time::sleep(LOG_RETENTION_MIN.max(began.elapsed())).await;
         }
         drop(sent);
     }
@@ -240,7 +240,7 @@ async fn read(
 ) -> bool {
     let failures = chunks.clone();
     let read = task::spawn_blocking(move || {
-        let mut row = Row::new(chunks, patience);
+        let mut row = ChunkWriter::new(chunks, patience);
         let mut put = Ok(());
         store.read(at.into(), &mut |record| {
             put = row.put(record);
@@ -250,7 +250,7 @@ async fn read(
     });
     match read.await {
         Ok(Ok(Ok(()))) => true,
-        Ok(Ok(Err(Untaken::Stalled))) => {
+        Ok(Ok(Err(TransferError::Stalled))) => {
             tracing::warn!(
                 peer,
                 checkpoint = at,
@@ -258,7 +258,7 @@ async fn read(
             );
             false
         }
-        Ok(Ok(Err(Untaken::Gone))) => false,
+        Ok(Ok(Err(TransferError::Gone))) => false,
         Ok(Err(error)) => {
             tracing::warn!(checkpoint = at, %error, "cannot read a checkpoint to send it");
             let status = Status::unavailable("the checkpoint cannot be read");
@@ -271,26 +271,26 @@ async fn read(
 }
 
 /// Packs records into chunks, and sends them at a limited rate.
-struct Row {
+struct ChunkWriter {
     chunks: mpsc::Sender<Result<CheckpointChunk, Status>>,
     patience: Duration,
     packed: CheckpointChunk,
     packed_bytes: usize,
-    pace: Pace,
+    pace: RateLimiter,
 }
 
-impl Row {
+impl ChunkWriter {
     fn new(chunks: mpsc::Sender<Result<CheckpointChunk, Status>>, patience: Duration) -> Self {
         Self {
             chunks,
             patience,
             packed: CheckpointChunk::default(),
             packed_bytes: 0,
-            pace: Pace::new(),
+            pace: RateLimiter::new(),
         }
     }
 
-    fn put(&mut self, record: &[u8]) -> Result<(), Untaken> {
+    fn put(&mut self, record: &[u8]) -> Result<(), TransferError> {
         self.packed_bytes += record.len();
         self.packed.records.push(Bytes::copy_from_slice(record));
         if self.packed_bytes < limits::CHECKPOINT_CHUNK_BYTES {
@@ -299,7 +299,7 @@ impl Row {
         self.flush()
     }
 
-    fn flush(&mut self) -> Result<(), Untaken> {
+    fn flush(&mut self) -> Result<(), TransferError> {
         let chunk = std::mem::take(&mut self.packed);
         self.pace
             .wait_for(std::mem::take(&mut self.packed_bytes) as u64);
@@ -339,7 +339,7 @@ mod tests {
             }
             all
         };
-        let read = read(store(&scratch), AT, "b", chunks, STALLED_AFTER);
+        let read = read(store(&scratch), AT, "b", chunks, STALL_TIMEOUT);
         let (is_sent, taken) = tokio::join!(read, take);
         assert!(is_sent);
         assert_eq!(taken, records().collect::<Vec<_>>());
@@ -352,7 +352,7 @@ mod tests {
         let (chunks, stalled) = mpsc::channel(QUEUED_MAX);
         let patience = Duration::from_millis(50);
         let read = read(store.clone(), AT, "b", chunks, patience);
-        let read = time::timeout(STALLED_AFTER, read).await;
+        let read = time::timeout(STALL_TIMEOUT, read).await;
         assert_eq!(read, Ok(false), "it is given up");
         assert_eq!(stalled.len(), QUEUED_MAX);
         // A checkpoint that is being read cannot be removed.

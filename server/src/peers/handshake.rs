@@ -67,7 +67,7 @@ impl Peers {
     /// Handles the first frame of another cluster's member. IDs of restored clusters and added
     /// members are not derived from flags, so a member that lost its directory now has different
     /// ones and is recognized by name and address.
-    pub(super) fn meet_foreigner(&self, frame: &PeerFrame) {
+    pub(super) fn handle_foreign_greeting(&self, frame: &PeerFrame) {
         // Without a leader, the sender may have missed that this machine was removed and reused.
         if !frame.has_leader && self.began_empty.is_none_or(|at| at.elapsed() > NEW_FOR) {
             return;

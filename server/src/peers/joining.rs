@@ -13,8 +13,8 @@ use crate::{
 };
 
 /// How long to retry while peers are unreachable or have not yet seen this member's addition.
-const PATIENCE: Duration = Duration::from_secs(5);
-const ASK_EVERY: Duration = Duration::from_millis(200);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Finds the cluster that has an unstarted member at the address of `own`.
 pub(crate) async fn find_seat(
@@ -22,11 +22,11 @@ pub(crate) async fn find_seat(
     others: &[Url],
     dialler: &Dialler,
 ) -> Result<Topology, JoinError> {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + JOIN_TIMEOUT;
     loop {
         let asked = newest_roster(own, others, dialler).await;
         match asked.and_then(|(cluster, roster)| seat_in(cluster, &roster, own)) {
-            Err(_) if Instant::now() < until => time::sleep(ASK_EVERY).await,
+            Err(_) if Instant::now() < until => time::sleep(RETRY_INTERVAL).await,
             found => return found,
         }
     }

@@ -64,7 +64,7 @@ impl Backups {
             .join(format!("{prefix}{}{WHOLE}", now.strftime(DATE)));
         let mut part = PartFile::create(&path)?;
         let hash = Export::prepare(&context.snapshots.store, at, false)?.write(|pages| {
-            match context.on_loan.is_closed() {
+            match context.pending_cleanup.is_closed() {
                 true => Err(io::Error::other("the server is stopping")),
                 false => part.file.write_all(pages),
             }

@@ -124,7 +124,7 @@ impl Snapshot {
         if self.is_verified() {
             return self.read(&mut |_| Ok(()));
         }
-        let contents = audit::rehearse(self)?;
+        let contents = audit::simulate_restore(self)?;
         if !first_format::is_one(&self.file) {
             audit::check_complete(&bolt::Reader::open(&self.file)?)?;
         }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use crate::harness::{Client, Node, PATIENCE, acquire, get, reason};
+use crate::harness::{Client, Node, TIMEOUT, acquire, get, reason};
 use conclave_core::limits;
 use conclave_proto::{
     etcd::etcdserverpb::{WatchRequest, watch_client::WatchClient},
@@ -49,7 +49,7 @@ impl Stream {
     /// The next response, or `None` at the end of the stream.
     async fn next(&mut self) -> Option<(u64, Outcome)> {
         while self.read.is_empty() {
-            let frame = timeout(PATIENCE, self.replies.message()).await;
+            let frame = timeout(TIMEOUT, self.replies.message()).await;
             self.read = frame.expect("no answer came").unwrap()?.replies;
             assert!(!self.read.is_empty(), "an empty frame");
         }
@@ -83,7 +83,7 @@ fn granted(outcome: Outcome) -> u64 {
     granted.token
 }
 
-fn refused(outcome: Outcome) -> (Code, String) {
+fn rejection(outcome: Outcome) -> (Code, String) {
     let Outcome::Error(error) = outcome else {
         panic!("not refused: {outcome:?}");
     };
@@ -153,16 +153,16 @@ async fn a_rejected_call_reports_the_unary_error_and_keeps_the_stream_open() {
         .await;
     let alone = client.locks().release(release(session, token - 1)).await;
     let alone = alone.unwrap_err();
-    assert_eq!(refused(stale), (alone.code(), reason(&alone)));
+    assert_eq!(rejection(stale), (alone.code(), reason(&alone)));
     let nameless = Request::AcquireLock(acquire("", session, None));
-    let (code, reason) = refused(stream.call(4, nameless).await);
+    let (code, reason) = rejection(stream.call(4, nameless).await);
     assert_eq!(
         (code, reason.as_str()),
         (Code::InvalidArgument, "INVALID_NAME")
     );
     stream.send([(5, None)]).await;
     let (tag, outcome) = stream.next().await.unwrap();
-    assert_eq!((tag, refused(outcome).0), (5, Code::InvalidArgument));
+    assert_eq!((tag, rejection(outcome).0), (5, Code::InvalidArgument));
     let given_up = Request::ReleaseLock(release(session, token));
     assert!(matches!(
         stream.call(6, given_up).await,
@@ -227,7 +227,7 @@ async fn a_broken_stream_cancels_calls_without_a_request_id() {
             tokio::task::yield_now().await;
         }
     };
-    timeout(PATIENCE, left).await.expect("still two wait");
+    timeout(TIMEOUT, left).await.expect("still two wait");
     client.locks().release(release(one, first)).await.unwrap();
     node.stop().unwrap();
 }
@@ -248,7 +248,7 @@ async fn a_stopping_server_responds_to_pending_calls_and_ends_the_stream() {
     stream.call(5, Request::RenewSession(renewal)).await;
     node.request_stop();
     let (tag, outcome) = stream.next().await.unwrap();
-    let (code, reason) = refused(outcome);
+    let (code, reason) = rejection(outcome);
     assert_eq!(
         (tag, code, reason.as_str()),
         (4, Code::Unavailable, "OUTCOME_UNKNOWN")
@@ -280,7 +280,7 @@ async fn a_client_that_stops_reading_is_throttled_and_gets_each_response_once() 
     stream.frames = None;
     let mut answered = BTreeSet::new();
     while let Some((tag, outcome)) = stream.next().await {
-        assert_eq!(refused(outcome).0, Code::InvalidArgument);
+        assert_eq!(rejection(outcome).0, Code::InvalidArgument);
         assert!(answered.insert(tag), "{tag} was answered twice");
     }
     // The frame that blocked may or may not have been sent.
@@ -343,7 +343,7 @@ async fn every_call_of_a_burst_gets_exactly_one_response() {
         for _ in 0..FRAMES * CALLS {
             let (tag, outcome) = stream.next().await.unwrap();
             assert!(answered.insert(tag), "{tag} was answered twice");
-            match refused(outcome) {
+            match rejection(outcome) {
                 (Code::ResourceExhausted, reason) if reason == "OVERLOADED" => {}
                 (_, reason) => assert_eq!(reason, "LOCK_HELD"),
             }
@@ -351,7 +351,7 @@ async fn every_call_of_a_burst_gets_exactly_one_response() {
     };
     tokio::join!(send, hear);
     let again = try_now().unwrap();
-    assert_eq!(refused(stream.call(2, again).await).1, "LOCK_HELD");
+    assert_eq!(rejection(stream.call(2, again).await).1, "LOCK_HELD");
     let given_up = Request::ReleaseLock(release(one, token));
     let released = stream.call(3, given_up).await;
     assert!(matches!(released, Outcome::ReleaseLock(_)));
@@ -374,11 +374,11 @@ fn many_locks(session_id: i64, first_tag: u64) -> v1::ClientFrame {
 }
 
 fn is_overloaded(outcome: Outcome) -> bool {
-    refused(outcome) == (Code::ResourceExhausted, "OVERLOADED".to_owned())
+    rejection(outcome) == (Code::ResourceExhausted, "OVERLOADED".to_owned())
 }
 
 /// Makes a call and returns its response, skipping other calls' grants and overload errors.
-async fn answer_among_many(stream: &mut Stream, tag: u64, request: Request) -> Outcome {
+async fn call_under_load(stream: &mut Stream, tag: u64, request: Request) -> Outcome {
     stream.send([(tag, Some(request))]).await;
     loop {
         match stream.next().await.unwrap() {
@@ -433,19 +433,19 @@ async fn calls_above_the_limit_of_waiting_commands_are_rejected_as_overload() {
         ..release(holder, first_token)
     };
     let mut tag = (SESSIONS * EACH) as u64;
-    let released = answer_among_many(&mut stream, tag, Request::ReleaseLock(given_up)).await;
+    let released = call_under_load(&mut stream, tag, Request::ReleaseLock(given_up)).await;
     assert!(matches!(released, Outcome::ReleaseLock(_)));
     let come_again = async {
         loop {
             tag += 1;
             let again = Request::AcquireLock(acquire("1", late, Some(0)));
-            let outcome = answer_among_many(&mut stream, tag, again).await;
+            let outcome = call_under_load(&mut stream, tag, again).await;
             if !is_overloaded(outcome.clone()) {
-                return refused(outcome).1;
+                return rejection(outcome).1;
             }
         }
     };
-    assert_eq!(timeout(PATIENCE, come_again).await.unwrap(), "LOCK_HELD");
+    assert_eq!(timeout(TIMEOUT, come_again).await.unwrap(), "LOCK_HELD");
     node.stop().unwrap();
 }
 
@@ -494,5 +494,5 @@ async fn streams_of_every_service_count_in_metrics_until_they_end() {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(PATIENCE, ended).await.expect("they do not end");
+    timeout(TIMEOUT, ended).await.expect("they do not end");
 }

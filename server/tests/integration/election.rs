@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::harness::{Client, Node, PATIENCE, acquire, reason};
+use crate::harness::{Client, Node, TIMEOUT, acquire, reason};
 use conclave_proto::v1::{
     self, CampaignRequest, ProclaimRequest, RequestNumber, ResignRequest, session_event::Event,
 };
@@ -36,7 +36,7 @@ fn resign(session_id: i64, term: u64) -> ResignRequest {
 }
 
 async fn lead(client: &Client, request: CampaignRequest) -> Result<u64, Status> {
-    let answer = timeout(PATIENCE, client.elections().campaign(request)).await;
+    let answer = timeout(TIMEOUT, client.elections().campaign(request)).await;
     Ok(answer
         .expect("it neither leads nor is refused")?
         .into_inner()
@@ -78,7 +78,7 @@ async fn until_candidates(client: &Client, count: u64) {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(PATIENCE, wait)
+    timeout(TIMEOUT, wait)
         .await
         .expect("there are never so many candidates");
 }
@@ -236,7 +236,7 @@ async fn a_deposed_leader_learns_the_reason() {
         .await
         .unwrap()
         .into_inner();
-    let attached = timeout(PATIENCE, events.message())
+    let attached = timeout(TIMEOUT, events.message())
         .await
         .unwrap()
         .unwrap()
@@ -257,7 +257,7 @@ async fn a_deposed_leader_learns_the_reason() {
     };
     let taken = client.locks().force_release(force).await.unwrap();
     assert!(taken.into_inner().released.unwrap().candidate);
-    let lost = timeout(PATIENCE, events.message())
+    let lost = timeout(TIMEOUT, events.message())
         .await
         .unwrap()
         .unwrap()

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::harness::{Client, Node, PATIENCE, acquire};
+use crate::harness::{Client, Node, TIMEOUT, acquire};
 use bytes::Bytes;
 use conclave_proto::{
     etcd::{
@@ -36,7 +36,7 @@ fn elections(client: &Client) -> ElectionClient<Channel> {
 
 async fn lock(client: &Client, name: &'static str, lease: i64) -> Result<Bytes, Status> {
     let name = name.into();
-    let call = timeout(PATIENCE, async {
+    let call = timeout(TIMEOUT, async {
         locks(client).lock(LockRequest { name, lease }).await
     });
     Ok(call
@@ -74,7 +74,7 @@ async fn until_queued(client: &Client, name: &str, count: usize) {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(PATIENCE, wait)
+    timeout(TIMEOUT, wait)
         .await
         .expect("the queue never has this length");
 }
@@ -222,7 +222,7 @@ async fn cancelled_lock_calls_leave_no_key_and_dead_leases_get_no_lock() {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(PATIENCE, until).await.expect("a lease is left");
+    timeout(TIMEOUT, until).await.expect("a lease is left");
     let waiting = waiting_lock(&client, b);
     until_queued(&client, "l", 2).await;
     close(&client, b).await;
@@ -267,7 +267,7 @@ async fn campaign(client: &Client, lease: i64, value: &'static str) -> Result<Le
         lease,
         value: value.into(),
     };
-    let call = timeout(PATIENCE, async {
+    let call = timeout(TIMEOUT, async {
         elections(client).campaign(request).await
     });
     let answer = call.await.expect("neither elected nor refused")?;
@@ -297,7 +297,7 @@ async fn leader(client: &Client) -> Result<KeyValue, Status> {
 }
 
 async fn next(stream: &mut Streaming<LeaderResponse>) -> (Bytes, Bytes) {
-    let message = timeout(PATIENCE, stream.message()).await;
+    let message = timeout(TIMEOUT, stream.message()).await;
     let reported = message.expect("nothing is told").unwrap().unwrap();
     let kv = reported.kv.unwrap();
     (kv.key, kv.value)
@@ -433,7 +433,7 @@ async fn native_and_etcd_candidates_take_part_in_the_same_election() {
 
 /// The next observed revision, with the leader's term and value.
 async fn observed(stream: &mut Streaming<v1::ObserveResponse>) -> (u64, Option<(u64, Bytes)>) {
-    let message = timeout(PATIENCE, stream.message()).await;
+    let message = timeout(TIMEOUT, stream.message()).await;
     let reported = message.expect("nothing is told").unwrap().unwrap();
     let leader = reported.leader.map(|leader| (leader.term, leader.value));
     (reported.revision, leader)

@@ -1,6 +1,6 @@
 //! Tests of `etcdserverpb.KV` over real sockets.
 
-use crate::harness::{Client, Node, PATIENCE, acquire, alone, three};
+use crate::harness::{Client, Node, TIMEOUT, acquire, alone, three};
 use conclave_proto::{
     etcd::etcdserverpb::{
         CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse,
@@ -648,7 +648,7 @@ async fn above_the_quota_puts_are_rejected_and_deletes_succeed() {
     let node = Node::start(&options).unwrap();
     node.await_ready();
     let client = node.connect().await;
-    let until = std::time::Instant::now() + PATIENCE;
+    let until = std::time::Instant::now() + TIMEOUT;
     let refused = loop {
         assert!(
             std::time::Instant::now() < until,
@@ -692,7 +692,7 @@ async fn deleting_the_key_of_a_lock_holder_passes_the_lock_to_the_next_waiter() 
         let list = client.locks().list(request).await.unwrap().into_inner();
         list.locks.first().map_or(0, |lock| lock.waiters_total)
     };
-    let until = std::time::Instant::now() + PATIENCE;
+    let until = std::time::Instant::now() + TIMEOUT;
     while listed().await == 0 {
         assert!(std::time::Instant::now() < until, "nobody waits");
     }
@@ -726,7 +726,7 @@ async fn without_a_leader_serializable_reads_work_unless_the_client_requires_a_l
             .insert("hasleader", "true".parse().unwrap());
         request
     };
-    let until = std::time::Instant::now() + PATIENCE;
+    let until = std::time::Instant::now() + TIMEOUT;
     let refused = loop {
         assert!(std::time::Instant::now() < until, "it never noticed");
         if let Err(refused) = kv(&client).range(wants_leader()).await {
@@ -806,7 +806,7 @@ async fn a_stopping_server_rejects_no_request_of_connected_clients() {
     node.request_stop();
     for writer in writers {
         // The next request finds no server; the stopping server rejected none.
-        let ended = timeout(PATIENCE, writer).await.unwrap().unwrap();
+        let ended = timeout(TIMEOUT, writer).await.unwrap().unwrap();
         assert!(!ended.message().starts_with("etcdserver"), "{ended:?}");
     }
     node.stop().unwrap();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::harness::{Client, Node, PATIENCE, acquire, eventually, reason, three};
+use crate::harness::{Client, Node, TIMEOUT, acquire, eventually, reason, three};
 use conclave_proto::{
     etcd::etcdserverpb::{
         LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
@@ -33,10 +33,10 @@ async fn revoke(client: &Client, id: i64) -> Result<i64, Status> {
     Ok(revoked.into_inner().header.unwrap().revision)
 }
 
-async fn life(client: &Client, id: i64) -> LeaseTimeToLiveResponse {
+async fn time_to_live(client: &Client, id: i64) -> LeaseTimeToLiveResponse {
     let request = LeaseTimeToLiveRequest { id, keys: true };
-    let life = leases(client).lease_time_to_live(request).await;
-    life.unwrap().into_inner()
+    let time_to_live = leases(client).lease_time_to_live(request).await;
+    time_to_live.unwrap().into_inner()
 }
 
 async fn put(client: &Client, key: &str, lease: i64) -> i64 {
@@ -75,7 +75,7 @@ impl KeepAlive {
     }
 
     async fn next(&mut self) -> Option<Result<LeaseKeepAliveResponse, Status>> {
-        let next = timeout(PATIENCE, self.answers.message());
+        let next = timeout(TIMEOUT, self.answers.message());
         next.await.unwrap().transpose()
     }
 
@@ -131,7 +131,7 @@ async fn revoking_a_lease_deletes_its_keys() {
     let id = grant(&client, 0, 60).await.unwrap().id;
     put(&client, "b", id).await;
     let last = put(&client, "a", id).await;
-    let lives = life(&client, id).await;
+    let lives = time_to_live(&client, id).await;
     assert_eq!((lives.id, lives.granted_ttl), (id, 60));
     assert!((58..=60).contains(&lives.ttl), "{lives:?}");
     assert_eq!(lives.keys, ["a", "b"]);
@@ -141,7 +141,7 @@ async fn revoking_a_lease_deletes_its_keys() {
         let refused = revoke(&client, id).await.unwrap_err();
         assert_eq!(refused.code(), Code::NotFound);
         assert_eq!(refused.message(), "etcdserver: requested lease not found");
-        let gone = life(&client, id).await;
+        let gone = time_to_live(&client, id).await;
         assert_eq!((gone.id, gone.ttl, gone.granted_ttl), (id, -1, 0));
         assert!(gone.header.unwrap().revision > 0);
     }
@@ -198,15 +198,15 @@ async fn a_lease_can_be_renewed_on_any_member_and_expires_without_renewals() {
         let mut stream = KeepAlive::open(client).await;
         stream.ask(id);
         assert_eq!(stream.reported().await, (id, 5));
-        let lives = life(client, id).await;
+        let lives = time_to_live(client, id).await;
         assert_eq!((lives.granted_ttl, &lives.keys[..]), (5, &["k".into()][..]));
     }
-    let until = tokio::time::Instant::now() + PATIENCE;
+    let until = tokio::time::Instant::now() + TIMEOUT;
     while count(&clients[2]).await > 0 {
         assert!(tokio::time::Instant::now() < until);
     }
     for client in &clients {
-        assert_eq!(life(client, id).await.ttl, -1);
+        assert_eq!(time_to_live(client, id).await.ttl, -1);
         let mut stream = KeepAlive::open(client).await;
         stream.ask(id);
         assert_eq!(stream.reported().await, (id, 0));
@@ -228,7 +228,7 @@ async fn native_sessions_can_be_used_as_leases() {
     assert_eq!(stream.reported().await, (short.session_id, 1));
     let session = client.open("mine").await;
     client.acquire(acquire("l", session, None)).await.unwrap();
-    let lives = life(&client, session).await;
+    let lives = time_to_live(&client, session).await;
     assert_eq!(lives.granted_ttl, 60);
     assert_eq!(lives.keys, [format!("l/{session:x}")]);
     revoke(&client, session).await.unwrap();
@@ -237,13 +237,13 @@ async fn native_sessions_can_be_used_as_leases() {
     // A lease also works as a session, even with an ID that only an etcd client would choose.
     let lease = grant(&client, -3, 60).await.unwrap().id;
     client.acquire(acquire("l", lease, None)).await.unwrap();
-    assert_eq!(life(&client, lease).await.keys.len(), 1);
+    assert_eq!(time_to_live(&client, lease).await.keys.len(), 1);
     let close = v1::CloseSessionRequest {
         session_id: lease,
         attachment: 0,
     };
     client.sessions().close(close).await.unwrap();
-    assert_eq!(life(&client, lease).await.ttl, -1);
+    assert_eq!(time_to_live(&client, lease).await.ttl, -1);
 }
 
 #[tokio::test]

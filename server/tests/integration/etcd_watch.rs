@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::harness::{Client, Node, PATIENCE, acquire, alone, get};
+use crate::harness::{Client, Node, TIMEOUT, acquire, alone, get};
 use conclave_proto::{
     etcd::etcdserverpb::{
         PutRequest, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
@@ -77,7 +77,7 @@ impl Watcher {
     }
 
     async fn outcome(&mut self) -> Result<Option<WatchResponse>, Status> {
-        let next = time::timeout(PATIENCE, self.responses.message());
+        let next = time::timeout(TIMEOUT, self.responses.message());
         next.await.expect("it is told within time")
     }
 
@@ -473,7 +473,7 @@ async fn closed_streams_leave_no_watchers_behind() {
             time::sleep(Duration::from_millis(20)).await;
         }
     };
-    time::timeout(PATIENCE, gone).await.expect("they go");
+    time::timeout(TIMEOUT, gone).await.expect("they go");
 }
 
 #[tokio::test]

@@ -8,16 +8,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::harness::{Node, PATIENCE, eventually, get, three};
+use crate::harness::{Node, TIMEOUT, eventually, get, three};
 use conclave_testkit::Scratch;
 use serde_json::Value;
 
 /// Runs `etcdctl` with fixed endpoints.
-struct Tool {
+struct Etcdctl {
     endpoints: String,
 }
 
-impl Tool {
+impl Etcdctl {
     /// Prints a notice and returns `None` if `etcdctl` is not installed.
     fn for_nodes<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Option<Self> {
         if conclave_testkit::lacks("etcdctl") {
@@ -42,7 +42,7 @@ impl Tool {
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         while child.try_wait().unwrap().is_none() {
             if Instant::now() > until {
                 child.kill().unwrap();
@@ -99,7 +99,7 @@ fn number(value: &Value, path: &str) -> u64 {
 fn etcdctl_shows_members_and_healthy_endpoints() {
     let directory = Scratch::new("server");
     let nodes = start(&directory);
-    let Some(tool) = Tool::for_nodes(&nodes) else {
+    let Some(tool) = Etcdctl::for_nodes(&nodes) else {
         return;
     };
     eventually("all have told their names", || {
@@ -139,7 +139,7 @@ fn etcdctl_shows_members_and_healthy_endpoints() {
 fn etcdctl_moves_the_leader() {
     let directory = Scratch::new("server");
     let nodes = start(&directory);
-    let Some(tool) = Tool::for_nodes(&nodes) else {
+    let Some(tool) = Etcdctl::for_nodes(&nodes) else {
         return;
     };
     let status = tool.json("endpoint status");
@@ -158,7 +158,7 @@ fn etcdctl_moves_the_leader() {
 fn etcdctl_grants_renews_and_revokes_leases() {
     let directory = Scratch::new("server");
     let nodes = start(&directory);
-    let Some(tool) = Tool::for_nodes(&nodes) else {
+    let Some(tool) = Etcdctl::for_nodes(&nodes) else {
         return;
     };
     let granted = tool.run("lease grant", &["60"]);
@@ -196,7 +196,7 @@ fn etcdctl_grants_renews_and_revokes_leases() {
 fn etcdctl_runs_maintenance_commands() {
     let directory = Scratch::new("server");
     let node = Node::alone(&directory);
-    let Some(tool) = Tool::for_nodes([&node]) else {
+    let Some(tool) = Etcdctl::for_nodes([&node]) else {
         return;
     };
     tool.run("put", &["k", "v"]);

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::harness::{Client, Node, PATIENCE, acquire, alone, eventually, exchange, get, reason};
+use crate::harness::{Client, Node, TIMEOUT, acquire, alone, eventually, exchange, get, reason};
 use bytes::Bytes;
 use conclave_proto::v1::{self, LossReason, session_event::Event};
 use conclave_server::{
@@ -87,7 +87,7 @@ impl Watch {
     }
 
     async fn next(&mut self) -> Result<(i64, Event), Status> {
-        let event = timeout(PATIENCE, self.events.message())
+        let event = timeout(TIMEOUT, self.events.message())
             .await
             .expect("no event came")?;
         let event = event.expect("the stream goes on");
@@ -163,7 +163,7 @@ async fn waiters_get_the_lock_in_order_and_time_out_as_requested() {
     }
     assert!(!waiting.is_finished());
     release(&client, "l", one, first).await.unwrap();
-    let second = timeout(PATIENCE, waiting).await.unwrap().unwrap().unwrap();
+    let second = timeout(TIMEOUT, waiting).await.unwrap().unwrap().unwrap();
     assert!(second > first);
 }
 
@@ -751,7 +751,7 @@ async fn health_watches_report_each_change_once_and_unknown_services() {
             }
         }
     };
-    timeout(PATIENCE, changes).await.expect("the stream ends");
+    timeout(TIMEOUT, changes).await.expect("the stream ends");
     // Ignore statuses from before the server was ready.
     reported.retain({
         let mut has_served = false;
@@ -863,7 +863,7 @@ async fn a_restart_uses_the_newest_intact_checkpoint() {
         stored.sort();
         stored
     };
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while stored().len() < 2 {
         assert!(Instant::now() < deadline, "no checkpoints: {:?}", stored());
         let other = client.acquire(acquire("m", session, None)).await.unwrap();
@@ -901,7 +901,7 @@ async fn a_stopping_server_responds_to_waiters() {
         tokio::task::yield_now().await;
     }
     node.request_stop();
-    let refused = timeout(PATIENCE, waiting)
+    let refused = timeout(TIMEOUT, waiting)
         .await
         .unwrap()
         .unwrap()

@@ -7,13 +7,13 @@ use tokio::{sync::mpsc, task::spawn_blocking, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use crate::harness::{Node, PATIENCE};
+use crate::harness::{Node, TIMEOUT};
 use conclave_testkit::Scratch;
 
 async fn next(
     answers: &mut Streaming<GetTimestampsResponse>,
 ) -> Result<Option<GetTimestampsResponse>, Status> {
-    timeout(PATIENCE, answers.message()).await.unwrap()
+    timeout(TIMEOUT, answers.message()).await.unwrap()
 }
 
 #[tokio::test]

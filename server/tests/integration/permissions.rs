@@ -36,7 +36,7 @@ use tonic::{
 use tonic_prost::ProstCodec;
 
 use self::Outcome::{Denied, Login, Served};
-use crate::harness::{Client, Node, PATIENCE, alone, reason};
+use crate::harness::{Client, Node, TIMEOUT, alone, reason};
 use conclave_testkit::Scratch;
 
 /// The authorization outcome of a call.
@@ -411,12 +411,12 @@ impl Caller {
             ttl_ms: 600_000,
             ..Default::default()
         };
-        let opened = client.sessions().open(caller.sign(open)).await;
+        let opened = client.sessions().open(caller.with_token(open)).await;
         caller.session = opened.unwrap().into_inner().session_id;
         caller
     }
 
-    fn sign<T>(&self, request: T) -> Request<T> {
+    fn with_token<T>(&self, request: T) -> Request<T> {
         let mut request = Request::new(request);
         if let Some(token) = &self.token {
             request.metadata_mut().insert("token", token.clone());
@@ -444,7 +444,7 @@ impl Caller {
         // An authorized call may block, for example waiting for a job.
         let patience = match expected {
             Served => Duration::from_millis(300),
-            Login | Denied => PATIENCE,
+            Login | Denied => TIMEOUT,
         };
         match timeout(patience, answer).await {
             Ok(Err(status)) => outcome(&status),
@@ -462,8 +462,8 @@ impl Caller {
         };
         let frames = once(ClientFrame { calls: vec![call] }).chain(pending());
         let mut channel = ChannelClient::new(self.client.channel.clone());
-        let answers = channel.connect(self.sign(frames)).await.unwrap();
-        let frame = timeout(PATIENCE, answers.into_inner().message()).await;
+        let answers = channel.connect(self.with_token(frames)).await.unwrap();
+        let frame = timeout(TIMEOUT, answers.into_inner().message()).await;
         let frame = frame.unwrap().unwrap().unwrap();
         match frame.replies.into_iter().next().unwrap().outcome.unwrap() {
             reply::Outcome::Error(error) if error.message.ends_with("this server knows") => None,
@@ -491,9 +491,9 @@ impl Caller {
             // Keep the stream open, as a real client does.
             true => {
                 let requests = once(request).chain(pending());
-                grpc.streaming(self.sign(requests), path, codec).await
+                grpc.streaming(self.with_token(requests), path, codec).await
             }
-            false => grpc.streaming(self.sign(once(request)), path, codec).await,
+            false => grpc.streaming(self.with_token(once(request)), path, codec).await,
         };
         answers?.into_inner().message().await
     }

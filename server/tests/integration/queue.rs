@@ -13,7 +13,7 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, transport::Channel};
 
-use crate::harness::{Client, Node, PATIENCE, get, reason};
+use crate::harness::{Client, Node, TIMEOUT, get, reason};
 use conclave_testkit::Scratch;
 
 /// Longer than a test takes.
@@ -64,7 +64,7 @@ impl Worker {
     }
 
     async fn taken(&mut self, request: v1::TakeJobsRequest) -> Vec<v1::TakenJob> {
-        let taken = timeout(PATIENCE, self.queues.take(request));
+        let taken = timeout(TIMEOUT, self.queues.take(request));
         taken.await.unwrap().unwrap().into_inner().jobs
     }
 
@@ -101,7 +101,7 @@ fn job(queue: &str, body: &'static [u8]) -> v1::NewJob {
 }
 
 /// The job as its worker receives it.
-fn put_as(job: &v1::NewJob) -> v1::Job {
+fn as_delivered(job: &v1::NewJob) -> v1::Job {
     v1::Job {
         queue: job.queue.clone(),
         body: job.body.clone(),
@@ -133,7 +133,7 @@ async fn a_job_goes_to_a_waiting_worker_and_finishing_it_can_add_the_next_job() 
     let (taken, mut worker) = waiting.await.unwrap();
     assert_eq!(taken.len(), 1);
     assert_eq!((taken[0].number, taken[0].attempt), (put[0], 1));
-    assert_eq!(taken[0].job, Some(put_as(&job("fetch", b"page"))));
+    assert_eq!(taken[0].job, Some(as_delivered(&job("fetch", b"page"))));
     // A retry after a lost response gets the same response.
     assert_eq!(worker.taken(again.clone()).await, taken);
 
@@ -234,7 +234,7 @@ async fn a_job_taken_for_a_disconnected_client_does_not_count_as_an_attempt() {
     let client = node.connect().await;
     let take = v1::TakeJobsRequest {
         queue: "mail".to_owned(),
-        wait_ms: Some(PATIENCE.as_millis() as u64),
+        wait_ms: Some(TIMEOUT.as_millis() as u64),
         timeout_ms: LONG_MS,
         ..v1::TakeJobsRequest::default()
     };
@@ -253,7 +253,7 @@ async fn a_job_taken_for_a_disconnected_client_does_not_count_as_an_attempt() {
     }
     gone.abort();
     producer.put(vec![job("mail", b"hello")]).await.unwrap();
-    let taken = timeout(PATIENCE, client.queues().take(take)).await;
+    let taken = timeout(TIMEOUT, client.queues().take(take)).await;
     let taken = taken.unwrap().unwrap().into_inner().jobs;
     assert_eq!(taken[0].attempt, 1);
 }
@@ -350,7 +350,7 @@ impl Streaming {
     }
 
     /// Sends heartbeats for the given duration.
-    async fn stay(&self, time: Duration) {
+    async fn send_heartbeats(&self, time: Duration) {
         for _ in 0..time.as_millis() / 100 {
             let nothing = v1::WorkRequest { request: None };
             self.requests.send(nothing).await.unwrap();
@@ -359,7 +359,7 @@ impl Streaming {
     }
 
     async fn next(&mut self) -> Response {
-        let response = timeout(PATIENCE, self.responses.message()).await;
+        let response = timeout(TIMEOUT, self.responses.message()).await;
         response.unwrap().unwrap().unwrap().response.unwrap()
     }
 
@@ -400,7 +400,7 @@ async fn a_worker_stream_delivers_jobs_and_extends_their_claims() {
     let mut worker = Streaming::start(&client, start.clone()).await.unwrap();
     let first = worker.jobs().await;
     assert_eq!(first.len(), 2, "as many as it may have");
-    worker.stay(Duration::from_millis(2_000)).await;
+    worker.send_heartbeats(Duration::from_millis(2_000)).await;
     assert_eq!(list(&client).await[0].claimed, 2, "they are extended");
     let metrics = get(node.client(), "/metrics").1;
     let line = "conclave_queue_jobs{queue=\"mail\",status=\"claimed\"} 2\n";
@@ -418,7 +418,7 @@ async fn a_worker_stream_delivers_jobs_and_extends_their_claims() {
         ..v1::RescheduleJobsRequest::default()
     };
     client.queues().reschedule(take_away).await.unwrap();
-    worker.stay(Duration::from_millis(500)).await;
+    worker.send_heartbeats(Duration::from_millis(500)).await;
     let lost = worker.next().await;
     let expected = vec![claim(&first[1])];
     assert!(matches!(lost, Response::Lost(lost) if lost.claims == expected));
@@ -432,7 +432,7 @@ async fn a_worker_stream_delivers_jobs_and_extends_their_claims() {
     let mut worker = Streaming::start(&client, start.clone()).await.unwrap();
     let lost = worker.next().await;
     assert!(matches!(lost, Response::Lost(lost) if lost.claims == expected));
-    worker.stay(Duration::from_millis(1_500)).await;
+    worker.send_heartbeats(Duration::from_millis(1_500)).await;
     let finished = worker.ack(&third[0], Vec::new()).await;
     assert!(matches!(finished, Response::Finished(finished) if finished.stale.is_empty()));
 
@@ -460,13 +460,13 @@ async fn jobs_of_a_broken_worker_stream_go_to_other_workers() {
     assert_eq!(gone.jobs().await[0].attempt, 1);
     drop(gone);
     let mut silent = Streaming::start(&client, start.clone()).await.unwrap();
-    silent.stay(Duration::from_millis(1_500)).await;
+    silent.send_heartbeats(Duration::from_millis(1_500)).await;
     assert_eq!(silent.jobs().await[0].attempt, 2);
-    let ended = timeout(PATIENCE, silent.responses.message()).await.unwrap();
+    let ended = timeout(TIMEOUT, silent.responses.message()).await.unwrap();
     assert_eq!(ended.unwrap_err().code(), Code::DeadlineExceeded);
     let mut other = Streaming::start(&client, start).await.unwrap();
     // A job whose claim was lost twice has a backoff.
-    other.stay(Duration::from_millis(3_500)).await;
+    other.send_heartbeats(Duration::from_millis(3_500)).await;
     assert_eq!(other.jobs().await[0].attempt, 3);
 }
 
@@ -488,7 +488,7 @@ async fn a_cancelled_take_stops_waiting() {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(PATIENCE, queues_are(1)).await.unwrap();
+    timeout(TIMEOUT, queues_are(1)).await.unwrap();
     gone.abort();
     timeout(Duration::from_secs(30), queues_are(0))
         .await

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::harness::{Node, PATIENCE, acquire, eventually, get, reason, three};
+use crate::harness::{Node, TIMEOUT, acquire, eventually, get, reason, three};
 use conclave_core::replica::Fatal;
 use conclave_proto::{
     internal::{PeerFrame, PeerGreeting},
@@ -59,7 +59,7 @@ async fn any_member_grants_locks_to_clients_of_any_other_member() {
             ..Default::default()
         };
         client.locks().release(request).await.unwrap();
-        last = timeout(PATIENCE, waiting).await.unwrap().unwrap().unwrap();
+        last = timeout(TIMEOUT, waiting).await.unwrap().unwrap().unwrap();
         let request = v1::CloseSessionRequest {
             session_id: waiter,
             attachment: 0,
@@ -123,7 +123,7 @@ async fn a_member_without_a_majority_rejects_requests_instead_of_hanging() {
         node.stop().unwrap();
     }
     let opened = timeout(
-        PATIENCE,
+        TIMEOUT,
         client.sessions().open(v1::OpenSessionRequest::default()),
     )
     .await;
@@ -167,12 +167,12 @@ async fn a_member_without_a_leader_ends_election_observer_streams() {
         .await
         .unwrap()
         .into_inner();
-    let first = timeout(PATIENCE, observed.message()).await.unwrap();
+    let first = timeout(TIMEOUT, observed.message()).await.unwrap();
     assert!(first.unwrap().unwrap().leader.is_none());
     for node in nodes {
         node.stop().unwrap();
     }
-    let ended = timeout(PATIENCE, observed.message()).await;
+    let ended = timeout(TIMEOUT, observed.message()).await;
     let ended = ended.expect("it would be silent for ever").unwrap_err();
     assert_eq!(reason(&ended), "NOT_LEADER");
 }

@@ -17,7 +17,7 @@ use crate::{
     child::stat::Stat,
     common::{
         output,
-        process::{asks_to_end, exit_code, pid},
+        process::{is_termination, exit_code, pid},
     },
 };
 
@@ -25,15 +25,15 @@ use crate::{
 /// group.
 pub(crate) const VARIABLE: &str = "CONCLAVE_WATCHDOG";
 /// Initial poll interval; doubles after each poll.
-const PAUSE_MIN: Duration = Duration::from_millis(1);
-const PAUSE_MAX: Duration = Duration::from_millis(250);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(1);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 /// Consecutive empty scans after which the group counts as empty, even if processes keep starting.
-const EMPTY_LOOKS: u32 = 20;
+const EMPTY_SCANS_MAX: u32 = 20;
 /// Number of polls before escalating from SIGTSTP to SIGSTOP.
-const STOP_LOOKS: u32 = 50;
-const STOP_PAUSE: Duration = Duration::from_millis(10);
+const STOP_POLLS: u32 = 50;
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long descendants may outlive the command before they are reported.
-const MOMENT: Duration = Duration::from_secs(1);
+const REPORT_AFTER: Duration = Duration::from_secs(1);
 /// Maximum number of processes listed in that report.
 const SHOWN: usize = 5;
 
@@ -75,15 +75,15 @@ impl Group {
         // A stopped process (one that tried to read from a terminal, say) needs SIGCONT to exit.
         for signal in [signal]
             .into_iter()
-            .chain(asks_to_end(signal).then_some(Signal::CONT))
+            .chain(is_termination(signal).then_some(Signal::CONT))
         {
             signal_each(&moved, signal);
-            self.send_near(signal);
+            self.signal_process_group(signal);
         }
     }
 
     /// Sends a signal to the process group only, not to processes that have left it.
-    fn send_near(self, signal: Signal) {
+    fn signal_process_group(self, signal: Signal) {
         if let Err(error) = kill_process_group(self.leader, signal) {
             tracing::debug!(%error, "the process group has ended");
         }
@@ -93,15 +93,15 @@ impl Group {
     /// can suspend its own command.
     pub(crate) fn stop(self) {
         self.signal(Signal::TSTP);
-        for look in 0..2 * STOP_LOOKS {
+        for look in 0..2 * STOP_POLLS {
             let running = self.running(|stat| !stat.is_stopped());
             if running.is_empty() {
                 return;
             }
-            if look >= STOP_LOOKS {
+            if look >= STOP_POLLS {
                 signal_each(&running, Signal::STOP);
             }
-            thread::sleep(STOP_PAUSE);
+            thread::sleep(STOP_POLL_INTERVAL);
         }
     }
 
@@ -123,43 +123,43 @@ impl Group {
 
     /// Kills the leader once all other processes have exited.
     pub(crate) fn end(self) {
-        self.send_near(Signal::KILL);
+        self.signal_process_group(Signal::KILL);
     }
 
     /// Returns the command's exit code once all its descendants have exited too. Any that outlive
     /// the command are reported, followed by the `waiting` text.
     pub(crate) async fn finished(self, command: &mut Child, waiting: &str) -> io::Result<u8> {
         let code = exit_code(ended(command).await?);
-        self.outlasted(waiting).await;
+        self.wait_for_descendants(waiting).await;
         Ok(code)
     }
 
     /// Waits for the remaining descendants of a command that has exited.
-    pub(crate) async fn outlasted(self, waiting: &str) {
-        let mut emptied = pin!(self.emptied());
-        if timeout(MOMENT, &mut emptied).await.is_err() {
+    pub(crate) async fn wait_for_descendants(self, waiting: &str) {
+        let mut wait_until_empty = pin!(self.wait_until_empty());
+        if timeout(REPORT_AFTER, &mut wait_until_empty).await.is_err() {
             if let Some(left) = self.described() {
                 output::complain(&format!(
                     "the command has exited, but its child processes are still running: {left}; \
                      {waiting}"
                 ));
             }
-            emptied.await;
+            wait_until_empty.await;
         }
     }
 
     /// Waits until only the leader is running.
-    async fn emptied(self) {
-        let mut pause = PAUSE_MIN;
+    async fn wait_until_empty(self) {
+        let mut pause = POLL_INTERVAL_MIN;
         let mut empty_looks = 0;
-        while empty_looks < EMPTY_LOOKS {
+        while empty_looks < EMPTY_SCANS_MAX {
             let newest = newest_process();
             // No need to rescan while this process is running.
             if let Some(process) = self.members().first() {
                 empty_looks = 0;
                 while self.member(*process).is_some() {
                     sleep(pause).await;
-                    pause = PAUSE_MAX.min(pause * 2);
+                    pause = POLL_INTERVAL_MAX.min(pause * 2);
                 }
             } else if newest_process() == newest {
                 return;
@@ -167,7 +167,7 @@ impl Group {
                 // A process started during the scan. It may be a member that was missed because its
                 // parent exited before being checked, as when a daemon forks.
                 empty_looks += 1;
-                sleep(PAUSE_MIN).await;
+                sleep(POLL_INTERVAL_MIN).await;
             }
         }
     }
@@ -246,7 +246,7 @@ pub(crate) async fn ended(command: &mut Child) -> io::Result<ExitStatus> {
     let id = pid(command);
     let is_stopped = || id.and_then(Stat::of).is_some_and(|stat| stat.is_stopped());
     while !is_stopped() {
-        if let Ok(status) = timeout(MOMENT, command.wait()).await {
+        if let Ok(status) = timeout(REPORT_AFTER, command.wait()).await {
             return status;
         }
     }

@@ -18,11 +18,11 @@ use crate::{
     child::{group::Group, suspension::suspend, watchdog::Watchdog},
     common::{
         connect::{connect, open},
-        failure::{Failure, LOST, UNREACHED},
+        failure::{Failure, LOST, UNREACHABLE},
         global::Global,
         output::{self, Format},
         process::{Signals, command, not_started, signal_code},
-        session::{GUARD_NAME, GUARD_TOKEN, HASTY_GOODBYE},
+        session::{GUARD_NAME, GUARD_TOKEN, CLEANUP_TIMEOUT},
     },
 };
 
@@ -31,9 +31,9 @@ const GRACE_MAX: Duration = Duration::from_secs(5);
 /// Maximum time between SIGKILL and the deadline.
 const MARGIN_MAX: Duration = Duration::from_millis(250);
 /// Deadline poll interval. Timers stop during system suspend, but the deadline does not.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout for releasing the lock and closing the session; after it, they expire with the TTL.
-const GOODBYE: Duration = Duration::from_secs(3);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
 const LOCK: [&str; 3] = [
     "CONCLAVE_LOCK_NAME",
@@ -84,7 +84,7 @@ impl Held {
         }
     }
 
-    async fn give_up(self) -> Result<(), Error> {
+    async fn release_held(self) -> Result<(), Error> {
         match self {
             Self::Lock(guard) => guard.release().await,
             Self::Leadership(leadership) => leadership.resign().await,
@@ -179,9 +179,9 @@ where
     };
     let outcome = outcome.await;
     let patience = if outcome == Ok(0) {
-        GOODBYE
+        RELEASE_TIMEOUT
     } else {
-        HASTY_GOODBYE
+        CLEANUP_TIMEOUT
     };
     if let Ok(Err(error)) = timeout(patience, opened.close()).await {
         tracing::debug!(%error, "failed to close the session; it will expire");
@@ -190,19 +190,19 @@ where
 }
 
 /// Timeout for diagnosing a failed acquisition.
-const EXPLAIN_WITHIN: Duration = Duration::from_secs(1);
+const DIAGNOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reports if the lock is blocked by a key without a session, which may never go away.
 async fn explain(client: &Client, name: &str, error: &Error) {
     if !matches!(error, Error::LockHeld | Error::WaitTimedOut) {
         return;
     }
-    let asked = timeout(EXPLAIN_WITHIN, client.lock_info(name)).await;
+    let asked = timeout(DIAGNOSE_TIMEOUT, client.lock_info(name)).await;
     if let Ok(Ok(Some(lock))) = asked
         && let Some(first) = lock.holder
         && first.session_id == 0
     {
-        output::complain(&in_the_way(name, &first.key));
+        output::complain(&blocking_key_message(name, &first.key));
     }
 }
 
@@ -234,12 +234,12 @@ async fn hold(
     held.announce(global.output)?;
     tokio::select! {
         reason = held.lost() => Err(lost(&held, &reason)),
-        _ = signals.end() => give_up(held, 0).await,
+        _ = signals.end() => release_held(held, 0).await,
     }
 }
 
 /// Maps `LockHeld` to a timeout unless `--try` was given, since `--wait 0` also fails with it.
-pub(crate) fn in_time(try_now: bool, error: Error) -> Error {
+pub(crate) fn try_or_timeout_error(try_now: bool, error: Error) -> Error {
     match error {
         Error::LockHeld if !try_now => Error::WaitTimedOut,
         error => error,
@@ -250,7 +250,7 @@ fn not_acquired(name: &str, error: Error) -> Failure {
     let failure = Failure::from(error.clone());
     match error {
         Error::SessionLost(LossReason::SessionExpired) => Failure::new(
-            UNREACHED,
+            UNREACHABLE,
             format!("no contact with the cluster while waiting for `{name}`"),
         ),
         _ => Failure::new(failure.code, format!("`{name}`: {error}")),
@@ -266,7 +266,7 @@ async fn supervise(held: Held, args: &[OsString], signals: &mut Signals) -> Resu
         Ok(child) => child,
         Err(failure) => {
             watchdog.end().await;
-            give_up(held, failure.code).await?;
+            release_held(held, failure.code).await?;
             return Err(failure);
         }
     };
@@ -278,7 +278,7 @@ async fn supervise(held: Held, args: &[OsString], signals: &mut Signals) -> Resu
         tokio::select! {
             code = &mut finished => {
                 watchdog.end().await;
-                return give_up(held, code?).await;
+                return release_held(held, code?).await;
             }
             signal = signals.next() => match signal {
                 Signal::TSTP => suspend(group, || held.remaining() > margin),
@@ -309,12 +309,12 @@ async fn supervise(held: Held, args: &[OsString], signals: &mut Signals) -> Resu
     if !ends_within(&mut finished, patience).await {
         group.kill();
         // A process may have forked during the kill, so repeat until all have exited.
-        while timeout(LOOK, &mut finished).await.is_err() {
+        while timeout(POLL_INTERVAL, &mut finished).await.is_err() {
             group.kill();
         }
     }
     watchdog.end().await;
-    if danger.is_none() && timeout(HASTY_GOODBYE, held.give_up()).await.is_err() {
+    if danger.is_none() && timeout(CLEANUP_TIMEOUT, held.release_held()).await.is_err() {
         tracing::debug!("release timed out; the session will expire");
     }
     Ok(failure.code)
@@ -340,7 +340,7 @@ async fn danger(held: &Held, lead: Duration) -> Option<LossReason> {
         tokio::select! {
             biased;
             reason = held.lost() => return Some(reason),
-            () = sleep(pause.min(LOOK)) => {}
+            () = sleep(pause.min(POLL_INTERVAL)) => {}
         }
     }
 }
@@ -352,19 +352,19 @@ async fn ends_within(
 ) -> bool {
     loop {
         let left = patience();
-        if timeout(left.min(LOOK), &mut end).await.is_ok() {
+        if timeout(left.min(POLL_INTERVAL), &mut end).await.is_ok() {
             return true;
         }
-        if left <= LOOK {
+        if left <= POLL_INTERVAL {
             return false;
         }
     }
 }
 
 /// Releases the lock after the command has exited with `code`.
-async fn give_up(held: Held, code: u8) -> Result<u8, Failure> {
+async fn release_held(held: Held, code: u8) -> Result<u8, Failure> {
     let described = held.described();
-    match timeout(GOODBYE, held.give_up()).await {
+    match timeout(RELEASE_TIMEOUT, held.release_held()).await {
         Ok(Ok(())) => Ok(code),
         Ok(Err(error)) => Err(Failure::new(
             LOST,
@@ -393,7 +393,7 @@ fn margin(ttl: Duration) -> Duration {
 }
 
 /// The message for an unrelated key that blocks the lock. It may hold data, so it is not deleted.
-pub(crate) fn in_the_way(name: &str, key: &[u8]) -> String {
+pub(crate) fn blocking_key_message(name: &str, key: &[u8]) -> String {
     let key = String::from_utf8_lossy(key);
     format!(
         "`{name}` is not held, but is blocked by the non-lock key `{key}`; if the key is not \
@@ -407,7 +407,7 @@ mod tests {
 
     #[test]
     fn try_and_zero_wait_have_different_exit_codes() {
-        let code = |try_now| Failure::from(in_time(try_now, Error::LockHeld)).code;
+        let code = |try_now| Failure::from(try_or_timeout_error(try_now, Error::LockHeld)).code;
         assert_eq!((code(true), code(false)), (73, 124));
     }
 

@@ -6,9 +6,9 @@ use rustix::process::{Pid, Signal, getpid, kill_process};
 
 use crate::child::{group::Group, stat::Stat};
 
-/// Suspends the command and this process. On resume, continues the command if `may_go_on` returns
+/// Suspends the command and this process. On resume, continues the command if `may_resume` returns
 /// true, and kills it otherwise.
-pub(crate) fn suspend(command: Group, may_go_on: impl FnOnce() -> bool) {
+pub(crate) fn suspend(command: Group, may_resume: impl FnOnce() -> bool) {
     if !is_job() {
         return;
     }
@@ -16,7 +16,7 @@ pub(crate) fn suspend(command: Group, may_go_on: impl FnOnce() -> bool) {
     if let Err(error) = kill_process(getpid(), Signal::STOP) {
         tracing::debug!(%error, "failed to suspend this process");
     }
-    match may_go_on() {
+    match may_resume() {
         true => command.signal(Signal::CONT),
         false => command.kill(),
     }

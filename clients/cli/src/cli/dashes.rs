@@ -59,7 +59,7 @@ fn marked(word: &OsStr) -> OsString {
 /// if a command follows `--`, or if the subcommand takes no more arguments.
 fn with_tip(mut error: Error, args: &[OsString]) -> Error {
     let is_refused = |word: &OsString| {
-        let start = refused(&error).map(str::as_bytes);
+        let start = rejected_argument(&error).map(str::as_bytes);
         start.is_some_and(|start| word.as_bytes().starts_with(start))
     };
     let Some(at) = args.iter().position(is_refused) else {
@@ -98,7 +98,7 @@ fn tip(command: &Command, args: &[OsString], at: usize) -> Option<String> {
         }
     }
     let error = attempt(at, &marked(&args[at]));
-    if error.is_some_and(|error| refused(&error).is_some_and(|word| word.starts_with(MARK))) {
+    if error.is_some_and(|error| rejected_argument(&error).is_some_and(|word| word.starts_with(MARK))) {
         return None;
     }
     let rest = match command.get_positionals().any(Arg::is_last_set) {
@@ -111,7 +111,7 @@ fn tip(command: &Command, args: &[OsString], at: usize) -> Option<String> {
 }
 
 /// The argument that clap rejected.
-fn refused(error: &Error) -> Option<&str> {
+fn rejected_argument(error: &Error) -> Option<&str> {
     match error.get(ContextKind::InvalidArg) {
         Some(ContextValue::String(word)) => Some(word),
         _ => None,

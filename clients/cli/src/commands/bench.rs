@@ -24,11 +24,11 @@ use crate::common::{
 };
 
 /// Maximum concurrent calls during setup.
-const PREPARING: usize = 1_024;
+const SETUP_CONCURRENCY: usize = 1_024;
 /// The default number of connections.
 const CONNECTIONS: u32 = 4;
 /// Backoff after an error, to avoid hammering a cluster that is down.
-const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(10);
+const ERROR_BACKOFF: Duration = Duration::from_millis(10);
 
 /// Runs the benchmark and prints the results.
 pub(crate) async fn run(args: BenchArgs, global: Global) -> Result<u8, Failure> {
@@ -65,7 +65,7 @@ async fn open(
 ) -> Result<Vec<Session>, Failure> {
     let clients: Vec<&Client> = clients.iter().cycle().take(count).collect();
     let mut sessions = Vec::with_capacity(count);
-    for some in clients.chunks(PREPARING) {
+    for some in clients.chunks(SETUP_CONCURRENCY) {
         let opening = some.iter().map(|client| {
             let client = Client::clone(client);
             let options = options.clone();
@@ -82,7 +82,7 @@ async fn open(
 async fn close(sessions: Vec<Session>) -> Result<(), Failure> {
     let mut sessions = sessions.into_iter().peekable();
     while sessions.peek().is_some() {
-        let closing = sessions.by_ref().take(PREPARING).map(|session| {
+        let closing = sessions.by_ref().take(SETUP_CONCURRENCY).map(|session| {
             spawn_local(async move {
                 if let Err(error) = session.close().await {
                     tracing::debug!(%error, "failed to close the session; it will expire");

@@ -31,7 +31,7 @@ Examples:
   conclave certs certs --client alice        only a certificate for another client";
 
 /// CAs are valid for longer, since a new one must be distributed to every client and server.
-const AUTHORITY_DAYS: u32 = 3_650;
+const CA_DAYS: u32 = 3_650;
 
 #[derive(Debug, Args)]
 pub(crate) struct CertsArgs {
@@ -105,15 +105,15 @@ pub(crate) fn make(
         peer_authority: peer_ca.cert.clone(),
         member: pair(&dir, "peer/member"),
     };
-    let open = |ca, name| Authority::open_or_create(ca, name, AUTHORITY_DAYS.max(days));
+    let open = |ca, name| Authority::open_or_create(ca, name, CA_DAYS.max(days));
     let issue = |ca: &Authority, name: &str, hosts: &[String], pair: &Pair| {
         ca.issue(&Subject { name, hosts, days }, pair)
-            .map_err(refused)
+            .map_err(usage_error)
     };
-    let ca = open(&ca, "conclave").map_err(refused)?;
+    let ca = open(&ca, "conclave").map_err(usage_error)?;
     if !hosts.is_empty() {
         fs::create_dir_all(dir.join("peer"))?;
-        let peer_ca = open(&peer_ca, "conclave peers").map_err(refused)?;
+        let peer_ca = open(&peer_ca, "conclave peers").map_err(usage_error)?;
         let hosts = all_hosts(hosts, &files.server);
         issue(&ca, SERVER_NAME, &hosts, &files.server)?;
         issue(&peer_ca, "member", &hosts, &files.member)?;
@@ -160,7 +160,7 @@ fn all_hosts(given: &[String], existing: &Pair) -> Vec<String> {
     all
 }
 
-fn refused(error: conclave_tls::Error) -> Failure {
+fn usage_error(error: conclave_tls::Error) -> Failure {
     Failure::new(USAGE, error.to_string())
 }
 

@@ -11,7 +11,7 @@ use conclave_server::{
 use serde_json::{Value, json};
 
 use crate::common::{
-    failure::{DAMAGED, Failure, GENERAL},
+    failure::{CORRUPT, Failure, GENERAL},
     global::Global,
     output::{self, Format, hex},
 };
@@ -45,23 +45,23 @@ pub(crate) struct CheckDataArgs {
 
 pub(crate) fn run(args: &CheckDataArgs, global: &Global) -> Result<u8, Failure> {
     let inspection =
-        inspect(&args.data_dir).map_err(|error| Failure::new(GENERAL, in_full(&error)))?;
+        inspect(&args.data_dir).map_err(|error| Failure::new(GENERAL, error_chain(&error)))?;
     match global.output {
         Format::Json => output::json(&as_json(&inspection))?,
         Format::Table => output::table(&["WHAT", "STATE", "DETAILS"], &rows(&inspection))?,
     }
     match &inspection.start {
         Err(refusal) => {
-            let message = format!("a server would fail to start: {}", in_full(refusal));
+            let message = format!("a server would fail to start: {}", error_chain(refusal));
             Err(Failure::new(GENERAL, message))
         }
         Ok(_) if inspection.is_whole() => Ok(0),
-        Ok(_) => Ok(DAMAGED),
+        Ok(_) => Ok(CORRUPT),
     }
 }
 
 /// Formats an error with its causes.
-fn in_full(error: &StorageError) -> String {
+fn error_chain(error: &StorageError) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
@@ -181,7 +181,7 @@ fn as_json(inspection: &Inspection) -> Value {
             "entries": start.entries,
             "needs_leader": start.needs_leader,
         }),
-        Err(refusal) => json!({ "ok": false, "error": in_full(refusal) }),
+        Err(refusal) => json!({ "ok": false, "error": error_chain(refusal) }),
     };
     json!({
         "whole": inspection.is_whole(),

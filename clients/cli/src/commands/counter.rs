@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout};
 use crate::common::{
     connect::connect,
     duration,
-    failure::{Failure, HELD, TIMED_OUT, UNREACHED, USAGE},
+    failure::{Failure, HELD, TIMED_OUT, UNREACHABLE, USAGE},
     flags,
     global::Global,
     output::{self, Format, session_hex, session_value},
@@ -19,7 +19,7 @@ use crate::common::{
 };
 
 /// Extra time past a wait's timeout before the server is considered unresponsive.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
+const RESPONSE_GRACE: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Args)]
 pub(crate) struct CounterArgs {
@@ -250,7 +250,7 @@ async fn wait(args: WaitArgs, global: &Global) -> Result<u8, Failure> {
                 return counter.wait(args.at_least).await;
             };
             let waiting = counter.wait_for(args.at_least, left);
-            let waited = timeout(left.saturating_add(ANSWERS_WITHIN), waiting).await;
+            let waited = timeout(left.saturating_add(RESPONSE_GRACE), waiting).await;
             waited.unwrap_or(Err(Error::WaitTimedOut))
         };
         let is_over = left == Some(Duration::ZERO) && has_begun;
@@ -260,7 +260,7 @@ async fn wait(args: WaitArgs, global: &Global) -> Result<u8, Failure> {
             Ok(Ended::Done(Err(Error::SessionLost(LossReason::SessionExpired)))) if !is_over => {
                 has_begun = true;
             }
-            Err(failure) if failure.code == UNREACHED && has_begun && !is_over => {}
+            Err(failure) if failure.code == UNREACHABLE && has_begun && !is_over => {}
             Ok(Ended::Done(Err(Error::WaitTimedOut))) => {
                 let (name, at_least) = (output::plain(name), args.at_least);
                 let late = format!("timed out waiting for `{name}` to reach {at_least}");

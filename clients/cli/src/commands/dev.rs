@@ -71,9 +71,9 @@ const PORT_STEP: u32 = 10_000;
 /// Server startup timeout.
 const READY: Duration = Duration::from_secs(30);
 /// Readiness poll interval.
-const READY_PAUSE: Duration = Duration::from_millis(20);
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Poll interval for detecting servers that have exited.
-const LOOK: Duration = Duration::from_millis(100);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time allowed for a server to stop before it is killed.
 const STOP: Duration = Duration::from_secs(5);
 const HOST: &str = "127.0.0.1";
@@ -87,7 +87,7 @@ const NOT_SHARED: [&str; 2] = ["--listen-client-http-urls=", "--listen-metrics-u
 
 /// The addresses, name and directory of one server.
 #[derive(Clone, Debug)]
-struct Plan {
+struct ServerSpec {
     name: String,
     client: String,
     peer: String,
@@ -97,7 +97,7 @@ struct Plan {
 
 #[derive(Debug)]
 struct Server {
-    plan: Plan,
+    plan: ServerSpec,
     child: Child,
     /// The server stops when this is dropped. Taken out of `child`, since waiting would close it.
     _lifeline: Option<ChildStdin>,
@@ -165,7 +165,7 @@ pub(crate) async fn run(args: DevArgs) -> Result<u8, Failure> {
     let ports = ports(args.port, args.nodes)?;
     check_free(&ports)?;
     let directory = Directory::new(args.data_dir.as_deref())?;
-    let plans: Vec<Plan> = (1..)
+    let plans: Vec<ServerSpec> = (1..)
         .zip(ports)
         .map(|(n, port)| directory.plan(n, port))
         .collect();
@@ -259,9 +259,9 @@ impl Directory {
         Ok(Directory { path, is_temporary })
     }
 
-    fn plan(&self, number: usize, port: u16) -> Plan {
+    fn plan(&self, number: usize, port: u16) -> ServerSpec {
         let name = format!("node{number}");
-        Plan {
+        ServerSpec {
             client: format!("{HOST}:{port}"),
             peer: format!("{HOST}:{}", port + 1),
             data_dir: self.path.join(&name),
@@ -281,7 +281,7 @@ impl Drop for Directory {
     }
 }
 
-fn start_all(plans: &[Plan], tls: Option<&Tls>, servers: &mut Vec<Server>) -> Result<(), Failure> {
+fn start_all(plans: &[ServerSpec], tls: Option<&Tls>, servers: &mut Vec<Server>) -> Result<(), Failure> {
     let members: Vec<String> = plans
         .iter()
         .map(|plan| format!("{}={}", plan.name, url(&plan.peer, tls)))
@@ -298,7 +298,7 @@ fn url(address: &str, tls: Option<&Tls>) -> String {
     format!("{scheme}://{address}")
 }
 
-fn start(plan: &Plan, members: &str, tls: Option<&Tls>) -> Result<Server, Failure> {
+fn start(plan: &ServerSpec, members: &str, tls: Option<&Tls>) -> Result<Server, Failure> {
     let more: &[&str] = match members.contains(',') {
         true => &NOT_SHARED,
         false => &[],
@@ -350,7 +350,7 @@ async fn ready(servers: &mut [Server], tls: Option<&Tls>) -> Result<(), Failure>
             Some(Ok(ready)) = asked.join_next() => {
                 waiting.remove(&ready);
             }
-            () = sleep(LOOK) => none_has_ended(servers)?,
+            () = sleep(EXIT_POLL_INTERVAL) => none_has_ended(servers)?,
             () = sleep_until(deadline) => {
                 return Err(not_ready(&servers[*first].plan, "did not become ready in time"));
             }
@@ -377,10 +377,10 @@ fn none_has_ended(servers: &mut [Server]) -> Result<(), Failure> {
 
 async fn until_ready(address: &str, tls: Option<&Connector>) {
     while !matches!(
-        timeout(READY_PAUSE * 50, is_ready(address, tls)).await,
+        timeout(READY_POLL_INTERVAL * 50, is_ready(address, tls)).await,
         Ok(Ok(true))
     ) {
-        sleep(READY_PAUSE).await;
+        sleep(READY_POLL_INTERVAL).await;
     }
 }
 
@@ -397,7 +397,7 @@ async fn is_ready(address: &str, tls: Option<&Connector>) -> io::Result<bool> {
     Ok(answer.starts_with(b"HTTP/1.1 200"))
 }
 
-fn not_ready(plan: &Plan, what: &str) -> Failure {
+fn not_ready(plan: &ServerSpec, what: &str) -> Failure {
     let log = fs::read(&plan.log).unwrap_or_default();
     let log = String::from_utf8_lossy(&log);
     let lines: Vec<&str> = log.lines().collect();
@@ -439,7 +439,7 @@ async fn watch(servers: &mut [Server]) {
                 output::complain(&format!("server {} exited: {status}", server.plan.name));
             }
         }
-        sleep(LOOK).await;
+        sleep(EXIT_POLL_INTERVAL).await;
     }
 }
 

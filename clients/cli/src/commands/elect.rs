@@ -91,7 +91,7 @@ pub(crate) async fn run(args: ElectArgs, global: Global) -> Result<u8, Failure> 
         };
         async move {
             let granted = campaign.await.map(Held::Leadership);
-            granted.map_err(|error| hold::in_time(args.try_now, error))
+            granted.map_err(|error| hold::try_or_timeout_error(args.try_now, error))
         }
     })
     .await

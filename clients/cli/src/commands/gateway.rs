@@ -21,7 +21,7 @@ use tokio::{
 use crate::common::{
     discovery::{SrvArgs, Target, address_of, resolve},
     duration,
-    failure::{Failure, GENERAL, UNREACHED, USAGE},
+    failure::{Failure, GENERAL, UNREACHABLE, USAGE},
     flags,
     global::Global,
     output::{self, plain},
@@ -35,9 +35,9 @@ _etcd-client-ssl._tcp records at startup, honoring priority and weight.
 Example:
   conclave gateway --listen-addr 127.0.0.1:23790 --endpoints 10.0.0.1:2379,10.0.0.2:2379";
 
-const CONNECT_WITHIN: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Backoff after a failed accept.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 const BACKLOG: u32 = 1_024;
 
 #[derive(Clone, Debug, Args)]
@@ -126,7 +126,7 @@ async fn discover(args: &GatewayArgs, domain: &str) -> Result<Vec<Target>, Failu
         }
     }
     match verified.is_empty() {
-        true => Err(Failure::new(UNREACHED, "none of the discovered servers could be verified")),
+        true => Err(Failure::new(UNREACHABLE, "none of the discovered servers could be verified")),
         false => Ok(verified),
     }
 }
@@ -139,7 +139,7 @@ async fn verify(connector: &Connector, target: &Target, name: &str) -> io::Resul
         let stream = TcpStream::connect(&target.address).await?;
         connector.connect(name, stream, "h2").await.map(drop)
     };
-    timeout(CONNECT_WITHIN, handshake).await?
+    timeout(CONNECT_TIMEOUT, handshake).await?
 }
 
 fn given(endpoints: &[String]) -> Result<Vec<Target>, Failure> {
@@ -196,7 +196,7 @@ async fn accept(listener: TcpListener, servers: Arc<Servers>) {
     // Each connection needs two file descriptors.
     while let Ok(taken) = Arc::clone(&files).acquire_many_owned(2).await {
         let Ok((client, _)) = listener.accept().await else {
-            sleep(ACCEPT_PAUSE).await;
+            sleep(ACCEPT_BACKOFF).await;
             continue;
         };
         let servers = Arc::clone(&servers);
@@ -239,7 +239,7 @@ impl Servers {
         let mut tried = Vec::new();
         while let Some((index, address)) = self.choose(&tried) {
             tried.push(index);
-            let connected = timeout(CONNECT_WITHIN, TcpStream::connect(&address)).await;
+            let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(&address)).await;
             match connected.map_err(io::Error::from).flatten() {
                 Ok(mut server) => {
                     self.all()[index].failed = None;

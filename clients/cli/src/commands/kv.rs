@@ -53,7 +53,7 @@ async fn put(client: &Client, args: PutArgs, format: Format) -> Result<u8, Failu
         _ => stdin()?,
     };
     let kv = guarded(client.kv(), args.guard)?;
-    let written = kv.put(put_of(args, value)).await.map_err(unguarded)?;
+    let written = kv.put(put_of(args, value)).await.map_err(write_failure)?;
     match format {
         Format::Json => output::json(&written_json(&written))?,
         Format::Table => {
@@ -74,7 +74,7 @@ fn guarded(kv: Kv, guard: Guard) -> Result<Kv, Failure> {
 }
 
 /// Converts a write error into a failure. A lost lock or leadership has its own exit code.
-fn unguarded(error: Error) -> Failure {
+fn write_failure(error: Error) -> Failure {
     match error {
         Error::NotHolder { .. } => Failure::new(HELD, format!("nothing was written: {error}")),
         error => error.into(),
@@ -112,7 +112,7 @@ async fn next(args: NextArgs, global: &Global) -> Result<u8, Failure> {
             return Ok(0);
         }
         Ended::Done(Err(error @ Error::SessionLost(_))) => Failure::from(error),
-        Ended::Done(Err(error)) => return Err(unguarded(error)),
+        Ended::Done(Err(error)) => return Err(write_failure(error)),
         Ended::Stopped(code) => Failure::new(code, "stopped"),
     };
     let in_doubt = format!("{failure}; the key may have been written");
@@ -146,7 +146,7 @@ async fn get(client: &Client, args: GetArgs, format: Format) -> Result<u8, Failu
 
 async fn del(client: &Client, args: DelArgs, format: Format) -> Result<u8, Failure> {
     let kv = guarded(client.kv(), args.guard)?;
-    let deleted = kv.delete(delete_of(&args)).await.map_err(unguarded)?;
+    let deleted = kv.delete(delete_of(&args)).await.map_err(write_failure)?;
     match format {
         Format::Json => output::json(&deleted_json(&deleted))?,
         Format::Table => {
@@ -166,7 +166,7 @@ async fn txn(client: &Client, args: TxnArgs, format: Format) -> Result<u8, Failu
         false => txn::of_text(&stdin()?)?,
     };
     let kv = guarded(client.kv(), args.guard)?;
-    let done = kv.txn(txn).await.map_err(unguarded)?;
+    let done = kv.txn(txn).await.map_err(write_failure)?;
     match format {
         Format::Json => output::json(&txn_json(&done))?,
         Format::Table => {

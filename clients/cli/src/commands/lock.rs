@@ -78,7 +78,7 @@ pub(crate) async fn run(args: LockArgs, global: Global) -> Result<u8, Failure> {
         };
         async move {
             let granted = request.await.map(Held::Lock);
-            granted.map_err(|error| hold::in_time(args.try_now, error))
+            granted.map_err(|error| hold::try_or_timeout_error(args.try_now, error))
         }
     })
     .await

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use crate::common::{
     connect::connect,
-    failure::{Failure, GENERAL, UNREACHED, USAGE, chain},
+    failure::{Failure, GENERAL, UNREACHABLE, USAGE, chain},
     flags::entries,
     global::Global,
     output::{self, Format, hex, plain},
@@ -169,7 +169,7 @@ async fn download(args: &SaveArgs, global: &Global, part: &mut PartFile) -> Resu
     };
     let with_hint = |error| {
         let mut failure = Failure::from(error);
-        if failure.code == UNREACHED {
+        if failure.code == UNREACHABLE {
             failure.message +=
                 "; without a majority, use --allow-stale, or --data-dir on a stopped member";
         }

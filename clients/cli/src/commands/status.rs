@@ -5,7 +5,7 @@ use crate::{
     common::{
         connect::connect,
         duration,
-        failure::{Failure, UNREACHED},
+        failure::{Failure, UNREACHABLE},
         global::Global,
         output::{self, Format, hex},
     },
@@ -48,7 +48,7 @@ pub(crate) async fn run(global: Global) -> Result<u8, Failure> {
                 .filter_map(|server| server.status.as_ref().ok());
             for status in answered {
                 let wrong = status.clocks.iter().filter(|clock| is_wrong(clock));
-                wrong.for_each(|clock| tell_of(clock, status));
+                wrong.for_each(|clock| report_clock_skew(clock, status));
             }
         }
     }
@@ -87,7 +87,7 @@ fn no_status(servers: &[ServerStatus], probes: &[Readiness]) -> Failure {
         return rejection.clone().into();
     }
     let troubles = Vec::from_iter(servers.iter().zip(probes).filter_map(trouble)).join("; ");
-    Failure::new(UNREACHED, format!("no server reported its status; {troubles}"))
+    Failure::new(UNREACHABLE, format!("no server reported its status; {troubles}"))
 }
 
 fn is_wrong(clock: &Clock) -> bool {
@@ -95,7 +95,7 @@ fn is_wrong(clock: &Clock) -> bool {
 }
 
 /// Prints a member's clock skew, since the alarm does not identify the clock.
-fn tell_of(clock: &Clock, status: &StatusResponse) {
+fn report_clock_skew(clock: &Clock, status: &StatusResponse) {
     let member = status
         .members
         .iter()

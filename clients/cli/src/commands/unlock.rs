@@ -1,7 +1,7 @@
 //! `conclave unlock`.
 
 use crate::{
-    child::hold::in_the_way,
+    child::hold::blocking_key_message,
     commands::list::contender,
     common::{
         connect::connect,
@@ -58,7 +58,7 @@ pub(crate) async fn run(args: UnlockArgs, global: Global) -> Result<u8, Failure>
             let lock = client.lock_info(&args.name).await?;
             let first = lock.and_then(|lock| lock.holder);
             if first.is_some_and(|first| first.token == holder.token) {
-                let text = in_the_way(&args.name, &holder.key);
+                let text = blocking_key_message(&args.name, &holder.key);
                 return Err(Failure::new(GENERAL, text));
             }
             // An earlier attempt of this call released the lock, or the holder did.

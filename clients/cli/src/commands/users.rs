@@ -132,14 +132,14 @@ enum RoleCommand {
         /// Permission type.
         access: Kind,
         #[command(flatten)]
-        to: Thing,
+        to: ResourceArgs,
     },
     /// Revoke a permission.
     Revoke {
         /// The role.
         role: String,
         #[command(flatten)]
-        to: Thing,
+        to: ResourceArgs,
     },
     /// Show a role's permissions.
     Show {
@@ -160,7 +160,7 @@ enum Kind {
 /// What a permission is for.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
-struct Thing {
+struct ResourceArgs {
     /// A lock, election or sequence, including nested ones: `a` covers `a/b`.
     #[arg(long, value_name = "NAME")]
     lock: Option<String>,
@@ -184,7 +184,7 @@ struct Thing {
     everything: bool,
 }
 
-impl Thing {
+impl ResourceArgs {
     fn resource(self) -> Resource {
         let bytes = OsString::into_vec;
         // `a/` would match only the locks nested under `a`.

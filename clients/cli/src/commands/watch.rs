@@ -21,7 +21,7 @@ use crate::{
         failure::Failure,
         global::Global,
         output::{self, session_hex},
-        process::{Signals, asks_to_end, command, not_started, signal_code},
+        process::{Signals, is_termination, command, not_started, signal_code},
     },
 };
 
@@ -146,7 +146,7 @@ async fn finish(
             code = &mut finished => break code?,
             signal = signals.next() => {
                 group.signal(signal);
-                if asks_to_end(signal) {
+                if is_termination(signal) {
                     end = Some(signal);
                 }
             }

@@ -11,7 +11,7 @@ use hickory_resolver::{
 };
 use tokio::net::lookup_host;
 
-use crate::common::failure::{Failure, UNREACHED};
+use crate::common::failure::{Failure, UNREACHABLE};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SrvArgs {
@@ -45,7 +45,7 @@ impl SrvArgs {
 
     /// Returns the service's TLS and plaintext targets, sorted by address. Fails if there are none.
     pub(crate) async fn look_up(&self, service: &str) -> Result<Vec<Target>, Failure> {
-        let failed = |what| Failure::new(UNREACHED, format!("--discovery-srv: {what}"));
+        let failed = |what| Failure::new(UNREACHABLE, format!("--discovery-srv: {what}"));
         let resolver = self.resolver().map_err(|it| failed(it.to_string()))?;
         let names = [("https", "-ssl"), ("http", "")]
             .map(|(scheme, ssl)| (scheme, self.name(&format!("{service}{ssl}"))));

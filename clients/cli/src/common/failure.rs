@@ -10,11 +10,11 @@ use crate::common::{global::DEFAULT_ENDPOINT, output};
 /// Any error without a more specific code.
 pub(crate) const GENERAL: u8 = 1;
 /// Some data is corrupt or missing, but the rest is usable.
-pub(crate) const DAMAGED: u8 = 2;
+pub(crate) const CORRUPT: u8 = 2;
 /// Invalid command line or argument.
 pub(crate) const USAGE: u8 = 64;
 /// No server could serve the request.
-pub(crate) const UNREACHED: u8 = 69;
+pub(crate) const UNREACHABLE: u8 = 69;
 /// The lock is already held, and `--try` was given.
 pub(crate) const HELD: u8 = 73;
 /// The lock was lost.
@@ -54,7 +54,7 @@ impl From<Error> for Failure {
             Error::InvalidEndpoint { .. } | Error::InvalidArgument { .. } | Error::Tls { .. } => {
                 USAGE
             }
-            Error::Unreachable { .. } | Error::OutcomeUnknown { .. } => UNREACHED,
+            Error::Unreachable { .. } | Error::OutcomeUnknown { .. } => UNREACHABLE,
             Error::LockHeld => HELD,
             Error::WaitTimedOut => TIMED_OUT,
             Error::SessionLost(_) | Error::PlaceLost { .. } | Error::ClaimLost { .. } => LOST,

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use unicode_width::UnicodeWidthStr as _;
 
 /// How often to check whether stdout still has a reader.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How results are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -49,7 +49,7 @@ pub(crate) async fn unread() {
         {
             return;
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -66,7 +66,7 @@ pub(crate) fn table(header: &[&str], rows: &[Vec<String>]) -> io::Result<()> {
 /// Writes a message to stderr. It may quote a name, so control characters are replaced.
 pub(crate) fn complain(message: &str) {
     let lines = Vec::from_iter(message.split('\n').map(plain));
-    complain_verbatim(&format!("conclave: {}\n", lines.join("\n")));
+    report_verbatim(&format!("conclave: {}\n", lines.join("\n")));
 }
 
 /// Forwards a child process's stderr output.
@@ -75,7 +75,7 @@ pub(crate) fn pass_on(bytes: &[u8]) {
 }
 
 /// Writes to stderr. Ignores a failure, since there is no other way to report it.
-pub(crate) fn complain_verbatim(text: &str) {
+pub(crate) fn report_verbatim(text: &str) {
     drop(io::stderr().lock().write_all(text.as_bytes()));
 }
 

@@ -12,7 +12,7 @@ pub(crate) fn password(prompt: &str) -> Result<String, Failure> {
     let stdin = io::stdin();
     let shown = match stdin.is_terminal() {
         true => {
-            output::complain_verbatim(prompt);
+            output::report_verbatim(prompt);
             let shown = tcgetattr(&stdin).map_err(io::Error::from)?;
             let mut hidden = shown.clone();
             hidden.local_modes.remove(LocalModes::ECHO);
@@ -25,7 +25,7 @@ pub(crate) fn password(prompt: &str) -> Result<String, Failure> {
     let read = stdin.read_line(&mut line);
     if let Some(shown) = shown {
         tcsetattr(&stdin, OptionalActions::Flush, &shown).map_err(io::Error::from)?;
-        output::complain_verbatim("\n");
+        output::report_verbatim("\n");
     }
     if read? == 0 {
         return Err(Failure::new(USAGE, "no password on stdin"));

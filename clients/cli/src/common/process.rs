@@ -11,7 +11,7 @@ use tokio::{
 use crate::common::failure::{Failure, GENERAL, NOT_EXECUTABLE, NOT_FOUND};
 
 /// Signals forwarded to a command.
-const PASSED_ON: [Signal; 6] = [
+const FORWARDED: [Signal; 6] = [
     Signal::INT,
     Signal::TERM,
     Signal::HUP,
@@ -27,7 +27,7 @@ pub(crate) struct Signals(Vec<(Signal, unix::Signal)>);
 impl Signals {
     pub(crate) fn new() -> io::Result<Signals> {
         let mut signals = Signals(Vec::new());
-        for signal in PASSED_ON {
+        for signal in FORWARDED {
             signals.hear(signal)?;
         }
         Ok(signals)
@@ -60,7 +60,7 @@ impl Signals {
     pub(crate) async fn end(&mut self) -> Signal {
         loop {
             let signal = self.next().await;
-            if asks_to_end(signal) {
+            if is_termination(signal) {
                 return signal;
             }
         }
@@ -68,7 +68,7 @@ impl Signals {
 }
 
 /// Whether the signal requests termination.
-pub(crate) fn asks_to_end(signal: Signal) -> bool {
+pub(crate) fn is_termination(signal: Signal) -> bool {
     [Signal::INT, Signal::TERM, Signal::HUP, Signal::QUIT].contains(&signal)
 }
 

@@ -46,7 +46,7 @@ where
         signal = signals.end() => Ended::Stopped(signal_code(signal.as_raw())),
     };
     // The call is done, so use a short timeout. If no server responds, the session expires.
-    timeout(HASTY_GOODBYE, session.close()).await.ok();
+    timeout(CLEANUP_TIMEOUT, session.close()).await.ok();
     Ok(ended)
 }
 
@@ -67,4 +67,4 @@ pub(crate) const GUARD_NAME: &str = "CONCLAVE_GUARD_NAME";
 pub(crate) const GUARD_TOKEN: &str = "CONCLAVE_GUARD_TOKEN";
 
 /// Short timeout for best-effort cleanup: closing a session or releasing a lock.
-pub(crate) const HASTY_GOODBYE: Duration = Duration::from_millis(500);
+pub(crate) const CLEANUP_TIMEOUT: Duration = Duration::from_millis(500);

@@ -27,7 +27,7 @@ static TRANSFERS: AtomicU64 = AtomicU64::new(0);
 static COUNTED: AtomicU64 = AtomicU64::new(0);
 
 /// Makes transfers, and abandons some of them at arbitrary points.
-async fn tell(store: Store) {
+async fn make_transfers(store: Store) {
     for attempt in 0_u64.. {
         if STOPS.load(Ordering::Relaxed) {
             return;
@@ -61,7 +61,7 @@ async fn die(clusters: &[Cluster]) {
             let clusters = endpoints.iter().map(Client::connect);
             let store = Store::new(clusters.map(Result::unwrap).collect());
             for _ in 0..4 {
-                tokio::spawn(tell(store.clone()));
+                tokio::spawn(make_transfers(store.clone()));
             }
             sleep(Duration::from_millis(500)).await;
         });
@@ -77,7 +77,7 @@ async fn bank_transfers_never_lose_money_while_servers_and_clients_are_killed() 
     eventually("accounts", || async { open(&store).await.ok() }).await;
     let mut tasks = JoinSet::new();
     for _ in 0..4 {
-        tasks.spawn(tell(store.clone()));
+        tasks.spawn(make_transfers(store.clone()));
     }
     tasks.spawn(count(store.clone()));
     for round in 0..4 {
@@ -94,9 +94,9 @@ async fn bank_transfers_never_lose_money_while_servers_and_clients_are_killed() 
         sleep(Duration::from_millis(300)).await;
         clusters[cluster].spawn(node);
         eventually("transfers that go on", || async {
-            let goes_on = TRANSFERS.load(Ordering::Relaxed) > transfers + 50
+            let wait_for_progress = TRANSFERS.load(Ordering::Relaxed) > transfers + 50
                 && COUNTED.load(Ordering::Relaxed) > counted + 5;
-            goes_on.then_some(())
+            wait_for_progress.then_some(())
         })
         .await;
     }

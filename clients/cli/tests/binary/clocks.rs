@@ -44,7 +44,7 @@ async fn wrong_clocks(cluster: &Cluster) -> Option<Vec<i64>> {
 }
 
 /// Waits until exactly `count` clocks are wrong, each by `ahead_ms`.
-async fn told(cluster: &Cluster, count: usize, ahead_ms: i64) {
+async fn wait_for_skew(cluster: &Cluster, count: usize, ahead_ms: i64) {
     eventually("word of the clocks", || async {
         let wrong = wrong_clocks(cluster).await?;
         let mut off = wrong.iter().filter(|it| it.abs() >= 1_000);
@@ -110,18 +110,18 @@ async fn timestamps_grow_and_wrong_clocks_are_reported_to_operators() {
             Arc::clone(&stops),
         ));
     }
-    told(&cluster, 0, 0).await;
+    wait_for_skew(&cluster, 0, 0).await;
     for ahead_ms in [HOUR_MS, -HOUR_MS, 2 * DAY_MS, -2 * DAY_MS] {
         set(&[1], ahead_ms);
-        told(&cluster, 1, ahead_ms).await;
+        wait_for_skew(&cluster, 1, ahead_ms).await;
         only_one_is_named(&cluster, "n1").await;
         set(&[1], 0);
-        told(&cluster, 0, 0).await;
+        wait_for_skew(&cluster, 0, 0).await;
         set(&[0, 1, 2], ahead_ms);
         if ahead_ms < 0 {
-            told(&cluster, 3, ahead_ms).await;
+            wait_for_skew(&cluster, 3, ahead_ms).await;
             set(&[0, 1, 2], 0);
-            told(&cluster, 0, 0).await;
+            wait_for_skew(&cluster, 0, 0).await;
             continue;
         }
         eventually("timestamps with the new date", || async {
@@ -132,11 +132,11 @@ async fn timestamps_grow_and_wrong_clocks_are_reported_to_operators() {
         let leader = cluster.leader().await;
         assert!(cluster.log(leader).contains("cluster time jumps"));
         set(&[0, 1, 2], 0);
-        told(&cluster, 3, -ahead_ms).await;
+        wait_for_skew(&cluster, 3, -ahead_ms).await;
         let accepted = cluster.run(["tso", "accept-clock", "-o", "json"]).await;
         let date_ms = accepted.json()["date_ms"].as_i64().unwrap();
         assert!(date_ms.abs_diff(now_ms()) < TOLERANCE_MS);
-        told(&cluster, 0, 0).await;
+        wait_for_skew(&cluster, 0, 0).await;
     }
     stops.store(true, Ordering::Relaxed);
     while let Some(taken) = takers.join_next().await {

@@ -105,7 +105,7 @@ impl Load {
     }
 
     /// Waits for `more` further acknowledged releases.
-    pub async fn goes_on(&self, more: usize) {
+    pub async fn wait_for_progress(&self, more: usize) {
         let before = self.releases();
         eventually("releases", || async {
             (self.releases() > before + more).then_some(())
@@ -163,7 +163,7 @@ async fn killing_servers_loses_no_acknowledged_operation_and_tokens_keep_growing
         };
         cluster.kill(victim);
         // The remaining two servers make progress.
-        load.goes_on(20).await;
+        load.wait_for_progress(20).await;
         cluster.spawn(victim);
     }
     load.stop_and_check(&cluster).await;
@@ -229,14 +229,14 @@ async fn acknowledged_operations_survive_killing_all_servers_under_load() {
     given_up.release().await.unwrap();
 
     let load = Load::start(&cluster);
-    load.goes_on(100).await;
+    load.wait_for_progress(100).await;
     for node in 0..3 {
         cluster.kill(node);
     }
     for node in 0..3 {
         cluster.spawn(node);
     }
-    load.goes_on(100).await;
+    load.wait_for_progress(100).await;
     load.stop_and_check(&cluster).await;
 
     let listed = eventually("a list", || async { client.sessions().await.ok() }).await;

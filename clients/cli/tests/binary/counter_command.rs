@@ -14,7 +14,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::support::{Cluster, Directory, PATIENCE, eventually};
+use crate::support::{Cluster, Directory, TIMEOUT, eventually};
 
 const TTL: Duration = Duration::from_secs(30);
 
@@ -136,7 +136,7 @@ async fn thousands_of_dropped_counter_waits_are_all_cancelled() {
     })
     .await;
     // The session can make requests again.
-    let added = timeout(PATIENCE, session.counter("jobs").add(1)).await;
+    let added = timeout(TIMEOUT, session.counter("jobs").add(1)).await;
     assert_eq!(added.unwrap().unwrap(), 1);
 }
 

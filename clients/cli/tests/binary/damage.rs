@@ -24,7 +24,7 @@ use tokio::{
 };
 use tonic::transport::{Channel, Endpoint};
 
-use crate::support::{Cluster, Directory, PATIENCE, eventually};
+use crate::support::{Cluster, Directory, TIMEOUT, eventually};
 
 /// If set, every case runs. Otherwise one case of each kind runs for each log file, and a third of
 /// those for other files. `--nocapture` prints the table of outcomes.
@@ -35,11 +35,11 @@ const METADATA_BYTES: usize = 4_000;
 /// The number of sessions needed to overflow a log segment.
 const BULK: usize = 4_400;
 /// How many of those sessions are opened concurrently.
-const AT_ONCE: usize = 64;
+const CONCURRENCY: usize = 64;
 /// The increment by which segments grow.
 const STEP_BYTES: u64 = 1 << 20;
 /// An upper bound on the size of a log batch.
-const BATCH_BYTES_MAX: u64 = (AT_ONCE * (METADATA_BYTES + 500)) as u64;
+const BATCH_BYTES_MAX: u64 = (CONCURRENCY * (METADATA_BYTES + 500)) as u64;
 
 /// A single-server cluster whose checkpoint interval can change between restarts.
 struct Server {
@@ -88,10 +88,10 @@ impl Server {
     async fn fill_a_segment(&self) {
         let channel = self.channel().await;
         let mut tasks = JoinSet::new();
-        for _ in 0..AT_ONCE {
+        for _ in 0..CONCURRENCY {
             let mut sessions = SessionClient::new(channel.clone());
             tasks.spawn(async move {
-                for _ in 0..BULK.div_ceil(AT_ONCE) {
+                for _ in 0..BULK.div_ceil(CONCURRENCY) {
                     let value = "m".repeat(METADATA_BYTES);
                     let request = OpenSessionRequest {
                         ttl_ms: 600_000,
@@ -271,7 +271,7 @@ fn write(path: &Path, bytes: &[u8], length: u64) {
 
 /// A way to corrupt a file.
 #[derive(Clone, Debug)]
-enum Damage {
+enum Corruption {
     Flipped(u64),
     Cut(u64),
     Zeroed,
@@ -280,7 +280,7 @@ enum Damage {
     Older(Vec<u8>, u64),
 }
 
-impl Damage {
+impl Corruption {
     fn kind(&self) -> &'static str {
         match self {
             Self::Flipped(_) => "a bit flipped",
@@ -388,7 +388,7 @@ impl Server {
                 sleep(Duration::from_millis(10)).await;
             }
         };
-        let serves = timeout(PATIENCE, serves).await;
+        let serves = timeout(TIMEOUT, serves).await;
         match serves.expect("it serves or ends") {
             Some(found) => {
                 self.cluster.kill(0);
@@ -429,7 +429,7 @@ fn class(name: &Path) -> String {
 }
 
 /// Returns the test cases: a path within the data directory, and how to corrupt it.
-fn cases(whole: &Files, earlier: &Files) -> Vec<(PathBuf, Damage)> {
+fn cases(whole: &Files, earlier: &Files) -> Vec<(PathBuf, Corruption)> {
     let is_all = std::env::var_os(ALL).is_some();
     let mut cases = Vec::new();
     let mut directories = BTreeSet::new();
@@ -439,7 +439,7 @@ fn cases(whole: &Files, earlier: &Files) -> Vec<(PathBuf, Damage)> {
         let parents = below.iter().rev().skip(1).take(2);
         directories.extend(parents.map(|path| path.to_path_buf()));
         let mut kinds = BTreeMap::<_, Vec<_>>::new();
-        for damage in Damage::all(bytes, *length, earlier.0.get(name)) {
+        for damage in Corruption::all(bytes, *length, earlier.0.get(name)) {
             kinds.entry(damage.kind()).or_default().push(damage);
         }
         for (number, (_, damages)) in kinds.into_iter().enumerate() {
@@ -451,7 +451,7 @@ fn cases(whole: &Files, earlier: &Files) -> Vec<(PathBuf, Damage)> {
             cases.extend(chosen.map(|(_, damage)| (name.clone(), damage)));
         }
     }
-    cases.extend(directories.into_iter().map(|name| (name, Damage::Missing)));
+    cases.extend(directories.into_iter().map(|name| (name, Corruption::Missing)));
     cases
 }
 
@@ -485,8 +485,8 @@ async fn file_corruption_never_silently_loses_acknowledged_data() {
         // These are indistinguishable from a shorter log, or one that a crash kept from growing.
         let is_known = name == newest
             && match damage {
-                Damage::Older(..) => true,
-                Damage::Cut(at) => at % STEP_BYTES < BATCH_BYTES_MAX,
+                Corruption::Older(..) => true,
+                Corruption::Cut(at) => at % STEP_BYTES < BATCH_BYTES_MAX,
                 _ => false,
             };
         if outcome == Outcome::Lost && !is_known {

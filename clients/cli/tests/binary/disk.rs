@@ -11,7 +11,7 @@ use std::{
 use conclave_client::{Error, LockGuard, Session, SessionOptions};
 use tokio::{task::JoinSet, time::timeout};
 
-use crate::support::{Cluster, Directory, PATIENCE, eventually};
+use crate::support::{Cluster, Directory, TIMEOUT, eventually};
 
 /// How long syncs are blocked: long enough for thousands of responses.
 const HELD: Duration = Duration::from_secs(2);
@@ -100,7 +100,7 @@ enum Acknowledged {
 }
 
 /// Requests a lock through each server, and a new session.
-fn ask_for_everything(
+fn send_requests(
     cluster: &Cluster,
     sessions: &[Session],
 ) -> JoinSet<Result<Acknowledged, Error>> {
@@ -135,7 +135,7 @@ async fn check(cluster: &Cluster, mut asked: JoinSet<Result<Acknowledged, Error>
     let client = cluster.client();
     let mut grants = Vec::new();
     let mut opened = Vec::new();
-    while let Some(answer) = timeout(PATIENCE, asked.join_next()).await.unwrap() {
+    while let Some(answer) = timeout(TIMEOUT, asked.join_next()).await.unwrap() {
         match answer.unwrap().unwrap() {
             Acknowledged::Grant(guard) => grants.push(guard),
             Acknowledged::Session(session) => opened.push(session),
@@ -163,7 +163,7 @@ async fn nothing_is_acknowledged_while_disk_syncs_are_blocked() {
     let before = sessions[0].lock("before").await.unwrap();
 
     (0..3).for_each(|node| shimmed.disturb(node));
-    let mut asked = ask_for_everything(&shimmed.cluster, &sessions);
+    let mut asked = send_requests(&shimmed.cluster, &sessions);
     let answered = timeout(HELD, asked.join_next()).await;
     assert!(answered.is_err(), "answered before anything was synced");
     assert!((0..3).all(|node| shimmed.cluster.is_running(node)));
@@ -182,7 +182,7 @@ async fn requests_are_acknowledged_while_disk_syncs_are_skipped() {
     };
     let sessions = sessions(&shimmed.cluster).await;
     (0..3).for_each(|node| shimmed.disturb(node));
-    let asked = ask_for_everything(&shimmed.cluster, &sessions);
+    let asked = send_requests(&shimmed.cluster, &sessions);
     check(&shimmed.cluster, asked).await;
 }
 
@@ -215,20 +215,20 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
 #[tokio::test]
 async fn a_server_whose_disk_sync_fails_stops_and_the_others_continue() {
     if let Some(shimmed) = Shimmed::start("fail", "fail") {
-        ends_and_comes_back(shimmed, "os error 5").await;
+        exits_and_recovers(shimmed, "os error 5").await;
     }
 }
 
 #[tokio::test]
 async fn a_server_with_a_full_disk_stops_and_restarts_once_there_is_space() {
     if let Some(shimmed) = Shimmed::start_on("full", "full", 3, "/log/") {
-        ends_and_comes_back(shimmed, "the disk is full; free up space and restart").await;
+        exits_and_recovers(shimmed, "the disk is full; free up space and restart").await;
     }
 }
 
 /// Fails the leader's disk. The leader must exit with the reason, also when restarted on that disk.
 /// The others continue, and it rejoins once the disk works.
-async fn ends_and_comes_back(mut shimmed: Shimmed, says: &str) {
+async fn exits_and_recovers(mut shimmed: Shimmed, says: &str) {
     let client = shimmed.cluster.client();
     let session = shimmed
         .cluster
@@ -264,11 +264,11 @@ async fn ends_and_comes_back(mut shimmed: Shimmed, says: &str) {
 async fn a_full_disk_during_a_checkpoint_stops_the_server_without_data_loss() {
     // A checkpoint writes its journal first, then its tables.
     for part in ["/checkpoints/", "/tables/"] {
-        ends_for_want_of_a_checkpoint(part).await;
+        exits_when_checkpoint_fails(part).await;
     }
 }
 
-async fn ends_for_want_of_a_checkpoint(part: &'static str) {
+async fn exits_when_checkpoint_fails(part: &'static str) {
     let Some(mut shimmed) = Shimmed::start_on("full-checkpoint", "full", 1, part) else {
         return;
     };

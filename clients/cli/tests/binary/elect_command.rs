@@ -9,7 +9,7 @@ use std::{
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::{Cluster, PATIENCE, Process, eventually, runs};
+use crate::support::{Cluster, TIMEOUT, Process, eventually, runs};
 
 /// Starts a single-server cluster and waits for its leader.
 async fn one(name: &str) -> Cluster {
@@ -221,7 +221,7 @@ fn serves_observer(cluster: &Cluster, node: usize) -> bool {
     let (port, _) = cluster.ports(node);
     let ask = || {
         let mut connection = TcpStream::connect(("127.0.0.1", port))?;
-        connection.set_read_timeout(Some(PATIENCE))?;
+        connection.set_read_timeout(Some(TIMEOUT))?;
         connection.write_all(b"GET /metrics HTTP/1.1\r\nHost: n\r\nConnection: close\r\n\r\n")?;
         let mut page = String::new();
         connection.read_to_string(&mut page)?;

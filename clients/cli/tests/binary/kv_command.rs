@@ -38,7 +38,7 @@ impl Shell<'_> {
     }
 
     /// Runs a command with the given stdin.
-    async fn fed(&self, line: &[&str], stdin: &[u8]) -> Ended {
+    async fn run_with_stdin(&self, line: &[&str], stdin: &[u8]) -> Ended {
         let path = self.directory.join("stdin");
         fs::File::create(&path).unwrap().write_all(stdin).unwrap();
         let mut command = self.command(line);
@@ -85,7 +85,7 @@ async fn kv_commands_write_read_and_delete_keys() {
         assert_eq!(again["revision"], at + 1);
         assert_eq!(again["previous"]["value"], "one");
         let binary = b"\xff\0\n";
-        assert_eq!(shell.fed(&["kv", "put", "a/2"], binary).await.code, 0);
+        assert_eq!(shell.run_with_stdin(&["kv", "put", "a/2"], binary).await.code, 0);
 
         let all = shell.json(&["kv", "get", "a/", "--prefix"]).await;
         assert_eq!((&all["count"], &all["more"]), (&json!(2), &json!(false)));
@@ -167,7 +167,7 @@ async fn kv_txn_runs_the_then_or_the_else_branch() {
 
         let text = "value(\"leader\") = \"number one\"\nversion(leader) < 2\n\n\
                     put a 1\nget a\ndel leader --prev\n\nput a 2\n";
-        let done = shell.fed(&["kv", "txn"], text.as_bytes()).await;
+        let done = shell.run_with_stdin(&["kv", "txn"], text.as_bytes()).await;
         assert_eq!(done.code, 0, "{done:?}");
         assert!(done.stdout.starts_with("the conditions held"), "{done:?}");
         assert!(done.stdout.contains("del: 1 deleted"), "{done:?}");

@@ -30,11 +30,11 @@ async fn a_cluster_grows_from_one_to_five_and_back_under_load() {
     (1..5).for_each(|_| cluster.extend());
     let load = Load::start(&cluster);
     for node in 1..5 {
-        load.goes_on(50).await;
+        load.wait_for_progress(50).await;
         cluster.join(node).await;
     }
     for _ in 1..5 {
-        load.goes_on(50).await;
+        load.wait_for_progress(50).await;
         let leader = cluster.leader().await;
         remove(&cluster, leader).await;
         ends(&mut cluster, leader, 0, "this member was removed").await;
@@ -42,7 +42,7 @@ async fn a_cluster_grows_from_one_to_five_and_back_under_load() {
     let last = cluster.leader().await;
     cluster.kill(last);
     cluster.spawn(last);
-    load.goes_on(50).await;
+    load.wait_for_progress(50).await;
     load.stop_and_check(&cluster).await;
     assert_eq!(cluster.client().members().list().await.unwrap().len(), 1);
 }

@@ -10,7 +10,7 @@ use crate::support::{Cluster, Directory, Process, eventually, http_get};
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/monitoring");
 
 /// Series that etcd dashboards and alerts query.
-const OF_ETCD: [&str; 12] = [
+const ETCD_QUERIES: [&str; 12] = [
     "sum(etcd_server_has_leader) == 3",
     "sum(etcd_server_is_leader) == 1",
     "etcd_server_proposals_committed_total > 0",
@@ -40,14 +40,14 @@ fn prometheus(cluster: &Cluster, port: u16) -> Process {
     Process::start(cluster.directory(), &mut command)
 }
 
-fn ask(port: u16, path: &str) -> Option<Value> {
+fn api_get(port: u16, path: &str) -> Option<Value> {
     serde_json::from_str(&http_get(port, &format!("/api/v1/{path}"))?).ok()
 }
 
 async fn has_data(port: u16, query: &str) {
     let escaped = String::from_iter(query.bytes().map(|byte| format!("%{byte:02X}")));
     eventually(query, || async {
-        ask(port, &format!("query?query={escaped}"))?
+        api_get(port, &format!("query?query={escaped}"))?
             .pointer("/data/result/0")
             .map(drop)
     })
@@ -78,7 +78,7 @@ async fn every_panel_has_data_and_alerts_notice_a_lost_majority() {
     let panels = dashboard["panels"].as_array().unwrap().iter();
     for query in panels
         .map(|it| it["targets"][0]["expr"].as_str().unwrap())
-        .chain(OF_ETCD)
+        .chain(ETCD_QUERIES)
     {
         has_data(
             port,
@@ -91,7 +91,7 @@ async fn every_panel_has_data_and_alerts_notice_a_lost_majority() {
         has_data(port, &format!("ALERTS{{alertname='{alert}'}}")).await;
     }
     let served = http_get(cluster.ports(0).0, "/metrics").unwrap();
-    let rules = ask(port, "rules").unwrap();
+    let rules = api_get(port, "rules").unwrap();
     for rule in rules["data"]["groups"][0]["rules"].as_array().unwrap() {
         assert_eq!(rule["health"], "ok", "{rule}");
         let query = rule["query"].as_str().unwrap();

@@ -23,7 +23,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use crate::support::{Cluster, PATIENCE, Process, eventually, running};
+use crate::support::{Cluster, TIMEOUT, Process, eventually, running};
 
 /// The number of concurrent calls, far more than needed to saturate the cluster.
 const CALLS: usize = 6_000;
@@ -63,7 +63,7 @@ async fn holder(cluster: &Cluster) -> Process {
 }
 
 /// Asserts that the holder never lost its lock and that the cluster is available.
-async fn all_is_well(cluster: &mut Cluster, holder: Process) {
+async fn assert_healthy(cluster: &mut Cluster, holder: Process) {
     let other = cluster.run(["lock", "other", "--", "true"]).await;
     assert_eq!(other.code, 0, "{other:?}");
     holder.signal(Signal::TERM);
@@ -88,7 +88,7 @@ async fn work(channel: Channel, session: i64, name: String, stop: Arc<AtomicBool
     let mut locks = LockClient::new(channel);
     let mut done = 0;
     while !stop.load(Ordering::Relaxed) {
-        let acquired = timeout(PATIENCE, locks.acquire(acquire(&name, session, Some(0))));
+        let acquired = timeout(TIMEOUT, locks.acquire(acquire(&name, session, Some(0))));
         let acquired = acquired.await.expect("an acquire without an answer");
         let token = match acquired {
             Ok(granted) => granted.into_inner().token,
@@ -104,7 +104,7 @@ async fn work(channel: Channel, session: i64, name: String, stop: Arc<AtomicBool
             token,
             ..ReleaseRequest::default()
         };
-        let released = timeout(PATIENCE, locks.release(request)).await;
+        let released = timeout(TIMEOUT, locks.release(request)).await;
         let released = released.expect("a release without an answer");
         if released.is_err() {
             break;
@@ -136,7 +136,7 @@ async fn under_overload_every_call_gets_a_response_and_no_session_expires() {
         done += worker.unwrap();
     }
     assert!(done > 0, "nobody was served");
-    all_is_well(&mut cluster, holder).await;
+    assert_healthy(&mut cluster, holder).await;
 }
 
 #[tokio::test]
@@ -176,7 +176,7 @@ async fn dropped_connections_leave_no_open_files_or_waiters() {
         after.zip(&before).all(settled).then_some(())
     })
     .await;
-    all_is_well(&mut cluster, holder).await;
+    assert_healthy(&mut cluster, holder).await;
 }
 
 #[tokio::test]
@@ -211,6 +211,6 @@ async fn a_client_that_reads_nothing_does_not_disturb_others() {
             released.unwrap().unwrap();
         }
     }
-    all_is_well(&mut cluster, holder).await;
+    assert_healthy(&mut cluster, holder).await;
     drop(unread);
 }

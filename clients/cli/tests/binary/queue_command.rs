@@ -10,7 +10,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::support::{Cluster, PATIENCE, eventually};
+use crate::support::{Cluster, TIMEOUT, eventually};
 
 const TTL: Duration = Duration::from_secs(30);
 
@@ -159,7 +159,7 @@ async fn a_job_is_not_taken_before_it_is_due() {
     let queue = session.queue("later");
     queue.put(NewJob::new("x").due(date)).await.unwrap();
     assert!(queue.take().try_now().await.unwrap().is_empty());
-    let claims = queue.take().wait(PATIENCE).await.unwrap();
+    let claims = queue.take().wait(TIMEOUT).await.unwrap();
     assert_eq!(claims.len(), 1);
     // All members share this clock, but the cluster's wall-clock time may be slightly ahead of it.
     let early = date

@@ -118,7 +118,7 @@ async fn wrong_serve_flags_are_usage_errors_and_create_no_files() {
 }
 
 /// Variables that Ansible, Puppet, Helm charts and Kubernetes set for etcd.
-const ENVIRONMENT_OF_ETCD: &[(&str, &str)] = &[
+const ETCD_ENVIRONMENT: &[(&str, &str)] = &[
     ("ETCD_AUTH_TOKEN_TTL", "300"),
     ("ETCD_AUTO_TLS", "False"),
     ("ETCD_BCRYPT_COST", "10"),
@@ -136,7 +136,7 @@ const ENVIRONMENT_OF_ETCD: &[(&str, &str)] = &[
 ];
 
 /// Flags of etcd 3.4 to 3.7, taken from unit files and manifests.
-const FLAGS_OF_ETCD: &[&str] = &[
+const ETCD_FLAGS: &[&str] = &[
     "--experimental-initial-corrupt-check",
     "--feature-gates=InitialCorruptCheck=true",
     "--corrupt-check-time",
@@ -159,10 +159,10 @@ async fn etcd_settings_without_effect_are_accepted() {
     let mut command = conclave();
     command
         .arg("serve")
-        .args(FLAGS_OF_ETCD)
+        .args(ETCD_FLAGS)
         .args(["--initial-cluster", &format!("{name}={},", url(ports[2]))])
         .args(["--name", &name, "--data-dir", "data"])
-        .envs(ENVIRONMENT_OF_ETCD.iter().copied())
+        .envs(ETCD_ENVIRONMENT.iter().copied())
         .env("ETCD_LISTEN_CLIENT_URLS", clients)
         .env("ETCD_LISTEN_PEER_URLS", url(ports[2]))
         .current_dir(directory.path());

@@ -18,7 +18,7 @@ use rustix::process::{Signal, geteuid};
 
 use crate::{
     serve_command::{alone, status},
-    support::{Directory, PATIENCE, Process},
+    support::{Directory, TIMEOUT, Process},
 };
 
 #[tokio::test]
@@ -33,7 +33,7 @@ async fn systemd_is_notified_when_the_server_is_ready_and_when_it_stops() {
         (file, path.display().to_string()),
         (unnamed, format!("@{name}")),
     ] {
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut heard = [0; 64];
         let mut hear = || {
             let length = socket.recv(&mut heard).unwrap();

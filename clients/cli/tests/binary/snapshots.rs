@@ -11,7 +11,7 @@ use tonic::transport::Channel;
 
 use crate::{
     certificates::secure_with,
-    support::{Cluster, PATIENCE, eventually, ready},
+    support::{Cluster, TIMEOUT, eventually, ready},
 };
 
 const TTL: Duration = Duration::from_secs(600);
@@ -51,7 +51,7 @@ async fn restore_with(cluster: &mut Cluster, flags: &str) {
 }
 
 /// Gets a new token and timestamp, and asserts that both exceed `before`.
-async fn go_beyond(before: (u64, u64), cluster: &Cluster) -> (u64, u64) {
+async fn assert_advances(before: (u64, u64), cluster: &Cluster) -> (u64, u64) {
     let client = cluster.client();
     let lock = cluster
         .session(&client, TTL)
@@ -71,17 +71,17 @@ async fn go_beyond(before: (u64, u64), cluster: &Cluster) -> (u64, u64) {
 #[tokio::test]
 async fn restores_of_one_file_repeat_no_token_and_no_timestamp() {
     let mut cluster = Cluster::start("restore-twice", 1);
-    let mut newest = go_beyond((0, 0), &cluster).await;
+    let mut newest = assert_advances((0, 0), &cluster).await;
     save(&cluster, "").await;
     for _ in 0..2 {
         // Each leader reserves more timestamps.
         for _ in 0..5 {
             cluster.kill(0);
             cluster.spawn(0);
-            newest = go_beyond(newest, &cluster).await;
+            newest = assert_advances(newest, &cluster).await;
         }
         restore(&mut cluster).await;
-        newest = go_beyond(newest, &cluster).await;
+        newest = assert_advances(newest, &cluster).await;
     }
 }
 
@@ -131,7 +131,7 @@ async fn a_restore_keeps_keys_leases_and_counters_and_frees_locks_and_jobs() {
     assert_eq!(cluster.ended(0).await, 0);
     let watch = Watch::new("k").from_revision(undone.revision + 1);
     let mut watching = cluster.client().watch(watch).await.unwrap();
-    let told = tokio::time::timeout(PATIENCE, watching.next())
+    let told = tokio::time::timeout(TIMEOUT, watching.next())
         .await
         .unwrap();
     assert!(matches!(told, Err(Error::Compacted { .. })), "{told:?}");
@@ -145,7 +145,7 @@ async fn a_restore_keeps_keys_leases_and_counters_and_frees_locks_and_jobs() {
 #[tokio::test]
 async fn after_a_restore_users_log_in_again_and_only_root_adds_members() {
     let mut cluster = Cluster::start("restore-users", 1);
-    go_beyond((0, 0), &cluster).await;
+    assert_advances((0, 0), &cluster).await;
     let users = cluster.client().users();
     users.add("root", Some("secret")).await.unwrap();
     users.add("ann", Some("other")).await.unwrap();
@@ -180,7 +180,7 @@ async fn restore_rejects_a_corrupt_file_or_a_used_directory_without_changes() {
     for (bytes, reason) in [
         (&[][..], "not a Conclave or etcd"),
         (&[b'x'; 10_000], "not a Conclave or etcd"),
-        (&flipped, "hash does not fit"),
+        (&flipped, "hash mismatch"),
         (&whole[..20_000], "truncated"),
         (&whole[..whole.len() - 32], "--skip-hash-check"),
     ] {
@@ -207,7 +207,7 @@ async fn restore_rejects_a_corrupt_file_or_a_used_directory_without_changes() {
 async fn a_forced_start_keeps_the_last_write_and_happens_once() {
     const FORCE: &[&str] = &["--force-new-cluster"];
     let mut cluster = Cluster::start("force", 2);
-    let before = go_beyond((0, 0), &cluster).await;
+    let before = assert_advances((0, 0), &cluster).await;
     cluster
         .client()
         .kv()
@@ -216,7 +216,7 @@ async fn a_forced_start_keeps_the_last_write_and_happens_once() {
         .unwrap();
     (0..2).for_each(|node| cluster.kill(node));
     cluster.spawn_with(0, FORCE);
-    go_beyond(before, &cluster).await;
+    assert_advances(before, &cluster).await;
     let found = cluster.client().kv().get(Get::new("last")).await.unwrap();
     assert_eq!(found.kvs.len(), 1);
     fs::remove_dir_all(cluster.data_dir(1)).unwrap();
@@ -268,7 +268,7 @@ async fn a_member_saves_snapshots_and_deletes_only_its_own_old_ones() {
 #[tokio::test]
 async fn revisions_have_14_digits_until_large_ones_are_requested() {
     let mut cluster = Cluster::start("digits", 1);
-    let mut newest = go_beyond((0, 0), &cluster).await;
+    let mut newest = assert_advances((0, 0), &cluster).await;
     for (flags, digits) in [
         ("", 14),
         (
@@ -280,7 +280,7 @@ async fn revisions_have_14_digits_until_large_ones_are_requested() {
     ] {
         save(&cluster, "").await;
         restore_with(&mut cluster, flags).await;
-        newest = go_beyond(newest, &cluster).await;
+        newest = assert_advances(newest, &cluster).await;
         assert_eq!(newest.0.to_string().len(), digits, "{flags}");
     }
 }
@@ -345,7 +345,7 @@ async fn a_restore_repeats_no_job_number_sequence_number_or_token_of_a_lease() {
 #[tokio::test]
 async fn without_a_majority_a_snapshot_is_saved_on_request_and_marked() {
     let mut cluster = Cluster::start("stale", 2);
-    go_beyond((0, 0), &cluster).await;
+    assert_advances((0, 0), &cluster).await;
     cluster.client().kv().put(Put::new("k", "v")).await.unwrap();
     let is_stale = async |cluster: &Cluster, flags| {
         save(cluster, flags).await;
@@ -374,7 +374,7 @@ async fn without_a_majority_a_snapshot_is_saved_on_request_and_marked() {
 #[tokio::test]
 async fn only_root_gets_a_stale_snapshot() {
     let mut cluster = Cluster::start("stale-users", 2);
-    go_beyond((0, 0), &cluster).await;
+    assert_advances((0, 0), &cluster).await;
     let users = cluster.client().users();
     for name in ["root", "ann"] {
         users.add(name, Some("secret")).await.unwrap();
@@ -400,7 +400,7 @@ async fn only_root_gets_a_stale_snapshot() {
 #[tokio::test]
 async fn a_client_certificate_needs_no_majority() {
     let (mut cluster, _) = secure_with("stale-tls", 2, &["--client-cert-auth"]).await;
-    go_beyond((0, 0), &cluster).await;
+    assert_advances((0, 0), &cluster).await;
     cluster.kill(1);
     let file = cluster.directory().join("saved");
     let saved = cluster

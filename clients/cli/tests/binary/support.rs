@@ -26,9 +26,9 @@ use tokio::{
 };
 
 /// The timeout of all waits. No successful operation takes this long.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 /// The polling interval.
-const PAUSE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A temporary directory that is removed on drop, unless the test failed.
 pub struct Directory(Scratch);
@@ -60,7 +60,7 @@ impl Directory {
 
 /// Installs handlers for signals that this process inherited as ignored, as under `nohup` or in a
 /// background job. Child processes would otherwise ignore them too, and tests send them.
-fn hear_ignored_signals() {
+fn unignore_signals() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| std::thread::spawn(catch_ignored).join().unwrap());
 }
@@ -92,7 +92,7 @@ pub fn conclave() -> Command {
 
 /// Like `conclave`, for another version of the binary or a program that calls it.
 pub fn conclave_at(program: &Path) -> Command {
-    hear_ignored_signals();
+    unignore_signals();
     let mut command = Command::new(program);
     for (name, _) in env::vars_os() {
         let name = name.to_string_lossy();
@@ -206,7 +206,7 @@ fn pid(child: &Child) -> Pid {
 }
 
 async fn ended(child: &mut Child) -> i32 {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     loop {
         if let Some(status) = child.try_wait().unwrap() {
             return status
@@ -214,7 +214,7 @@ async fn ended(child: &mut Child) -> i32 {
                 .unwrap_or_else(|| 128 + status.signal().unwrap());
         }
         assert!(Instant::now() < until, "gave up waiting for an exit");
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -549,7 +549,7 @@ impl Drop for Cluster {
 /// Sends an HTTP GET and returns the body if the status is 200.
 pub fn http_get(port: u16, path: &str) -> Option<String> {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
-    stream.set_read_timeout(Some(PATIENCE)).ok()?;
+    stream.set_read_timeout(Some(TIMEOUT)).ok()?;
     stream
         .write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())
         .ok()?;
@@ -570,12 +570,12 @@ pub async fn eventually<T, F: Future<Output = Option<T>>>(
     what: &str,
     mut attempt: impl FnMut() -> F,
 ) -> T {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     loop {
         if let Some(value) = attempt().await {
             return value;
         }
         assert!(Instant::now() < until, "gave up waiting for {what}");
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

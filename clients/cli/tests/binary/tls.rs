@@ -27,12 +27,12 @@ async fn certificates_are_replaced_under_load() {
     let (cluster, files) = secure("tls-reload", 3).await;
     cluster.leader().await;
     let load = Load::start(&cluster);
-    load.goes_on(50).await;
+    load.wait_for_progress(50).await;
     let server = files.join("server.pem");
     let before = fs::read(&server).unwrap();
     certs(cluster.directory(), &["--hosts", "127.0.0.1,other.example"]).await;
     assert_ne!(fs::read(&server).unwrap(), before);
-    load.goes_on(50).await;
+    load.wait_for_progress(50).await;
     let ended = cluster.run(["status"]).await;
     assert_eq!(ended.code, 0, "{ended:?}");
     load.stop_and_check(&cluster).await;
@@ -154,7 +154,7 @@ async fn members_migrate_to_tls_without_downtime() {
         *flags.lock().unwrap() = line;
         for node in [1, 2, 0] {
             replace(&mut cluster, node, current).await;
-            load.goes_on(30).await;
+            load.wait_for_progress(30).await;
         }
     }
     let is_secure = |node| {

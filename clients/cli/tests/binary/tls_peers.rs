@@ -60,7 +60,7 @@ impl BehindNat {
         self.flags.replace(flags);
         for node in 0..3 {
             replace(&mut self.cluster, node, Path::new(CURRENT)).await;
-            load.goes_on(10).await;
+            load.wait_for_progress(10).await;
         }
     }
 

@@ -75,7 +75,7 @@ impl Work {
     }
 
     /// Waits until every client has made progress.
-    async fn goes_on(&self) {
+    async fn wait_for_progress(&self) {
         const MORE: u64 = 100;
         let written = || self.written.iter().map(|it| it.load(Ordering::Relaxed));
         let before: Vec<_> = written().collect();
@@ -84,7 +84,7 @@ impl Work {
             pairs.all(|(now, before)| now > before + MORE).then_some(())
         })
         .await;
-        self.locks.goes_on(MORE as usize).await;
+        self.locks.wait_for_progress(MORE as usize).await;
     }
 
     /// Stops the clients and asserts that no acknowledged write was lost.
@@ -177,13 +177,13 @@ async fn assert_equal(cluster: &mut Cluster) {
     for node in 0..hashes.len() {
         assert!(cluster.is_running(node), "{}", cluster.log(node));
         let log = cluster.log(node);
-        let complaints: Vec<_> = log.lines().filter(|line| is_complaint(line)).collect();
+        let complaints: Vec<_> = log.lines().filter(|line| is_problem(line)).collect();
         assert!(complaints.is_empty(), "n{node}: {complaints:#?}");
     }
 }
 
 /// Returns whether a log line reports a server problem.
-fn is_complaint(line: &str) -> bool {
+fn is_problem(line: &str) -> bool {
     // A 0.1.0 leader sometimes merges two non-consecutive messages. The follower drops them and
     // receives the entries again.
     const BY_0_1_0: &str = "entries out of order";
@@ -209,12 +209,12 @@ async fn run_mixed(released: &Path) {
     let work = Work::start(&cluster);
     for leader in [0, 1] {
         make_leader(&cluster, leader).await;
-        work.goes_on().await;
+        work.wait_for_progress().await;
         // They recover from checkpoints and from log entries that other versions wrote.
         for node in [0, 2] {
             cluster.kill(node);
             cluster.spawn(node);
-            work.goes_on().await;
+            work.wait_for_progress().await;
         }
     }
     work.stop_and_check(&cluster).await;
@@ -245,7 +245,7 @@ async fn a_rolling_upgrade_loses_no_data_and_can_be_undone() {
     let directory = Directory::new("upgrade");
     let mut cluster = Cluster::start_programs(directory, &[released; 3], flags);
     let work = Work::start(&cluster);
-    work.goes_on().await;
+    work.wait_for_progress().await;
 
     holds.store(true, Ordering::Relaxed);
     // Upgrade, downgrade, and upgrade again.
@@ -256,13 +256,13 @@ async fn a_rolling_upgrade_loses_no_data_and_can_be_undone() {
                 continue;
             }
             replace(&mut cluster, node, program).await;
-            work.goes_on().await;
+            work.wait_for_progress().await;
         }
     }
 
     holds.store(false, Ordering::Relaxed);
     replace(&mut cluster, HOLDS, current).await;
-    work.goes_on().await;
+    work.wait_for_progress().await;
     work.stop_and_check(&cluster).await;
     assert_equal(&mut cluster).await;
 

@@ -18,7 +18,7 @@ use tonic::{Response, Status, transport::Channel};
 
 use crate::{
     names::Names,
-    side::{Answer, Side, answer, refused},
+    side::{Reply, Side, answer, refused},
     soon,
     step::Step,
 };
@@ -85,7 +85,7 @@ impl Contending {
         self.calls.iter().all(|call| call.running.is_none())
     }
 
-    pub async fn perform(&mut self, step: Step, names: &mut Names) -> Answer {
+    pub async fn perform(&mut self, step: Step, names: &mut Names) -> Reply {
         match step {
             Step::Lock { name, lease } => {
                 let request = LockRequest {
@@ -155,14 +155,14 @@ impl Contending {
         Some(key)
     }
 
-    async fn observe(&self, name: Bytes, names: &Names) -> Answer {
+    async fn observe(&self, name: Bytes, names: &Names) -> Reply {
         if Side::contenders(&self.root, &name).await.is_empty() {
-            return Answer("nothing to observe".to_owned());
+            return Reply("nothing to observe".to_owned());
         }
         match self.election().observe(LeaderRequest { name }).await {
             Ok(response) => match response.into_inner().message().await {
                 Ok(Some(first)) => answer(Ok(Response::new(first)), names),
-                Ok(None) => Answer("the stream has ended".to_owned()),
+                Ok(None) => Reply("the stream has ended".to_owned()),
                 Err(status) => refused(&status),
             },
             Err(status) => refused(&status),
@@ -176,7 +176,7 @@ impl Contending {
         is_lock: bool,
         names: &mut Names,
         call: impl Future<Output = Ended> + Send + 'static,
-    ) -> Answer {
+    ) -> Reply {
         let before = Side::contenders(&self.root, &contest.0).await;
         let running = tokio::spawn(call);
         let own = (contest.1 != 0).then(|| names.contender(&contest.0, contest.1));
@@ -202,7 +202,7 @@ impl Contending {
             key,
             running: Some(running),
         });
-        Answer(format!("call {number}"))
+        Reply(format!("call {number}"))
     }
 
     /// Waits for all calls that are not blocked, and returns their results.
@@ -220,7 +220,7 @@ impl Contending {
                     continue;
                 }
             }
-            let end = tokio::time::timeout(crate::support::PATIENCE, running).await;
+            let end = tokio::time::timeout(crate::support::TIMEOUT, running).await;
             call.running = None;
             let (number, Ok(end)) = (call.number, end) else {
                 ended.push(format!("call {} does not end", call.number));

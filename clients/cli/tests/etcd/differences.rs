@@ -8,32 +8,32 @@ use crate::{
 };
 
 /// An intentional difference and its reason.
-pub struct Known {
+pub struct KnownDifference {
     pub name: &'static str,
     pub reason: &'static str,
-    pub seen: Seen,
+    pub seen: Detection,
 }
 
 /// How a difference is recognized.
-pub enum Seen {
+pub enum Detection {
     /// By comparing etcd's response with ours, which must differ in nothing else. If there is no
     /// request, the two strings are watch events.
-    InAnswers(After, fn(Option<&Step>, &str, &str) -> bool),
+    InResponses(After, fn(Option<&Step>, &str, &str) -> bool),
     /// By prediction, because its effects are arbitrary. The case ends before any step that may
     /// trigger it on etcd, given the preceding steps.
-    Beforehand(fn(&Side, &[Step], &Step) -> bool),
+    Predicted(fn(&Side, &[Step], &Step) -> bool),
 }
 
 /// Whether the two servers still have the same state.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum After {
-    TheSame,
-    Apart,
+    InSync,
+    Diverged,
 }
 
 /// Returns the differences that must occur with this etcd version, and those that may. A required
 /// difference that no longer occurs fails the test and should be removed.
-pub fn beside(version: &str) -> [&'static [Known]; 2] {
+pub fn for_version(version: &str) -> [&'static [KnownDifference]; 2] {
     match version {
         "3.4." => [KNOWN, &[]],
         "3.7." => [SINCE_3_7, KNOWN],
@@ -42,40 +42,40 @@ pub fn beside(version: &str) -> [&'static [Known]; 2] {
 }
 
 /// Differences from etcd 3.4. Newer versions are closer to Conclave.
-const KNOWN: &[Known] = &[
-    Known {
+const KNOWN: &[KnownDifference] = &[
+    KnownDifference {
         name: "an undefined sort order",
         reason: "3.4 and 3.5.1 take it for none; newer ones refuse it, and an undefined target, \
                  which kills 3.4",
-        seen: Seen::InAnswers(After::Apart, |step, _, ours| {
+        seen: Detection::InResponses(After::Diverged, |step, _, ours| {
             format!("{step:?}").contains("sort_order: 7")
                 && ours == "InvalidArgument: etcdserver: invalid sort option"
         }),
     },
-    Known {
+    KnownDifference {
         name: "names of locks and elections",
         reason: "ours have 1 to 1,024 bytes of UTF-8; etcd takes any, and none",
-        seen: Seen::InAnswers(After::Apart, |_, _, ours| {
+        seen: Detection::InResponses(After::Diverged, |_, _, ours| {
             ours.contains("etcdserver: a name has 1 to 1024 bytes of UTF-8")
         }),
     },
-    Known {
+    KnownDifference {
         name: "a lease with a lock and a campaign of one name",
         reason: "there is one key for both",
-        seen: Seen::InAnswers(After::Apart, |_, _, ours| {
+        seen: Detection::InResponses(After::Diverged, |_, _, ours| {
             ours.contains("the lease contends for a lock and an election of one name")
         }),
     },
-    Known {
+    KnownDifference {
         name: "keys of the service in counts",
         reason: "what a waiting call needs lies under `_conclave/`, and is counted",
-        seen: Seen::Beforehand(counts_service_keys),
+        seen: Detection::Predicted(counts_service_keys),
     },
-    Known {
+    KnownDifference {
         name: "a contender whose key is deleted",
         reason: "etcd tells it that it is elected, or has the lock, if all in front of it goes \
                  with it",
-        seen: Seen::InAnswers(After::Apart, |_, theirs, ours| {
+        seen: Detection::InResponses(After::Diverged, |_, theirs, ours| {
             let (theirs, ours) = (theirs.split_once("and call"), ours.split_once("and call"));
             let granted =
                 |call: &str| ["CampaignResponse", "LockResponse"].map(|r| call.contains(r));
@@ -83,87 +83,87 @@ const KNOWN: &[Known] = &[
                 && ours.is_some_and(|(_, ours)| ours.contains("mutex: session is expired"))
         }),
     },
-    Known {
+    KnownDifference {
         name: "the header of a campaign",
         reason: "ours is of when it was won, or its value proclaimed; etcd's of when it began",
-        seen: Seen::InAnswers(After::TheSame, |_, theirs, ours| {
+        seen: Detection::InResponses(After::InSync, |_, theirs, ours| {
             theirs.contains("CampaignResponse")
                 && without_all(ours, "revision") == without_all(theirs, "revision")
         }),
     },
-    Known {
+    KnownDifference {
         name: "a call again for what one has waited for",
         reason: "ours notes whose call is the newest, or that it was told that it holds, which \
                  takes a revision: so that an earlier call that is dropped leaves it the key",
-        seen: Seen::Beforehand(waited_before),
+        seen: Detection::Predicted(waited_before),
     },
-    Known {
+    KnownDifference {
         name: "a put undone by its own transaction",
         reason: "watches are told what the revision left; etcd tells the put and the delete",
-        seen: Seen::Beforehand(may_undo_what_is_watched),
+        seen: Detection::Predicted(may_undo_what_is_watched),
     },
-    Known {
+    KnownDifference {
         name: "a watch of one key from below the compacted revision",
         reason: "it is served if that key has not changed since; etcd cancels it",
-        seen: Seen::Beforehand(may_have_missed_nothing),
+        seen: Detection::Predicted(may_have_missed_nothing),
     },
-    Known {
+    KnownDifference {
         name: "the revision of a hash",
         reason: "HashKV tells it since 3.6",
-        seen: Seen::InAnswers(After::TheSame, |step, theirs, ours| {
+        seen: Detection::InResponses(After::InSync, |step, theirs, ours| {
             matches!(step, Some(Step::HashKv { .. })) && without(ours, "hash_revision") == theirs
         }),
     },
-    Known {
+    KnownDifference {
         name: "a hash at the compacted revision",
         reason: "3.4 refuses it, newer ones answer",
-        seen: Seen::InAnswers(After::TheSame, |step, theirs, ours| {
+        seen: Detection::InResponses(After::InSync, |step, theirs, ours| {
             matches!(step, Some(Step::HashKv { .. }))
                 && theirs.ends_with("mvcc: required revision has been compacted")
                 && ours.starts_with("HashKvResponse")
         }),
     },
-    Known {
+    KnownDifference {
         name: "a hash at a negative revision",
         reason: "etcd answers with the hash of nothing",
-        seen: Seen::InAnswers(After::TheSame, |step, theirs, ours| {
+        seen: Detection::InResponses(After::InSync, |step, theirs, ours| {
             matches!(step, Some(Step::HashKv { revision }) if *revision < 0)
                 && theirs.starts_with("HashKvResponse")
                 && ours.ends_with("mvcc: required revision has been compacted")
         }),
     },
-    Known {
+    KnownDifference {
         name: "a header of alarms",
         reason: "it has one since 3.5",
-        seen: Seen::InAnswers(After::TheSame, |step, theirs, ours| {
+        seen: Detection::InResponses(After::InSync, |step, theirs, ours| {
             matches!(step, Some(Step::Alarms))
                 && theirs.starts_with("AlarmResponse")
                 && ours.starts_with("AlarmResponse { header: Some(")
         }),
     },
-    Known {
+    KnownDifference {
         name: "AuthStatus",
         reason: "since 3.5",
-        seen: Seen::InAnswers(After::TheSame, |step, theirs, ours| {
+        seen: Detection::InResponses(After::InSync, |step, theirs, ours| {
             matches!(step, Some(Step::AuthStatus))
                 && theirs.starts_with("Unimplemented")
                 && ours.starts_with("AuthStatusResponse")
         }),
     },
-    Known {
+    KnownDifference {
         name: "versions and sizes in Status",
         reason: "ours are 3.7.0, with fields that 3.4 has not",
-        seen: Seen::InAnswers(After::TheSame, |step, theirs, ours| {
+        seen: Detection::InResponses(After::InSync, |step, theirs, ours| {
             matches!(step, Some(Step::Status))
                 && theirs.starts_with("StatusResponse")
                 && ours.starts_with("StatusResponse")
                 && ours.contains("version: \"3.7.0\"")
         }),
     },
-    Known {
+    KnownDifference {
         name: "a watch from below zero",
         reason: "3.4 creates it and cancels it then; newer ones refuse it at once",
-        seen: Seen::InAnswers(After::Apart, |step, theirs, ours| {
+        seen: Detection::InResponses(After::Diverged, |step, theirs, ours| {
             let below = |step: &Step| matches!(step, Step::Watch { create, .. } if create.start_revision < 0);
             step.is_some_and(below)
                 && theirs.contains("created: true")
@@ -173,37 +173,37 @@ const KNOWN: &[Known] = &[
 ];
 
 /// Differences from etcd 3.7 only, where Conclave behaves like earlier versions.
-const SINCE_3_7: &[Known] = &[
-    Known {
+const SINCE_3_7: &[KnownDifference] = &[
+    KnownDifference {
         name: "the lease of a key without its value",
         reason: "3.7 leaves it out: it reads such keys from its index, which has no leases",
-        seen: Seen::InAnswers(After::TheSame, |step, theirs, ours| {
+        seen: Detection::InResponses(After::InSync, |step, theirs, ours| {
             format!("{step:?}").contains("keys_only: true")
                 && without_all(ours, "lease") == without_all(theirs, "lease")
         }),
     },
-    Known {
+    KnownDifference {
         name: "which error of a transaction is told",
         reason: "of several, 3.7 tells that of the first operation; ours begins with those of puts",
-        seen: Seen::InAnswers(After::TheSame, |step, theirs, ours| {
+        seen: Detection::InResponses(After::InSync, |step, theirs, ours| {
             matches!(step, Some(Step::Txn(_)))
-                && [theirs, ours].into_iter().all(is_refused_by_state)
+                && [theirs, ours].into_iter().all(is_rejected_by_state)
         }),
     },
-    Known {
+    KnownDifference {
         name: "a hash that is remembered",
         reason: "3.7 keeps the hashes of its last compactions, and answers with them",
-        seen: Seen::InAnswers(After::TheSame, |step, theirs, ours| {
+        seen: Detection::InResponses(After::InSync, |step, theirs, ours| {
             matches!(step, Some(Step::HashKv { revision }) if *revision > 0)
                 && theirs.starts_with("HashKvResponse")
                 && (ours.ends_with("mvcc: required revision has been compacted")
                     || without(ours, "compact_revision") == without(theirs, "compact_revision"))
         }),
     },
-    Known {
+    KnownDifference {
         name: "progress behind a compaction",
         reason: "3.7 tells no progress on a stream with a watch that is behind or compacted away",
-        seen: Seen::InAnswers(After::Apart, |step, theirs, ours| {
+        seen: Detection::InResponses(After::Diverged, |step, theirs, ours| {
             matches!(step, Some(Step::Progress { .. }))
                 && theirs == "no answer"
                 && ours.contains("watch_id: -1, cancel_reason: \"\"")
@@ -212,7 +212,7 @@ const SINCE_3_7: &[Known] = &[
 ];
 
 /// Returns whether a transaction was rejected because of the state of keys, leases or revisions.
-fn is_refused_by_state(answer: &str) -> bool {
+fn is_rejected_by_state(answer: &str) -> bool {
     [
         "etcdserver: requested lease not found",
         "etcdserver: key not found",

@@ -21,13 +21,13 @@ use conclave_testkit::Etcd;
 
 use crate::{
     certificates::{certs, secure_with, with_tls},
-    differences::{After, Known, Seen, beside},
+    differences::{After, KnownDifference, Detection, for_version},
     generate,
     reference::{installed, serving, version},
     rights::{self, ROOT, USER},
-    side::{Answer, Side},
+    side::{Reply, Side},
     step::{Step, script},
-    support::{Cluster, PATIENCE},
+    support::{Cluster, TIMEOUT},
 };
 
 /// The number of cases per run, unless `CONCLAVE_ETCD_CASES` is set.
@@ -44,7 +44,7 @@ const FAILURES: usize = 12;
 struct Pair {
     theirs: Side,
     ours: Side,
-    known: Vec<&'static Known>,
+    known: Vec<&'static KnownDifference>,
     /// How often each known difference occurred.
     occurred: Vec<u64>,
     requests: u64,
@@ -64,7 +64,7 @@ struct Difference {
 }
 
 impl Pair {
-    async fn new(mut theirs: Side, mut ours: Side, known: Vec<&'static Known>) -> Self {
+    async fn new(mut theirs: Side, mut ours: Side, known: Vec<&'static KnownDifference>) -> Self {
         for side in [&mut theirs, &mut ours] {
             // Create revisions that precede the first case.
             for _ in 0..generate::HISTORY {
@@ -92,9 +92,9 @@ impl Pair {
 
     async fn run_steps(&mut self, steps: &[Step]) -> Result<(), Difference> {
         for (at, step) in steps.iter().enumerate() {
-            let parts = |known: &&Known| match known.seen {
-                Seen::Beforehand(parts) => parts(&self.theirs, &steps[..at], step),
-                Seen::InAnswers(..) => false,
+            let parts = |known: &&KnownDifference| match known.seen {
+                Detection::Predicted(parts) => parts(&self.theirs, &steps[..at], step),
+                Detection::InResponses(..) => false,
             };
             if let Some(known) = self.known.iter().position(parts) {
                 self.occurred[known] += 1;
@@ -115,9 +115,9 @@ impl Pair {
                 }
                 self.events(at).await?
             } else {
-                After::TheSame
+                After::InSync
             };
-            if after == After::Apart || self.step(at + 1, step).await? == After::Apart {
+            if after == After::Diverged || self.step(at + 1, step).await? == After::Diverged {
                 return Ok(());
             }
         }
@@ -131,7 +131,7 @@ impl Pair {
             let request = script(std::slice::from_ref(step));
             reported(&format!("{request}      {}", ours.0));
         }
-        let (Answer(theirs), Answer(ours)) = (theirs, ours);
+        let (Reply(theirs), Reply(ours)) = (theirs, ours);
         let difference = Difference {
             steps,
             theirs,
@@ -148,10 +148,10 @@ impl Pair {
     ) -> Result<After, Difference> {
         let Difference { theirs, ours, .. } = &difference;
         if theirs == ours {
-            return Ok(After::TheSame);
+            return Ok(After::InSync);
         }
         for (known, occurred) in self.known.iter().zip(&mut self.occurred) {
-            if let Seen::InAnswers(after, explains) = known.seen
+            if let Detection::InResponses(after, explains) = known.seen
                 && explains(step, theirs, ours)
             {
                 *occurred += 1;
@@ -164,11 +164,11 @@ impl Pair {
     /// Waits until both sides have received the same watch events. A watch may be catching up.
     async fn events(&mut self, steps: usize) -> Result<After, Difference> {
         tokio::join!(self.theirs.fenced(), self.ours.fenced());
-        let until = Instant::now() + PATIENCE / 10;
+        let until = Instant::now() + TIMEOUT / 10;
         loop {
             let (theirs, ours) = (self.theirs.arrived(), self.ours.arrived());
             if theirs == ours {
-                return Ok(After::TheSame);
+                return Ok(After::InSync);
             }
             if Instant::now() > until {
                 let difference = first_difference(steps, &theirs, &ours);
@@ -430,7 +430,7 @@ async fn conclave_equals_etcd_in_every_answer_but_known_differences() {
     let cluster = Cluster::start("etcd-differential", 1);
     let theirs = Side::new(serving(&reference.endpoints()[0]).await);
     let ours = Side::new(serving(&cluster.endpoints()[0]).await);
-    let [must_occur, may_occur] = beside(version);
+    let [must_occur, may_occur] = for_version(version);
     let known = must_occur.iter().chain(may_occur).collect();
     let mut pair = Pair::new(theirs, ours, known).await;
     let seeds = seeds(CASES);
@@ -477,7 +477,7 @@ async fn conclave_equals_etcd_with_tls_and_users() {
     };
     let theirs = side(&reference.endpoints()[0]).await;
     let ours = side(cluster.endpoints()[0].trim_start_matches("https://")).await;
-    let [usual, others] = beside(version);
+    let [usual, others] = for_version(version);
     let known = rights::KNOWN.iter().chain(usual).chain(others).collect();
     let mut pair = Pair::new(theirs, ours, known).await;
     let failed = pair.cases(seeds(CASES / 4), FAILURES).await;

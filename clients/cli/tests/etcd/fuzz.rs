@@ -28,7 +28,7 @@ use tonic::{
     transport::Channel,
 };
 
-use crate::{generate::Draw, reference::serving, support::Cluster};
+use crate::{generate::Rng, reference::serving, support::Cluster};
 
 /// The number of requests per run, unless `CONCLAVE_ETCD_CASES` is set.
 const REQUESTS: u64 = 3_000;
@@ -83,7 +83,7 @@ impl Schemas {
     }
 
     /// Generates a message of this type with a random subset of well-typed fields.
-    fn draw(&self, name: &str, draw: &mut Draw, depth: u32) -> Vec<u8> {
+    fn draw(&self, name: &str, draw: &mut Rng, depth: u32) -> Vec<u8> {
         let mut bytes = Vec::new();
         let Some(message) = self.message(name) else {
             return bytes;
@@ -145,7 +145,7 @@ fn varint(mut value: u64, bytes: &mut Vec<u8>) {
 }
 
 /// Changes, removes or inserts a few bytes.
-fn mutated(mut bytes: Vec<u8>, draw: &mut Draw) -> Vec<u8> {
+fn mutated(mut bytes: Vec<u8>, draw: &mut Rng) -> Vec<u8> {
     for _ in 0..=draw.below(3) {
         let at = usize::try_from(draw.below(bytes.len() as u64 + 1)).unwrap();
         let byte = u8::try_from(draw.below(256)).unwrap();
@@ -200,7 +200,7 @@ impl Decoder for Raw {
 
 /// Makes a bidirectional streaming call, which works for every RPC kind, and reads a few responses.
 async fn send(channel: &Channel, path: &str, messages: Vec<Bytes>) {
-    const ANSWERS: usize = 4;
+    const RESPONSES: usize = 4;
     let mut client = Grpc::new(channel.clone());
     client.ready().await.unwrap();
     let mut request = Request::new(tokio_stream::iter(messages));
@@ -208,7 +208,7 @@ async fn send(channel: &Channel, path: &str, messages: Vec<Bytes>) {
     let call = client.streaming(request, path.parse().unwrap(), Raw);
     let taken = tokio::time::timeout(DEADLINE, async {
         let mut answers = call.await?.into_inner();
-        for _ in 0..ANSWERS {
+        for _ in 0..RESPONSES {
             answers.message().await?;
         }
         Ok::<_, Status>(())
@@ -236,7 +236,7 @@ async fn no_request_harms_the_server() {
     let first = number("CONCLAVE_ETCD_SEED").unwrap_or(1);
     let count = number("CONCLAVE_ETCD_CASES").unwrap_or(REQUESTS);
     for seed in first..first + count {
-        let mut draw = Draw::new(seed);
+        let mut draw = Rng::new(seed);
         let at = usize::try_from(seed).unwrap() % schemas.calls.len();
         let call = &schemas.calls[at];
         let messages: Vec<_> = (0..=draw.below(3))

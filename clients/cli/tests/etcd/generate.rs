@@ -26,13 +26,13 @@ pub const HISTORY: u64 = 8;
 const OPERATIONS: usize = 128;
 
 /// A deterministic random number generator (splitmix64).
-pub struct Draw {
+pub struct Rng {
     state: u64,
     /// Whether the case already has a lock request without a lease.
     anonymous: bool,
 }
 
-impl Draw {
+impl Rng {
     pub fn new(seed: u64) -> Self {
         Self {
             state: seed,
@@ -402,7 +402,7 @@ impl Kind {
 
 /// Generates the case for `seed`.
 pub fn case(seed: u64) -> Vec<Step> {
-    let mut draw = Draw::new(seed);
+    let mut draw = Rng::new(seed);
     let kind = draw.pick(&Kind::ALL);
     let mut steps = Vec::new();
     if matches!(kind, Kind::Lease | Kind::Contest) {

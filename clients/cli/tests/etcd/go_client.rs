@@ -20,12 +20,12 @@ const PROGRAM: &str = concat!(
     "/../../target/tools/etcd-3.7/go-client"
 );
 
-pub fn is_here() -> bool {
-    let is_here = Path::new(PROGRAM).exists();
-    if !is_here {
+pub fn is_installed() -> bool {
+    let is_installed = Path::new(PROGRAM).exists();
+    if !is_installed {
         conclave_testkit::skip("the Go client (.ci/etcd builds it)");
     }
-    is_here
+    is_installed
 }
 
 async fn printed(endpoints: &[String]) -> String {
@@ -51,7 +51,7 @@ pub async fn printed_with(endpoints: &[String], variables: &Variables) -> String
 
 #[tokio::test]
 async fn the_go_client_sees_no_difference_between_etcd_and_conclave() {
-    if !installed() || !is_here() {
+    if !installed() || !is_installed() {
         return;
     }
     for size in [1, 3] {

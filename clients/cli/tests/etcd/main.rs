@@ -37,7 +37,7 @@ use std::time::{Duration, Instant};
 
 /// Polls `attempt` every millisecond until it returns a value. Returns `None` on timeout.
 async fn soon<T, F: Future<Output = Option<T>>>(mut attempt: impl FnMut() -> F) -> Option<T> {
-    let until = Instant::now() + support::PATIENCE / 10;
+    let until = Instant::now() + support::TIMEOUT / 10;
     loop {
         let found = attempt().await;
         if found.is_some() || Instant::now() > until {

@@ -48,10 +48,10 @@ impl Names {
 
     /// Maps a case lease to the server's ID. An ungranted lease gets an ID that no server picks.
     pub fn lease(&self, lease: i64) -> i64 {
-        const NOBODYS: i64 = 0x1234_0000;
+        const UNGRANTED_BASE: i64 = 0x1234_0000;
         match lease {
             0 => 0,
-            _ => *self.leases.get(&lease).unwrap_or(&(NOBODYS + lease)),
+            _ => *self.leases.get(&lease).unwrap_or(&(UNGRANTED_BASE + lease)),
         }
     }
 
@@ -63,13 +63,13 @@ impl Names {
         [name, session.as_bytes()].concat().into()
     }
 
-    fn shown_revision(&self, revision: &mut i64) {
+    fn normalize_revision(&self, revision: &mut i64) {
         if *revision > 0 {
             *revision += BEGINNING - self.beginning;
         }
     }
 
-    fn shown_lease(&self, id: &mut i64) {
+    fn normalize_lease(&self, id: &mut i64) {
         if *id == 0 {
             return;
         }
@@ -78,7 +78,7 @@ impl Names {
     }
 
     /// Normalizes the lease ID within a contender's key.
-    fn shown_key(&self, key: &mut Bytes) {
+    fn normalize_key(&self, key: &mut Bytes) {
         const SHORTEST_MADE: usize = 12;
         let text = String::from_utf8_lossy(key);
         let Some((name, session)) = text.rsplit_once('/') else {
@@ -88,7 +88,7 @@ impl Names {
             return;
         };
         let made = session.len() >= SHORTEST_MADE;
-        self.shown_lease(&mut id);
+        self.normalize_lease(&mut id);
         if made {
             *key = format!("{name}/lease {id}").into();
         }
@@ -137,11 +137,11 @@ impl Names {
 }
 
 /// A response that can be normalized, leaving only the parts on which servers must agree.
-pub trait Shown {
+pub trait Normalize {
     fn shown(&mut self, names: &Names);
 }
 
-impl<T: Shown> Shown for Option<T> {
+impl<T: Normalize> Normalize for Option<T> {
     fn shown(&mut self, names: &Names) {
         if let Some(inner) = self {
             inner.shown(names);
@@ -149,7 +149,7 @@ impl<T: Shown> Shown for Option<T> {
     }
 }
 
-impl<T: Shown> Shown for Vec<T> {
+impl<T: Normalize> Normalize for Vec<T> {
     fn shown(&mut self, names: &Names) {
         for inner in self {
             inner.shown(names);
@@ -157,33 +157,33 @@ impl<T: Shown> Shown for Vec<T> {
     }
 }
 
-impl Shown for ResponseHeader {
+impl Normalize for ResponseHeader {
     fn shown(&mut self, names: &Names) {
         // Compare only whether they are set.
         self.cluster_id = self.cluster_id.min(1);
         self.member_id = self.member_id.min(1);
         self.raft_term = self.raft_term.min(1);
-        names.shown_revision(&mut self.revision);
+        names.normalize_revision(&mut self.revision);
     }
 }
 
-impl Shown for KeyValue {
+impl Normalize for KeyValue {
     fn shown(&mut self, names: &Names) {
-        names.shown_key(&mut self.key);
-        names.shown_revision(&mut self.create_revision);
-        names.shown_revision(&mut self.mod_revision);
-        names.shown_lease(&mut self.lease);
+        names.normalize_key(&mut self.key);
+        names.normalize_revision(&mut self.create_revision);
+        names.normalize_revision(&mut self.mod_revision);
+        names.normalize_lease(&mut self.lease);
     }
 }
 
-impl Shown for Event {
+impl Normalize for Event {
     fn shown(&mut self, names: &Names) {
         self.kv.shown(names);
         self.prev_kv.shown(names);
     }
 }
 
-impl Shown for ResponseOp {
+impl Normalize for ResponseOp {
     fn shown(&mut self, names: &Names) {
         match &mut self.response {
             Some(Response::ResponseRange(inner)) => inner.shown(names),
@@ -195,10 +195,10 @@ impl Shown for ResponseOp {
     }
 }
 
-/// Implements `Shown` by normalizing the header and the listed fields.
+/// Implements `Normalize` by normalizing the header and the listed fields.
 macro_rules! shown {
     ($($answer:ty: $($part:ident),*;)*) => {
-        $(impl Shown for $answer {
+        $(impl Normalize for $answer {
             fn shown(&mut self, names: &Names) {
                 self.header.shown(names);
                 $(self.$part.shown(names);)*
@@ -235,7 +235,7 @@ shown! {
     AuthRoleRevokePermissionResponse: ;
 }
 
-impl Shown for AuthRoleGetResponse {
+impl Normalize for AuthRoleGetResponse {
     fn shown(&mut self, names: &Names) {
         self.header.shown(names);
         // etcd sorts permissions by key only.
@@ -244,82 +244,82 @@ impl Shown for AuthRoleGetResponse {
     }
 }
 
-impl Shown for WatchResponse {
+impl Normalize for WatchResponse {
     fn shown(&mut self, names: &Names) {
         self.header.shown(names);
-        names.shown_revision(&mut self.compact_revision);
+        names.normalize_revision(&mut self.compact_revision);
         self.events.shown(names);
     }
 }
 
-impl Shown for LeaseGrantResponse {
+impl Normalize for LeaseGrantResponse {
     fn shown(&mut self, names: &Names) {
         self.header.shown(names);
-        names.shown_lease(&mut self.id);
+        names.normalize_lease(&mut self.id);
     }
 }
 
-impl Shown for LeaseKeepAliveResponse {
+impl Normalize for LeaseKeepAliveResponse {
     fn shown(&mut self, names: &Names) {
         self.header.shown(names);
-        names.shown_lease(&mut self.id);
+        names.normalize_lease(&mut self.id);
     }
 }
 
-impl Shown for LeaseTimeToLiveResponse {
+impl Normalize for LeaseTimeToLiveResponse {
     fn shown(&mut self, names: &Names) {
         /// How many seconds of the TTL may have elapsed since the case started.
-        const OVER: i64 = 60;
+        const MAX_ELAPSED: i64 = 60;
         self.header.shown(names);
-        names.shown_lease(&mut self.id);
-        if self.ttl > 0 && (self.granted_ttl - OVER..=self.granted_ttl).contains(&self.ttl) {
+        names.normalize_lease(&mut self.id);
+        if self.ttl > 0 && (self.granted_ttl - MAX_ELAPSED..=self.granted_ttl).contains(&self.ttl) {
             self.ttl = self.granted_ttl;
         }
         for key in &mut self.keys {
-            names.shown_key(key);
+            names.normalize_key(key);
         }
         // The order is unspecified.
         self.keys.sort();
     }
 }
 
-impl Shown for LeaseLeasesResponse {
+impl Normalize for LeaseLeasesResponse {
     fn shown(&mut self, names: &Names) {
         self.header.shown(names);
         for lease in &mut self.leases {
-            names.shown_lease(&mut lease.id);
+            names.normalize_lease(&mut lease.id);
         }
         // The list is ordered by remaining time, which differs between servers.
         self.leases.sort_by_key(|lease| lease.id);
     }
 }
 
-impl Shown for LockResponse {
+impl Normalize for LockResponse {
     fn shown(&mut self, names: &Names) {
         self.header.shown(names);
-        names.shown_key(&mut self.key);
+        names.normalize_key(&mut self.key);
     }
 }
 
-impl Shown for LeaderKey {
+impl Normalize for LeaderKey {
     fn shown(&mut self, names: &Names) {
-        names.shown_key(&mut self.key);
-        names.shown_revision(&mut self.rev);
-        names.shown_lease(&mut self.lease);
+        names.normalize_key(&mut self.key);
+        names.normalize_revision(&mut self.rev);
+        names.normalize_lease(&mut self.lease);
     }
 }
 
-impl Shown for HashKvResponse {
+impl Normalize for HashKvResponse {
     fn shown(&mut self, names: &Names) {
         self.header.shown(names);
         // The hash depends on the storage format. Only members of one cluster compare it.
         self.hash = self.hash.min(1);
-        names.shown_revision(&mut self.compact_revision);
-        names.shown_revision(&mut self.hash_revision);
+        names.normalize_revision(&mut self.compact_revision);
+        names.normalize_revision(&mut self.hash_revision);
     }
 }
 
-impl Shown for MemberListResponse {
+impl Normalize for MemberListResponse {
     fn shown(&mut self, names: &Names) {
         self.header.shown(names);
         for member in &mut self.members {
@@ -332,7 +332,7 @@ impl Shown for MemberListResponse {
     }
 }
 
-impl Shown for StatusResponse {
+impl Normalize for StatusResponse {
     fn shown(&mut self, names: &Names) {
         self.header.shown(names);
         self.leader = self.leader.min(1);

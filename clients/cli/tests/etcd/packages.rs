@@ -70,13 +70,13 @@ impl Package {
         command
     }
 
-    pub fn is_here(&self) -> bool {
+    pub fn is_installed(&self) -> bool {
         let imported = self.command().args(self.import).output();
-        let is_here = imported.is_ok_and(|output| output.status.success());
-        if !is_here {
+        let is_installed = imported.is_ok_and(|output| output.status.success());
+        if !is_installed {
             conclave_testkit::skip(self.source);
         }
-        is_here
+        is_installed
     }
 
     async fn run(&self, directory: &Path, endpoints: &[String]) {
@@ -102,8 +102,8 @@ impl Package {
         );
     }
 
-    async fn finds_the_reference_right(&self, size: usize) {
-        if !installed() || !self.is_here() {
+    async fn passes_on_etcd(&self, size: usize) {
+        if !installed() || !self.is_installed() {
             return;
         }
         let reference = Etcd::start("package-reference", size);
@@ -111,8 +111,8 @@ impl Package {
         self.run(directory.path(), reference.endpoints()).await;
     }
 
-    async fn finds_conclave_right(&self, size: usize) {
-        if !self.is_here() {
+    async fn passes_on_conclave(&self, size: usize) {
+        if !self.is_installed() {
             return;
         }
         let cluster = Cluster::start("package", size);
@@ -122,40 +122,40 @@ impl Package {
 
 #[tokio::test]
 async fn python_etcd3_works_with_etcd() {
-    ETCD3.finds_the_reference_right(1).await;
+    ETCD3.passes_on_etcd(1).await;
 }
 
 #[tokio::test]
 async fn python_etcd3_works_with_conclave() {
-    ETCD3.finds_conclave_right(1).await;
+    ETCD3.passes_on_conclave(1).await;
 }
 
 #[tokio::test]
 async fn patroni_works_with_etcd() {
-    PATRONI.finds_the_reference_right(3).await;
+    PATRONI.passes_on_etcd(3).await;
 }
 
 #[tokio::test]
 async fn patroni_works_with_conclave() {
-    PATRONI.finds_conclave_right(3).await;
+    PATRONI.passes_on_conclave(3).await;
 }
 
 #[tokio::test]
 async fn grpcio_works_with_etcd() {
-    GRPCIO.finds_the_reference_right(2).await;
+    GRPCIO.passes_on_etcd(2).await;
 }
 
 #[tokio::test]
 async fn grpcio_works_with_conclave() {
-    GRPCIO.finds_conclave_right(2).await;
+    GRPCIO.passes_on_conclave(2).await;
 }
 
 #[tokio::test]
 async fn node_etcd3_works_with_etcd() {
-    NODE.finds_the_reference_right(3).await;
+    NODE.passes_on_etcd(3).await;
 }
 
 #[tokio::test]
 async fn node_etcd3_works_with_conclave() {
-    NODE.finds_conclave_right(3).await;
+    NODE.passes_on_conclave(3).await;
 }

@@ -17,11 +17,11 @@ use conclave_proto::etcd::{
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
 use crate::{
-    differences::{After, Known, Seen},
-    generate::Draw,
+    differences::{After, KnownDifference, Detection},
+    generate::Rng,
     names::Names,
     reference::serves,
-    side::{Answer, answer},
+    side::{Reply, answer},
     step::{Step, with_nested},
     watching::FENCE_KEY,
 };
@@ -51,7 +51,7 @@ pub enum Call {
 }
 
 impl Call {
-    pub async fn perform(self, channel: Channel, names: &Names) -> Answer {
+    pub async fn perform(self, channel: Channel, names: &Names) -> Reply {
         let mut auth = AuthClient::new(channel);
         match self {
             Self::UserAdd(request) => answer(auth.user_add(request).await, names),
@@ -76,7 +76,7 @@ impl Call {
         }
     }
 
-    fn draw(draw: &mut Draw) -> Self {
+    fn draw(draw: &mut Rng) -> Self {
         let (user, role) = (draw.pick(&USERS).to_owned(), draw.pick(&ROLES).to_owned());
         let (key, range_end) = draw.range();
         match draw.below(24) {
@@ -132,18 +132,18 @@ fn grant(role: &str, kind: Type, key: Bytes, range_end: Bytes) -> Call {
 pub fn add_to(case: &[Step], seed: u64) -> Vec<Step> {
     /// Makes the random sequence differ from that of the case itself.
     const OTHER: u64 = 0x5ec0_0bad;
-    let mut draw = Draw::new(seed ^ OTHER);
+    let mut draw = Rng::new(seed ^ OTHER);
     let mut steps = Vec::new();
     if draw.chance(70) {
         let all = Bytes::from_static(b"\0");
         let call = grant("r1", Type::Readwrite, all.clone(), all);
-        steps.push(Step::Rights { by: ROOT, call });
+        steps.push(Step::AuthCall { by: ROOT, call });
     }
     for step in case {
         while draw.chance(25) {
             let by = if draw.chance(95) { ROOT } else { USER };
             let call = Call::draw(&mut draw);
-            steps.push(Step::Rights { by, call });
+            steps.push(Step::AuthCall { by, call });
         }
         steps.push(step.clone());
     }
@@ -207,78 +207,78 @@ pub async fn begin(root: &Channel) {
     }
     calls.push(grant(KEPT, Type::Read, fence, Bytes::new()));
     for call in calls {
-        let Answer(answer) = call.perform(root.clone(), &Names::default()).await;
+        let Reply(answer) = call.perform(root.clone(), &Names::default()).await;
         assert!(answer.contains("Response"), "{answer}");
     }
 }
 
 /// Intentional differences in authorization, in addition to [`crate::differences`].
-pub const KNOWN: &[Known] = &[
-    Known {
+pub const KNOWN: &[KnownDifference] = &[
+    KnownDifference {
         name: "a watch whose user loses his rights",
         reason: "it ends; in etcd it goes on",
-        seen: Seen::Beforehand(|side, _, step| {
-            matches!(step, Step::Rights { .. }) && side.streams.iter().any(Option::is_some)
+        seen: Detection::Predicted(|side, _, step| {
+            matches!(step, Step::AuthCall { .. }) && side.streams.iter().any(Option::is_some)
         }),
     },
-    Known {
+    KnownDifference {
         name: "why somebody whose user is gone may not do what root may",
         reason: "it is denied like all else",
-        seen: Seen::InAnswers(After::TheSame, |_, theirs, ours| {
+        seen: Detection::InResponses(After::InSync, |_, theirs, ours| {
             theirs.ends_with("etcdserver: user name not found") && ours.ends_with(DENIED)
         }),
     },
-    Known {
+    KnownDifference {
         name: "somebody who observes an election and may not read it",
         reason: "he is told; in etcd the stream ends without a word",
-        seen: Seen::InAnswers(After::TheSame, |step, theirs, ours| {
+        seen: Detection::InResponses(After::InSync, |step, theirs, ours| {
             matches!(step, Some(Step::Observe { .. }))
                 && theirs == "the stream has ended"
                 && ours.ends_with(DENIED)
         }),
     },
-    Known {
+    KnownDifference {
         name: "an empty range",
         reason: "everybody may read nothing; etcd denies it",
-        seen: Seen::InAnswers(After::Apart, |step, theirs, ours| {
+        seen: Detection::InResponses(After::Diverged, |step, theirs, ours| {
             theirs.contains(DENIED) && !ours.contains(DENIED) && step.is_some_and(has_empty_range)
         }),
     },
-    Known {
+    KnownDifference {
         name: "the lease of a lock that is refused",
         reason: "etcd grants one first, and it stays",
-        seen: Seen::InAnswers(After::Apart, |step, theirs, ours| {
+        seen: Detection::InResponses(After::Diverged, |step, theirs, ours| {
             matches!(step, Some(Step::Leases))
                 && theirs.contains("LeaseStatus { id: -1 }")
                 && !ours.contains("LeaseStatus { id: -1 }")
         }),
     },
-    Known {
+    KnownDifference {
         name: "a list of leases, some with keys that the user may not read",
         reason: "it shows the others; etcd denies it",
-        seen: Seen::InAnswers(After::TheSame, |step, theirs, ours| {
+        seen: Detection::InResponses(After::InSync, |step, theirs, ours| {
             matches!(step, Some(Step::Leases)) && theirs.contains(DENIED) && !ours.contains(DENIED)
         }),
     },
-    Known {
+    KnownDifference {
         name: "resigning with a lease that the user may not renew",
         reason: "it is denied, since it renews the lease; etcd ignores the failed renewal",
-        seen: Seen::InAnswers(After::Apart, |step, theirs, ours| {
+        seen: Detection::InResponses(After::Diverged, |step, theirs, ours| {
             matches!(step, Some(Step::Resign { .. }))
                 && !theirs.contains(DENIED)
                 && ours.contains(DENIED)
         }),
     },
-    Known {
+    KnownDifference {
         name: "a lock by somebody who may only write",
         reason: "that is enough; in etcd he must be able to read, too",
-        seen: Seen::Beforehand(|_, before, step| {
+        seen: Detection::Predicted(|_, before, step| {
             let is_for_writing = |step: &Step| {
                 let grants = |grant: &AuthRoleGrantPermissionRequest| {
                     let kind = grant.perm.as_ref().map(|it| it.perm_type);
                     kind == Some(Type::Write.into())
                 };
-                matches!(step, Step::Rights { call: Call::GrantPermission(it), .. } if grants(it))
+                matches!(step, Step::AuthCall { call: Call::GrantPermission(it), .. } if grants(it))
             };
             matches!(step, Step::Lock { .. } | Step::Campaign { .. })
                 && before.iter().any(is_for_writing)

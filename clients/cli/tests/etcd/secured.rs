@@ -75,7 +75,7 @@ async fn etcdctl_sees_no_difference_with_tls_and_users() {
 }
 
 async fn works(package: &Package, size: usize) {
-    if !package.is_here() {
+    if !package.is_installed() {
         return;
     }
     let (cluster, variables) = cluster(size).await;
@@ -108,7 +108,7 @@ async fn node_etcd3_works_with_tls_and_users() {
 
 #[tokio::test]
 async fn the_go_client_works_with_tls_and_users() {
-    if go_client::is_here() {
+    if go_client::is_installed() {
         let (cluster, variables) = cluster(3).await;
         go_client::printed_with(&cluster.endpoints(), &variables).await;
     }

@@ -15,7 +15,7 @@ use tonic::{Response, Status, transport::Channel};
 
 use crate::{
     contending::Contending,
-    names::{Names, Shown},
+    names::{Names, Normalize},
     rights::{self, ROOT},
     step::{Step, terse},
     watching::{FENCE_KEY, Watching},
@@ -23,7 +23,7 @@ use crate::{
 
 /// A normalized response or error status.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Answer(pub String);
+pub struct Reply(pub String);
 
 pub struct Side {
     pub channel: Channel,
@@ -38,24 +38,24 @@ pub struct Side {
 }
 
 /// Normalizes a response or status for comparison.
-pub fn answer<T: Shown + Debug>(result: Result<Response<T>, Status>, names: &Names) -> Answer {
+pub fn answer<T: Normalize + Debug>(result: Result<Response<T>, Status>, names: &Names) -> Reply {
     match result {
         Ok(response) => {
             let mut response = response.into_inner();
             response.shown(names);
-            Answer(terse(&format!("{response:?}")))
+            Reply(terse(&format!("{response:?}")))
         }
         Err(status) => refused(&status),
     }
 }
 
-pub fn refused(status: &Status) -> Answer {
+pub fn refused(status: &Status) -> Reply {
     let (code, text) = (status.code(), status.message());
     assert!(
         code != tonic::Code::Unavailable && !text.contains("transport error"),
         "a server is gone: {status:?}"
     );
-    Answer(format!("{code:?}: {text}"))
+    Reply(format!("{code:?}: {text}"))
 }
 
 impl Side {
@@ -169,7 +169,7 @@ impl Side {
 
     /// Returns whether any watch was created with a start revision.
     pub fn may_be_parked(&self) -> bool {
-        self.streams.iter().flatten().any(Watching::has_a_past)
+        self.streams.iter().flatten().any(Watching::has_start_revision)
     }
 
     /// Returns everything received on the watch streams.
@@ -184,7 +184,7 @@ impl Side {
     }
 
     /// Sends a request and returns its result, plus the results of calls that it unblocked.
-    pub async fn perform(&mut self, step: &Step) -> Answer {
+    pub async fn perform(&mut self, step: &Step) -> Reply {
         let mut step = step.clone();
         if let Some(plant) = self.plant {
             plant(&mut step);
@@ -196,7 +196,7 @@ impl Side {
         answer
     }
 
-    async fn send(&mut self, step: Step) -> Answer {
+    async fn send(&mut self, step: Step) -> Reply {
         match step {
             Step::Range(mut range) => {
                 self.names.range(&mut range);
@@ -248,11 +248,11 @@ impl Side {
                 };
                 self.reported(answer)
             }
-            step => self.contend_or_ask(step).await,
+            step => self.send_other(step).await,
         }
     }
 
-    async fn contend_or_ask(&mut self, step: Step) -> Answer {
+    async fn send_other(&mut self, step: Step) -> Reply {
         match step {
             Step::HashKv { revision } => {
                 let revision = self.names.revision(revision);
@@ -276,7 +276,7 @@ impl Side {
                 let mut client = AuthClient::new(self.channel.clone());
                 answer(client.auth_status(AuthStatusRequest {}).await, &self.names)
             }
-            Step::Rights { by, call } => {
+            Step::AuthCall { by, call } => {
                 let channel = if by == ROOT {
                     &self.root
                 } else {
@@ -288,7 +288,7 @@ impl Side {
         }
     }
 
-    async fn grant(&mut self, lease: i64, id: i64, ttl: i64) -> Answer {
+    async fn grant(&mut self, lease: i64, id: i64, ttl: i64) -> Reply {
         let grant = LeaseGrantRequest { id, ttl };
         let result = self.lease().lease_grant(grant).await;
         let made = result.as_ref().map_or(id, |response| response.get_ref().id);
@@ -298,7 +298,7 @@ impl Side {
         answer(result, &self.names)
     }
 
-    async fn keep_alive(&self, leases: &[i64]) -> Answer {
+    async fn keep_alive(&self, leases: &[i64]) -> Reply {
         let requests: Vec<_> = leases
             .iter()
             .map(|lease| LeaseKeepAliveRequest {
@@ -314,10 +314,10 @@ impl Side {
         while let Some(message) = stream.next().await {
             answers.push(answer(message.map(Response::new), &self.names).0);
         }
-        Answer(answers.join("; "))
+        Reply(answers.join("; "))
     }
 
-    async fn watch(&mut self, stream: usize, mut create: WatchCreateRequest) -> Answer {
+    async fn watch(&mut self, stream: usize, mut create: WatchCreateRequest) -> Reply {
         if self.streams[stream].is_none() {
             let opened = Watching::open(self.channel.clone()).await;
             self.streams[stream] = Some(opened);
@@ -328,12 +328,12 @@ impl Side {
         self.reported(answer)
     }
 
-    fn reported(&self, response: Option<WatchResponse>) -> Answer {
+    fn reported(&self, response: Option<WatchResponse>) -> Reply {
         let Some(mut response) = response else {
-            return Answer("no answer".to_owned());
+            return Reply("no answer".to_owned());
         };
         response.shown(&self.names);
-        Answer(terse(&format!("{response:?}")))
+        Reply(terse(&format!("{response:?}")))
     }
 
     /// Returns the keys of the contenders for `name`, oldest first.

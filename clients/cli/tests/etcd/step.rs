@@ -94,7 +94,7 @@ pub enum Step {
     Status,
     AuthStatus,
     /// A call that manages users, roles or permissions.
-    Rights {
+    AuthCall {
         by: &'static str,
         call: Call,
     },

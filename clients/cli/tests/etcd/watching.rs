@@ -20,7 +20,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 use crate::{
-    names::{Names, Shown as _},
+    names::{Names, Normalize as _},
     soon,
     step::terse,
 };
@@ -33,7 +33,7 @@ pub const FENCE_KEY: &[u8] = b"~fence";
 /// Everything received, by watch and in order. Events are flattened, because their batching into
 /// responses depends on timing.
 #[derive(Debug, Default)]
-pub struct Arrived {
+pub struct Received {
     log: BTreeMap<i64, Vec<Line>>,
     /// Responses to requests, in order of arrival.
     controls: Vec<WatchResponse>,
@@ -53,7 +53,7 @@ enum Line {
 
 pub struct Watching {
     requests: mpsc::Sender<WatchRequest>,
-    arrived: Arc<Mutex<Arrived>>,
+    arrived: Arc<Mutex<Received>>,
     /// The highest start revision of the stream's watches.
     last_start: AtomicI64,
     reader: JoinHandle<()>,
@@ -63,7 +63,7 @@ impl Watching {
     /// Opens a stream and creates its fence watch.
     pub async fn open(channel: Channel) -> Self {
         let (requests, receiver) = mpsc::channel(64);
-        let arrived = Arc::new(Mutex::new(Arrived::default()));
+        let arrived = Arc::new(Mutex::new(Received::default()));
         let log = arrived.clone();
         let reader = tokio::spawn(async move {
             let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
@@ -103,7 +103,7 @@ impl Watching {
     }
 
     /// Sends a request and waits for its response. Returns `None` if the stream is broken.
-    async fn answered(&self, union: RequestUnion) -> Option<WatchResponse> {
+    async fn round_trip(&self, union: RequestUnion) -> Option<WatchResponse> {
         let before = self.with(|arrived| arrived.controls.len());
         self.ask(union).await;
         soon(|| async {
@@ -122,14 +122,14 @@ impl Watching {
         self.with(|arrived| last > arrived.fenced)
     }
 
-    pub fn has_a_past(&self) -> bool {
+    pub fn has_start_revision(&self) -> bool {
         self.last_start.load(Ordering::Relaxed) > 0
     }
 
     pub async fn create(&self, create: WatchCreateRequest) -> Option<WatchResponse> {
         self.last_start
             .fetch_max(create.start_revision, Ordering::Relaxed);
-        self.answered(RequestUnion::CreateRequest(create)).await
+        self.round_trip(RequestUnion::CreateRequest(create)).await
     }
 
     /// Cancels a watch. There is no response if the watch does not exist.
@@ -140,12 +140,12 @@ impl Watching {
             self.ask(request).await;
             return None;
         }
-        self.answered(request).await
+        self.round_trip(request).await
     }
 
     pub async fn progress(&self) -> Option<WatchResponse> {
         let request = RequestUnion::ProgressRequest(WatchProgressRequest {});
-        self.answered(request).await
+        self.round_trip(request).await
     }
 
     /// Waits for the fence event at `revision`, or until a timeout.
@@ -156,7 +156,7 @@ impl Watching {
         .await;
     }
 
-    pub fn with<T>(&self, look: impl FnOnce(&Arrived) -> T) -> T {
+    pub fn with<T>(&self, look: impl FnOnce(&Received) -> T) -> T {
         look(&self.arrived.lock().unwrap())
     }
 }
@@ -167,7 +167,7 @@ impl Drop for Watching {
     }
 }
 
-impl Arrived {
+impl Received {
     /// Returns everything received, normalized, by watch and in order.
     pub fn shown(&self, names: &Names) -> Vec<String> {
         let mut all = Vec::new();

@@ -9,11 +9,11 @@ use conclave_proto::etcd::etcdserverpb::{
 
 use crate::{
     error::{Error, incomplete},
-    transport::{PATIENCE, READ_TIMEOUT, Transport, answers},
+    transport::{CALL_TIMEOUT, READ_TIMEOUT, Transport, answers},
 };
 
 /// A server retries a change for a few seconds, and may have to wait for a new leader.
-const CHANGE_WITHIN: Duration = Duration::from_secs(10);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 answers!(Etcd, etcdserverpb: MemberAddResponse, MemberListResponse, MemberPromoteResponse,
     MemberRemoveResponse, MemberUpdateResponse);
@@ -50,7 +50,7 @@ impl Members {
     pub async fn list(&self) -> Result<Vec<MemberInfo>, Error> {
         let request = MemberListRequest { linearizable: true };
         let call = |line| async move { ClusterClient::new(line).member_list(request).await };
-        let listed = self.transport.read(PATIENCE, READ_TIMEOUT, call).await?;
+        let listed = self.transport.read(CALL_TIMEOUT, READ_TIMEOUT, call).await?;
         Ok(listed.members.into_iter().map(info).collect())
     }
 
@@ -74,7 +74,7 @@ impl Members {
             };
             ClusterClient::new(line).member_add(request).await
         };
-        let added = self.transport.once(CHANGE_WITHIN, call).await?;
+        let added = self.transport.once(CHANGE_TIMEOUT, call).await?;
         added.member.map(info).ok_or_else(|| incomplete("member"))
     }
 
@@ -82,14 +82,14 @@ impl Members {
     pub async fn promote(&self, id: u64) -> Result<(), Error> {
         let request = MemberPromoteRequest { id };
         let call = |line| async move { ClusterClient::new(line).member_promote(request).await };
-        self.transport.once(CHANGE_WITHIN, call).await.map(drop)
+        self.transport.once(CHANGE_TIMEOUT, call).await.map(drop)
     }
 
     /// Permanently removes a member. Rejected unless a majority of the remaining voters is alive.
     pub async fn remove(&self, id: u64) -> Result<(), Error> {
         let request = MemberRemoveRequest { id };
         let call = |line| async move { ClusterClient::new(line).member_remove(request).await };
-        self.transport.once(CHANGE_WITHIN, call).await.map(drop)
+        self.transport.once(CHANGE_TIMEOUT, call).await.map(drop)
     }
 
     /// Updates a member's peer address.
@@ -99,7 +99,7 @@ impl Members {
             let request = MemberUpdateRequest { id, peer_ur_ls };
             ClusterClient::new(line).member_update(request).await
         };
-        self.transport.once(CHANGE_WITHIN, call).await.map(drop)
+        self.transport.once(CHANGE_TIMEOUT, call).await.map(drop)
     }
 }
 

@@ -10,7 +10,7 @@ use tonic::{Request, Streaming};
 
 use crate::{
     error::{Error, Failure},
-    transport::{Answer, LIST_TIMEOUT, PATIENCE, Sender, Transport, connections::Api},
+    transport::{Answer, LIST_TIMEOUT, CALL_TIMEOUT, Sender, Transport, connections::Api},
 };
 
 /// A snapshot download in progress; see [`Client::snapshot`](crate::Client::snapshot).
@@ -42,7 +42,7 @@ impl Snapshot {
             }
             MaintenanceClient::new(line).snapshot(request).await
         };
-        let pieces = transport.read(PATIENCE, LIST_TIMEOUT, call).await?;
+        let pieces = transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await?;
         Ok(Self {
             pieces,
             remaining: 0,

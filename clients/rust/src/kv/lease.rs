@@ -24,7 +24,7 @@ use crate::{
     error::{Error, Failure},
     session::renewals::{Renewable, keep_alive},
     session_state::{LossReason, Micros, SessionState, Status},
-    transport::{ANSWER_BYTES_MAX, Failed, PATIENCE, READ_TIMEOUT, Transport, idle_timeout::Line},
+    transport::{RESPONSE_BYTES_MAX, Failed, CALL_TIMEOUT, READ_TIMEOUT, Transport, idle_timeout::Line},
 };
 
 /// A lease that is kept alive in the background until it is lost or this value is dropped. The
@@ -106,7 +106,7 @@ impl Leases {
             sent.store(clock::now(), Ordering::Relaxed);
             async move { client(line).lease_grant(request).await }
         };
-        let granted = self.transport.once(PATIENCE, call).await?;
+        let granted = self.transport.once(CALL_TIMEOUT, call).await?;
         let sent = sent.load(Ordering::Relaxed);
         Ok((sent, granted.id, seconds(granted.ttl)))
     }
@@ -137,7 +137,7 @@ impl Leases {
             sent.store(clock::now(), Ordering::Relaxed);
             renew_once(line, id)
         };
-        let renewed = self.transport.repeat(PATIENCE, READ_TIMEOUT, call).await?;
+        let renewed = self.transport.repeat(CALL_TIMEOUT, READ_TIMEOUT, call).await?;
         match renewed.ttl {
             ..=0 => Err(Error::LeaseNotFound),
             ttl => Ok((sent.load(Ordering::Relaxed), seconds(ttl))),
@@ -155,7 +155,7 @@ impl Leases {
         };
         let is_done = |error: &Error| matches!(error, Error::LeaseNotFound);
         self.transport
-            .complete(PATIENCE, READ_TIMEOUT, is_done, call)
+            .complete(CALL_TIMEOUT, READ_TIMEOUT, is_done, call)
             .await
     }
 
@@ -166,7 +166,7 @@ impl Leases {
             keys: with_keys,
         };
         let call = |line| async move { client(line).lease_time_to_live(request).await };
-        let answer = self.transport.read(PATIENCE, READ_TIMEOUT, call).await?;
+        let answer = self.transport.read(CALL_TIMEOUT, READ_TIMEOUT, call).await?;
         Ok((answer.ttl >= 0).then(|| LeaseInfo {
             id: answer.id,
             left: seconds(answer.ttl),
@@ -181,7 +181,7 @@ impl Leases {
             let request = LeaseLeasesRequest {};
             client(line).lease_leases(request).await
         };
-        let answer = self.transport.read(PATIENCE, READ_TIMEOUT, call).await?;
+        let answer = self.transport.read(CALL_TIMEOUT, READ_TIMEOUT, call).await?;
         Ok(answer.leases.iter().map(|lease| lease.id).collect())
     }
 }
@@ -352,7 +352,7 @@ impl fmt::Debug for Lease {
 }
 
 fn client(line: Line) -> LeaseClient<Line> {
-    LeaseClient::new(line).max_decoding_message_size(ANSWER_BYTES_MAX)
+    LeaseClient::new(line).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }
 
 /// Renews once on a new stream: as cheap as a unary call, and each renewal can use another server.

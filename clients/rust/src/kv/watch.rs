@@ -30,9 +30,9 @@ use crate::{
         watch_state::{Step, WatchEnd, WatchState},
     },
     transport::{
-        ANSWER_BYTES_MAX, ATTEMPT_TIMEOUT, Answer as _, Backoff, PATIENCE, Transport,
+        RESPONSE_BYTES_MAX, ATTEMPT_TIMEOUT, Answer as _, Backoff, CALL_TIMEOUT, Transport,
         connections::Api,
-        idle_timeout::{Heard, Line},
+        idle_timeout::{LastActivity, Line},
         login::Channel,
         polled::{Polled, Source},
     },
@@ -43,9 +43,9 @@ const REQUIRE_LEADER: &str = "hasleader";
 
 /// The idle time before the client probes the server: one with a hung disk keeps its connections
 /// open but sends nothing.
-const QUIET: Duration = Duration::from_secs(5);
+const PROBE_AFTER_IDLE: Duration = Duration::from_secs(5);
 /// The timeout for a probe, and for starting a watch.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The keys to watch and the start revision.
 #[derive(Clone, Debug, PartialEq)]
@@ -146,7 +146,7 @@ struct Open {
     /// The server's index in the transport.
     index: usize,
     channel: Channel,
-    heard: Heard,
+    heard: LastActivity,
     /// Never closed while the watch runs: some servers end the watch when the client ends its side.
     requests: mpsc::Sender<WatchRequest>,
     answers: Streaming<WatchResponse>,
@@ -169,7 +169,7 @@ impl Open {
                 heard = self.answers.message() => {
                     self.read = JoinSet::new();
                     (self.is_asked, self.unanswered) = (false, 0);
-                    self.deadline = Instant::now() + QUIET;
+                    self.deadline = Instant::now() + PROBE_AFTER_IDLE;
                     return heard?.ok_or_else(|| Status::unavailable("the stream has ended"));
                 }
                 Some(Ok(read)) = self.read.join_next() => {
@@ -177,7 +177,7 @@ impl Open {
                         state.reached(revision);
                     }
                     self.is_asked = false;
-                    self.deadline = Instant::now() + QUIET;
+                    self.deadline = Instant::now() + PROBE_AFTER_IDLE;
                 }
                 () = sleep_until(self.deadline), if self.read.is_empty() => {
                     self.on_silence(state.unanswered_max(), key)?;
@@ -188,8 +188,8 @@ impl Open {
 
     /// Escalates on each missed deadline: a progress request, then a read, then failover.
     fn on_silence(&mut self, unanswered_max: u32, key: &Bytes) -> Result<(), Status> {
-        self.deadline = Instant::now() + ANSWERS_WITHIN;
-        if self.heard.silence() < ANSWERS_WITHIN {
+        self.deadline = Instant::now() + RESPONSE_TIMEOUT;
+        if self.heard.silence() < RESPONSE_TIMEOUT {
             // A large response is still arriving.
         } else if unanswered_max == 0 || self.is_asked && self.unanswered >= unanswered_max {
             return Err(Status::deadline_exceeded("the server is unresponsive"));
@@ -241,15 +241,15 @@ impl Watching {
             }
             Ok(false)
         };
-        if timeout(PATIENCE, live).await.unwrap_or(Ok(false))? {
+        if timeout(CALL_TIMEOUT, live).await.unwrap_or(Ok(false))? {
             let watcher = Polled::new(watcher);
             return Ok(Watching {
                 watcher,
                 revision: 0,
             });
         }
-        let cause = watcher.broken.as_deref().unwrap_or("no answer");
-        let message = format!("no server has begun the watch: {cause}");
+        let cause = watcher.broken.as_deref().unwrap_or("no response");
+        let message = format!("no server started the watch: {cause}");
         Err(watcher.transport.unreachable(message))
     }
 
@@ -363,7 +363,7 @@ impl Watcher {
         metadata.insert(REQUIRE_LEADER, MetadataValue::from_static("true"));
         let line = Line::new(channel.clone());
         let heard = line.heard();
-        let mut client = WatchClient::new(line).max_decoding_message_size(ANSWER_BYTES_MAX);
+        let mut client = WatchClient::new(line).max_decoding_message_size(RESPONSE_BYTES_MAX);
         let opened = timeout(ATTEMPT_TIMEOUT, client.watch(request)).await;
         let opened = opened.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response")));
         self.stream = Some(Open {
@@ -372,7 +372,7 @@ impl Watcher {
             heard,
             requests,
             answers: opened.map_err(|status| (index, status))?.into_inner(),
-            deadline: Instant::now() + ANSWERS_WITHIN,
+            deadline: Instant::now() + RESPONSE_TIMEOUT,
             is_asked: false,
             unanswered: 0,
             read: JoinSet::new(),

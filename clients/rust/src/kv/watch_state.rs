@@ -40,7 +40,7 @@ enum Stage {
 const NO_WATCH: i64 = -1;
 /// How many progress requests may go unanswered during catch-up. A server does not respond to them
 /// while it sends past events, which is usually brief but unbounded.
-const UNANSWERED_MEANWHILE: u32 = 20;
+const CATCH_UP_PROBES_MAX: u32 = 20;
 
 /// What the caller has to do after a message.
 #[derive(Clone, Debug, PartialEq)]
@@ -113,7 +113,7 @@ impl WatchState {
         match self.stage {
             Stage::Asked => 0,
             Stage::Ahead => u32::MAX,
-            Stage::Begun => UNANSWERED_MEANWHILE,
+            Stage::Begun => CATCH_UP_PROBES_MAX,
             Stage::CaughtUp => 1,
         }
     }

@@ -17,12 +17,12 @@ use crate::{
     error::Error,
     session::{
         Core, Session,
-        numbered::{long_poll, split, until_answered, wait_ms},
+        numbered::{long_poll, split, retry_until_response, wait_ms},
         renewals::Renewable as _,
         requests::{Acquire, Granted, Next},
     },
     session_state::LossReason,
-    transport::{ATTEMPT_TIMEOUT, Backoff, Failed, PATIENCE},
+    transport::{ATTEMPT_TIMEOUT, Backoff, Failed, CALL_TIMEOUT},
 };
 
 /// The name of a lock or election, and the owner on whose behalf the session contends for it.
@@ -35,13 +35,13 @@ pub(crate) struct Contended {
 #[derive(Clone, Debug)]
 pub(crate) enum Claim {
     /// A lock, with these options.
-    Lock(Terms),
+    Lock(LockOptions),
     /// Leadership, with the value to proclaim.
     Lead(Bytes),
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Terms {
+pub(crate) struct LockOptions {
     pub(crate) lock_delay_ms: u64,
     pub(crate) is_reentrant: bool,
 }
@@ -124,7 +124,7 @@ impl Pending {
     ) -> Pending {
         let claim = match is_candidate {
             true => Claim::Lead(Bytes::new()),
-            false => Claim::Lock(Terms::default()),
+            false => Claim::Lock(LockOptions::default()),
         };
         Pending::new(core, contended, claim, request)
     }
@@ -157,7 +157,7 @@ impl Pending {
                 Next::Repeat => {}
             }
             match wait {
-                Some(Duration::ZERO) if started.elapsed() >= PATIENCE => {
+                Some(Duration::ZERO) if started.elapsed() >= CALL_TIMEOUT => {
                     let message = cause.unwrap_or_default();
                     return Err(core.transport().unreachable(message));
                 }
@@ -401,7 +401,7 @@ struct GiveUp {
 
 impl GiveUp {
     async fn run(&self, core: &Core) -> Result<(), Error> {
-        until_answered(core, self.request, || self.attempt(core)).await
+        retry_until_response(core, self.request, || self.attempt(core)).await
     }
 
     async fn attempt(&self, core: &Core) -> Result<(), Failed> {

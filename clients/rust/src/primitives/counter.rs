@@ -17,11 +17,11 @@ use crate::{
     error::Error,
     session::{
         Core, Session,
-        numbered::{ask, long_poll, until_answered, wait_ms, withdraw},
+        numbered::{ask, long_poll, retry_until_response, wait_ms, withdraw},
         renewals::Renewable as _,
     },
     transport::{
-        ANSWER_BYTES_MAX, ATTEMPT_TIMEOUT, LIST_TIMEOUT, PATIENCE, answers,
+        RESPONSE_BYTES_MAX, ATTEMPT_TIMEOUT, LIST_TIMEOUT, CALL_TIMEOUT, answers,
         multiplexer::named_calls, pages,
     },
 };
@@ -228,7 +228,7 @@ impl Counter {
             };
             long_poll(core.transport(), wait, left, call)
         };
-        let waited = until_answered(core, request, attempt).await;
+        let waited = retry_until_response(core, request, attempt).await;
         waiting.is_over = true;
         Ok(waited?.value)
     }
@@ -250,7 +250,7 @@ impl Drop for PendingWait {
         let runtime = core.transport().runtime().clone();
         runtime.spawn(async move {
             let attempt = || withdraw(&core, request);
-            if let Err(error) = until_answered(&core, request, attempt).await {
+            if let Err(error) = retry_until_response(&core, request, attempt).await {
                 tracing::debug!(%error, request, "failed to cancel a dropped wait");
             }
         });
@@ -266,7 +266,7 @@ impl Client {
             };
             async move { CounterClient::new(line).get(request).await }
         };
-        let answer = self.transport.read(PATIENCE, ATTEMPT_TIMEOUT, call).await?;
+        let answer = self.transport.read(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call).await?;
         Ok(answer.value)
     }
 
@@ -284,7 +284,7 @@ impl Client {
             };
             async move { CounterClient::new(line).delete(request).await }
         };
-        Ok(self.transport.once(PATIENCE, call).await?.value)
+        Ok(self.transport.once(CALL_TIMEOUT, call).await?.value)
     }
 
     /// Lists all counters by name. Linearizable for up to 1,000 counters; longer lists take several
@@ -296,11 +296,11 @@ impl Client {
                 let request = request.clone();
                 async move {
                     let mut client =
-                        CounterClient::new(line).max_decoding_message_size(ANSWER_BYTES_MAX);
+                        CounterClient::new(line).max_decoding_message_size(RESPONSE_BYTES_MAX);
                     client.list(request).await
                 }
             };
-            let page = self.transport.read(PATIENCE, LIST_TIMEOUT, call).await?;
+            let page = self.transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await?;
             Ok((page.counters, page.more))
         };
         pages::all(|counter: &CounterInfo| counter.name.clone(), page).await

@@ -14,7 +14,7 @@ use tokio::sync::Mutex;
 use crate::{
     error::Error,
     primitives::contention::{Claim, Contended, Held, contend},
-    session::{Core, Session, numbered::until_answered, renewals::Renewable as _},
+    session::{Core, Session, numbered::retry_until_response, renewals::Renewable as _},
     session_state::LossReason,
     transport::{ATTEMPT_TIMEOUT, Failed},
 };
@@ -169,7 +169,7 @@ impl Leadership {
         let runtime = core.transport().runtime().clone();
         let proclaimed = runtime.spawn(async move {
             let attempt = || proclamation.attempt(&core);
-            let proclaimed = until_answered(&core, proclamation.request, attempt).await;
+            let proclaimed = retry_until_response(&core, proclamation.request, attempt).await;
             drop(turn);
             proclaimed
         });

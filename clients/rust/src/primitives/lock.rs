@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::{
     error::Error,
-    primitives::contention::{Claim, Contended, Held, Terms, contend},
+    primitives::contention::{Claim, Contended, Held, LockOptions, contend},
     session::Session,
     session_state::LossReason,
 };
@@ -34,7 +34,7 @@ pub struct LockRequest {
     session: Session,
     lock: Contended,
     wait: Option<Duration>,
-    terms: Terms,
+    terms: LockOptions,
 }
 
 /// A held lock. Dropping the guard releases the lock in the background and ignores errors;
@@ -49,7 +49,7 @@ impl LockRequest {
             session,
             lock: Contended::new(name, String::new()),
             wait: None,
-            terms: Terms::default(),
+            terms: LockOptions::default(),
         }
     }
 

@@ -17,7 +17,7 @@ use tonic::{Status, Streaming};
 use crate::{
     error::{Error, Failure},
     transport::{
-        ANSWER_BYTES_MAX, ATTEMPT_TIMEOUT, Backoff, PATIENCE, Transport,
+        RESPONSE_BYTES_MAX, ATTEMPT_TIMEOUT, Backoff, CALL_TIMEOUT, Transport,
         connections::Api,
         idle_timeout::sign_of_life,
         login::Channel,
@@ -26,10 +26,10 @@ use crate::{
 };
 
 /// How often to check whether the client has switched to another server.
-const LOOK_AROUND: Duration = Duration::from_secs(1);
+const SERVER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The idle time before the client probes the server: one with a hung disk keeps its connections
 /// open but sends nothing.
-const QUIET: Duration = Duration::from_secs(5);
+const PROBE_AFTER_IDLE: Duration = Duration::from_secs(5);
 
 /// Observes an election. Created by [`crate::Client::observe`].
 ///
@@ -131,7 +131,7 @@ impl Source for Follower {
             let Some(status) = status else {
                 continue;
             };
-            let until = *give_up.get_or_insert_with(|| Instant::now() + PATIENCE);
+            let until = *give_up.get_or_insert_with(|| Instant::now() + CALL_TIMEOUT);
             let failure = Failure::from(status);
             let moved = self.transport.note_failure(index, &failure);
             match failure.into_error(false) {
@@ -155,7 +155,7 @@ impl Follower {
             None => {
                 let (index, channel) = self.transport.server(Api::Native);
                 let mut client = ElectionClient::new(channel.clone())
-                    .max_decoding_message_size(ANSWER_BYTES_MAX);
+                    .max_decoding_message_size(RESPONSE_BYTES_MAX);
                 let opening = client.observe(ObserveRequest {
                     name: self.name.clone(),
                     after_revision: self.reported,
@@ -173,7 +173,7 @@ impl Follower {
         };
         let index = open.index;
         loop {
-            match timeout(LOOK_AROUND, open.reported.message()).await {
+            match timeout(SERVER_CHECK_INTERVAL, open.reported.message()).await {
                 Ok(Ok(Some(reported))) => {
                     open.heard = Instant::now();
                     self.reported = reported.revision;
@@ -189,7 +189,7 @@ impl Follower {
                 }
                 Ok(Err(status)) => return Err((index, Some(status))),
                 Err(_) if !self.transport.is_current(index) => return Err((index, None)),
-                Err(_) if open.heard.elapsed() < QUIET => {}
+                Err(_) if open.heard.elapsed() < PROBE_AFTER_IDLE => {}
                 Err(_) => {
                     let name = self.name.clone();
                     let mut client = ElectionClient::new(open.channel.clone());

@@ -25,7 +25,7 @@ answers! {
 }
 
 /// The timeout for one attempt.
-const PATIENCE: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A session's handle to a key sequence: `NAME/00000000000000000001` and so on. Created by
 /// [`Session::sequence`]. etcd clients can read and watch the keys.
@@ -103,7 +103,7 @@ impl Sequence {
                 lease: self.lease,
                 guard: self.guard.clone(),
             };
-            long_poll(core.transport(), Some(PATIENCE), Some(PATIENCE), call)
+            long_poll(core.transport(), Some(CALL_TIMEOUT), Some(CALL_TIMEOUT), call)
         };
         let answer = ask(core, attempt).await?;
         Ok(Numbered {

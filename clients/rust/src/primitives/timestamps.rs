@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use crate::{
     client::Client,
     error::Error,
-    transport::{PATIENCE, Transport, answers, multiplexer::named_calls},
+    transport::{CALL_TIMEOUT, Transport, answers, multiplexer::named_calls},
 };
 
 named_calls! {
@@ -25,14 +25,14 @@ answers! {
 }
 
 /// The maximum number of batches in flight.
-const UNDER_WAY_MAX: usize = 4;
+const IN_FLIGHT_MAX: usize = 4;
 /// The number of waiting tasks that starts another batch while one is in flight.
-const ENOUGH: usize = 256;
+const BATCH_THRESHOLD: usize = 256;
 
 /// The maximum number of timestamps per response.
 const COUNT_MAX: usize = 1_000_000;
 
-type Ask = oneshot::Sender<Result<u64, Error>>;
+type Waiter = oneshot::Sender<Result<u64, Error>>;
 
 /// The batching state that all tasks of a client share.
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ pub(crate) struct Timestamps(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    waiting: Vec<Ask>,
+    waiting: Vec<Waiter>,
     under_way: usize,
     /// The highest timestamp that this client has received.
     highest: u64,
@@ -48,7 +48,7 @@ struct State {
 
 impl State {
     /// Dequeues the next batch of waiting tasks.
-    fn next(&mut self) -> Vec<Ask> {
+    fn next(&mut self) -> Vec<Waiter> {
         let others = self.waiting.split_off(self.waiting.len().min(COUNT_MAX));
         mem::replace(&mut self.waiting, others)
     }
@@ -71,7 +71,7 @@ impl Client {
         let mut state = self.timestamps.state();
         state.waiting.push(answer);
         let is_next = state.under_way == 0
-            || (state.under_way < UNDER_WAY_MAX && state.waiting.len() >= ENOUGH);
+            || (state.under_way < IN_FLIGHT_MAX && state.waiting.len() >= BATCH_THRESHOLD);
         if is_next {
             state.under_way += 1;
             let asks = state.next();
@@ -95,7 +95,7 @@ impl Client {
 
 impl Timestamps {
     /// Serves this batch, and then any tasks queued meanwhile, until none are left.
-    async fn serve(&self, transport: &Arc<Transport>, mut asks: Vec<Ask>) {
+    async fn serve(&self, transport: &Arc<Transport>, mut asks: Vec<Waiter>) {
         while !asks.is_empty() {
             let count = u32::try_from(asks.len()).unwrap_or(u32::MAX);
             match self.get(transport, count).await {
@@ -122,7 +122,7 @@ impl Timestamps {
     async fn get(&self, transport: &Arc<Transport>, count: u32) -> Result<Range<u64>, Error> {
         let before = self.state().highest;
         let request = || GetTimestampsRequest { count };
-        let answer = transport.repeat_call(PATIENCE, request).await;
+        let answer = transport.retry_call(CALL_TIMEOUT, request).await;
         let first = match answer {
             // A lost response only wastes timestamps, so the call counts as having no effect.
             Err(Error::OutcomeUnknown { message }) => return Err(transport.unreachable(message)),

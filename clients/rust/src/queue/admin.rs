@@ -18,7 +18,7 @@ use crate::{
         outcome::{self, JobOutcome},
     },
     transport::{
-        ANSWER_BYTES_MAX, ATTEMPT_TIMEOUT, LIST_TIMEOUT, PATIENCE, Transport, answers, pages,
+        RESPONSE_BYTES_MAX, ATTEMPT_TIMEOUT, LIST_TIMEOUT, CALL_TIMEOUT, Transport, answers, pages,
     },
 };
 
@@ -99,11 +99,11 @@ impl Queues {
         let call = |line| {
             let request = request.clone();
             async move {
-                let mut client = QueueClient::new(line).max_decoding_message_size(ANSWER_BYTES_MAX);
+                let mut client = QueueClient::new(line).max_decoding_message_size(RESPONSE_BYTES_MAX);
                 client.list(request).await
             }
         };
-        self.transport.read(PATIENCE, LIST_TIMEOUT, call).await
+        self.transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await
     }
 
     /// Updates a queue's settings, creating the queue if necessary. Settings that are `None` are
@@ -117,7 +117,7 @@ impl Queues {
             let request = request.clone();
             async move { QueueClient::new(line).configure(request).await }
         };
-        let configured = self.transport.repeat(PATIENCE, ATTEMPT_TIMEOUT, call).await;
+        let configured = self.transport.repeat(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call).await;
         configured.map(drop)
     }
 
@@ -151,7 +151,7 @@ impl Queues {
             let request = request.clone();
             async move { QueueClient::new(line).set_policy(request).await }
         };
-        let set = self.transport.repeat(PATIENCE, ATTEMPT_TIMEOUT, call).await;
+        let set = self.transport.repeat(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call).await;
         set.map(drop).map_err(Error::of_newer_call)
     }
 
@@ -202,7 +202,7 @@ impl Queues {
                 let request = request.clone();
                 async move { QueueClient::new(line).purge(request).await }
             };
-            let purged = self.transport.repeat(PATIENCE, LIST_TIMEOUT, call).await?;
+            let purged = self.transport.repeat(CALL_TIMEOUT, LIST_TIMEOUT, call).await?;
             deleted += purged.deleted;
             progress(deleted);
             if purged.after >= purged.up_to {
@@ -263,11 +263,11 @@ impl Queues {
         let call = |line| {
             let request = request.clone();
             async move {
-                let mut client = QueueClient::new(line).max_decoding_message_size(ANSWER_BYTES_MAX);
+                let mut client = QueueClient::new(line).max_decoding_message_size(RESPONSE_BYTES_MAX);
                 client.show(request).await
             }
         };
-        let shown = self.transport.read(PATIENCE, LIST_TIMEOUT, call).await?;
+        let shown = self.transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await?;
         Ok(shown.jobs)
     }
 
@@ -284,7 +284,7 @@ impl Queues {
                 let request = request.clone();
                 async move { QueueClient::new(line).redrive(request).await }
             };
-            let step = self.transport.repeat(PATIENCE, LIST_TIMEOUT, call).await?;
+            let step = self.transport.repeat(CALL_TIMEOUT, LIST_TIMEOUT, call).await?;
             redriven += step.redriven;
             if step.after >= step.up_to {
                 return Ok(redriven);
@@ -317,7 +317,7 @@ impl Queues {
                 let request = request.clone();
                 async move { QueueClient::new(line).reschedule(request).await }
             };
-            let done = self.transport.once(PATIENCE, call).await?;
+            let done = self.transport.once(CALL_TIMEOUT, call).await?;
             rescheduled.extend(done.numbers);
         }
         Ok(rescheduled)
@@ -360,7 +360,7 @@ impl Queues {
                     }
                 }
             };
-            let done = self.transport.once(PATIENCE, call).await;
+            let done = self.transport.once(CALL_TIMEOUT, call).await;
             let done = done.map_err(Error::of_newer_call)?;
             deleted.extend(done.numbers);
         }

@@ -15,7 +15,7 @@ use crate::{
     session::numbered::long_poll,
     session_state::LossReason,
     transport::{
-        Answer, Backoff, PATIENCE, Transport, answers,
+        Answer, Backoff, CALL_TIMEOUT, Transport, answers,
         multiplexer::{Call, named_calls},
     },
 };
@@ -81,7 +81,7 @@ pub(crate) async fn of_job(transport: &Arc<Transport>, number: u64) -> Result<Jo
     let request = |wait_ms| WaitJobRequest { number, wait_ms };
     // The first call fails if the cluster is unreachable. Later ones survive outages.
     let mut response = transport
-        .repeat_call(PATIENCE, || request(0))
+        .retry_call(CALL_TIMEOUT, || request(0))
         .await
         .map_err(|error| match error {
             Error::OutcomeUnknown { message } => transport.unreachable(message),

@@ -27,7 +27,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// The default time that a handler may keep running after its claim has ended.
 const GRACE: Duration = Duration::from_secs(5);
 /// Transient rejections of a take, which need no change to the application or its permissions.
-const PASSING: [&str; 4] = [
+const TRANSIENT_REASONS: [&str; 4] = [
     "TOO_MANY_WAITS",
     "TOO_MANY_JOBS",
     "NO_SPACE",
@@ -233,7 +233,7 @@ async fn take(queue: Queue, free: usize) -> Result<Vec<Claim>, Error> {
 
 fn passes(error: &Error) -> bool {
     match error {
-        Error::Server { reason, .. } => PASSING.contains(&&reason[..]),
+        Error::Server { reason, .. } => TRANSIENT_REASONS.contains(&&reason[..]),
         error => error.is_retryable() || matches!(error, Error::Cancelled),
     }
 }

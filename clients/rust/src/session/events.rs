@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// How often to check whether the stream must move to another server or has no sessions left.
-const LOOK_AROUND: Duration = Duration::from_secs(1);
+const SERVER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The sessions whose events the client follows.
 #[derive(Debug, Default)]
@@ -110,7 +110,7 @@ impl Events {
                     }
                     None => return Err(Status::unavailable("the server ended the stream")),
                 },
-                () = sleep(LOOK_AROUND) => {
+                () = sleep(SERVER_CHECK_INTERVAL) => {
                     if !transport.is_current(index) || self.following().sessions.is_empty() {
                         return Ok(());
                     }

@@ -21,9 +21,9 @@ use crate::{
 };
 
 /// How long a waiting call stays on a server after the client fails over, in case it returns.
-const STAYS_WITHIN: Duration = Duration::from_secs(1);
+const FAILOVER_LINGER: Duration = Duration::from_secs(1);
 /// The grace period after a wait's timeout, before the server counts as unresponsive.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 named_calls! {
     "Session/Withdraw": WithdrawRequest => WithdrawResponse,
@@ -44,7 +44,7 @@ pub(crate) async fn ask<T, F>(core: &Core, attempt: impl Fn(RequestNumber) -> F)
 where
     F: Future<Output = Result<T, Failed>>,
 {
-    let asked = Asked {
+    let asked = RequestIdGuard {
         core,
         request: core.begin_request()?,
     };
@@ -52,12 +52,12 @@ where
 }
 
 /// Retires a request ID on drop, since the request is no longer retried.
-struct Asked<'a> {
+struct RequestIdGuard<'a> {
     core: &'a Core,
     request: u64,
 }
 
-impl Drop for Asked<'_> {
+impl Drop for RequestIdGuard<'_> {
     fn drop(&mut self) {
         self.core.end_request(self.request);
     }
@@ -65,7 +65,7 @@ impl Drop for Asked<'_> {
 
 /// Retries a request until the cluster responds or the session ends, and then retires its ID. If
 /// the future is dropped earlier, the caller must finish the request some other way.
-pub(crate) async fn until_answered<T, F>(
+pub(crate) async fn retry_until_response<T, F>(
     core: &Core,
     request: u64,
     attempt: impl Fn() -> F,
@@ -78,7 +78,7 @@ where
     answer
 }
 
-/// Like [`until_answered`], but keeps the ID so that the response can be requested again.
+/// Like [`retry_until_response`], but keeps the ID so that the response can be requested again.
 pub(crate) async fn repeat<T, F>(core: &Core, attempt: impl Fn() -> F) -> Result<T, Error>
 where
     F: Future<Output = Result<T, Failed>>,
@@ -126,7 +126,7 @@ pub(crate) async fn long_poll<C: Call<Answer: Answer>>(
     }
     let (index, calls) = transport.calls::<C>();
     let mut call = pin!(calls.call(request));
-    let limit = left.map(|left| left.saturating_add(ANSWERS_WITHIN));
+    let limit = left.map(|left| left.saturating_add(RESPONSE_TIMEOUT));
     let mut late = pin!(sleep(limit.unwrap_or(Duration::MAX)));
     loop {
         tokio::select! {
@@ -138,7 +138,7 @@ pub(crate) async fn long_poll<C: Call<Answer: Answer>>(
                 return transport.settle(index, Err(silent));
             }
         }
-        match timeout(STAYS_WITHIN, &mut call).await {
+        match timeout(FAILOVER_LINGER, &mut call).await {
             Ok(result) => return transport.settle(index, result),
             Err(_) if transport.is_current(index) => {}
             Err(_) => {

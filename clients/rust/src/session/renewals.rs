@@ -82,7 +82,7 @@ impl Unanswered {
     /// Chooses the server for another renewal.
     fn begin(&mut self, attempt: Attempt, transport: &Transport) -> usize {
         let silent: Vec<usize> = self.0.iter().map(|(_, server)| *server).collect();
-        let server = transport.beside(&silent);
+        let server = transport.hedge_server(&silent);
         self.0.push((attempt, server));
         server
     }

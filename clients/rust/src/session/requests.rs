@@ -14,7 +14,7 @@ use conclave_proto::v1::RequestNumber;
 
 /// With more finished requests than this above the oldest unfinished one, [`Requests::number`]
 /// lists the unfinished IDs instead of sending only a watermark.
-const OVER_MAX: usize = 64;
+const FINISHED_MAX: usize = 64;
 /// The maximum number of unfinished IDs that the cluster accepts in a request.
 const UNFINISHED_MAX: usize = 4_096;
 
@@ -132,7 +132,7 @@ impl Requests {
             acknowledged: watermark,
             unfinished: Vec::new(),
         };
-        if over > OVER_MAX.max(open) {
+        if over > FINISHED_MAX.max(open) {
             let beyond = self.in_flight.iter().nth(UNFINISHED_MAX);
             number.acknowledged = beyond.map_or(self.last, |beyond| beyond - 1);
             let unfinished = self.in_flight.iter().take(UNFINISHED_MAX);
@@ -216,7 +216,7 @@ mod tests {
     fn one_long_request_does_not_block_acknowledging_later_ones() {
         let mut requests = Requests::default();
         let long = requests.begin();
-        for _ in 0..OVER_MAX {
+        for _ in 0..FINISHED_MAX {
             let short = requests.begin();
             assert_eq!(requests.number(short).acknowledged, 0);
             requests.end(short);
@@ -291,7 +291,7 @@ mod tests {
                 prop_assert!(number.unfinished.is_sorted());
                 kept.extend(1..=requests.last);
                 kept.retain(|request| !is_over(request));
-                prop_assert!(kept.len() <= 2 * open.len() + OVER_MAX + 1);
+                prop_assert!(kept.len() <= 2 * open.len() + FINISHED_MAX + 1);
             }
             let last = requests.begin();
             requests.end(last);

@@ -128,11 +128,11 @@ impl<S: AsyncRead + Unpin> Watched<S> {
             Poll::Ready(Err(error)) => self.broken = Some(error),
             result => return result,
         }
-        self.last_words(context).map(Err)
+        self.read_close_reason(context).map(Err)
     }
 
     /// Reads the server's final bytes, and returns the error of the failed write.
-    fn last_words(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
+    fn read_close_reason(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
         let mut rest = [0; 64];
         let mut rest = ReadBuf::new(&mut rest);
         if let Err(error) = ready!(Pin::new(&mut self.stream).poll_read(context, &mut rest)) {
@@ -178,7 +178,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Watched<S> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         if self.broken.is_some() {
-            return self.last_words(context).map(Err);
+            return self.read_close_reason(context).map(Err);
         }
         let result = Pin::new(&mut self.stream).poll_write(context, bytes);
         self.written(context, result)
@@ -190,7 +190,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Watched<S> {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         if self.broken.is_some() {
-            return self.last_words(context).map(Err);
+            return self.read_close_reason(context).map(Err);
         }
         let result = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
         self.written(context, result)
@@ -202,7 +202,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Watched<S> {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.broken.is_some() {
-            return self.last_words(context).map(Err);
+            return self.read_close_reason(context).map(Err);
         }
         let result = Pin::new(&mut self.stream).poll_flush(context);
         self.written(context, result)

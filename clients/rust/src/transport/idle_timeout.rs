@@ -23,39 +23,39 @@ use tonic::{
 use crate::{clock, error::Failure, transport::login::Channel};
 
 /// The timeout for a liveness probe.
-pub(crate) const SIGN_WITHIN: Duration = Duration::from_secs(3);
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The connection of one call, with activity tracking.
 #[derive(Clone, Debug)]
 pub(crate) struct Line {
     channel: Channel,
-    heard: Heard,
+    heard: LastActivity,
 }
 
 /// When data last arrived; initially, when the call began.
 #[derive(Clone, Debug)]
-pub(crate) struct Heard(Arc<AtomicU64>);
+pub(crate) struct LastActivity(Arc<AtomicU64>);
 
 /// A response body that records each arrival.
 #[derive(Debug)]
-pub(crate) struct Arriving {
+pub(crate) struct TrackedBody {
     body: Body,
-    heard: Heard,
+    heard: LastActivity,
 }
 
 impl Line {
     pub(crate) fn new(channel: Channel) -> Line {
-        let heard = Heard(Arc::new(AtomicU64::new(clock::now())));
+        let heard = LastActivity(Arc::new(AtomicU64::new(clock::now())));
         Line { channel, heard }
     }
 
     /// The activity tracker, which can be read while the call runs.
-    pub(crate) fn heard(&self) -> Heard {
+    pub(crate) fn heard(&self) -> LastActivity {
         self.heard.clone()
     }
 }
 
-impl Heard {
+impl LastActivity {
     pub(crate) fn silence(&self) -> Duration {
         let last = self.0.load(Ordering::Relaxed);
         Duration::from_micros(clock::now().saturating_sub(last))
@@ -88,7 +88,7 @@ impl Heard {
 pub(crate) async fn sign_of_life<T>(
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<Option<T>, Status> {
-    let asked = timeout(SIGN_WITHIN, call).await;
+    let asked = timeout(PROBE_TIMEOUT, call).await;
     match asked.unwrap_or_else(|_| Err(Status::deadline_exceeded("the server is unresponsive"))) {
         Ok(answer) => Ok(Some(answer.into_inner())),
         Err(status) => match Failure::from(status.clone()) {
@@ -99,7 +99,7 @@ pub(crate) async fn sign_of_life<T>(
 }
 
 impl Service<http::Request<Body>> for Line {
-    type Response = http::Response<Arriving>;
+    type Response = http::Response<TrackedBody>;
     type Error = Error;
     type Future = BoxFuture<Self::Response, Error>;
 
@@ -113,12 +113,12 @@ impl Service<http::Request<Body>> for Line {
         Box::pin(async move {
             let response = answering.await?;
             heard.note();
-            Ok(response.map(|body| Arriving { body, heard }))
+            Ok(response.map(|body| TrackedBody { body, heard }))
         })
     }
 }
 
-impl HttpBody for Arriving {
+impl HttpBody for TrackedBody {
     type Data = Bytes;
     type Error = Status;
 

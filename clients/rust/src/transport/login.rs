@@ -30,10 +30,10 @@ use crate::{
 };
 
 /// Password verification is deliberately slow.
-const LOGIN_WITHIN: Duration = Duration::from_secs(5);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// After this long, a call tries another server. The login continues in the background, or a slower
 /// one would never succeed.
-const CALL_WAITS: Duration = Duration::from_millis(900);
+const LOGIN_WAIT_PER_CALL: Duration = Duration::from_millis(900);
 const TOKEN: http::HeaderName = http::HeaderName::from_static("token");
 /// etcd's response to a login while authentication is disabled.
 const NOT_NEEDED: &str = "etcdserver: authentication is not enabled";
@@ -101,7 +101,7 @@ impl Login {
         let ended = tokio::select! {
             _ = token.wait_for(|token| *token != Token::Unknown) => return Ok(self.known()),
             ended = login => ended.unwrap_or_else(|_| failed("the process is shutting down")),
-            () = sleep(CALL_WAITS) => failed("no response to the login request"),
+            () = sleep(LOGIN_WAIT_PER_CALL) => failed("no response to the login request"),
         };
         ended.map_err(|status| {
             let trouble = AuthFailure::of_login(&status);
@@ -128,7 +128,7 @@ impl Login {
             server: server.clone(),
             login: None,
         });
-        let answered = timeout(LOGIN_WITHIN, server.authenticate(request)).await;
+        let answered = timeout(LOGIN_TIMEOUT, server.authenticate(request)).await;
         let silent = |_| Err(Status::deadline_exceeded("no response to the login request"));
         let token = match answered.unwrap_or_else(silent) {
             Ok(answer) => {

@@ -133,12 +133,12 @@ pub(crate) fn answer<T: prost::Message + Default>(outcome: Outcome) -> Option<T>
 pub(crate) struct Calls {
     channel: Channel,
     runtime: Handle,
-    line: Mutex<Arc<Line>>,
+    line: Mutex<Arc<CallStream>>,
 }
 
 /// One stream, from its first call to its end.
 #[derive(Default)]
-struct Line(Mutex<State>);
+struct CallStream(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -191,7 +191,7 @@ impl Calls {
     fn begin(
         &self,
         request: Request,
-    ) -> (u64, Arc<Line>, oneshot::Receiver<Result<Outcome, Status>>) {
+    ) -> (u64, Arc<CallStream>, oneshot::Receiver<Result<Outcome, Status>>) {
         let mut line = self.line.lock().expect("the mutex is not poisoned");
         if line.state().phase == Phase::Ended {
             *line = Arc::default();
@@ -216,7 +216,7 @@ impl Drop for Calls {
     }
 }
 
-impl Line {
+impl CallStream {
     /// Runs the stream until it ends, and then fails the outstanding calls.
     async fn run(self: Arc<Self>, client: ChannelClient<Channel>) {
         let status = match self.carry(client).await {
@@ -315,7 +315,7 @@ impl State {
     }
 }
 
-struct Sending(Arc<Line>);
+struct Sending(Arc<CallStream>);
 
 impl Stream for Sending {
     type Item = ClientFrame;
@@ -335,7 +335,7 @@ impl Stream for Sending {
 
 /// A waiting caller. Dropping it removes its call if still unsent.
 struct Caller {
-    line: Arc<Line>,
+    line: Arc<CallStream>,
     tag: u64,
 }
 

@@ -54,7 +54,7 @@ impl Routes {
     }
 
     /// The server for a hedged attempt: the current one, or else the next that is not `silent`.
-    pub(crate) fn beside(&self, silent: &[usize], now: Micros) -> usize {
+    pub(crate) fn hedge_server(&self, silent: &[usize], now: Micros) -> usize {
         let count = self.servers.len();
         let mut others = (0..count)
             .map(|step| (self.current + step) % count)
@@ -286,13 +286,13 @@ mod tests {
     #[test]
     fn a_hedged_attempt_prefers_an_untried_server() {
         let mut routes = three();
-        assert_eq!(routes.beside(&[], 0), 0);
-        assert_eq!(routes.beside(&[0], 0), 1);
-        assert_eq!(routes.beside(&[1, 0], 0), 2);
-        assert_eq!(routes.beside(&[2, 1, 0], 0), 0, "all are silent");
+        assert_eq!(routes.hedge_server(&[], 0), 0);
+        assert_eq!(routes.hedge_server(&[0], 0), 1);
+        assert_eq!(routes.hedge_server(&[1, 0], 0), 2);
+        assert_eq!(routes.hedge_server(&[2, 1, 0], 0), 0, "all are silent");
         routes.failed(1, 0);
-        assert_eq!(routes.beside(&[0], 0), 2, "that one has just failed");
-        assert_eq!(routes.beside(&[2, 0], 0), 1, "there is no better one");
+        assert_eq!(routes.hedge_server(&[0], 0), 2, "that one has just failed");
+        assert_eq!(routes.hedge_server(&[2, 0], 0), 1, "there is no better one");
     }
 
     #[test]

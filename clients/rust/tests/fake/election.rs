@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use tokio_stream::{Stream, wrappers::UnboundedReceiverStream};
 use tonic::{Request, Response, Status};
 
-use super::{Found, Holder, Server, Servers, State, key, number, refusal};
+use super::{Found, Holder, Server, Servers, State, key, number, rejection};
 
 /// The state of all elections.
 #[derive(Debug, Default)]
@@ -180,7 +180,7 @@ impl election_server::Election for Server {
                 let elections = &mut state.elections;
                 let leader = match elections.leaders.get_mut(&request.name) {
                     Some((holder, leader)) if holder.token == request.term => leader,
-                    _ => return Err(refusal("NOT_HOLDER")),
+                    _ => return Err(rejection("NOT_HOLDER")),
                 };
                 leader.value = request.value;
                 leader.proclaimed_revision = revision;
@@ -205,7 +205,7 @@ impl election_server::Election for Server {
             if state.released.insert(once) {
                 let leads = state.elections.leader(&request.name);
                 if leads.is_none_or(|leader| leader.term != request.term) {
-                    return Err(refusal("NOT_HOLDER"));
+                    return Err(rejection("NOT_HOLDER"));
                 }
                 state.elections.leaders.remove(&request.name);
                 state.last += 1;

@@ -38,7 +38,7 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     /// The call takes effect, and then the connection breaks.
-    LoseAnswer,
+    LoseResponse,
 }
 
 #[derive(Clone, Debug)]
@@ -205,7 +205,7 @@ impl Server {
     fn leave<T>(&self, answer: T) -> Result<Response<T>, Status> {
         self.shared.changed.notify_waiters();
         match self.shared.state().fault.take() {
-            Some(Fault::LoseAnswer) => Err(Status::unavailable("connection reset")),
+            Some(Fault::LoseResponse) => Err(Status::unavailable("connection reset")),
             None => Ok(Response::new(answer)),
         }
     }
@@ -236,7 +236,7 @@ impl Server {
                 return Ok(token);
             }
             if timeout_at(deadline, notified).await.is_err() {
-                return Err(refusal("WAIT_TIMED_OUT"));
+                return Err(rejection("WAIT_TIMED_OUT"));
             }
         }
     }
@@ -260,17 +260,17 @@ impl State {
         wait_ms: Option<u64>,
     ) -> Result<Found, Status> {
         if !self.sessions.contains_key(&asking.0) {
-            return Err(refusal("SESSION_EXPIRED"));
+            return Err(rejection("SESSION_EXPIRED"));
         }
         if self.cancelled.contains(&asking) {
-            return Err(refusal("CANCELLED"));
+            return Err(rejection("CANCELLED"));
         }
         match holder {
             None => Ok(Found::Nobody),
             Some(holder) if (holder.session, holder.request) == asking => {
                 Ok(Found::Itself(holder.token))
             }
-            Some(_) if wait_ms == Some(0) => Err(refusal("LOCK_HELD")),
+            Some(_) if wait_ms == Some(0) => Err(rejection("LOCK_HELD")),
             Some(_) => Ok(Found::Another),
         }
     }
@@ -313,7 +313,7 @@ fn error(code: Code, reason: &str, metadata: HashMap<String, String>) -> Status 
     Status::with_error_details(code, reason.to_lowercase(), details)
 }
 
-fn refusal(reason: &str) -> Status {
+fn rejection(reason: &str) -> Status {
     error(Code::FailedPrecondition, reason, HashMap::new())
 }
 
@@ -443,7 +443,7 @@ impl lock_server::Lock for Server {
                     state.holders.remove(&request.name);
                     state.released.insert(once);
                 }
-                _ => return Err(refusal("NOT_HOLDER")),
+                _ => return Err(rejection("NOT_HOLDER")),
             }
         }
         self.leave(v1::ReleaseResponse {
@@ -481,7 +481,7 @@ impl lock_server::Lock for Server {
         {
             let mut state = self.shared.state();
             let Some(holder) = state.holders.remove(&request.name) else {
-                return Err(refusal("NOT_HELD"));
+                return Err(rejection("NOT_HELD"));
             };
             let grant = v1::Grant {
                 token: holder.token,

@@ -40,11 +40,11 @@ pub(crate) struct State {
     /// Servers that accept streams but send nothing on them.
     mute: HashSet<usize>,
     /// Whether to ignore progress requests before a watch's start revision, like etcd since 3.5.22.
-    pub(crate) is_terse: bool,
+    pub(crate) withholds_progress: bool,
     /// The value returned for every key.
     pub(crate) value: Vec<u8>,
     /// The duration of a range read, unless it is keys-only.
-    pub(crate) range_takes: Duration,
+    pub(crate) range_delay: Duration,
     /// If false, lease grants fail with "no leader".
     pub(crate) may_grant: bool,
     /// Streams break after this many responses.
@@ -82,9 +82,9 @@ impl Servers {
             faults: Vec::new(),
             hung: HashSet::new(),
             mute: HashSet::new(),
-            is_terse: false,
+            withholds_progress: false,
             value: Vec::new(),
-            range_takes: Duration::ZERO,
+            range_delay: Duration::ZERO,
             may_grant: true,
             breaks_after: usize::MAX,
             reported: 0,
@@ -180,7 +180,7 @@ impl Server {
     }
 
     /// Blocks while this server is muted.
-    async fn may_tell(&self) {
+    async fn wait_until_unmuted(&self) {
         loop {
             let changed = self.shared.changed.notified();
             if !self.shared.state.lock().unwrap().mute.contains(&self.index) {
@@ -225,7 +225,7 @@ impl kv_server::Kv for Server {
             read => {
                 let state = self.shared.state.lock().unwrap();
                 let is_range = u32::from(!read.range_end.is_empty());
-                (state.value.clone(), state.range_takes * is_range)
+                (state.value.clone(), state.range_delay * is_range)
             }
         };
         tokio::time::sleep(takes).await;
@@ -316,7 +316,7 @@ async fn send(
     (created, start, compacted): (pb::WatchResponse, i64, i64),
 ) {
     let mut requests = requests;
-    server.may_tell().await;
+    server.wait_until_unmuted().await;
     if sender.send(created).await.is_err() {
         return;
     }
@@ -331,7 +331,7 @@ async fn send(
     }
     let mut next = start;
     loop {
-        server.may_tell().await;
+        server.wait_until_unmuted().await;
         let changed = server.shared.changed.notified();
         let header = server.header();
         let batch: Vec<(i64, Vec<mvccpb::Event>)> = {
@@ -346,8 +346,8 @@ async fn send(
                 asked = requests.message() => asked,
             };
             let Ok(Some(_)) = asked else { return };
-            server.may_tell().await;
-            if server.shared.state.lock().unwrap().is_terse && header.revision < start {
+            server.wait_until_unmuted().await;
+            if server.shared.state.lock().unwrap().withholds_progress && header.revision < start {
                 continue;
             }
             let sign_of_life = pb::WatchResponse {

@@ -7,7 +7,7 @@ use super::*;
 
 impl Cluster {
     /// Three members with identical logs. Also returns the leader and a follower to partition.
-    fn with_one_away() -> (Self, NodeId, NodeId) {
+    fn with_synced_follower() -> (Self, NodeId, NodeId) {
         let mut cluster = Self::ready(3);
         let (leader, away) = (cluster.leader(), cluster.follower());
         cluster.append_some(leader, 3);
@@ -21,7 +21,7 @@ impl Cluster {
     }
 
     /// Checkpoints the connected members and compacts their logs up to the checkpoint.
-    fn cut_logs(&mut self) {
+    fn compact_logs(&mut self) {
         // Flush deferred appends now, so that none reaches a partitioned member.
         self.run_ms(100);
         for (id, node) in &mut self.nodes {
@@ -33,12 +33,12 @@ impl Cluster {
         }
     }
 
-    fn come_back(&mut self) {
+    fn heal(&mut self) {
         self.cut.clear();
         self.run_ms(1_500);
     }
 
-    fn asks(&self, node: NodeId) -> Option<Fetch> {
+    fn pending_fetch(&self, node: NodeId) -> Option<Fetch> {
         self.nodes[&node].fetch
     }
 
@@ -75,12 +75,12 @@ impl Cluster {
 
 #[test]
 fn a_follower_behind_the_compacted_log_installs_a_checkpoint_and_rejoins() {
-    let (mut cluster, leader, away) = Cluster::with_one_away();
+    let (mut cluster, leader, away) = Cluster::with_synced_follower();
     cluster.leave(away);
     cluster.append_some(leader, 10);
-    cluster.cut_logs();
-    cluster.come_back();
-    let fetch = cluster.asks(away).unwrap();
+    cluster.compact_logs();
+    cluster.heal();
+    let fetch = cluster.pending_fetch(away).unwrap();
     assert_eq!(
         (fetch.from, fetch.at_least),
         (leader, cluster.applied(leader))
@@ -109,11 +109,11 @@ fn a_follower_behind_the_compacted_log_installs_a_checkpoint_and_rejoins() {
 
 #[test]
 fn a_follower_that_installs_an_older_checkpoint_gets_the_rest_from_the_log() {
-    let (mut cluster, leader, away) = Cluster::with_one_away();
+    let (mut cluster, leader, away) = Cluster::with_synced_follower();
     cluster.leave(away);
     cluster.append_some(leader, 10);
-    cluster.cut_logs();
-    cluster.come_back();
+    cluster.compact_logs();
+    cluster.heal();
     assert!(cluster.nodes.get_mut(&away).unwrap().fetch.take().is_some());
     let old = cluster.checkpoint(leader);
     // Meanwhile the leader takes newer checkpoints but retains its log.
@@ -127,18 +127,18 @@ fn a_follower_that_installs_an_older_checkpoint_gets_the_rest_from_the_log() {
     cluster.input(away, Input::Fetched(Some(Box::new(old))));
     cluster.append_some(leader, 5);
     cluster.run_ms(300);
-    assert_eq!(cluster.asks(away), None, "one was enough");
+    assert_eq!(cluster.pending_fetch(away), None, "one was enough");
     assert!(!cluster.nodes[&away].replica.status().is_behind);
     cluster.assert_equal_states();
 }
 
 #[test]
 fn a_member_restarts_from_its_installed_checkpoint() {
-    let (mut cluster, leader, away) = Cluster::with_one_away();
+    let (mut cluster, leader, away) = Cluster::with_synced_follower();
     cluster.leave(away);
     cluster.append_some(leader, 10);
-    cluster.cut_logs();
-    cluster.come_back();
+    cluster.compact_logs();
+    cluster.heal();
     let state = cluster.checkpoint(leader);
     cluster.fetched(away);
     let log = cluster.nodes[&away].log.clone();
@@ -154,15 +154,15 @@ fn a_member_restarts_from_its_installed_checkpoint() {
 
 #[test]
 fn a_failed_checkpoint_fetch_is_retried_and_a_late_checkpoint_is_ignored() {
-    let (mut cluster, leader, away) = Cluster::with_one_away();
+    let (mut cluster, leader, away) = Cluster::with_synced_follower();
     cluster.leave(away);
     cluster.append_some(leader, 10);
-    cluster.cut_logs();
-    cluster.come_back();
+    cluster.compact_logs();
+    cluster.heal();
     for _ in 0..3 {
         cluster.not_fetched(away);
         cluster.run_ms(100);
-        assert_eq!(cluster.asks(away), None, "not at once");
+        assert_eq!(cluster.pending_fetch(away), None, "not at once");
         cluster.run_ms(1_000);
     }
     let old = cluster.checkpoint(leader);
@@ -174,20 +174,20 @@ fn a_failed_checkpoint_fetch_is_retried_and_a_late_checkpoint_is_ignored() {
     cluster.input(away, Input::Fetched(Some(Box::new(old))));
     cluster.settle();
     assert_eq!(cluster.nodes[&away].replica.state().digest(), digest);
-    assert_eq!(cluster.asks(away), None);
+    assert_eq!(cluster.pending_fetch(away), None);
     cluster.assert_equal_states();
 }
 
 #[test]
 fn after_an_install_only_waiters_with_a_request_id_keep_waiting() {
-    let (mut cluster, leader, away) = Cluster::with_one_away();
+    let (mut cluster, leader, away) = Cluster::with_synced_follower();
     let session = cluster.open(leader, 60_000);
     let install_while = |cluster: &mut Cluster, waits| {
         cluster.run_ms(100);
         cluster.leave(away);
         cluster.append_some(leader, 10);
-        cluster.cut_logs();
-        cluster.come_back();
+        cluster.compact_logs();
+        cluster.heal();
         assert_eq!(cluster.outcome(away, waits), "none");
         cluster.fetched(away);
         cluster.run_ms(1_500);
@@ -206,7 +206,7 @@ fn after_an_install_only_waiters_with_a_request_id_keep_waiting() {
 
 #[test]
 fn after_an_install_a_waiter_with_a_request_id_gets_its_stored_response() {
-    let (mut cluster, leader, away) = Cluster::with_one_away();
+    let (mut cluster, leader, away) = Cluster::with_synced_follower();
     let session = cluster.open(leader, 60_000);
     let waits = cluster.append_once(away, "?", (session, 1));
     cluster.run_ms(100);
@@ -218,8 +218,8 @@ fn after_an_install_a_waiter_with_a_request_id_gets_its_stored_response() {
     cluster.run_ms(100);
     let kept = cluster.outcome(leader, again);
     assert!(kept.ends_with(".\")))"), "{kept}");
-    cluster.cut_logs();
-    cluster.come_back();
+    cluster.compact_logs();
+    cluster.heal();
     cluster.fetched(away);
     assert_eq!(cluster.outcome(away, waits), kept);
     cluster.assert_equal_states();
@@ -227,7 +227,7 @@ fn after_an_install_a_waiter_with_a_request_id_gets_its_stored_response() {
 
 #[test]
 fn a_follower_awaiting_a_checkpoint_rejects_requests_and_reports_sent_ones_as_unknown() {
-    let (mut cluster, leader, away) = Cluster::with_one_away();
+    let (mut cluster, leader, away) = Cluster::with_synced_follower();
     let other = *cluster
         .nodes
         .keys()
@@ -238,10 +238,10 @@ fn a_follower_awaiting_a_checkpoint_rejects_requests_and_reports_sent_ones_as_un
     let number = cluster.append(away, "x");
     cluster.settle();
     cluster.append_some(leader, 10);
-    cluster.cut_logs();
+    cluster.compact_logs();
     cluster.mute.clear();
     cluster.run_ms(200);
-    assert!(cluster.asks(away).is_some());
+    assert!(cluster.pending_fetch(away).is_some());
     let refused = cluster.append(away, "y");
     let unread = cluster.read(away);
     cluster.settle();
@@ -266,7 +266,7 @@ fn restart_without_state(cluster: &mut Cluster, id: NodeId, left: u64) {
 
 #[test]
 fn a_member_without_its_checkpoints_votes_but_does_not_campaign() {
-    let (mut cluster, leader, follower) = Cluster::with_one_away();
+    let (mut cluster, leader, follower) = Cluster::with_synced_follower();
     restart_without_state(&mut cluster, follower, 2);
     // Without the leader, the other member needs this one's vote and log.
     cluster.cut.push(leader);
@@ -276,10 +276,10 @@ fn a_member_without_its_checkpoints_votes_but_does_not_campaign() {
     let number = cluster.append(next, "b");
     cluster.run_ms(100);
     assert!(cluster.outcome(next, number).starts_with("Ok("));
-    assert_eq!(cluster.asks(follower).map(|fetch| fetch.from), Some(next));
+    assert_eq!(cluster.pending_fetch(follower).map(|fetch| fetch.from), Some(next));
     // It does not campaign on a leadership transfer either.
     let message = cluster.raft(next, follower, MessageType::MsgTimeoutNow);
-    cluster.say_raft(&message);
+    cluster.send_raft(&message);
     cluster.cut.push(next);
     cluster.run_ms(6_000);
     let status = cluster.nodes[&follower].replica.status().clone();
@@ -308,7 +308,7 @@ fn a_member_without_its_checkpoints_votes_but_does_not_campaign() {
 
 #[test]
 fn a_checkpoint_that_ends_before_the_log_begins_is_fetched_again() {
-    let (mut cluster, leader, follower) = Cluster::with_one_away();
+    let (mut cluster, leader, follower) = Cluster::with_synced_follower();
     let old = cluster.checkpoint(leader);
     cluster.append_some(leader, 10);
     cluster.run_ms(1_000);
@@ -318,7 +318,7 @@ fn a_checkpoint_that_ends_before_the_log_begins_is_fetched_again() {
     assert!(asked.unwrap().at_least > old.applied());
     cluster.input(follower, Input::Fetched(Some(Box::new(old))));
     cluster.run_ms(1_000);
-    assert_eq!(cluster.asks(follower), asked);
+    assert_eq!(cluster.pending_fetch(follower), asked);
     cluster.fetched(follower);
     cluster.run_ms(1_000);
     cluster.assert_equal_states();
@@ -326,7 +326,7 @@ fn a_checkpoint_that_ends_before_the_log_begins_is_fetched_again() {
 
 #[test]
 fn invalid_snapshot_offers_are_ignored() {
-    let (mut cluster, leader, follower) = Cluster::with_one_away();
+    let (mut cluster, leader, follower) = Cluster::with_synced_follower();
     let last = cluster.applied(leader);
     let offer = |index, term, voters: &[u64], data: &'static [u8]| {
         let mut snapshot = Snapshot::default();
@@ -350,9 +350,9 @@ fn invalid_snapshot_offers_are_ignored() {
     for snapshot in bad {
         let mut message = cluster.raft(leader, follower, MessageType::MsgSnapshot);
         message.set_snapshot(snapshot);
-        cluster.say_raft(&message);
+        cluster.send_raft(&message);
         cluster.run_ms(100);
-        assert_eq!(cluster.asks(follower), None);
+        assert_eq!(cluster.pending_fetch(follower), None);
     }
     cluster.append_some(leader, 2);
     cluster.run_ms(1_000);

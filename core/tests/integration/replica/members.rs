@@ -96,7 +96,7 @@ fn a_deposed_leader_adopts_a_reported_configuration_after_stepping_down() {
     roster.seats.remove(&cluster.follower());
     let from = roster.others(old).next().unwrap();
     cluster.cut.push(old);
-    cluster.say(from, old, peer_message::Message::Roster(roster.to_schema()));
+    cluster.send_peer(from, old, peer_message::Message::Roster(roster.to_schema()));
     cluster.run_ms(10);
     assert_eq!(cluster.voters(old).len(), 5);
     cluster.run_ms(2_000);

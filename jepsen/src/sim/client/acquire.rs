@@ -13,8 +13,8 @@ use crate::{
     checkers::shared,
     sim::{
         checks::{is_election, lock_name},
-        context::{About, CallBody, SimContext},
-        link::{CallOutcome, Refusal},
+        context::{CallInfo, CallBody, SimContext},
+        link::{CallOutcome, FinalRejection},
         tally::Operation,
     },
 };
@@ -102,7 +102,7 @@ impl LockClient {
         let message = acquiring.acquire.message();
         let number = session.requests.number(request);
         let campaign = self.campaign_of(lock, wait_ms, request);
-        let (command, about, patience_us) = match message {
+        let (command, about, timeout_us) = match message {
             Message::Acquire => (
                 campaign.unwrap_or_else(|| {
                     primitive_command::Contention::LockAcquire(LockAcquire {
@@ -116,7 +116,7 @@ impl LockClient {
                         ..LockAcquire::default()
                     })
                 }),
-                About::Acquire {
+                CallInfo::Acquire {
                     lock,
                     session: session_id,
                     request,
@@ -136,7 +136,7 @@ impl LockClient {
                         ..Request::default()
                     }),
                 }),
-                About::Other,
+                CallInfo::Other,
                 context.rng.between(200_000, 1_000_000),
             ),
         };
@@ -145,7 +145,7 @@ impl LockClient {
             self.link.send_copy(body.clone(), about, context);
         }
         let call = CallBody::Command(body);
-        self.pending = Some(self.link.call(call, about, patience_us, context));
+        self.pending = Some(self.link.call(call, about, timeout_us, context));
     }
 
     pub(super) fn cancel_ended(&mut self, outcome: CallOutcome, context: &mut SimContext) {
@@ -185,12 +185,12 @@ impl LockClient {
             Outcome::Answered(_) | Outcome::Unknown => Outcome::Unknown,
         };
         match acquiring.acquire.acquire_ended(outcome) {
-            Next::Repeat | Next::Done(Err(Refusal::NotRun(_))) => {}
+            Next::Repeat | Next::Done(Err(FinalRejection::NotRun(_))) => {}
             Next::Done(Ok(granted)) => self.granted(granted.token, context),
-            Next::Done(Err(Refusal::Rejected(primitives::Rejection::Contention(rejection)))) => {
+            Next::Done(Err(FinalRejection::Rejected(primitives::Rejection::Contention(rejection)))) => {
                 self.refused(&rejection, context);
             }
-            Next::Done(Err(Refusal::Rejected(other))) => unreachable!("not of a lock: {other:?}"),
+            Next::Done(Err(FinalRejection::Rejected(other))) => unreachable!("not of a lock: {other:?}"),
         }
     }
 
@@ -199,7 +199,7 @@ impl LockClient {
             Rejection::Held => context.did(Operation::Held),
             Rejection::WaitTimedOut => context.did(Operation::WaitTimedOut),
             Rejection::AlreadyContending { token } => {
-                let verdict = context.checks.acknowledged.stumbled(*token);
+                let verdict = context.checks.acknowledged.still_contending(*token);
                 context.checks.note(verdict);
             }
             _ => {}
@@ -229,14 +229,14 @@ impl LockClient {
     /// Ends the request. The client continues with the grant that it holds, if any.
     pub(super) fn request_over(&mut self, context: &mut SimContext) {
         let (Step::Acquire(acquiring), Some(session)) = (&mut self.step, &mut self.session) else {
-            return self.rest_a_little(context);
+            return self.idle_briefly(context);
         };
         session.requests.end(acquiring.acquire.request());
         let holding = acquiring.holding.take();
         self.link.served(context);
         match holding {
             Some(holding) => self.hold(holding, context),
-            None => self.rest_a_little(context),
+            None => self.idle_briefly(context),
         }
     }
 

@@ -16,17 +16,17 @@ use conclave_primitives::{
 };
 use conclave_proto::internal::{AttachSession, command};
 
-use super::{Acquiring, Aside, Holding, LockClient, Session, Step};
+use super::{Acquiring, ExtraCall, Holding, LockClient, Session, Step};
 use crate::sim::{
     checks::lock_name,
-    context::{About, CallBody, SimContext},
+    context::{CallInfo, CallBody, SimContext},
     link::{CallOutcome, Pending},
     tally::{Fault, Operation},
 };
 
 /// The state that survives a client crash.
 #[derive(Debug)]
-pub(super) struct Before {
+pub(super) struct SavedSession {
     pub(super) id: i64,
     pub(super) secret: Bytes,
 }
@@ -34,7 +34,7 @@ pub(super) struct Before {
 /// A reattachment in progress.
 #[derive(Debug)]
 pub(super) struct Attaching {
-    before: Before,
+    before: SavedSession,
     stage: Stage,
 }
 
@@ -46,12 +46,12 @@ enum Stage {
         nonce: u64,
         wanted: Vec<u64>,
     },
-    Renew(Has),
+    Renew(AttachedState),
 }
 
 /// What the session holds when the client attaches.
 #[derive(Clone, Debug)]
-struct Has {
+struct AttachedState {
     attachment: u64,
     last_request: u64,
     ttl_ms: u64,
@@ -61,7 +61,7 @@ struct Has {
 }
 
 impl Attaching {
-    pub(super) fn begin(before: Before) -> Self {
+    pub(super) fn begin(before: SavedSession) -> Self {
         Self {
             before,
             stage: Stage::Ask,
@@ -75,7 +75,7 @@ impl LockClient {
         let Step::Attach(attaching) = &self.step else {
             return;
         };
-        let Before { id, secret } = &attaching.before;
+        let SavedSession { id, secret } = &attaching.before;
         let (id, secret) = (*id, secret.clone());
         let command = |replaces, nonce, wanted| {
             command::Body::AttachSession(AttachSession {
@@ -86,11 +86,11 @@ impl LockClient {
                 wanted,
             })
         };
-        let patience_us = context.rng.between(200_000, 1_000_000);
+        let timeout_us = context.rng.between(200_000, 1_000_000);
         let (body, about) = match attaching.stage.clone() {
             Stage::Ask => {
                 self.link.begins(context);
-                (CallBody::Command(command(0, 0, vec![])), About::Attach)
+                (CallBody::Command(command(0, 0, vec![])), CallInfo::Attach)
             }
             Stage::Attach {
                 replaces,
@@ -98,18 +98,18 @@ impl LockClient {
                 wanted,
             } => {
                 let body = command(replaces, nonce, wanted);
-                self.copy_sometimes(&body, About::Attach, context);
-                (CallBody::Command(body), About::Attach)
+                self.copy_sometimes(&body, CallInfo::Attach, context);
+                (CallBody::Command(body), CallInfo::Attach)
             }
             Stage::Renew(has) => {
                 let of = Attachment {
                     session: SessionId(id),
                     number: has.attachment,
                 };
-                (CallBody::Renew(of), About::Renew { session: id })
+                (CallBody::Renew(of), CallInfo::Renew { session: id })
             }
         };
-        self.pending = Some(self.link.call(body, about, patience_us, context));
+        self.pending = Some(self.link.call(body, about, timeout_us, context));
     }
 
     /// Handles the result of the current stage's call.
@@ -161,7 +161,7 @@ impl LockClient {
                         }),
                 },
             ) => {
-                attaching.stage = Stage::Renew(Has {
+                attaching.stage = Stage::Renew(AttachedState {
                     attachment,
                     last_request,
                     ttl_ms,
@@ -183,7 +183,7 @@ impl LockClient {
         id: i64,
         secret: Bytes,
         pending: Pending,
-        has: Has,
+        has: AttachedState,
         context: &mut SimContext,
     ) {
         let sent = self.clock.local(pending.sent_us);
@@ -213,26 +213,26 @@ impl LockClient {
                 context.checks.note(verdict);
             }
         }
-        self.ask_for_before(id, has.attachment, context);
+        self.send_stale_renewal(id, has.attachment, context);
         match (has.grants.first(), has.waiting.first()) {
             (Some(held), _) => self.hold_again(held, context),
             (None, Some(waiting)) => self.wait_again(waiting, context),
             (None, None) => {
                 self.link.served(context);
-                self.rest_a_little(context);
+                self.idle_briefly(context);
             }
         }
     }
 
     /// Sometimes sends a renewal, as the old process might.
-    fn ask_for_before(&mut self, session: i64, attachment: u64, context: &mut SimContext) {
+    fn send_stale_renewal(&mut self, session: i64, attachment: u64, context: &mut SimContext) {
         if context.rng.chance(500_000) {
             let of = Attachment {
                 session: SessionId(session),
                 number: attachment - 1,
             };
-            let call = self.link.send(CallBody::Renew(of), About::Other, context);
-            self.aside = Some((call, Aside::OldRenewal { session }));
+            let call = self.link.send(CallBody::Renew(of), CallInfo::Other, context);
+            self.aside = Some((call, ExtraCall::OldRenewal { session }));
         }
     }
 

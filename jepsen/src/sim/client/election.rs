@@ -5,14 +5,14 @@ use conclave_proto::internal::{
     ElectCampaign, ElectProclaim, ElectResign, command, primitive_command::Contention as Command,
 };
 
-use super::{LockClient, hold::Aside, internal};
+use super::{LockClient, hold::ExtraCall, internal};
 use crate::sim::{
     checks::{is_election, lock_name},
-    context::{About, CallBody, SimContext},
+    context::{CallInfo, CallBody, SimContext},
 };
 
 /// A candidate's value before its first proclamation.
-const FIRST_WORD: u64 = 0;
+const INITIAL_VALUE: u64 = 0;
 
 impl LockClient {
     /// The campaign that replaces an acquire, if this lock is an election.
@@ -29,7 +29,7 @@ impl LockClient {
             owner: self.owner.clone(),
             request: Some(internal(session.requests.number(request))),
             wait_ms,
-            value: word(FIRST_WORD),
+            value: word(INITIAL_VALUE),
             ..ElectCampaign::default()
         }))
     }
@@ -67,9 +67,9 @@ impl LockClient {
             request: Some(internal(session.requests.number(0))),
         });
         let body = CallBody::Command(conclave_primitives::command(proclaim));
-        let about = About::Proclaim { lock, token, said };
+        let about = CallInfo::Proclaim { lock, token, said };
         let call = self.link.send(body, about, context);
-        self.aside = Some((call, Aside::Proclaim { token }));
+        self.aside = Some((call, ExtraCall::Proclaim { token }));
     }
 }
 

@@ -11,8 +11,8 @@ use conclave_proto::internal::{LockRelease, command, primitive_command};
 use super::{LockClient, Step, internal, without_answer};
 use crate::sim::{
     checks::{is_election, lock_name},
-    context::{About, CallBody, Reply, SimContext},
-    link::{CallOutcome, Refusal, outcome},
+    context::{CallInfo, CallBody, Reply, SimContext},
+    link::{CallOutcome, FinalRejection, outcome},
     tally::Operation,
 };
 
@@ -46,7 +46,7 @@ pub(super) struct Releasing {
 
 /// The purpose of an extra call.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Aside {
+pub(super) enum ExtraCall {
     Check {
         token: u64,
     },
@@ -96,7 +96,7 @@ impl LockClient {
         let lock = match &mut self.step {
             Step::Hold(holding) => {
                 let lock = holding.lock;
-                self.rest_a_little(context);
+                self.idle_briefly(context);
                 lock
             }
             Step::Acquire(acquiring) => {
@@ -144,21 +144,21 @@ impl LockClient {
                 token,
             });
             let body = CallBody::Read(Query::Machine(query));
-            let call = self.link.send(body, About::Other, context);
-            self.aside = Some((call, Aside::Check { token }));
+            let call = self.link.send(body, CallInfo::Other, context);
+            self.aside = Some((call, ExtraCall::Check { token }));
         } else if let Some(undone) = holding.undone
             && context.rng.chance(200_000)
         {
             let session = self.session.as_ref().map_or(0, |session| session.id);
-            let about = About::UndoneRelease { token, session };
+            let about = CallInfo::UndoneRelease { token, session };
             let body = CallBody::Command(self.release_of(lock, token, undone, 0));
             let call = self.link.send(body, about, context);
-            self.aside = Some((call, Aside::UndoneRelease));
+            self.aside = Some((call, ExtraCall::UndoneRelease));
         } else if let Some((before, stale)) = self.released
             && before == lock
             && context.rng.chance(50_000)
         {
-            let about = About::Release {
+            let about = CallInfo::Release {
                 lock,
                 token: stale,
                 session: 0,
@@ -167,14 +167,14 @@ impl LockClient {
             };
             let body = CallBody::Command(self.release_of(lock, stale, 0, 0));
             let call = self.link.send(body, about, context);
-            self.aside = Some((call, Aside::StaleRelease));
+            self.aside = Some((call, ExtraCall::StaleRelease));
         }
     }
 
-    pub(super) fn aside_ended(&mut self, aside: Aside, reply: Reply, context: &mut SimContext) {
+    pub(super) fn aside_ended(&mut self, aside: ExtraCall, reply: Reply, context: &mut SimContext) {
         match (aside, outcome(reply).0) {
             (
-                Aside::Check { token },
+                ExtraCall::Check { token },
                 Outcome::Answered(Answer {
                     body:
                         AnswerBody::Query(primitives::QueryResult::Contention(LockAnswer::Checked(
@@ -188,27 +188,27 @@ impl LockClient {
                     self.denied(token, "a check says no", context);
                 }
             }
-            (Aside::OldRenewal { session }, Outcome::Answered(_)) => {
+            (ExtraCall::OldRenewal { session }, Outcome::Answered(_)) => {
                 let verdict = context.checks.once.served(session, "a renewal");
                 context.checks.note(verdict);
             }
-            (Aside::OldRenewal { .. }, Outcome::Refused(Refusal::NotRun(_))) => {
+            (ExtraCall::OldRenewal { .. }, Outcome::Refused(FinalRejection::NotRun(_))) => {
                 context.did(Operation::OldAttachmentRefused);
             }
-            (Aside::Proclaim { .. }, Outcome::Answered(_)) => context.did(Operation::Proclaimed),
+            (ExtraCall::Proclaim { .. }, Outcome::Answered(_)) => context.did(Operation::Proclaimed),
             (
                 aside,
-                Outcome::Refused(Refusal::Rejected(primitives::Rejection::Contention(
+                Outcome::Refused(FinalRejection::Rejected(primitives::Rejection::Contention(
                     Rejection::NotHolder { .. },
                 ))),
             ) => match aside {
-                Aside::Proclaim { token } if self.held() == Some(token) => {
+                ExtraCall::Proclaim { token } if self.held() == Some(token) => {
                     self.denied(token, "it may not proclaim", context);
                 }
-                Aside::Proclaim { .. } => context.did(Operation::StaleProclaimRefused),
-                Aside::StaleRelease => context.did(Operation::StaleReleaseRefused),
-                Aside::UndoneRelease => context.did(Operation::UndoneReleaseRefused),
-                Aside::Check { .. } | Aside::OldRenewal { .. } => {}
+                ExtraCall::Proclaim { .. } => context.did(Operation::StaleProclaimRefused),
+                ExtraCall::StaleRelease => context.did(Operation::StaleReleaseRefused),
+                ExtraCall::UndoneRelease => context.did(Operation::UndoneReleaseRefused),
+                ExtraCall::Check { .. } | ExtraCall::OldRenewal { .. } => {}
             },
             _ => {}
         }
@@ -219,7 +219,7 @@ impl LockClient {
         let (Step::Hold(holding), Some(session)) = (&self.step, &mut self.session) else {
             return;
         };
-        if context.troubled() && context.rng.chance(10_000) {
+        if context.faults_active() && context.rng.chance(10_000) {
             return self.die(context);
         }
         let mut holding = holding.clone();
@@ -282,7 +282,7 @@ impl LockClient {
         };
         let Holding { lock, token, .. } = releasing.holding;
         let (request, left) = (releasing.request, releasing.left);
-        let about = About::Release {
+        let about = CallInfo::Release {
             lock,
             token,
             session: session.id,
@@ -290,11 +290,11 @@ impl LockClient {
             left,
         };
         let body = self.release_of(lock, token, releasing.entry, request);
-        let patience_us = context.rng.between(200_000, 1_000_000);
+        let timeout_us = context.rng.between(200_000, 1_000_000);
         self.pending =
             Some(
                 self.link
-                    .call(CallBody::Command(body.clone()), about, patience_us, context),
+                    .call(CallBody::Command(body.clone()), about, timeout_us, context),
             );
         self.copy_sometimes(&body, about, context);
     }
@@ -313,7 +313,7 @@ impl LockClient {
             }
             Next::Done(Ok(())) => context.did(Operation::ReleasedOneOfSeveral),
             Next::Done(Err(refusal)) => {
-                if let Refusal::Rejected(primitives::Rejection::Contention(
+                if let FinalRejection::Rejected(primitives::Rejection::Contention(
                     Rejection::NotHolder { .. },
                 )) = refusal
                 {
@@ -331,7 +331,7 @@ impl LockClient {
                 let holding = releasing.holding.clone();
                 self.hold(holding, context);
             }
-            _ => self.rest_a_little(context),
+            _ => self.idle_briefly(context),
         }
     }
 }

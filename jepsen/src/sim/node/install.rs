@@ -103,7 +103,7 @@ pub(crate) fn happens(nodes: &mut [Node], node: usize, step: Step, context: &mut
         Step::Adopted { boot } if boot == nodes[node].boot => nodes[node].adopt(context),
         Step::Crash { boot } if boot == nodes[node].boot => nodes[node].crash_now(context),
         Step::Adopted { .. } | Step::Crash { .. } => {}
-        Step::Resign => nodes[node].take_in(Input::Resign, context),
+        Step::Resign => nodes[node].enqueue_input(Input::Resign, context),
     }
 }
 
@@ -143,7 +143,7 @@ impl Node {
         };
         if running.schedule.is_busy() {
             // The node is writing a checkpoint of its own.
-            return self.take_in(Input::Fetched(None), context);
+            return self.enqueue_input(Input::Fetched(None), context);
         }
         context.fetches += 1;
         let Fetch { from, at_least } = fetch;
@@ -169,7 +169,7 @@ impl Node {
         };
         context.schedule(at_us, Event::Install { node: from, step });
         self.crash_within(400_000, context);
-        if context.troubled() && context.rng.chance(RESIGNS) {
+        if context.faults_active() && context.rng.chance(RESIGNS) {
             let at_us = at_us + context.rng.below(100_000);
             let step = Step::Resign;
             context.schedule(at_us, Event::Install { node: from, step });
@@ -281,7 +281,7 @@ impl Node {
                 received.leads_no_more = leader.is_some_and(|leader| leader != received.from);
             }
         }
-        self.take_in(Input::Fetched(state.map(Box::new)), context);
+        self.enqueue_input(Input::Fetched(state.map(Box::new)), context);
     }
 
     /// The replica has installed the fetched checkpoint, and the log records that.
@@ -313,7 +313,7 @@ impl Node {
 
     /// Sometimes crashes the node within this time.
     fn crash_within(&self, time_us: u64, context: &mut SimContext) {
-        if context.troubled() && context.rng.chance(CRASHES) {
+        if context.faults_active() && context.rng.chance(CRASHES) {
             let at_us = context.now_us + context.rng.below(time_us);
             let (node, boot) = (self.index, self.boot);
             let step = Step::Crash { boot };
@@ -322,7 +322,7 @@ impl Node {
     }
 
     fn crash_now(&mut self, context: &mut SimContext) {
-        if self.running.is_some() && context.troubled() {
+        if self.running.is_some() && context.faults_active() {
             self.crash_for_a_while(context);
         }
     }

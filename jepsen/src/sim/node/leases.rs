@@ -5,7 +5,7 @@ use conclave_primitives::Primitives;
 
 use super::{Caller, Running, id};
 use crate::sim::{
-    context::{About, SimContext},
+    context::{CallInfo, SimContext},
     tally::Operation,
 };
 
@@ -30,12 +30,12 @@ impl Running {
         context: &mut SimContext,
     ) {
         match caller.about {
-            About::Lease(call) => {
+            CallInfo::Lease(call) => {
                 let times = (caller.sent, context.moment());
                 let leader = context.leader;
                 context.checks.lease_answered(call, times, leader, body);
             }
-            About::Grant => {
+            CallInfo::Grant => {
                 let times = (caller.sent, context.moment());
                 let origin = (id(node).0, self.process, number);
                 context.checks.grant_answered(origin, times, body);

@@ -6,13 +6,13 @@ use conclave_proto::internal::{PeerMessage, command};
 
 use super::{Caller, Node, id};
 use crate::sim::{
-    context::{About, Call, CallBody, Reply, SimContext},
+    context::{CallInfo, Call, CallBody, Reply, SimContext},
     plain::Plain,
 };
 
 impl Node {
     pub(crate) fn peer(&mut self, from: usize, message: PeerMessage, context: &mut SimContext) {
-        self.take_in(
+        self.enqueue_input(
             Input::Peer {
                 from: id(from),
                 message,
@@ -22,10 +22,10 @@ impl Node {
     }
 
     pub(crate) fn peer_lost(&mut self, peer: usize, context: &mut SimContext) {
-        self.take_in(Input::PeerLost { peer: id(peer) }, context);
+        self.enqueue_input(Input::PeerLost { peer: id(peer) }, context);
     }
 
-    pub(super) fn take_in(&mut self, input: Input<Primitives>, context: &mut SimContext) {
+    pub(super) fn enqueue_input(&mut self, input: Input<Primitives>, context: &mut SimContext) {
         if let Some(running) = &mut self.running {
             running.inbox.push(input);
             let soon = context.now_us + context.rng.between(5, 50);
@@ -38,7 +38,7 @@ impl Node {
             return context.send_reply(self.index, call.actor, call.id, Reply::Refused);
         };
         let was_given_up = running.hung_up.remove(&(call.actor, call.id));
-        if was_given_up && matches!(call.about, About::PlainLock(_)) {
+        if was_given_up && matches!(call.about, CallInfo::PlainLock(_)) {
             return;
         }
         running.calls += 1;
@@ -50,7 +50,7 @@ impl Node {
             sent: call.sent,
             about: call.about,
             is_command: matches!(call.body, CallBody::Command(_) | CallBody::CommandOf(..))
-                && !matches!(call.about, About::PlainUnlock),
+                && !matches!(call.about, CallInfo::PlainUnlock),
         };
         running.callers.insert(number, caller);
         // Compaction and membership changes need the operator's permissions.
@@ -91,7 +91,7 @@ impl Node {
             CallBody::TimeLeft(session) => Input::TimeLeft { number, session },
             CallBody::Timestamps(count) => Input::Timestamps { number, count },
         };
-        self.take_in(input, context);
+        self.enqueue_input(input, context);
     }
 
     /// A client abandoned a call. The server may drop it if the event loop has not taken it yet.
@@ -108,8 +108,8 @@ impl Node {
             return;
         };
         let (number, about) = (*number, caller.about);
-        if let About::PlainLock(plain) = about {
-            caller.about = About::Other;
+        if let CallInfo::PlainLock(plain) = about {
+            caller.about = CallInfo::Other;
             let process = running.process;
             return self.withdraw(process, plain, context);
         }
@@ -151,7 +151,7 @@ impl Node {
             actor: 0,
             id: 0,
             sent: context.moment(),
-            about: About::Withdrawal(plain),
+            about: CallInfo::Withdrawal(plain),
             is_command: false,
         };
         running.callers.insert(number, caller);
@@ -161,7 +161,7 @@ impl Node {
             renews: None,
             caller: auth::Caller::Member,
         };
-        self.take_in(input, context);
+        self.enqueue_input(input, context);
     }
 
     /// A client's pending calls at this node.

@@ -24,10 +24,10 @@ use crate::sim::{
 };
 
 /// Possible wall-clock offsets. Only a minority of nodes has a wrong wall clock.
-const WRONG_MS: [i64; 4] = [0, 3_600_000, -3_600_000, 100_000_000_000];
+const WALL_CLOCK_OFFSETS_MS: [i64; 4] = [0, 3_600_000, -3_600_000, 100_000_000_000];
 
 fn wrong_ms(index: usize, context: &mut SimContext) -> i64 {
-    let drawn = WRONG_MS[context.rng.index(WRONG_MS.len())];
+    let drawn = WALL_CLOCK_OFFSETS_MS[context.rng.index(WALL_CLOCK_OFFSETS_MS.len())];
     // With membership changes, any member may become the only one.
     match index < (context.settings.nodes - 1) / 2 && !context.settings.members {
         true => drawn,

@@ -14,13 +14,13 @@ impl Node {
             return context.break_stream(stream);
         }
         if context.has_stream(stream) {
-            self.take_in(Input::Watch(request), context);
+            self.enqueue_input(Input::Watch(request), context);
         }
     }
 
     /// The server notices that a stream is broken.
     pub(crate) fn stream_closed(&mut self, stream: StreamId, context: &mut SimContext) {
-        self.take_in(Input::Watch(Request::Close { stream }), context);
+        self.enqueue_input(Input::Watch(Request::Close { stream }), context);
     }
 }
 

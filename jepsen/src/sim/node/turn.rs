@@ -18,7 +18,7 @@ use super::{Node, Running, Sync, id, index};
 use crate::{
     checkers::leases::Leader,
     sim::{
-        context::{About, Event, Reply, SimContext},
+        context::{CallInfo, Event, Reply, SimContext},
         tally::Operation,
     },
 };
@@ -229,14 +229,14 @@ impl Running {
     fn withdraw(
         &self,
         node: usize,
-        about: About,
+        about: CallInfo,
         failure: Option<Failure>,
         context: &mut SimContext,
     ) {
         let (plain, later_us) = match (about, failure) {
-            (About::PlainLock(plain), Some(failure)) if failure.may_have_applied() => (plain, 0),
-            (About::Withdrawal(plain), Some(_)) => (plain, WITHDRAW_PAUSE_US),
-            (About::Withdrawal(_), None) => return context.did(Operation::PlainWithdrawn),
+            (CallInfo::PlainLock(plain), Some(failure)) if failure.may_have_applied() => (plain, 0),
+            (CallInfo::Withdrawal(plain), Some(_)) => (plain, WITHDRAW_PAUSE_US),
+            (CallInfo::Withdrawal(_), None) => return context.did(Operation::PlainWithdrawn),
             _ => return,
         };
         let process = self.process;

@@ -20,7 +20,7 @@ use conclave_proto::internal::{
 use prost::Message as _;
 
 /// The wall-clock time at log time 0.
-pub(crate) const DATE_MS: u64 = 1_000_000;
+pub(crate) const EPOCH_MS: u64 = 1_000_000;
 const TERM: u64 = 1;
 
 /// Applies commands. After each one, checks that the index equals one rebuilt from keys and records
@@ -44,7 +44,7 @@ impl Driver {
         Self {
             state: State::new(1),
             now: 0,
-            epoch_ms: DATE_MS,
+            epoch_ms: EPOCH_MS,
             quota_bytes: 1 << 30,
         }
     }
@@ -202,7 +202,7 @@ impl Driver {
 }
 
 /// Unwraps a lock or election response.
-pub(crate) fn of_locks(
+pub(crate) fn lock_result(
     answer: Result<primitives::Reply, primitives::Rejection>,
 ) -> Result<Reply, Rejection> {
     match answer {
@@ -213,7 +213,7 @@ pub(crate) fn of_locks(
 }
 
 /// Unwraps a lock or election event.
-pub(crate) fn reported_by_locks(event: primitives::Event) -> Event {
+pub(crate) fn lock_event(event: primitives::Event) -> Event {
     match event {
         primitives::Event::Contention(event) => event,
         other => panic!("no event of a lock: {other:?}"),

@@ -21,16 +21,16 @@ use conclave_proto::internal::{
     counter_command::Command,
 };
 
-use super::{Script, Words, ended};
+use super::{Script, Args, ended};
 
 impl Script {
-    pub(super) fn count(&mut self, rest: &[&str], words: &Words<'_>) -> String {
+    pub(super) fn count(&mut self, rest: &[&str], words: &Args<'_>) -> String {
         let body = primitives::command(self.counter_command(rest, words));
         let step = self.driver.run(body);
         self.report(step)
     }
 
-    fn counter_command(&self, rest: &[&str], words: &Words<'_>) -> Guarded {
+    fn counter_command(&self, rest: &[&str], words: &Args<'_>) -> Guarded {
         let signed = |name: &str| words.named.get(name).map(|number| number.parse().unwrap());
         let bound = words.named.contains_key("bound");
         let command = if let Some(amount) = signed("add") {
@@ -70,7 +70,7 @@ impl Script {
         }
     }
 
-    pub(super) fn counters(&self, words: &Words<'_>) -> String {
+    pub(super) fn counters(&self, words: &Args<'_>) -> String {
         let query = primitives::Query::Counter(Query::List {
             after: words.text("after"),
             limit: usize::try_from(words.number("limit").unwrap_or_default()).unwrap(),

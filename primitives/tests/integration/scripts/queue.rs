@@ -30,7 +30,7 @@ use conclave_proto::internal::{
     QueueSchedule, QueueTake, queue_command::Command,
 };
 
-use super::{Script, Words, ended};
+use super::{Script, Args, ended};
 
 pub(super) const VERBS: [&str; 16] = [
     "job",
@@ -52,7 +52,7 @@ pub(super) const VERBS: [&str; 16] = [
 ];
 
 impl Script {
-    pub(super) fn queue(&mut self, verb: &str, rest: &[&str], words: &Words<'_>) -> String {
+    pub(super) fn queue(&mut self, verb: &str, rest: &[&str], words: &Args<'_>) -> String {
         match verb {
             "queues" => self.queues(),
             "schedules" => self.schedules(),
@@ -65,7 +65,7 @@ impl Script {
         }
     }
 
-    fn queue_command(&self, verb: &str, rest: &[&str], words: &Words<'_>) -> QueueCommand {
+    fn queue_command(&self, verb: &str, rest: &[&str], words: &Args<'_>) -> QueueCommand {
         let subject = rest[1];
         let command = match verb {
             "job" | "take" | "schedule" | "dates" => client_command(verb, subject, words),
@@ -164,11 +164,11 @@ impl Script {
     }
 }
 
-fn number_or_0(words: &Words<'_>, name: &str) -> u64 {
+fn number_or_0(words: &Args<'_>, name: &str) -> u64 {
     words.number(name).unwrap_or_default()
 }
 
-fn new_job(queue: &str, words: &Words<'_>) -> NewJob {
+fn new_job(queue: &str, words: &Args<'_>) -> NewJob {
     NewJob {
         queue: queue.to_owned(),
         body: words.text("put").into(),
@@ -183,7 +183,7 @@ fn new_job(queue: &str, words: &Words<'_>) -> NewJob {
     }
 }
 
-fn client_command(verb: &str, subject: &str, words: &Words<'_>) -> Command {
+fn client_command(verb: &str, subject: &str, words: &Args<'_>) -> Command {
     match verb {
         "job" => Command::Put(QueuePut {
             jobs: vec![new_job(subject, words)],
@@ -212,7 +212,7 @@ fn client_command(verb: &str, subject: &str, words: &Words<'_>) -> Command {
     }
 }
 
-fn operator_command(verb: &str, subject: &str, words: &Words<'_>) -> Command {
+fn operator_command(verb: &str, subject: &str, words: &Args<'_>) -> Command {
     let numbers = subject.parse().into_iter().collect();
     match verb {
         "queue" => Command::Configure(QueueConfigure {
@@ -253,7 +253,7 @@ fn operator_command(verb: &str, subject: &str, words: &Words<'_>) -> Command {
     }
 }
 
-fn finish(verb: &str, number: &str, words: &Words<'_>) -> QueueFinish {
+fn finish(verb: &str, number: &str, words: &Args<'_>) -> QueueFinish {
     let claim = JobClaim {
         number: number.parse().unwrap(),
         token: words.number("token").unwrap(),

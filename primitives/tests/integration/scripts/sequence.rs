@@ -11,10 +11,10 @@ use conclave_primitives::{
 };
 use conclave_proto::internal::{SequenceCommand, SequenceNext, sequence_command::Command};
 
-use super::{Script, Words, ended};
+use super::{Script, Args, ended};
 
 impl Script {
-    pub(super) fn sequence(&mut self, verb: &str, rest: &[&str], words: &Words<'_>) -> String {
+    pub(super) fn sequence(&mut self, verb: &str, rest: &[&str], words: &Args<'_>) -> String {
         let lease = words.named.get("lease");
         let command = match verb {
             "number" => Command::Next(SequenceNext {

@@ -44,7 +44,7 @@ use crate::{
     random,
 };
 
-const ANOTHER_KIND: Error = Error::Refused(Refusal::Internal("Auth"));
+const UNEXPECTED_RESPONSE: Error = Error::Refused(Refusal::Internal("Auth"));
 
 #[derive(Clone, Debug)]
 pub(super) struct AuthService(pub(super) Etcd);
@@ -344,7 +344,7 @@ async fn hashed(etcd: &Etcd, password: String, given: &str) -> Result<String, Er
 async fn read(etcd: &Etcd) -> Result<(Option<ResponseHeader>, Arc<Auth>), Error> {
     let answer = etcd.read(|| Query::Auth).await?;
     let AnswerBody::Auth(auth) = answer.body else {
-        return Err(ANOTHER_KIND);
+        return Err(UNEXPECTED_RESPONSE);
     };
     Ok((etcd.header(answer.revision, answer.term), auth))
 }
@@ -362,7 +362,7 @@ async fn change(etcd: &Etcd, change: Change) -> Result<Option<ResponseHeader>, E
     };
     let answer = etcd.command(Body::ChangeAuth(what)).await?;
     let AnswerBody::AuthChanged(changed) = answer.body else {
-        return Err(ANOTHER_KIND);
+        return Err(UNEXPECTED_RESPONSE);
     };
     changed?;
     Ok(etcd.header(answer.revision, answer.term))

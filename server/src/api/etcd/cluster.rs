@@ -22,7 +22,7 @@ use super::{Etcd, RETRY_AFTER, status::Error};
 use crate::{config::options::Url, methods::Method, node::status::Refusal, random};
 
 /// Retry period in election timeouts: long enough for a new leader to hear from all members.
-const PATIENCE_TIMEOUTS: u64 = 4;
+const RETRY_ELECTION_TIMEOUTS: u64 = 4;
 /// Host names have at most 253 bytes, and socket paths 108.
 const URL_BYTES_MAX: usize = 512;
 
@@ -115,7 +115,7 @@ async fn remove(etcd: &Etcd, request: MemberRemoveRequest) -> Result<MemberRemov
     let asked = async {
         let asked = change(etcd, request.id, Change::Remove(true)).await;
         if asked == Err(Refusal::Failed(Failure::OutcomeUnknown).into()) {
-            time::sleep(patience(etcd)).await;
+            time::sleep(retry_timeout(etcd)).await;
         }
         asked
     };
@@ -150,7 +150,7 @@ async fn change(etcd: &Etcd, node: u64, change: Change) -> Result<Arc<Roster>, E
         change: Some(change),
         decision: None,
     });
-    let until = Instant::now() + patience(etcd);
+    let until = Instant::now() + retry_timeout(etcd);
     loop {
         // Use priority, since overload may be the reason for the change.
         let error = match etcd.priority_command(body.clone()).await.map(|it| it.body) {
@@ -174,8 +174,8 @@ async fn change(etcd: &Etcd, node: u64, change: Change) -> Result<Arc<Roster>, E
     }
 }
 
-fn patience(etcd: &Etcd) -> Duration {
-    Duration::from_millis(PATIENCE_TIMEOUTS * etcd.settings.election_ms)
+fn retry_timeout(etcd: &Etcd) -> Duration {
+    Duration::from_millis(RETRY_ELECTION_TIMEOUTS * etcd.settings.election_ms)
 }
 
 /// As in etcd, a member that has never served has no name and no client URLs.

@@ -26,14 +26,14 @@ use prost::Message as _;
 use tokio::sync::oneshot;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::{Etcd, is_untaken, patiently, status::Error};
-use crate::node::{caller, context::ServiceContext, replicated::run_unnumbered, status::Refusal};
+use super::{Etcd, is_not_accepted, with_retries, status::Error};
+use crate::node::{caller, context::ServiceContext, replicated::run_without_request_id, status::Refusal};
 
 /// TTL of the lease granted for a call without one. It is renewed only if the client reads the
 /// lease ID from the key.
 const LEASE_TTL_MS: u64 = 60_000;
 
-const ANOTHER_KIND: Error = Error::Refused(Refusal::Internal("contention"));
+const UNEXPECTED_RESPONSE: Error = Error::Refused(Refusal::Internal("contention"));
 
 /// A contender's key that has reached the front of its queue.
 pub(super) struct Granted {
@@ -91,9 +91,9 @@ pub(super) async fn contend(
     let id = lease.id;
     // As in etcd, the call renews a client's lease even if it does not acquire the lock.
     let renews = lease.loan.is_none().then_some(SessionId(id));
-    let outcome = patiently(is_untaken, || {
+    let outcome = with_retries(is_not_accepted, || {
         let contender = (name.clone(), id, String::new());
-        run_unnumbered(&etcd.0, contender, renews, |tag| command(id, tag))
+        run_without_request_id(&etcd.0, contender, renews, |tag| command(id, tag))
     });
     let outcome = tokio::select! {
         biased;
@@ -105,7 +105,7 @@ pub(super) async fn contend(
     };
     let (header, reply) = outcome.map_err(place_lost)?;
     let AnyReply::Contention(Reply::Granted { key, token }) = reply else {
-        return Err(ANOTHER_KIND);
+        return Err(UNEXPECTED_RESPONSE);
     };
     lease.loan = None;
     Ok(Granted {
@@ -138,18 +138,18 @@ async fn grant(etcd: &Etcd) -> Result<Lease, Error> {
     };
     let answer = etcd.command(Body::OpenSession(open)).await?;
     let AnswerBody::SessionOpened { session, .. } = answer.body else {
-        return Err(ANOTHER_KIND);
+        return Err(UNEXPECTED_RESPONSE);
     };
     Ok(Lease {
         context: Arc::clone(&etcd.0),
         id: session.0,
-        loan: Some(etcd.on_loan.token()),
+        loan: Some(etcd.pending_cleanup.token()),
     })
 }
 
 /// Runs an operation if the key was created at `revision`. Returns the response header and whether
 /// the operation ran. Renews `lease` unless it is 0.
-pub(super) async fn if_made_at(
+pub(super) async fn if_created_at(
     etcd: &Etcd,
     (key, revision): (Bytes, i64),
     then: Kind,
@@ -179,7 +179,7 @@ pub(super) async fn if_made_at(
         false => etcd.command(command).await?,
     };
     let AnswerBody::Txn(ran) = answer.body else {
-        return Err(ANOTHER_KIND);
+        return Err(UNEXPECTED_RESPONSE);
     };
     let reply = ran.map_err(Error::from)?;
     Ok((etcd.header(answer.revision, answer.term), reply.succeeded))

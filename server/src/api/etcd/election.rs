@@ -30,7 +30,7 @@ use tonic::{Request, Response, Status};
 
 use super::{
     Etcd,
-    contention::{contend, if_made_at, name_of},
+    contention::{contend, if_created_at, name_of},
     signed,
     status::Error,
 };
@@ -40,7 +40,7 @@ use crate::{
     node::{observe, status::Refusal},
 };
 
-const ANOTHER_KIND: Error = Error::Refused(Refusal::Internal("election"));
+const UNEXPECTED_RESPONSE: Error = Error::Refused(Refusal::Internal("election"));
 
 #[derive(Clone, Debug)]
 pub(super) struct ElectionService(pub(super) Etcd);
@@ -138,7 +138,7 @@ async fn proclaim(etcd: &Etcd, request: ProclaimRequest) -> Result<ProclaimRespo
         ignore_lease: lease == 0,
         ..Put::default()
     };
-    match if_made_at(etcd, (key, rev), Kind::Put(put), lease).await? {
+    match if_created_at(etcd, (key, rev), Kind::Put(put), lease).await? {
         (header, true) => Ok(ProclaimResponse { header }),
         (_, false) => Err(Error::NotElected),
     }
@@ -153,7 +153,7 @@ async fn resign(etcd: &Etcd, request: ResignRequest) -> Result<ResignResponse, E
         key: key.clone(),
         ..DeleteRange::default()
     };
-    let (header, _) = if_made_at(etcd, (key, rev), Kind::DeleteRange(delete), lease).await?;
+    let (header, _) = if_created_at(etcd, (key, rev), Kind::DeleteRange(delete), lease).await?;
     Ok(ResignResponse { header })
 }
 
@@ -168,7 +168,7 @@ async fn leader(etcd: &Etcd, request: LeaderRequest) -> Result<LeaderResponse, E
         leader,
     ))) = answer.body
     else {
-        return Err(ANOTHER_KIND);
+        return Err(UNEXPECTED_RESPONSE);
     };
     Ok(LeaderResponse {
         header: etcd.header(answer.revision, answer.term),

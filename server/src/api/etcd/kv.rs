@@ -30,7 +30,7 @@ use crate::{
     node::{context::Answer, status::Refusal},
 };
 
-const ANOTHER_KIND: Error = Error::Refused(Refusal::Internal("KV"));
+const UNEXPECTED_RESPONSE: Error = Error::Refused(Refusal::Internal("KV"));
 
 #[derive(Clone, Debug)]
 pub(super) struct KvService(pub(super) Etcd);
@@ -99,7 +99,7 @@ async fn put(etcd: &Etcd, request: PutRequest) -> Result<PutResponse, Error> {
     etcd.check_size(bytes)?;
     let (answer, reply) = operated(etcd.command(Body::Put(put)).await?)?;
     let OperationReply::Put(previous) = reply else {
-        return Err(ANOTHER_KIND);
+        return Err(UNEXPECTED_RESPONSE);
     };
     Ok(PutResponse {
         header: etcd.header(answer.revision, answer.term),
@@ -114,7 +114,7 @@ async fn delete(etcd: &Etcd, request: DeleteRangeRequest) -> Result<DeleteRangeR
     etcd.check_size(bytes)?;
     let (answer, reply) = operated(etcd.command(Body::DeleteRange(delete)).await?)?;
     let OperationReply::DeleteRange { deleted, previous } = reply else {
-        return Err(ANOTHER_KIND);
+        return Err(UNEXPECTED_RESPONSE);
     };
     let header = etcd.header(answer.revision, answer.term);
     Ok(convert::deleted(header, deleted, previous))
@@ -123,7 +123,7 @@ async fn delete(etcd: &Etcd, request: DeleteRangeRequest) -> Result<DeleteRangeR
 pub(super) fn operated(mut answer: Answer) -> Result<(Answer, OperationReply), Error> {
     match std::mem::replace(&mut answer.body, AnswerBody::Done) {
         AnswerBody::Operation(reply) => Ok((answer, reply?)),
-        _ => Err(ANOTHER_KIND),
+        _ => Err(UNEXPECTED_RESPONSE),
     }
 }
 
@@ -138,7 +138,7 @@ async fn transact(etcd: &Etcd, request: TxnRequest) -> Result<TxnResponse, Error
     etcd.check_size(bytes)?;
     let answer = etcd.command(Body::Txn(txn)).await?;
     let AnswerBody::Txn(reply) = answer.body else {
-        return Err(ANOTHER_KIND);
+        return Err(UNEXPECTED_RESPONSE);
     };
     let header = etcd.header(answer.revision, answer.term);
     Ok(convert::transacted(header, reply?, answer.revision))

@@ -33,7 +33,7 @@ use super::{
 };
 use crate::{methods::Method, metrics::Counted, node::status::Refusal};
 
-const ANOTHER_KIND: Error = Error::Refused(Refusal::Internal("Lease"));
+const UNEXPECTED_RESPONSE: Error = Error::Refused(Refusal::Internal("Lease"));
 /// Maximum TTL in seconds.
 const TTL_MAX: i64 = (limits::LEASE_TTL_MS_MAX / 1_000).cast_signed();
 /// Maximum in-flight renewals per stream. Reading pauses at the limit.
@@ -111,7 +111,7 @@ async fn grant(etcd: &Etcd, request: LeaseGrantRequest) -> Result<LeaseGrantResp
             error: String::new(),
         }),
         AnswerBody::SessionExists => Err(Error::LeaseExists),
-        _ => Err(ANOTHER_KIND),
+        _ => Err(UNEXPECTED_RESPONSE),
     }
 }
 
@@ -148,7 +148,7 @@ async fn life(
     let id = SessionId(request.id);
     let answer = etcd.time_left(id).await?;
     let AnswerBody::TimeLeft { ttl_ms, left_ms } = answer.body else {
-        return Err(ANOTHER_KIND);
+        return Err(UNEXPECTED_RESPONSE);
     };
     let mut life = LeaseTimeToLiveResponse {
         header: etcd.header(answer.revision, answer.term),
@@ -160,7 +160,7 @@ async fn life(
     if request.keys {
         let answer = etcd.read(|| Query::KeysOf(id)).await?;
         let AnswerBody::Keys(keys) = answer.body else {
-            return Err(ANOTHER_KIND);
+            return Err(UNEXPECTED_RESPONSE);
         };
         life.header = etcd.header(answer.revision, answer.term);
         // Hide the lock service's keys, which clients did not write.
@@ -173,7 +173,7 @@ async fn life(
 async fn leases(etcd: &Etcd) -> Result<LeaseLeasesResponse, Error> {
     let answer = etcd.read(|| Query::SessionIds).await?;
     let AnswerBody::SessionIds(ids) = answer.body else {
-        return Err(ANOTHER_KIND);
+        return Err(UNEXPECTED_RESPONSE);
     };
     let leases = ids.into_iter().map(|id| LeaseStatus { id: id.0 });
     Ok(LeaseLeasesResponse {
@@ -193,7 +193,7 @@ fn current_header(etcd: &Etcd) -> Option<ResponseHeader> {
 }
 
 type Renewing = Pin<Box<dyn Future<Output = Result<LeaseKeepAliveResponse, Error>> + Send>>;
-type Over = Pin<Box<dyn Future<Output = Failure> + Send>>;
+type ClosedFuture = Pin<Box<dyn Future<Output = Failure> + Send>>;
 
 /// The in-order responses of a keepalive stream. Requests that have arrived are renewed together,
 /// so they share one quorum confirmation.
@@ -203,7 +203,7 @@ pub(super) struct Renewals {
     requests: Option<Streaming<LeaseKeepAliveRequest>>,
     renewing: FuturesOrdered<Renewing>,
     /// Resolves when the stream must end, even with renewals in flight.
-    is_over: Over,
+    is_over: ClosedFuture,
 }
 
 impl Renewals {
@@ -276,7 +276,7 @@ async fn renew(
     let ttl = match etcd.renew(Attachment::present(SessionId(id))).await {
         Ok(answer) => match answer.body {
             AnswerBody::Renewed { ttl_ms } => granted_s(ttl_ms),
-            _ => return Err(ANOTHER_KIND),
+            _ => return Err(UNEXPECTED_RESPONSE),
         },
         Err(Error::Refused(Refusal::SessionEnded(_))) => 0,
         Err(error) => return Err(error),

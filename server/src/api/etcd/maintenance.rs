@@ -25,13 +25,13 @@ use tonic::{Request, Response, Status};
 use super::{Etcd, cluster, signed, snapshot, status::Error};
 use crate::{etcd_format::VERSION, methods::Method, metrics::Counted, node::status::Refusal};
 
-const ANOTHER_KIND: Error = Error::Refused(Refusal::Internal("Maintenance"));
+const UNEXPECTED_RESPONSE: Error = Error::Refused(Refusal::Internal("Maintenance"));
 /// The cluster version in etcd's format: [`VERSION`] without the patch number.
 const CLUSTER_VERSION: &str = "3.7";
 /// The previous version, to which etcd would allow a downgrade.
 const PREVIOUS_VERSION: (u32, u32) = (3, 6);
 /// Polling interval.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Debug)]
 pub(super) struct MaintenanceService(pub(super) Etcd);
@@ -149,7 +149,7 @@ async fn alarm(etcd: &Etcd, request: AlarmRequest) -> Result<AlarmResponse, Erro
         Err(query) => etcd.read(query).await?,
     };
     let AnswerBody::Alarms(members) = answer.body else {
-        return Err(ANOTHER_KIND);
+        return Err(UNEXPECTED_RESPONSE);
     };
     let members = members.into_iter().filter(|_| is_shown);
     Ok(AlarmResponse {
@@ -213,7 +213,7 @@ pub(super) async fn local_checkpoint(etcd: &Etcd) -> Result<u64, Error> {
     etcd.handle.want_checkpoint(at_least);
     let written = async {
         while etcd.handle.checkpoint() < at_least {
-            time::sleep(LOOK_EVERY).await;
+            time::sleep(POLL_INTERVAL).await;
         }
         etcd.handle.checkpoint()
     };
@@ -256,7 +256,7 @@ async fn hashed(
 ) -> Result<(Option<super::ResponseHeader>, Hashed), Error> {
     let answer = etcd.hash(revision).await?;
     let AnswerBody::Hashed(hashed) = answer.body else {
-        return Err(ANOTHER_KIND);
+        return Err(UNEXPECTED_RESPONSE);
     };
     let hashed = hashed.map_err(Refusal::Revision)?;
     Ok((etcd.header(answer.revision, answer.term), hashed))
@@ -278,7 +278,7 @@ async fn move_leader(etcd: &Etcd, request: MoveLeaderRequest) -> Result<MoveLead
     etcd.handle.hand_over(target);
     let handed_over = async {
         while etcd.handle.status().leader != Some(target) {
-            time::sleep(LOOK_EVERY).await;
+            time::sleep(POLL_INTERVAL).await;
         }
     };
     // Raft aborts a transfer after one election timeout.

@@ -18,7 +18,7 @@ use crate::{
     etcd_format::VERSION,
     node::{caller, status::Refusal},
     storage::snapshot::Export,
-    throttle::{STALLED_AFTER, put},
+    throttle::{STALL_TIMEOUT, put},
 };
 
 /// The size of one message, as in etcd.
@@ -119,7 +119,7 @@ fn write(store: &FjallCheckpoints, at: Index, is_stale: bool, blobs: &Sender) ->
             blob,
             version: VERSION.to_owned(),
         };
-        put(blobs, Ok(response), STALLED_AFTER).map_err(io::Error::other)
+        put(blobs, Ok(response), STALL_TIMEOUT).map_err(io::Error::other)
     };
     let mut unsent = BytesMut::new();
     let hash = export.write(|pages| {

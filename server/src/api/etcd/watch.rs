@@ -66,7 +66,7 @@ impl Watch for WatchService {
     ) -> Result<Response<Self::WatchStream>, Status> {
         let etcd = &self.0;
         let open = |requests, wants_leader| async move {
-            let serving = Serving::new(etcd.clone(), requests, wants_leader);
+            let serving = StreamState::new(etcd.clone(), requests, wants_leader);
             Ok(serving.into_stream().boxed())
         };
         etcd.stream(Method::Watch, request, open).await
@@ -74,7 +74,7 @@ impl Watch for WatchService {
 }
 
 /// The state of one watch stream.
-struct Serving {
+struct StreamState {
     etcd: Etcd,
     reader: WatchStream,
     /// `None` once the client has half-closed the stream. The watchers remain.
@@ -107,12 +107,12 @@ struct Watched {
 
 #[derive(Debug)]
 enum Creating {
-    Asked(WatcherId),
+    Requested(WatcherId),
     /// Rejected. The response waits for those of earlier requests.
     Refused(WatchResponse),
 }
 
-impl Serving {
+impl StreamState {
     fn new(etcd: Etcd, requests: Streaming<WatchRequest>, wants_leader: bool) -> Self {
         let is_over = Arc::clone(&etcd.0).wait_closed(wants_leader);
         Self {
@@ -158,7 +158,7 @@ impl Serving {
                     }
                 }
                 () = tick(&mut self.progress), if self.progress.is_some() => {
-                    self.ask_quiet_ones()?;
+                    self.request_idle_progress()?;
                 }
                 failure = &mut self.is_over => return Err(failed(failure)),
             }
@@ -188,7 +188,7 @@ impl Serving {
             }
             Some(RequestUnion::ProgressRequest(_)) => {
                 let stream = self.reader.id();
-                self.ask_patiently(watch::Request::Progress { stream })
+                self.submit_with_retries(watch::Request::Progress { stream })
                     .await
             }
             None => Ok(()),
@@ -219,7 +219,7 @@ impl Serving {
         };
         self.watchers.insert(watcher, watched);
         self.named.insert(name, watcher);
-        self.creating.push_back(Creating::Asked(watcher));
+        self.creating.push_back(Creating::Requested(watcher));
         if create.progress_notify && self.progress.is_none() {
             self.progress = Some(self.interval());
         }
@@ -231,7 +231,7 @@ impl Serving {
             start: (start > 0).then_some(start),
             caller: caller::current(),
         };
-        self.ask_patiently(request).await
+        self.submit_with_retries(request).await
     }
 
     fn free_name(&mut self) -> i64 {
@@ -266,7 +266,7 @@ impl Serving {
         match notice {
             Notice::Created { watcher, revision } => {
                 let first = self.creating.pop_front();
-                debug_assert!(matches!(first, Some(Creating::Asked(asked)) if asked == watcher));
+                debug_assert!(matches!(first, Some(Creating::Requested(asked)) if asked == watcher));
                 if let Some(watched) = self.watchers.get(&watcher) {
                     let response = WatchResponse {
                         created: true,
@@ -327,7 +327,7 @@ impl Serving {
             return;
         };
         self.named.remove(&watched.name);
-        let is_new = |it: &Creating| matches!(it, Creating::Asked(asked) if *asked == watcher);
+        let is_new = |it: &Creating| matches!(it, Creating::Requested(asked) if *asked == watcher);
         let revision = self.etcd.handle.status().revision;
         if let Some(at) = self.creating.iter().position(is_new) {
             // As in etcd, the next watch reuses the ID.
@@ -385,7 +385,7 @@ impl Serving {
         self.ask(watch::Request::Consumed { stream, bytes })
     }
 
-    fn ask_quiet_ones(&mut self) -> Result<(), Status> {
+    fn request_idle_progress(&mut self) -> Result<(), Status> {
         let wanting = self.watchers.iter_mut();
         let wanting = wanting.filter(|(_, watched)| watched.progress_notify);
         let mut quiet = Vec::new();
@@ -409,7 +409,7 @@ impl Serving {
     }
 
     /// Retries a request while the node is overloaded, which blocks the stream.
-    async fn ask_patiently(&mut self, request: watch::Request) -> Result<(), Status> {
+    async fn submit_with_retries(&mut self, request: watch::Request) -> Result<(), Status> {
         loop {
             match self.reader.ask(request.clone()) {
                 Err(Failure::Overloaded) => time::sleep(RETRY_AFTER).await,

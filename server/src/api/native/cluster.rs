@@ -16,7 +16,7 @@ use crate::{
     node::{context::ServiceContext, status::Refusal},
 };
 
-const ANOTHER_KIND: Refusal = Refusal::Internal("cluster");
+const UNEXPECTED_RESPONSE: Refusal = Refusal::Internal("cluster");
 
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterService(pub(crate) Arc<ServiceContext>);
@@ -70,7 +70,7 @@ async fn compact(
     let body = Body::Compact(Compact { revision });
     let answer = context.command(body).await?;
     let AnswerBody::Compacted(Ok(())) = answer.body else {
-        return Err(ANOTHER_KIND);
+        return Err(UNEXPECTED_RESPONSE);
     };
     let header = context.header(answer.revision, answer.term);
     Ok(v1::CompactResponse { header })
@@ -92,7 +92,7 @@ async fn accept_clocks(context: &ServiceContext) -> Result<v1::AcceptClocksRespo
     let body = Body::AcceptClocks(internal::AcceptClocks::default());
     let answer = context.command(body).await?;
     let AnswerBody::Date { date_ms } = answer.body else {
-        return Err(ANOTHER_KIND);
+        return Err(UNEXPECTED_RESPONSE);
     };
     let header = context.header(answer.revision, answer.term);
     Ok(v1::AcceptClocksResponse { header, date_ms })

@@ -16,12 +16,12 @@ use crate::{
     api::native::{dispatch::service, validate},
     node::{
         context::ServiceContext,
-        replicated::{ANOTHER_REQUEST, Header, filled_page, query, run},
+        replicated::{REQUEST_ID_REUSED, Header, filled_page, query, run},
         status::{Invalid, Refusal},
     },
 };
 
-const ANOTHER_KIND: Refusal = Refusal::Internal("counter");
+const UNEXPECTED_RESPONSE: Refusal = Refusal::Internal("counter");
 
 service! {
     CounterService: Counter {
@@ -38,7 +38,7 @@ pub(crate) async fn add(
     context: &ServiceContext,
     request: v1::AddCounterRequest,
 ) -> Result<v1::AddCounterResponse, Refusal> {
-    let of = Of {
+    let of = CommonFields {
         name: request.name,
         session_id: request.session_id,
         number: request.number,
@@ -58,7 +58,7 @@ pub(crate) async fn set(
     context: &ServiceContext,
     request: v1::SetCounterRequest,
 ) -> Result<v1::SetCounterResponse, Refusal> {
-    let of = Of {
+    let of = CommonFields {
         name: request.name,
         session_id: request.session_id,
         number: request.number,
@@ -84,7 +84,7 @@ pub(crate) async fn wait(
     {
         return Err(Invalid::Argument("number: required, so that the wait can be cancelled").into());
     }
-    let of = Of {
+    let of = CommonFields {
         name: request.name,
         session_id: request.session_id,
         number: request.number,
@@ -102,7 +102,7 @@ pub(crate) async fn delete(
     context: &ServiceContext,
     request: v1::DeleteCounterRequest,
 ) -> Result<v1::DeleteCounterResponse, Refusal> {
-    let of = Of {
+    let of = CommonFields {
         name: request.name,
         session_id: request.session_id,
         number: request.number,
@@ -120,7 +120,7 @@ pub(crate) async fn get(
     validate::lock_name(&name)?;
     match ask(context, Query::Get { name }).await? {
         (header, QueryResult::Value(value)) => Ok(v1::GetCounterResponse { header, value }),
-        _ => Err(ANOTHER_KIND),
+        _ => Err(UNEXPECTED_RESPONSE),
     }
 }
 
@@ -136,7 +136,7 @@ pub(crate) async fn list(
         (header, QueryResult::Counters { counters, next, .. }) => {
             Ok((header, counters.into_iter().map(info).collect(), next))
         }
-        _ => Err(ANOTHER_KIND),
+        _ => Err(UNEXPECTED_RESPONSE),
     };
     let (header, counters, more) = filled_page(after, read).await?;
     Ok(v1::ListCountersResponse {
@@ -147,7 +147,7 @@ pub(crate) async fn list(
 }
 
 /// The fields that all commands share.
-struct Of {
+struct CommonFields {
     name: String,
     session_id: i64,
     number: Option<v1::RequestNumber>,
@@ -156,10 +156,10 @@ struct Of {
 
 async fn execute(
     context: &ServiceContext,
-    of: Of,
+    of: CommonFields,
     command: Command,
 ) -> Result<(Header, i64), Refusal> {
-    let Of {
+    let CommonFields {
         name,
         session_id,
         number,
@@ -181,14 +181,14 @@ async fn execute(
     };
     match run(context, command).await? {
         (header, Reply::Counter(value)) => Ok((header, value)),
-        _ => Err(ANOTHER_REQUEST.into()),
+        _ => Err(REQUEST_ID_REUSED.into()),
     }
 }
 
 async fn ask(context: &ServiceContext, question: Query) -> Result<(Header, QueryResult), Refusal> {
     match query(context, primitives::Query::Counter(question)).await? {
         (header, primitives::QueryResult::Counter(found)) => Ok((header, found)),
-        _ => Err(ANOTHER_KIND),
+        _ => Err(UNEXPECTED_RESPONSE),
     }
 }
 

@@ -28,12 +28,12 @@ use crate::{
     node::{
         context::ServiceContext,
         observe,
-        replicated::{ANOTHER_REQUEST, filled_page, run_unnumbered},
+        replicated::{REQUEST_ID_REUSED, filled_page, run_without_request_id},
         status::Refusal,
     },
 };
 
-const ANOTHER_KIND: Refusal = Refusal::Internal("election");
+const UNEXPECTED_RESPONSE: Refusal = Refusal::Internal("election");
 
 service! {
     ElectionService: Election {
@@ -84,7 +84,7 @@ pub(crate) async fn campaign(
         run(context, Command::ElectCampaign(command)).await?
     } else {
         let tagged = |tag| Command::ElectCampaign(ElectCampaign { tag, ..command });
-        of_contention(run_unnumbered(context, candidate, None, tagged).await?)?
+        of_contention(run_without_request_id(context, candidate, None, tagged).await?)?
     };
     match reply {
         Reply::Granted { key, token }
@@ -93,7 +93,7 @@ pub(crate) async fn campaign(
             let term = token;
             Ok(v1::CampaignResponse { header, key, term })
         }
-        _ => Err(ANOTHER_REQUEST.into()),
+        _ => Err(REQUEST_ID_REUSED.into()),
     }
 }
 
@@ -121,7 +121,7 @@ pub(crate) async fn proclaim(
     });
     match run(context, command).await? {
         (header, Reply::Proclaimed) => Ok(v1::ProclaimResponse { header }),
-        _ => Err(ANOTHER_REQUEST.into()),
+        _ => Err(REQUEST_ID_REUSED.into()),
     }
 }
 
@@ -146,7 +146,7 @@ pub(crate) async fn resign(
     });
     match run(context, command).await? {
         (header, Reply::Resigned) => Ok(v1::ResignResponse { header }),
-        _ => Err(ANOTHER_REQUEST.into()),
+        _ => Err(REQUEST_ID_REUSED.into()),
     }
 }
 
@@ -158,7 +158,7 @@ async fn leader(
     validate::lock_name(&name)?;
     let (header, found) = query(context, Query::Leader { name }).await?;
     let QueryResult::Leader(leader) = found else {
-        return Err(ANOTHER_KIND);
+        return Err(UNEXPECTED_RESPONSE);
     };
     let leader = leader.map(convert::leader);
     Ok(v1::LeaderResponse { header, leader })
@@ -207,7 +207,7 @@ async fn list(
                 elections.into_iter().map(convert::election).collect(),
                 next,
             )),
-            _ => Err(ANOTHER_KIND),
+            _ => Err(UNEXPECTED_RESPONSE),
         }
     };
     let (header, elections, more) = filled_page(after, read).await?;

@@ -14,7 +14,7 @@ use conclave_proto::{
         sequence_command::Command,
     },
     v1::{
-        self, keys_server::Keys, write_keys_request::Write as Asked, write_keys_response::Written,
+        self, keys_server::Keys, write_keys_request::Write as WriteOp, write_keys_response::Written,
     },
 };
 use prost::Message;
@@ -26,12 +26,12 @@ use crate::{
     },
     node::{
         context::ServiceContext,
-        replicated::{ANOTHER_REQUEST, Header, run},
+        replicated::{REQUEST_ID_REUSED, Header, run},
         status::{Invalid, Refusal},
     },
 };
 
-const ANOTHER_KIND: Refusal = Refusal::Internal("keys");
+const UNEXPECTED_RESPONSE: Refusal = Refusal::Internal("keys");
 
 service! {
     KeysService: Keys {
@@ -49,17 +49,17 @@ pub(crate) async fn write(
     let guard = validate::guard(request.guard)?;
     let guard = guard.ok_or(Invalid::Argument("guard: required"))?;
     let write = match request.write {
-        Some(Asked::Put(put)) => {
+        Some(WriteOp::Put(put)) => {
             let put = convert::put(put);
             txn::check_put(&put).map_err(wrong)?;
             Write::Put(put)
         }
-        Some(Asked::Delete(delete)) => {
+        Some(WriteOp::Delete(delete)) => {
             let delete = convert::delete(delete);
             txn::check_delete(&delete).map_err(wrong)?;
             Write::DeleteRange(delete)
         }
-        Some(Asked::Txn(txn)) => {
+        Some(WriteOp::Txn(txn)) => {
             let txn = convert::txn(txn);
             txn::check(&txn, context.settings.max_txn_ops).map_err(wrong)?;
             Write::Txn(txn)
@@ -85,13 +85,13 @@ pub(crate) async fn write(
                 let header = convert::header_of(revision);
                 Written::Delete(convert::deleted(header, deleted, previous))
             }
-            _ => return Err(ANOTHER_KIND),
+            _ => return Err(UNEXPECTED_RESPONSE),
         },
         AnswerBody::Txn(reply) => {
             let header = convert::header_of(revision);
             Written::Txn(convert::transacted(header, reply.map_err(wrong)?, revision))
         }
-        _ => return Err(ANOTHER_KIND),
+        _ => return Err(UNEXPECTED_RESPONSE),
     };
     Ok(v1::WriteKeysResponse {
         header,
@@ -142,7 +142,7 @@ pub(crate) async fn next(
     };
     let (header, reply) = sequenced(context, request.guard, command).await?;
     let sequence::Reply::Next(number) = reply else {
-        return Err(ANOTHER_REQUEST.into());
+        return Err(REQUEST_ID_REUSED.into());
     };
     let key = sequence::key(&request.name, number);
     Ok(v1::NextKeyResponse {
@@ -177,6 +177,6 @@ async fn sequenced(
     };
     match run(context, command).await? {
         (header, Reply::Sequence(reply)) => Ok((header, reply)),
-        _ => Err(ANOTHER_REQUEST.into()),
+        _ => Err(REQUEST_ID_REUSED.into()),
     }
 }

@@ -19,12 +19,12 @@ use crate::{
     api::native::{convert, dispatch::service, validate},
     node::{
         context::ServiceContext,
-        replicated::{self, ANOTHER_REQUEST, Header, filled_page, run_unnumbered},
+        replicated::{self, REQUEST_ID_REUSED, Header, filled_page, run_without_request_id},
         status::{Invalid, Refusal},
     },
 };
 
-const ANOTHER_KIND: Refusal = Refusal::Internal("lock");
+const UNEXPECTED_RESPONSE: Refusal = Refusal::Internal("lock");
 
 service! {
     LockService: Lock {
@@ -65,10 +65,10 @@ pub(crate) async fn acquire(
             command.owner.clone(),
         );
         let tagged = |tag| Command::LockAcquire(LockAcquire { tag, ..command });
-        of_contention(run_unnumbered(context, contender, None, tagged).await?)?
+        of_contention(run_without_request_id(context, contender, None, tagged).await?)?
     };
     let Reply::Granted { key, token } = reply else {
-        return Err(ANOTHER_REQUEST.into());
+        return Err(REQUEST_ID_REUSED.into());
     };
     Ok(v1::AcquireResponse { header, key, token })
 }
@@ -98,7 +98,7 @@ pub(crate) async fn release(
     });
     match run(context, command).await? {
         (header, Reply::Released) => Ok(v1::ReleaseResponse { header }),
-        _ => Err(ANOTHER_REQUEST.into()),
+        _ => Err(REQUEST_ID_REUSED.into()),
     }
 }
 
@@ -158,7 +158,7 @@ async fn force_release(
     });
     let (header, reply) = run(context, command).await?;
     let Reply::ForceReleased(released) = reply else {
-        return Err(ANOTHER_KIND);
+        return Err(UNEXPECTED_RESPONSE);
     };
     Ok(v1::ForceReleaseResponse {
         header,
@@ -180,7 +180,7 @@ async fn list(
             (header, QueryResult::Locks { locks, next, .. }) => {
                 Ok((header, locks.into_iter().map(convert::lock).collect(), next))
             }
-            _ => Err(ANOTHER_KIND),
+            _ => Err(UNEXPECTED_RESPONSE),
         }
     };
     let (header, locks, more) = filled_page(after, read).await?;
@@ -199,7 +199,7 @@ async fn check(
     let v1::CheckRequest { name, token } = request;
     let (header, found) = query(context, Query::Check { name, token }).await?;
     let QueryResult::Checked(held) = found else {
-        return Err(ANOTHER_KIND);
+        return Err(UNEXPECTED_RESPONSE);
     };
     Ok(v1::CheckResponse { header, held })
 }
@@ -217,7 +217,7 @@ pub(crate) fn of_contention(
 ) -> Result<(Header, Reply), Refusal> {
     match reply {
         primitives::Reply::Contention(reply) => Ok((header, reply)),
-        _ => Err(ANOTHER_REQUEST.into()),
+        _ => Err(REQUEST_ID_REUSED.into()),
     }
 }
 
@@ -228,6 +228,6 @@ pub(crate) async fn query(
 ) -> Result<(Header, QueryResult), Refusal> {
     match replicated::query(context, primitives::Query::Contention(query)).await? {
         (header, primitives::QueryResult::Contention(found)) => Ok((header, found)),
-        _ => Err(ANOTHER_KIND),
+        _ => Err(UNEXPECTED_RESPONSE),
     }
 }

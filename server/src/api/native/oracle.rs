@@ -22,14 +22,14 @@ use crate::{
 
 const COUNT_MAX: u32 = 1_000_000;
 /// Maximum in-flight requests per stream. Reading pauses at the limit.
-const UNDER_WAY_MAX: usize = 64;
+const IN_FLIGHT_MAX: usize = 64;
 
 service! {
     OracleService: Oracle {
         get(GetTimestampsRequest) -> GetTimestampsResponse: OracleGet,
     }
 
-    type StreamStream = Counted<Answers>;
+    type StreamStream = Counted<Responses>;
 
     async fn stream(
         &self,
@@ -41,17 +41,17 @@ service! {
     }
 }
 
-type Answers = BoxStream<'static, Result<v1::GetTimestampsResponse, Status>>;
+type Responses = BoxStream<'static, Result<v1::GetTimestampsResponse, Status>>;
 
 /// Serves requests until the client stops sending or the server shuts down.
-fn answers(context: Arc<ServiceContext>, requests: Streaming<v1::GetTimestampsRequest>) -> Answers {
+fn answers(context: Arc<ServiceContext>, requests: Streaming<v1::GetTimestampsRequest>) -> Responses {
     let closed = Arc::clone(&context).wait_closed(false);
     let answers = requests
         .map({
             let context = Arc::clone(&context);
             move |request| answer(Arc::clone(&context), request)
         })
-        .buffered(UNDER_WAY_MAX);
+        .buffered(IN_FLIGHT_MAX);
     // `None` marks the last response. Without it, the stream would also wait for `closed`.
     let answers = answers.map(Some).chain(stream::iter([None]));
     let closed = closed.map(move |why| Some(Err(context.status_of(why.into()))));

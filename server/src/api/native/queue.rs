@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use conclave_primitives::{
     self as primitives, Guarded, Reply,
-    queue::{JobInfo, Numbers, Query, QueryResult, Reply as Said, Taken},
+    queue::{JobInfo, Numbers, Query, QueryResult, Reply as QueueReply, Taken},
 };
 use conclave_proto::{
     internal::{QueueCommand, QueuePut, QueueTake, Request, queue_command::Command},
@@ -36,12 +36,12 @@ use crate::{
     metrics::Counted,
     node::{
         context::ServiceContext,
-        replicated::{ANOTHER_REQUEST, Header, query, run},
+        replicated::{REQUEST_ID_REUSED, Header, query, run},
         status::{Invalid, Refusal},
     },
 };
 
-const ANOTHER_KIND: Refusal = Refusal::Internal("queue");
+const UNEXPECTED_RESPONSE: Refusal = Refusal::Internal("queue");
 const TOO_MANY: Invalid = Invalid::Argument("jobs: at most 1,000 are allowed per call");
 /// Maximum wait for a call without a request ID. Bounds how long a vanished client stays queued.
 const UNNUMBERED_WAIT_MS_MAX: u64 = 60_000;
@@ -147,16 +147,16 @@ pub(crate) async fn take(
         0 => abandoned::take(context, caller, take).await?,
         _ => execute(context, caller, Command::Take(take)).await?,
     };
-    let Reply::Queue(Said::Taken(taken)) = reply else {
-        return Err(ANOTHER_REQUEST.into());
+    let Reply::Queue(QueueReply::Taken(taken)) = reply else {
+        return Err(REQUEST_ID_REUSED.into());
     };
-    let jobs = whole(context, taken).await?;
+    let jobs = load_full_jobs(context, taken).await?;
     Ok(v1::TakeJobsResponse { header, jobs })
 }
 
 /// Returns the claimed jobs in full. The response to a retry has only job numbers and the token, so
 /// the jobs are read again, omitting those whose claims have ended.
-async fn whole(context: &ServiceContext, taken: Vec<Taken>) -> Result<Vec<v1::TakenJob>, Refusal> {
+async fn load_full_jobs(context: &ServiceContext, taken: Vec<Taken>) -> Result<Vec<v1::TakenJob>, Refusal> {
     let lack_jobs = taken.iter().filter(|taken| taken.job.is_none());
     let numbers: Vec<_> = lack_jobs.map(|taken| taken.number).collect();
     if numbers.is_empty() {
@@ -199,7 +199,7 @@ pub(crate) async fn finish(
         ..v1::FinishJobsResponse::default()
     };
     Ok(match reply {
-        Reply::Queue(Said::Finished(claims)) => v1::FinishJobsResponse {
+        Reply::Queue(QueueReply::Finished(claims)) => v1::FinishJobsResponse {
             stale: claims.into_iter().map(stale).collect(),
             ..finished
         },
@@ -249,7 +249,7 @@ async fn execute(
 async fn ask(context: &ServiceContext, question: Query) -> Result<(Header, QueryResult), Refusal> {
     match query(context, primitives::Query::Queue(question)).await? {
         (header, primitives::QueryResult::Queue(found)) => Ok((header, found)),
-        _ => Err(ANOTHER_KIND),
+        _ => Err(UNEXPECTED_RESPONSE),
     }
 }
 
@@ -260,13 +260,13 @@ async fn jobs(
 ) -> Result<(Header, Vec<JobInfo>, bool), Refusal> {
     match ask(context, query).await? {
         (header, QueryResult::Jobs { jobs, more }) => Ok((header, jobs, more)),
-        _ => Err(ANOTHER_KIND),
+        _ => Err(UNEXPECTED_RESPONSE),
     }
 }
 
 fn numbers(reply: Reply) -> Result<Numbers, Refusal> {
     match reply {
-        Reply::Queue(Said::Numbers(numbers)) => Ok(numbers),
-        _ => Err(ANOTHER_REQUEST.into()),
+        Reply::Queue(QueueReply::Numbers(numbers)) => Ok(numbers),
+        _ => Err(REQUEST_ID_REUSED.into()),
     }
 }

@@ -26,7 +26,7 @@ use crate::{
     },
 };
 
-const ANOTHER_KIND: Refusal = Refusal::Internal("session");
+const UNEXPECTED_RESPONSE: Refusal = Refusal::Internal("session");
 
 service! {
     SessionService: Session {
@@ -74,7 +74,7 @@ pub(crate) async fn open(
         }))
         .await?;
     let AnswerBody::SessionOpened { session, ttl_ms } = answer.body else {
-        return Err(ANOTHER_KIND);
+        return Err(UNEXPECTED_RESPONSE);
     };
     let header = context.header(answer.revision, answer.term);
     Ok(v1::OpenSessionResponse {
@@ -118,7 +118,7 @@ pub(crate) async fn attach(
             }),
     } = answer.body
     else {
-        return Err(ANOTHER_KIND);
+        return Err(UNEXPECTED_RESPONSE);
     };
     Ok(v1::AttachSessionResponse {
         header: context.header(answer.revision, answer.term),
@@ -140,7 +140,7 @@ pub(crate) async fn renew(
     };
     let answer = context.renew(of).await?;
     let AnswerBody::Renewed { ttl_ms } = answer.body else {
-        return Err(ANOTHER_KIND);
+        return Err(UNEXPECTED_RESPONSE);
     };
     let header = context.header(answer.revision, answer.term);
     Ok(v1::RenewSessionResponse { header, ttl_ms })
@@ -197,7 +197,7 @@ async fn list(
             next,
         } = answer.body
         else {
-            return Err(ANOTHER_KIND);
+            return Err(UNEXPECTED_RESPONSE);
         };
         let sessions = sessions
             .into_iter()

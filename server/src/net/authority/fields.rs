@@ -39,7 +39,7 @@ enum At {
     /// Before the length of a string.
     Length(Text),
     /// In a multi-byte length; the next bits go at `shift`.
-    LengthGoesOn {
+    LengthContinued {
         text: Text,
         length: usize,
         shift: u32,
@@ -87,7 +87,7 @@ impl Fields {
                 }
             }
             At::Length(text) => self.measured(text, byte),
-            At::LengthGoesOn {
+            At::LengthContinued {
                 text,
                 length,
                 shift,
@@ -95,7 +95,7 @@ impl Fields {
                 let length = longer(length, *byte, shift);
                 match *byte & 0x80 {
                     0 => self.text(text, length),
-                    _ => At::LengthGoesOn {
+                    _ => At::LengthContinued {
                         text,
                         length,
                         shift: shift.saturating_add(7),
@@ -173,7 +173,7 @@ impl Fields {
             Text::Value => text,
         };
         match usize::from(*byte & !HUFFMAN) {
-            0x7f => At::LengthGoesOn {
+            0x7f => At::LengthContinued {
                 text,
                 length: 0x7f,
                 shift: 0,

@@ -66,7 +66,7 @@ fn check_history(file: &Reader<'_>) -> io::Result<()> {
 }
 
 /// Simulates the first start after a restore, in memory.
-pub(super) fn rehearse(snapshot: &Snapshot) -> io::Result<Contents> {
+pub(super) fn simulate_restore(snapshot: &Snapshot) -> io::Result<Contents> {
     let (mut first, mut reader) = (FirstCheckpoint::default(), checkpoint::Reader::default());
     let (mut bound_to, mut sessions, mut keys) = (BTreeSet::new(), BTreeSet::new(), 0);
     let contents = snapshot.read(&mut |record| {

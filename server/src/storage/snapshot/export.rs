@@ -20,7 +20,7 @@ use super::{
     invalid,
     schema::{self, Lease, Seal, revision_key},
 };
-use crate::{etcd_format::signed, throttle::Pace};
+use crate::{etcd_format::signed, throttle::RateLimiter};
 
 /// A snapshot that is ready to be written.
 #[derive(Debug)]
@@ -71,7 +71,7 @@ impl<'a> Export<'a> {
         &self,
         mut put: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> io::Result<Vec<u8>> {
-        let (mut sum, mut pace) = (Context::new(&SHA256), Pace::new());
+        let (mut sum, mut pace) = (Context::new(&SHA256), RateLimiter::new());
         let hashing = |pages: &[u8]| {
             sum.update(pages);
             pace.wait_for(pages.len() as u64);
@@ -87,7 +87,7 @@ impl<'a> Export<'a> {
             Value::Record(at) => Ok(self.checkpoint.record(*at)?.as_ref().to_vec()),
             Value::Key(at) => match checkpoint::decode(self.checkpoint.record(*at)?.as_ref()) {
                 Some(Record::Version(version)) => Ok(schema::stored_key(version)),
-                _ => Err(schema::damaged()),
+                _ => Err(schema::corrupt()),
             },
         }
     }

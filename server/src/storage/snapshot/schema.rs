@@ -93,11 +93,11 @@ pub(super) fn number(mut bytes: &[u8]) -> io::Result<u64> {
     let number = bytes.try_get_u64().ok();
     number
         .filter(|it| *it <= limits::RESTORED_REVISION_MAX)
-        .ok_or_else(damaged)
+        .ok_or_else(corrupt)
 }
 
 pub(super) fn decode<T: Message + Default>(stored: &[u8]) -> io::Result<T> {
-    T::decode(stored).map_err(|_| damaged())
+    T::decode(stored).map_err(|_| corrupt())
 }
 
 pub(super) fn stored_key(version: CheckpointVersion) -> Vec<u8> {
@@ -180,13 +180,13 @@ fn text(bytes: Bytes) -> io::Result<String> {
 }
 
 fn unsigned(number: i64) -> io::Result<u64> {
-    u64::try_from(number).map_err(|_| damaged())
+    u64::try_from(number).map_err(|_| corrupt())
 }
 
 pub(super) fn ensure(is_intact: bool) -> io::Result<()> {
-    is_intact.then_some(()).ok_or_else(damaged)
+    is_intact.then_some(()).ok_or_else(corrupt)
 }
 
-pub(super) fn damaged() -> io::Error {
+pub(super) fn corrupt() -> io::Error {
     invalid("a record is corrupt")
 }

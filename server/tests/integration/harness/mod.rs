@@ -21,7 +21,7 @@ use tonic::{Status, transport::Channel};
 use tonic_types::StatusExt as _;
 
 /// Operations take milliseconds, so reaching this timeout indicates a bug.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) struct Node {
     pub(crate) addresses: Addresses,
@@ -248,7 +248,7 @@ pub(crate) fn exchange(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
 
 /// Polls until the condition holds. Panics on timeout.
 pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     while !holds() {
         assert!(Instant::now() < until, "{what}: not in time");
         thread::sleep(Duration::from_millis(20));

@@ -19,7 +19,7 @@ use tonic::{
 use tonic_prost::ProstEncoder;
 
 use super::{Caller, find};
-use crate::harness::{Node, PATIENCE, alone};
+use crate::harness::{Node, TIMEOUT, alone};
 use conclave_testkit::Scratch;
 
 pub(super) static SCHEMAS: LazyLock<DescriptorPool> =
@@ -104,13 +104,13 @@ impl Teams {
 }
 
 /// A call whose response stream has started.
-pub(super) struct Open {
+pub(super) struct OpenCall {
     input: MessageDescriptor,
     requests: Option<mpsc::UnboundedSender<DynamicMessage>>,
     responses: Streaming<Value>,
 }
 
-impl Open {
+impl OpenCall {
     pub(super) fn send(&self, request: Value) {
         let request = DynamicMessage::deserialize(self.input.clone(), request).unwrap();
         // If the call has ended, `next` returns the reason.
@@ -118,13 +118,13 @@ impl Open {
     }
 
     pub(super) async fn next(&mut self) -> Result<Value, Status> {
-        let response = timeout(PATIENCE, self.responses.message()).await;
+        let response = timeout(TIMEOUT, self.responses.message()).await;
         response.unwrap().map(Option::unwrap)
     }
 }
 
 impl Caller {
-    pub(super) async fn open(&self, name: &str, request: Value) -> Result<Open, Status> {
+    pub(super) async fn open(&self, name: &str, request: Value) -> Result<OpenCall, Status> {
         let method = method(name);
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
         let (requests, sent) = mpsc::unbounded_channel();
@@ -134,13 +134,13 @@ impl Caller {
         let requests = method.is_client_streaming().then_some(requests);
         let mut grpc = Grpc::new(self.client.channel.clone());
         grpc.ready().await.unwrap();
-        let sent = self.sign(UnboundedReceiverStream::new(sent));
+        let sent = self.with_token(UnboundedReceiverStream::new(sent));
         let responses = grpc.streaming(sent, path.parse().unwrap(), AsJson(method.output()));
-        let responses = timeout(PATIENCE, Box::pin(responses))
+        let responses = timeout(TIMEOUT, Box::pin(responses))
             .await
             .expect(name)?
             .into_inner();
-        Ok(Open {
+        Ok(OpenCall {
             input: method.input(),
             requests,
             responses,

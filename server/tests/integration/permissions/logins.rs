@@ -10,9 +10,9 @@ use tonic::{Code, Status};
 
 use super::{
     Caller,
-    cluster::{Open, Teams, bytes},
+    cluster::{OpenCall, Teams, bytes},
 };
-use crate::harness::PATIENCE;
+use crate::harness::TIMEOUT;
 
 const KEY: &[u8] = b"a secret that two services share";
 
@@ -94,7 +94,7 @@ async fn until(caller: &Caller, call: &str, request: Value, pointer: &str, expec
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(PATIENCE, wait).await.expect(call);
+    timeout(TIMEOUT, wait).await.expect(call);
 }
 
 /// Opens one stream of each kind, paired with a request to send if it only responds to requests.
@@ -102,7 +102,7 @@ async fn open_streams(
     user: &Caller,
     holder: &Value,
     waiter: &Value,
-) -> Vec<(&'static str, Open, Option<Value>)> {
+) -> Vec<(&'static str, OpenCall, Option<Value>)> {
     let mut streams = Vec::new();
     for (call, request, repeats) in [
         (

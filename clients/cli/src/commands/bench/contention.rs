@@ -10,8 +10,8 @@ use tokio::{
 };
 
 use super::{
-    PAUSE_AFTER_ERROR, PREPARING, all, clients, close, connections, is_lost, open,
-    tally::{Observed, Tally},
+    ERROR_BACKOFF, SETUP_CONCURRENCY, all, clients, close, connections, is_lost, open,
+    tally::{Observed, RunStats},
 };
 use crate::{
     commands::bench::args::{BenchElection, BenchLock},
@@ -25,7 +25,7 @@ use crate::{
 /// Number of background locks (`--held`) per session.
 const HELD_PER_SESSION: u32 = 1_000;
 /// Poll interval while waiting for all clients to queue.
-const LOOK_AROUND: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time allowed for in-flight operations after the run ends.
 const FINISH_WITHIN: Duration = Duration::from_secs(1);
 
@@ -97,7 +97,7 @@ struct Worker {
     name: String,
     observed: Rc<Observed>,
     /// Set when the measurement begins.
-    tally: Rc<OnceCell<Tally>>,
+    tally: Rc<OnceCell<RunStats>>,
 }
 
 /// Runs the benchmark and prints the results.
@@ -114,7 +114,7 @@ pub(super) async fn run(load: Load, global: Global) -> Result<u8, Failure> {
 async fn measure(
     clients: &[Client],
     load: &Load,
-) -> Result<(Rc<OnceCell<Tally>>, Rc<Observed>), Failure> {
+) -> Result<(Rc<OnceCell<RunStats>>, Rc<Observed>), Failure> {
     let workers = load.clients as usize;
     let owners = load.owners as usize;
     let options = SessionOptions::default();
@@ -148,14 +148,14 @@ async fn measure(
         };
         spawn_local(worker.work())
     };
-    let begin = || tally.get_or_init(|| Tally::new(Instant::now(), load.seconds));
+    let begin = || tally.get_or_init(|| RunStats::new(Instant::now(), load.seconds));
     let end;
     let running: Vec<JoinHandle<()>>;
     if let Some(gate) = gate {
         running = (0..workers).map(start).collect();
         until_queued(&clients[0], &run, workers).await?;
         end = begin().end();
-        hot.given_up();
+        hot.record_release();
         gate.release().await?;
     } else {
         end = begin().end();
@@ -181,7 +181,7 @@ async fn until_queued(client: &Client, name: &str, waiters: usize) -> Result<(),
         if info.is_some_and(|info| info.waiters_total >= waiters as u64) {
             return Ok(());
         }
-        sleep(LOOK_AROUND).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -194,10 +194,10 @@ async fn hold(
     let needed = count.div_ceil(HELD_PER_SESSION) as usize;
     let sessions = open(clients, needed, &SessionOptions::default()).await?;
     let mut holders = Vec::new();
-    for (group, some) in sessions.chunks(PREPARING).enumerate() {
+    for (group, some) in sessions.chunks(SETUP_CONCURRENCY).enumerate() {
         let holding = some.iter().enumerate().map(|(number, session)| {
             let session = session.clone();
-            let number = u32::try_from(group * PREPARING + number).expect("fewer sessions \
+            let number = u32::try_from(group * SETUP_CONCURRENCY + number).expect("fewer sessions \
                 than locks");
             let first = number * HELD_PER_SESSION;
             let locks = first..count.min(first + HELD_PER_SESSION);
@@ -219,7 +219,7 @@ async fn hold(
 
 impl Worker {
     fn is_over(&self) -> bool {
-        self.tally.get().is_some_and(Tally::is_over)
+        self.tally.get().is_some_and(RunStats::is_over)
     }
 
     async fn work(self) {
@@ -241,7 +241,7 @@ impl Worker {
                     if is_lost(&error) {
                         return;
                     }
-                    sleep(PAUSE_AFTER_ERROR).await;
+                    sleep(ERROR_BACKOFF).await;
                 }
             }
         }
@@ -265,16 +265,16 @@ impl Worker {
         if !self.observed.granted(token)
             && let Some(tally) = self.tally.get()
         {
-            Tally::count(&tally.violations);
+            RunStats::count(&tally.violations);
         }
-        self.observed.given_up();
+        self.observed.record_release();
     }
 }
 
 fn report(
     load: &Load,
     connections: u32,
-    tally: &Tally,
+    tally: &RunStats,
     hot: &Observed,
     format: Format,
 ) -> Result<u8, Failure> {

@@ -9,7 +9,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{PAUSE_AFTER_ERROR, all, clients, close, connections, open, tally::Tally};
+use super::{ERROR_BACKOFF, all, clients, close, connections, open, tally::RunStats};
 use crate::{
     commands::bench::args::BenchKv,
     common::{failure::Failure, global::Global, output::complain},
@@ -20,7 +20,7 @@ struct Worker {
     kv: Kv,
     key: String,
     load: BenchKv,
-    tally: Rc<Tally>,
+    tally: Rc<RunStats>,
 }
 
 /// Runs the benchmark and prints the results.
@@ -39,13 +39,13 @@ pub(super) async fn run(load: BenchKv, global: Global) -> Result<u8, Failure> {
     tally.report(of, "puts and reads", global.output)
 }
 
-async fn measure(load: &BenchKv, connections: u32, global: &Global) -> Result<Rc<Tally>, Failure> {
+async fn measure(load: &BenchKv, connections: u32, global: &Global) -> Result<Rc<RunStats>, Failure> {
     let clients = clients(global, connections).await?;
     // The session is only needed for its ID, which makes the key names unique.
     let sessions = open(&clients, 1, &SessionOptions::default()).await?;
     let run = format!("bench/{:x}/", sessions[0].id());
     close(sessions).await?;
-    let tally = Rc::new(Tally::new(Instant::now(), load.seconds));
+    let tally = Rc::new(RunStats::new(Instant::now(), load.seconds));
     let workers = clients.iter().cycle().take(load.clients as usize);
     let running = workers.enumerate().map(|(number, client)| {
         let worker = Worker {
@@ -93,7 +93,7 @@ impl Worker {
             }
             if let Err(error) = result {
                 self.tally.failed(&error);
-                sleep(PAUSE_AFTER_ERROR).await;
+                sleep(ERROR_BACKOFF).await;
             }
         }
     }
@@ -113,7 +113,7 @@ impl Worker {
             .iter()
             .any(|kv| kv.value.starts_with(&held.to_be_bytes()));
         if !is_there {
-            Tally::count(&self.tally.violations);
+            RunStats::count(&self.tally.violations);
         }
         Ok(())
     }

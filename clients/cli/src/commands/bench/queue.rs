@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use super::{
-    PAUSE_AFTER_ERROR, PREPARING, all, clients, close, connections, is_lost, open, tally::Tally,
+    ERROR_BACKOFF, SETUP_CONCURRENCY, all, clients, close, connections, is_lost, open, tally::RunStats,
 };
 use crate::{
     commands::bench::args::BenchQueue,
@@ -33,7 +33,7 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 struct Worker {
     queue: Queue,
     load: BenchQueue,
-    tally: Rc<Tally>,
+    tally: Rc<RunStats>,
     claimed: Rc<RefCell<BTreeSet<u64>>>,
 }
 
@@ -62,7 +62,7 @@ pub(super) async fn run(load: BenchQueue, global: Global) -> Result<u8, Failure>
     Ok(code)
 }
 
-async fn measure(load: &BenchQueue, clients: &[Client]) -> Result<Rc<Tally>, Failure> {
+async fn measure(load: &BenchQueue, clients: &[Client]) -> Result<Rc<RunStats>, Failure> {
     let sessions = open(clients, load.clients as usize, &SessionOptions::default()).await?;
     let name = format!("bench/{:x}", sessions[0].id());
     let queues: Vec<Queue> = sessions.iter().map(|it| it.queue(name.clone())).collect();
@@ -75,7 +75,7 @@ async fn measure(load: &BenchQueue, clients: &[Client]) -> Result<Rc<Tally>, Fai
     // The backlog has a lower priority than the measured jobs.
     fill(&queues, load.waiting, load, |job| job).await?;
     fill(&queues, load.delayed, load, |job| job.delay(DAY)).await?;
-    let tally = Rc::new(Tally::new(Instant::now(), load.seconds));
+    let tally = Rc::new(RunStats::new(Instant::now(), load.seconds));
     let claimed = Rc::default();
     let running = queues.into_iter().map(|queue| {
         let worker = Worker {
@@ -110,7 +110,7 @@ async fn fill(
         .map(|call| WAITING_PER_CALL.min(jobs - call * WAITING_PER_CALL))
         .collect();
     let mut queues = queues.iter().cycle();
-    for some in calls.chunks(PREPARING.min(8)) {
+    for some in calls.chunks(SETUP_CONCURRENCY.min(8)) {
         let putting = some.iter().zip(&mut queues).map(|(count, queue)| {
             let jobs: Vec<_> = (0..*count)
                 .map(|_| change(NewJob::new(vec![b'.'; load.size as usize])))
@@ -137,7 +137,7 @@ impl Worker {
                     if is_lost(&error) {
                         return;
                     }
-                    sleep(PAUSE_AFTER_ERROR).await;
+                    sleep(ERROR_BACKOFF).await;
                 }
             }
         }
@@ -157,7 +157,7 @@ impl Worker {
             let numbers: Vec<u64> = claims.iter().map(|claim| claim.number()).collect();
             let stale = self.queue.ack_all(claims).await?;
             for _ in stale {
-                Tally::count(&self.tally.violations);
+                RunStats::count(&self.tally.violations);
             }
             let mut claimed = self.claimed.borrow_mut();
             for number in &numbers {
@@ -172,7 +172,7 @@ impl Worker {
         let mut claimed = self.claimed.borrow_mut();
         for claim in claims {
             if !claimed.insert(claim.number()) {
-                Tally::count(&self.tally.violations);
+                RunStats::count(&self.tally.violations);
             }
         }
     }

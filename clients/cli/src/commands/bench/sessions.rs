@@ -24,12 +24,12 @@ use crate::{
 /// Maximum allowed delay between the end of the TTL and the last expiry.
 const EXPIRED_WITHIN: Duration = Duration::from_secs(5);
 /// How long past the TTL to wait for all sessions to expire.
-const PATIENCE: Duration = Duration::from_secs(60);
-const LOOK_AROUND: Duration = Duration::from_millis(200);
+const EXPIRY_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Results of the renewal phase.
 #[derive(Clone, Copy, Debug)]
-struct Kept {
+struct RenewalStats {
     opened_in: Duration,
     lost: usize,
     /// Sessions that are alive but were not renewed in the last two thirds of the TTL.
@@ -66,7 +66,7 @@ async fn keep(
     clients: &[Client],
     load: &BenchSessions,
     name: &str,
-) -> Result<(Vec<Session>, Kept), Failure> {
+) -> Result<(Vec<Session>, RenewalStats), Failure> {
     let began = Instant::now();
     let options = SessionOptions {
         ttl: load.ttl,
@@ -85,7 +85,7 @@ async fn keep(
         }
     }
     let left_at = Instant::now();
-    let kept = Kept {
+    let kept = RenewalStats {
         opened_in,
         lost,
         suspect,
@@ -96,7 +96,7 @@ async fn keep(
 
 /// Renews the sessions on a thread that then exits without closing them. This simulates a power
 /// loss, except that the connections are reset.
-async fn vanish(load: &BenchSessions, global: &Global, name: &str) -> Result<Kept, Failure> {
+async fn vanish(load: &BenchSessions, global: &Global, name: &str) -> Result<RenewalStats, Failure> {
     let (done, result) = oneshot::channel();
     let (load, global, name) = (load.clone(), global.clone(), name.to_owned());
     thread::spawn(move || {
@@ -129,23 +129,23 @@ async fn expired(
     let watcher = clients(global, 1).await?.remove(0);
     // Listing sessions is expensive for the cluster, so wait until they can have expired.
     sleep_until(left_at + load.ttl).await;
-    while left_at.elapsed() < load.ttl + PATIENCE {
+    while left_at.elapsed() < load.ttl + EXPIRY_TIMEOUT {
         let sessions = watcher.sessions().await?;
         if sessions.iter().all(|session| session.name != name) {
             return Ok(Some(left_at.elapsed()));
         }
-        sleep(LOOK_AROUND).await;
+        sleep(POLL_INTERVAL).await;
     }
     Ok(None)
 }
 
 fn report(
     load: &BenchSessions,
-    kept: &Kept,
+    kept: &RenewalStats,
     expired_in: Option<Duration>,
     format: Format,
 ) -> Result<u8, Failure> {
-    let Kept {
+    let RenewalStats {
         opened_in,
         lost,
         suspect,

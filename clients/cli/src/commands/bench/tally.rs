@@ -17,7 +17,7 @@ use crate::common::{
 
 /// The statistics of a run, shared by all its clients.
 #[derive(Debug)]
-pub(super) struct Tally {
+pub(super) struct RunStats {
     /// The start of the run. Operations that began earlier are measured from here.
     start: Instant,
     /// The end of the run. Operations that finish later are not counted.
@@ -40,7 +40,7 @@ pub(super) struct Observed {
 }
 
 #[derive(Debug)]
-struct Figures {
+struct Summary {
     ops: u64,
     ops_s: f64,
     /// Operations in the slowest full second.
@@ -50,10 +50,10 @@ struct Figures {
     max_us: u64,
 }
 
-impl Tally {
-    pub(super) fn new(start: Instant, time: Duration) -> Tally {
+impl RunStats {
+    pub(super) fn new(start: Instant, time: Duration) -> RunStats {
         let seconds = usize::try_from(time.as_secs()).expect("the seconds fit in usize");
-        Tally {
+        RunStats {
             start,
             end: start + time,
             latencies: histogram(),
@@ -96,13 +96,13 @@ impl Tally {
         if self.errors.get() == 0 {
             output::complain(&format!("an operation failed: {error}"));
         }
-        Tally::count(&self.errors);
+        RunStats::count(&self.errors);
     }
 
     /// Prints the results. `of` describes the workload in JSON; `done` names the operations in
     /// text. Returns exit code 0 only if some operations succeeded and there were no violations.
     pub(super) fn report(&self, mut of: Value, done: &str, format: Format) -> Result<u8, Failure> {
-        let Figures {
+        let Summary {
             ops,
             ops_s,
             ops_s_min,
@@ -138,11 +138,11 @@ impl Tally {
         })
     }
 
-    fn figures(&self) -> Figures {
+    fn figures(&self) -> Summary {
         let latencies = self.latencies.borrow();
         let seconds = self.end.duration_since(self.start).as_secs_f64();
         let ops = latencies.len();
-        Figures {
+        Summary {
             ops,
             ops_s: (ops as f64 / seconds).round(),
             ops_s_min: self.seconds.borrow().iter().copied().min().unwrap_or(ops),
@@ -173,7 +173,7 @@ impl Observed {
     }
 
     /// Records that the holder has started to release the lock, or has lost it.
-    pub(super) fn given_up(&self) {
+    pub(super) fn record_release(&self) {
         self.is_held.set(false);
         self.given_up_at.set(Instant::now());
     }
@@ -206,19 +206,19 @@ mod tests {
         let observed = Observed::new();
         assert!(observed.granted(5));
         assert!(!observed.granted(6), "two at once");
-        observed.given_up();
+        observed.record_release();
         assert!(observed.granted(7));
-        observed.given_up();
+        observed.record_release();
         assert!(!observed.granted(7), "the same token again");
     }
 
     #[test]
     fn operations_that_end_after_the_benchmark_do_not_count() {
         let start = Instant::now() - Duration::from_secs(10);
-        let tally = Tally::new(start, Duration::from_secs(5));
+        let tally = RunStats::new(start, Duration::from_secs(5));
         tally.record(start);
         assert_eq!(tally.figures().ops, 0);
-        let tally = Tally::new(start, Duration::from_secs(1_000));
+        let tally = RunStats::new(start, Duration::from_secs(1_000));
         tally.record(start);
         let figures = tally.figures();
         assert_eq!((figures.ops, figures.ops_s_min), (1, 0));
@@ -227,7 +227,7 @@ mod tests {
     #[test]
     fn latency_excludes_time_before_the_benchmark() {
         let start = Instant::now();
-        let tally = Tally::new(start, Duration::from_secs(1_000));
+        let tally = RunStats::new(start, Duration::from_secs(1_000));
         tally.record(start - Duration::from_secs(500));
         assert!(tally.figures().max_us < 500_000_000);
     }

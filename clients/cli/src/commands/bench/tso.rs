@@ -9,7 +9,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{PAUSE_AFTER_ERROR, all, clients, connections, tally::Tally};
+use super::{ERROR_BACKOFF, all, clients, connections, tally::RunStats};
 use crate::{
     commands::bench::args::BenchTso,
     common::{failure::Failure, global::Global},
@@ -19,13 +19,13 @@ use crate::{
 pub(super) async fn run(load: BenchTso, global: Global) -> Result<u8, Failure> {
     let connections = connections(load.connections, load.clients);
     let clients = clients(&global, connections).await?;
-    let tally = Rc::new(Tally::new(Instant::now(), load.seconds));
+    let tally = Rc::new(RunStats::new(Instant::now(), load.seconds));
     let highest = Rc::new(Cell::new(0));
     let running = async {
         let tasks = clients.iter().cycle().take(load.clients as usize);
         let tasks = tasks.map(|client| {
             let (client, tally, highest) = (client.clone(), Rc::clone(&tally), Rc::clone(&highest));
-            spawn_local(ask(client, tally, highest))
+            spawn_local(request_timestamps(client, tally, highest))
         });
         all(tasks.collect()).await
     };
@@ -39,13 +39,13 @@ pub(super) async fn run(load: BenchTso, global: Global) -> Result<u8, Failure> {
 }
 
 /// Requests timestamps sequentially. Each must exceed all that any client had previously received.
-async fn ask(client: Client, tally: Rc<Tally>, highest: Rc<Cell<u64>>) {
+async fn request_timestamps(client: Client, tally: Rc<RunStats>, highest: Rc<Cell<u64>>) {
     while !tally.is_over() {
         let (began, before) = (Instant::now(), highest.get());
         match client.timestamp().await {
             Ok(timestamp) => {
                 if timestamp <= before {
-                    Tally::count(&tally.violations);
+                    RunStats::count(&tally.violations);
                 }
                 highest.set(timestamp.max(highest.get()));
                 tally.record(began);
@@ -53,7 +53,7 @@ async fn ask(client: Client, tally: Rc<Tally>, highest: Rc<Cell<u64>>) {
             Err(_) if tally.is_over() => return,
             Err(error) => {
                 tally.failed(&error);
-                sleep(PAUSE_AFTER_ERROR).await;
+                sleep(ERROR_BACKOFF).await;
             }
         }
     }

@@ -44,7 +44,7 @@ pub(super) async fn run(
         QueueCommand::Purge(args) => {
             let progress = Progress::default();
             let queue = &args.queue.queue;
-            let deleted = queues.purge(queue, args.dead, |done| progress.tell(done));
+            let deleted = queues.purge(queue, args.dead, |done| progress.report(done));
             counted(queues, queue, deleted.await?, "deleted", format).await?;
         }
         QueueCommand::Delete(args) => {
@@ -52,7 +52,7 @@ pub(super) async fn run(
             if queues.stats(&args.queue).await?.is_none() {
                 return Err(Failure::new(GENERAL, unknown(&args.queue)));
             }
-            let deleted = queues.delete(&args.queue, |done| progress.tell(done));
+            let deleted = queues.delete(&args.queue, |done| progress.report(done));
             show::count_of(&args.queue, deleted.await?, "deleted", format)?;
         }
         _ => unreachable!("the other commands are handled elsewhere"),
@@ -210,7 +210,7 @@ impl Default for Progress {
 }
 
 impl Progress {
-    fn tell(&self, done: u64) {
+    fn report(&self, done: u64) {
         if self.0.get().elapsed() >= Duration::from_secs(1) {
             self.0.set(Instant::now());
             output::complain(&format!("{} deleted so far", show::count(done)));

@@ -7,7 +7,7 @@ use serde_json::json;
 use tokio::time::{Instant, timeout};
 
 use crate::common::{
-    failure::{DAMAGED, Failure, GENERAL, TIMED_OUT, UNREACHED},
+    failure::{CORRUPT, Failure, GENERAL, TIMED_OUT, UNREACHABLE},
     output::{self, Format, put_bytes},
     process::{Signals, signal_code},
 };
@@ -42,7 +42,7 @@ pub(super) async fn run(
             waited = wait => match waited.expect("the task does not panic and is not aborted") {
                 Ok(Some(outcome)) => outcome,
                 Ok(None) => return Err(unfinished(TIMED_OUT, "timed out waiting for the job")),
-                Err(error) if error.is_retryable() => return Err(unfinished(UNREACHED, &error.to_string())),
+                Err(error) if error.is_retryable() => return Err(unfinished(UNREACHABLE, &error.to_string())),
                 Err(error) => return Err(error.into()),
             },
             signal = signals.end() => return Err(unfinished(signal_code(signal.as_raw()), "stopped")),
@@ -80,7 +80,7 @@ fn show(number: u64, outcome: &JobOutcome, format: Format) -> Result<u8, Failure
         JobOutcome::ResultDropped => {
             let why = "is done, but its result was dropped: it exceeded 64 KiB, there was no space \
                 for it, or it is no longer stored";
-            ("done", DAMAGED, why.to_owned())
+            ("done", CORRUPT, why.to_owned())
         }
         JobOutcome::Dead(error) => (
             "dead",
@@ -94,7 +94,7 @@ fn show(number: u64, outcome: &JobOutcome, format: Format) -> Result<u8, Failure
         }
     };
     let mut value =
-        json!({ "number": number, "status": status, "result_dropped": code == DAMAGED });
+        json!({ "number": number, "status": status, "result_dropped": code == CORRUPT });
     match (outcome, format) {
         (JobOutcome::Done(result), Format::Table) => output::bytes(result)?,
         (JobOutcome::Done(result), Format::Json) => put_bytes(&mut value, "result", result),

@@ -30,8 +30,8 @@ use crate::{
         failure::{Failure, GENERAL},
         global::Global,
         output,
-        process::{Signals, asks_to_end},
-        session::HASTY_GOODBYE,
+        process::{Signals, is_termination},
+        session::CLEANUP_TIMEOUT,
     },
 };
 
@@ -47,7 +47,7 @@ const DESCRIPTORS_OTHER: u64 = 64;
 
 /// State set by incoming signals.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Asked {
+struct SignalState {
     /// Stop claiming jobs.
     is_ending: bool,
     /// The last signal to forward, with a counter so that repeats are detected.
@@ -74,7 +74,7 @@ pub(super) async fn run(args: WorkArgs, global: &Global) -> Result<u8, Failure> 
     }
     allow_descriptors(args.jobs);
     let session = open(&client, options).await?;
-    let (ask, asked) = watch::channel(Asked::default());
+    let (ask, asked) = watch::channel(SignalState::default());
     let mut worker = Worker {
         queue: session.queue(&name),
         queues: queues.clone(),
@@ -93,7 +93,7 @@ pub(super) async fn run(args: WorkArgs, global: &Global) -> Result<u8, Failure> 
     };
     LocalSet::new().run_until(worker.run(signals)).await;
     worker.queue.withdrawn().await;
-    timeout(HASTY_GOODBYE, session.close()).await.ok();
+    timeout(CLEANUP_TIMEOUT, session.close()).await.ok();
     worker.idle.iter().for_each(|it| it.group().end());
     for watchdog in worker.idle {
         watchdog.end().await;
@@ -124,7 +124,7 @@ struct Worker {
     queue: Queue,
     queues: Queues,
     runner: Rc<Runner>,
-    ask: watch::Sender<Asked>,
+    ask: watch::Sender<SignalState>,
     /// Maximum concurrent commands.
     slots: usize,
     /// When a command last failed to start because of resource exhaustion.
@@ -156,7 +156,7 @@ impl Worker {
             }
             tokio::select! {
                 biased;
-                signal = signals.next() => self.ask.send_modify(|asked| hear(asked, signal)),
+                signal = signals.next() => self.ask.send_modify(|asked| handle_signal(asked, signal)),
                 _ = reaping.tick() => self.runner.orphans.reap(),
                 taken = async { taking.as_mut().expect("checked \
                     by `if`").await }, if taking.is_some() => {
@@ -232,7 +232,7 @@ impl Worker {
     fn fail(&mut self, failure: Failure) {
         self.failure.get_or_insert(failure);
         self.ask.send_modify(|asked| {
-            *asked = Asked {
+            *asked = SignalState {
                 is_ending: true,
                 signal: None,
             };
@@ -270,8 +270,8 @@ async fn drained(queues: &Queues, queue: &str, failures: u64) -> Result<(), Fail
 }
 
 /// Handles a signal. The first termination signal is not forwarded, so running jobs can finish.
-fn hear(asked: &mut Asked, signal: Signal) {
-    let is_first_end = asks_to_end(signal) && !asked.is_ending;
+fn handle_signal(asked: &mut SignalState, signal: Signal) {
+    let is_first_end = is_termination(signal) && !asked.is_ending;
     if is_first_end {
         // Commands wake on every change and must not receive the previous signal again.
         (asked.is_ending, asked.signal) = (true, None);

@@ -14,7 +14,7 @@ use clap::Command;
 use conclave_server::storage;
 use serde_json::Value;
 
-use super::{etcd_flags::EtcdFlag, settings::settled_name, yaml};
+use super::{etcd_flags::EtcdFlag, settings::stable_name, yaml};
 use crate::common::failure::{Failure, USAGE};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -62,7 +62,7 @@ fn parse(bytes: &[u8], serve: &Command) -> Result<Vec<(String, String)>, String>
     for ((key, typed), (_, spelled)) in flatten(&typed)?.into_iter().zip(flatten(&spelled)?) {
         let text = joined(&key, spelled)?;
         if !text.is_empty() {
-            let value = converted(serve, settled_name(&key), typed, &text);
+            let value = converted(serve, stable_name(&key), typed, &text);
             settings.push((key, value.unwrap_or(text)));
         }
     }

@@ -27,7 +27,7 @@ pub(super) enum Outcome {
     /// The server warns and ignores the flag.
     Ignored,
     /// Startup fails with this reason.
-    Refused(&'static str),
+    Rejected(&'static str),
 }
 
 impl EtcdFlag {
@@ -43,15 +43,15 @@ impl EtcdFlag {
         };
         match self.reason {
             _ if value.is_empty() || self.idle.contains(&value) => Outcome::Idle,
-            Some(reason) => Outcome::Refused(reason),
+            Some(reason) => Outcome::Rejected(reason),
             None if self.name == FEATURE_GATES && !value.split(',').all(is_harmless_gate) => {
-                Outcome::Refused("only etcd 3.6 and 3.7 gates are known, as NAME=true|false")
+                Outcome::Rejected("only etcd 3.6 and 3.7 gates are known, as NAME=true|false")
             }
             None => Outcome::Ignored,
         }
     }
 
-    const fn refused(self, reason: &'static str) -> EtcdFlag {
+    const fn rejected(self, reason: &'static str) -> EtcdFlag {
         EtcdFlag {
             reason: Some(reason),
             ..self
@@ -106,9 +106,9 @@ const DISCOVERY: &str =
 
 const ETCD_FLAGS: &[EtcdFlag] = &[
     // Cluster identity.
-    value("discovery", &[]).refused(DISCOVERY),
-    value("discovery-endpoints", &[]).refused(DISCOVERY),
-    value("discovery-token", &[]).refused(DISCOVERY),
+    value("discovery", &[]).rejected(DISCOVERY),
+    value("discovery-endpoints", &[]).rejected(DISCOVERY),
+    value("discovery-token", &[]).rejected(DISCOVERY),
     value("discovery-proxy", &[]),
     value("discovery-fallback", &["proxy", "exit"]),
     value("discovery-dial-timeout", &["2s"]),
@@ -122,7 +122,7 @@ const ETCD_FLAGS: &[EtcdFlag] = &[
     value("discovery-cacert", &[]),
     value("discovery-user", &[]),
     value("discovery-password", &[]),
-    value("proxy", &["off"]).refused("proxy mode is not supported; use --endpoints"),
+    value("proxy", &["off"]).rejected("proxy mode is not supported; use --endpoints"),
     value("proxy-failure-wait", &["5000"]),
     value("proxy-refresh-interval", &["30000"]),
     value("proxy-dial-timeout", &["1000"]),

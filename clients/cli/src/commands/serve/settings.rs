@@ -21,11 +21,11 @@ use crate::common::{
 };
 
 /// Environment variable prefixes. The first takes precedence.
-const OWN: &str = "CONCLAVE_";
-const OF_ETCD: &str = "ETCD_";
+const CONCLAVE_PREFIX: &str = "CONCLAVE_";
+const ETCD_PREFIX: &str = "ETCD_";
 const CONFIG_FILE: &str = "config-file";
 /// Informational flags. They work regardless of other settings and do not start a server.
-const QUESTIONS: [&str; 4] = ["--help", "-h", "--version", "-V"];
+const INFO_FLAGS: [&str; 4] = ["--help", "-h", "--version", "-V"];
 /// Client variables such as `CONCLAVE_ENDPOINTS`, which are not server settings.
 const FOR_CLIENTS: [&str; 6] = ["endpoints", "cacert", "cert", "key", "user", "password"];
 
@@ -38,13 +38,13 @@ pub(crate) fn prepare(
     let mut prepared: Vec<OsString> = args.by_ref().take(2).collect();
     let mut settings = Settings::new();
     let rest = settings.read_flags(args)?;
-    let is_question = rest.iter().any(|arg| QUESTIONS.iter().any(|it| arg == it));
+    let is_question = rest.iter().any(|arg| INFO_FLAGS.iter().any(|it| arg == it));
     prepared.extend(rest);
     if !is_question {
         let variables = variables(environment);
-        settings.read_variables(&variables, OWN);
+        settings.read_variables(&variables, CONCLAVE_PREFIX);
         settings.read_file(&variables)?;
-        settings.read_variables(&variables, OF_ETCD);
+        settings.read_variables(&variables, ETCD_PREFIX);
         settings.complain_of_unknown();
         settings.write(&mut prepared)?;
     }
@@ -104,7 +104,7 @@ impl Settings {
                 rest.push(arg);
                 continue;
             };
-            let name = settled_name(flag);
+            let name = stable_name(flag);
             let takes_next = match (self.own(name), EtcdFlag::find(name)) {
                 (Some(own), _) => flags::takes_next(own),
                 (None, Some(theirs)) => !theirs.is_switch,
@@ -185,7 +185,7 @@ impl Settings {
 
     /// Stores a setting, or returns the origin of the one that overrides it.
     fn take_unless_given(&mut self, name: &str, origin: String, value: OsString) -> Option<String> {
-        let name = settled_name(name);
+        let name = stable_name(name);
         if self.own(name).is_none() && EtcdFlag::find(name).is_none() {
             // This may be a misspelled setting.
             self.unknown.push(origin);
@@ -283,7 +283,7 @@ impl Given {
             Outcome::Ignored => {
                 output::complain(&format!("{origin} has no effect; ignoring it"));
             }
-            Outcome::Refused(reason) => {
+            Outcome::Rejected(reason) => {
                 let message = format!("{origin} is `{value}`, but {reason}");
                 return Err(Failure::new(USAGE, message));
             }
@@ -310,7 +310,7 @@ fn without_carriage_return(value: &OsStr) -> OsString {
 }
 
 /// Strips the `experimental-` prefix that etcd flags carry until they are stabilized.
-pub(super) fn settled_name(flag: &str) -> &str {
+pub(super) fn stable_name(flag: &str) -> &str {
     flag.strip_prefix("experimental-").unwrap_or(flag)
 }
 

@@ -18,7 +18,7 @@ pub(super) fn parse(text: &str) -> Result<(Value, Value), String> {
         return Ok((Value::Null, Value::Null));
     }
     let spelled =
-        serde_saphyr::with_deserializer_from_str(text, |yaml| Spelled(&typed).deserialize(yaml));
+        serde_saphyr::with_deserializer_from_str(text, |yaml| Verbatim(&typed).deserialize(yaml));
     Ok((typed, spelled.map_err(in_one_line)?))
 }
 
@@ -31,9 +31,9 @@ fn in_one_line(error: serde_saphyr::Error) -> String {
 }
 
 /// Deserializes a node with the same shape as this value.
-struct Spelled<'a>(&'a Value);
+struct Verbatim<'a>(&'a Value);
 
-impl<'de> DeserializeSeed<'de> for Spelled<'_> {
+impl<'de> DeserializeSeed<'de> for Verbatim<'_> {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, yaml: D) -> Result<Value, D::Error> {
@@ -46,7 +46,7 @@ impl<'de> DeserializeSeed<'de> for Spelled<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Spelled<'_> {
+impl<'de> Visitor<'de> for Verbatim<'_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -55,7 +55,7 @@ impl<'de> Visitor<'de> for Spelled<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Value, A::Error> {
         let mut items = Vec::new();
-        while let Some(item) = list.next_element_seed(Spelled(&self.0[items.len()]))? {
+        while let Some(item) = list.next_element_seed(Verbatim(&self.0[items.len()]))? {
             items.push(item);
         }
         Ok(Value::Array(items))
@@ -64,7 +64,7 @@ impl<'de> Visitor<'de> for Spelled<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut mapping: A) -> Result<Value, A::Error> {
         let mut entries = serde_json::Map::new();
         while let Some(key) = mapping.next_key::<String>()? {
-            let value = mapping.next_value_seed(Spelled(&self.0[&key]))?;
+            let value = mapping.next_value_seed(Verbatim(&self.0[&key]))?;
             entries.insert(key, value);
         }
         Ok(Value::Object(entries))

@@ -14,7 +14,7 @@ use crate::{
         job::{job_result, lost, shortened},
         ms,
     },
-    transport::{ANSWER_BYTES_MAX, PATIENCE},
+    transport::{RESPONSE_BYTES_MAX, CALL_TIMEOUT},
 };
 
 impl Queues {
@@ -41,11 +41,11 @@ impl Queues {
         let call = |line| {
             let request = request.clone();
             async move {
-                let mut client = QueueClient::new(line).max_decoding_message_size(ANSWER_BYTES_MAX);
+                let mut client = QueueClient::new(line).max_decoding_message_size(RESPONSE_BYTES_MAX);
                 client.take(request).await
             }
         };
-        Ok(self.transport.once(wait + PATIENCE, call).await?.jobs)
+        Ok(self.transport.once(wait + CALL_TIMEOUT, call).await?.jobs)
     }
 
     /// Acknowledges a job that was claimed without a session.
@@ -163,7 +163,7 @@ impl Queues {
                 }
             }
         };
-        let finished = self.transport.once(PATIENCE, call).await;
+        let finished = self.transport.once(CALL_TIMEOUT, call).await;
         lost(&finished.map_err(Error::of_newer_call)?)
     }
 }

@@ -8,7 +8,7 @@ use super::Queues;
 use crate::{
     error::Error,
     queue::{NewJob, has_options, ms},
-    transport::{ANSWER_BYTES_MAX, ATTEMPT_TIMEOUT, LIST_TIMEOUT, PATIENCE, pages},
+    transport::{RESPONSE_BYTES_MAX, ATTEMPT_TIMEOUT, LIST_TIMEOUT, CALL_TIMEOUT, pages},
 };
 
 /// When a schedule enqueues its job.
@@ -95,7 +95,7 @@ impl Queues {
                 }
             }
         };
-        let scheduled = self.transport.repeat(PATIENCE, LIST_TIMEOUT, call).await;
+        let scheduled = self.transport.repeat(CALL_TIMEOUT, LIST_TIMEOUT, call).await;
         let date = |ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms));
         Ok(scheduled
             .map_err(Error::of_newer_call)?
@@ -113,7 +113,7 @@ impl Queues {
             };
             async move { QueueClient::new(line).unschedule(request).await }
         };
-        let ended = self.transport.repeat(PATIENCE, ATTEMPT_TIMEOUT, call).await;
+        let ended = self.transport.repeat(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call).await;
         ended.map(drop)
     }
 
@@ -126,11 +126,11 @@ impl Queues {
                 let request = request.clone();
                 async move {
                     let mut client =
-                        QueueClient::new(line).max_decoding_message_size(ANSWER_BYTES_MAX);
+                        QueueClient::new(line).max_decoding_message_size(RESPONSE_BYTES_MAX);
                     client.list_schedules(request).await
                 }
             };
-            let page = self.transport.read(PATIENCE, LIST_TIMEOUT, call).await?;
+            let page = self.transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await?;
             Ok((page.schedules, page.more))
         };
         let name = |info: &ScheduleInfo| {

@@ -28,7 +28,7 @@ use tonic::Status;
 
 use super::{
     super::{Etcd, signed, status::Error},
-    ANOTHER_KIND, convert,
+    UNEXPECTED_RESPONSE, convert,
 };
 use crate::node::{caller, context::Answer, status::Refusal};
 
@@ -97,7 +97,7 @@ async fn read(
     consistency: Consistency,
 ) -> Result<(Seen, Found), Error> {
     let mut selection = Selection::new(range).ok_or(rules::TxnError::UnknownOrder)?;
-    let mut pieces = Pieces::new(etcd, range, consistency);
+    let mut pieces = ChunkReader::new(etcd, range, consistency);
     while let Some(piece) = pieces.next(selection.filter(), selection.wanted()).await? {
         selection.add(piece);
     }
@@ -105,7 +105,7 @@ async fn read(
 }
 
 /// Reads a range chunk by chunk.
-struct Pieces<'a> {
+struct ChunkReader<'a> {
     etcd: &'a Etcd,
     /// The unread part of the range.
     rest: Option<KeyRange>,
@@ -114,7 +114,7 @@ struct Pieces<'a> {
     seen: Seen,
 }
 
-impl<'a> Pieces<'a> {
+impl<'a> ChunkReader<'a> {
     fn new(etcd: &'a Etcd, range: &internal::Range, consistency: Consistency) -> Self {
         Self {
             etcd,
@@ -142,7 +142,7 @@ impl<'a> Pieces<'a> {
         };
         let answer = self.consistency.ask(self.etcd, query).await?;
         let AnswerBody::Range(Ok(mut piece)) = answer.body else {
-            return Err(ANOTHER_KIND);
+            return Err(UNEXPECTED_RESPONSE);
         };
         if self.seen.revision == 0 {
             self.seen = Seen {
@@ -228,7 +228,7 @@ async fn try_txn(
     let query = || Query::Compare(txn.compares.clone());
     let answer = consistency.ask(etcd, query).await?;
     let AnswerBody::Compared(succeeded) = answer.body else {
-        return Err(ANOTHER_KIND);
+        return Err(UNEXPECTED_RESPONSE);
     };
     let succeeded = succeeded?;
     let branch = if succeeded {
@@ -239,7 +239,7 @@ async fn try_txn(
     let mut responses = Vec::with_capacity(branch.len());
     for operation in branch {
         let Some(Operation::Range(range)) = &operation.operation else {
-            return Err(ANOTHER_KIND);
+            return Err(UNEXPECTED_RESPONSE);
         };
         let mut range = range.clone();
         range.revision = revision_in_txn(etcd, range.revision, answer.revision)?;
@@ -289,7 +289,7 @@ pub(super) fn stream(
     let (sender, receiver) = mpsc::channel(STREAMED_AHEAD);
     let etcd = etcd.clone();
     caller::spawn(async move {
-        let mut sending = Sending {
+        let mut sending = StreamBatcher {
             sender,
             bytes_max: etcd.settings.max_request_bytes,
             batch: Vec::new(),
@@ -326,9 +326,9 @@ async fn send(
     etcd: &Etcd,
     range: &internal::Range,
     consistency: Consistency,
-    sending: &mut Sending,
+    sending: &mut StreamBatcher,
 ) -> Result<(), Error> {
-    let mut pieces = Pieces::new(etcd, range, consistency);
+    let mut pieces = ChunkReader::new(etcd, range, consistency);
     let mut left = match usize::try_from(range.limit) {
         _ if range.count_only => 0,
         Ok(0) | Err(_) => usize::MAX,
@@ -358,14 +358,14 @@ async fn send(
 }
 
 /// Records read but not yet sent.
-struct Sending {
+struct StreamBatcher {
     sender: mpsc::Sender<Streamed>,
     bytes_max: usize,
     batch: Vec<KeyValue>,
     bytes: usize,
 }
 
-impl Sending {
+impl StreamBatcher {
     async fn add(&mut self, key_value: KeyValue) {
         let bytes = key_value.encoded_len();
         if !self.batch.is_empty() && self.bytes + bytes > self.bytes_max {

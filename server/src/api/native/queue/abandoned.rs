@@ -13,12 +13,12 @@ use tokio::{sync::oneshot, time::sleep};
 use super::{Caller, NOBODY, execute};
 use crate::node::{caller, context::ServiceContext, replicated::Header, status::Refusal};
 
-const GONE_AGAIN_AFTER: Duration = Duration::from_secs(1);
+const CANCEL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-type Answer = Result<(Header, Reply), Refusal>;
+type TakeResult = Result<(Header, Reply), Refusal>;
 
 /// Claims jobs for a call without a request ID.
-pub(super) async fn take(context: &Arc<ServiceContext>, caller: Caller, take: QueueTake) -> Answer {
+pub(super) async fn take(context: &Arc<ServiceContext>, caller: Caller, take: QueueTake) -> TakeResult {
     let tag = context.tag();
     let (mut answer, answered) = oneshot::channel();
     let mut waiting = Waiting {
@@ -43,20 +43,20 @@ pub(super) async fn take(context: &Arc<ServiceContext>, caller: Caller, take: Qu
 /// Cancels the wait once the client disconnects. Retries, since the cancel can overtake the take.
 async fn end_wait(
     context: &Arc<ServiceContext>,
-    answer: &mut oneshot::Sender<Answer>,
+    answer: &mut oneshot::Sender<TakeResult>,
     tag: u64,
 ) -> Infallible {
     answer.closed().await;
     loop {
-        say(context, Command::Gone(QueueGone { tag }));
-        sleep(GONE_AGAIN_AFTER).await;
+        spawn_command(context, Command::Gone(QueueGone { tag }));
+        sleep(CANCEL_RETRY_INTERVAL).await;
     }
 }
 
 /// A client waiting for its response. Dropped when the client disconnects.
 struct Waiting {
     context: Arc<ServiceContext>,
-    answered: oneshot::Receiver<Answer>,
+    answered: oneshot::Receiver<TakeResult>,
 }
 
 impl Drop for Waiting {
@@ -69,7 +69,7 @@ impl Drop for Waiting {
     }
 }
 
-fn claims(untaken: Answer) -> Vec<JobClaim> {
+fn claims(untaken: TakeResult) -> Vec<JobClaim> {
     let Ok((_, Reply::Queue(Taken(jobs)))) = untaken else {
         return Vec::new();
     };
@@ -87,14 +87,14 @@ pub(super) fn release(context: &Arc<ServiceContext>, releases: Vec<JobClaim>) {
             releases,
             ..QueueFinish::default()
         };
-        say(context, Command::Finish(finish));
+        spawn_command(context, Command::Finish(finish));
     }
 }
 
 /// Sends a command in the background. If it fails, claims and waits time out on their own.
-fn say(context: &Arc<ServiceContext>, command: Command) {
+fn spawn_command(context: &Arc<ServiceContext>, command: Command) {
     let context = Arc::clone(context);
-    context.on_loan.clone().spawn(caller::as_member(async move {
+    context.pending_cleanup.clone().spawn(caller::as_member(async move {
         execute(&context, NOBODY, command).await.ok();
     }));
 }

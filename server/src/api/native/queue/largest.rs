@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use conclave_core::replica::{AnswerBody, Query as Asked};
+use conclave_core::replica::{AnswerBody, Query as ReplicaQuery};
 use conclave_primitives::{
     self as primitives,
     queue::{Query, QueryResult, QueueInfo},
@@ -21,7 +21,7 @@ pub(crate) async fn largest(context: &ServiceContext) -> Vec<QueueInfo> {
     let mut after = String::new();
     for _ in 0..PAGES_MAX {
         let query = primitives::Query::Queue(Query::Queues { after, limit: 0 });
-        let Ok(answer) = context.read_local(Asked::Machine(query)).await else {
+        let Ok(answer) = context.read_local(ReplicaQuery::Machine(query)).await else {
             break;
         };
         let AnswerBody::Query(primitives::QueryResult::Queue(QueryResult::Queues {

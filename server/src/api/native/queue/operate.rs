@@ -3,7 +3,7 @@
 use conclave_core::limits;
 use conclave_primitives::{
     Reply,
-    queue::{Query, QueryResult, Reply as Said, Which},
+    queue::{Query, QueryResult, Reply as QueueReply, Which},
 };
 use conclave_proto::{
     internal::{
@@ -14,7 +14,7 @@ use conclave_proto::{
 };
 
 use super::{
-    ANOTHER_KIND, NOBODY, TOO_MANY, ask,
+    UNEXPECTED_RESPONSE, NOBODY, TOO_MANY, ask,
     convert::{job_info, policy, queue_info, settings},
     execute, jobs, numbers,
 };
@@ -158,7 +158,7 @@ async fn step(context: &ServiceContext, command: Command) -> Result<(Header, Ste
     match execute(context, NOBODY, command).await? {
         (
             header,
-            Reply::Queue(Said::Stepped {
+            Reply::Queue(QueueReply::Stepped {
                 changed,
                 after,
                 up_to,
@@ -174,7 +174,7 @@ async fn step(context: &ServiceContext, command: Command) -> Result<(Header, Ste
                 },
             ))
         }
-        _ => Err(ANOTHER_KIND),
+        _ => Err(UNEXPECTED_RESPONSE),
     }
 }
 
@@ -203,7 +203,7 @@ pub(crate) async fn list(
                 let shown = queues.into_iter().filter(|it| with_idle || !it.is_idle);
                 Ok((header, shown.map(queue_info).collect(), next))
             }
-            _ => Err(ANOTHER_KIND),
+            _ => Err(UNEXPECTED_RESPONSE),
         }
     };
     let (header, queues, more) = filled_page(after, read).await?;

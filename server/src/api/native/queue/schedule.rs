@@ -9,7 +9,7 @@ use conclave_proto::{
 use jiff::Timestamp;
 
 use super::{
-    ANOTHER_KIND, NOBODY, ask,
+    UNEXPECTED_RESPONSE, NOBODY, ask,
     convert::{new_job, schedule_info},
     execute,
 };
@@ -113,7 +113,7 @@ pub(crate) async fn list_schedules(
             schedules.into_iter().map(schedule_info).collect(),
             next,
         )),
-        _ => Err(ANOTHER_KIND),
+        _ => Err(UNEXPECTED_RESPONSE),
     };
     let (header, schedules, more) = filled_page(after, read).await?;
     Ok(v1::ListSchedulesResponse {

@@ -139,11 +139,11 @@ impl<'a> Reader<'a> {
     }
 
     fn root(&self, bucket: &[u8], visited: &mut Visited) -> io::Result<Vec<u8>> {
-        let (mut header, inline) = bucket.split_at_checked(16).ok_or_else(damaged)?;
+        let (mut header, inline) = bucket.split_at_checked(16).ok_or_else(corrupt)?;
         match header.get_u64_le() {
             0 => Ok(inline.to_vec()),
             root if inline.is_empty() => self.page(root, visited),
-            _ => Err(damaged()),
+            _ => Err(corrupt()),
         }
     }
 
@@ -173,7 +173,7 @@ impl<'a> Reader<'a> {
         loop {
             let mut elements = elements(&page)?;
             if first_key.is_some_and(|first| elements.first().is_none_or(|it| it.0 != first)) {
-                return Err(damaged());
+                return Err(corrupt());
             }
             if order == Order::Descending {
                 elements.reverse();
@@ -186,7 +186,7 @@ impl<'a> Reader<'a> {
                         key.clone_into(&mut previous);
                         take(key, value)?;
                     }
-                    Content::Value(_) => return Err(damaged()),
+                    Content::Value(_) => return Err(corrupt()),
                 }
             }
             pending[before..].reverse();
@@ -203,7 +203,7 @@ impl<'a> Reader<'a> {
             page_bytes, pages, ..
         } = self.meta;
         if id >= pages {
-            return Err(damaged());
+            return Err(corrupt());
         }
         let mut page = vec![0; page_bytes as usize];
         self.file.read_exact_at(&mut page, id * page_bytes)?;
@@ -212,7 +212,7 @@ impl<'a> Reader<'a> {
             || id + further >= pages
             || !(id..=id + further).all(|id| visited.insert(id))
         {
-            return Err(damaged());
+            return Err(corrupt());
         }
         page.resize(((1 + further) * page_bytes) as usize, 0);
         let rest = &mut page[page_bytes as usize..];
@@ -252,10 +252,10 @@ fn elements(page: &[u8]) -> io::Result<Vec<(&[u8], Content<'_>)>> {
         let (offset, key, value) = match (kind, [(); 4].map(|()| fields.get_u32_le() as usize)) {
             (LEAF, [_, offset, key, value]) => (offset, key, value),
             (BRANCH, [offset, key, ..]) => (offset, key, 0),
-            _ => return Err(damaged()),
+            _ => return Err(corrupt()),
         };
         if at + offset != end {
-            return Err(damaged());
+            return Err(corrupt());
         }
         let content = match kind {
             LEAF => Content::Value(part(page, end + key, value)?),
@@ -272,14 +272,14 @@ fn elements(page: &[u8]) -> io::Result<Vec<(&[u8], Content<'_>)>> {
         .all(|byte| *byte == 0);
     match is_complete && (count > 0 || kind == LEAF) {
         true => Ok(elements),
-        false => Err(damaged()),
+        false => Err(corrupt()),
     }
 }
 
 fn part(page: &[u8], at: usize, bytes: usize) -> io::Result<&[u8]> {
-    page.get(at..at + bytes).ok_or_else(damaged)
+    page.get(at..at + bytes).ok_or_else(corrupt)
 }
 
-fn damaged() -> io::Error {
+fn corrupt() -> io::Error {
     invalid("a page is corrupt")
 }

@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use super::{
-    Asked,
+    SignalState,
     orphans::Orphans,
     pipes::{OUTPUT_BYTES_MAX, Pipes, Printed},
 };
@@ -35,23 +35,23 @@ use crate::{
 };
 
 /// Retry interval for enqueuing into a full queue.
-const FULL_PAUSE: Duration = Duration::from_secs(1);
+const QUEUE_FULL_BACKOFF: Duration = Duration::from_secs(1);
 /// Interval between attempts to kill remaining processes.
-const KILL_PAUSE: Duration = Duration::from_millis(100);
+const KILL_INTERVAL: Duration = Duration::from_millis(100);
 /// Processes that survive this many kills probably belong to another user.
 const KILLS_MAX: u32 = 20;
 /// Characters from the end of stderr stored with a failed job.
 const ERROR_CHARS_MAX: usize = 300;
 
 /// Exit code that signals a permanent failure.
-const GIVES_UP: u8 = 100;
+const EXIT_PERMANENT_FAILURE: u8 = 100;
 /// Exit code that postpones the job if `--snooze` is set: `EX_TEMPFAIL` in sysexits.h.
-const SNOOZES: u8 = 75;
+const EXIT_SNOOZE: u8 = 75;
 
 /// State shared by all jobs of a worker.
 pub(super) struct Runner {
     pub(super) args: WorkArgs,
-    pub(super) asked: watch::Receiver<Asked>,
+    pub(super) asked: watch::Receiver<SignalState>,
     pub(super) orphans: Orphans,
     pub(super) failures: Cell<u64>,
 }
@@ -184,7 +184,7 @@ impl Runner {
         // A process may have forked during the kill, so repeat until all have exited.
         for _ in 0..KILLS_MAX {
             spawn_blocking(move || group.kill()).await.ok();
-            if timeout(KILL_PAUSE, &mut running).await.is_ok() {
+            if timeout(KILL_INTERVAL, &mut running).await.is_ok() {
                 return (Err(end), true);
             }
         }
@@ -209,7 +209,7 @@ impl Runner {
             self.orphans.ended(id);
             if self.orphans.any_since(started) {
                 let waiting = format!("job {} is not finished until they exit", job.number());
-                group.outlasted(&waiting).await;
+                group.wait_for_descendants(&waiting).await;
             }
             status.map(exit_code)
         }
@@ -231,8 +231,8 @@ impl Runner {
     async fn report(&self, claim: Claim, code: u8, printed: Printed) -> Result<(), Failure> {
         let reported = match (code, self.args.snooze) {
             (0, _) => self.done(claim, printed.output).await,
-            (SNOOZES, Some(delay)) => claim.snooze(delay).await,
-            (GIVES_UP, _) => {
+            (EXIT_SNOOZE, Some(delay)) => claim.snooze(delay).await,
+            (EXIT_PERMANENT_FAILURE, _) => {
                 self.complain(&claim, &format!("exit code {code}; the job is dead"));
                 claim.bury(why(code, &printed.errors)).await
             }
@@ -284,7 +284,7 @@ impl Runner {
                 finished => return finished.map(drop),
             }
             tokio::select! {
-                () = sleep(FULL_PAUSE) => {}
+                () = sleep(QUEUE_FULL_BACKOFF) => {}
                 _ = asked.wait_for(|asked| asked.is_ending) => {
                     let number = claim.number();
                     output::complain(&format!("job {number} was released and will run again"));
