@@ -239,7 +239,8 @@ impl Permit<'_> {
     }
 
     fn check(&self, is_permitted: impl Fn(&EffectivePermissions) -> bool) -> Result<(), Denied> {
-        let permits = |(_, rights): (_, &EffectivePermissions)| rights.is_root || is_permitted(rights);
+        let permits =
+            |(_, rights): (_, &EffectivePermissions)| rights.is_root || is_permitted(rights);
         match self.user.is_none_or(permits) {
             true => Ok(()),
             false => Err(Denied::NotPermitted),

@@ -312,8 +312,8 @@ impl Consensus {
         bytes: &Bytes,
         now_us: u64,
     ) -> Result<Option<Index>, &'static str> {
-        let mut message = Message::parse_from_carllerche_bytes(bytes)
-            .map_err(|_| "not a valid Raft message")?;
+        let mut message =
+            Message::parse_from_carllerche_bytes(bytes).map_err(|_| "not a valid Raft message")?;
         self.check(from, &message)?;
         let offered = self.take_offer(&mut message);
         if message.msg_type == MessageType::MsgReadIndex {

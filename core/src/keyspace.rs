@@ -279,7 +279,8 @@ impl Keyspace {
         revision: Option<Revision>,
     ) -> impl Iterator<Item = &Record> {
         let at = revision.unwrap_or(self.revision);
-        self.scan_versions(range, at).filter_map(|(_, record)| record)
+        self.scan_versions(range, at)
+            .filter_map(|(_, record)| record)
     }
 
     /// Reads the first chunk of a range at `revision`, which must be readable. Visits at most

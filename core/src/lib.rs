@@ -3,7 +3,7 @@
 //! In reading order:
 //! - [`ids`], [`limits`]: basic types and limits; [`page`]: pagination with bounded work;
 //! - [`replica`]: one member as a step function with effects, built on `consensus` (raft-rs),
-//!   `clock` (elapsed time), `dates` (wall-clock time) and `liveness` (session deadlines);
+//!   `clock` (elapsed time), `wall_clock` (wall-clock time) and `liveness` (session deadlines);
 //! - [`state`]: the replicated state and how entries change it: [`keyspace`] (keys with history),
 //!   [`records`] (without history), [`session`] and its [`requests`] (deduplication), [`system`]
 //!   (the rest), [`machine`] (the interface to the primitives) and `frozen` (point-in-time views);
@@ -23,7 +23,6 @@ pub mod auth;
 pub mod checkpoint;
 mod clock;
 mod consensus;
-mod dates;
 pub mod disk;
 mod frozen;
 pub mod ids;
@@ -43,6 +42,7 @@ pub mod roster;
 pub mod session;
 pub mod state;
 pub mod system;
+mod wall_clock;
 pub mod watch;
 
 /// The apply version of the first release, and the lowest that members accept.

@@ -21,7 +21,7 @@
 //! - `versions`, `commands`, `batching`: proposing; `apply`: applying; `waiting`: pending clients;
 //! - `reads`, `queries`: quorum confirmation and reading the state;
 //! - `renewals`, `piggybacked`, `timestamps`: requests that the leader serves from memory;
-//! - `leadership`: leader-only state; `compaction`, `quota`, `dates`: the leader's own decisions;
+//! - `leadership`: leader-only state; `compaction`, `quota`, `wall_clock`: the leader's own decisions;
 //! - `peers`, `outbox`: incoming and outgoing peer messages; `saving`: persistence;
 //! - `admission`, `install`: admitting a new data directory and installing a checkpoint;
 //! - `members`: membership changes; `restore`: the first entry after a restore;
@@ -33,7 +33,6 @@ mod apply;
 mod batching;
 mod commands;
 mod compaction;
-mod dates;
 mod divergence;
 mod hashing;
 mod install;
@@ -52,6 +51,7 @@ mod status;
 mod timestamps;
 mod versions;
 mod waiting;
+mod wall_clock;
 
 use std::{collections::VecDeque, mem, sync::Arc};
 
@@ -66,7 +66,7 @@ use self::{
     members::Announced,
     outbox::Outbox,
     queries::Queries,
-    reads::{PendingRead, PendingReadBody, LeaderRequest, Reads, ReplyTo},
+    reads::{LeaderRequest, PendingRead, PendingReadBody, Reads, ReplyTo},
     saving::Saving,
     timestamps::TimestampDemand,
     versions::Submission,
@@ -89,13 +89,13 @@ use crate::{
     checkpoint::Part,
     clock::Clock,
     consensus::{Consensus, ConsensusConfig, ticks_per_heartbeat},
-    dates::Dates,
     ids::{Attachment, Index, NodeId, RequestNumber, SessionId, Term},
     limits,
     log::{LogEntry, Membership, Recovered},
     machine::Machine,
     planted,
     state::State,
+    wall_clock::WallClock,
     watch::{self, Hub, Notice},
 };
 
@@ -114,7 +114,7 @@ pub struct Replica<M: Machine> {
 
     now: Now,
     clock: Clock,
-    dates: Dates,
+    wall_clock: WallClock,
     next_tick_us: u64,
     /// Whether this iteration has ticked. Request deadlines are checked once per tick.
     has_ticked: bool,
@@ -206,7 +206,7 @@ impl<M: Machine> Replica<M> {
         Self {
             consensus,
             clock: Clock::new(now, config.heartbeat_ms * 1_000, state.system().log_time()),
-            dates: Dates::new(now),
+            wall_clock: WallClock::new(now),
             watchers: Hub::new(state.keyspace().revision(), config.watch_queue_bytes),
             state,
             min_matched: 0,

@@ -372,10 +372,7 @@ impl Hub {
             stage: Stage::Stalled,
         };
         let before = self.watchers.insert(id, watcher);
-        assert!(
-            before.is_none(),
-            "watcher IDs must not be reused"
-        );
+        assert!(before.is_none(), "watcher IDs must not be reused");
         let all = self.streams.entry(stream).or_default();
         all.watchers.insert(id);
         all.stalled.insert(id);

@@ -293,7 +293,10 @@ async fn recover(
     world.note(until(WAIT_TIMEOUT, async || crew::are_done(&client).await).await);
     world.note(until(WAIT_TIMEOUT, async || bank::is_whole(&client).await).await);
     crew.shutdown().await;
-    let drained = until(WAIT_TIMEOUT, async || drained(cluster, &client, world).await).await;
+    let drained = until(WAIT_TIMEOUT, async || {
+        drained(cluster, &client, world).await
+    })
+    .await;
     world.note(drained);
     world.note(cluster.all_run()?);
     for node in cluster.members() {

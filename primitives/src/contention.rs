@@ -437,12 +437,14 @@ impl Rejection {
             Self::Cancelled => described(Kind::Cancelled, "CANCELLED", "the request was cancelled"),
             Self::PlaceLost(loss) => {
                 let (text, detail) = match loss {
-                    LossReason::Forced(reason) => {
-                        (format!("the waiter was removed by force: {reason}"), Some(reason))
-                    }
-                    LossReason::KeyDeleted | LossReason::SessionEnded(_) => {
-                        ("the waiter was removed: its key was deleted".to_owned(), None)
-                    }
+                    LossReason::Forced(reason) => (
+                        format!("the waiter was removed by force: {reason}"),
+                        Some(reason),
+                    ),
+                    LossReason::KeyDeleted | LossReason::SessionEnded(_) => (
+                        "the waiter was removed: its key was deleted".to_owned(),
+                        None,
+                    ),
                 };
                 let described = Described::new(Kind::Aborted, "PLACE_LOST", text);
                 let described = described.with("loss", loss_name(loss));

@@ -500,7 +500,10 @@ impl Rejection {
             Self::TooManyWaits => Described::new(
                 Kind::ResourceExhausted,
                 "TOO_MANY_WAITS",
-                format!("the counter already has {} waiters", limits::COUNTER_WAITS_MAX),
+                format!(
+                    "the counter already has {} waiters",
+                    limits::COUNTER_WAITS_MAX
+                ),
             ),
         }
     }

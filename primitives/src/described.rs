@@ -52,11 +52,7 @@ impl Described {
 /// The rejection for a session that is not alive.
 pub fn session_ended(end: EndReason) -> Described {
     let (kind, reason, text) = match end {
-        EndReason::Unknown => (
-            Kind::NotFound,
-            "SESSION_NOT_FOUND",
-            "session not found",
-        ),
+        EndReason::Unknown => (Kind::NotFound, "SESSION_NOT_FOUND", "session not found"),
         EndReason::Expired => (
             Kind::FailedPrecondition,
             "SESSION_EXPIRED",

@@ -510,10 +510,7 @@ impl Rejection {
             Self::TooManyWaits => Described::new(
                 Kind::ResourceExhausted,
                 "TOO_MANY_WAITS",
-                format!(
-                    "the queue already has {} waiters",
-                    limits::QUEUE_WAITS_MAX
-                ),
+                format!("the queue already has {} waiters", limits::QUEUE_WAITS_MAX),
             ),
             Self::TooManyJobs => Described::new(
                 Kind::ResourceExhausted,

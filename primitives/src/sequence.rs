@@ -257,9 +257,7 @@ impl Rejection {
         match self {
             Self::Invalid(invalid) => invalid.describe(),
             Self::SessionEnded(end) => session_ended(*end),
-            Self::NoLease => {
-                Described::new(Kind::NotFound, "LEASE_NOT_FOUND", "lease not found")
-            }
+            Self::NoLease => Described::new(Kind::NotFound, "LEASE_NOT_FOUND", "lease not found"),
             Self::IsLock => Described::new(
                 Kind::FailedPrecondition,
                 "NAME_IN_USE",

@@ -158,10 +158,7 @@ const QUEUE_EVENTS: Metric = counter(
     "conclave_queue_events_total",
     "Jobs enqueued, done, dead or cancelled, and failed attempts, by queue and event.",
 );
-const MEMBERS: Metric = gauge(
-    "conclave_members",
-    "Cluster members, by voting status.",
-);
+const MEMBERS: Metric = gauge("conclave_members", "Cluster members, by voting status.");
 const BACKUP_SAVED: Metric = gauge(
     "conclave_snapshot_saved_timestamp_seconds",
     "Time when the latest snapshot in --snapshot-dir was saved; 0 if there is none.",
@@ -174,7 +171,10 @@ const START_TIME: Metric = gauge(
     "process_start_time_seconds",
     "Process start time, in seconds since the Unix epoch.",
 );
-const RESIDENT: Metric = gauge("process_resident_memory_bytes", "Resident memory, in bytes.");
+const RESIDENT: Metric = gauge(
+    "process_resident_memory_bytes",
+    "Resident memory, in bytes.",
+);
 const CPU: Metric = counter("process_cpu_seconds_total", "CPU time used, in seconds.");
 
 #[cfg(test)]
@@ -455,7 +455,7 @@ impl Metrics {
     fn render_process(&self, page: &mut Page) {
         let started = self.started.duration_since(UNIX_EPOCH).unwrap_or_default();
         page.one(START_TIME, started.as_secs_f64());
-        page.one(CPU, processor_time().as_secs_f64());
+        page.one(CPU, cpu_time().as_secs_f64());
         if let Some(bytes) = resident_bytes() {
             page.one(RESIDENT, bytes);
         }
@@ -557,7 +557,7 @@ fn load(counter: &AtomicU64) -> u64 {
     counter.load(Ordering::Relaxed)
 }
 
-fn processor_time() -> Duration {
+fn cpu_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     Duration::new(
         time.tv_sec.unsigned_abs(),

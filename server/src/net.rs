@@ -276,10 +276,7 @@ pub(crate) fn incoming(
 
 /// The server cannot listen on an address.
 #[derive(Debug, thiserror::Error)]
-#[expect(
-    missing_docs,
-    reason = "documented by the error messages"
-)]
+#[expect(missing_docs, reason = "documented by the error messages")]
 pub enum BindError {
     #[error("{address} is in use by another process")]
     InUse { address: Address },

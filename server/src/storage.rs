@@ -299,10 +299,7 @@ pub(crate) fn make_durable(path: &Path) -> io::Result<()> {
 
 /// Why the data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[expect(
-    missing_docs,
-    reason = "documented by the error messages"
-)]
+#[expect(missing_docs, reason = "documented by the error messages")]
 pub enum StorageError {
     #[error("data directory {}", path.display())]
     Io { path: PathBuf, source: io::Error },

@@ -94,7 +94,9 @@ fn extension_fault(extension: &X509Extension<'_>) -> Option<&'static str> {
     let number = extension.oid.as_bytes().strip_prefix(STANDARD);
     let is_among = |numbers: &[u8]| matches!(number, Some([it]) if numbers.contains(it));
     match extension.parsed_extension() {
-        _ if extension.critical && !is_among(&SUPPORTED_EXTENSIONS) => Some("is critical and unsupported"),
+        _ if extension.critical && !is_among(&SUPPORTED_EXTENSIONS) => {
+            Some("is critical and unsupported")
+        }
         ParsedExtension::ParseError { .. }
             if is_among(&SUPPORTED_EXTENSIONS)
                 || is_among(&KEY_IDENTIFIERS)
@@ -166,7 +168,10 @@ fn check_usage(certificate: &X509Certificate<'_>, usage: Usage) -> Result<(), Er
     Err(reissue(certificate, "is not valid for this purpose", &fix))
 }
 
-pub(crate) fn check_validity_period(certificate: &X509Certificate<'_>, time: UnixTime) -> Result<(), Error> {
+pub(crate) fn check_validity_period(
+    certificate: &X509Certificate<'_>,
+    time: UnixTime,
+) -> Result<(), Error> {
     let validity = certificate.validity();
     let [not_before, not_after] = [validity.not_before, validity.not_after].map(|date| {
         let seconds = date.timestamp().try_into().unwrap_or(0);

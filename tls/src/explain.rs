@@ -48,9 +48,7 @@ fn words(error: &RustlsError) -> String {
     let known = match error {
         RustlsError::AlertReceived(alert) => match alert {
             Alert::CertificateRequired => "the remote side requires a certificate",
-            Alert::UnknownCA => {
-                "the remote side does not trust the CA of the local certificate"
-            }
+            Alert::UnknownCA => "the remote side does not trust the CA of the local certificate",
             Alert::CertificateExpired => "the local certificate has expired or is not valid yet",
             Alert::CertificateRevoked => "the local certificate is revoked",
             Alert::BadCertificate | Alert::CertificateUnknown | Alert::AccessDenied => {
@@ -65,10 +63,7 @@ fn words(error: &RustlsError) -> String {
             "the remote certificate is revoked"
         }
         RustlsError::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) => {
-            return format!(
-                "the remote certificate expired on {}",
-                date(*not_after)
-            );
+            return format!("the remote certificate expired on {}", date(*not_after));
         }
         RustlsError::InvalidCertificate(CertificateError::NotValidYetContext {
             not_before,

@@ -43,7 +43,10 @@ pub(crate) fn pair(pair: &Pair) -> Result<CertifiedKey, Error> {
     let damaged = |_| unusable(&pair.cert, "the certificate is corrupt".to_owned());
     let leaf = parse(&chain[0]).map_err(damaged)?;
     if key.public_key().as_deref() != Some(leaf.public_key().raw) {
-        let what = format!("the key {} does not match the certificate", pair.key.display());
+        let what = format!(
+            "the key {} does not match the certificate",
+            pair.key.display()
+        );
         return Err(unusable(&pair.cert, what));
     }
     warn_of_expiry(&pair.cert, &leaf);
@@ -132,7 +135,10 @@ fn read(path: &Path) -> Result<Vec<u8>, Error> {
         return Ok(bytes);
     }
     if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
-        return Err(unusable(path, "the file is UTF-16; save it as UTF-8".to_owned()));
+        return Err(unusable(
+            path,
+            "the file is UTF-16; save it as UTF-8".to_owned(),
+        ));
     }
     let text = bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&bytes);
     let lines = text.split(|byte| matches!(byte, b'\n' | b'\r'));

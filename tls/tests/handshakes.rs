@@ -175,7 +175,8 @@ async fn each_side_reports_why_a_certificate_is_rejected() {
             "does not trust the CA",
         ),
     ] {
-        let (server, client) = handshake(&accepting, &connector(pair, &authorities), "localhost").await;
+        let (server, client) =
+            handshake(&accepting, &connector(pair, &authorities), "localhost").await;
         let (server, client) = (server.unwrap_err(), client.unwrap_err());
         assert!(server.contains(by_server), "{server}");
         assert!(client.contains(by_client), "{client}");
@@ -219,7 +220,10 @@ async fn revoked_and_disallowed_certificates_are_rejected() {
         ..trusting(&authorities)
     };
     let accepting = acceptor(&server, Some(only));
-    let refused = handshake(&accepting, &bob, "localhost").await.0.unwrap_err();
+    let refused = handshake(&accepting, &bob, "localhost")
+        .await
+        .0
+        .unwrap_err();
     assert_eq!(refused, "the common name `bob` is not allowed");
     assert!(handshake(&accepting, &alice, "localhost").await.1.is_ok());
 
@@ -228,7 +232,10 @@ async fn revoked_and_disallowed_certificates_are_rejected() {
         ..trusting(&authorities)
     };
     let accepting = acceptor(&server, Some(elsewhere));
-    let refused = handshake(&accepting, &alice, "localhost").await.0.unwrap_err();
+    let refused = handshake(&accepting, &alice, "localhost")
+        .await
+        .0
+        .unwrap_err();
     assert!(refused.contains("any of the allowed hosts"));
 }
 
@@ -246,7 +253,12 @@ async fn a_self_signed_certificate_is_accepted_if_it_is_trusted() {
     };
     let accepting = acceptor(&pair, Some(trusting(&cert)));
     let connecting = connector(Some(&pair), &cert);
-    assert!(handshake(&accepting, &connecting, "localhost").await.0.is_ok());
+    assert!(
+        handshake(&accepting, &connecting, "localhost")
+            .await
+            .0
+            .is_ok()
+    );
     let (_, elsewhere) = handshake(&accepting, &connecting, "127.0.0.1").await;
     assert!(elsewhere.is_err());
 }
@@ -259,21 +271,51 @@ async fn changed_files_apply_to_the_next_connection() {
     let server = files.signed(&old, "server", |_| ());
     let accepting = acceptor(&server, Some(trusting(&authorities)));
     let connecting = connector(Some(&server), &authorities);
-    assert!(handshake(&accepting, &connecting, "localhost").await.0.is_ok());
+    assert!(
+        handshake(&accepting, &connecting, "localhost")
+            .await
+            .0
+            .is_ok()
+    );
 
     // Connections keep working while the files are replaced one by one.
     files.write("ca.pem", "half");
-    assert!(handshake(&accepting, &connecting, "localhost").await.0.is_ok());
+    assert!(
+        handshake(&accepting, &connecting, "localhost")
+            .await
+            .0
+            .is_ok()
+    );
     files.write("ca.pem", &format!("{}{}", old.pem, new.pem));
-    assert!(handshake(&accepting, &connecting, "localhost").await.0.is_ok());
+    assert!(
+        handshake(&accepting, &connecting, "localhost")
+            .await
+            .0
+            .is_ok()
+    );
     files.signed(&new, "server", |_| ());
-    assert!(handshake(&accepting, &connecting, "localhost").await.0.is_ok());
+    assert!(
+        handshake(&accepting, &connecting, "localhost")
+            .await
+            .0
+            .is_ok()
+    );
     files.write("ca.pem", &new.pem);
-    assert!(handshake(&accepting, &connecting, "localhost").await.0.is_ok());
+    assert!(
+        handshake(&accepting, &connecting, "localhost")
+            .await
+            .0
+            .is_ok()
+    );
 
     let stranger = files.signed(&old, "stranger", |_| ());
     let stranger = connector(Some(&stranger), &authorities);
-    assert!(handshake(&accepting, &stranger, "localhost").await.0.is_err());
+    assert!(
+        handshake(&accepting, &stranger, "localhost")
+            .await
+            .0
+            .is_err()
+    );
 }
 
 #[tokio::test]
@@ -293,7 +335,12 @@ async fn both_sides_enforce_their_configured_tls_versions() {
     let accepting = Acceptor::new(server, None, newest, &["x"]).unwrap();
     let servers = Servers::Trusted(trusting(&authorities));
     let connecting = Connector::new(None, servers, oldest).unwrap();
-    assert!(handshake(&accepting, &connecting, "localhost").await.0.is_err());
+    assert!(
+        handshake(&accepting, &connecting, "localhost")
+            .await
+            .0
+            .is_err()
+    );
     let any = Connector::new(None, Servers::Any, Protocol::default()).unwrap();
     assert!(handshake(&accepting, &any, "127.0.0.1").await.1.is_ok());
 }
@@ -427,7 +474,10 @@ async fn no_side_resumes_a_session() {
             .with_no_client_auth();
         let server = TlsAcceptor::from(Arc::new(server.with_cert_resolver(own())));
         for _ in 0..2 {
-            assert_eq!(handshake_kind_of(&accepting, &client).await, Some(HandshakeKind::Full));
+            assert_eq!(
+                handshake_kind_of(&accepting, &client).await,
+                Some(HandshakeKind::Full)
+            );
             let (dialled, accepted) = sockets().await;
             let (ours, theirs) = tokio::join!(
                 connecting.connect("localhost", dialled, "x"),

@@ -52,7 +52,7 @@ fn main() -> ExitCode {
     match result {
         Ok(code) => ExitCode::from(code),
         Err(failure) => {
-            output::complain(&failure.message);
+            output::report_line(&failure.message);
             ExitCode::from(failure.code)
         }
     }

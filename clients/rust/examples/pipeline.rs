@@ -18,12 +18,16 @@ async fn main() -> Result<(), Error> {
 
 /// Processes jobs until the session is lost. Any number of processes can share the work.
 pub async fn run(client: &Client, session: &Session) -> Result<(), Error> {
-    let count = session.queue("texts").worker().jobs(4).run(async |job| {
-        let text = str::from_utf8(job.body())?;
-        let words = text.split_whitespace().count();
-        let count = NewJob::new(words.to_string()).header("text", text);
-        Ok::<_, Utf8Error>(count.queue("counts"))
-    });
+    let count = session
+        .queue("texts")
+        .worker()
+        .concurrency(4)
+        .run(async |job| {
+            let text = str::from_utf8(job.body())?;
+            let words = text.split_whitespace().count();
+            let count = NewJob::new(words.to_string()).header("text", text);
+            Ok::<_, Utf8Error>(count.queue("counts"))
+        });
     let keep = session.queue("counts").worker().run(|job| {
         let kv = client.kv();
         async move {

@@ -17,7 +17,7 @@ use crate::{
 /// use conclave_client::Client;
 ///
 /// let client = Client::builder(["https://10.0.0.1:2379", "https://10.0.0.2:2379"])
-///     .authorities("ca.pem")
+///     .ca_file("ca.pem")
 ///     .certificate("client.pem", "client-key.pem")
 ///     .user("alice", "secret")
 ///     .connect()?;
@@ -49,9 +49,14 @@ impl ClientBuilder {
     /// Defaults to the system's CAs.
     ///
     /// All files are reloaded when they change.
-    pub fn authorities(mut self, file: impl Into<PathBuf>) -> Self {
+    pub fn ca_file(mut self, file: impl Into<PathBuf>) -> Self {
         self.authorities = Some(file.into());
         self
+    }
+
+    /// An alias for [`ClientBuilder::ca_file`].
+    pub fn authorities(self, file: impl Into<PathBuf>) -> Self {
+        self.ca_file(file)
     }
 
     /// Presents this client certificate to servers that request one.

@@ -16,13 +16,15 @@ use crate::{
     kv::{
         Kv,
         lease::{Lease, Leases},
-        watch::{Watch, Watching},
+        watch::{Watch, WatchStream},
     },
     primitives::{observe::Observer, timestamps::Timestamps},
-    queue::admin::Queues,
+    queue::admin::QueueAdmin,
     resume::{Resumed, resume},
     session::{Session, SessionOptions, credentials::Credentials, events::Events},
-    transport::{RESPONSE_BYTES_MAX, ATTEMPT_TIMEOUT, LIST_TIMEOUT, CALL_TIMEOUT, Transport, pages},
+    transport::{
+        ATTEMPT_TIMEOUT, CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, Transport, pages,
+    },
 };
 
 /// A client for one cluster. Cheap to clone: clones share their connections.
@@ -122,9 +124,9 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Unreachable`] if no server starts the watch within five seconds, or the server's
-    /// error if it rejects the watch. [`Watching::next`] reports a compacted start revision.
-    pub async fn watch(&self, watch: Watch) -> Result<Watching, Error> {
-        Watching::open(Arc::clone(&self.transport), watch).await
+    /// error if it rejects the watch. [`WatchStream::next`] reports a compacted start revision.
+    pub async fn watch(&self, watch: Watch) -> Result<WatchStream, Error> {
+        WatchStream::open(Arc::clone(&self.transport), watch).await
     }
 
     /// Grants a lease and keeps it alive in the background. Combines [`Leases::grant`] and
@@ -138,8 +140,8 @@ impl Client {
     }
 
     /// Returns the job queue API that needs no session.
-    pub fn queues(&self) -> Queues {
-        Queues::new(Arc::clone(&self.transport))
+    pub fn queues(&self) -> QueueAdmin {
+        QueueAdmin::new(Arc::clone(&self.transport))
     }
 
     /// Manages users, roles and permissions.
@@ -199,7 +201,10 @@ impl Client {
             let request = v1::LeaderRequest { name: name.clone() };
             async move { ElectionClient::new(line).leader(request).await }
         };
-        let answer = self.transport.read(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call).await?;
+        let answer = self
+            .transport
+            .read(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call)
+            .await?;
         Ok(answer.leader)
     }
 
@@ -293,7 +298,10 @@ impl Client {
             let request = request.clone();
             async move { LockClient::new(line).check(request).await }
         };
-        let answer = self.transport.read(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call).await?;
+        let answer = self
+            .transport
+            .read(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call)
+            .await?;
         Ok(answer.held)
     }
 
@@ -307,7 +315,10 @@ impl Client {
                     SessionClient::new(line).max_decoding_message_size(RESPONSE_BYTES_MAX);
                 client.list(request).await
             };
-            let page = self.transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await?;
+            let page = self
+                .transport
+                .read(CALL_TIMEOUT, LIST_TIMEOUT, call)
+                .await?;
             Ok((page.sessions, page.more))
         };
         pages::all(|session: &SessionInfo| session.session_id, page).await
@@ -324,7 +335,10 @@ impl Client {
             let request = v1::CompactRequest { revision };
             ClusterClient::new(line).compact(request).await
         };
-        let compacted = self.transport.repeat(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call).await;
+        let compacted = self
+            .transport
+            .repeat(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call)
+            .await;
         match compacted {
             Err(Error::Server { reason, .. }) if reason == "REVISION_COMPACTED" => Ok(()),
             compacted => compacted.map(drop),
@@ -337,7 +351,10 @@ impl Client {
             let request = v1::DisarmRequest {};
             ClusterClient::new(line).disarm(request).await
         };
-        let disarmed = self.transport.repeat(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call).await;
+        let disarmed = self
+            .transport
+            .repeat(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call)
+            .await;
         disarmed.map(drop)
     }
 
@@ -349,7 +366,10 @@ impl Client {
             let request = v1::AcceptClocksRequest {};
             ClusterClient::new(line).accept_clocks(request).await
         };
-        let accepted = self.transport.repeat(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call).await;
+        let accepted = self
+            .transport
+            .repeat(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call)
+            .await;
         accepted.map(|accepted| accepted.date_ms)
     }
 
@@ -416,7 +436,8 @@ impl Client {
         let call = |line| {
             let request = request.clone();
             async move {
-                let mut client = LockClient::new(line).max_decoding_message_size(RESPONSE_BYTES_MAX);
+                let mut client =
+                    LockClient::new(line).max_decoding_message_size(RESPONSE_BYTES_MAX);
                 client.list(request).await
             }
         };

@@ -30,7 +30,7 @@ use self::keys::{KeyRange, KeyValue};
 use crate::{
     error::{Error, incomplete},
     transport::{
-        RESPONSE_BYTES_MAX, CALL_TIMEOUT, READ_TIMEOUT, Transport, answers,
+        CALL_TIMEOUT, READ_TIMEOUT, RESPONSE_BYTES_MAX, Transport, answers,
         idle_timeout::{Line, sign_of_life},
     },
 };
@@ -114,7 +114,7 @@ pub enum SortBy {
 
 /// The result of a [`Get`].
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Found {
+pub struct GetResponse {
     /// The cluster's latest revision at the time of the read. A watch from the next revision misses
     /// nothing.
     pub revision: i64,
@@ -128,7 +128,7 @@ pub struct Found {
 
 /// The result of a [`Put`].
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Written {
+pub struct PutResponse {
     /// The revision of this write.
     pub revision: i64,
     /// The key before this write, if requested with [`Put::previous`] and the key existed.
@@ -161,9 +161,9 @@ pub struct TxnDone {
 #[derive(Clone, Debug, PartialEq)]
 pub enum OpResult {
     /// The result of a [`Get`].
-    Found(Found),
+    Found(GetResponse),
     /// The result of a [`Put`].
-    Written(Written),
+    Written(PutResponse),
     /// The result of a [`Delete`].
     Deleted(Deleted),
     /// The result of a nested [`Txn`].
@@ -218,7 +218,7 @@ impl Kv {
     /// # Errors
     /// [`Error::Compacted`] for a compacted revision; [`Error::Server`] with `OUT_OF_RANGE` for a
     /// future revision.
-    pub async fn get(&self, get: impl Into<Get>) -> Result<Found, Error> {
+    pub async fn get(&self, get: impl Into<Get>) -> Result<GetResponse, Error> {
         let request = get.into().0;
         if is_large(&request) {
             let call = |line: Line| {
@@ -226,14 +226,20 @@ impl Kv {
                 let mut read = client(line.clone());
                 while_server_alive(line, async move { read.range(request).await })
             };
-            let answer = self.transport.read(CALL_TIMEOUT, CALL_TIMEOUT, call).await?;
+            let answer = self
+                .transport
+                .read(CALL_TIMEOUT, CALL_TIMEOUT, call)
+                .await?;
             return Ok(answer.into());
         }
         let call = |line| {
             let request = request.clone();
             async move { client(line).range(request).await }
         };
-        let answer = self.transport.read(CALL_TIMEOUT, READ_TIMEOUT, call).await?;
+        let answer = self
+            .transport
+            .read(CALL_TIMEOUT, READ_TIMEOUT, call)
+            .await?;
         Ok(answer.into())
     }
 
@@ -242,7 +248,7 @@ impl Kv {
     /// # Errors
     /// [`Error::LeaseNotFound`] if the given lease does not exist; [`Error::OutcomeUnknown`] if no
     /// server responded.
-    pub async fn put(&self, put: Put) -> Result<Written, Error> {
+    pub async fn put(&self, put: Put) -> Result<PutResponse, Error> {
         let request = put.0;
         if let Some(guard) = &self.guard {
             return match self.write(guard, Write::Put(request)).await? {
@@ -296,7 +302,10 @@ impl Kv {
                 let mut read = client(line.clone());
                 while_server_alive(line, async move { read.txn(request).await })
             };
-            let answer = self.transport.read(CALL_TIMEOUT, CALL_TIMEOUT, call).await?;
+            let answer = self
+                .transport
+                .read(CALL_TIMEOUT, CALL_TIMEOUT, call)
+                .await?;
             return Ok(answer.into());
         }
         let call = |line| {
@@ -418,7 +427,7 @@ impl Get {
         self
     }
 
-    /// Returns only [`Found::count`], no keys.
+    /// Returns only [`GetResponse::count`], no keys.
     pub fn count_only(mut self) -> Get {
         self.0.count_only = true;
         self
@@ -473,7 +482,7 @@ impl Put {
         self
     }
 
-    /// Returns the previous key-value pair in [`Written::previous`].
+    /// Returns the previous key-value pair in [`PutResponse::previous`].
     pub fn previous(mut self) -> Put {
         self.0.prev_kv = true;
         self
@@ -693,9 +702,9 @@ fn is_read_only(txn: &pb::TxnRequest) -> bool {
     })
 }
 
-impl From<pb::RangeResponse> for Found {
-    fn from(answer: pb::RangeResponse) -> Found {
-        Found {
+impl From<pb::RangeResponse> for GetResponse {
+    fn from(answer: pb::RangeResponse) -> GetResponse {
+        GetResponse {
             revision: revision(answer.header.as_ref()),
             kvs: answer.kvs,
             more: answer.more,
@@ -704,9 +713,9 @@ impl From<pb::RangeResponse> for Found {
     }
 }
 
-impl From<pb::PutResponse> for Written {
-    fn from(answer: pb::PutResponse) -> Written {
-        Written {
+impl From<pb::PutResponse> for PutResponse {
+    fn from(answer: pb::PutResponse) -> PutResponse {
+        PutResponse {
             revision: revision(answer.header.as_ref()),
             previous: answer.prev_kv,
         }

@@ -46,8 +46,8 @@
 //!   [`Resumed`], a session resumed after a process restart;
 //! - `primitives`: [`LockGuard`], [`Leadership`], [`Observer`], [`Counter`], [`Sequence`] and
 //!   timestamps;
-//! - `queue`: [`Queue`], [`Claim`] and [`Worker`], and [`Queues`] for operators;
-//! - `kv`: [`Kv`], [`Watching`] and [`Lease`];
+//! - `queue`: [`Queue`], [`Claim`] and [`Worker`], and [`QueueAdmin`] for operators;
+//! - `kv`: [`Kv`], [`WatchStream`] and [`Lease`];
 //! - `admin`: [`Members`], [`Users`], [`Snapshot`] and [`Readiness`];
 //! - `transport`: connections, authentication, retries and failover; `error`: [`Error`];
 //! - [`session_state`], [`requests`] and [`watch_state`]: state machines without a clock or I/O,
@@ -94,18 +94,18 @@ pub use conclave_proto::v1::{
 pub use error::Error;
 pub use kv::keys::{Event, EventKind, KeyRange, KeyValue};
 pub use kv::lease::{Lease, LeaseInfo, Leases};
-pub use kv::watch::{Watch, Watching};
+pub use kv::watch::{Watch, WatchStream};
 pub use kv::watch_state;
 pub use kv::{
-    Compare, Compared, ComparedValue, Delete, Deleted, Found, Get, Kv, Op, OpResult, Put, SortBy,
-    Txn, TxnDone, Written,
+    Compare, Compared, ComparedValue, Delete, Deleted, Get, GetResponse, Kv, Op, OpResult, Put,
+    PutResponse, SortBy, Txn, TxnDone,
 };
 pub use primitives::counter::Counter;
 pub use primitives::election::{Campaign, Leadership, stand_by};
 pub use primitives::lock::{LockGuard, LockRequest};
 pub use primitives::observe::{Observed, Observer};
 pub use primitives::sequence::{Numbered, Sequence};
-pub use queue::admin::{Queues, Rule};
+pub use queue::admin::{QueueAdmin, Rule};
 pub use queue::job::{Claim, Job};
 pub use queue::outcome::{ClaimEnd, JobOutcome};
 pub use queue::work::{Next, Worker};
@@ -115,3 +115,9 @@ pub use session::credentials::Credentials;
 pub use session::requests;
 pub use session::{Session, SessionOptions};
 pub use session_state::{FAILOVER_TTL_MIN, LossReason, Status};
+
+// Names of earlier releases.
+#[doc(hidden)]
+pub use {
+    GetResponse as Found, PutResponse as Written, QueueAdmin as Queues, WatchStream as Watching,
+};

@@ -177,7 +177,7 @@ impl NewJob {
     }
 
     /// Retains the job and its result for this long after it is completed or cancelled, for
-    /// [`Queues::wait`](crate::Queues::wait). Defaults to the queue's policy.
+    /// [`QueueAdmin::wait`](crate::Queues::wait). Defaults to the queue's policy.
     pub fn keep_result(mut self, time: Duration) -> NewJob {
         self.0.result_kept_ms = ms(time);
         self
@@ -483,7 +483,10 @@ impl Finish {
             };
             ask(core, attempt).await
         });
-        async { sent.await.expect("the task does not panic and is not aborted") }
+        async {
+            sent.await
+                .expect("the task does not panic and is not aborted")
+        }
     }
 }
 

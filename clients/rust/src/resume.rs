@@ -189,7 +189,11 @@ async fn confirm(
 
 /// Creates guards for the held grants and requests for the waits. A request in `wanted` that is no
 /// longer queued has completed (a grant would be among the held ones), so its ID is retired.
-fn adopt_grants(session: Session, attached: AttachSessionResponse, mut wanted: Vec<u64>) -> Resumed {
+fn adopt_grants(
+    session: Session,
+    attached: AttachSessionResponse,
+    mut wanted: Vec<u64>,
+) -> Resumed {
     let revision = attached.header.map_or(u64::MAX, |header| header.revision);
     let mut resumed = Resumed {
         session,

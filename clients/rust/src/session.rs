@@ -42,7 +42,7 @@ use crate::{
     },
     queue::Queue,
     session_state::{LossReason, SessionState, Status},
-    transport::{Failed, CALL_TIMEOUT, Transport},
+    transport::{CALL_TIMEOUT, Failed, Transport},
 };
 
 /// Options for opening a session.
@@ -486,9 +486,7 @@ impl Core {
     }
 
     fn life(&self) -> MutexGuard<'_, SessionInner> {
-        self.life
-            .lock()
-            .expect("the session mutex is not poisoned")
+        self.life.lock().expect("the session mutex is not poisoned")
     }
 }
 

@@ -481,7 +481,7 @@ mod tests {
 
     /// A message that reaches the client, at a time on the client's clock.
     #[derive(Clone, Copy, Debug)]
-    enum Answer {
+    enum Response {
         Renewed(Attempt, Micros),
         Failed(Attempt),
     }
@@ -500,7 +500,7 @@ mod tests {
             let mut state = SessionState::opened(0, ttl);
             let server_ttl = ttl * 100 / server_percent;
             let mut expiry = opening + server_ttl;
-            let mut answers: Vec<(Micros, Answer)> = Vec::new();
+            let mut answers: Vec<(Micros, Response)> = Vec::new();
             let mut now = opening;
             let mut sent: Option<Micros> = None;
             let mut fates = fates.into_iter();
@@ -523,11 +523,11 @@ mod tests {
                     sent = Some(now);
                     match fates.next() {
                         Some(Fate::Acknowledged { there, back }) => {
-                            let renewed = Answer::Renewed(attempt, now + there + server_ttl);
+                            let renewed = Response::Renewed(attempt, now + there + server_ttl);
                             answers.push((now + there + back, renewed));
                         }
                         Some(Fate::Failed { after }) => {
-                            answers.push((now + after, Answer::Failed(attempt)));
+                            answers.push((now + after, Response::Failed(attempt)));
                         }
                         Some(Fate::AnswerLost) | None => {}
                     }
@@ -538,12 +538,12 @@ mod tests {
                     (_, Some(at)) if poll.wake_at.is_none_or(|wake| at <= wake) => {
                         now = now.max(at);
                         match answers.remove(0).1 {
-                            Answer::Renewed(attempt, until) => {
+                            Response::Renewed(attempt, until) => {
                                 // The server saw the renewal, even if the client ignores this.
                                 expiry = expiry.max(until);
                                 state.renewed(now, attempt);
                             }
-                            Answer::Failed(attempt) => state.renewal_failed(now, attempt),
+                            Response::Failed(attempt) => state.renewal_failed(now, attempt),
                         }
                     }
                     (Some(wake), _) => {

@@ -89,7 +89,7 @@ pub(crate) struct Failed {
 }
 
 /// A response whose header carries information about the cluster.
-pub(crate) trait Answer {
+pub(crate) trait WithHeader {
     const API: Api;
 
     fn sender(&self) -> Option<Sender>;
@@ -123,7 +123,7 @@ impl From<&etcdserverpb::ResponseHeader> for Sender {
 
 macro_rules! answers {
     ($api:ident, $package:ident: $($answer:ident),* $(,)?) => {
-        $(impl $crate::transport::Answer for $package::$answer {
+        $(impl $crate::transport::WithHeader for $package::$answer {
             const API: $crate::transport::connections::Api = $crate::transport::connections::Api::$api;
 
             fn sender(&self) -> Option<$crate::transport::Sender> {
@@ -267,22 +267,22 @@ impl Transport {
     }
 
     /// Sends a session's call once to the current server, and waits at most `limit`.
-    pub(crate) async fn call<C: Call<Answer: Answer>>(
+    pub(crate) async fn call<C: Call<Response: WithHeader>>(
         self: &Arc<Self>,
         limit: Duration,
         request: C,
-    ) -> Result<C::Answer, Failed> {
+    ) -> Result<C::Response, Failed> {
         let index = self.servers().routes.current();
         self.call_at(index, limit, request).await
     }
 
     /// Like [`Transport::call`], on the server with this index.
-    pub(crate) async fn call_at<C: Call<Answer: Answer>>(
+    pub(crate) async fn call_at<C: Call<Response: WithHeader>>(
         self: &Arc<Self>,
         index: usize,
         limit: Duration,
         request: C,
-    ) -> Result<C::Answer, Failed> {
+    ) -> Result<C::Response, Failed> {
         let calls = self.servers().connections[index].calls::<C>();
         let answered = timeout(limit, calls.call(request)).await;
         let silent = |_| Err(Status::deadline_exceeded("no response"));
@@ -291,18 +291,18 @@ impl Transport {
 
     /// Retries an idempotent session call until a server responds or `patience` elapses. `request`
     /// builds the request for each attempt.
-    pub(crate) async fn retry_call<C: Call<Answer: Answer>>(
+    pub(crate) async fn retry_call<C: Call<Response: WithHeader>>(
         self: &Arc<Self>,
         patience: Duration,
         mut request: impl FnMut() -> C,
-    ) -> Result<C::Answer, Error> {
+    ) -> Result<C::Response, Error> {
         self.retry_until_response(patience, || self.call(ATTEMPT_TIMEOUT, request()))
             .await
     }
 
     /// Sends a call once to the current server. `limit` is an idle timeout, so a response that
     /// arrives in chunks may take longer in total.
-    pub(crate) async fn attempt<T: Answer, F>(
+    pub(crate) async fn attempt<T: WithHeader, F>(
         self: &Arc<Self>,
         limit: Duration,
         call: impl FnOnce(Line) -> F,
@@ -315,7 +315,7 @@ impl Transport {
     }
 
     /// Like [`Transport::attempt`], on the server with this index.
-    pub(crate) async fn attempt_at<T: Answer, F>(
+    pub(crate) async fn attempt_at<T: WithHeader, F>(
         self: &Arc<Self>,
         index: usize,
         limit: Duration,
@@ -331,7 +331,7 @@ impl Transport {
     }
 
     /// Like [`Transport::repeat`], for read-only calls, whose outcome is never unknown.
-    pub(crate) async fn read<T: Answer, F>(
+    pub(crate) async fn read<T: WithHeader, F>(
         self: &Arc<Self>,
         patience: Duration,
         limit: Duration,
@@ -349,7 +349,7 @@ impl Transport {
 
     /// Like [`Transport::repeat`], for calls that are rejected once applied, such as a revocation.
     /// If the response to an earlier attempt was lost, such a rejection counts as success.
-    pub(crate) async fn complete<T: Answer, F>(
+    pub(crate) async fn complete<T: WithHeader, F>(
         self: &Arc<Self>,
         patience: Duration,
         limit: Duration,
@@ -376,7 +376,7 @@ impl Transport {
     }
 
     /// Retries an idempotent call until a server responds or `patience` elapses.
-    pub(crate) async fn repeat<T: Answer, F>(
+    pub(crate) async fn repeat<T: WithHeader, F>(
         self: &Arc<Self>,
         patience: Duration,
         limit: Duration,
@@ -390,7 +390,7 @@ impl Transport {
     }
 
     /// Retries a non-idempotent call until an attempt may have taken effect or `patience` elapses.
-    pub(crate) async fn once<T: Answer, F>(
+    pub(crate) async fn once<T: WithHeader, F>(
         self: &Arc<Self>,
         patience: Duration,
         call: impl Fn(Line) -> F,
@@ -471,7 +471,7 @@ impl Transport {
     }
 
     /// Updates the routes from the result of a call to `index`: a leader hint or a failure.
-    pub(crate) fn settle<T: Answer>(
+    pub(crate) fn settle<T: WithHeader>(
         self: &Arc<Self>,
         index: usize,
         result: Result<T, Status>,

@@ -6,7 +6,7 @@ use conclave_proto::internal::{
     RolePermission, UserRole, change_auth::Change, permission,
 };
 
-use super::{Auth, Kind, ROOT, EffectivePermissions, Role, User, spans::Spans};
+use super::{Auth, EffectivePermissions, Kind, ROOT, Role, User, spans::Spans};
 
 /// Why a change to users or roles was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -76,7 +76,9 @@ impl MemoryLog {
 
     pub(super) fn append(&mut self, entries: &[Entry]) {
         if let Some(first) = entries.first() {
-            let place = self.place(first.index).expect("committed entries are immutable");
+            let place = self
+                .place(first.index)
+                .expect("committed entries are immutable");
             self.entries.truncate(place);
             assert_eq!(self.entries.len(), place, "gap in the log");
             self.entries.extend(entries.iter().cloned());

@@ -299,7 +299,11 @@ mod tests {
                 .begin_hash(Some(keyspace.revision() + 1), Scope::Revision)
                 .is_err()
         );
-        assert_eq!(keyspace.continue_hashing(9, 9), None, "nothing is under way");
+        assert_eq!(
+            keyspace.continue_hashing(9, 9),
+            None,
+            "nothing is under way"
+        );
     }
 
     #[test]
@@ -310,7 +314,10 @@ mod tests {
         }
         keyspace.begin_hash(None, Scope::Revision).unwrap();
         assert_eq!(keyspace.continue_hashing(9, 150), None);
-        assert_eq!(keyspace.continue_hashing(9, 150), Some(hash(&keyspace, None)));
+        assert_eq!(
+            keyspace.continue_hashing(9, 150),
+            Some(hash(&keyspace, None))
+        );
     }
 
     #[test]

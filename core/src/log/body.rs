@@ -114,7 +114,9 @@ pub(super) fn put_header(buffer: &mut Vec<u8>, state: &LogState, layout: Layout)
 
 pub(super) fn header(mut body: Bytes) -> Result<(LogState, Layout), Malformed> {
     if body.try_get_u8()? != HEADER {
-        return Err(Malformed::Content("a record that is not the expected header"));
+        return Err(Malformed::Content(
+            "a record that is not the expected header",
+        ));
     }
     let version = body.try_get_u32_le()?;
     if version != FORMAT_VERSION {
@@ -193,7 +195,9 @@ pub(super) fn put_batch(buffer: &mut Vec<u8>, batch: &Batch) {
 /// The entries' data are slices of `body`.
 pub(super) fn batch(mut body: Bytes) -> Result<Batch, Malformed> {
     if body.try_get_u8()? != BATCH {
-        return Err(Malformed::Content("a record that is not the expected batch"));
+        return Err(Malformed::Content(
+            "a record that is not the expected batch",
+        ));
     }
     let parts = body.try_get_u8()?;
     if parts & !(HAS_HARD_STATE | HAS_MEMBERSHIP | HAS_LAST_INCLUDED) != 0 {

@@ -54,9 +54,7 @@ pub enum LogError {
         reason: &'static str,
     },
     /// The format version is unsupported.
-    #[error(
-        "`{file}` has log format version {found}, but this binary reads version {supported}"
-    )]
+    #[error("`{file}` has log format version {found}, but this binary reads version {supported}")]
     Version {
         /// The file.
         file: String,

@@ -214,7 +214,9 @@ impl Found {
             .check(&batch)
             .map_err(|reason| self.newest.corrupt(offset, reason))?;
         if record.link.attested > record.link.at {
-            return Err(self.newest.corrupt(offset, "the record marks later data as durable"));
+            return Err(self
+                .newest
+                .corrupt(offset, "the record marks later data as durable"));
         }
         self.state.advance(&batch, next);
         self.is_marked = batch.is_empty();

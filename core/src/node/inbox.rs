@@ -125,7 +125,9 @@ impl<M: Machine> Default for Inbox<M> {
 
 impl<M: Machine> Inbox<M> {
     /// Takes the client requests, highest priority first.
-    pub(super) fn take_requests(&mut self) -> impl Iterator<Item = (CallerRequest<M>, Responder<M>)> {
+    pub(super) fn take_requests(
+        &mut self,
+    ) -> impl Iterator<Item = (CallerRequest<M>, Responder<M>)> {
         let (renewals, commands) = (&mut self.renewals, &mut self.priority_commands);
         let queues = [renewals, commands, &mut self.work].map(mem::take);
         queues.into_iter().flat_map(Queue::into_iter)

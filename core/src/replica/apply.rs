@@ -32,7 +32,8 @@ impl<M: Machine> Replica<M> {
         }
         // If the wall clock went back, an operator reset it, perhaps through the previous leader.
         if follows || self.state.system().date_ms() < date_ms {
-            self.dates.follow(self.state.system().date_ms(), self.now);
+            self.wall_clock
+                .follow(self.state.system().date_ms(), self.now);
         }
         let Applied {
             outcomes,

@@ -130,7 +130,8 @@ impl<M: Machine> Replica<M> {
         self.hashings.restart();
         self.install.wanted = None;
         self.clock.follow(self.state.system().log_time());
-        self.dates.follow(self.state.system().date_ms(), self.now);
+        self.wall_clock
+            .follow(self.state.system().date_ms(), self.now);
         self.fail_pending(|_| true);
         self.resume_waiters(waiting);
         self.output.installed = Some(at.0);

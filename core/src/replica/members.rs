@@ -202,7 +202,7 @@ impl<M: Machine> Replica<M> {
         self.announced.version = roster.version;
         self.membership.voters = roster.voters().collect();
         self.saving.has_new_membership = true;
-        self.dates.retain(|node| roster.is_voter(node));
+        self.wall_clock.retain(|node| roster.is_voter(node));
         self.broadcast(&Message::Roster(roster.to_schema()));
     }
 

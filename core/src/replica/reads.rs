@@ -39,7 +39,9 @@ pub(super) enum PendingReadBody<M: Machine> {
 impl<M: Machine> PendingRead<M> {
     fn into_renewal(self) -> Option<AcceptedRenewal> {
         match self.body {
-            PendingReadBody::Read { .. } | PendingReadBody::Command(_) | PendingReadBody::Timestamps(_) => None,
+            PendingReadBody::Read { .. }
+            | PendingReadBody::Command(_)
+            | PendingReadBody::Timestamps(_) => None,
             PendingReadBody::Renewal(renewal) => Some(renewal),
         }
     }
@@ -141,7 +143,10 @@ impl<M: Machine> Reads<M> {
         else {
             return;
         };
-        let asked = self.asked.remove(position).expect("the position was just found");
+        let asked = self
+            .asked
+            .remove(position)
+            .expect("the position was just found");
         if Some(asked.of) == of {
             self.confirmed.push_back((index, asked.asks));
         } else {
@@ -183,7 +188,10 @@ impl<M: Machine> Reads<M> {
     /// Takes all renewals, which a former leader cannot serve.
     pub(super) fn take_renewals(&mut self) -> Vec<AcceptedRenewal> {
         let renewals = self.take(|ask| matches!(ask.body, PendingReadBody::Renewal(_)));
-        renewals.into_iter().filter_map(PendingRead::into_renewal).collect()
+        renewals
+            .into_iter()
+            .filter_map(PendingRead::into_renewal)
+            .collect()
     }
 
     fn take(&mut self, which: impl Fn(&PendingRead<M>) -> bool) -> Vec<PendingRead<M>> {

@@ -8,7 +8,7 @@ use conclave_proto::internal::{
 
 use super::{
     AnswerBody, Failure, Replica,
-    reads::{PendingRead, PendingReadBody, LeaderRequest, AcceptedRenewal, ReplyTo},
+    reads::{AcceptedRenewal, LeaderRequest, PendingRead, PendingReadBody, ReplyTo},
     waiting::PendingRenewal,
 };
 use crate::{
@@ -136,7 +136,10 @@ impl<M: Machine> Replica<M> {
         let Some(leadership) = &mut self.leadership else {
             return self.reject_renewal(renewal.request.from);
         };
-        let liveness = leadership.liveness.as_mut().expect("liveness is initialized");
+        let liveness = leadership
+            .liveness
+            .as_mut()
+            .expect("liveness is initialized");
         let LeaderRequest {
             of,
             from,

@@ -10,7 +10,7 @@ impl<M: Machine> Replica<M> {
     /// Proposes the entry once this leader knows a majority of the clocks.
     pub(super) fn finish_restore(&mut self) {
         let voters = self.roster().voters().count();
-        if self.dates.has_majority(self.now, voters) {
+        if self.wall_clock.has_majority(self.now, voters) {
             let login_key = self.config.login_key.clone();
             let command = own(Some(Body::FinishRestore(FinishRestore { login_key })));
             self.propose_once(vec![command], |leadership| &mut leadership.restore_entry);

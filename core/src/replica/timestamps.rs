@@ -57,7 +57,7 @@ pub(super) struct PendingTimestamps {
 }
 
 /// Keyed by the number of the first client request.
-pub(super) type Asked = BTreeMap<RequestNumber, PendingTimestamps>;
+pub(super) type TimestampRequests = BTreeMap<RequestNumber, PendingTimestamps>;
 
 impl Timestamps {
     /// Starts issuing timestamps from `end`. Earlier leaders may have issued any below it.
@@ -99,7 +99,9 @@ impl<M: Machine> Replica<M> {
             return self.reject_unknown(number);
         }
         let from = ReplyTo::Here(number);
-        self.arrived.timestamps.push(TimestampDemand { from, count });
+        self.arrived
+            .timestamps
+            .push(TimestampDemand { from, count });
     }
 
     /// Queues this iteration's requests for a leadership confirmation.
@@ -224,7 +226,9 @@ impl<M: Machine> Replica<M> {
             boot,
             number,
         };
-        self.arrived.timestamps.push(TimestampDemand { from, count });
+        self.arrived
+            .timestamps
+            .push(TimestampDemand { from, count });
     }
 
     pub(super) fn receive_timestamps(&mut self, reply: &TimestampReply) {

@@ -4,7 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Answer, AnswerBody, Failure, Replica, reads::PendingReadBody, timestamps::Asked, versions::Submission,
+    Answer, AnswerBody, Failure, Replica, reads::PendingReadBody, timestamps::TimestampRequests,
+    versions::Submission,
 };
 use crate::{
     ids::{Index, NodeId, RequestNumber, SessionId, Term},
@@ -23,7 +24,7 @@ pub(super) struct Clients {
     /// Renewals of sessions that the leader reports as ended. The reason is known at this index.
     pub(super) renewals_ended: BTreeSet<(Index, RequestNumber)>,
     /// Timestamp requests sent to the leader.
-    pub(super) timestamps: Asked,
+    pub(super) timestamps: TimestampRequests,
     /// Requests that wait in a state machine queue, such as for a lock.
     pub(super) in_queues: BTreeMap<WaiterId, Vec<RequestNumber>>,
     /// The leader and term at the end of the last iteration.
@@ -156,7 +157,8 @@ impl<M: Machine> Replica<M> {
         let leader = self.consensus.leader();
         for ask in self.reads.take_late(now_us) {
             match ask.body {
-                PendingReadBody::Read { number, .. } | PendingReadBody::Command(Submission { number, .. }) => {
+                PendingReadBody::Read { number, .. }
+                | PendingReadBody::Command(Submission { number, .. }) => {
                     self.fail(number, Failure::NotLeader { leader });
                 }
                 PendingReadBody::Renewal(renewal) => {

@@ -21,7 +21,10 @@ pub(crate) enum Action {
     Read(u64),
     Write(u64),
     /// Replaced `old` with `new`; if the outcome is unknown, possibly not.
-    Swap { old: u64, new: u64 },
+    Swap {
+        old: u64,
+        new: u64,
+    },
 }
 
 /// One operation on one key.

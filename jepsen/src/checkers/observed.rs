@@ -61,7 +61,13 @@ impl Observed {
 
     /// Checks `said` against the newest state up to `revision`, among reported changes and initial
     /// states below `found_below`.
-    fn check_state(&self, election: usize, revision: u64, found_below: u64, said: LeaderState) -> Verdict {
+    fn check_state(
+        &self,
+        election: usize,
+        revision: u64,
+        found_below: u64,
+        said: LeaderState,
+    ) -> Verdict {
         let reported = self
             .history
             .range((election, 0)..=(election, revision))

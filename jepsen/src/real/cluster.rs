@@ -49,12 +49,12 @@ struct Server {
     child: Option<Child>,
     ports: Ports,
     shim: Option<Shim>,
-    seat: Seat,
+    seat: Slot,
 }
 
 /// How a server became a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Seat {
+enum Slot {
     Founded,
     Joined,
     /// It has no data, and is not started.
@@ -94,7 +94,7 @@ impl Cluster {
             let shim = library.map(|library| Shim::new(library, control));
             servers.push(Server {
                 child: None,
-                seat: Seat::Founded,
+                seat: Slot::Founded,
                 ports,
                 shim: shim.transpose()?,
             });
@@ -116,7 +116,7 @@ impl Cluster {
     /// The servers that are members.
     pub(crate) fn members(&self) -> Vec<usize> {
         (0..self.size())
-            .filter(|node| self.servers[*node].seat != Seat::None)
+            .filter(|node| self.servers[*node].seat != Slot::None)
             .collect()
     }
 
@@ -168,13 +168,13 @@ impl Cluster {
 
     /// Deletes the data of a stopped server. It stays down until it joins.
     pub(crate) fn wipe(&mut self, node: usize) -> io::Result<()> {
-        self.servers[node].seat = Seat::None;
+        self.servers[node].seat = Slot::None;
         fs::remove_dir_all(self.data_dir(node))
     }
 
     /// Starts a non-member with `--join`.
     pub(crate) fn join(&mut self, node: usize) -> io::Result<()> {
-        self.servers[node].seat = Seat::Joined;
+        self.servers[node].seat = Slot::Joined;
         self.start(node)
     }
 
@@ -211,7 +211,7 @@ impl Cluster {
 
     /// Like `start`, with `flags` in place of those that name the other members.
     pub(crate) fn start_with(&mut self, node: usize, flags: &[&str]) -> io::Result<()> {
-        if self.servers[node].child.is_some() || self.servers[node].seat == Seat::None {
+        if self.servers[node].child.is_some() || self.servers[node].seat == Slot::None {
             return Ok(());
         }
         let log = File::options()
@@ -255,7 +255,7 @@ impl Cluster {
             .args(["--initial-advertise-peer-urls", &url(ports.proxied_peers)]);
         match seat {
             _ if !flags.is_empty() => command.args(flags),
-            Seat::Founded => command.args(["--initial-cluster", &self.listed(0..self.size())]),
+            Slot::Founded => command.args(["--initial-cluster", &self.listed(0..self.size())]),
             _ => command.args(self.observer().0.join_flags()),
         };
         if let Some(files) = &self.certificates {

@@ -43,7 +43,11 @@ const STOP_MS: (u64, u64) = (2_500, 5_000);
 const JOBS: u64 = 1 << 62;
 
 /// Starts the workers, the producer, and the bank audit.
-pub(crate) fn spawn_all(world: &Arc<World>, workers: u16, rng: &mut Rng) -> io::Result<JoinSet<()>> {
+pub(crate) fn spawn_all(
+    world: &Arc<World>,
+    workers: u16,
+    rng: &mut Rng,
+) -> io::Result<JoinSet<()>> {
     let mut crew = JoinSet::new();
     if workers == 0 {
         return Ok(crew);
@@ -56,7 +60,9 @@ pub(crate) fn spawn_all(world: &Arc<World>, workers: u16, rng: &mut Rng) -> io::
     for place in 0..workers {
         let (world, rng) = (Arc::clone(world), Rng::new(rng.next()));
         let output = writer.try_clone()?;
-        crew.spawn(async move { complain(&world, supervise_worker(&world, place, output, rng).await) });
+        crew.spawn(
+            async move { complain(&world, supervise_worker(&world, place, output, rng).await) },
+        );
     }
     Ok(crew)
 }
@@ -164,7 +170,12 @@ fn spec(rng: &mut Rng) -> Spec {
 }
 
 /// Spawns one worker after another, until the future is dropped.
-async fn supervise_worker(world: &World, place: u16, output: PipeWriter, mut rng: Rng) -> io::Result<()> {
+async fn supervise_worker(
+    world: &World,
+    place: u16,
+    output: PipeWriter,
+    mut rng: Rng,
+) -> io::Result<()> {
     for count in 0..=u16::MAX {
         // Not 0: a worker's bodies begin at its serial << 32, and `put_jobs` uses lower ones.
         let serial = 1 + (u32::from(place) << 16 | u32::from(count));

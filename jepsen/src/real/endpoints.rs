@@ -77,7 +77,7 @@ impl Endpoints {
     fn secure(&self, builder: ClientBuilder) -> ClientBuilder {
         match &self.certificates {
             Some(files) => builder
-                .authorities(files.join("ca.pem"))
+                .ca_file(files.join("ca.pem"))
                 .certificate(files.join("client.pem"), files.join("client-key.pem")),
             None => builder,
         }

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     cluster::{Cluster, Observer, name},
     members,
-    proxy::{Link, Network, LinkMode},
+    proxy::{Link, LinkMode, Network},
     shim::Counter,
     world::World,
 };
@@ -462,7 +462,12 @@ impl FaultSeries {
         }
     }
 
-    async fn inject_network_faults(&mut self, wires: &NetworkFaults, world: &World, until: Instant) {
+    async fn inject_network_faults(
+        &mut self,
+        wires: &NetworkFaults,
+        world: &World,
+        until: Instant,
+    ) {
         while Instant::now() < until && !world.is_broken() {
             sleep(self.part_of_slot(20, 40)).await;
             let Some((fault, span)) = self.deal() else {

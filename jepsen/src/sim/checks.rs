@@ -22,7 +22,7 @@ use conclave_proto::internal::{Campaign, LockContender};
 use prost::Message as _;
 
 use super::{
-    context::{CallInfo, Call},
+    context::{Call, CallInfo},
     jobs::{QUEUES, body},
     plain::Plain,
     replay::Replay,
@@ -40,7 +40,7 @@ use crate::checkers::{
     linearizable::{ABSENT, Action, Linearizable, Operation},
     liveness::Liveness,
     lock_delay::LockDelay,
-    observed::{Observed, LeaderState},
+    observed::{LeaderState, Observed},
     once::Once,
     one_holder::OneHolder,
     policies::Policies,

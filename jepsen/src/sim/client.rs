@@ -27,8 +27,8 @@ use conclave_proto::v1::RequestNumber;
 use super::{
     alarm::{Alarm, Owner},
     clock::{self, Clock},
-    context::{CallInfo, CallBody, Reply, SimContext},
-    link::{CallOutcome, Link, Pending, FinalRejection, has_no_space, outcome},
+    context::{CallBody, CallInfo, Reply, SimContext},
+    link::{CallOutcome, FinalRejection, Link, Pending, has_no_space, outcome},
     tally::{Fault, Operation},
 };
 use crate::checkers::early_expiry::Moment;
@@ -210,7 +210,9 @@ impl LockClient {
                 session: SessionId(id),
                 number: session.requests.attachment(),
             });
-            let call = self.link.send(body, CallInfo::Renew { session: id }, context);
+            let call = self
+                .link
+                .send(body, CallInfo::Renew { session: id }, context);
             self.renewals.push((call, attempt));
             if self.renewals.len() > 8 {
                 self.renewals.remove(0);
@@ -392,7 +394,9 @@ impl LockClient {
                 context.attach(session.id, self.link.actor, self.link.node);
             }
         }
-        if let (Outcome::Refused(FinalRejection::NotRun(why)), Some(session)) = (&outcome, &self.session) {
+        if let (Outcome::Refused(FinalRejection::NotRun(why)), Some(session)) =
+            (&outcome, &self.session)
+        {
             let verdict = context.checks.once.refused(session.id, &format!("{why:?}"));
             context.checks.note(verdict);
         }

@@ -42,24 +42,52 @@ pub(crate) enum Event {
         message: PeerMessage,
     },
     /// A node notices that its connection to a peer broke.
-    PeerLost { node: usize, peer: usize },
+    PeerLost {
+        node: usize,
+        peer: usize,
+    },
     /// A node or a client may have something to do.
-    Alarm { owner: Owner },
+    Alarm {
+        owner: Owner,
+    },
     /// A sync ends.
-    Synced { node: usize, boot: u64 },
+    Synced {
+        node: usize,
+        boot: u64,
+    },
     /// A checkpoint is written.
-    CheckpointWritten { node: usize, boot: u64 },
+    CheckpointWritten {
+        node: usize,
+        boot: u64,
+    },
     /// A step of fetching another node's checkpoint.
-    Install { node: usize, step: Step },
+    Install {
+        node: usize,
+        step: Step,
+    },
     /// A node that was down starts.
-    Start { node: usize },
-    Resume { node: usize, pause: u64 },
+    Start {
+        node: usize,
+    },
+    Resume {
+        node: usize,
+        pause: u64,
+    },
     /// A node's disk is fast again.
-    DiskRecovers { node: usize },
+    DiskRecovers {
+        node: usize,
+    },
     /// A client call arrives.
-    Call { node: usize, call: Box<Call> },
+    Call {
+        node: usize,
+        call: Box<Call>,
+    },
     /// A node learns that a client has abandoned a call.
-    Abandoned { node: usize, actor: usize, id: u64 },
+    Abandoned {
+        node: usize,
+        actor: usize,
+        id: u64,
+    },
     /// A node withdraws a call whose client is gone, unless the node has restarted since.
     Withdraw {
         node: usize,
@@ -67,7 +95,7 @@ pub(crate) enum Event {
         plain: Plain,
     },
     /// A watcher's request arrives on its stream.
-    Asked {
+    TxnCall {
         node: usize,
         stream: StreamId,
         request: Request,
@@ -79,15 +107,24 @@ pub(crate) enum Event {
         notice: Option<Notice>,
     },
     /// A node notices that a stream is broken.
-    StreamClosed { node: usize, stream: StreamId },
+    StreamClosed {
+        node: usize,
+        stream: StreamId,
+    },
     /// A response arrives at a client.
-    Reply { actor: usize, id: u64, reply: Reply },
+    Reply {
+        actor: usize,
+        id: u64,
+        reply: Reply,
+    },
     /// Machines and links are updated to match the cluster configuration.
     Members,
     /// The next fault is due.
     InjectFault,
     /// A partition or a storm ends, unless a newer network fault has begun.
-    NetworkHeals { since: u64 },
+    NetworkHeals {
+        since: u64,
+    },
     /// All faults stop.
     Heal,
     /// Clients stop starting operations. Each must have been served since the faults stopped.

@@ -10,8 +10,8 @@ use conclave_proto::internal::{
 };
 
 use super::{
-    context::{CallInfo, CallBody, Reply, SimContext},
-    link::{NO_SPACE_BACKOFF_US, Pending, FinalRejection, has_no_space, outcome},
+    context::{CallBody, CallInfo, Reply, SimContext},
+    link::{FinalRejection, NO_SPACE_BACKOFF_US, Pending, has_no_space, outcome},
     pace::{Pace, Paced},
     tally::Operation,
 };
@@ -232,7 +232,10 @@ impl Paced for CounterClient {
                 )))) => self.decided(Ok(number.cast_signed()), context),
                 other => unreachable!("no answer to this client: {other:?}"),
             },
-            (Outcome::Refused(FinalRejection::Rejected(primitives::Rejection::Counter(why))), _) => {
+            (
+                Outcome::Refused(FinalRejection::Rejected(primitives::Rejection::Counter(why))),
+                _,
+            ) => {
                 self.decided(Err(&why), context);
             }
             (Outcome::Refused(FinalRejection::NotRun(NotRun::UpgradeUnfinished)), _) => {

@@ -13,8 +13,8 @@ use conclave_proto::internal::{
 };
 
 use super::{
-    context::{CallInfo, CallBody, Reply, SimContext},
-    link::{NO_SPACE_BACKOFF_US, Pending, FinalRejection, has_no_space, outcome},
+    context::{CallBody, CallInfo, Reply, SimContext},
+    link::{FinalRejection, NO_SPACE_BACKOFF_US, Pending, has_no_space, outcome},
     node::date_ms,
     pace::{Pace, Paced},
     tally::Operation,

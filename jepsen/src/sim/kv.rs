@@ -15,12 +15,12 @@ use conclave_proto::internal::Compare;
 
 use self::generate::{Drawn, draw};
 use super::{
-    context::{CallInfo, CallBody, Reply, SimContext},
+    context::{CallBody, CallInfo, Reply, SimContext},
     link::{Pending, outcome},
     pace::{Pace, Paced},
     tally::Operation as Counted,
 };
-use crate::checkers::{Verdict, serializable::Asked};
+use crate::checkers::{Verdict, serializable::TxnCall};
 
 #[derive(Debug)]
 pub(crate) struct KvClient {
@@ -41,7 +41,7 @@ pub(crate) enum InFlight {
 #[derive(Debug)]
 pub(crate) struct Reading {
     /// What this call reads.
-    asked: Asked,
+    asked: TxnCall,
     /// Whether to read a member's applied state locally.
     is_local: bool,
     /// Whether to paginate: after the limit, the next call continues at the revision of the first.
@@ -193,7 +193,7 @@ fn next_piece(reading: Reading, piece: &Piece, revision: Revision) -> Option<Rea
     }
     let behind = Bytes::from([&last.key[..], &[0]].concat());
     Some(Reading {
-        asked: Asked {
+        asked: TxnCall {
             start: behind,
             at: reading.asked.at.or(Some(revision)),
             ..reading.asked

@@ -15,8 +15,8 @@ use conclave_proto::internal::{
 };
 
 use super::{
-    context::{CallInfo, CallBody, Reply, SimContext},
-    link::{Pending, FinalRejection, outcome},
+    context::{CallBody, CallInfo, Reply, SimContext},
+    link::{FinalRejection, Pending, outcome},
     pace::{Pace, Paced},
     tally::Operation as Counted,
 };

@@ -14,7 +14,7 @@ use conclave_proto::internal::{
 };
 
 use super::{
-    context::{CallInfo, CallBody, Reply, SimContext},
+    context::{CallBody, CallInfo, Reply, SimContext},
     link::{Pending, has_no_space, outcome},
     pace::{Pace, Paced},
     tally::Operation,
@@ -106,11 +106,15 @@ impl LimitedClient {
                     self.claims.push(claim);
                 }
             }
-            (RequestKind::Cancel(claim), QueueReply::Numbers(numbers)) if !numbers.all.is_empty() => {
+            (RequestKind::Cancel(claim), QueueReply::Numbers(numbers))
+                if !numbers.all.is_empty() =>
+            {
                 policies.cancelled(claim.number, revision);
                 context.did(Operation::JobCancelled);
             }
-            (RequestKind::Snooze(claim, delay_ms), QueueReply::Finished(stale)) if stale.is_empty() => {
+            (RequestKind::Snooze(claim, delay_ms), QueueReply::Finished(stale))
+                if stale.is_empty() =>
+            {
                 policies.reported(claim, revision, called_us, delay_ms);
                 context.did(Operation::JobSnoozed);
             }
@@ -118,7 +122,10 @@ impl LimitedClient {
                 if stale.is_empty() =>
             {
                 policies.reported(claim, revision, called_us, 0);
-                self.next = Some(RequestKind::Show(claim, matches!(what, RequestKind::Ack(_))));
+                self.next = Some(RequestKind::Show(
+                    claim,
+                    matches!(what, RequestKind::Ack(_)),
+                ));
             }
             _ => {}
         }

@@ -1,7 +1,7 @@
 //! The connection logic of simulated clients: server selection, call IDs and outcomes.
 
 use super::{
-    context::{CallInfo, Call, CallBody, Reply, SimContext},
+    context::{Call, CallBody, CallInfo, Reply, SimContext},
     tally::Fault,
 };
 use conclave_client::requests::Outcome;
@@ -48,7 +48,12 @@ impl Link {
     }
 
     /// Sends a call to the current server, and returns its ID.
-    pub(crate) fn send(&mut self, body: CallBody, about: CallInfo, context: &mut SimContext) -> u64 {
+    pub(crate) fn send(
+        &mut self,
+        body: CallBody,
+        about: CallInfo,
+        context: &mut SimContext,
+    ) -> u64 {
         self.send_to(self.node, body, about, context)
     }
 
@@ -173,7 +178,9 @@ pub(crate) fn outcome(reply: Reply) -> (CallOutcome, Option<usize>) {
         }
         AnswerBody::Denied(why) => panic!("a client may do everything, but was refused: {why}"),
         AnswerBody::NotRun(why) => Outcome::Refused(FinalRejection::NotRun(why)),
-        AnswerBody::Machine(Err(rejection)) => Outcome::Refused(FinalRejection::Rejected(rejection)),
+        AnswerBody::Machine(Err(rejection)) => {
+            Outcome::Refused(FinalRejection::Rejected(rejection))
+        }
         AnswerBody::SessionEnded(reason) => Outcome::Refused(FinalRejection::Rejected(
             primitives::Rejection::Contention(Rejection::SessionEnded(reason)),
         )),

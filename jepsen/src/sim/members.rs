@@ -14,7 +14,7 @@ use conclave_proto::internal::{
 };
 
 use super::{
-    context::{CallInfo, CallBody, Event, Reply, SimContext},
+    context::{CallBody, CallInfo, Event, Reply, SimContext},
     link::{Pending, outcome},
     node::{Node, id, index},
     pace::{Pace, Paced},

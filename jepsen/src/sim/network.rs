@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::settings::{Settings, NetworkConditions};
+use super::settings::{NetworkConditions, Settings};
 use crate::checkers::early_expiry::NODES_MAX;
 
 /// Each direction is blocked separately, so that a link can fail one way.

@@ -12,8 +12,8 @@ use conclave_proto::internal::{
 
 use super::{
     checks::lock_name,
-    context::{CallInfo, CallBody, Reply, SimContext},
-    link::{Pending, FinalRejection, outcome},
+    context::{CallBody, CallInfo, Reply, SimContext},
+    link::{FinalRejection, Pending, outcome},
     pace::{Pace, Paced},
     tally::Operation,
     users,

@@ -2,7 +2,7 @@
 
 use super::{
     alarm::{Alarm, Owner},
-    context::{CallInfo, CallBody, Reply, SimContext},
+    context::{CallBody, CallInfo, Reply, SimContext},
     link::{Link, Pending},
     tally::Operation,
 };
@@ -121,7 +121,13 @@ impl<C> Pace<C> {
     }
 
     /// Sends a call with a random timeout. The liveness checker tracks it.
-    pub(crate) fn call(&mut self, body: CallBody, about: CallInfo, call: C, context: &mut SimContext) {
+    pub(crate) fn call(
+        &mut self,
+        body: CallBody,
+        about: CallInfo,
+        call: C,
+        context: &mut SimContext,
+    ) {
         let timeout_us = context.rng.between(200_000, 1_500_000);
         self.call_for(timeout_us, body, about, call, context);
     }

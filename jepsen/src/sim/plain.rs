@@ -16,8 +16,8 @@ use conclave_proto::internal::{
 
 use super::{
     checks::lock_name,
-    context::{CallInfo, CallBody, Event, Reply, SimContext},
-    link::{NO_SPACE_BACKOFF_US, Pending, FinalRejection, has_no_space, outcome},
+    context::{CallBody, CallInfo, Event, Reply, SimContext},
+    link::{FinalRejection, NO_SPACE_BACKOFF_US, Pending, has_no_space, outcome},
     pace::{Pace, Paced},
     tally::Operation,
 };

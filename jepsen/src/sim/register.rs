@@ -19,7 +19,7 @@ use conclave_proto::internal::{
 
 use super::{
     checks::{register_key, register_value},
-    context::{CallInfo, CallBody, Reply, SimContext},
+    context::{CallBody, CallInfo, Reply, SimContext},
     link::{CallOutcome, Pending, outcome},
     pace::{Pace, Paced},
     tally::Operation as Counted,
@@ -82,7 +82,8 @@ impl Paced for RegisterClient {
                 (swap(key, old, new), Action::Swap { old, new })
             }
         };
-        self.pace.call(body, CallInfo::Other, (key, action), context);
+        self.pace
+            .call(body, CallInfo::Other, (key, action), context);
     }
 
     fn ended(

@@ -11,7 +11,7 @@ use conclave_proto::internal::{
 };
 
 use super::{
-    context::{CallInfo, CallBody, Reply, SimContext},
+    context::{CallBody, CallInfo, Reply, SimContext},
     limited::{answered, command, read},
     link::Pending,
     node::date_ms,

@@ -62,7 +62,7 @@ impl SimContext {
         if let Some(line) = self.streams.open.get_mut(&stream) {
             line.asked_us = at_us;
         }
-        let asked = Event::Asked {
+        let asked = Event::TxnCall {
             node,
             stream,
             request,
@@ -124,7 +124,8 @@ impl SimContext {
 
     /// Breaks all streams of a node, or those of one client.
     pub(crate) fn break_streams(&mut self, node: usize, actor: Option<usize>) {
-        let is_hit = |line: &Connection| line.node == node && actor.is_none_or(|one| one == line.actor);
+        let is_hit =
+            |line: &Connection| line.node == node && actor.is_none_or(|one| one == line.actor);
         let open = self.streams.open.iter();
         let hit = open.filter(|(_, line)| is_hit(line));
         let hit: Vec<StreamId> = hit.map(|(stream, _)| *stream).collect();

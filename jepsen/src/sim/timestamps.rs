@@ -4,7 +4,7 @@ use conclave_client::requests::Outcome;
 use conclave_core::replica::AnswerBody;
 
 use super::{
-    context::{CallInfo, CallBody, Reply, SimContext},
+    context::{CallBody, CallInfo, Reply, SimContext},
     link::{Pending, outcome},
     pace::{Pace, Paced},
     tally::Operation,

@@ -281,7 +281,8 @@ impl WatchClient {
     fn check_goal(&mut self, context: &mut SimContext) {
         let Some(goal) = self.goal else { return };
         let watched = &context.checks.watched;
-        let check_goal = |watch: &Watching| watched.upto(watch.name).is_some_and(|upto| upto >= goal);
+        let check_goal =
+            |watch: &Watching| watched.upto(watch.name).is_some_and(|upto| upto >= goal);
         if self.watches.iter().all(check_goal) {
             self.goal = None;
             self.next_us = context.now_us + context.rng.between(50_000, 400_000);

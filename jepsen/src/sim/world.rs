@@ -262,7 +262,7 @@ impl World {
                 process,
                 plain,
             } => nodes[node].withdraw(process, plain, context),
-            Event::Asked {
+            Event::TxnCall {
                 node,
                 stream,
                 request,

@@ -32,8 +32,8 @@ use super::{
     Executed, QueryResult, Rejection, Reply,
     contenders::Contenders,
     places::{
-        Contender, Note, ListBudget, handle_retry, done, found, has_others, hold_of, is_holder, live,
-        not_holder, put_companion, remove, remove_if_restored, waiting_on,
+        Contender, ListBudget, Note, done, found, handle_retry, has_others, hold_of, is_holder,
+        live, not_holder, put_companion, remove, remove_if_restored, waiting_on,
     },
     value,
 };

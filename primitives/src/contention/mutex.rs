@@ -44,9 +44,9 @@ use super::{
     Executed, QueryResult, Rejection, Reply,
     contenders::{Contenders, Ticket, is_lock_key},
     places::{
-        Contender, Note, ListBudget, handle_retry, is_requested_by, contender, done, found, has_others, hold_of,
-        is_candidate, is_first, is_holder, leave, listed, live, not_holder, put_companion, remove,
-        remove_if_restored, rewrite, waiting_on,
+        Contender, ListBudget, Note, contender, done, found, handle_retry, has_others, hold_of,
+        is_candidate, is_first, is_holder, is_requested_by, leave, listed, live, not_holder,
+        put_companion, remove, remove_if_restored, rewrite, waiting_on,
     },
     value::{self, native},
 };
@@ -344,7 +344,12 @@ fn is_lock(contenders: &Contenders, view: View<'_>, name: &Bytes) -> bool {
     records.any(is_lock_key)
 }
 
-fn lock_info(contenders: &Contenders, view: View<'_>, first: &Ticket, room: &mut ListBudget) -> LockInfo {
+fn lock_info(
+    contenders: &Contenders,
+    view: View<'_>,
+    first: &Ticket,
+    room: &mut ListBudget,
+) -> LockInfo {
     let lock = first.lock();
     let queue = contenders.queue(&lock).enumerate().skip(1);
     let (waiters, waiters_total) = room.list(contenders, view, queue);

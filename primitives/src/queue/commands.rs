@@ -420,7 +420,10 @@ impl<'a, 'b> Commands<'a, 'b> {
     pub(super) fn fire_job_timer(&mut self, number: JobNumber) {
         let before = self.state(number);
         let now = self.context.now();
-        let (_, status) = self.index.find(number).expect("a job with a timer is indexed");
+        let (_, status) = self
+            .index
+            .find(number)
+            .expect("a job with a timer is indexed");
         let retries = self.retries(number);
         let state = match status {
             Status::Dead(_) | Status::Done(_) => {

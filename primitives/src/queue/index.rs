@@ -22,7 +22,7 @@ use super::{
     one::{Entry, Extras, QueueIndex},
     results::Results,
     status::Status,
-    stored::{self, JOBS, QUEUES, THROTTLES, RESULTS, SCHEDULES, STATES, TOTALS, WAITS},
+    stored::{self, JOBS, QUEUES, RESULTS, SCHEDULES, STATES, THROTTLES, TOTALS, WAITS},
 };
 
 /// A job's number, never reused within the cluster.
@@ -172,7 +172,8 @@ impl Index {
             return Some(Effect::WaitEnded(WaiterId::of(record)));
         } else if let Some(name) = stored::name_after(THROTTLES, key) {
             let timer = Timer::Rest(name.as_str().into());
-            self.timers.remove(&(stored::throttled_until(record), timer));
+            self.timers
+                .remove(&(stored::throttled_until(record), timer));
             self.change_queue(&name, |queue| queue.rests = false);
         } else if let Some(name) = stored::name_after(QUEUES, key) {
             self.change_queue(&name, |queue| queue.settings = None);

@@ -95,7 +95,11 @@ impl Commands<'_, '_> {
 
     fn reach_date(&mut self, name: &str) {
         let key = stored::schedule_key(name);
-        let record = self.context.records.get(&key).expect("a due schedule exists");
+        let record = self
+            .context
+            .records
+            .get(&key)
+            .expect("a due schedule exists");
         let mut schedule = stored::schedule(record);
         let date = schedule.dates.remove(0);
         let next = schedule.dates.first();

@@ -73,7 +73,11 @@ impl World {
     }
 
     /// Removes the matching waits and returns their expected responses.
-    fn end(&mut self, ends: impl Fn(&Wait) -> bool, why: &CounterResult) -> Vec<(WaiterId, CounterResult)> {
+    fn end(
+        &mut self,
+        ends: impl Fn(&Wait) -> bool,
+        why: &CounterResult,
+    ) -> Vec<(WaiterId, CounterResult)> {
         let (ended, rest) = self.waits.drain(..).partition(ends);
         self.waits = rest;
         let ended: Vec<Wait> = ended;

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::harness::{Driver, Step, ask, lock_result, lock_event};
+use crate::harness::{Driver, Step, ask, lock_event, lock_result};
 use bytes::Bytes;
 use conclave_core::{
     ids::{Revision, SessionId},
@@ -345,7 +345,14 @@ impl World {
         }))
     }
 
-    fn insert(&mut self, who: ContenderIndex, role: Role, value: Bytes, session: Option<SessionId>, tag: u64) {
+    fn insert(
+        &mut self,
+        who: ContenderIndex,
+        role: Role,
+        value: Bytes,
+        session: Option<SessionId>,
+        tag: u64,
+    ) {
         let token = self.revision();
         self.places.push(Waiter {
             name: who.name,
@@ -793,10 +800,12 @@ impl World {
 }
 
 fn who() -> impl Strategy<Value = ContenderIndex> {
-    (0..SESSIONS, 0..NAMES.len(), 0..OWNERS.len()).prop_map(|(session, name, owner)| ContenderIndex {
-        session,
-        name,
-        owner,
+    (0..SESSIONS, 0..NAMES.len(), 0..OWNERS.len()).prop_map(|(session, name, owner)| {
+        ContenderIndex {
+            session,
+            name,
+            owner,
+        }
     })
 }
 

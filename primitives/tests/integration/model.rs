@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::harness::{self, Driver, Step, lock_result, lock_event};
+use crate::harness::{self, Driver, Step, lock_event, lock_result};
 use bytes::Bytes;
 use conclave_core::{
     ids::{Revision, SessionId},
@@ -329,7 +329,12 @@ impl Model {
     }
 
     /// Runs a request at most once.
-    fn once(&mut self, who: ContenderIndex, request: &Request, run: impl FnOnce(&mut Self) -> RequestOutcome) -> RequestOutcome {
+    fn once(
+        &mut self,
+        who: ContenderIndex,
+        request: &Request,
+        run: impl FnOnce(&mut Self) -> RequestOutcome,
+    ) -> RequestOutcome {
         let id = self.sessions[who.session];
         if let Some(known) = self.admit(id, request) {
             return known;
@@ -387,7 +392,12 @@ impl Model {
         self.revision += 1;
     }
 
-    fn acquire(&mut self, who: ContenderIndex, request: u64, how: AcquireOptions) -> RequestOutcome {
+    fn acquire(
+        &mut self,
+        who: ContenderIndex,
+        request: u64,
+        how: AcquireOptions,
+    ) -> RequestOutcome {
         let key = self.key(who);
         if let Some(place) = self.find(&key).cloned() {
             let token = place.token;
@@ -420,7 +430,12 @@ impl Model {
         RequestOutcome::Waiting(at)
     }
 
-    fn release(&mut self, who: ContenderIndex, token: Revision, entry: u64) -> Result<Reply, Rejection> {
+    fn release(
+        &mut self,
+        who: ContenderIndex,
+        token: Revision,
+        entry: u64,
+    ) -> Result<Reply, Rejection> {
         let key = self.key(who);
         let lock = LOCKS[who.lock];
         let is_meant = |place: &Waiter| {
@@ -789,7 +804,12 @@ impl World {
         used.map_or(0, |(newest, _)| *newest)
     }
 
-    fn acquire(&mut self, who: ContenderIndex, number: RequestSpec, how: AcquireOptions) -> Applied<Primitives> {
+    fn acquire(
+        &mut self,
+        who: ContenderIndex,
+        number: RequestSpec,
+        how: AcquireOptions,
+    ) -> Applied<Primitives> {
         let request = self.model.request(who, number);
         let (name, session_id, owner) = self.names(who);
         let step = self.driver.run(command(Command::LockAcquire(LockAcquire {
@@ -831,7 +851,8 @@ impl World {
             request: Some(request.clone()),
         };
         let step = self.driver.run(command(Command::LockRelease(release)));
-        let release = |model: &mut Model| RequestOutcome::Answered(model.release(who, token, entry));
+        let release =
+            |model: &mut Model| RequestOutcome::Answered(model.release(who, token, entry));
         assert_eq!(outcome_of(&step), self.model.once(who, &request, release));
         step.applied
     }
@@ -887,7 +908,9 @@ impl World {
         };
         let step = self.driver.run(command(Command::LockForceRelease(force)));
         match (answer(&step), self.model.force(lock, token, skip_delay)) {
-            (Ok(Reply::ForceReleased(released)), Ok(place)) => self.assert_contender(&released, &place, 0),
+            (Ok(Reply::ForceReleased(released)), Ok(place)) => {
+                self.assert_contender(&released, &place, 0)
+            }
             (Err(rejection), Err(expected)) => assert_eq!(rejection, expected),
             (answer, expected) => panic!("{answer:?} instead of {expected:?}"),
         }
@@ -1140,10 +1163,12 @@ fn encoded(value: LockContender) -> Bytes {
 }
 
 fn who() -> impl Strategy<Value = ContenderIndex> {
-    (0..SESSIONS, 0..LOCKS.len(), 0..OWNERS.len()).prop_map(|(session, lock, owner)| ContenderIndex {
-        session,
-        lock,
-        owner,
+    (0..SESSIONS, 0..LOCKS.len(), 0..OWNERS.len()).prop_map(|(session, lock, owner)| {
+        ContenderIndex {
+            session,
+            lock,
+            owner,
+        }
     })
 }
 
@@ -1178,10 +1203,12 @@ fn writes() -> impl Strategy<Value = Vec<(Key, Option<Write>)>> {
 fn action() -> impl Strategy<Value = Action> {
     let wait_ms = prop_oneof![Just(None), Just(Some(0)), (1u64..30).prop_map(Some)];
     let delay_ms = prop_oneof![Just(0u64), 1u64..30];
-    let how = (wait_ms, delay_ms, any::<bool>()).prop_map(|(wait_ms, delay_ms, reentrant)| AcquireOptions {
-        wait_ms,
-        delay_ms,
-        reentrant,
+    let how = (wait_ms, delay_ms, any::<bool>()).prop_map(|(wait_ms, delay_ms, reentrant)| {
+        AcquireOptions {
+            wait_ms,
+            delay_ms,
+            reentrant,
+        }
     });
     let which = || {
         prop_oneof![

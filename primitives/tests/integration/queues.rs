@@ -23,7 +23,7 @@ use conclave_proto::internal::{
 };
 use proptest::prelude::*;
 
-use crate::harness::{EPOCH_MS, Driver};
+use crate::harness::{Driver, EPOCH_MS};
 
 const QUEUES: [&str; 2] = ["a", "a/b"];
 const SESSIONS: usize = 3;
@@ -546,7 +546,14 @@ impl World {
         self.assert_handed_over(applied, Vec::new());
     }
 
-    fn finish(&mut self, queue: &'static str, session: usize, back: usize, end: End, then: &[JobSpec]) {
+    fn finish(
+        &mut self,
+        queue: &'static str,
+        session: usize,
+        back: usize,
+        end: End,
+        then: &[JobSpec],
+    ) {
         let Some(at) = self.claims.len().checked_sub(back + 1) else {
             return;
         };

@@ -31,7 +31,7 @@ mod sequence;
 
 use std::{collections::BTreeMap, env, fmt::Write as _, fs, path::Path};
 
-use crate::harness::{Driver, Step, ask, lock_result, lock_event};
+use crate::harness::{Driver, Step, ask, lock_event, lock_result};
 use bytes::Bytes;
 use conclave_core::{
     ids::SessionId,

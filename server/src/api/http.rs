@@ -61,10 +61,11 @@ pub(crate) async fn is_ready(context: &ServiceContext) -> Result<(), String> {
 
 /// Compatible with etcd's `/health`.
 async fn health(State(context): State<Arc<ServiceContext>>, uri: Uri) -> Response {
-    let (status, health, reason) = match unhealthy_reason(&context, uri.query().unwrap_or_default()).await {
-        None => (StatusCode::OK, "true", String::new()),
-        Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, "false", reason),
-    };
+    let (status, health, reason) =
+        match unhealthy_reason(&context, uri.query().unwrap_or_default()).await {
+            None => (StatusCode::OK, "true", String::new()),
+            Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, "false", reason),
+        };
     // The content type is plain text, as in etcd.
     let body = json!({ "health": health, "reason": reason });
     (status, body.to_string()).into_response()

@@ -31,7 +31,7 @@ use crate::{
     api::etcd::status,
     auth::identity::Identity,
     node::{
-        caller::{self, Credentials, ClientAddress},
+        caller::{self, ClientAddress, Credentials},
         context::ServiceContext,
     },
 };
@@ -138,7 +138,7 @@ impl Services {
         request: Request<Body>,
     ) -> Result<Response<Body>, Infallible> {
         let answer = caller::scope(identity.clone(), self.work(request)).await?;
-        Ok(answer.map(|body| Body::new(caller::Answer { identity, body })))
+        Ok(answer.map(|body| Body::new(caller::IdentifiedBody { identity, body })))
     }
 
     /// Fails if the service is unknown.

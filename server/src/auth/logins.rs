@@ -103,7 +103,7 @@ impl Logins {
             (Some((login, issued_ms)), _) => {
                 if !is_marked(token) && self.has_empty_password(auth, &login).await {
                     return Err(
-                        "the user has an empty password; set one with `user passwd`".to_owned(),
+                        "the user has an empty password; set one with `user passwd`".to_owned()
                     );
                 }
                 let is_valid = self.ttl.as_ref().is_none_or(|ttl| match issued_ms {
@@ -176,7 +176,9 @@ impl Logins {
             return true;
         }
         let of = hash.to_owned();
-        let fits = self.run_blocking(move || bcrypt::verify(password, &of)).await;
+        let fits = self
+            .run_blocking(move || bcrypt::verify(password, &of))
+            .await;
         let fits = fits.unwrap_or(false);
         if fits {
             let mut checked = self.checked.lock().unwrap_or_else(PoisonError::into_inner);

@@ -12,10 +12,7 @@ use crate::config::{
 
 /// An invalid server option.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[expect(
-    missing_docs,
-    reason = "documented by the error messages"
-)]
+#[expect(missing_docs, reason = "documented by the error messages")]
 pub enum OptionsError {
     #[error("name `{name}` is empty, too long, or contains `=`, `,` or control characters")]
     BadName { name: String },

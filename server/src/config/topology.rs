@@ -157,7 +157,8 @@ impl Topology {
 
     /// This member.
     pub fn own(&self) -> &Member {
-        self.member(self.own).expect("the topology includes this member")
+        self.member(self.own)
+            .expect("the topology includes this member")
     }
 
     /// Whether both have the same peer addresses, ignoring IDs.

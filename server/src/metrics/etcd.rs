@@ -26,15 +26,24 @@ fn consensus(page: &mut Page, snapshot: &Snapshot<'_>) {
         u8::from(status.leader.is_some()),
     );
     page.one(
-        gauge("etcd_server_is_leader", "Whether this member is the leader."),
+        gauge(
+            "etcd_server_is_leader",
+            "Whether this member is the leader.",
+        ),
         u8::from(status.role == Role::Leader),
     );
     page.one(
-        gauge("etcd_server_is_learner", "Whether this member is a learner."),
+        gauge(
+            "etcd_server_is_learner",
+            "Whether this member is a learner.",
+        ),
         u8::from(!status.roster.is_voter(snapshot.id)),
     );
     page.one(
-        counter("etcd_server_leader_changes_seen_total", "Leader changes seen."),
+        counter(
+            "etcd_server_leader_changes_seen_total",
+            "Leader changes seen.",
+        ),
         status.leaders_seen.0,
     );
     page.one(
@@ -49,7 +58,10 @@ fn consensus(page: &mut Page, snapshot: &Snapshot<'_>) {
         status.applied,
     );
     page.one(
-        gauge("etcd_server_proposals_pending", "Entries not yet committed."),
+        gauge(
+            "etcd_server_proposals_pending",
+            "Entries not yet committed.",
+        ),
         status.last.saturating_sub(status.committed),
     );
     for (name, label) in [
@@ -84,10 +96,7 @@ fn store(page: &mut Page, snapshot: &Snapshot<'_>) {
         status.keys,
     );
     page.one(
-        gauge(
-            "etcd_debugging_mvcc_current_revision",
-            "Current revision.",
-        ),
+        gauge("etcd_debugging_mvcc_current_revision", "Current revision."),
         status.revision,
     );
     page.one(
@@ -169,7 +178,10 @@ fn links(page: &mut Page, snapshot: &Snapshot<'_>) {
             page.series(metric, &[(label, &id)], load(counted(&link.counters)));
         }
     };
-    let sent = counter("etcd_network_peer_sent_bytes_total", "Bytes sent to a member.");
+    let sent = counter(
+        "etcd_network_peer_sent_bytes_total",
+        "Bytes sent to a member.",
+    );
     each(sent, "To", |link| &link.sent_bytes);
     let received = counter(
         "etcd_network_peer_received_bytes_total",
@@ -252,7 +264,10 @@ fn name_in_go(code: Code) -> String {
 
 fn files(page: &mut Page) {
     if let Ok(open) = std::fs::read_dir("/proc/self/fd") {
-        page.one(gauge("process_open_fds", "Open file descriptors."), open.count());
+        page.one(
+            gauge("process_open_fds", "Open file descriptors."),
+            open.count(),
+        );
     }
     if let Some(limit) = getrlimit(Resource::Nofile).current {
         page.one(gauge("process_max_fds", "Open file limit."), limit);

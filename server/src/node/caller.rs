@@ -196,12 +196,12 @@ impl Credentials {
 }
 
 /// A response body that is polled with the caller's identity.
-pub(crate) struct Answer {
+pub(crate) struct IdentifiedBody {
     pub(crate) identity: Identity,
     pub(crate) body: Body,
 }
 
-impl HttpBody for Answer {
+impl HttpBody for IdentifiedBody {
     type Data = Bytes;
     type Error = Status;
 

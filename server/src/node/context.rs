@@ -25,7 +25,7 @@ use tonic::{Code, Response};
 use crate::{
     auth::logins::Logins,
     config::options::Settings,
-    methods::{Method, AccessLevel},
+    methods::{AccessLevel, Method},
     metrics::{Counted, Metrics},
     node::{
         caller,
@@ -146,7 +146,8 @@ impl ServiceContext {
         &self,
         command: impl Into<ClientCommand>,
     ) -> Result<Answer, Refusal> {
-        self.submit_once_agreed(command.into(), Request::Command).await
+        self.submit_once_agreed(command.into(), Request::Command)
+            .await
     }
 
     /// Replicates a command that releases a resource, ahead of other commands.
@@ -387,7 +388,10 @@ impl ServiceContext {
     /// The gRPC status for an error, with the leader's address where useful.
     pub(crate) fn status_of(&self, refusal: Refusal) -> tonic::Status {
         if let Refusal::Internal(what) = refusal {
-            tracing::error!(what, "bug: the replica returned an unexpected response type");
+            tracing::error!(
+                what,
+                "bug: the replica returned an unexpected response type"
+            );
         }
         let leader = leader_address(&self.handle.status());
         refusal.into_status(leader.as_deref())

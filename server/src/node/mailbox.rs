@@ -19,7 +19,7 @@ pub(crate) type Outcome = Result<Answer, Failure>;
 /// One thread's pending responses and events.
 #[derive(Default)]
 pub(crate) struct Mailbox {
-    letters: Mutex<Vec<Delivery>>,
+    deliveries: Mutex<Vec<Delivery>>,
     posted: Notify,
 }
 
@@ -37,17 +37,17 @@ impl fmt::Debug for Mailbox {
 impl Mailbox {
     /// Adds a response. It is delivered only after [`Mailbox::post`].
     pub(crate) fn put(&self, to: oneshot::Sender<Outcome>, outcome: Outcome) {
-        self.letters().push(Delivery::Answer(to, outcome));
+        self.deliveries().push(Delivery::Answer(to, outcome));
     }
 
     /// Adds an event for a stream, like [`Mailbox::put`].
     pub(crate) fn put_notice(&self, to: mpsc::UnboundedSender<Notice>, notice: Notice) {
-        self.letters().push(Delivery::Notice(to, notice));
+        self.deliveries().push(Delivery::Notice(to, notice));
     }
 
     /// Wakes the owning thread if there is anything to deliver.
     pub(crate) fn post(&self) {
-        if !self.letters().is_empty() {
+        if !self.deliveries().is_empty() {
             self.posted.notify_one();
         }
     }
@@ -56,8 +56,8 @@ impl Mailbox {
     pub(crate) async fn deliver(&self) {
         loop {
             self.posted.notified().await;
-            let letters = mem::take(&mut *self.letters());
-            for letter in letters {
+            let deliveries = mem::take(&mut *self.deliveries());
+            for letter in deliveries {
                 // An error means that the receiver was dropped.
                 match letter {
                     Delivery::Answer(to, outcome) => drop(to.send(outcome)),
@@ -67,8 +67,10 @@ impl Mailbox {
         }
     }
 
-    fn letters(&self) -> MutexGuard<'_, Vec<Delivery>> {
+    fn deliveries(&self) -> MutexGuard<'_, Vec<Delivery>> {
         // Ignore poisoning: nothing panics in the middle of an update.
-        self.letters.lock().unwrap_or_else(PoisonError::into_inner)
+        self.deliveries
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }

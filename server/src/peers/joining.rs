@@ -77,10 +77,7 @@ fn seat_in(cluster: u64, roster: &Roster, own: &Member) -> Result<Topology, Join
 
 /// Why a member with an empty data directory cannot join.
 #[derive(Debug, thiserror::Error)]
-#[expect(
-    missing_docs,
-    reason = "documented by the error messages"
-)]
+#[expect(missing_docs, reason = "documented by the error messages")]
 pub enum JoinError {
     #[error("the data directory is empty, and no member of the existing cluster responds: \
         {}", reasons.join("; "))]

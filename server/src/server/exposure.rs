@@ -58,8 +58,10 @@ pub(crate) fn certificate_gaps(settings: &Settings) -> Vec<String> {
             ));
         }
         if tls.trust.authorities.is_none() {
-            gaps.push(format!("certificates of {who} are accepted from any system CA: set \
-                --{prefix}trusted-ca-file"));
+            gaps.push(format!(
+                "certificates of {who} are accepted from any system CA: set \
+                --{prefix}trusted-ca-file"
+            ));
         }
     }
     let Some(peers) = peers.filter(|tls| !tls.has_allowed_names()) else {

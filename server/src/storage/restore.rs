@@ -314,10 +314,7 @@ fn remove(directory: &Path) -> io::Result<()> {
 
 /// A restore or forced start failed.
 #[derive(Debug, thiserror::Error)]
-#[expect(
-    missing_docs,
-    reason = "documented by the error messages"
-)]
+#[expect(missing_docs, reason = "documented by the error messages")]
 pub enum RestoreError {
     #[error(transparent)]
     Options(#[from] OptionsError),

@@ -267,9 +267,7 @@ async fn campaign(client: &Client, lease: i64, value: &'static str) -> Result<Le
         lease,
         value: value.into(),
     };
-    let call = timeout(TIMEOUT, async {
-        elections(client).campaign(request).await
-    });
+    let call = timeout(TIMEOUT, async { elections(client).campaign(request).await });
     let answer = call.await.expect("neither elected nor refused")?;
     Ok(answer.into_inner().leader.unwrap())
 }

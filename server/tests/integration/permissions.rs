@@ -493,7 +493,10 @@ impl Caller {
                 let requests = once(request).chain(pending());
                 grpc.streaming(self.with_token(requests), path, codec).await
             }
-            false => grpc.streaming(self.with_token(once(request)), path, codec).await,
+            false => {
+                grpc.streaming(self.with_token(once(request)), path, codec)
+                    .await
+            }
         };
         answers?.into_inner().message().await
     }

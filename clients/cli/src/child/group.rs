@@ -17,7 +17,7 @@ use crate::{
     child::stat::Stat,
     common::{
         output,
-        process::{is_termination, exit_code, pid},
+        process::{exit_code, is_termination, pid},
     },
 };
 
@@ -139,7 +139,7 @@ impl Group {
         let mut wait_until_empty = pin!(self.wait_until_empty());
         if timeout(REPORT_AFTER, &mut wait_until_empty).await.is_err() {
             if let Some(left) = self.described() {
-                output::complain(&format!(
+                output::report_line(&format!(
                     "the command has exited, but its child processes are still running: {left}; \
                      {waiting}"
                 ));
@@ -250,7 +250,9 @@ pub(crate) async fn ended(command: &mut Child) -> io::Result<ExitStatus> {
             return status;
         }
     }
-    output::complain("the command is suspended, possibly because it cannot read from the terminal");
+    output::report_line(
+        "the command is suspended, possibly because it cannot read from the terminal",
+    );
     command.wait().await
 }
 

@@ -22,7 +22,7 @@ use crate::{
         global::Global,
         output::{self, Format},
         process::{Signals, command, not_started, signal_code},
-        session::{GUARD_NAME, GUARD_TOKEN, CLEANUP_TIMEOUT},
+        session::{CLEANUP_TIMEOUT, GUARD_NAME, GUARD_TOKEN},
     },
 };
 
@@ -157,7 +157,7 @@ where
 {
     let mut signals = Signals::new()?;
     if ttl < conclave_client::FAILOVER_TTL_MIN {
-        output::complain("with a --ttl below 3s the command may be stopped when a server fails");
+        output::report_line("with a --ttl below 3s the command may be stopped when a server fails");
     }
     let client = connect(global)?;
     let opened = tokio::select! {
@@ -202,7 +202,7 @@ async fn explain(client: &Client, name: &str, error: &Error) {
         && let Some(first) = lock.holder
         && first.session_id == 0
     {
-        output::complain(&blocking_key_message(name, &first.key));
+        output::report_line(&blocking_key_message(name, &first.key));
     }
 }
 
@@ -295,7 +295,7 @@ async fn supervise(held: Held, args: &[OsString], signals: &mut Signals) -> Resu
             format!("{} lost: cannot renew it on any server", held.described()),
         ),
     };
-    output::complain(&format!("{}; stopping the command", failure.message));
+    output::report_line(&format!("{}; stopping the command", failure.message));
     group.signal(Signal::TERM);
     let began = Instant::now();
     let patience = || {
@@ -371,7 +371,7 @@ async fn release_held(held: Held, code: u8) -> Result<u8, Failure> {
             format!("{described} was lost before it was released: {error}"),
         )),
         Err(_) => {
-            output::complain(&format!(
+            output::report_line(&format!(
                 "timed out releasing the {described}; it will be released when its TTL expires"
             ));
             Ok(code)

@@ -98,7 +98,9 @@ fn tip(command: &Command, args: &[OsString], at: usize) -> Option<String> {
         }
     }
     let error = attempt(at, &marked(&args[at]));
-    if error.is_some_and(|error| rejected_argument(&error).is_some_and(|word| word.starts_with(MARK))) {
+    if error
+        .is_some_and(|error| rejected_argument(&error).is_some_and(|word| word.starts_with(MARK)))
+    {
         return None;
     }
     let rest = match command.get_positionals().any(Arg::is_last_set) {

@@ -276,12 +276,16 @@ impl Drop for Directory {
         if self.is_temporary
             && let Err(error) = fs::remove_dir_all(&self.path)
         {
-            output::complain(&format!("cannot remove {}: {error}", self.path.display()));
+            output::report_line(&format!("cannot remove {}: {error}", self.path.display()));
         }
     }
 }
 
-fn start_all(plans: &[ServerSpec], tls: Option<&Tls>, servers: &mut Vec<Server>) -> Result<(), Failure> {
+fn start_all(
+    plans: &[ServerSpec],
+    tls: Option<&Tls>,
+    servers: &mut Vec<Server>,
+) -> Result<(), Failure> {
     let members: Vec<String> = plans
         .iter()
         .map(|plan| format!("{}={}", plan.name, url(&plan.peer, tls)))
@@ -436,7 +440,7 @@ async fn watch(servers: &mut [Server]) {
             if let Ok(Some(status)) = server.child.try_wait() {
                 server.has_ended = true;
                 running -= 1;
-                output::complain(&format!("server {} exited: {status}", server.plan.name));
+                output::report_line(&format!("server {} exited: {status}", server.plan.name));
             }
         }
         sleep(EXIT_POLL_INTERVAL).await;
@@ -485,7 +489,7 @@ async fn stop_all(servers: Vec<Server>) {
             if timeout(STOP, server.child.wait()).await.is_err()
                 && let Err(error) = server.child.kill().await
             {
-                output::complain(&format!("cannot stop {}: {error}", server.plan.name));
+                output::report_line(&format!("cannot stop {}: {error}", server.plan.name));
             }
         });
     }

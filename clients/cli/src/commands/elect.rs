@@ -112,7 +112,7 @@ async fn observe(name: &str, global: &Global) -> Result<u8, Failure> {
                 }
                 // The observer resumes once a server is reachable again.
                 Err(error) if was_reported && error.is_retryable() => {
-                    output::complain(&error.to_string());
+                    output::report_line(&error.to_string());
                 }
                 Err(error) => return Err(error.into()),
             },

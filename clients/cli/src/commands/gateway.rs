@@ -67,7 +67,9 @@ pub(crate) async fn run(args: GatewayArgs, global: Global) -> Result<u8, Failure
         Some(domain) => discover(&args, domain).await?,
         None => {
             if args.trusted_ca_file.is_some() {
-                output::complain("--trusted-ca-file applies only to --discovery-srv, as in etcd");
+                output::report_line(
+                    "--trusted-ca-file applies only to --discovery-srv, as in etcd",
+                );
             }
             given(&global.endpoints)?
         }
@@ -90,7 +92,7 @@ pub(crate) async fn run(args: GatewayArgs, global: Global) -> Result<u8, Failure
         signal(SignalKind::interrupt())?,
     );
     let addresses = Vec::from_iter(targets.iter().map(|it| &*it.address)).join(", ");
-    output::complain(&format!("forwarding connections from {own} to {addresses}"));
+    output::report_line(&format!("forwarding connections from {own} to {addresses}"));
     supervisor::notify(supervisor::READY);
     tokio::select! {
         () = accept(listener, Arc::new(Servers::new(targets, args.retry_delay))) => {}
@@ -121,12 +123,15 @@ async fn discover(args: &GatewayArgs, domain: &str) -> Result<Vec<Target>, Failu
             Ok(()) => verified.push(target),
             Err(error) => {
                 let reason = conclave_tls::explain(&error).unwrap_or_else(|| error.to_string());
-                output::complain(&format!("skipping {}: {reason}", target.address));
+                output::report_line(&format!("skipping {}: {reason}", target.address));
             }
         }
     }
     match verified.is_empty() {
-        true => Err(Failure::new(UNREACHABLE, "none of the discovered servers could be verified")),
+        true => Err(Failure::new(
+            UNREACHABLE,
+            "none of the discovered servers could be verified",
+        )),
         false => Ok(verified),
     }
 }
@@ -249,7 +254,7 @@ impl Servers {
                 }
                 Err(error) => {
                     if self.all()[index].failed.replace(Instant::now()).is_none() {
-                        output::complain(&format!("cannot reach {address}: {error}"));
+                        output::report_line(&format!("cannot reach {address}: {error}"));
                     }
                 }
             }

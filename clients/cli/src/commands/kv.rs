@@ -12,8 +12,8 @@ use std::{
 };
 
 use conclave_client::{
-    Client, Delete, Deleted, Error, Found, Get, KeyRange, KeyValue, Kv, OpResult, Put, Session,
-    SortBy, TxnDone, Watch, Written,
+    Client, Delete, Deleted, Error, Get, GetResponse, KeyRange, KeyValue, Kv, OpResult, Put,
+    PutResponse, Session, SortBy, TxnDone, Watch,
 };
 use serde_json::{Value, json};
 
@@ -132,7 +132,7 @@ async fn get(client: &Client, args: GetArgs, format: Format) -> Result<u8, Failu
         Format::Table => {
             table_if_any(&found.kvs)?;
             if found.more {
-                output::complain(&format!("{} of {} keys", found.kvs.len(), found.count));
+                output::report_line(&format!("{} of {} keys", found.kvs.len(), found.count));
             }
         }
     }
@@ -315,7 +315,7 @@ fn stdin() -> Result<Vec<u8>, Failure> {
 }
 
 /// The raw values. On a terminal, adds a trailing newline to keep the prompt on its own line.
-fn values(found: &Found) -> Vec<u8> {
+fn values(found: &GetResponse) -> Vec<u8> {
     let values: Vec<&[u8]> = found.kvs.iter().map(|kv| &kv.value[..]).collect();
     let mut bytes = values.join(&b'\n');
     if !values.is_empty() && io::stdout().is_terminal() {
@@ -351,7 +351,7 @@ fn show_result(result: &OpResult) -> Result<(), Failure> {
     Ok(())
 }
 
-fn found_json(found: &Found, with_values: bool) -> Value {
+fn found_json(found: &GetResponse, with_values: bool) -> Value {
     let kvs = found.kvs.iter().map(|kv| show::key_value(kv, with_values));
     json!({
         "revision": found.revision,
@@ -361,7 +361,7 @@ fn found_json(found: &Found, with_values: bool) -> Value {
     })
 }
 
-fn written_json(written: &Written) -> Value {
+fn written_json(written: &PutResponse) -> Value {
     let previous = written.previous.as_ref();
     json!({
         "revision": written.revision,

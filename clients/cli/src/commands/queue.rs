@@ -15,7 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use conclave_client::Queues;
+use conclave_client::QueueAdmin;
 
 use crate::common::{
     connect::connect,
@@ -82,7 +82,7 @@ fn unknown(queue: &str) -> String {
     format!("queue `{queue}` not found: it has no jobs, settings or workers")
 }
 
-async fn take(queues: &Queues, args: TakeArgs, format: Format) -> Result<u8, Failure> {
+async fn take(queues: &QueueAdmin, args: TakeArgs, format: Format) -> Result<u8, Failure> {
     if args.timeout.is_zero() {
         return Err(Failure::new(USAGE, "--timeout must be greater than 0"));
     }
@@ -104,7 +104,10 @@ async fn take(queues: &Queues, args: TakeArgs, format: Format) -> Result<u8, Fai
     let why = match (show::left(&found), trouble.is_empty()) {
         (0, _) => "has no jobs".to_owned(),
         (left, true) => format!("has {}, but none is ready", show::count(left)),
-        (left, false) => format!("has {}, but none can be claimed: {trouble}", show::count(left)),
+        (left, false) => format!(
+            "has {}, but none can be claimed: {trouble}",
+            show::count(left)
+        ),
     };
     let queue = output::plain(queue);
     Err(Failure::new(TIMED_OUT, format!("`{queue}` {why}")))

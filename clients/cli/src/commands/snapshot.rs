@@ -183,7 +183,7 @@ async fn download(args: &SaveArgs, global: &Global, part: &mut PartFile) -> Resu
         if shown.elapsed() >= PROGRESS_EVERY {
             shown = Instant::now();
             let all = bytes + download.remaining();
-            output::complain(&format!("received {} of {} MiB", bytes >> 20, all >> 20));
+            output::report_line(&format!("received {} of {} MiB", bytes >> 20, all >> 20));
         }
     }
     Ok(())
@@ -221,7 +221,7 @@ fn restore(args: RestoreArgs, format: Format) -> Result<(), Failure> {
         ..Options::default()
     };
     if args.wal_dir.is_some_and(|it| !it.is_empty()) {
-        output::complain("ignoring --wal-dir: the log is always in the data directory");
+        output::report_line("ignoring --wal-dir: the log is always in the data directory");
     }
     let revisions = match args.large_revisions {
         true => Revisions::Large,
@@ -269,7 +269,7 @@ impl Source {
         let bytes = self.file.metadata().map_err(about(&self.file))?.len();
         let step = |what| {
             if bytes >= LARGE_BYTES {
-                output::complain(&format!("{what} of {} MiB", bytes >> 20));
+                output::report_line(&format!("{what} of {} MiB", bytes >> 20));
             }
         };
         step("checking the hash");
@@ -294,7 +294,7 @@ impl Source {
 
 fn warn_if_stale(snapshot: &Snapshot) {
     if snapshot.is_possibly_stale {
-        output::complain(
+        output::report_line(
             "possibly stale: saved without a majority, so acknowledged writes may be missing",
         );
     }
@@ -303,12 +303,12 @@ fn warn_if_stale(snapshot: &Snapshot) {
 fn warn_of_losses(snapshot: &Snapshot, contents: &Contents) {
     warn_if_stale(snapshot);
     if snapshot.is_intact == Some(false) {
-        output::complain(
+        output::report_line(
             "the hash does not match: the structure is intact, but a name or value may be corrupt",
         );
     }
     if contents.origin == Origin::EtcdAfterConclave {
-        output::complain(
+        output::report_line(
             "etcd has changed keys since this data was exported from Conclave: skipping the \
              queues, counters and sequences from that export",
         );

@@ -56,7 +56,7 @@ pub(crate) async fn run(global: Global) -> Result<u8, Failure> {
         return Err(no_status(&servers, &probes));
     }
     for trouble in servers.iter().zip(&probes).filter_map(trouble) {
-        output::complain(&trouble);
+        output::report_line(&trouble);
     }
     Ok(0)
 }
@@ -87,7 +87,10 @@ fn no_status(servers: &[ServerStatus], probes: &[Readiness]) -> Failure {
         return rejection.clone().into();
     }
     let troubles = Vec::from_iter(servers.iter().zip(probes).filter_map(trouble)).join("; ");
-    Failure::new(UNREACHABLE, format!("no server reported its status; {troubles}"))
+    Failure::new(
+        UNREACHABLE,
+        format!("no server reported its status; {troubles}"),
+    )
 }
 
 fn is_wrong(clock: &Clock) -> bool {
@@ -107,7 +110,7 @@ fn report_clock_skew(clock: &Clock, status: &StatusResponse) {
     } else {
         "ahead of"
     };
-    output::complain(&format!(
+    output::report_line(&format!(
         "the clock of {name} is {off} {side} the cluster's wall-clock time"
     ));
 }

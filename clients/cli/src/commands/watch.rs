@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use conclave_client::{Event, Watching};
+use conclave_client::{Event, WatchStream};
 use rustix::process::Signal;
 use tokio::{io::AsyncWriteExt as _, process::Child, time::timeout};
 
@@ -21,7 +21,7 @@ use crate::{
         failure::Failure,
         global::Global,
         output::{self, session_hex},
-        process::{Signals, is_termination, command, not_started, signal_code},
+        process::{Signals, command, is_termination, not_started, signal_code},
     },
 };
 
@@ -43,7 +43,7 @@ pub(crate) async fn run(args: WatchArgs, global: Global) -> Result<u8, Failure> 
 }
 
 async fn serve(
-    watching: &mut Watching,
+    watching: &mut WatchStream,
     args: &WatchArgs,
     group: Group,
     signals: &mut Signals,
@@ -75,7 +75,7 @@ async fn serve(
         }
         if code != 0 {
             let (kind, key) = (show::kind(&event), output::shown(&event.kv.key));
-            output::complain(&format!("exit code {code} for the {kind} of `{key}`"));
+            output::report_line(&format!("exit code {code} for the {kind} of `{key}`"));
         }
         left -= 1;
     }

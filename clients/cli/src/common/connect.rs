@@ -35,7 +35,7 @@ pub(crate) fn builder(global: &Global) -> Result<ClientBuilder, Failure> {
     let file = |given: &Option<OsString>| given.clone().filter(|file| !file.is_empty());
     let access = &global.access;
     if let Some(authorities) = file(&access.cacert) {
-        client = client.authorities(authorities);
+        client = client.ca_file(authorities);
     }
     match (file(&access.client_cert), file(&access.client_key)) {
         (Some(cert), Some(key)) => client = client.certificate(cert, key),

@@ -64,7 +64,7 @@ pub(crate) fn table(header: &[&str], rows: &[Vec<String>]) -> io::Result<()> {
 }
 
 /// Writes a message to stderr. It may quote a name, so control characters are replaced.
-pub(crate) fn complain(message: &str) {
+pub(crate) fn report_line(message: &str) {
     let lines = Vec::from_iter(message.split('\n').map(plain));
     report_verbatim(&format!("conclave: {}\n", lines.join("\n")));
 }

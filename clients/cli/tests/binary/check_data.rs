@@ -98,7 +98,7 @@ async fn check_data_reports_the_state_of_intact_and_broken_data_directories() {
     cluster.leader().await;
     let used = cluster.run(["check-data", path]).await;
     assert_eq!(used.code, 1, "{used:?}");
-    assert!(used.complaint().contains("in use"), "{used:?}");
+    assert!(used.error_message().contains("in use"), "{used:?}");
     assert_eq!(cluster.stop(0).await, 0);
 
     // The server cannot start with a corrupt log.
@@ -108,7 +108,7 @@ async fn check_data_reports_the_state_of_intact_and_broken_data_directories() {
     fs::write(&segment, bytes).unwrap();
     let refused = check(&cluster, Path::new(path)).await;
     assert_eq!(refused.code, 1, "{refused:?}");
-    let why = refused.complaint();
+    let why = refused.error_message();
     assert!(why.contains("a server would fail to start"), "{why}");
     assert!(
         why.contains("log-00000000000000000001` is corrupt"),
@@ -122,7 +122,7 @@ async fn check_data_reports_missing_and_empty_data_directories() {
     let missing = cluster.directory().join("missing");
     let ended = cluster.run(["check-data", missing.to_str().unwrap()]).await;
     assert_eq!(ended.code, 1, "{ended:?}");
-    assert!(ended.complaint().contains("missing"), "{ended:?}");
+    assert!(ended.error_message().contains("missing"), "{ended:?}");
     assert!(!missing.exists());
     fs::create_dir(&missing).unwrap();
     let empty = check(&cluster, &missing).await.json();

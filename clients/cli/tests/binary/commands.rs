@@ -294,7 +294,7 @@ async fn lock_and_election_names_may_begin_with_a_dash() {
     observer.printed("no leader").await;
     let freed = run("unlock --force --reason=-r -- -l").await;
     assert_eq!(freed.code, 0, "{freed:?}");
-    assert!(holder.ended().await.complaint().contains("-r"));
+    assert!(holder.ended().await.error_message().contains("-r"));
 
     assert_eq!(run("kv put -- -k -v").await.code, 0);
     assert_eq!(run("kv get --value-only -- -k").await.stdout, "-v");
@@ -427,7 +427,10 @@ async fn a_cluster_at_its_quota_works_again_after_freeing_space_and_disarming() 
     assert_eq!(again.code, 0, "{again:?}");
     let future = cluster.run(["compact", "1000000"]).await;
     assert_eq!(future.code, 1, "{future:?}");
-    assert!(future.complaint().contains("REVISION_FUTURE"), "{future:?}");
+    assert!(
+        future.error_message().contains("REVISION_FUTURE"),
+        "{future:?}"
+    );
 
     let disarmed = cluster.run(["disarm"]).await;
     assert_eq!(disarmed.code, 0, "{disarmed:?}");

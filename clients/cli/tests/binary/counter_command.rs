@@ -45,12 +45,15 @@ async fn counter_commands_respect_the_maximum_and_can_wait_for_a_value() {
         .run(["counter", "add", "places", "--max", "2"])
         .await;
     assert_eq!(full.code, 73);
-    assert!(full.complaint().contains("at 2"), "{full:?}");
+    assert!(full.error_message().contains("at 2"), "{full:?}");
     let late = cluster
         .run(["counter", "wait", "places", "3", "--wait", "50ms"])
         .await;
     assert_eq!(late.code, 124);
-    assert_eq!(late.complaint(), "timed out waiting for `places` to reach 3");
+    assert_eq!(
+        late.error_message(),
+        "timed out waiting for `places` to reach 3"
+    );
     let deleted = cluster.run(["counter", "delete", "places"]).await;
     assert_eq!((deleted.code, deleted.stdout.as_str()), (0, "2\n"));
     let gone = cluster.run(["counter", "get", "places"]).await;

@@ -451,7 +451,11 @@ fn cases(whole: &Files, earlier: &Files) -> Vec<(PathBuf, Corruption)> {
             cases.extend(chosen.map(|(_, damage)| (name.clone(), damage)));
         }
     }
-    cases.extend(directories.into_iter().map(|name| (name, Corruption::Missing)));
+    cases.extend(
+        directories
+            .into_iter()
+            .map(|name| (name, Corruption::Missing)),
+    );
     cases
 }
 

@@ -100,7 +100,7 @@ async fn a_signal_ends_dev_with_its_command_and_servers() {
     let line = ["--nodes", "1", "--port", &port, "--", "./no-such-command"];
     let ended = dev(&directory, &line).ended().await;
     assert_eq!(ended.code, 127, "{ended:?}");
-    assert!(ended.complaint().contains("no-such-command"));
+    assert!(ended.error_message().contains("no-such-command"));
 }
 
 #[tokio::test]
@@ -127,7 +127,7 @@ async fn dev_names_a_port_in_use() {
         .await;
     assert_eq!(ended.code, 1);
     let taken = (port + 20_001).to_string();
-    assert!(ended.complaint().contains(&taken), "{ended:?}");
+    assert!(ended.error_message().contains(&taken), "{ended:?}");
     assert_eq!(ended.stdout, "");
     assert!(is_empty(&directory.path().join("temporary")));
     let ended = dev(&directory, &["--port", "65000"]).ended().await;

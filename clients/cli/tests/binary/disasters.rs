@@ -127,7 +127,7 @@ async fn a_failed_start_does_not_rearm_force_new_cluster() {
         .own_directory()
         .run(&format!("{SERVE} --name n0"))
         .await;
-    assert!(twin.complaint().contains("in use"), "{twin:?}");
+    assert!(twin.error_message().contains("in use"), "{twin:?}");
     cluster.kill(0);
     cluster.spawn_with(0, &[FORCE]);
     assert_value(&cluster, "v").await;
@@ -175,7 +175,7 @@ async fn no_server_starts_next_to_data_that_was_meant_for_it() {
     let directory = cluster.own_directory();
     let rejects = async |flags: &str, reason: &str| {
         let ended = directory.run(&format!("{SERVE} {flags}")).await;
-        assert!(ended.complaint().contains(reason), "{flags}: {ended:?}");
+        assert!(ended.error_message().contains(reason), "{flags}: {ended:?}");
     };
     let create = |path| fs::create_dir_all(directory.path().join(path)).unwrap();
     rejects("--data-dir n0.conclave/default", "has data").await;

@@ -91,7 +91,7 @@ async fn servers_and_a_gateway_find_the_members_in_the_dns() {
     };
     for (n, name, reason) in [(3, "x", "not this member at"), (0, "y", "no SRV records")] {
         let ended = serve(n, name).ended().await;
-        assert!(ended.complaint().contains(reason), "{ended:?}");
+        assert!(ended.error_message().contains(reason), "{ended:?}");
     }
     let mut servers: Vec<_> = (0..3).map(|n| serve(n, "x")).collect();
     let line = format!(

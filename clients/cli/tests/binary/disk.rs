@@ -100,10 +100,7 @@ enum Acknowledged {
 }
 
 /// Requests a lock through each server, and a new session.
-fn send_requests(
-    cluster: &Cluster,
-    sessions: &[Session],
-) -> JoinSet<Result<Acknowledged, Error>> {
+fn send_requests(cluster: &Cluster, sessions: &[Session]) -> JoinSet<Result<Acknowledged, Error>> {
     let mut asked = JoinSet::new();
     for (number, session) in sessions.iter().enumerate() {
         let request = session.lock(format!("asked/{number}"));

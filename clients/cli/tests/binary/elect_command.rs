@@ -9,7 +9,7 @@ use std::{
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::{Cluster, TIMEOUT, Process, eventually, runs};
+use crate::support::{Cluster, Process, TIMEOUT, eventually, runs};
 
 /// Starts a single-server cluster and waits for its leader.
 async fn one(name: &str) -> Cluster {
@@ -131,9 +131,7 @@ async fn background_processes_of_the_command_keep_the_leadership() {
     );
     let leader = cluster.begin(["elect", "db", "me", "--", "sh", "-c", &script]);
     eventually("a word on it", || async {
-        let reported = leader
-            .stderr()
-            .contains("leadership of `db` is held until");
+        let reported = leader.stderr().contains("leadership of `db` is held until");
         reported.then_some(())
     })
     .await;
@@ -209,7 +207,7 @@ async fn a_leader_resumed_after_its_session_expired_kills_its_command() {
     first.signal(Signal::CONT);
     let ended = first.ended().await;
     assert_eq!(ended.code, 75, "{ended:?}");
-    assert!(ended.complaint().contains("lost"), "{ended:?}");
+    assert!(ended.error_message().contains("lost"), "{ended:?}");
     assert!(!runs(pid), "SIGTERM was ignored, SIGKILL came");
     assert_eq!(election(&cluster).await["leader"]["value"], "second");
     enough(&cluster, "second");

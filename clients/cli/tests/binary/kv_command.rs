@@ -85,7 +85,13 @@ async fn kv_commands_write_read_and_delete_keys() {
         assert_eq!(again["revision"], at + 1);
         assert_eq!(again["previous"]["value"], "one");
         let binary = b"\xff\0\n";
-        assert_eq!(shell.run_with_stdin(&["kv", "put", "a/2"], binary).await.code, 0);
+        assert_eq!(
+            shell
+                .run_with_stdin(&["kv", "put", "a/2"], binary)
+                .await
+                .code,
+            0
+        );
 
         let all = shell.json(&["kv", "get", "a/", "--prefix"]).await;
         assert_eq!((&all["count"], &all["more"]), (&json!(2), &json!(false)));
@@ -124,7 +130,10 @@ async fn kv_commands_write_read_and_delete_keys() {
         assert_eq!(deleted["deleted"], 2);
         assert_eq!(deleted["previous"][0]["key"], "a/1");
         let gone = shell.run(&["kv", "get", "a/1"]).await;
-        assert_eq!((gone.code, gone.complaint()), (1, "key `a/1` not found"));
+        assert_eq!(
+            (gone.code, gone.error_message()),
+            (1, "key `a/1` not found")
+        );
         assert_eq!(shell.run(&["kv", "get", ""]).await.code, 64);
         assert_eq!(
             shell
@@ -219,7 +228,7 @@ async fn kv_watch_prints_changes_as_they_happen() {
             .await;
         assert_eq!(late.code, 1, "{late:?}");
         assert!(
-            late.complaint().contains(&format!("--rev {newest}")),
+            late.error_message().contains(&format!("--rev {newest}")),
             "{late:?}"
         );
     })
@@ -354,7 +363,7 @@ async fn lease_commands_grant_renew_and_revoke_leases() {
         shell.run(&["lease", "revoke", &short]).await;
         let lost = keeping_short.ended().await;
         assert_eq!(lost.code, 75, "{lost:?}");
-        assert!(lost.complaint().ends_with("lease_gone"), "{lost:?}");
+        assert!(lost.error_message().ends_with("lease_gone"), "{lost:?}");
     })
     .await;
 }

@@ -173,7 +173,7 @@ async fn lock_returns_the_exit_code_of_its_command_as_a_shell_does() {
         let ended = cluster.run(line).await;
         assert_eq!(ended.code, code, "{words:?} {ended:?}");
         if [126, 127].contains(&code) {
-            assert!(ended.complaint().contains(words[0]), "{ended:?}");
+            assert!(ended.error_message().contains(words[0]), "{ended:?}");
         }
     }
     let ended = cluster.run(["lock", "codes", "--try", "--", "true"]).await;
@@ -192,7 +192,7 @@ async fn a_held_lock_fails_with_try_and_times_out_with_wait() {
     let wait = ["lock", "held", "--wait", "300ms", "--", "touch", marker];
     let ended = cluster.run(wait).await;
     assert_eq!(ended.code, 124);
-    assert!(ended.complaint().contains("`held`"));
+    assert!(ended.error_message().contains("`held`"));
     assert!(!fs::exists(marker).unwrap(), "the command ran");
     cluster.waiters("held", 0).await;
 }
@@ -250,7 +250,7 @@ async fn a_forced_unlock_ends_the_holders_command_and_reports_the_reason() {
     let unknown = cluster.run(["unlock", "unknown", "--force", "--reason", "x"]);
     let unknown = unknown.await;
     assert_eq!(unknown.code, 1);
-    assert_eq!(unknown.complaint(), "`unknown` is not held");
+    assert_eq!(unknown.error_message(), "`unknown` is not held");
 }
 
 #[tokio::test]
@@ -282,7 +282,7 @@ async fn a_holder_resumed_after_its_lock_expired_kills_its_command() {
     holder.signal(Signal::CONT);
     let ended = holder.ended().await;
     assert_eq!(ended.code, 75, "{ended:?}");
-    assert!(ended.complaint().contains("lost"), "{ended:?}");
+    assert!(ended.error_message().contains("lost"), "{ended:?}");
     assert!(!runs(pid), "SIGTERM was ignored, SIGKILL came");
     // It did not release the new holder's lock.
     let holds = cluster.lock("x").await["holder"]["token"].to_string();
@@ -640,7 +640,7 @@ async fn an_unreachable_cluster_has_its_own_exit_code() {
     for (process, command) in running.into_iter().zip(commands) {
         let ended = process.ended().await;
         assert_eq!(ended.code, 69, "{command:?} {ended:?}");
-        ended.complaint();
+        ended.error_message();
     }
 }
 
@@ -683,7 +683,10 @@ async fn a_forced_unlock_ends_a_lock_delay_only_with_skip_delay() {
     let unlock = ["unlock", "a", "--force", "--reason", "it is gone"];
     let refused = cluster.run(unlock).await;
     assert_eq!(refused.code, 1);
-    assert!(refused.complaint().contains("--skip-delay"), "{refused:?}");
+    assert!(
+        refused.error_message().contains("--skip-delay"),
+        "{refused:?}"
+    );
     let freed = cluster
         .run(unlock.into_iter().chain(["--skip-delay"]))
         .await;

@@ -68,7 +68,7 @@ async fn no_member_comes_back_with_an_empty_directory_until_it_is_removed() {
         .ended()
         .await;
     assert!(
-        ended.complaint().contains("another data directory"),
+        ended.error_message().contains("another data directory"),
         "{ended:?}"
     );
 }

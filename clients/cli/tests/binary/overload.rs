@@ -23,7 +23,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use crate::support::{Cluster, TIMEOUT, Process, eventually, running};
+use crate::support::{Cluster, Process, TIMEOUT, eventually, running};
 
 /// The number of concurrent calls, far more than needed to saturate the cluster.
 const CALLS: usize = 6_000;

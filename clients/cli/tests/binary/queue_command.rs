@@ -37,7 +37,10 @@ async fn queue_commands_put_take_and_finish_jobs() {
     assert_eq!(first.code, 0, "{first:?}");
     let again = cluster.run(put).await;
     assert_eq!((again.code, &again.stdout), (0, &first.stdout));
-    assert!(again.complaint().contains("has the same key"), "{again:?}");
+    assert!(
+        again.error_message().contains("has the same key"),
+        "{again:?}"
+    );
     let take = ["queue", "take", "mail", "-o", "json"];
     let taken = cluster.run(take).await.json();
     assert_eq!(
@@ -45,7 +48,10 @@ async fn queue_commands_put_take_and_finish_jobs() {
         (&"hello".into(), &"me".into())
     );
     let none = cluster.run(take).await;
-    assert_eq!((none.code, none.complaint()), (124, "`mail` has no jobs"));
+    assert_eq!(
+        (none.code, none.error_message()),
+        (124, "`mail` has no jobs")
+    );
 
     let (number, token) = (taken["number"].to_string(), taken["token"].to_string());
     let failed = [
@@ -59,7 +65,10 @@ async fn queue_commands_put_take_and_finish_jobs() {
     let token = cluster.run(take).await.json()["token"].to_string();
     assert_eq!(cluster.run(["queue", "ack", &number, &token]).await.code, 0);
     let nobody = cluster.run(["queue", "pause", "mial"]).await;
-    assert!(nobody.complaint().contains("`mial` not found"), "{nobody:?}");
+    assert!(
+        nobody.error_message().contains("`mial` not found"),
+        "{nobody:?}"
+    );
 }
 
 #[tokio::test]

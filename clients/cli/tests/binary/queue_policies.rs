@@ -64,7 +64,7 @@ async fn put_with_wait_prints_the_result_or_says_why_there_is_none() {
     ] {
         let ended = queue(&cluster, line).await;
         assert_eq!((ended.code, &ended.stdout[..]), (code, ""), "{line}");
-        assert!(ended.complaint().contains(text), "{line}: {ended:?}");
+        assert!(ended.error_message().contains(text), "{line}: {ended:?}");
     }
     ok(
         &cluster,
@@ -123,7 +123,10 @@ async fn a_command_is_stopped_when_its_job_is_cancelled_or_times_out() {
             &format!("put q {body} --attempt-timeout 300ms --wait"),
         )
         .await;
-        assert!(timed_out.complaint().contains("timed out"), "{timed_out:?}");
+        assert!(
+            timed_out.error_message().contains("timed out"),
+            "{timed_out:?}"
+        );
         ok(&cluster, "put q fine --wait").await;
         assert_eq!(sleeps(), idle);
     }
@@ -246,7 +249,7 @@ async fn limits_hold_across_workers_and_a_change_of_leader() {
 
 fn limit_is_named(ended: &Ended) {
     assert_eq!(ended.code, 124);
-    assert!(ended.complaint().contains("rate limit"), "{ended:?}");
+    assert!(ended.error_message().contains("rate limit"), "{ended:?}");
 }
 
 #[tokio::test]

@@ -28,7 +28,10 @@ async fn commands_name_the_member_that_a_first_start_waits_for() {
     for (command, code) in commands.map(|(line, code)| (cluster.begin(line.split(' ')), code)) {
         let ended = command.ended().await;
         assert_eq!(ended.code, code, "{ended:?}");
-        assert!(ended.complaint().contains("waiting for n2"), "{ended:?}");
+        assert!(
+            ended.error_message().contains("waiting for n2"),
+            "{ended:?}"
+        );
     }
 }
 
@@ -46,7 +49,7 @@ async fn the_check_needs_a_majority_but_no_user() {
         cluster.kill(node);
         let ended = cluster.run(check).await;
         assert_eq!(ended.code, 1);
-        assert!(ended.complaint().contains(reason), "{ended:?}");
+        assert!(ended.error_message().contains(reason), "{ended:?}");
     }
 }
 
@@ -65,6 +68,6 @@ async fn the_limits_of_etcdctl_apply() {
             .run(&format!("{flag}={value} {get}"))
             .await;
         assert_eq!(ended.code, code, "{ended:?}");
-        assert!(ended.complaint().starts_with(flag), "{ended:?}");
+        assert!(ended.error_message().starts_with(flag), "{ended:?}");
     }
 }

@@ -184,7 +184,7 @@ async fn settings_that_cannot_be_honoured_stop_the_start() {
     ] {
         let ended = directory.run(&format!("serve {urls} {flag}")).await;
         assert_eq!(ended.code, 64, "{ended:?}");
-        assert!(ended.complaint().contains(reason), "{ended:?}");
+        assert!(ended.error_message().contains(reason), "{ended:?}");
     }
 }
 

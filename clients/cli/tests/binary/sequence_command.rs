@@ -34,12 +34,12 @@ async fn kv_next_numbers_keys_in_sequence_and_its_name_cannot_be_locked() {
         refused.stderr
     );
     let lock = cluster.run(["lock", "guests", "--", "true"]).await;
-    assert!(lock.complaint().contains("sequence"), "{lock:?}");
+    assert!(lock.error_message().contains("sequence"), "{lock:?}");
     let within = ["lock", "deploy", "--", "conclave", "kv", "next", "deploy"];
     let refused = cluster.run(within).await;
     assert!(
         refused
-            .complaint()
+            .error_message()
             .contains("name is in use by a lock or election"),
         "{refused:?}"
     );

@@ -64,7 +64,10 @@ async fn wrong_serve_flags_are_usage_errors_and_create_no_files() {
             &["--listen-client-urls", "127.0.0.1:1"],
             "--listen-client-urls",
         ),
-        (&["--listen-client-urls", "http://127.0.0.1"], "missing port"),
+        (
+            &["--listen-client-urls", "http://127.0.0.1"],
+            "missing port",
+        ),
         (
             &["--listen-peer-urls", "http://127.0.0.1:99999"],
             "--listen-peer-urls",
@@ -105,7 +108,7 @@ async fn wrong_serve_flags_are_usage_errors_and_create_no_files() {
         let ended = refused(&directory, arguments).await;
         assert_eq!(ended.code, 64, "{arguments:?} {ended:?}");
         assert!(
-            ended.complaint().contains(reported),
+            ended.error_message().contains(reported),
             "{arguments:?} {ended:?}"
         );
     }
@@ -263,7 +266,7 @@ async fn serve_names_a_port_or_data_directory_in_use() {
         let ended = refused(&directory, &line).await;
         assert_eq!(ended.code, 1);
         assert_eq!(
-            ended.complaint(),
+            ended.error_message(),
             format!("{taken} is in use by another process")
         );
         assert!(!directory.path().join("default.conclave").exists());
@@ -280,7 +283,7 @@ async fn serve_names_a_port_or_data_directory_in_use() {
     let line = [&line[..], &["--data-dir", data.to_str().unwrap()]].concat();
     let ended = refused(&directory, &line).await;
     assert_eq!(ended.code, 1);
-    assert!(ended.complaint().contains("in use by another process"));
+    assert!(ended.error_message().contains("in use by another process"));
     assert!(contents(&data).keys().eq(before.keys()));
     assert!(cluster.is_running(0));
     assert_eq!(cluster.run(["lock", "x", "--", "true"]).await.code, 0);
@@ -298,8 +301,11 @@ async fn a_data_directory_of_another_member_is_rejected_unchanged() {
     let line = ["--name", "n1", "--data-dir", data.to_str().unwrap()];
     let ended = refused(cluster.own_directory(), &line).await;
     assert_eq!(ended.code, 1, "{ended:?}");
-    assert!(ended.complaint().contains("another member"), "{ended:?}");
-    assert!(ended.complaint().contains(data.to_str().unwrap()));
+    assert!(
+        ended.error_message().contains("another member"),
+        "{ended:?}"
+    );
+    assert!(ended.error_message().contains(data.to_str().unwrap()));
     assert_eq!(contents(&data), before);
     // The directory is still usable.
     for node in 0..3 {

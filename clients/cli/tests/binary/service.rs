@@ -18,7 +18,7 @@ use rustix::process::{Signal, geteuid};
 
 use crate::{
     serve_command::{alone, status},
-    support::{Directory, TIMEOUT, Process},
+    support::{Directory, Process, TIMEOUT},
 };
 
 #[tokio::test]
@@ -86,5 +86,5 @@ async fn a_file_size_limit_is_reported_as_the_cause_of_a_failed_start() {
         .current_dir(directory.path());
     let ended = Process::start(directory.path(), &mut command).ended().await;
     assert_eq!(ended.code, 1, "{ended:?}");
-    assert!(ended.complaint().contains("ulimit -f"), "{ended:?}");
+    assert!(ended.error_message().contains("ulimit -f"), "{ended:?}");
 }

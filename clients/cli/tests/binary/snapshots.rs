@@ -186,16 +186,19 @@ async fn restore_rejects_a_corrupt_file_or_a_used_directory_without_changes() {
     ] {
         fs::write(directory.path().join("wrong"), bytes).unwrap();
         let ended = directory.run("snapshot restore wrong --data-dir new").await;
-        assert!(ended.complaint().contains(reason), "{ended:?}");
+        assert!(ended.error_message().contains(reason), "{ended:?}");
         assert!(!directory.path().join("new").exists());
     }
     let ended = directory.run("snapshot restore saved --name n0").await;
-    assert!(ended.complaint().contains("is not empty"), "{ended:?}");
+    assert!(ended.error_message().contains("is not empty"), "{ended:?}");
     // Simulate a restore that was killed.
     fs::create_dir_all(directory.path().join("default.conclave/restore.part")).unwrap();
     let ports = "--listen-client-urls http://127.0.0.1:0 --listen-peer-urls http://127.0.0.1:0";
     let ended = directory.run(&format!("serve {ports}")).await;
-    assert!(ended.complaint().contains("did not finish"), "{ended:?}");
+    assert!(
+        ended.error_message().contains("did not finish"),
+        "{ended:?}"
+    );
     assert_eq!(directory.run("check-data default.conclave").await.code, 1);
     let ended = directory
         .run("snapshot restore wrong --skip-hash-check")
@@ -361,14 +364,17 @@ async fn without_a_majority_a_snapshot_is_saved_on_request_and_marked() {
     cluster.kill(1);
     let line = format!("snapshot save none --endpoints {}", cluster.endpoints()[0]);
     let strict = cluster.own_directory().run(&line).await;
-    assert!(strict.complaint().contains("--allow-stale"), "{strict:?}");
+    assert!(
+        strict.error_message().contains("--allow-stale"),
+        "{strict:?}"
+    );
     assert!(is_stale(&cluster, "--allow-stale").await);
     assert!(is_stale(&cluster, "--data-dir n1.conclave").await);
     let busy = cluster
         .own_directory()
         .run("snapshot save none --data-dir n0.conclave")
         .await;
-    assert!(busy.complaint().contains("in use"), "{busy:?}");
+    assert!(busy.error_message().contains("in use"), "{busy:?}");
 }
 
 #[tokio::test]

@@ -127,7 +127,7 @@ impl Ended {
     }
 
     /// Returns the one-line error message.
-    pub fn complaint(&self) -> &str {
+    pub fn error_message(&self) -> &str {
         let lines = self.stderr.lines();
         let reported: Vec<&str> = lines.filter_map(|l| l.strip_prefix("conclave: ")).collect();
         assert_eq!(reported.len(), 1, "{self:?}");
@@ -454,7 +454,7 @@ impl Cluster {
         let mut client = Client::builder(endpoints);
         if let Some(files) = &self.certificates {
             client = client
-                .authorities(files.join("ca.pem"))
+                .ca_file(files.join("ca.pem"))
                 .certificate(files.join("client.pem"), files.join("client-key.pem"));
         }
         client.connect().unwrap()

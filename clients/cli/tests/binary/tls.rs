@@ -55,11 +55,7 @@ async fn each_side_names_the_cause_if_only_one_speaks_tls() {
 
     let ended = run(&["--endpoints", &plain]).await;
     assert_eq!(ended.code, 69, "{ended:?}");
-    assert!(
-        secure
-            .log(0)
-            .contains("plaintext connection to a TLS port")
-    );
+    assert!(secure.log(0).contains("plaintext connection to a TLS port"));
 
     let ended = run(&["--endpoints", tls, "--cacert", &authority]).await;
     assert_eq!(ended.code, 69, "{ended:?}");
@@ -72,7 +68,7 @@ async fn each_side_names_the_cause_if_only_one_speaks_tls() {
 
     let ended = run(&["--endpoints", tls, "--cacert", "/none"]).await;
     assert_eq!(ended.code, 64, "{ended:?}");
-    assert!(ended.complaint().contains("cannot read /none"));
+    assert!(ended.error_message().contains("cannot read /none"));
 
     let insecure = Cluster::start("tls-none", 1);
     insecure.leader().await;
@@ -112,7 +108,7 @@ async fn a_server_generates_its_own_certificate() {
     assert_eq!(trusted(&cluster).await.code, 0);
     let ended = cluster.run(line).await;
     assert_eq!(ended.code, 69);
-    let reason = ended.complaint();
+    let reason = ended.error_message();
     assert!(reason.contains("not signed by a trusted CA"), "{reason}");
 
     cluster.stop(0).await;

@@ -187,7 +187,14 @@ fn is_problem(line: &str) -> bool {
     // A 0.1.0 leader sometimes merges two non-consecutive messages. The follower drops them and
     // receives the entries again.
     const BY_0_1_0: &str = "entries out of order";
-    let signs = ["ERROR", "another state", "diverged", "a defect", "bug:", "dropped a"];
+    let signs = [
+        "ERROR",
+        "another state",
+        "diverged",
+        "a defect",
+        "bug:",
+        "dropped a",
+    ];
     signs.iter().any(|sign| line.contains(sign)) && !line.contains(BY_0_1_0)
 }
 

@@ -40,10 +40,10 @@ async fn a_wrong_password_is_named_by_every_command() {
         let words = line.split(' ').chain(["--user", "root:wrong"]);
         let ended = cluster.run(words).await;
         assert_ne!(ended.code, 0, "{line}");
-        let complaint = ended.complaint();
+        let error_message = ended.error_message();
         assert!(
-            complaint.contains("authentication failed"),
-            "{line}: {complaint}"
+            error_message.contains("authentication failed"),
+            "{line}: {error_message}"
         );
     }
 }

@@ -21,7 +21,7 @@ use conclave_testkit::Etcd;
 
 use crate::{
     certificates::{certs, secure_with, with_tls},
-    differences::{After, KnownDifference, Detection, for_version},
+    differences::{After, Detection, KnownDifference, for_version},
     generate,
     reference::{installed, serving, version},
     rights::{self, ROOT, USER},

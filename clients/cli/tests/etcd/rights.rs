@@ -17,7 +17,7 @@ use conclave_proto::etcd::{
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
 use crate::{
-    differences::{After, KnownDifference, Detection},
+    differences::{After, Detection, KnownDifference},
     generate::Rng,
     names::Names,
     reference::serves,

@@ -169,7 +169,10 @@ impl Side {
 
     /// Returns whether any watch was created with a start revision.
     pub fn may_be_parked(&self) -> bool {
-        self.streams.iter().flatten().any(Watching::has_start_revision)
+        self.streams
+            .iter()
+            .flatten()
+            .any(Watching::has_start_revision)
     }
 
     /// Returns everything received on the watch streams.

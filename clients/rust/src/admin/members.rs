@@ -50,7 +50,10 @@ impl Members {
     pub async fn list(&self) -> Result<Vec<MemberInfo>, Error> {
         let request = MemberListRequest { linearizable: true };
         let call = |line| async move { ClusterClient::new(line).member_list(request).await };
-        let listed = self.transport.read(CALL_TIMEOUT, READ_TIMEOUT, call).await?;
+        let listed = self
+            .transport
+            .read(CALL_TIMEOUT, READ_TIMEOUT, call)
+            .await?;
         Ok(listed.members.into_iter().map(info).collect())
     }
 

@@ -10,7 +10,7 @@ use tonic::{Request, Streaming};
 
 use crate::{
     error::{Error, Failure},
-    transport::{Answer, LIST_TIMEOUT, CALL_TIMEOUT, Sender, Transport, connections::Api},
+    transport::{CALL_TIMEOUT, LIST_TIMEOUT, Sender, Transport, WithHeader, connections::Api},
 };
 
 /// A snapshot download in progress; see [`Client::snapshot`](crate::Client::snapshot).
@@ -20,7 +20,7 @@ pub struct Snapshot {
     remaining: u64,
 }
 
-impl Answer for Streaming<SnapshotResponse> {
+impl WithHeader for Streaming<SnapshotResponse> {
     const API: Api = Api::Etcd;
 
     fn sender(&self) -> Option<Sender> {

@@ -19,7 +19,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use crate::{
     error::Error,
     kv::keys::KeyRange,
-    transport::{LIST_TIMEOUT, CALL_TIMEOUT, Transport, idle_timeout::Line},
+    transport::{CALL_TIMEOUT, LIST_TIMEOUT, Transport, idle_timeout::Line},
 };
 
 /// Manages users and roles. Requires the `root` role when authentication is enabled.
@@ -128,7 +128,10 @@ impl Users {
     /// Whether authentication is enabled.
     pub async fn is_enabled(&self) -> Result<bool, Error> {
         let call = |line| async { client(line).auth_status(AuthStatusRequest {}).await };
-        let status = self.transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await?;
+        let status = self
+            .transport
+            .read(CALL_TIMEOUT, LIST_TIMEOUT, call)
+            .await?;
         Ok(status.enabled)
     }
 
@@ -168,7 +171,10 @@ impl Users {
     /// The names of all users, in order.
     pub async fn list(&self) -> Result<Vec<String>, Error> {
         let call = |line| async { client(line).user_list(AuthUserListRequest {}).await };
-        let listed = self.transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await?;
+        let listed = self
+            .transport
+            .read(CALL_TIMEOUT, LIST_TIMEOUT, call)
+            .await?;
         Ok(listed.users)
     }
 
@@ -178,7 +184,10 @@ impl Users {
             let name = user.to_owned();
             client(line).user_get(AuthUserGetRequest { name }).await
         };
-        let found = self.transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await?;
+        let found = self
+            .transport
+            .read(CALL_TIMEOUT, LIST_TIMEOUT, call)
+            .await?;
         Ok(found.roles)
     }
 
@@ -217,7 +226,10 @@ impl Users {
     /// The names of all roles, in order.
     pub async fn roles(&self) -> Result<Vec<String>, Error> {
         let call = |line| async { client(line).role_list(AuthRoleListRequest {}).await };
-        let listed = self.transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await?;
+        let listed = self
+            .transport
+            .read(CALL_TIMEOUT, LIST_TIMEOUT, call)
+            .await?;
         Ok(listed.roles)
     }
 
@@ -227,7 +239,10 @@ impl Users {
             let role = role.to_owned();
             client(line).role_get(AuthRoleGetRequest { role }).await
         };
-        let found = self.transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await?;
+        let found = self
+            .transport
+            .read(CALL_TIMEOUT, LIST_TIMEOUT, call)
+            .await?;
         let permissions = found.perm.into_iter().map(|granted| Permission {
             access: match granted.perm_type() {
                 Type::Read => Access::Read,
@@ -272,7 +287,7 @@ impl Users {
             .await
     }
 
-    async fn change<T: crate::transport::Answer>(
+    async fn change<T: crate::transport::WithHeader>(
         &self,
         call: impl AsyncFn(AuthClient<Line>) -> Result<tonic::Response<T>, tonic::Status>,
     ) -> Result<(), Error> {

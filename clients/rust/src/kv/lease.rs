@@ -24,7 +24,9 @@ use crate::{
     error::{Error, Failure},
     session::renewals::{Renewable, keep_alive},
     session_state::{LossReason, Micros, SessionState, Status},
-    transport::{RESPONSE_BYTES_MAX, Failed, CALL_TIMEOUT, READ_TIMEOUT, Transport, idle_timeout::Line},
+    transport::{
+        CALL_TIMEOUT, Failed, READ_TIMEOUT, RESPONSE_BYTES_MAX, Transport, idle_timeout::Line,
+    },
 };
 
 /// A lease that is kept alive in the background until it is lost or this value is dropped. The
@@ -137,7 +139,10 @@ impl Leases {
             sent.store(clock::now(), Ordering::Relaxed);
             renew_once(line, id)
         };
-        let renewed = self.transport.repeat(CALL_TIMEOUT, READ_TIMEOUT, call).await?;
+        let renewed = self
+            .transport
+            .repeat(CALL_TIMEOUT, READ_TIMEOUT, call)
+            .await?;
         match renewed.ttl {
             ..=0 => Err(Error::LeaseNotFound),
             ttl => Ok((sent.load(Ordering::Relaxed), seconds(ttl))),
@@ -166,7 +171,10 @@ impl Leases {
             keys: with_keys,
         };
         let call = |line| async move { client(line).lease_time_to_live(request).await };
-        let answer = self.transport.read(CALL_TIMEOUT, READ_TIMEOUT, call).await?;
+        let answer = self
+            .transport
+            .read(CALL_TIMEOUT, READ_TIMEOUT, call)
+            .await?;
         Ok((answer.ttl >= 0).then(|| LeaseInfo {
             id: answer.id,
             left: seconds(answer.ttl),
@@ -181,7 +189,10 @@ impl Leases {
             let request = LeaseLeasesRequest {};
             client(line).lease_leases(request).await
         };
-        let answer = self.transport.read(CALL_TIMEOUT, READ_TIMEOUT, call).await?;
+        let answer = self
+            .transport
+            .read(CALL_TIMEOUT, READ_TIMEOUT, call)
+            .await?;
         Ok(answer.leases.iter().map(|lease| lease.id).collect())
     }
 }
@@ -305,9 +316,7 @@ impl Core {
     }
 
     fn state(&self) -> MutexGuard<'_, SessionState> {
-        self.state
-            .lock()
-            .expect("the lease mutex is not poisoned")
+        self.state.lock().expect("the lease mutex is not poisoned")
     }
 }
 

@@ -30,7 +30,7 @@ use crate::{
         watch_state::{Step, WatchEnd, WatchState},
     },
     transport::{
-        RESPONSE_BYTES_MAX, ATTEMPT_TIMEOUT, Answer as _, Backoff, CALL_TIMEOUT, Transport,
+        ATTEMPT_TIMEOUT, Backoff, CALL_TIMEOUT, RESPONSE_BYTES_MAX, Transport, WithHeader as _,
         connections::Api,
         idle_timeout::{LastActivity, Line},
         login::Channel,
@@ -121,7 +121,7 @@ impl Watch {
 /// # }
 /// ```
 #[derive(Debug)]
-pub struct Watching {
+pub struct WatchStream {
     watcher: Polled<Watcher>,
     /// The revision before the pending poll, if there is one.
     revision: i64,
@@ -215,8 +215,11 @@ impl Open {
     }
 }
 
-impl Watching {
-    pub(crate) async fn open(transport: Arc<Transport>, watch: Watch) -> Result<Watching, Error> {
+impl WatchStream {
+    pub(crate) async fn open(
+        transport: Arc<Transport>,
+        watch: Watch,
+    ) -> Result<WatchStream, Error> {
         if watch.0.start_revision < 0 {
             return Err(Error::InvalidArgument {
                 reason: "INVALID_REVISION".to_owned(),
@@ -243,7 +246,7 @@ impl Watching {
         };
         if timeout(CALL_TIMEOUT, live).await.unwrap_or(Ok(false))? {
             let watcher = Polled::new(watcher);
-            return Ok(Watching {
+            return Ok(WatchStream {
                 watcher,
                 revision: 0,
             });
@@ -264,15 +267,15 @@ impl Watching {
     }
 
     /// The revision up to which all events have been delivered; a later watch can start at the next
-    /// one. While [`Watching::next`] is awaited, it also advances periodically without events.
+    /// one. While [`WatchStream::next`] is awaited, it also advances periodically without events.
     pub fn revision(&self) -> i64 {
         let watcher = self.watcher.source();
         watcher.map_or(self.revision, |it| it.state.revision().unwrap_or(0))
     }
 }
 
-/// Yields the results of [`Watching::next`], and ends after the first error.
-impl Stream for Watching {
+/// Yields the results of [`WatchStream::next`], and ends after the first error.
+impl Stream for WatchStream {
     type Item = Result<Vec<Event>, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {

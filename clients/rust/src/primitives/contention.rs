@@ -17,12 +17,12 @@ use crate::{
     error::Error,
     session::{
         Core, Session,
-        numbered::{long_poll, split, retry_until_response, wait_ms},
+        numbered::{long_poll, retry_until_response, split, wait_ms},
         renewals::Renewable as _,
         requests::{Acquire, Granted, Next},
     },
     session_state::LossReason,
-    transport::{ATTEMPT_TIMEOUT, Backoff, Failed, CALL_TIMEOUT},
+    transport::{ATTEMPT_TIMEOUT, Backoff, CALL_TIMEOUT, Failed},
 };
 
 /// The name of a lock or election, and the owner on whose behalf the session contends for it.

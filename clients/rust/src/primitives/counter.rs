@@ -21,7 +21,7 @@ use crate::{
         renewals::Renewable as _,
     },
     transport::{
-        RESPONSE_BYTES_MAX, ATTEMPT_TIMEOUT, LIST_TIMEOUT, CALL_TIMEOUT, answers,
+        ATTEMPT_TIMEOUT, CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, answers,
         multiplexer::named_calls, pages,
     },
 };
@@ -266,7 +266,10 @@ impl Client {
             };
             async move { CounterClient::new(line).get(request).await }
         };
-        let answer = self.transport.read(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call).await?;
+        let answer = self
+            .transport
+            .read(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call)
+            .await?;
         Ok(answer.value)
     }
 
@@ -300,7 +303,10 @@ impl Client {
                     client.list(request).await
                 }
             };
-            let page = self.transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await?;
+            let page = self
+                .transport
+                .read(CALL_TIMEOUT, LIST_TIMEOUT, call)
+                .await?;
             Ok((page.counters, page.more))
         };
         pages::all(|counter: &CounterInfo| counter.name.clone(), page).await

@@ -173,7 +173,9 @@ impl Leadership {
             drop(turn);
             proclaimed
         });
-        proclaimed.await.expect("the task does not panic and is not aborted")
+        proclaimed
+            .await
+            .expect("the task does not panic and is not aborted")
     }
 
     /// Resigns and waits for the cluster to confirm, for as long as the session lives. If the

@@ -17,7 +17,7 @@ use tonic::{Status, Streaming};
 use crate::{
     error::{Error, Failure},
     transport::{
-        RESPONSE_BYTES_MAX, ATTEMPT_TIMEOUT, Backoff, CALL_TIMEOUT, Transport,
+        ATTEMPT_TIMEOUT, Backoff, CALL_TIMEOUT, RESPONSE_BYTES_MAX, Transport,
         connections::Api,
         idle_timeout::sign_of_life,
         login::Channel,

@@ -103,7 +103,12 @@ impl Sequence {
                 lease: self.lease,
                 guard: self.guard.clone(),
             };
-            long_poll(core.transport(), Some(CALL_TIMEOUT), Some(CALL_TIMEOUT), call)
+            long_poll(
+                core.transport(),
+                Some(CALL_TIMEOUT),
+                Some(CALL_TIMEOUT),
+                call,
+            )
         };
         let answer = ask(core, attempt).await?;
         Ok(Numbered {

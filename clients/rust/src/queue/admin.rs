@@ -18,7 +18,7 @@ use crate::{
         outcome::{self, JobOutcome},
     },
     transport::{
-        RESPONSE_BYTES_MAX, ATTEMPT_TIMEOUT, LIST_TIMEOUT, CALL_TIMEOUT, Transport, answers, pages,
+        ATTEMPT_TIMEOUT, CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, Transport, answers, pages,
     },
 };
 
@@ -41,15 +41,15 @@ const JOBS_MAX: usize = 1_000;
 /// A cluster's job queues, for operators and programs without a session. Created by
 /// [`Client::queues`](crate::Client::queues).
 #[derive(Clone, Debug)]
-pub struct Queues {
+pub struct QueueAdmin {
     transport: Arc<Transport>,
     /// Truncates listed bodies to this length; 0 means no limit.
     body_bytes_max: u32,
 }
 
-impl Queues {
-    pub(crate) fn new(transport: Arc<Transport>) -> Queues {
-        Queues {
+impl QueueAdmin {
+    pub(crate) fn new(transport: Arc<Transport>) -> QueueAdmin {
+        QueueAdmin {
             transport,
             body_bytes_max: 0,
         }
@@ -57,7 +57,7 @@ impl Queues {
 
     /// Truncates each body to this many bytes, so that more jobs fit in one response.
     #[must_use]
-    pub fn with_short_bodies(mut self, bytes: u32) -> Queues {
+    pub fn with_short_bodies(mut self, bytes: u32) -> QueueAdmin {
         self.body_bytes_max = bytes;
         self
     }
@@ -71,7 +71,7 @@ impl Queues {
         Ok(self.page(request).await?.queues.pop())
     }
 
-    /// Like [`Queues::queue`], but also finds a queue of which only the totals remain.
+    /// Like [`QueueAdmin::queue`], but also finds a queue of which only the totals remain.
     pub async fn stats(&self, name: &str) -> Result<Option<QueueInfo>, Error> {
         let request = v1::ListQueuesRequest {
             queue: name.to_owned(),
@@ -99,7 +99,8 @@ impl Queues {
         let call = |line| {
             let request = request.clone();
             async move {
-                let mut client = QueueClient::new(line).max_decoding_message_size(RESPONSE_BYTES_MAX);
+                let mut client =
+                    QueueClient::new(line).max_decoding_message_size(RESPONSE_BYTES_MAX);
                 client.list(request).await
             }
         };
@@ -117,11 +118,14 @@ impl Queues {
             let request = request.clone();
             async move { QueueClient::new(line).configure(request).await }
         };
-        let configured = self.transport.repeat(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call).await;
+        let configured = self
+            .transport
+            .repeat(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call)
+            .await;
         configured.map(drop)
     }
 
-    /// Like [`Queues::configure`], and atomically updates the queue's policy too.
+    /// Like [`QueueAdmin::configure`], and atomically updates the queue's policy too.
     ///
     /// ```no_run
     /// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {
@@ -151,7 +155,10 @@ impl Queues {
             let request = request.clone();
             async move { QueueClient::new(line).set_policy(request).await }
         };
-        let set = self.transport.repeat(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call).await;
+        let set = self
+            .transport
+            .repeat(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call)
+            .await;
         set.map(drop).map_err(Error::of_newer_call)
     }
 
@@ -181,7 +188,7 @@ impl Queues {
     }
 
     /// Deletes a queue with its settings and all its jobs, including claimed ones; later reports on
-    /// those are rejected. `progress` and the result are as in [`Queues::purge`].
+    /// those are rejected. `progress` and the result are as in [`QueueAdmin::purge`].
     pub async fn delete(&self, queue: &str, progress: impl FnMut(u64)) -> Result<u64, Error> {
         let request = v1::PurgeQueueRequest {
             queue: queue.to_owned(),
@@ -202,7 +209,10 @@ impl Queues {
                 let request = request.clone();
                 async move { QueueClient::new(line).purge(request).await }
             };
-            let purged = self.transport.repeat(CALL_TIMEOUT, LIST_TIMEOUT, call).await?;
+            let purged = self
+                .transport
+                .repeat(CALL_TIMEOUT, LIST_TIMEOUT, call)
+                .await?;
             deleted += purged.deleted;
             progress(deleted);
             if purged.after >= purged.up_to {
@@ -217,7 +227,7 @@ impl Queues {
         self.show(self.some(queue, Which::Next, 0, max)).await
     }
 
-    /// Like [`Queues::next`], followed by the jobs awaiting a retry.
+    /// Like [`QueueAdmin::next`], followed by the jobs awaiting a retry.
     pub async fn peek(&self, queue: &str, max: u32) -> Result<Vec<JobInfo>, Error> {
         let request = ShowJobsRequest {
             with_retrying: true,
@@ -263,11 +273,15 @@ impl Queues {
         let call = |line| {
             let request = request.clone();
             async move {
-                let mut client = QueueClient::new(line).max_decoding_message_size(RESPONSE_BYTES_MAX);
+                let mut client =
+                    QueueClient::new(line).max_decoding_message_size(RESPONSE_BYTES_MAX);
                 client.show(request).await
             }
         };
-        let shown = self.transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await?;
+        let shown = self
+            .transport
+            .read(CALL_TIMEOUT, LIST_TIMEOUT, call)
+            .await?;
         Ok(shown.jobs)
     }
 
@@ -284,7 +298,10 @@ impl Queues {
                 let request = request.clone();
                 async move { QueueClient::new(line).redrive(request).await }
             };
-            let step = self.transport.repeat(CALL_TIMEOUT, LIST_TIMEOUT, call).await?;
+            let step = self
+                .transport
+                .repeat(CALL_TIMEOUT, LIST_TIMEOUT, call)
+                .await?;
             redriven += step.redriven;
             if step.after >= step.up_to {
                 return Ok(redriven);
@@ -335,7 +352,7 @@ impl Queues {
     /// numbers of the deleted jobs. Until all members are upgraded, claimed jobs are kept.
     ///
     /// # Errors
-    /// As [`Queues::delete_jobs`].
+    /// As [`QueueAdmin::delete_jobs`].
     pub async fn cancel(&self, numbers: &[u64]) -> Result<Vec<u64>, Error> {
         match self.remove(numbers, true).await {
             Err(Error::Server { reason, .. }) if reason == UPGRADE_UNFINISHED => {

@@ -15,7 +15,7 @@ use crate::{
     session::numbered::long_poll,
     session_state::LossReason,
     transport::{
-        Answer, Backoff, CALL_TIMEOUT, Transport, answers,
+        Backoff, CALL_TIMEOUT, Transport, WithHeader, answers,
         multiplexer::{Call, named_calls},
     },
 };
@@ -36,7 +36,7 @@ const POLL: Duration = Duration::from_secs(20);
 /// Most jobs finish sooner, and then cost no call.
 const WATCH_CLAIM_AFTER: Duration = Duration::from_millis(100);
 
-/// How a job finished. Returned by [`Queues::wait`](crate::Queues::wait).
+/// How a job finished. Returned by [`QueueAdmin::wait`](crate::Queues::wait).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum JobOutcome {
@@ -126,9 +126,9 @@ pub(crate) async fn of_claim(transport: &Arc<Transport>, claim: JobClaim) -> Cla
 }
 
 /// Retries one long poll until it succeeds or is rejected.
-async fn poll<C>(transport: &Arc<Transport>, request: C) -> Result<C::Answer, Error>
+async fn poll<C>(transport: &Arc<Transport>, request: C) -> Result<C::Response, Error>
 where
-    C: Call<Answer: Answer> + Copy,
+    C: Call<Response: WithHeader> + Copy,
 {
     let mut backoff = Backoff::default();
     loop {

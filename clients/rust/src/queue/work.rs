@@ -48,7 +48,7 @@ const TRANSIENT_REASONS: [&str; 4] = [
 /// session
 ///     .queue("resize")
 ///     .worker()
-///     .jobs(8)
+///     .concurrency(8)
 ///     .until(async { tokio::signal::ctrl_c().await.unwrap_or_default() })
 ///     .run(async |job| {
 ///         let small = resize(job.body()).await?;
@@ -146,9 +146,14 @@ impl Worker {
     }
 
     /// Runs up to this many jobs concurrently; the default is one.
-    pub fn jobs(mut self, jobs: usize) -> Worker {
+    pub fn concurrency(mut self, jobs: usize) -> Worker {
         self.jobs = jobs.max(1);
         self
+    }
+
+    /// An alias for [`Worker::concurrency`].
+    pub fn jobs(self, jobs: usize) -> Worker {
+        self.concurrency(jobs)
     }
 
     /// How long a handler may keep running after its claim has ended, before it is dropped; the
@@ -287,7 +292,10 @@ async fn complete(
     loop {
         match claim.complete(result.clone(), jobs.clone()).await {
             Err(Error::QueueFull { queue }) => {
-                tracing::debug!(queue, "the queue is full; waiting to enqueue the follow-up jobs");
+                tracing::debug!(
+                    queue,
+                    "the queue is full; waiting to enqueue the follow-up jobs"
+                );
                 let stops = timeout(PAUSE, stops.wait_for(|stops| *stops));
                 let is_over = stops.await.is_ok();
                 if is_over {

@@ -15,7 +15,7 @@ use crate::{
         requests::{Next, Outcome},
     },
     transport::{
-        ATTEMPT_TIMEOUT, Answer, Backoff, Failed, Transport,
+        ATTEMPT_TIMEOUT, Backoff, Failed, Transport, WithHeader,
         multiplexer::{Call, named_calls},
     },
 };
@@ -115,12 +115,12 @@ pub(crate) fn split<T>(attempted: Result<T, Failed>) -> (Outcome<T, Error>, bool
 /// Sends a call that may wait; `left` is the remainder of its timeout `wait`. The server enforces
 /// the timeout unless it hangs, so the client allows slightly longer. When the client switches
 /// servers, the call fails so that the next attempt follows.
-pub(crate) async fn long_poll<C: Call<Answer: Answer>>(
+pub(crate) async fn long_poll<C: Call<Response: WithHeader>>(
     transport: &Arc<Transport>,
     wait: Option<Duration>,
     left: Option<Duration>,
     request: C,
-) -> Result<C::Answer, Failed> {
+) -> Result<C::Response, Failed> {
     if wait == Some(Duration::ZERO) {
         return transport.call(ATTEMPT_TIMEOUT, request).await;
     }

@@ -129,7 +129,11 @@ impl Login {
             login: None,
         });
         let answered = timeout(LOGIN_TIMEOUT, server.authenticate(request)).await;
-        let silent = |_| Err(Status::deadline_exceeded("no response to the login request"));
+        let silent = |_| {
+            Err(Status::deadline_exceeded(
+                "no response to the login request",
+            ))
+        };
         let token = match answered.unwrap_or_else(silent) {
             Ok(answer) => {
                 let value = answer.into_inner().token.parse();
@@ -167,8 +171,8 @@ struct Server {
 }
 
 impl Server {
-    fn call(&mut self, request: http::Request<Body>) -> Answer {
-        Answer {
+    fn call(&mut self, request: http::Request<Body>) -> ResponseFuture {
+        ResponseFuture {
             answer: self.channel.call(request),
             contact: self.contact.clone(),
         }
@@ -176,12 +180,12 @@ impl Server {
 }
 
 /// A response future. If the server has rejected every connection, its error says why.
-pub(crate) struct Answer {
+pub(crate) struct ResponseFuture {
     answer: transport::channel::ResponseFuture,
     contact: Contact,
 }
 
-impl Future for Answer {
+impl Future for ResponseFuture {
     type Output = Result<http::Response<Body>, Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
@@ -242,7 +246,7 @@ impl Channel {
 impl Service<http::Request<Body>> for Channel {
     type Response = http::Response<Body>;
     type Error = Error;
-    type Future = Either<Answer, BoxFuture<Self::Response, Error>>;
+    type Future = Either<ResponseFuture, BoxFuture<Self::Response, Error>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
         self.server.channel.poll_ready(context)

@@ -26,7 +26,7 @@ const FRAME_BYTES_MAX: usize = 1 << 20;
 
 /// A request that can be sent on the stream.
 pub(crate) trait Call {
-    type Answer;
+    type Response;
 
     /// Whether the call can be large. Such calls use a separate stream, to not delay renewals.
     const IS_LONG: bool = false;
@@ -34,13 +34,13 @@ pub(crate) trait Call {
     fn into_request(self) -> Request;
 
     /// Extracts the response; `None` if it belongs to another kind of request.
-    fn answer(outcome: Outcome) -> Option<Self::Answer>;
+    fn answer(outcome: Outcome) -> Option<Self::Response>;
 }
 
 macro_rules! calls {
     ($($request:ident => $answer:ident as $name:ident),* $(,)?) => {
         $(impl Call for v1::$request {
-            type Answer = v1::$answer;
+            type Response = v1::$answer;
 
             fn into_request(self) -> Request {
                 Request::$name(self)
@@ -78,7 +78,7 @@ macro_rules! named_calls {
     };
     ($is_long:literal; $($method:literal: $request:ident => $answer:ident,)*) => {
         $(impl $crate::transport::multiplexer::Call for conclave_proto::v1::$request {
-            type Answer = conclave_proto::v1::$answer;
+            type Response = conclave_proto::v1::$answer;
 
             const IS_LONG: bool = $is_long;
 
@@ -86,7 +86,7 @@ macro_rules! named_calls {
                 $crate::transport::multiplexer::named($method, &self)
             }
 
-            fn answer(outcome: conclave_proto::v1::reply::Outcome) -> Option<Self::Answer> {
+            fn answer(outcome: conclave_proto::v1::reply::Outcome) -> Option<Self::Response> {
                 $crate::transport::multiplexer::answer(outcome)
             }
         })*
@@ -99,7 +99,7 @@ pub(crate) use named_calls;
 pub(crate) struct Renamed<C>(pub(crate) Option<&'static str>, pub(crate) C);
 
 impl<C: Call + prost::Message> Call for Renamed<C> {
-    type Answer = C::Answer;
+    type Response = C::Response;
 
     const IS_LONG: bool = C::IS_LONG;
 
@@ -110,7 +110,7 @@ impl<C: Call + prost::Message> Call for Renamed<C> {
         }
     }
 
-    fn answer(outcome: Outcome) -> Option<C::Answer> {
+    fn answer(outcome: Outcome) -> Option<C::Response> {
         C::answer(outcome)
     }
 }
@@ -170,7 +170,7 @@ impl Calls {
     }
 
     /// Sends a request and awaits its response. It may take effect even if the future is dropped.
-    pub(crate) async fn call<C: Call>(&self, request: C) -> Result<C::Answer, Status> {
+    pub(crate) async fn call<C: Call>(&self, request: C) -> Result<C::Response, Status> {
         let (tag, line, answer) = self.begin(request.into_request());
         let waiting = Caller { line, tag };
         let mut outcome = answer.await;
@@ -191,7 +191,11 @@ impl Calls {
     fn begin(
         &self,
         request: Request,
-    ) -> (u64, Arc<CallStream>, oneshot::Receiver<Result<Outcome, Status>>) {
+    ) -> (
+        u64,
+        Arc<CallStream>,
+        oneshot::Receiver<Result<Outcome, Status>>,
+    ) {
         let mut line = self.line.lock().expect("the mutex is not poisoned");
         if line.state().phase == Phase::Ended {
             *line = Arc::default();

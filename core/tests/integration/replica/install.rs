@@ -276,7 +276,10 @@ fn a_member_without_its_checkpoints_votes_but_does_not_campaign() {
     let number = cluster.append(next, "b");
     cluster.run_ms(100);
     assert!(cluster.outcome(next, number).starts_with("Ok("));
-    assert_eq!(cluster.pending_fetch(follower).map(|fetch| fetch.from), Some(next));
+    assert_eq!(
+        cluster.pending_fetch(follower).map(|fetch| fetch.from),
+        Some(next)
+    );
     // It does not campaign on a leadership transfer either.
     let message = cluster.raft(next, follower, MessageType::MsgTimeoutNow);
     cluster.send_raft(&message);

@@ -13,7 +13,7 @@ use crate::{
     checkers::shared,
     sim::{
         checks::{is_election, lock_name},
-        context::{CallInfo, CallBody, SimContext},
+        context::{CallBody, CallInfo, SimContext},
         link::{CallOutcome, FinalRejection},
         tally::Operation,
     },
@@ -187,10 +187,14 @@ impl LockClient {
         match acquiring.acquire.acquire_ended(outcome) {
             Next::Repeat | Next::Done(Err(FinalRejection::NotRun(_))) => {}
             Next::Done(Ok(granted)) => self.granted(granted.token, context),
-            Next::Done(Err(FinalRejection::Rejected(primitives::Rejection::Contention(rejection)))) => {
+            Next::Done(Err(FinalRejection::Rejected(primitives::Rejection::Contention(
+                rejection,
+            )))) => {
                 self.refused(&rejection, context);
             }
-            Next::Done(Err(FinalRejection::Rejected(other))) => unreachable!("not of a lock: {other:?}"),
+            Next::Done(Err(FinalRejection::Rejected(other))) => {
+                unreachable!("not of a lock: {other:?}")
+            }
         }
     }
 

@@ -19,7 +19,7 @@ use conclave_proto::internal::{AttachSession, command};
 use super::{Acquiring, ExtraCall, Holding, LockClient, Session, Step};
 use crate::sim::{
     checks::lock_name,
-    context::{CallInfo, CallBody, SimContext},
+    context::{CallBody, CallInfo, SimContext},
     link::{CallOutcome, Pending},
     tally::{Fault, Operation},
 };
@@ -231,7 +231,9 @@ impl LockClient {
                 session: SessionId(session),
                 number: attachment - 1,
             };
-            let call = self.link.send(CallBody::Renew(of), CallInfo::Other, context);
+            let call = self
+                .link
+                .send(CallBody::Renew(of), CallInfo::Other, context);
             self.aside = Some((call, ExtraCall::OldRenewal { session }));
         }
     }

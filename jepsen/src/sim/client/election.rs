@@ -8,7 +8,7 @@ use conclave_proto::internal::{
 use super::{LockClient, hold::ExtraCall, internal};
 use crate::sim::{
     checks::{is_election, lock_name},
-    context::{CallInfo, CallBody, SimContext},
+    context::{CallBody, CallInfo, SimContext},
 };
 
 /// A candidate's value before its first proclamation.

@@ -11,7 +11,7 @@ use conclave_proto::internal::{LockRelease, command, primitive_command};
 use super::{LockClient, Step, internal, without_answer};
 use crate::sim::{
     checks::{is_election, lock_name},
-    context::{CallInfo, CallBody, Reply, SimContext},
+    context::{CallBody, CallInfo, Reply, SimContext},
     link::{CallOutcome, FinalRejection, outcome},
     tally::Operation,
 };
@@ -195,7 +195,9 @@ impl LockClient {
             (ExtraCall::OldRenewal { .. }, Outcome::Refused(FinalRejection::NotRun(_))) => {
                 context.did(Operation::OldAttachmentRefused);
             }
-            (ExtraCall::Proclaim { .. }, Outcome::Answered(_)) => context.did(Operation::Proclaimed),
+            (ExtraCall::Proclaim { .. }, Outcome::Answered(_)) => {
+                context.did(Operation::Proclaimed)
+            }
             (
                 aside,
                 Outcome::Refused(FinalRejection::Rejected(primitives::Rejection::Contention(

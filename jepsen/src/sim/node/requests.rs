@@ -6,7 +6,7 @@ use conclave_proto::internal::{PeerMessage, command};
 
 use super::{Caller, Node, id};
 use crate::sim::{
-    context::{CallInfo, Call, CallBody, Reply, SimContext},
+    context::{Call, CallBody, CallInfo, Reply, SimContext},
     plain::Plain,
 };
 

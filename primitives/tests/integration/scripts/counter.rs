@@ -21,7 +21,7 @@ use conclave_proto::internal::{
     counter_command::Command,
 };
 
-use super::{Script, Args, ended};
+use super::{Args, Script, ended};
 
 impl Script {
     pub(super) fn count(&mut self, rest: &[&str], words: &Args<'_>) -> String {

@@ -30,7 +30,7 @@ use conclave_proto::internal::{
     QueueSchedule, QueueTake, queue_command::Command,
 };
 
-use super::{Script, Args, ended};
+use super::{Args, Script, ended};
 
 pub(super) const VERBS: [&str; 16] = [
     "job",

@@ -11,7 +11,7 @@ use conclave_primitives::{
 };
 use conclave_proto::internal::{SequenceCommand, SequenceNext, sequence_command::Command};
 
-use super::{Script, Args, ended};
+use super::{Args, Script, ended};
 
 impl Script {
     pub(super) fn sequence(&mut self, verb: &str, rest: &[&str], words: &Args<'_>) -> String {

@@ -26,8 +26,10 @@ use prost::Message as _;
 use tokio::sync::oneshot;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::{Etcd, is_not_accepted, with_retries, status::Error};
-use crate::node::{caller, context::ServiceContext, replicated::run_without_request_id, status::Refusal};
+use super::{Etcd, is_not_accepted, status::Error, with_retries};
+use crate::node::{
+    caller, context::ServiceContext, replicated::run_without_request_id, status::Refusal,
+};
 
 /// TTL of the lease granted for a call without one. It is renewed only if the client reads the
 /// lease ID from the key.

@@ -39,8 +39,7 @@ const JSON_FACTOR: usize = 2;
 const METADATA_PREFIX: &str = "grpc-metadata-";
 
 static SCHEMAS: LazyLock<DescriptorPool> = LazyLock::new(|| {
-    DescriptorPool::decode(conclave_proto::DESCRIPTORS)
-        .expect("the embedded descriptors are valid")
+    DescriptorPool::decode(conclave_proto::DESCRIPTORS).expect("the embedded descriptors are valid")
 });
 
 pub(crate) trait Services:

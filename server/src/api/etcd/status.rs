@@ -374,7 +374,10 @@ fn refused(refusal: &Refusal) -> (Code, &'static str) {
         Refusal::Failed(failure) => failed(*failure),
         Refusal::NotRun(NotRun::UpgradeUnfinished) => UPGRADE_UNFINISHED,
         Refusal::Internal(what) => {
-            tracing::error!(what, "bug: the replica returned an unexpected response type");
+            tracing::error!(
+                what,
+                "bug: the replica returned an unexpected response type"
+            );
             (Code::Internal, "etcdserver: internal error")
         }
         Refusal::Invalid(_)

@@ -266,7 +266,9 @@ impl StreamState {
         match notice {
             Notice::Created { watcher, revision } => {
                 let first = self.creating.pop_front();
-                debug_assert!(matches!(first, Some(Creating::Requested(asked)) if asked == watcher));
+                debug_assert!(
+                    matches!(first, Some(Creating::Requested(asked)) if asked == watcher)
+                );
                 if let Some(watched) = self.watchers.get(&watcher) {
                     let response = WatchResponse {
                         created: true,

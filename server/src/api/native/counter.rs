@@ -16,7 +16,7 @@ use crate::{
     api::native::{dispatch::service, validate},
     node::{
         context::ServiceContext,
-        replicated::{REQUEST_ID_REUSED, Header, filled_page, query, run},
+        replicated::{Header, REQUEST_ID_REUSED, filled_page, query, run},
         status::{Invalid, Refusal},
     },
 };
@@ -82,7 +82,9 @@ pub(crate) async fn wait(
         .as_ref()
         .is_none_or(|number| number.request == 0)
     {
-        return Err(Invalid::Argument("number: required, so that the wait can be cancelled").into());
+        return Err(
+            Invalid::Argument("number: required, so that the wait can be cancelled").into(),
+        );
     }
     let of = CommonFields {
         name: request.name,

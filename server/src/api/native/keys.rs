@@ -26,7 +26,7 @@ use crate::{
     },
     node::{
         context::ServiceContext,
-        replicated::{REQUEST_ID_REUSED, Header, run},
+        replicated::{Header, REQUEST_ID_REUSED, run},
         status::{Invalid, Refusal},
     },
 };

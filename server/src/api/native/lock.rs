@@ -19,7 +19,7 @@ use crate::{
     api::native::{convert, dispatch::service, validate},
     node::{
         context::ServiceContext,
-        replicated::{self, REQUEST_ID_REUSED, Header, filled_page, run_without_request_id},
+        replicated::{self, Header, REQUEST_ID_REUSED, filled_page, run_without_request_id},
         status::{Invalid, Refusal},
     },
 };

@@ -44,7 +44,10 @@ service! {
 type Responses = BoxStream<'static, Result<v1::GetTimestampsResponse, Status>>;
 
 /// Serves requests until the client stops sending or the server shuts down.
-fn answers(context: Arc<ServiceContext>, requests: Streaming<v1::GetTimestampsRequest>) -> Responses {
+fn answers(
+    context: Arc<ServiceContext>,
+    requests: Streaming<v1::GetTimestampsRequest>,
+) -> Responses {
     let closed = Arc::clone(&context).wait_closed(false);
     let answers = requests
         .map({

@@ -36,7 +36,7 @@ use crate::{
     metrics::Counted,
     node::{
         context::ServiceContext,
-        replicated::{REQUEST_ID_REUSED, Header, query, run},
+        replicated::{Header, REQUEST_ID_REUSED, query, run},
         status::{Invalid, Refusal},
     },
 };
@@ -156,7 +156,10 @@ pub(crate) async fn take(
 
 /// Returns the claimed jobs in full. The response to a retry has only job numbers and the token, so
 /// the jobs are read again, omitting those whose claims have ended.
-async fn load_full_jobs(context: &ServiceContext, taken: Vec<Taken>) -> Result<Vec<v1::TakenJob>, Refusal> {
+async fn load_full_jobs(
+    context: &ServiceContext,
+    taken: Vec<Taken>,
+) -> Result<Vec<v1::TakenJob>, Refusal> {
     let lack_jobs = taken.iter().filter(|taken| taken.job.is_none());
     let numbers: Vec<_> = lack_jobs.map(|taken| taken.number).collect();
     if numbers.is_empty() {

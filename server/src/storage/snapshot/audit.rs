@@ -30,9 +30,7 @@ pub(super) fn check_complete(file: &Reader<'_>) -> io::Result<()> {
     }
     // Conclave writes no free pages.
     if file.unused_pages()? > 0 && file.has(schema::OWN) && !import::has_been_in_etcd(file)? {
-        return Err(invalid(
-            "it is corrupt: some pages are unreachable",
-        ));
+        return Err(invalid("it is corrupt: some pages are unreachable"));
     }
     let needed = [schema::LEASES, schema::AUTH, schema::USERS, schema::ROLES];
     if let Some(bucket) = needed.into_iter().find(|bucket| !file.has(bucket)) {

@@ -12,7 +12,7 @@ use tokio::{
 use super::{ERROR_BACKOFF, all, clients, close, connections, open, tally::RunStats};
 use crate::{
     commands::bench::args::BenchKv,
-    common::{failure::Failure, global::Global, output::complain},
+    common::{failure::Failure, global::Global, output::report_line},
 };
 
 /// A benchmark client with exclusive use of its key.
@@ -39,7 +39,11 @@ pub(super) async fn run(load: BenchKv, global: Global) -> Result<u8, Failure> {
     tally.report(of, "puts and reads", global.output)
 }
 
-async fn measure(load: &BenchKv, connections: u32, global: &Global) -> Result<Rc<RunStats>, Failure> {
+async fn measure(
+    load: &BenchKv,
+    connections: u32,
+    global: &Global,
+) -> Result<Rc<RunStats>, Failure> {
     let clients = clients(global, connections).await?;
     // The session is only needed for its ID, which makes the key names unique.
     let sessions = open(&clients, 1, &SessionOptions::default()).await?;
@@ -59,7 +63,7 @@ async fn measure(load: &BenchKv, connections: u32, global: &Global) -> Result<Rc
     all(running.collect()).await?;
     let keys = Delete::new(KeyRange::prefix(run.clone()));
     if let Err(error) = clients[0].kv().delete(keys).await {
-        complain(&format!("failed to delete the keys under {run}: {error}"));
+        report_line(&format!("failed to delete the keys under {run}: {error}"));
     }
     Ok(tally)
 }

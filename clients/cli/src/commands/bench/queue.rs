@@ -10,7 +10,8 @@ use tokio::{
 };
 
 use super::{
-    ERROR_BACKOFF, SETUP_CONCURRENCY, all, clients, close, connections, is_lost, open, tally::RunStats,
+    ERROR_BACKOFF, SETUP_CONCURRENCY, all, clients, close, connections, is_lost, open,
+    tally::RunStats,
 };
 use crate::{
     commands::bench::args::BenchQueue,
@@ -94,7 +95,7 @@ async fn measure(load: &BenchQueue, clients: &[Client]) -> Result<Rc<RunStats>, 
         finished?;
     }
     if let Err(error) = clients[0].queues().delete(&name, |_| ()).await {
-        output::complain(&format!("failed to delete the queue {name}: {error}"));
+        output::report_line(&format!("failed to delete the queue {name}: {error}"));
     }
     Ok(tally)
 }

@@ -96,7 +96,11 @@ async fn keep(
 
 /// Renews the sessions on a thread that then exits without closing them. This simulates a power
 /// loss, except that the connections are reset.
-async fn vanish(load: &BenchSessions, global: &Global, name: &str) -> Result<RenewalStats, Failure> {
+async fn vanish(
+    load: &BenchSessions,
+    global: &Global,
+    name: &str,
+) -> Result<RenewalStats, Failure> {
     let (done, result) = oneshot::channel();
     let (load, global, name) = (load.clone(), global.clone(), name.to_owned());
     thread::spawn(move || {

@@ -94,7 +94,7 @@ impl RunStats {
     /// Counts a failed operation; prints only the first error.
     pub(super) fn failed(&self, error: &Error) {
         if self.errors.get() == 0 {
-            output::complain(&format!("an operation failed: {error}"));
+            output::report_line(&format!("an operation failed: {error}"));
         }
         RunStats::count(&self.errors);
     }

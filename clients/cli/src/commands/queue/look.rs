@@ -1,6 +1,6 @@
 //! Commands that inspect queues and jobs.
 
-use conclave_client::{JobInfo, QueueInfo, Queues};
+use conclave_client::{JobInfo, QueueAdmin, QueueInfo};
 
 use super::{args::PeekArgs, show, unknown};
 use crate::common::{
@@ -8,11 +8,11 @@ use crate::common::{
     output::{self, Format},
 };
 
-pub(super) async fn stats(queues: &Queues, queue: &str, format: Format) -> Result<(), Failure> {
+pub(super) async fn stats(queues: &QueueAdmin, queue: &str, format: Format) -> Result<(), Failure> {
     let found = queues.stats(queue).await?;
     if found.is_none() {
         // An empty queue without settings does not exist, so this is not an error.
-        output::complain(&unknown(queue));
+        output::report_line(&unknown(queue));
     }
     let none = || QueueInfo {
         name: queue.to_owned(),
@@ -21,7 +21,11 @@ pub(super) async fn stats(queues: &Queues, queue: &str, format: Format) -> Resul
     Ok(show::stats(&found.unwrap_or_else(none), format)?)
 }
 
-pub(super) async fn peek(queues: &Queues, args: PeekArgs, format: Format) -> Result<(), Failure> {
+pub(super) async fn peek(
+    queues: &QueueAdmin,
+    args: PeekArgs,
+    format: Format,
+) -> Result<(), Failure> {
     let queue = &args.queue.queue;
     let short = queues.clone().with_short_bodies(show::BODY_BYTES);
     let jobs = match args.all {
@@ -31,13 +35,13 @@ pub(super) async fn peek(queues: &Queues, args: PeekArgs, format: Format) -> Res
     show_jobs(queues, queue, jobs, format).await
 }
 
-pub(super) async fn job(queues: &Queues, number: u64, format: Format) -> Result<(), Failure> {
+pub(super) async fn job(queues: &QueueAdmin, number: u64, format: Format) -> Result<(), Failure> {
     let job = queues.job(number).await?;
     let gone = || Failure::new(GENERAL, format!("job {number} not found"));
     Ok(show::job(&job.ok_or_else(gone)?, format)?)
 }
 
-pub(super) async fn dead(queues: &Queues, queue: &str, format: Format) -> Result<(), Failure> {
+pub(super) async fn dead(queues: &QueueAdmin, queue: &str, format: Format) -> Result<(), Failure> {
     let short = queues.clone().with_short_bodies(show::BODY_BYTES);
     let jobs = all(&short, queue, true, usize::MAX).await?;
     show_jobs(queues, queue, jobs, format).await
@@ -45,7 +49,7 @@ pub(super) async fn dead(queues: &Queues, queue: &str, format: Format) -> Result
 
 /// Returns up to `max` jobs (or dead-letter jobs) of a queue, ordered by number.
 async fn all(
-    queues: &Queues,
+    queues: &QueueAdmin,
     queue: &str,
     dead_only: bool,
     max: usize,
@@ -64,13 +68,13 @@ async fn all(
 
 /// Prints jobs that were read with truncated bodies.
 async fn show_jobs(
-    queues: &Queues,
+    queues: &QueueAdmin,
     queue: &str,
     mut jobs: Vec<JobInfo>,
     format: Format,
 ) -> Result<(), Failure> {
     if jobs.is_empty() && queues.queue(queue).await?.is_none() {
-        output::complain(&unknown(queue));
+        output::report_line(&unknown(queue));
     }
     // JSON output includes complete bodies, so refetch the truncated ones.
     let is_cut = |info: &JobInfo| {

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use conclave_client::{JobStatus, NewJob, QueuePolicy, QueueSettings, Queues, Rule};
+use conclave_client::{JobStatus, NewJob, QueueAdmin, QueuePolicy, QueueSettings, Rule};
 use serde_json::json;
 
 use super::{
@@ -21,7 +21,7 @@ use crate::common::{
 };
 
 pub(super) async fn run(
-    queues: &Queues,
+    queues: &QueueAdmin,
     command: QueueCommand,
     format: Format,
 ) -> Result<u8, Failure> {
@@ -62,19 +62,19 @@ pub(super) async fn run(
 
 /// Prints the number of changed jobs. If it is zero, checks whether the queue exists.
 async fn counted(
-    queues: &Queues,
+    queues: &QueueAdmin,
     queue: &str,
     jobs: u64,
     how: &str,
     format: Format,
 ) -> Result<(), Failure> {
     if jobs == 0 && queues.queue(queue).await?.is_none() {
-        output::complain(&unknown(queue));
+        output::report_line(&unknown(queue));
     }
     Ok(show::count_of(queue, jobs, how, format)?)
 }
 
-async fn unschedule(queues: &Queues, name: &str) -> Result<(), Failure> {
+async fn unschedule(queues: &QueueAdmin, name: &str) -> Result<(), Failure> {
     let schedules = queues.schedules().await?;
     let mut known = schedules.iter().filter_map(|it| it.schedule.as_ref());
     if !known.any(|schedule| schedule.name == name) {
@@ -87,7 +87,7 @@ async fn unschedule(queues: &Queues, name: &str) -> Result<(), Failure> {
     Ok(queues.unschedule(name).await?)
 }
 
-async fn redrive(queues: &Queues, args: RedriveArgs, format: Format) -> Result<u8, Failure> {
+async fn redrive(queues: &QueueAdmin, args: RedriveArgs, format: Format) -> Result<u8, Failure> {
     let queue = &args.queue.queue;
     if args.numbers.is_empty() {
         let redriven = queues.redrive(queue).await?;
@@ -112,7 +112,7 @@ async fn redrive(queues: &Queues, args: RedriveArgs, format: Format) -> Result<u
     changed(&args.numbers, &done, "redriven", format)
 }
 
-async fn schedule(queues: &Queues, args: ScheduleArgs, format: Format) -> Result<(), Failure> {
+async fn schedule(queues: &QueueAdmin, args: ScheduleArgs, format: Format) -> Result<(), Failure> {
     let rule = match (args.cron, args.every) {
         (Some(line), _) => Rule::cron(line).zone(args.zone),
         (None, every) => Rule::every(every.unwrap_or_default()),
@@ -158,7 +158,7 @@ fn changed(asked: &[u64], done: &[u64], how: &str, format: Format) -> Result<u8,
     Err(Failure::new(GENERAL, text))
 }
 
-async fn pause(queues: &Queues, queue: &str, is_paused: bool) -> Result<(), Failure> {
+async fn pause(queues: &QueueAdmin, queue: &str, is_paused: bool) -> Result<(), Failure> {
     if queues.queue(queue).await?.is_none() {
         let text = format!("{}; create it with `conclave queue create`", unknown(queue));
         return Err(Failure::new(GENERAL, text));
@@ -170,7 +170,7 @@ async fn pause(queues: &Queues, queue: &str, is_paused: bool) -> Result<(), Fail
     Ok(queues.configure(queue, settings).await?)
 }
 
-async fn create(queues: &Queues, args: CreateArgs) -> Result<(), Failure> {
+async fn create(queues: &QueueAdmin, args: CreateArgs) -> Result<(), Failure> {
     let ms =
         |time: Duration| u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
     let settings = QueueSettings {
@@ -213,7 +213,7 @@ impl Progress {
     fn report(&self, done: u64) {
         if self.0.get().elapsed() >= Duration::from_secs(1) {
             self.0.set(Instant::now());
-            output::complain(&format!("{} deleted so far", show::count(done)));
+            output::report_line(&format!("{} deleted so far", show::count(done)));
         }
     }
 }

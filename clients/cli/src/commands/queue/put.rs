@@ -110,13 +110,13 @@ fn prepare_wait(args: &mut PutArgs) {
     }
     let body = args.body.as_ref().and_then(|it| it.to_str()).unwrap_or("");
     if limit.is_none() && body.ends_with(char::is_alphabetic) && duration::parse(body).is_ok() {
-        output::complain("the body looks like a duration; to set a timeout, use --wait=TIME");
+        output::report_line("the body looks like a duration; to set a timeout, use --wait=TIME");
     }
 }
 
 async fn results(put: &[PutJob], limit: Option<Duration>, global: &Global) -> Result<u8, Failure> {
     if let Some(PutJob { number, .. }) = put.iter().find(|put| !put.is_new) {
-        output::complain(&format!(
+        output::report_line(&format!(
             "nothing was enqueued: job {number} has the same key, and has a result only if its \
              result is retained"
         ));
@@ -139,7 +139,7 @@ fn shown(put: &[PutJob], is_many: bool, format: Format) -> Result<u8, Failure> {
         Format::Table => {
             for number in known {
                 let text = format!("nothing was enqueued: job {number} has the same key");
-                output::complain(&text);
+                output::report_line(&text);
             }
             let numbers = put.iter().map(|put| format!("{}\n", put.number));
             output::text(&numbers.collect::<String>())?;
@@ -214,7 +214,7 @@ fn body(given: Option<OsString>, file: Option<&std::path::Path>) -> Result<Vec<u
         }
         _ => {
             if io::stdin().is_terminal() {
-                output::complain("reading the body from the terminal; press Ctrl-D to finish");
+                output::report_line("reading the body from the terminal; press Ctrl-D to finish");
             }
             read(&mut io::stdin().lock(), "stdin")?
         }

@@ -389,7 +389,7 @@ pub(super) fn schedules(schedules: &[ScheduleInfo], format: Format) -> io::Resul
     let rows = parts.map(|(schedule, job, info)| {
         if info.overflows > 0 {
             let (name, jobs) = (output::plain(&schedule.name), count(info.overflows));
-            output::complain(&format!("`{name}` skipped {jobs}: the queue was full"));
+            output::report_line(&format!("`{name}` skipped {jobs}: the queue was full"));
         }
         let rule = match schedule.every_ms {
             0 => format!("{} {}", schedule.cron, schedule.zone),

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use conclave_client::{Error, JobInfo, JobOutcome, JobStatus, Queues};
+use conclave_client::{Error, JobInfo, JobOutcome, JobStatus, QueueAdmin};
 use serde_json::json;
 use tokio::time::{Instant, timeout};
 
@@ -17,7 +17,7 @@ const WAITS_MAX: usize = 1_000;
 
 /// Prints the outcomes in order. Returns the exit code for the first job without a result.
 pub(super) async fn run(
-    queues: &Queues,
+    queues: &QueueAdmin,
     numbers: &[u64],
     limit: Option<Duration>,
     format: Format,
@@ -36,7 +36,10 @@ pub(super) async fn run(
         waits.extend(spawned.next());
         let unfinished = |code, why: &str| {
             let left = Vec::from_iter(numbers[at..].iter().map(u64::to_string)).join(" ");
-            Failure::new(code, format!("{why}; to keep waiting: conclave queue wait {left}"))
+            Failure::new(
+                code,
+                format!("{why}; to keep waiting: conclave queue wait {left}"),
+            )
         };
         let outcome = tokio::select! {
             waited = wait => match waited.expect("the task does not panic and is not aborted") {
@@ -57,7 +60,7 @@ pub(super) async fn run(
 
 /// Returns `None` if the job does not finish within `limit`.
 async fn outcome(
-    queues: &Queues,
+    queues: &QueueAdmin,
     number: u64,
     limit: Duration,
 ) -> Result<Option<JobOutcome>, Error> {
@@ -105,7 +108,7 @@ fn show(number: u64, outcome: &JobOutcome, format: Format) -> Result<u8, Failure
         output::json(&value)?;
     }
     if code != 0 {
-        output::complain(&format!("job {number} {problem}"));
+        output::report_line(&format!("job {number} {problem}"));
     }
     Ok(code)
 }

@@ -10,7 +10,7 @@ mod run;
 
 use std::{cell::Cell, future::IntoFuture as _, pin::Pin, rc::Rc, time::Duration};
 
-use conclave_client::{Claim, Error, Queue, Queues, SessionOptions};
+use conclave_client::{Claim, Error, Queue, QueueAdmin, SessionOptions};
 use rustix::process::{Resource, Signal, getrlimit, setrlimit};
 use tokio::{
     sync::watch,
@@ -122,7 +122,7 @@ type Taking = Pin<Box<dyn Future<Output = Result<Vec<Claim>, Error>>>>;
 
 struct Worker {
     queue: Queue,
-    queues: Queues,
+    queues: QueueAdmin,
     runner: Rc<Runner>,
     ask: watch::Sender<SignalState>,
     /// Maximum concurrent commands.
@@ -215,7 +215,7 @@ impl Worker {
         match halt {
             Halt::Exhausted(failure) if self.slots > 1 => {
                 if self.exhausted.replace(Instant::now()).is_none() {
-                    output::complain(&format!("{failure}; running fewer jobs at a time"));
+                    output::report_line(&format!("{failure}; running fewer jobs at a time"));
                 }
                 self.slots = self.running.len().clamp(1, self.slots - 1);
                 // Free an idle watchdog's descriptors and process.
@@ -241,13 +241,13 @@ impl Worker {
 }
 
 /// Whether jobs are ready. If none could be claimed, they are being throttled.
-async fn has_ready(queues: &Queues, queue: &str) -> Result<bool, Error> {
+async fn has_ready(queues: &QueueAdmin, queue: &str) -> Result<bool, Error> {
     let found = queues.queue(queue).await?.unwrap_or_default();
     Ok(found.ready > 0 && !found.settings.unwrap_or_default().paused())
 }
 
 /// Reports the jobs left in the queue. Fails if any command failed.
-async fn drained(queues: &Queues, queue: &str, failures: u64) -> Result<(), Failure> {
+async fn drained(queues: &QueueAdmin, queue: &str, failures: u64) -> Result<(), Failure> {
     let found = queues.queue(queue).await?.unwrap_or_default();
     let (left, trouble) = (show::left(&found), show::trouble(&found));
     let queue = output::plain(queue);
@@ -257,7 +257,7 @@ async fn drained(queues: &Queues, queue: &str, failures: u64) -> Result<(), Fail
             true => "not yet ready".to_owned(),
             false => trouble.join(", "),
         };
-        output::complain(&format!("`{queue}` still has {left}: {trouble}"));
+        output::report_line(&format!("`{queue}` still has {left}: {trouble}"));
     }
     match failures {
         0 => Ok(()),
@@ -275,7 +275,7 @@ fn handle_signal(asked: &mut SignalState, signal: Signal) {
     if is_first_end {
         // Commands wake on every change and must not receive the previous signal again.
         (asked.is_ending, asked.signal) = (true, None);
-        output::complain("no longer claiming jobs; running jobs finish, or get the next signal");
+        output::report_line("no longer claiming jobs; running jobs finish, or get the next signal");
     } else {
         let before = asked.signal.map_or(0, |(_, count)| count);
         asked.signal = Some((signal, before + 1));

@@ -47,7 +47,10 @@ pub(super) async fn join(options: &mut Options, global: &Global) -> Result<Optio
         let id = member::add(&members, &all, &options.name, &own, false)
             .await?
             .id;
-        tracing::info!(member = format_args!("{id:x}"), "added this member to the cluster");
+        tracing::info!(
+            member = format_args!("{id:x}"),
+            "added this member to the cluster"
+        );
         added = Some(id);
     }
     options.initial_cluster = others.iter().map(|url| format!("={url}")).collect();
@@ -60,8 +63,10 @@ pub(super) async fn join(options: &mut Options, global: &Global) -> Result<Optio
 pub(super) async fn leave(id: u64, global: &Global) -> Result<(), Failure> {
     match connect(global)?.members().remove(id).await {
         Ok(_) => tracing::info!("removed this member from the cluster because it failed to start"),
-        Err(error) => tracing::warn!(%error, "failed to remove this member; start it again, or run \
-            `conclave member remove {id:x}`"),
+        Err(error) => {
+            tracing::warn!(%error, "failed to remove this member; start it again, or run \
+            `conclave member remove {id:x}`")
+        }
     }
     Ok(())
 }

@@ -133,7 +133,7 @@ impl Settings {
         let is_list = self.own(name).is_some_and(is_list);
         match self.given.entry(name.to_owned()) {
             Entry::Occupied(before) if is_list => {
-                output::complain(&format!(
+                output::report_line(&format!(
                     "--{name} was given more than once; merging the lists"
                 ));
                 let list = &mut before.into_mut().value;
@@ -177,7 +177,7 @@ impl Settings {
         for (key, value) in config_file::read(&path, &self.serve)? {
             let origin = format!("`{key}` in {}", path.display());
             if let Some(other) = self.take_unless_given(&key, origin.clone(), value.into()) {
-                output::complain(&format!("{other} overrides {origin}"));
+                output::report_line(&format!("{other} overrides {origin}"));
             }
         }
         Ok(())
@@ -203,7 +203,7 @@ impl Settings {
     fn complain_of_unknown(&self) {
         if !self.unknown.is_empty() {
             let unknown = self.unknown.join(", ");
-            output::complain(&format!("ignoring unknown settings: {unknown}"));
+            output::report_line(&format!("ignoring unknown settings: {unknown}"));
         }
     }
 
@@ -281,7 +281,7 @@ impl Given {
         match flag.map_or(Outcome::Ignored, |flag| flag.outcome(&value)) {
             Outcome::Idle => {}
             Outcome::Ignored => {
-                output::complain(&format!("{origin} has no effect; ignoring it"));
+                output::report_line(&format!("{origin} has no effect; ignoring it"));
             }
             Outcome::Rejected(reason) => {
                 let message = format!("{origin} is `{value}`, but {reason}");

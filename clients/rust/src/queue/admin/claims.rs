@@ -7,17 +7,17 @@ use conclave_proto::v1::{
     self, JobClaim, JobExtension, JobNack, JobSnooze, TakenJob, queue_client::QueueClient,
 };
 
-use super::Queues;
+use super::QueueAdmin;
 use crate::{
     error::Error,
     queue::{
         job::{job_result, lost, shortened},
         ms,
     },
-    transport::{RESPONSE_BYTES_MAX, CALL_TIMEOUT},
+    transport::{CALL_TIMEOUT, RESPONSE_BYTES_MAX},
 };
 
-impl Queues {
+impl QueueAdmin {
     /// Claims up to `max` jobs without a session, waiting up to `wait` (at most one minute). The
     /// claims are exclusive for `timeout`.
     ///
@@ -41,7 +41,8 @@ impl Queues {
         let call = |line| {
             let request = request.clone();
             async move {
-                let mut client = QueueClient::new(line).max_decoding_message_size(RESPONSE_BYTES_MAX);
+                let mut client =
+                    QueueClient::new(line).max_decoding_message_size(RESPONSE_BYTES_MAX);
                 client.take(request).await
             }
         };
@@ -63,7 +64,7 @@ impl Queues {
     /// Acknowledges the job with a result; see [`Claim::ack_with`](crate::Claim::ack_with).
     ///
     /// # Errors
-    /// As [`Queues::ack`].
+    /// As [`QueueAdmin::ack`].
     pub async fn ack_with(
         &self,
         number: u64,
@@ -80,7 +81,7 @@ impl Queues {
     /// Requeues the job to run after `delay`, without using an attempt.
     ///
     /// # Errors
-    /// As [`Queues::ack`].
+    /// As [`QueueAdmin::ack`].
     pub async fn snooze(&self, number: u64, token: u64, delay: Duration) -> Result<(), Error> {
         let snooze = JobSnooze {
             claim: Some(JobClaim { number, token }),
@@ -96,7 +97,7 @@ impl Queues {
     /// Fails the job permanently: it is dead-lettered immediately.
     ///
     /// # Errors
-    /// As [`Queues::ack`].
+    /// As [`QueueAdmin::ack`].
     pub async fn bury(&self, number: u64, token: u64, error: &str) -> Result<(), Error> {
         self.fail(JobClaim { number, token }, error, None, true)
             .await
@@ -105,7 +106,7 @@ impl Queues {
     /// Fails the job. It may be retried after `delay`, or after its queue's backoff.
     ///
     /// # Errors
-    /// As [`Queues::ack`].
+    /// As [`QueueAdmin::ack`].
     pub async fn nack(
         &self,
         number: u64,
@@ -140,7 +141,7 @@ impl Queues {
     /// Resets the claim's deadline to `timeout` from now.
     ///
     /// # Errors
-    /// As [`Queues::ack`].
+    /// As [`QueueAdmin::ack`].
     pub async fn extend(&self, number: u64, token: u64, timeout: Duration) -> Result<(), Error> {
         let extension = JobExtension {
             claim: Some(JobClaim { number, token }),

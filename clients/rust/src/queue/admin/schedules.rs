@@ -4,11 +4,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use conclave_proto::v1::{self, ScheduleInfo, queue_client::QueueClient};
 
-use super::Queues;
+use super::QueueAdmin;
 use crate::{
     error::Error,
     queue::{NewJob, has_options, ms},
-    transport::{RESPONSE_BYTES_MAX, ATTEMPT_TIMEOUT, LIST_TIMEOUT, CALL_TIMEOUT, pages},
+    transport::{ATTEMPT_TIMEOUT, CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, pages},
 };
 
 /// When a schedule enqueues its job.
@@ -47,7 +47,7 @@ impl Rule {
     }
 }
 
-impl Queues {
+impl QueueAdmin {
     /// Schedules a recurring job. Replaces any schedule with the same name, keeping its run times
     /// if the rule is unchanged, so it is safe to call at every startup.
     ///
@@ -73,7 +73,7 @@ impl Queues {
         self.declare(name, rule, job).await.map(drop)
     }
 
-    /// Like [`Queues::schedule`], and returns the next three run times, or as many as remain. A
+    /// Like [`QueueAdmin::schedule`], and returns the next three run times, or as many as remain. A
     /// member that is not yet upgraded returns none.
     pub async fn declare(
         &self,
@@ -95,7 +95,10 @@ impl Queues {
                 }
             }
         };
-        let scheduled = self.transport.repeat(CALL_TIMEOUT, LIST_TIMEOUT, call).await;
+        let scheduled = self
+            .transport
+            .repeat(CALL_TIMEOUT, LIST_TIMEOUT, call)
+            .await;
         let date = |ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms));
         Ok(scheduled
             .map_err(Error::of_newer_call)?
@@ -113,7 +116,10 @@ impl Queues {
             };
             async move { QueueClient::new(line).unschedule(request).await }
         };
-        let ended = self.transport.repeat(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call).await;
+        let ended = self
+            .transport
+            .repeat(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call)
+            .await;
         ended.map(drop)
     }
 
@@ -130,7 +136,10 @@ impl Queues {
                     client.list_schedules(request).await
                 }
             };
-            let page = self.transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await?;
+            let page = self
+                .transport
+                .read(CALL_TIMEOUT, LIST_TIMEOUT, call)
+                .await?;
             Ok((page.schedules, page.more))
         };
         let name = |info: &ScheduleInfo| {

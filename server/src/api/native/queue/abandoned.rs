@@ -18,7 +18,11 @@ const CANCEL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 type TakeResult = Result<(Header, Reply), Refusal>;
 
 /// Claims jobs for a call without a request ID.
-pub(super) async fn take(context: &Arc<ServiceContext>, caller: Caller, take: QueueTake) -> TakeResult {
+pub(super) async fn take(
+    context: &Arc<ServiceContext>,
+    caller: Caller,
+    take: QueueTake,
+) -> TakeResult {
     let tag = context.tag();
     let (mut answer, answered) = oneshot::channel();
     let mut waiting = Waiting {
@@ -94,7 +98,10 @@ pub(super) fn release(context: &Arc<ServiceContext>, releases: Vec<JobClaim>) {
 /// Sends a command in the background. If it fails, claims and waits time out on their own.
 fn spawn_command(context: &Arc<ServiceContext>, command: Command) {
     let context = Arc::clone(context);
-    context.pending_cleanup.clone().spawn(caller::as_member(async move {
-        execute(&context, NOBODY, command).await.ok();
-    }));
+    context
+        .pending_cleanup
+        .clone()
+        .spawn(caller::as_member(async move {
+            execute(&context, NOBODY, command).await.ok();
+        }));
 }

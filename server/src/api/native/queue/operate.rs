@@ -14,7 +14,7 @@ use conclave_proto::{
 };
 
 use super::{
-    UNEXPECTED_RESPONSE, NOBODY, TOO_MANY, ask,
+    NOBODY, TOO_MANY, UNEXPECTED_RESPONSE, ask,
     convert::{job_info, policy, queue_info, settings},
     execute, jobs, numbers,
 };

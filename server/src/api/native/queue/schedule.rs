@@ -9,7 +9,7 @@ use conclave_proto::{
 use jiff::Timestamp;
 
 use super::{
-    UNEXPECTED_RESPONSE, NOBODY, ask,
+    NOBODY, UNEXPECTED_RESPONSE, ask,
     convert::{new_job, schedule_info},
     execute,
 };

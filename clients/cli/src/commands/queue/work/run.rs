@@ -162,7 +162,7 @@ impl Runner {
         if !matches!(end, ClaimEnd::SessionLost(_)) {
             self.failures
                 .set(self.failures.get() + u64::from(end == ClaimEnd::TimedOut));
-            output::complain(&format!(
+            output::report_line(&format!(
                 "job {}: {end}; stopping its command",
                 job.number()
             ));
@@ -188,7 +188,7 @@ impl Runner {
                 return (Err(end), true);
             }
         }
-        output::complain(&format!(
+        output::report_line(&format!(
             "job {}: some of its processes may still be running",
             job.number()
         ));
@@ -233,29 +233,27 @@ impl Runner {
             (0, _) => self.done(claim, printed.output).await,
             (EXIT_SNOOZE, Some(delay)) => claim.snooze(delay).await,
             (EXIT_PERMANENT_FAILURE, _) => {
-                self.complain(&claim, &format!("exit code {code}; the job is dead"));
+                self.report_line(&claim, &format!("exit code {code}; the job is dead"));
                 claim.bury(why(code, &printed.errors)).await
             }
             _ => {
-                self.complain(&claim, &format!("exit code {code}"));
+                self.report_line(&claim, &format!("exit code {code}"));
                 claim.nack(why(code, &printed.errors)).await
             }
         };
         match reported {
             Err(error @ Error::ClaimLost { .. }) => {
-                output::complain(&error.to_string());
+                output::report_line(&error.to_string());
                 Ok(())
             }
             reported => Ok(reported?),
         }
     }
 
-    fn complain(&self, job: &Job, what: &str) {
+    fn report_line(&self, job: &Job, what: &str) {
         self.failures.set(self.failures.get() + 1);
         let (number, attempt) = (job.number(), job.attempt());
-        output::complain(&format!(
-            "job {number} failed on attempt {attempt}: {what}"
-        ));
+        output::report_line(&format!("job {number} failed on attempt {attempt}: {what}"));
     }
 
     /// Acknowledges a job with the output as its result. With `--then`, also enqueues the output.
@@ -265,7 +263,7 @@ impl Runner {
         };
         if output.len() > OUTPUT_BYTES_MAX {
             let long = "the command's output exceeds 1 MiB";
-            self.complain(&claim, long);
+            self.report_line(&claim, long);
             return claim.nack(long).await;
         }
         let output = conclave_client::Bytes::from(output);
@@ -277,7 +275,7 @@ impl Runner {
                 Err(error @ Error::QueueFull { .. }) => {
                     if !is_told {
                         let number = claim.number();
-                        output::complain(&format!("{error}: job {number} is waiting for space"));
+                        output::report_line(&format!("{error}: job {number} is waiting for space"));
                     }
                     is_told = true;
                 }
@@ -287,7 +285,7 @@ impl Runner {
                 () = sleep(QUEUE_FULL_BACKOFF) => {}
                 _ = asked.wait_for(|asked| asked.is_ending) => {
                     let number = claim.number();
-                    output::complain(&format!("job {number} was released and will run again"));
+                    output::report_line(&format!("job {number} was released and will run again"));
                     return claim.release().await;
                 }
             }

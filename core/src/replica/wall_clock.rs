@@ -1,4 +1,4 @@
-//! Stamps entries with the wall-clock time; see [`crate::dates`].
+//! Stamps entries with the wall-clock time; see [`crate::wall_clock`].
 
 use std::sync::Arc;
 
@@ -12,10 +12,11 @@ impl<M: Machine> Replica<M> {
     pub(super) fn date_ms(&mut self) -> u64 {
         if !self.are_dates_known() {
             // Until then, entries carry the time of a single clock, which may be wrong.
-            self.dates.follow(0, self.now);
+            self.wall_clock.follow(0, self.now);
             return 0;
         }
-        self.dates.read(self.now, self.roster().voters().count())
+        self.wall_clock
+            .read(self.now, self.roster().voters().count())
     }
 
     /// Whether records without history use more than half of the quota.
@@ -34,7 +35,7 @@ impl<M: Machine> Replica<M> {
         let wait_ms = self
             .state
             .next_date()?
-            .saturating_sub(self.dates.newest_ms());
+            .saturating_sub(self.wall_clock.newest_ms());
         let under_way = leadership.timers_entry > self.state.applied();
         let wait_us = wait_ms.saturating_mul(1_000).max(super::TIMER_RETRY_US);
         (!under_way).then(|| self.now.boot_us.saturating_add(wait_us))
@@ -45,7 +46,7 @@ impl<M: Machine> Replica<M> {
         if self.leadership.is_none() || !self.are_dates_known() {
             return;
         }
-        let Some(question) = self.dates.ask(self.now) else {
+        let Some(question) = self.wall_clock.ask(self.now) else {
             return;
         };
         let others = self.consensus.roster().voters();
@@ -56,7 +57,7 @@ impl<M: Machine> Replica<M> {
     }
 
     pub(super) fn receive_clock(&mut self, from: NodeId, reading: ClockReading) {
-        if let Some(answer) = self.dates.receive(from, reading, self.now) {
+        if let Some(answer) = self.wall_clock.receive(from, reading, self.now) {
             self.outbox.send(from, Message::Clock(answer));
         } else if self.leadership.is_some() {
             self.note_clocks();
@@ -68,7 +69,7 @@ impl<M: Machine> Replica<M> {
         for command in commands {
             if let Some(Body::AcceptClocks(accept)) = &mut command.body {
                 let members = self.roster().voters().count();
-                accept.date_ms = self.dates.accept(self.now, members);
+                accept.date_ms = self.wall_clock.accept(self.now, members);
                 self.note_clocks();
             }
         }
@@ -78,7 +79,7 @@ impl<M: Machine> Replica<M> {
     fn note_clocks(&mut self) {
         // Update the time first: it may be about to catch up with the clocks.
         self.date_ms();
-        let clocks = self.dates.clocks(self.config.node, self.now);
+        let clocks = self.wall_clock.clocks(self.config.node, self.now);
         for (member, ahead_ms) in clocks.iter().filter(|(_, ahead_ms)| is_wrong(*ahead_ms)) {
             let mut before = self.status.clocks.iter();
             if !before.any(|(id, ahead_ms)| id == member && is_wrong(*ahead_ms)) {

@@ -26,7 +26,7 @@ const JUMP_US: u64 = 60_000_000;
 
 /// A member's view of the cluster's wall-clock time.
 #[derive(Debug)]
-pub(crate) struct Dates {
+pub(crate) struct WallClock {
     /// The latest wall-clock time, and the CLOCK_BOOTTIME at which it was read.
     date_us: u64,
     at_us: u64,
@@ -35,7 +35,7 @@ pub(crate) struct Dates {
     next_ask_us: u64,
 }
 
-impl Dates {
+impl WallClock {
     pub(crate) fn new(now: Now) -> Self {
         Self {
             date_us: 0,
@@ -142,7 +142,12 @@ impl Dates {
             return None;
         }
         let is_known = !self.others.is_empty();
-        self.next_ask_us = now.boot_us + if is_known { POLL_INTERVAL_US } else { INITIAL_POLL_INTERVAL_US };
+        self.next_ask_us = now.boot_us
+            + if is_known {
+                POLL_INTERVAL_US
+            } else {
+                INITIAL_POLL_INTERVAL_US
+            };
         Some(ClockReading {
             asked_us: now.boot_us,
             date_ms: 0,
@@ -192,57 +197,57 @@ mod tests {
         }
     }
 
-    fn hear(dates: &mut Dates, from: u64, boot_ms: u64, wrong_ms: i64) {
+    fn hear(wall_clock: &mut WallClock, from: u64, boot_ms: u64, wrong_ms: i64) {
         let now = at(boot_ms, 0);
         let reading = ClockReading {
             asked_us: now.boot_us,
             date_ms: at(boot_ms, wrong_ms).date_ms,
         };
-        assert_eq!(dates.receive(NodeId(from), reading, now), None);
+        assert_eq!(wall_clock.receive(NodeId(from), reading, now), None);
     }
 
     #[test]
     fn a_single_wrong_clock_is_ignored() {
         for wrong_ms in [0, 5_000_000, -5_000_000] {
-            let mut dates = Dates::new(at(0, wrong_ms));
-            dates.follow(YEAR_MS, at(0, wrong_ms));
+            let mut wall_clock = WallClock::new(at(0, wrong_ms));
+            wall_clock.follow(YEAR_MS, at(0, wrong_ms));
             assert_eq!(
-                dates.read(at(10, wrong_ms), 3),
+                wall_clock.read(at(10, wrong_ms), 3),
                 YEAR_MS + 10,
                 "nobody answered"
             );
-            hear(&mut dates, 2, 20, 0);
-            hear(&mut dates, 3, 20, 0);
-            assert_eq!(dates.read(at(30, wrong_ms), 3), YEAR_MS + 30);
+            hear(&mut wall_clock, 2, 20, 0);
+            hear(&mut wall_clock, 3, 20, 0);
+            assert_eq!(wall_clock.read(at(30, wrong_ms), 3), YEAR_MS + 30);
         }
     }
 
     #[test]
     fn time_catches_up_after_an_outage_once_two_clocks_agree() {
-        let mut dates = Dates::new(at(0, 0));
-        dates.follow(YEAR_MS / 2, at(0, 0));
-        assert_eq!(dates.read(at(10, 0), 3), YEAR_MS / 2 + 10);
-        hear(&mut dates, 2, 20, 0);
-        assert_eq!(dates.read(at(20, 0), 3), YEAR_MS + 20);
+        let mut wall_clock = WallClock::new(at(0, 0));
+        wall_clock.follow(YEAR_MS / 2, at(0, 0));
+        assert_eq!(wall_clock.read(at(10, 0), 3), YEAR_MS / 2 + 10);
+        hear(&mut wall_clock, 2, 20, 0);
+        assert_eq!(wall_clock.read(at(20, 0), 3), YEAR_MS + 20);
     }
 
     #[test]
     fn two_wrong_clocks_of_five_are_ignored_while_two_are_unknown() {
-        let mut dates = Dates::new(at(0, 0));
-        dates.follow(YEAR_MS, at(0, 0));
-        hear(&mut dates, 2, 0, 5_000_000);
-        assert_eq!(dates.read(at(10, 0), 5), YEAR_MS + 10);
-        hear(&mut dates, 3, 10, 5_000_000);
-        assert_eq!(dates.read(at(20, 0), 5), YEAR_MS + 20);
+        let mut wall_clock = WallClock::new(at(0, 0));
+        wall_clock.follow(YEAR_MS, at(0, 0));
+        hear(&mut wall_clock, 2, 0, 5_000_000);
+        assert_eq!(wall_clock.read(at(10, 0), 5), YEAR_MS + 10);
+        hear(&mut wall_clock, 3, 10, 5_000_000);
+        assert_eq!(wall_clock.read(at(20, 0), 5), YEAR_MS + 20);
     }
 
     #[test]
     fn the_earlier_of_two_clocks_counts_and_a_sole_member_uses_its_own() {
-        let mut dates = Dates::new(at(0, 0));
-        dates.follow(YEAR_MS, at(0, 0));
-        hear(&mut dates, 2, 0, 5_000_000);
-        assert_eq!(dates.read(at(10, 0), 3), YEAR_MS + 10);
-        let mut alone = Dates::new(at(0, 0));
+        let mut wall_clock = WallClock::new(at(0, 0));
+        wall_clock.follow(YEAR_MS, at(0, 0));
+        hear(&mut wall_clock, 2, 0, 5_000_000);
+        assert_eq!(wall_clock.read(at(10, 0), 3), YEAR_MS + 10);
+        let mut alone = WallClock::new(at(0, 0));
         assert_eq!(
             alone.clocks(NodeId(1), at(0, 0)),
             [],
@@ -253,40 +258,43 @@ mod tests {
 
     #[test]
     fn the_offset_of_each_clock_is_reported_and_the_majority_can_be_accepted() {
-        let mut dates = Dates::new(at(0, 0));
-        dates.follow(YEAR_MS + 9_000, at(0, 0));
-        hear(&mut dates, 2, 0, 0);
-        hear(&mut dates, 3, 0, 10_000);
+        let mut wall_clock = WallClock::new(at(0, 0));
+        wall_clock.follow(YEAR_MS + 9_000, at(0, 0));
+        hear(&mut wall_clock, 2, 0, 0);
+        hear(&mut wall_clock, 3, 0, 10_000);
         let clocks = [(1, -9_000), (2, -9_000), (3, 1_000)].map(|(id, ms)| (NodeId(id), ms));
-        assert_eq!(dates.clocks(NodeId(1), at(0, 0)), clocks);
-        assert_eq!(dates.accept(at(10, 0), 3), YEAR_MS + 10);
-        assert_eq!(dates.read(at(20, 0), 3), YEAR_MS + 20);
+        assert_eq!(wall_clock.clocks(NodeId(1), at(0, 0)), clocks);
+        assert_eq!(wall_clock.accept(at(10, 0), 3), YEAR_MS + 10);
+        assert_eq!(wall_clock.read(at(20, 0), 3), YEAR_MS + 20);
         let clocks = [(1, 0), (2, 0), (3, 10_000)].map(|(id, ms)| (NodeId(id), ms));
-        assert_eq!(dates.clocks(NodeId(1), at(20, 0)), clocks);
+        assert_eq!(wall_clock.clocks(NodeId(1), at(20, 0)), clocks);
     }
 
     #[test]
     fn time_ahead_of_the_clocks_slows_down_and_never_goes_back() {
-        let mut dates = Dates::new(at(0, 0));
-        dates.follow(YEAR_MS + 100, at(0, 0));
-        assert_eq!(dates.read(at(100, 0), 1), YEAR_MS + 150);
-        assert_eq!(dates.read(at(200, 0), 1), YEAR_MS + 200);
-        assert_eq!(dates.read(at(300, 0), 1), YEAR_MS + 300);
+        let mut wall_clock = WallClock::new(at(0, 0));
+        wall_clock.follow(YEAR_MS + 100, at(0, 0));
+        assert_eq!(wall_clock.read(at(100, 0), 1), YEAR_MS + 150);
+        assert_eq!(wall_clock.read(at(200, 0), 1), YEAR_MS + 200);
+        assert_eq!(wall_clock.read(at(300, 0), 1), YEAR_MS + 300);
     }
 
     #[test]
     fn slow_and_outdated_clock_readings_are_ignored() {
-        let mut dates = Dates::new(at(0, 0));
-        dates.follow(YEAR_MS, at(0, 0));
+        let mut wall_clock = WallClock::new(at(0, 0));
+        wall_clock.follow(YEAR_MS, at(0, 0));
         let late = ClockReading {
             asked_us: 0,
             date_ms: YEAR_MS,
         };
-        dates.receive(NodeId(2), late, at(5_000, 0));
-        assert_eq!(dates.read(at(5_000, 3_000), 3), YEAR_MS + 5_000);
-        hear(&mut dates, 2, 5_000, 9_000);
-        assert_eq!(dates.read(at(5_001, 9_000), 3), YEAR_MS + 14_001);
+        wall_clock.receive(NodeId(2), late, at(5_000, 0));
+        assert_eq!(wall_clock.read(at(5_000, 3_000), 3), YEAR_MS + 5_000);
+        hear(&mut wall_clock, 2, 5_000, 9_000);
+        assert_eq!(wall_clock.read(at(5_001, 9_000), 3), YEAR_MS + 14_001);
         let later_ms = 5_001 + READING_TTL_US / 1_000;
-        assert_eq!(dates.read(at(later_ms, 0), 3), YEAR_MS + later_ms + 9_000);
+        assert_eq!(
+            wall_clock.read(at(later_ms, 0), 3),
+            YEAR_MS + later_ms + 9_000
+        );
     }
 }
