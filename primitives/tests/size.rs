@@ -3,10 +3,7 @@
 //! This binary has a single test, so that all allocations belong to the state. Allocators add a few
 //! percent by rounding up.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test stops where something is missing"
-)]
+#![expect(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
 use std::alloc::System;
 

@@ -2,11 +2,12 @@
 //!
 //! Dashboards rely on the names, so they are all listed here, and etcd's in `etcd`.
 
+mod catalog;
 mod etcd;
 mod histogram;
+mod text;
 
 use std::{
-    fmt::Write as _,
     pin::Pin,
     sync::{
         Arc,
@@ -24,203 +25,12 @@ use conclave_primitives::queue::QueueInfo;
 use futures_util::Stream;
 use tonic::Code;
 
-use self::histogram::Histogram;
+use self::{
+    catalog::*,
+    histogram::Histogram,
+    text::{Metric, Page, counter, gauge},
+};
 use crate::{config::tls::Port, methods::Method};
-
-/// A metric family: one or more series that differ in their labels.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Metric {
-    name: &'static str,
-    kind: &'static str,
-    help: &'static str,
-}
-
-const fn counter(name: &'static str, help: &'static str) -> Metric {
-    Metric {
-        name,
-        kind: "counter",
-        help,
-    }
-}
-
-const fn gauge(name: &'static str, help: &'static str) -> Metric {
-    Metric {
-        name,
-        kind: "gauge",
-        help,
-    }
-}
-
-const REQUESTS: Metric = counter(
-    "conclave_requests_total",
-    "Requests completed, by method and gRPC code.",
-);
-const IN_FLIGHT: Metric = gauge(
-    "conclave_requests_in_flight",
-    "Requests in flight and open streams, by method.",
-);
-const CONNECTIONS: Metric = counter(
-    "conclave_client_connections_total",
-    "Connections accepted on the client addresses.",
-);
-const PLAIN: Metric = gauge(
-    "conclave_plain_connections",
-    "Open connections without TLS, by port.",
-);
-const CERTIFICATE_ENDS: Metric = gauge(
-    "conclave_certificate_expiry_timestamp_seconds",
-    "Expiry time of the certificate, by port.",
-);
-const WATCHED: Metric = gauge(
-    "conclave_watched_sessions",
-    "Sessions followed by event streams.",
-);
-const SLOW_READERS: Metric = counter(
-    "conclave_slow_readers_total",
-    "Event streams disconnected because they were read too slowly.",
-);
-const WATCHERS: Metric = gauge("conclave_watchers", "Key watchers on this member.");
-const WATCHERS_BEHIND: Metric = gauge(
-    "conclave_watchers_behind",
-    "Watchers that are catching up or have slow readers.",
-);
-const WATCH_EVENTS: Metric = counter(
-    "conclave_watch_events_total",
-    "Key events sent, counted once per watcher.",
-);
-const INFO: Metric = gauge("conclave_info", "Always 1; the labels describe the build.");
-const HAS_LEADER: Metric = gauge("conclave_has_leader", "Whether this member knows a leader.");
-const IS_LEADER: Metric = gauge("conclave_is_leader", "Whether this member is the leader.");
-const TERM: Metric = gauge("conclave_term", "The current Raft term.");
-const COMMITTED: Metric = gauge(
-    "conclave_committed_index",
-    "Index of the last entry known to be committed.",
-);
-const APPLIED: Metric = gauge("conclave_applied_index", "Index of the last applied entry.");
-const LAST: Metric = gauge("conclave_last_index", "Index of the last log entry.");
-const LOG_BYTES: Metric = gauge("conclave_log_bytes", "Size of the log on disk, in bytes.");
-const INSTALLS: Metric = counter(
-    "conclave_checkpoints_installed_total",
-    "Checkpoints installed from other members.",
-);
-const REVISION: Metric = gauge("conclave_revision", "Current revision of the keyspace.");
-const COMPACTED: Metric = gauge(
-    "conclave_compacted_revision",
-    "Oldest readable revision; 0 if nothing was compacted.",
-);
-const SESSIONS: Metric = gauge("conclave_sessions", "Live sessions.");
-const KEYS: Metric = gauge("conclave_keys", "Current number of keys.");
-const STATE_BYTES: Metric = gauge(
-    "conclave_state_bytes",
-    "Size of the state that counts against the quota, in bytes.",
-);
-const NO_SPACE: Metric = gauge(
-    "conclave_alarm_nospace",
-    "Whether the state has reached its quota and cannot grow.",
-);
-const TIMESTAMPS: Metric = counter(
-    "conclave_timestamps_total",
-    "Timestamps issued by this member as the leader.",
-);
-const CLOCKS: Metric = gauge(
-    "conclave_clock_ahead_seconds",
-    "How far a member's clock is ahead of cluster time; reported only by the leader.",
-);
-const PEER_CONNECTED: Metric = gauge(
-    "conclave_peer_connected",
-    "Whether the peer connection is up, by member.",
-);
-const PEER_SENT: Metric = counter(
-    "conclave_peer_messages_sent_total",
-    "Messages queued for sending to a member.",
-);
-const PEER_DROPPED: Metric = counter(
-    "conclave_peer_messages_dropped_total",
-    "Messages to a member dropped because its connection was down or its queue was full.",
-);
-const PEER_RECEIVED: Metric = counter(
-    "conclave_peer_messages_received_total",
-    "Messages received from a member.",
-);
-const QUEUE_JOBS: Metric = gauge(
-    "conclave_queue_jobs",
-    "Jobs in the 50 queues with the most jobs, by queue and status.",
-);
-const QUEUE_OLDEST: Metric = gauge(
-    "conclave_queue_oldest_ready_seconds",
-    "Time since the oldest ready job was enqueued, by queue; 0 if there is none.",
-);
-const QUEUE_WORKERS: Metric = gauge(
-    "conclave_queue_waiting",
-    "Take requests waiting for jobs, by queue.",
-);
-const QUEUE_EVENTS: Metric = counter(
-    "conclave_queue_events_total",
-    "Jobs enqueued, done, dead or cancelled, and failed attempts, by queue and event.",
-);
-const MEMBERS: Metric = gauge("conclave_members", "Cluster members, by voting status.");
-const BACKUP_SAVED: Metric = gauge(
-    "conclave_snapshot_saved_timestamp_seconds",
-    "Time when the latest snapshot in --snapshot-dir was saved; 0 if there is none.",
-);
-const BACKUPS_FAILED: Metric = counter(
-    "conclave_snapshot_failures_total",
-    "Snapshots that could not be saved to --snapshot-dir.",
-);
-const START_TIME: Metric = gauge(
-    "process_start_time_seconds",
-    "Process start time, in seconds since the Unix epoch.",
-);
-const RESIDENT: Metric = gauge(
-    "process_resident_memory_bytes",
-    "Resident memory, in bytes.",
-);
-const CPU: Metric = counter("process_cpu_seconds_total", "CPU time used, in seconds.");
-
-#[cfg(test)]
-const CATALOGUE: [Metric; 41] = [
-    REQUESTS,
-    IN_FLIGHT,
-    CONNECTIONS,
-    WATCHED,
-    SLOW_READERS,
-    WATCHERS,
-    WATCHERS_BEHIND,
-    WATCH_EVENTS,
-    PLAIN,
-    CERTIFICATE_ENDS,
-    INFO,
-    HAS_LEADER,
-    IS_LEADER,
-    TERM,
-    COMMITTED,
-    APPLIED,
-    LAST,
-    LOG_BYTES,
-    INSTALLS,
-    REVISION,
-    COMPACTED,
-    SESSIONS,
-    KEYS,
-    STATE_BYTES,
-    NO_SPACE,
-    TIMESTAMPS,
-    CLOCKS,
-    PEER_CONNECTED,
-    PEER_SENT,
-    PEER_DROPPED,
-    PEER_RECEIVED,
-    QUEUE_JOBS,
-    QUEUE_OLDEST,
-    QUEUE_WORKERS,
-    QUEUE_EVENTS,
-    MEMBERS,
-    BACKUP_SAVED,
-    BACKUPS_FAILED,
-    START_TIME,
-    RESIDENT,
-    CPU,
-];
 
 /// gRPC has the codes 0 to 16.
 const CODES: usize = 17;
@@ -571,47 +381,6 @@ fn resident_bytes() -> Option<u64> {
     Some(pages * rustix::param::page_size() as u64)
 }
 
-/// The output being rendered.
-#[derive(Default)]
-struct Page {
-    text: String,
-}
-
-impl Page {
-    fn begin(&mut self, metric: Metric) {
-        let Metric { name, kind, help } = metric;
-        writeln!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}").expect("cannot fail");
-    }
-
-    fn one(&mut self, metric: Metric, value: impl std::fmt::Display) {
-        self.begin(metric);
-        self.series(metric, &[], value);
-    }
-
-    fn series(&mut self, metric: Metric, labels: &[(&str, &str)], value: impl std::fmt::Display) {
-        self.sample(metric.name, labels, value);
-    }
-
-    fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: impl std::fmt::Display) {
-        let labels: Vec<String> = labels
-            .iter()
-            .map(|(key, value)| format!("{key}=\"{}\"", escape(value)))
-            .collect();
-        let labels = match labels.is_empty() {
-            true => String::new(),
-            false => format!("{{{}}}", labels.join(",")),
-        };
-        writeln!(self.text, "{name}{labels} {value}").expect("cannot fail");
-    }
-}
-
-fn escape(label: &str) -> String {
-    label
-        .replace('\\', r"\\")
-        .replace('"', "\\\"")
-        .replace('\n', r"\n")
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -642,9 +411,9 @@ mod tests {
 
     #[test]
     fn metric_names_are_unique_and_documented() {
-        let names: BTreeSet<&str> = CATALOGUE.iter().map(|metric| metric.name).collect();
-        assert_eq!(names.len(), CATALOGUE.len());
-        for metric in CATALOGUE {
+        let names: BTreeSet<&str> = CATALOG.iter().map(|metric| metric.name).collect();
+        assert_eq!(names.len(), CATALOG.len());
+        for metric in CATALOG {
             assert!(
                 metric.help.ends_with('.') && metric.help.contains(' '),
                 "{metric:?}"
@@ -660,12 +429,12 @@ mod tests {
     #[test]
     fn every_metric_is_rendered_once() {
         let text = rendered(&Metrics::new());
-        for metric in CATALOGUE {
+        for metric in CATALOG {
             let heading = format!("# TYPE {} {}\n", metric.name, metric.kind);
             assert_eq!(text.matches(&heading).count(), 1, "{}", metric.name);
         }
         let (own, _) = text.split_once("# HELP etcd_").unwrap();
-        assert_eq!(own.matches("# TYPE").count(), CATALOGUE.len());
+        assert_eq!(own.matches("# TYPE").count(), CATALOG.len());
     }
 
     #[test]

@@ -1,9 +1,6 @@
 //! Tests TLS handshakes over real sockets, with valid certificates and many kinds of invalid ones.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test stops where something is missing"
-)]
+#![expect(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
 use std::{
     fs,

@@ -94,12 +94,10 @@ pub use conclave_proto::v1::{
 pub use error::Error;
 pub use kv::keys::{Event, EventKind, KeyRange, KeyValue};
 pub use kv::lease::{Lease, LeaseInfo, Leases};
+pub use kv::txn::{Compare, Compared, ComparedValue, Op, OpResult, Txn, TxnDone};
 pub use kv::watch::{Watch, WatchStream};
 pub use kv::watch_state;
-pub use kv::{
-    Compare, Compared, ComparedValue, Delete, Deleted, Get, GetResponse, Kv, Op, OpResult, Put,
-    PutResponse, SortBy, Txn, TxnDone,
-};
+pub use kv::{Delete, Deleted, Get, GetResponse, Kv, Put, PutResponse, SortBy};
 pub use primitives::counter::Counter;
 pub use primitives::election::{Campaign, Leadership, stand_by};
 pub use primitives::lock::{LockGuard, LockRequest};

@@ -228,8 +228,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
-
         #[test]
         fn every_watcher_of_a_key_is_found_exactly_once(
             steps in prop::collection::vec((range(), any::<bool>(), any::<prop::sample::Index>()), 1..60),

@@ -262,11 +262,7 @@ fn events(keyspace: &Keyspace, from: u64) -> Vec<Event> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 2_000,
-        failure_persistence: None,
-        ..ProptestConfig::default()
-    })]
+    #![proptest_config(ProptestConfig::with_cases(2_000))]
 
     #[test]
     fn a_frozen_view_shows_the_state_at_the_time_of_freezing((before, meanwhile) in steps()) {

@@ -304,11 +304,7 @@ fn check_compacted(keyspace: &Keyspace, model: &Model, compacted: Revision) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 512,
-        failure_persistence: None,
-        ..ProptestConfig::default()
-    })]
+    #![proptest_config(ProptestConfig::with_cases(512))]
 
     #[test]
     fn reads_at_any_revision_match_the_replayed_events(

@@ -24,15 +24,6 @@ use proptest::{
 /// were injected into it. Takes a few seconds.
 const CASES: u32 = 10_000;
 
-fn config() -> Config {
-    let cases = std::env::var("PROPTEST_CASES").ok();
-    Config {
-        cases: cases.and_then(|cases| cases.parse().ok()).unwrap_or(CASES),
-        failure_persistence: None,
-        ..Config::default()
-    }
-}
-
 /// A template for a batch. The details depend on the log's contents at the time.
 #[derive(Clone, Debug)]
 struct Shape {
@@ -425,7 +416,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(config())]
+    #![proptest_config(Config::with_cases(CASES))]
 
     #[test]
     fn synced_batches_survive_a_crash_and_unsynced_ones_survive_as_a_prefix(
@@ -520,7 +511,7 @@ proptest! {
 fn the_model_notices_a_disk_that_does_not_sync() {
     let mut runner = TestRunner::new(Config {
         max_shrink_iters: 0,
-        ..config()
+        ..Config::with_cases(CASES)
     });
     let cases = (layouts(), vec(steps(), 1..50));
     let outcome = runner.run(&cases, |(layout, steps)| {

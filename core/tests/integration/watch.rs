@@ -398,11 +398,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 2_000,
-        failure_persistence: None,
-        ..ProptestConfig::default()
-    })]
+    #![proptest_config(ProptestConfig::with_cases(2_000))]
 
     #[test]
     fn every_watcher_receives_exactly_the_requested_events(steps in prop::collection::vec(step(), 1..80)) {

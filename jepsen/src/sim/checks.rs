@@ -23,9 +23,11 @@ use prost::Message as _;
 
 use super::{
     context::{Call, CallInfo},
-    jobs::{QUEUES, body},
-    plain::Plain,
     replay::Replay,
+    workloads::{
+        jobs::{QUEUES, body},
+        plain::Plain,
+    },
 };
 use crate::checkers::{
     CATCHES_UP, STAYS_UP, Verdict, Violation, WELL_FORMED, WHOLE_CHECKPOINT,

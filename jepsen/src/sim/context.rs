@@ -17,12 +17,12 @@ use super::{
     clock::Clock,
     network::Network,
     node::Step,
-    plain::Plain,
     queue::Queue,
     settings::{HEARTBEAT_MS, Settings},
     stream::Streams,
     tally::{Fault, Operation, Tally},
     users,
+    workloads::plain::Plain,
 };
 use crate::{
     checkers::{

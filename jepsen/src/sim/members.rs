@@ -17,8 +17,8 @@ use super::{
     context::{CallBody, CallInfo, Event, Reply, SimContext},
     link::{Pending, outcome},
     node::{Node, id, index},
-    pace::{Pace, Paced},
     tally::Operation,
+    workloads::pace::{Pace, Paced},
 };
 use crate::checkers::{Verdict, broken, early_expiry::NODES_MAX};
 

@@ -9,25 +9,18 @@ use conclave_core::{
 
 use super::{
     alarm::Owner,
-    client::LockClient,
     context::{Event, Reply, SimContext},
-    counter::CounterClient,
     faults,
-    jobs::JobClient,
-    kv::KvClient,
-    lease::LeaseClient,
-    limited::LimitedClient,
     members::{self, Resizer},
     node::{self, Node, id},
-    operator::Operator,
-    pace::Paced,
-    plain::PlainClient,
-    register::RegisterClient,
-    scheduler::Scheduler,
     settings::Settings,
     tally::Tally,
-    timestamps::TimestampClient,
-    watch::WatchClient,
+    workloads::{
+        client::LockClient, counter::CounterClient, jobs::JobClient, kv::KvClient,
+        lease::LeaseClient, limited::LimitedClient, operator::Operator, pace::Paced,
+        plain::PlainClient, register::RegisterClient, scheduler::Scheduler,
+        timestamps::TimestampClient, watch::WatchClient,
+    },
 };
 use crate::{
     checkers::{Violation, liveness::RECOVERY_US},

@@ -1,9 +1,6 @@
 //! Tests of the primitives through their public API, in one binary to link only once.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test stops where something is missing"
-)]
+#![expect(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
 mod access;
 mod batching;

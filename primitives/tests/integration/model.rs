@@ -1247,11 +1247,7 @@ fn action() -> impl Strategy<Value = Action> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 1_024,
-        failure_persistence: None,
-        ..ProptestConfig::default()
-    })]
+    #![proptest_config(ProptestConfig::with_cases(1_024))]
 
     #[test]
     fn lock_commands_match_a_model_with_a_list_of_contenders(

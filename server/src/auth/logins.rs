@@ -47,7 +47,7 @@ pub(crate) struct Logins {
     /// Issues JWTs instead of simple [`token`]s, if set.
     jwt: Option<Jwt>,
     ttl: Option<TokenTtl>,
-    threads: Semaphore,
+    threads: Arc<Semaphore>,
     /// Random salt for the hashes in `checked`.
     salt: [u8; 16],
     /// Per user: the stored password hash, and a fast hash of the password that matched it.
@@ -68,7 +68,7 @@ impl Logins {
             cost,
             jwt,
             ttl: None,
-            threads: Semaphore::new((processors / 2).max(1)),
+            threads: Arc::new(Semaphore::new((processors / 2).max(1))),
             salt,
             checked: Mutex::default(),
             of_empty: Mutex::default(),
@@ -200,8 +200,9 @@ impl Logins {
         &self,
         work: impl FnOnce() -> Result<T, BcryptError> + Send + 'static,
     ) -> Result<T, BcryptError> {
-        let _thread = self.threads.acquire().await;
-        let done = task::spawn_blocking(work).await;
+        // The work holds the permit, since it continues if the call is cancelled.
+        let permit = Arc::clone(&self.threads).acquire_owned().await;
+        let done = task::spawn_blocking(move || (work(), permit).0).await;
         done.unwrap_or_else(|_| Err(BcryptError::InvalidHash("")))
     }
 }
@@ -351,5 +352,15 @@ mod tests {
         for other in ["", ".", "..", "a.b.c", "\u{e9}.1.00"] {
             assert_eq!(login(&auth, other), None);
         }
+    }
+
+    #[tokio::test]
+    async fn a_cancelled_check_counts_against_the_limit_until_its_hash_is_done() {
+        let logins = Logins::new(4, None);
+        let free = logins.threads.available_permits();
+        let (_finish, finished) = std::sync::mpsc::channel::<()>();
+        let check = logins.run_blocking(move || Ok(finished.recv()));
+        assert!(futures_util::FutureExt::now_or_never(check).is_none());
+        assert_eq!(logins.threads.available_permits(), free - 1);
     }
 }

@@ -21,47 +21,39 @@ pub(super) fn render(page: &mut Page, metrics: &Metrics, snapshot: &Snapshot<'_>
 
 fn consensus(page: &mut Page, snapshot: &Snapshot<'_>) {
     let status = snapshot.status;
-    page.one(
-        gauge("etcd_server_has_leader", "Whether a leader is known."),
+    page.gauge(
+        "etcd_server_has_leader",
+        "Whether a leader is known.",
         u8::from(status.leader.is_some()),
     );
-    page.one(
-        gauge(
-            "etcd_server_is_leader",
-            "Whether this member is the leader.",
-        ),
+    page.gauge(
+        "etcd_server_is_leader",
+        "Whether this member is the leader.",
         u8::from(status.role == Role::Leader),
     );
-    page.one(
-        gauge(
-            "etcd_server_is_learner",
-            "Whether this member is a learner.",
-        ),
+    page.gauge(
+        "etcd_server_is_learner",
+        "Whether this member is a learner.",
         u8::from(!status.roster.is_voter(snapshot.id)),
     );
-    page.one(
-        counter(
-            "etcd_server_leader_changes_seen_total",
-            "Leader changes seen.",
-        ),
+    page.counter(
+        "etcd_server_leader_changes_seen_total",
+        "Leader changes seen.",
         status.leaders_seen.0,
     );
-    page.one(
-        gauge(
-            "etcd_server_proposals_committed_total",
-            "Entries committed.",
-        ),
+    page.gauge(
+        "etcd_server_proposals_committed_total",
+        "Entries committed.",
         status.committed,
     );
-    page.one(
-        gauge("etcd_server_proposals_applied_total", "Entries applied."),
+    page.gauge(
+        "etcd_server_proposals_applied_total",
+        "Entries applied.",
         status.applied,
     );
-    page.one(
-        gauge(
-            "etcd_server_proposals_pending",
-            "Entries not yet committed.",
-        ),
+    page.gauge(
+        "etcd_server_proposals_pending",
+        "Entries not yet committed.",
         status.last.saturating_sub(status.committed),
     );
     for (name, label) in [
@@ -76,46 +68,45 @@ fn consensus(page: &mut Page, snapshot: &Snapshot<'_>) {
 
 fn store(page: &mut Page, snapshot: &Snapshot<'_>) {
     let status = snapshot.status;
-    page.one(
-        gauge("etcd_server_quota_backend_bytes", "Storage quota in bytes."),
+    page.gauge(
+        "etcd_server_quota_backend_bytes",
+        "Storage quota in bytes.",
         snapshot.quota_bytes,
     );
-    page.one(
-        gauge("etcd_mvcc_db_total_size_in_bytes", "State size in bytes."),
+    page.gauge(
+        "etcd_mvcc_db_total_size_in_bytes",
+        "State size in bytes.",
         status.state_bytes,
     );
-    page.one(
-        gauge(
-            "etcd_mvcc_db_total_size_in_use_in_bytes",
-            "State size in bytes.",
-        ),
+    page.gauge(
+        "etcd_mvcc_db_total_size_in_use_in_bytes",
+        "State size in bytes.",
         status.state_bytes,
     );
-    page.one(
-        gauge("etcd_debugging_mvcc_keys_total", "Keys."),
-        status.keys,
-    );
-    page.one(
-        gauge("etcd_debugging_mvcc_current_revision", "Current revision."),
+    page.gauge("etcd_debugging_mvcc_keys_total", "Keys.", status.keys);
+    page.gauge(
+        "etcd_debugging_mvcc_current_revision",
+        "Current revision.",
         status.revision,
     );
-    page.one(
-        gauge(
-            "etcd_debugging_mvcc_compact_revision",
-            "Compacted revision.",
-        ),
+    page.gauge(
+        "etcd_debugging_mvcc_compact_revision",
+        "Compacted revision.",
         status.compacted,
     );
-    page.one(
-        gauge("etcd_debugging_mvcc_watcher_total", "Watchers."),
+    page.gauge(
+        "etcd_debugging_mvcc_watcher_total",
+        "Watchers.",
         status.watching.watchers,
     );
-    page.one(
-        gauge("etcd_debugging_mvcc_slow_watcher_total", "Slow watchers."),
+    page.gauge(
+        "etcd_debugging_mvcc_slow_watcher_total",
+        "Slow watchers.",
         status.watching.behind,
     );
-    page.one(
-        counter("etcd_debugging_mvcc_events_total", "Events sent."),
+    page.counter(
+        "etcd_debugging_mvcc_events_total",
+        "Events sent.",
         status.watching.events,
     );
 }
@@ -141,25 +132,19 @@ fn work(page: &mut Page, metrics: &Metrics) {
         Method::LeaseRevoke,
     ];
     let failed = writes.map(|method| answered(method, Code::Unavailable));
-    page.one(
-        counter(
-            "etcd_server_proposals_failed_total",
-            "Writes that failed for lack of a leader.",
-        ),
+    page.counter(
+        "etcd_server_proposals_failed_total",
+        "Writes that failed for lack of a leader.",
         failed.iter().sum::<u64>(),
     );
-    page.one(
-        counter(
-            "etcd_network_client_grpc_received_bytes_total",
-            "Bytes received from clients.",
-        ),
+    page.counter(
+        "etcd_network_client_grpc_received_bytes_total",
+        "Bytes received from clients.",
         load(&metrics.received_bytes),
     );
-    page.one(
-        counter(
-            "etcd_network_client_grpc_sent_bytes_total",
-            "Bytes sent to clients.",
-        ),
+    page.counter(
+        "etcd_network_client_grpc_sent_bytes_total",
+        "Bytes sent to clients.",
         load(&metrics.sent_bytes),
     );
     let syncs = histogram(
@@ -264,12 +249,9 @@ fn name_in_go(code: Code) -> String {
 
 fn files(page: &mut Page) {
     if let Ok(open) = std::fs::read_dir("/proc/self/fd") {
-        page.one(
-            gauge("process_open_fds", "Open file descriptors."),
-            open.count(),
-        );
+        page.gauge("process_open_fds", "Open file descriptors.", open.count());
     }
     if let Some(limit) = getrlimit(Resource::Nofile).current {
-        page.one(gauge("process_max_fds", "Open file limit."), limit);
+        page.gauge("process_max_fds", "Open file limit.", limit);
     }
 }

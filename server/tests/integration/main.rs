@@ -1,9 +1,6 @@
 //! Tests of one or three servers over real sockets, in one binary to link only once.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test stops where something is missing"
-)]
+#![expect(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
 mod channel;
 mod election;

@@ -1,17 +1,13 @@
 //! `conclave check-data`: inspects and verifies a data directory.
 
 use clap::Args;
-use std::error::Error;
 use std::path::PathBuf;
 
-use conclave_server::{
-    inspect::{Checkpoint, Inspection, inspect, log},
-    storage::StorageError,
-};
+use conclave_server::inspect::{Checkpoint, Inspection, inspect, log};
 use serde_json::{Value, json};
 
 use crate::common::{
-    failure::{CORRUPT, Failure, GENERAL},
+    failure::{CORRUPT, Failure, GENERAL, chain},
     global::Global,
     output::{self, Format, hex},
 };
@@ -45,30 +41,19 @@ pub(crate) struct CheckDataArgs {
 
 pub(crate) fn run(args: &CheckDataArgs, global: &Global) -> Result<u8, Failure> {
     let inspection =
-        inspect(&args.data_dir).map_err(|error| Failure::new(GENERAL, error_chain(&error)))?;
+        inspect(&args.data_dir).map_err(|error| Failure::new(GENERAL, chain(&error)))?;
     match global.output {
         Format::Json => output::json(&as_json(&inspection))?,
         Format::Table => output::table(&["WHAT", "STATE", "DETAILS"], &rows(&inspection))?,
     }
     match &inspection.start {
         Err(refusal) => {
-            let message = format!("a server would fail to start: {}", error_chain(refusal));
+            let message = format!("a server would fail to start: {}", chain(refusal));
             Err(Failure::new(GENERAL, message))
         }
         Ok(_) if inspection.is_whole() => Ok(0),
         Ok(_) => Ok(CORRUPT),
     }
-}
-
-/// Formats an error with its causes.
-fn error_chain(error: &StorageError) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text.push_str(&format!(": {error}"));
-        cause = error.source();
-    }
-    text
 }
 
 type Row = Vec<String>;
@@ -181,7 +166,7 @@ fn as_json(inspection: &Inspection) -> Value {
             "entries": start.entries,
             "needs_leader": start.needs_leader,
         }),
-        Err(refusal) => json!({ "ok": false, "error": error_chain(refusal) }),
+        Err(refusal) => json!({ "ok": false, "error": chain(refusal) }),
     };
     json!({
         "whole": inspection.is_whole(),

@@ -1,9 +1,6 @@
 //! End-to-end tests of the binary, with real processes, sockets, files and signals.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test stops where something is missing"
-)]
+#![expect(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 #![expect(unreachable_pub, reason = "shared between tests, not an interface")]
 
 mod bank;

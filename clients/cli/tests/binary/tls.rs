@@ -4,11 +4,18 @@ use std::{
     fs,
     path::Path,
     process::Command,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
     time::Duration,
 };
 
 use conclave_testkit::free_ports;
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpListener, TcpStream},
+};
 
 use crate::{
     certificates::{certs, secure, with_certificates},
@@ -277,6 +284,41 @@ async fn a_restriction_that_cannot_be_enforced_stops_the_start() {
                 ended.code == 64 && ended.stderr.contains(&expected),
                 "{ended:?}"
             );
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_rejected_certificate_is_not_retried() {
+    let (cluster, files) = secure("tls-rejected", 1).await;
+    cluster.leader().await;
+    let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = format!("--endpoints=https://{}", relay.local_addr().unwrap());
+    let (server, dialled) = (cluster.ports(0).0, Arc::new(AtomicUsize::new(0)));
+    let count = Arc::clone(&dialled);
+    tokio::spawn(async move {
+        while let Ok((mut from, _)) = relay.accept().await {
+            count.fetch_add(1, Ordering::Relaxed);
+            let mut to = TcpStream::connect(("127.0.0.1", server)).await.unwrap();
+            tokio::spawn(async move { copy_bidirectional(&mut from, &mut to).await });
+        }
+    });
+    // With the first the server rejects the client, and with the second the client the server.
+    for ca in ["ca.pem", "client.pem"] {
+        for command in [
+            "kv get a",
+            "kv put a b",
+            "lock a",
+            "watch a",
+            "tso",
+            "locks",
+        ] {
+            let line = format!("{command} {endpoint} --cacert={}", files.join(ca).display());
+            let ended = cluster.own_directory().run(&line).await;
+            assert_eq!(ended.code, 69, "{line}: {ended:?}");
+            assert!(ended.error_message().contains("certificate"), "{ended:?}");
+            // Retries until the timeout would be dozens.
+            assert!(dialled.swap(0, Ordering::Relaxed) <= 5, "{line}");
         }
     }
 }

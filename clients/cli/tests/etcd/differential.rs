@@ -458,7 +458,7 @@ async fn conclave_equals_etcd_in_every_answer_but_known_differences() {
 async fn conclave_equals_etcd_with_tls_and_users() {
     const FLAGS: &[&str] = &["--client-cert-auth", "--bcrypt-cost=4"];
     let Some(version @ "3.7.") = version() else {
-        return reported("skipped: no etcd 3.7");
+        return conclave_testkit::skip("etcd 3.7 (.ci/etcd builds it)");
     };
     let (cluster, files) = secure_with("etcd-differential-users", 1, FLAGS).await;
     for user in [ROOT, USER] {

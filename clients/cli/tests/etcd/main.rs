@@ -1,9 +1,6 @@
 //! Tests the binary's etcd v3 API, by comparing it with etcd and by running etcd's tools on it.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test stops where something is missing"
-)]
+#![expect(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 #![expect(unreachable_pub, reason = "shared between tests, not an interface")]
 
 mod certificate_shapes;

@@ -7,7 +7,7 @@ use conclave_proto::internal::{PeerMessage, command};
 use super::{Caller, Node, id};
 use crate::sim::{
     context::{Call, CallBody, CallInfo, Reply, SimContext},
-    plain::Plain,
+    workloads::plain::Plain,
 };
 
 impl Node {

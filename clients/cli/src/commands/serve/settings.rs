@@ -485,7 +485,6 @@ mod tests {
             "--name=a"
         );
         assert!(refusal("--proxy on").contains("--proxy is `on`"));
-        assert!(refusal("--proxy on").contains("--proxy is `on`"));
         assert!(refusal("--config-file /none").contains("--config-file /none"));
         let environment = [("ETCD_DISCOVERY", "/d")];
         let failure = prepared("conclave serve", &environment).unwrap_err();

@@ -1,6 +1,6 @@
 //! Drives clients that make one call at a time and idle between calls.
 
-use super::{
+use crate::sim::{
     alarm::{Alarm, Owner},
     context::{CallBody, CallInfo, Reply, SimContext},
     link::{Link, Pending},

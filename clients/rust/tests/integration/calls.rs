@@ -1,17 +1,11 @@
 //! Tests the client over real sockets against fakes that lose responses, change leaders and hang.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test stops where something is missing"
-)]
-
-mod fake;
-
 use std::time::Duration;
 
 use conclave_client::{Client, Error, LossReason, Session, SessionOptions, Status};
-use fake::{Fault, Servers};
 use tokio::time::timeout;
+
+use crate::fake::{Fault, Servers};
 
 /// A timeout that only a hang exceeds.
 const LONG: Duration = Duration::from_secs(20);

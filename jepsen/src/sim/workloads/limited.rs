@@ -13,15 +13,17 @@ use conclave_proto::internal::{
     QueueDelete, QueueFinish, QueuePolicy, QueuePut, QueueTake, queue_command::Command,
 };
 
-use super::{
-    context::{CallBody, CallInfo, Reply, SimContext},
-    link::{Pending, has_no_space, outcome},
-    pace::{Pace, Paced},
-    tally::Operation,
-};
-use crate::checkers::{
-    jobs::Claim,
-    policies::{ATTEMPT_TIMEOUT_MS, BURST_MAX, CONCURRENCY_MAX, Policies, RATE_MAX},
+use crate::{
+    checkers::{
+        jobs::Claim,
+        policies::{ATTEMPT_TIMEOUT_MS, BURST_MAX, CONCURRENCY_MAX, Policies, RATE_MAX},
+    },
+    sim::{
+        context::{CallBody, CallInfo, Reply, SimContext},
+        link::{Pending, has_no_space, outcome},
+        tally::Operation,
+        workloads::pace::{Pace, Paced},
+    },
 };
 
 const QUEUE: &str = "limited";
@@ -219,19 +221,19 @@ fn set_up() -> Command {
 }
 
 /// A queue command without a session.
-pub(super) fn command(command: Command) -> CallBody {
+pub(crate) fn command(command: Command) -> CallBody {
     CallBody::Command(primitives::command(QueueCommand {
         command: Some(command),
         ..QueueCommand::default()
     }))
 }
 
-pub(super) fn read(query: Query) -> CallBody {
+pub(crate) fn read(query: Query) -> CallBody {
     CallBody::Read(Read::Machine(primitives::Query::Queue(query)))
 }
 
 /// Returns the revision and body of a successful response. The client then idles in any case.
-pub(super) fn answered<C>(
+pub(crate) fn answered<C>(
     pace: &mut Pace<C>,
     reply: Reply,
     rest_us: u64,

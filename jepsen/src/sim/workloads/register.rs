@@ -17,14 +17,16 @@ use conclave_proto::internal::{
     operation::Operation as Kind,
 };
 
-use super::{
-    checks::{register_key, register_value},
-    context::{CallBody, CallInfo, Reply, SimContext},
-    link::{CallOutcome, Pending, outcome},
-    pace::{Pace, Paced},
-    tally::Operation as Counted,
+use crate::{
+    checkers::linearizable::{ABSENT, Action, Operation},
+    sim::{
+        checks::{register_key, register_value},
+        context::{CallBody, CallInfo, Reply, SimContext},
+        link::{CallOutcome, Pending, outcome},
+        tally::Operation as Counted,
+        workloads::pace::{Pace, Paced},
+    },
 };
-use crate::checkers::linearizable::{ABSENT, Action, Operation};
 
 /// How long a key is in use.
 const KEY_US: u64 = 4_000_000;

@@ -14,16 +14,16 @@ use conclave_core::{
 };
 use conclave_proto::etcd::etcdserverpb::WatchCreateRequest;
 
-use super::{
-    alarm::{Alarm, Owner},
-    context::SimContext,
-    link::Link,
-    settings::WATCH_TIMEOUT_US,
-    tally::{Fault, Operation},
-};
 use crate::{
     checkers::{Verdict, Violation, watched::WatchFilter},
     rng::Rng,
+    sim::{
+        alarm::{Alarm, Owner},
+        context::SimContext,
+        link::Link,
+        settings::WATCH_TIMEOUT_US,
+        tally::{Fault, Operation},
+    },
 };
 
 #[derive(Debug)]

@@ -1,18 +1,14 @@
 //! Tests keys, watches and leases against fake servers with injected faults.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test stops where something is missing"
-)]
-
-mod fake_etcd;
-mod slow;
-
 use std::{collections::BTreeMap, time::Duration};
 
 use conclave_client::{Client, Error, Event, Get, KeyRange, LossReason, Put, Status, Watch};
-use fake_etcd::{Fault, Servers};
 use tokio::time::timeout;
+
+use crate::{
+    fake_etcd::{Fault, Servers},
+    slow,
+};
 
 /// A timeout that only a hang exceeds.
 const LONG: Duration = Duration::from_secs(20);

@@ -14,12 +14,12 @@ use conclave_proto::internal::{
     DeleteRange, LockAcquire, LockCancel, OpenSession, command, primitive_command,
 };
 
-use super::{
+use crate::sim::{
     checks::lock_name,
     context::{CallBody, CallInfo, Event, Reply, SimContext},
     link::{FinalRejection, NO_SPACE_BACKOFF_US, Pending, has_no_space, outcome},
-    pace::{Pace, Paced},
     tally::Operation,
+    workloads::pace::{Pace, Paced},
 };
 
 /// The maximum number of locks taken with one lease. The lease then expires, along with any key

@@ -12,14 +12,16 @@ use conclave_proto::internal::{
     QueuePut, QueueTake, Request, command, queue_command::Command,
 };
 
-use super::{
-    context::{CallBody, CallInfo, Reply, SimContext},
-    link::{FinalRejection, NO_SPACE_BACKOFF_US, Pending, has_no_space, outcome},
-    node::date_ms,
-    pace::{Pace, Paced},
-    tally::Operation,
+use crate::{
+    checkers::jobs::{ATTEMPTS_MAX, Claim, Jobs, Spec},
+    sim::{
+        context::{CallBody, CallInfo, Reply, SimContext},
+        link::{FinalRejection, NO_SPACE_BACKOFF_US, Pending, has_no_space, outcome},
+        node::date_ms,
+        tally::Operation,
+        workloads::pace::{Pace, Paced},
+    },
 };
-use crate::checkers::jobs::{ATTEMPTS_MAX, Claim, Jobs, Spec};
 
 /// Long enough for a session that is renewed only by its calls.
 const TTL_MS: u64 = 8_000;

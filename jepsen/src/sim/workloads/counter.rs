@@ -9,11 +9,11 @@ use conclave_proto::internal::{
     command, counter_command::Command, sequence_command,
 };
 
-use super::{
+use crate::sim::{
     context::{CallBody, CallInfo, Reply, SimContext},
     link::{FinalRejection, NO_SPACE_BACKOFF_US, Pending, has_no_space, outcome},
-    pace::{Pace, Paced},
     tally::Operation,
+    workloads::pace::{Pace, Paced},
 };
 
 /// Long enough for a session that is renewed only by its calls.

@@ -14,13 +14,15 @@ use conclave_proto::internal::{
     operation::Operation as Kind,
 };
 
-use super::{
-    context::{CallBody, CallInfo, Reply, SimContext},
-    link::{FinalRejection, Pending, outcome},
-    pace::{Pace, Paced},
-    tally::Operation as Counted,
+use crate::{
+    checkers::leases::Call,
+    sim::{
+        context::{CallBody, CallInfo, Reply, SimContext},
+        link::{FinalRejection, Pending, outcome},
+        tally::Operation as Counted,
+        workloads::pace::{Pace, Paced},
+    },
 };
-use crate::checkers::leases::Call;
 
 /// The number of client-chosen IDs; small, so that they are reused.
 const CHOSEN: u64 = 6;

@@ -10,15 +10,17 @@ use conclave_proto::internal::{
     AcceptClocks, Compact, LockForceRelease, NoSpace, command, primitive_command,
 };
 
-use super::{
-    checks::lock_name,
-    context::{CallBody, CallInfo, Reply, SimContext},
-    link::{FinalRejection, Pending, outcome},
-    pace::{Pace, Paced},
-    tally::Operation,
-    users,
+use crate::{
+    rng::Rng,
+    sim::{
+        checks::lock_name,
+        context::{CallBody, CallInfo, Reply, SimContext},
+        link::{FinalRejection, Pending, outcome},
+        tally::Operation,
+        users,
+        workloads::pace::{Pace, Paced},
+    },
 };
-use crate::rng::Rng;
 
 #[derive(Debug)]
 pub(crate) struct Operator {

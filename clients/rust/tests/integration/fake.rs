@@ -1,8 +1,6 @@
 //! Fake servers that share an in-memory lock table and fail on demand. They implement the schemas,
 //! but none of the guarantees.
 
-#![allow(dead_code, reason = "each test file uses a part of it")]
-
 pub(crate) mod election;
 
 use std::{

@@ -24,14 +24,16 @@ use conclave_primitives::{
 use conclave_proto::internal::{CloseSession, OpenSession, Request, command};
 use conclave_proto::v1::RequestNumber;
 
-use super::{
-    alarm::{Alarm, Owner},
-    clock::{self, Clock},
-    context::{CallBody, CallInfo, Reply, SimContext},
-    link::{CallOutcome, FinalRejection, Link, Pending, has_no_space, outcome},
-    tally::{Fault, Operation},
+use crate::{
+    checkers::early_expiry::Moment,
+    sim::{
+        alarm::{Alarm, Owner},
+        clock::{self, Clock},
+        context::{CallBody, CallInfo, Reply, SimContext},
+        link::{CallOutcome, FinalRejection, Link, Pending, has_no_space, outcome},
+        tally::{Fault, Operation},
+    },
 };
-use crate::checkers::early_expiry::Moment;
 use acquire::Acquiring;
 use comeback::{Attaching, SavedSession, lock_of};
 use hold::{ExtraCall, Holding, Releasing};

@@ -1,19 +1,13 @@
 //! Tests the client's elections against fake servers with injected faults.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test stops where something is missing"
-)]
-
-mod fake;
-
 use std::{collections::HashMap, time::Duration};
 
 use conclave_client::{Client, Error, Observed, Observer, Session, SessionOptions, stand_by};
-use fake::Servers;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
+
+use crate::fake::Servers;
 
 /// A timeout that only a hang exceeds.
 const LONG: Duration = Duration::from_secs(20);

@@ -3,11 +3,11 @@
 use conclave_client::requests::Outcome;
 use conclave_core::replica::AnswerBody;
 
-use super::{
+use crate::sim::{
     context::{CallBody, CallInfo, Reply, SimContext},
     link::{Pending, outcome},
-    pace::{Pace, Paced},
     tally::Operation,
+    workloads::pace::{Pace, Paced},
 };
 
 #[derive(Debug)]

@@ -1,12 +1,5 @@
 //! Tests the client against etcd itself. Skipped with a notice if etcd is not installed.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test stops where something is missing"
-)]
-
-mod slow;
-
 use std::time::Duration;
 
 use conclave_client::{Client, Get, KeyRange, Put, Watch};
@@ -16,6 +9,8 @@ use tokio::{
     net::TcpStream,
     time::{Instant, sleep, timeout},
 };
+
+use crate::slow;
 
 /// A timeout that only a hang exceeds.
 const LONG: Duration = Duration::from_secs(20);

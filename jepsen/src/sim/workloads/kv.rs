@@ -14,13 +14,15 @@ use conclave_primitives::Primitives;
 use conclave_proto::internal::Compare;
 
 use self::generate::{Drawn, draw};
-use super::{
-    context::{CallBody, CallInfo, Reply, SimContext},
-    link::{Pending, outcome},
-    pace::{Pace, Paced},
-    tally::Operation as Counted,
+use crate::{
+    checkers::{Verdict, serializable::TxnCall},
+    sim::{
+        context::{CallBody, CallInfo, Reply, SimContext},
+        link::{Pending, outcome},
+        tally::Operation as Counted,
+        workloads::pace::{Pace, Paced},
+    },
 };
-use crate::checkers::{Verdict, serializable::TxnCall};
 
 #[derive(Debug)]
 pub(crate) struct KvClient {

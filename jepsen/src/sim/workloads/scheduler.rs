@@ -10,15 +10,19 @@ use conclave_proto::internal::{
     JobSchedule, NewJob, QueueDelete, QueueSchedule, queue_command::Command,
 };
 
-use super::{
-    context::{CallBody, CallInfo, Reply, SimContext},
-    limited::{answered, command, read},
-    link::Pending,
-    node::date_ms,
-    pace::{Pace, Paced},
-    tally::Operation,
+use crate::{
+    checkers::scheduled::EVERY_MS,
+    sim::{
+        context::{CallBody, CallInfo, Reply, SimContext},
+        link::Pending,
+        node::date_ms,
+        tally::Operation,
+        workloads::{
+            limited::{answered, command, read},
+            pace::{Pace, Paced},
+        },
+    },
 };
-use crate::checkers::scheduled::EVERY_MS;
 
 /// The name of the schedule and of its queue.
 const NAME: &str = "ticks";

@@ -1,0 +1,531 @@
+//! Tests of the node that drives a replica: checkpoints, and the work per iteration.
+
+use super::*;
+
+/// A full node with disk, inbox and captured output, but no thread, so tests control the order.
+struct Member {
+    handle: node::Handle<Register>,
+    node: node::Node<Register, SimDisk>,
+    sent: mpsc::Receiver<(NodeId, PeerMessage)>,
+    /// Whether it is partitioned from the others.
+    is_cut: Arc<AtomicBool>,
+    is_stopped: bool,
+}
+
+/// Returns a responder factory and a receiver of the responses. No request may fail.
+fn responders() -> (
+    impl Fn() -> Responder<Register>,
+    mpsc::Receiver<AnswerBody<Register>>,
+) {
+    let (reported, answers) = mpsc::channel();
+    let respond = move || -> Responder<Register> {
+        let reported = reported.clone();
+        Box::new(move |answer| reported.send(answer.unwrap().body).unwrap())
+    };
+    (respond, answers)
+}
+
+impl Member {
+    /// A single-member cluster that is ready to serve.
+    fn leading() -> Self {
+        let mut member = Self::open(NodeId(1), 1, ELECTION_MS);
+        while !(member.serves() && member.handle.status().role == Role::Leader) {
+            member.turn();
+            thread::yield_now();
+        }
+        member
+    }
+
+    fn open(id: NodeId, size: u64, election_ms: u64) -> Self {
+        let recovered = fresh(id, size, 100 + id.0);
+        let log = Log::create(
+            SimDisk::new(),
+            recovered.identity.clone(),
+            recovered.membership.clone(),
+        )
+        .unwrap();
+        let (send, sent) = mpsc::channel();
+        let is_cut = Arc::new(AtomicBool::new(false));
+        let cut = Arc::clone(&is_cut);
+        let outlets = Outlets {
+            roster: Box::new(|_| Ok(())),
+            wake: Box::new(|| ()),
+            answered: Box::new(|| ()),
+            send: Box::new(move |messages| {
+                let mut unsent = Vec::new();
+                for message in messages {
+                    match cut.load(Ordering::Relaxed) {
+                        true => unsent.push(message),
+                        false => drop(send.send(message)),
+                    }
+                }
+                unsent
+            }),
+            publish: Box::new(|_| ()),
+            missed: Box::new(|| ()),
+            notify: Box::new(|_| ()),
+            fetch: Box::new(|_, _| ()),
+        };
+        let config = Config {
+            election_ms,
+            ..config(&recovered, 1)
+        };
+        let stores = Stores {
+            log,
+            state: Some(State::<Register>::new(recovered.identity.cluster)),
+            recovered,
+            checkpoints: Writer::start(SimCheckpoints::new()).unwrap(),
+            checkpoint_every: Index::MAX,
+            log_bytes_max: limits::LOG_BYTES_MAX,
+        };
+        let (handle, node) = node::open(config, stores, outlets);
+        Self {
+            handle,
+            node,
+            sent,
+            is_cut,
+            is_stopped: false,
+        }
+    }
+
+    fn turn(&mut self) {
+        if !self.is_stopped {
+            if let Some(save) = self.node.begin_turn().unwrap() {
+                self.node.saved(save.run()).unwrap();
+            }
+            self.is_stopped = self.node.finish_turn().unwrap() == node::Progress::Stopped;
+        }
+    }
+
+    /// Whether it leads or follows, and has applied everything committed.
+    fn serves(&self) -> bool {
+        let status = self.handle.status();
+        status.leader.is_some() && status.applied > 0 && status.applied == status.last
+    }
+}
+
+fn letter(letter: &'static [u8]) -> command::Body {
+    command::Body::Machine(letter.into())
+}
+
+/// Runs one iteration on each member and delivers their messages.
+fn turn(members: &mut [Member]) {
+    for from in 0..members.len() {
+        members[from].turn();
+        let sent: Vec<_> = members[from].sent.try_iter().collect();
+        for (to, message) in sent {
+            let to = usize::try_from(to.0 - 1).unwrap();
+            members[to].handle.peer(NodeId(from as u64 + 1), [message]);
+        }
+    }
+    thread::yield_now();
+}
+
+/// Returns three ready members and the index of a follower.
+fn three_members() -> (Vec<Member>, usize) {
+    let open = |id| Member::open(NodeId(id), 3, 2_000);
+    let mut members: Vec<Member> = (1..=3).map(open).collect();
+    while !members.iter().all(Member::serves) {
+        turn(&mut members);
+    }
+    let follows = |member: &Member| member.handle.status().role == Role::Follower;
+    let follower = members.iter().position(follows).unwrap();
+    (members, follower)
+}
+
+#[test]
+fn a_request_that_a_follower_could_not_send_is_rejected_as_not_applied() {
+    let (mut members, follower) = three_members();
+    members[follower].is_cut.store(true, Ordering::Relaxed);
+    let (reported, answers) = mpsc::channel();
+    let respond = || -> Responder<Register> {
+        let reported = reported.clone();
+        Box::new(move |answer| reported.send(answer.err()).unwrap())
+    };
+    let handle = members[follower].handle.clone();
+    handle
+        .ask(node::Request::Command(letter(b"a").into()), respond())
+        .unwrap();
+    handle
+        .ask(node::Request::TimeLeft(SessionId(7)), respond())
+        .unwrap();
+    members[follower].turn();
+    let reported: Vec<_> = answers.try_iter().collect();
+    assert_eq!(reported, [Some(Failure::NotLeader { leader: None }); 2]);
+}
+
+#[test]
+fn a_stopping_follower_responds_to_pending_requests() {
+    let (mut members, follower) = three_members();
+    let handle = members[follower].handle.clone();
+    let (reported, answers) = mpsc::channel();
+    let respond = || -> Responder<Register> {
+        let reported = reported.clone();
+        Box::new(move |answer| drop(reported.send(answer.map(|answer| answer.body))))
+    };
+    handle
+        .ask(node::Request::Command(letter(b"a").into()), respond())
+        .unwrap();
+    handle
+        .ask(node::Request::Read(Query::Barrier), respond())
+        .unwrap();
+    // This command waits in a queue, so shutdown does not wait for it.
+    handle
+        .ask(node::Request::Command(letter(b"?").into()), respond())
+        .unwrap();
+    handle.stop();
+    while !members[follower].is_stopped {
+        turn(&mut members);
+    }
+    let reported: Vec<_> = answers.try_iter().collect();
+    assert!(matches!(reported[..], [Ok(_), Ok(_)]), "{reported:?}");
+    let refused = handle.ask(node::Request::Command(letter(b"b").into()), respond());
+    assert_eq!(refused, Err(Failure::ShuttingDown));
+}
+
+#[test]
+fn priority_commands_run_before_other_commands() {
+    let mut member = Member::leading();
+    let handle = member.handle.clone();
+    let (respond, answers) = responders();
+    handle
+        .ask(node::Request::Command(letter(b"a").into()), respond())
+        .unwrap();
+    handle
+        .ask(node::Request::Command(letter(b"b").into()), respond())
+        .unwrap();
+    handle
+        .ask(
+            node::Request::PriorityCommand(letter(b"c").into()),
+            respond(),
+        )
+        .unwrap();
+    for _ in 0..3 {
+        member.turn();
+    }
+    let reported: Vec<_> = answers.try_iter().map(|body| format!("{body:?}")).collect();
+    let expected = ["c", "ca", "cab"]
+        .map(|text| format!("{:?}", AnswerBody::<Register>::Machine(Ok(text.into()))));
+    assert_eq!(reported, expected);
+}
+
+#[test]
+fn a_waiter_on_an_idle_follower_wakes_before_the_next_heartbeat() {
+    let mut cluster = Cluster::ready(3);
+    let leader = cluster.leader();
+    let others = || (1..=3).map(NodeId).filter(|id| *id != leader);
+    let waiting: Vec<_> = others().map(|id| cluster.append(id, "?")).collect();
+    // Wait until both followers are idle, and then until just after a heartbeat.
+    cluster.run_ms(500);
+    let said = |cluster: &Cluster| cluster.traffic[&(leader, cluster.follower())].0;
+    let before = said(&cluster);
+    while said(&cluster) == before {
+        cluster.run_ms(10);
+    }
+    cluster.append(leader, ".");
+    cluster.turn(leader);
+    let is_told = |cluster: &Cluster, id: &NodeId| !cluster.nodes[id].inbox.is_empty();
+    let late = others().find(|id| !is_told(&cluster, id)).unwrap();
+    let fast = others().find(|id| *id != late).unwrap();
+    // The deferred append is sent before the entry is committed. The commit is announced before the
+    // late follower has acknowledged the entry.
+    cluster.boot_us += 2_000;
+    cluster.turn(leader);
+    cluster.turn(fast);
+    cluster.turn(leader);
+    cluster.turn(leader);
+    let inbox = &mut cluster.nodes.get_mut(&late).unwrap().inbox;
+    assert_eq!(inbox.len(), 2, "the entry, and that it is committed");
+    let word = inbox.pop_back().unwrap();
+    cluster.turn(late);
+    cluster.input(late, word);
+    cluster.settle();
+    for (id, number) in others().zip(waiting) {
+        let outcome = cluster.outcome(id, number);
+        assert!(outcome.starts_with("Ok("), "{id}: {outcome}");
+    }
+}
+
+#[test]
+fn stored_records_do_not_keep_their_log_entry_in_memory() {
+    let mut cluster = Cluster::ready(1);
+    let leader = cluster.leader();
+    cluster.put(leader, 10);
+    cluster.run_ms(10);
+    let node = &cluster.nodes[&leader];
+    let entry = node.log.entries.iter().map(|entry| &entry.data);
+    let inside = |bytes: &Bytes| {
+        let mut entries = entry.clone();
+        entries.any(|entry| entry.as_ptr_range().contains(&bytes.as_ptr()))
+    };
+    let record = node.replica.state().keyspace().get(b"key").unwrap();
+    assert!(!inside(&record.key) && !inside(&record.value));
+}
+
+#[test]
+fn members_restart_from_checkpoints() {
+    let mut cluster = Cluster::ready(3);
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    cluster.open(leader, 60_000);
+    cluster.append_some(follower, 5);
+    cluster.run_ms(300);
+    for (boot, id) in (2..).zip([1, 2, 3]) {
+        cluster.restart_from_checkpoint(NodeId(id), boot, id - 1);
+        cluster.run_ms(3_000);
+        let leader = cluster.leader();
+        cluster.append_some(leader, 2);
+        // Let all members catch up, so that none needs entries that the next restart drops.
+        cluster.run_ms(300);
+    }
+    cluster.assert_equal_states();
+    assert_eq!(cluster.register(follower), "a".repeat(11));
+    let sessions = cluster.nodes[&leader].replica.state().sessions();
+    assert_eq!(sessions.len(), 1);
+}
+
+#[test]
+fn the_log_is_kept_for_a_disconnected_follower() {
+    let mut cluster = Cluster::ready(3);
+    let (leader, away) = (cluster.leader(), cluster.follower());
+    let held = |cluster: &Cluster| {
+        let nodes = cluster.nodes.values();
+        nodes.map(|node| node.replica.min_matched()).max().unwrap()
+    };
+    cluster.cut.push(away);
+    cluster.run_ms(100);
+    let before = held(&cluster);
+    let reached = cluster.nodes[&away].replica.status().last;
+    assert!(before <= reached);
+    cluster.append_some(leader, 10);
+    cluster.run_ms(100);
+    assert!(held(&cluster) <= reached, "it may need all behind that");
+    cluster.cut.clear();
+    cluster.run_ms(1_000);
+    for node in cluster.nodes.values() {
+        let status = node.replica.status();
+        assert_eq!(node.replica.min_matched(), status.last);
+    }
+}
+
+#[test]
+fn a_follower_behind_the_compacted_log_does_not_disturb_the_others() {
+    let mut cluster = Cluster::ready(3);
+    let (leader, away) = (cluster.leader(), cluster.follower());
+    cluster.append_some(leader, 3);
+    cluster.cut.push(away);
+    cluster.run_ms(100);
+    let reached = cluster.nodes[&away].replica.state().applied();
+    cluster.append_some(leader, 10);
+    for node in cluster.nodes.values_mut() {
+        // Entries that are not applied are never dropped.
+        node.replica.compact_log(u64::MAX);
+    }
+    cluster.cut.clear();
+    cluster.run_ms(3_000);
+    let leader = cluster.leader();
+    let number = cluster.append(leader, "b");
+    cluster.run_ms(1_000);
+    assert!(cluster.outcome(leader, number).starts_with("Ok("));
+    assert!(cluster.nodes.values().all(|node| node.fatal.is_none()));
+    assert_eq!(cluster.nodes[&away].replica.state().applied(), reached);
+}
+
+#[test]
+fn requests_per_iteration_are_limited_and_the_rest_follow_immediately() {
+    let mut member = Member::leading();
+    let handle = member.handle.clone();
+    let asked = 2 * limits::REQUESTS_PER_TURN_MAX + 1;
+    let (reported, answers) = mpsc::channel();
+    for number in 0..asked {
+        let reported = reported.clone();
+        let respond: Responder<Register> =
+            Box::new(move |answer| reported.send((number, answer.is_ok())).unwrap());
+        handle
+            .ask(node::Request::Read(Query::Barrier), respond)
+            .unwrap();
+    }
+    let mut turns = 0;
+    let mut reported = Vec::new();
+    while reported.len() < asked {
+        member.turn();
+        turns += 1;
+        reported.extend(answers.try_iter());
+        assert!(reported.len() <= turns * limits::REQUESTS_PER_TURN_MAX);
+        if turns < 3 {
+            assert!(member.node.wait().is_zero());
+        }
+    }
+    assert!(
+        reported
+            .into_iter()
+            .eq((0..asked).map(|number| (number, true)))
+    );
+}
+
+#[test]
+fn changes_per_iteration_are_limited_and_the_rest_follow_immediately() {
+    let mut member = Member::leading();
+    let handle = member.handle.clone();
+    let (respond, answers) = responders();
+    let mut sessions = Vec::new();
+    for _ in 0..3 {
+        let open = command::Body::OpenSession(OpenSession::default());
+        handle
+            .ask(node::Request::Command(open.into()), respond())
+            .unwrap();
+    }
+    while sessions.len() < 3 {
+        member.turn();
+        for body in answers.try_iter() {
+            match body {
+                AnswerBody::SessionOpened { session, .. } => sessions.push(session),
+                other => panic!("{other:?}"),
+            }
+        }
+    }
+    // Two sessions together have more keys than one iteration may delete.
+    let keys = limits::CHANGES_PER_TURN_MAX * 3 / 4;
+    for session in &sessions {
+        let put = |number: usize| Operation {
+            operation: Some(operation::Operation::Put(Put {
+                key: format!("{session}/{number}").into(),
+                value: Bytes::new(),
+                lease: session.0,
+                ..Put::default()
+            })),
+        };
+        let txn = Txn {
+            success: (0..keys).map(put).collect(),
+            ..Txn::default()
+        };
+        handle
+            .ask(
+                node::Request::Command(command::Body::Txn(txn).into()),
+                respond(),
+            )
+            .unwrap();
+    }
+    let mut bound = 0;
+    while bound < 3 {
+        member.turn();
+        bound += answers.try_iter().count();
+    }
+    for session in &sessions {
+        let session_id = session.0;
+        let close = command::Body::CloseSession(CloseSession {
+            session_id,
+            attachment: 0,
+        });
+        handle
+            .ask(node::Request::PriorityCommand(close.into()), respond())
+            .unwrap();
+    }
+    let mut closed = Vec::new();
+    while closed.iter().sum::<usize>() < 3 {
+        member.turn();
+        closed.push(answers.try_iter().count());
+        if closed.ends_with(&[2]) {
+            assert!(member.node.wait().is_zero());
+        }
+    }
+    closed.retain(|answers| *answers > 0);
+    assert_eq!(closed, [2, 1]);
+}
+
+/// Puts the keys `k0`, `k1`, ... in two transactions, since they are too many for one.
+fn puts_of_many(keys: usize) -> [command::Body; 2] {
+    let put = |number: usize| Operation {
+        operation: Some(operation::Operation::Put(Put {
+            key: format!("k{number}").into(),
+            ..Put::default()
+        })),
+    };
+    [0..keys / 2, keys / 2..keys].map(|numbers| {
+        command::Body::Txn(Txn {
+            success: numbers.map(put).collect(),
+            ..Txn::default()
+        })
+    })
+}
+
+#[test]
+fn commands_that_read_many_keys_are_applied_in_separate_iterations() {
+    let mut member = Member::leading();
+    let handle = member.handle.clone();
+    let (respond, answers) = responders();
+    for puts in puts_of_many(limits::CHANGES_PER_TURN_MAX) {
+        handle
+            .ask(node::Request::Command(puts.into()), respond())
+            .unwrap();
+    }
+    let mut are_there = 0;
+    while are_there < 2 {
+        member.turn();
+        are_there += answers.try_iter().count();
+    }
+    // The transaction that compares a single key shares an entry with the previous one.
+    for end in ["l", "l", "", "l"] {
+        let there = Compare {
+            key: "k".into(),
+            end: end.into(),
+            target: Some(compare::Target::Version(1)),
+            ..Compare::default()
+        };
+        let txn = Txn {
+            compares: vec![there],
+            ..Txn::default()
+        };
+        handle
+            .ask(
+                node::Request::Command(command::Body::Txn(txn).into()),
+                respond(),
+            )
+            .unwrap();
+    }
+    let mut answered = Vec::new();
+    while answered.iter().sum::<usize>() < 4 {
+        member.turn();
+        answered.push(answers.try_iter().count());
+    }
+    answered.retain(|answers| *answers > 0);
+    assert_eq!(answered, [1, 2, 1]);
+}
+
+#[test]
+fn the_leader_applies_an_expensive_command_only_once_followers_can_apply_it_too() {
+    let mut cluster = Cluster::ready(3);
+    let leader = cluster.leader();
+    let count = limits::ENTRY_KEYS_MAX + 1;
+    for puts in puts_of_many(count) {
+        cluster.send(leader, puts);
+    }
+    cluster.run_ms(100);
+    let keys = |cluster: &Cluster| {
+        let states = cluster
+            .nodes
+            .iter()
+            .map(|(id, node)| (id, node.replica.state()));
+        let (its, others): (Vec<_>, Vec<_>) = states.partition(|(id, _)| **id == leader);
+        [its, others].map(|states| states.iter().map(|(_, it)| it.keyspace().len()).max())
+    };
+    assert_eq!(keys(&cluster), [Some(count); 2]);
+
+    let delete = DeleteRange {
+        key: "k".into(),
+        end: "l".into(),
+        previous: false,
+    };
+    let number = cluster.send(leader, command::Body::DeleteRange(delete));
+    let next = cluster.append(leader, "a");
+    cluster.settle();
+    // One follower may get its entries a little later.
+    cluster.boot_us += 3_000;
+    cluster.settle();
+    assert_eq!(keys(&cluster), [Some(count), Some(1)]);
+    assert_eq!(cluster.outcome(leader, number), "none");
+    cluster.boot_us += 3_000;
+    cluster.settle();
+    assert_eq!(keys(&cluster), [Some(1); 2]);
+    assert!(cluster.outcome(leader, number).contains("deleted: 4097"));
+    assert_eq!(cluster.outcome(leader, next), r#"Ok(Machine(Ok(b"a")))"#);
+}

@@ -1,0 +1,15 @@
+//! The simulated clients, one module per workload. [`pace`] drives most of them.
+
+pub(super) mod client;
+pub(super) mod counter;
+pub(super) mod jobs;
+pub(super) mod kv;
+pub(super) mod lease;
+pub(super) mod limited;
+pub(super) mod operator;
+pub(super) mod pace;
+pub(super) mod plain;
+pub(super) mod register;
+pub(super) mod scheduler;
+pub(super) mod timestamps;
+pub(super) mod watch;

@@ -1,0 +1,77 @@
+//! The names of Conclave's own metrics. Dashboards depend on them, so they never change.
+
+use super::text::{Metric, counter, gauge};
+
+macro_rules! catalog {
+    ($($id:ident = $kind:ident $name:literal $help:literal;)*) => {
+        $(pub(super) const $id: Metric = $kind($name, $help);)*
+        #[cfg(test)]
+        pub(super) const CATALOG: &[Metric] = &[$($id),*];
+    };
+}
+
+catalog! {
+    REQUESTS = counter "conclave_requests_total" "Requests completed, by method and gRPC code.";
+    IN_FLIGHT = gauge "conclave_requests_in_flight"
+        "Requests in flight and open streams, by method.";
+    CONNECTIONS = counter "conclave_client_connections_total"
+        "Connections accepted on the client addresses.";
+    PLAIN = gauge "conclave_plain_connections" "Open connections without TLS, by port.";
+    CERTIFICATE_ENDS = gauge "conclave_certificate_expiry_timestamp_seconds"
+        "Expiry time of the certificate, by port.";
+    WATCHED = gauge "conclave_watched_sessions" "Sessions followed by event streams.";
+    SLOW_READERS = counter "conclave_slow_readers_total"
+        "Event streams disconnected because they were read too slowly.";
+    WATCHERS = gauge "conclave_watchers" "Key watchers on this member.";
+    WATCHERS_BEHIND = gauge "conclave_watchers_behind"
+        "Watchers that are catching up or have slow readers.";
+    WATCH_EVENTS = counter "conclave_watch_events_total"
+        "Key events sent, counted once per watcher.";
+    INFO = gauge "conclave_info" "Always 1; the labels describe the build.";
+    HAS_LEADER = gauge "conclave_has_leader" "Whether this member knows a leader.";
+    IS_LEADER = gauge "conclave_is_leader" "Whether this member is the leader.";
+    TERM = gauge "conclave_term" "The current Raft term.";
+    COMMITTED = gauge "conclave_committed_index" "Index of the last entry known to be committed.";
+    APPLIED = gauge "conclave_applied_index" "Index of the last applied entry.";
+    LAST = gauge "conclave_last_index" "Index of the last log entry.";
+    LOG_BYTES = gauge "conclave_log_bytes" "Size of the log on disk, in bytes.";
+    INSTALLS = counter "conclave_checkpoints_installed_total"
+        "Checkpoints installed from other members.";
+    REVISION = gauge "conclave_revision" "Current revision of the keyspace.";
+    COMPACTED = gauge "conclave_compacted_revision"
+        "Oldest readable revision; 0 if nothing was compacted.";
+    SESSIONS = gauge "conclave_sessions" "Live sessions.";
+    KEYS = gauge "conclave_keys" "Current number of keys.";
+    STATE_BYTES = gauge "conclave_state_bytes"
+        "Size of the state that counts against the quota, in bytes.";
+    NO_SPACE = gauge "conclave_alarm_nospace"
+        "Whether the state has reached its quota and cannot grow.";
+    TIMESTAMPS = counter "conclave_timestamps_total"
+        "Timestamps issued by this member as the leader.";
+    CLOCKS = gauge "conclave_clock_ahead_seconds"
+        "How far a member's clock is ahead of cluster time; reported only by the leader.";
+    PEER_CONNECTED = gauge "conclave_peer_connected"
+        "Whether the peer connection is up, by member.";
+    PEER_SENT = counter "conclave_peer_messages_sent_total"
+        "Messages queued for sending to a member.";
+    PEER_DROPPED = counter "conclave_peer_messages_dropped_total"
+        "Messages to a member dropped because its connection was down or its queue was full.";
+    PEER_RECEIVED = counter "conclave_peer_messages_received_total"
+        "Messages received from a member.";
+    QUEUE_JOBS = gauge "conclave_queue_jobs"
+        "Jobs in the 50 queues with the most jobs, by queue and status.";
+    QUEUE_OLDEST = gauge "conclave_queue_oldest_ready_seconds"
+        "Time since the oldest ready job was enqueued, by queue; 0 if there is none.";
+    QUEUE_WORKERS = gauge "conclave_queue_waiting" "Take requests waiting for jobs, by queue.";
+    QUEUE_EVENTS = counter "conclave_queue_events_total"
+        "Jobs enqueued, done, dead or cancelled, and failed attempts, by queue and event.";
+    MEMBERS = gauge "conclave_members" "Cluster members, by voting status.";
+    BACKUP_SAVED = gauge "conclave_snapshot_saved_timestamp_seconds"
+        "Time when the latest snapshot in --snapshot-dir was saved; 0 if there is none.";
+    BACKUPS_FAILED = counter "conclave_snapshot_failures_total"
+        "Snapshots that could not be saved to --snapshot-dir.";
+    START_TIME = gauge "process_start_time_seconds"
+        "Process start time, in seconds since the Unix epoch.";
+    RESIDENT = gauge "process_resident_memory_bytes" "Resident memory, in bytes.";
+    CPU = counter "process_cpu_seconds_total" "CPU time used, in seconds.";
+}
