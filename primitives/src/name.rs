@@ -218,12 +218,12 @@ fn suffix(key: &[u8]) -> &[u8] {
 
 /// Appends `text`, escaping all but RFC 3986's unreserved characters, so the result has no `/`.
 pub(crate) fn percent_encode(text: &str, to: &mut String) {
-    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
         .remove(b'-')
         .remove(b'.')
         .remove(b'_')
         .remove(b'~');
-    to.extend(utf8_percent_encode(text, RESERVED));
+    to.extend(utf8_percent_encode(text, ESCAPED));
 }
 
 /// Returns `None` unless this is valid percent-encoded UTF-8.

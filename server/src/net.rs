@@ -19,7 +19,7 @@ use std::{
 
 use rustix::{
     io::{FdFlags, fcntl_setfd, ioctl_fionbio},
-    net::{AddressFamily, SocketAddrUnix, SocketType, socket, sockopt},
+    net::{AddressFamily, SocketAddrUnix, SocketType, getsockname, socket, sockopt},
     process::{Resource, Rlimit, getrlimit, setrlimit},
 };
 use tokio::{
@@ -179,7 +179,7 @@ enum Listener {
 
 impl Listener {
     fn new(listener: StdListener) -> io::Result<Self> {
-        if sockopt::socket_domain(&listener)? == AddressFamily::UNIX {
+        if getsockname(&listener)?.address_family() == AddressFamily::UNIX {
             let listener = OwnedFd::from(listener).into();
             return UnixListener::from_std(listener).map(Self::Unix);
         }

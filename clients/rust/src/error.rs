@@ -34,6 +34,13 @@ pub enum Error {
         /// The file, and what is wrong with it.
         message: String,
     },
+    /// The TLS handshake with every server was rejected, by the server or by this client. The call
+    /// had no effect.
+    #[error("the TLS handshake failed: {message}")]
+    Handshake {
+        /// What is wrong with the certificate or the CA.
+        message: String,
+    },
     /// The request exceeds a limit or is malformed.
     #[error("{message}")]
     InvalidArgument {
@@ -159,6 +166,7 @@ impl Error {
             | Error::OutcomeUnknown { .. } => true,
             Error::InvalidEndpoint { .. }
             | Error::Tls { .. }
+            | Error::Handshake { .. }
             | Error::InvalidArgument { .. }
             | Error::Cancelled
             | Error::PlaceLost { .. }

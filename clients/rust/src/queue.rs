@@ -177,7 +177,7 @@ impl NewJob {
     }
 
     /// Retains the job and its result for this long after it is completed or cancelled, for
-    /// [`QueueAdmin::wait`](crate::Queues::wait). Defaults to the queue's policy.
+    /// [`QueueAdmin::wait`](crate::QueueAdmin::wait). Defaults to the queue's policy.
     pub fn keep_result(mut self, time: Duration) -> NewJob {
         self.0.result_kept_ms = ms(time);
         self

@@ -401,11 +401,10 @@ impl Transport {
                 Ok(answer) => return Ok(answer),
                 Err(failed) => failed,
             };
-            let is_final = matches!(
-                failed.failure,
-                Failure::Refused(_) | Failure::Unknown { .. }
-            );
-            if is_final || Instant::now() >= give_up || self.all_rejected_since(began) {
+            let is_unknown = matches!(failed.failure, Failure::Unknown { .. });
+            let is_final = is_unknown || matches!(failed.failure, Failure::Refused(_));
+            self.check_handshakes(began, is_unknown)?;
+            if is_final || Instant::now() >= give_up {
                 return Err(self.given_up(failed.failure, false));
             }
             backoff.pause(failed.moved).await;
@@ -434,7 +433,8 @@ impl Transport {
             let is_final = matches!(failed.failure, Failure::Refused(_));
             // A hung server may use up `patience` on the first attempt. Still try a second one.
             let is_over = Instant::now() >= give_up && !(is_first && failed.moved);
-            if is_final || is_over || self.all_rejected_since(began) {
+            self.check_handshakes(began, may_have_applied)?;
+            if is_final || is_over {
                 return Err(self.given_up(failed.failure, may_have_applied));
             }
             is_first = false;
@@ -442,11 +442,20 @@ impl Transport {
         }
     }
 
-    /// Whether the TLS handshake with every server was rejected at or after this time. Retrying
-    /// cannot help then: a certificate or CA is wrong.
-    pub(crate) fn all_rejected_since(&self, since: Instant) -> bool {
-        let connections = &self.servers().connections;
-        connections.iter().all(|it| it.is_rejected_since(since))
+    /// Fails if the TLS handshake with every server was rejected at or after this time.
+    /// Retrying cannot help then: a certificate or CA is wrong.
+    pub(crate) fn check_handshakes(
+        &self,
+        since: Instant,
+        may_have_applied: bool,
+    ) -> Result<(), Error> {
+        let reasons = |server: &Connections| server.rejection_since(since);
+        let all: Option<Vec<_>> = self.servers().connections.iter().map(reasons).collect();
+        match all.and_then(|mut all| all.pop()) {
+            Some(message) if may_have_applied => Err(Error::OutcomeUnknown { message }),
+            Some(message) => Err(Error::Handshake { message }),
+            None => Ok(()),
+        }
     }
 
     fn given_up(&self, last: Failure, may_have_applied: bool) -> Error {

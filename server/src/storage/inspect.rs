@@ -5,11 +5,9 @@
 //! so each checkpoint is verified in a copy.
 
 use std::{
-    fs::Permissions,
-    fs::{self},
+    fs::{self, Permissions},
     io::{self, Write as _},
-    os::unix::fs::MetadataExt as _,
-    os::unix::fs::PermissionsExt as _,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
     path::Path,
 };
 

@@ -19,6 +19,7 @@ use std::{
 
 use conclave_tls::{Connector, Protocol, Servers, Stream, Trust};
 use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
@@ -108,7 +109,7 @@ struct Server {
 #[derive(Debug)]
 struct Directory {
     path: PathBuf,
-    is_temporary: bool,
+    _temporary: Option<TempDir>,
 }
 
 #[derive(Debug)]
@@ -250,13 +251,14 @@ fn check_free(ports: &[u16]) -> Result<(), Failure> {
 
 impl Directory {
     fn new(given: Option<&Path>) -> io::Result<Directory> {
-        let is_temporary = given.is_none();
-        let path = match given {
-            Some(path) => path.to_owned(),
-            None => env::temp_dir().join(format!("conclave-dev-{}", std::process::id())),
+        let (path, _temporary) = if let Some(path) = given {
+            fs::create_dir_all(path)?;
+            (path.to_owned(), None)
+        } else {
+            let temporary = TempDir::with_prefix("conclave-dev-")?;
+            (temporary.path().to_owned(), Some(temporary))
         };
-        fs::create_dir_all(&path)?;
-        Ok(Directory { path, is_temporary })
+        Ok(Directory { path, _temporary })
     }
 
     fn plan(&self, number: usize, port: u16) -> ServerSpec {
@@ -267,16 +269,6 @@ impl Directory {
             data_dir: self.path.join(&name),
             log: self.path.join(format!("{name}.log")),
             name,
-        }
-    }
-}
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        if self.is_temporary
-            && let Err(error) = fs::remove_dir_all(&self.path)
-        {
-            output::report_line(&format!("cannot remove {}: {error}", self.path.display()));
         }
     }
 }

@@ -54,7 +54,9 @@ impl From<Error> for Failure {
             Error::InvalidEndpoint { .. } | Error::InvalidArgument { .. } | Error::Tls { .. } => {
                 USAGE
             }
-            Error::Unreachable { .. } | Error::OutcomeUnknown { .. } => UNREACHABLE,
+            Error::Unreachable { .. } | Error::OutcomeUnknown { .. } | Error::Handshake { .. } => {
+                UNREACHABLE
+            }
             Error::LockHeld => HELD,
             Error::WaitTimedOut => TIMED_OUT,
             Error::SessionLost(_) | Error::PlaceLost { .. } | Error::ClaimLost { .. } => LOST,

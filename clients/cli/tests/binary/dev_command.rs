@@ -165,6 +165,6 @@ async fn dev_reports_at_once_that_a_server_cannot_start() {
     let ended = dev(&directory, &["--port", &port, "--data-dir", &data]);
     let ended = ended.ended().await;
     assert_eq!(ended.code, 1, "{ended:?}");
-    assert!(ended.stderr.contains("server node2 ended"), "{ended:?}");
+    assert!(ended.stderr.contains("server node2 exited"), "{ended:?}");
     assert!(servers(&directory).is_empty());
 }

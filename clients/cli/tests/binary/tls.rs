@@ -262,8 +262,8 @@ async fn a_restriction_that_cannot_be_enforced_stops_the_start() {
     let all = [&client[..], &peer, &client_ca, &peer_ca].concat();
     for (scheme, own, flags, reason) in [
         ("http", pairs, &all[..], "cannot be enforced without TLS"),
-        ("https", pairs, &client, "needs --trusted-ca-file"),
-        ("https", pairs, &peer, "needs --peer-trusted-ca-file"),
+        ("https", pairs, &client, "requires --trusted-ca-file"),
+        ("https", pairs, &peer, "requires --peer-trusted-ca-file"),
         ("https", auto, &peer, "cannot be enforced with --peer-auto"),
         (
             "https",

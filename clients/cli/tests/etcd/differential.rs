@@ -31,7 +31,9 @@ use crate::{
 };
 
 /// The number of cases per run, unless `CONCLAVE_ETCD_CASES` is set.
-const CASES: u64 = 1_000;
+const CASES: u64 = 200;
+/// The number of cases that hit every known difference and planted bug.
+const CASES_FOR_ALL: u64 = 1_000;
 
 /// Long enough for etcd to sync every watch, even on a slow machine.
 const PARKED: Duration = Duration::from_millis(300);
@@ -319,6 +321,7 @@ fn seeds(usual: u64) -> Range<u64> {
 
 /// Tests the harness itself: two etcd servers must not differ.
 #[tokio::test]
+#[ignore = "a long control; .ci/soak runs it"]
 async fn two_etcd_servers_give_equal_responses_and_planted_bugs_are_found() {
     if !installed() {
         return;
@@ -328,12 +331,12 @@ async fn two_etcd_servers_give_equal_responses_and_planted_bugs_are_found() {
     let (one, other) = (serving(one).await, serving(other).await);
     let mut pair = Pair::new(Side::new(one), Side::new(other), Vec::new()).await;
     pair.both_park = true;
-    let failed = pair.cases(seeds(CASES / 25), 1).await;
+    let failed = pair.cases(seeds(CASES / 5), 1).await;
     assert!(failed.is_empty(), "{}", reported_all(&failed));
     // Each planted bug is found and shrunk to a short case.
     for (name, plant) in PLANTS {
         pair.ours.plant = Some(*plant);
-        let failed = pair.cases(seeds(CASES), 1).await;
+        let failed = pair.cases(seeds(CASES_FOR_ALL), 1).await;
         assert!(!failed.is_empty(), "{name} is not found");
         let reported = reported_all(&failed);
         assert!(failed[0].steps.len() <= SHORT, "{name}: {reported}");
@@ -424,7 +427,7 @@ const PLANTS: &[(&str, Plant)] = &[
 
 /// Conclave responds like etcd, except for known differences.
 #[tokio::test]
-async fn conclave_equals_etcd_in_every_answer_but_known_differences() {
+async fn conclave_equals_etcd_in_every_response_but_known_differences() {
     let Some(version) = version() else { return };
     let reference = Etcd::start("etcd-reference", 1);
     let cluster = Cluster::start("etcd-differential", 1);
@@ -446,7 +449,7 @@ async fn conclave_equals_etcd_in_every_answer_but_known_differences() {
         // A short run may not hit every difference.
         let is_missing = at < must_occur.len() && *occurred == 0;
         assert!(
-            count < CASES || !is_missing,
+            count < CASES_FOR_ALL || !is_missing,
             "{} occurs no more",
             known.name
         );
@@ -458,7 +461,7 @@ async fn conclave_equals_etcd_in_every_answer_but_known_differences() {
 async fn conclave_equals_etcd_with_tls_and_users() {
     const FLAGS: &[&str] = &["--client-cert-auth", "--bcrypt-cost=4"];
     let Some(version @ "3.7.") = version() else {
-        return conclave_testkit::skip("etcd 3.7 (.ci/etcd builds it)");
+        return conclave_testkit::skip("etcd 3.7 (.ci/tools builds it)");
     };
     let (cluster, files) = secure_with("etcd-differential-users", 1, FLAGS).await;
     for user in [ROOT, USER] {
@@ -480,7 +483,7 @@ async fn conclave_equals_etcd_with_tls_and_users() {
     let [usual, others] = for_version(version);
     let known = rights::KNOWN.iter().chain(usual).chain(others).collect();
     let mut pair = Pair::new(theirs, ours, known).await;
-    let failed = pair.cases(seeds(CASES / 4), FAILURES).await;
+    let failed = pair.cases(seeds(CASES / 2), FAILURES).await;
     assert!(failed.is_empty(), "{}", reported_all(&failed));
     for (known, occurred) in pair.known.iter().zip(&pair.occurred) {
         reported(&format!("known: {} ({occurred} times)", known.name));

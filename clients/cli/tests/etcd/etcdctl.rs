@@ -570,6 +570,7 @@ async fn scripts(size: usize) {
 
 /// Tests the harness itself.
 #[tokio::test]
+#[ignore = "a long control; .ci/soak runs it"]
 async fn etcdctl_sees_no_difference_between_two_etcd_servers() {
     if !installed() {
         return;

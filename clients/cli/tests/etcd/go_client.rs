@@ -14,7 +14,7 @@ use crate::{
     support::{Cluster, Directory, Process},
 };
 
-/// Built by `.ci/etcd`.
+/// Built by `.ci/tools`.
 const PROGRAM: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/../../target/tools/etcd-3.7/go-client"
@@ -23,7 +23,7 @@ const PROGRAM: &str = concat!(
 pub fn is_installed() -> bool {
     let is_installed = Path::new(PROGRAM).exists();
     if !is_installed {
-        conclave_testkit::skip("the Go client (.ci/etcd builds it)");
+        conclave_testkit::skip("the Go client (.ci/tools builds it)");
     }
     is_installed
 }

@@ -84,12 +84,12 @@ impl Resource {
     }
 
     fn encoded(kind: &str, name: &str) -> Resource {
-        const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+        const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
             .remove(b'-')
             .remove(b'.')
             .remove(b'_')
             .remove(b'~');
-        let name = utf8_percent_encode(name, RESERVED);
+        let name = utf8_percent_encode(name, ESCAPED);
         Resource(KeyRange::prefix(format!("_conclave/{kind}/{name}/")))
     }
 }

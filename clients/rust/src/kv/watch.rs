@@ -237,14 +237,13 @@ impl WatchStream {
             ended: None,
         };
         let live = async {
-            while !watcher.transport.all_rejected_since(began) {
-                if watcher.step().await? == Step::Live {
-                    return Ok(true);
-                }
+            while watcher.step().await? != Step::Live {
+                watcher.transport.check_handshakes(began, false)?;
             }
-            Ok(false)
+            Ok(())
         };
-        if timeout(CALL_TIMEOUT, live).await.unwrap_or(Ok(false))? {
+        if let Ok(result) = timeout(CALL_TIMEOUT, live).await {
+            result?;
             let watcher = Polled::new(watcher);
             return Ok(WatchStream {
                 watcher,

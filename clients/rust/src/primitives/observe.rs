@@ -139,8 +139,10 @@ impl Source for Follower {
                     (self.reported, self.missed) = (0, true);
                 }
                 error if !error.is_retryable() || Instant::now() >= until => return Err(error),
-                error if self.transport.all_rejected_since(began) => return Err(error),
-                _ => backoff.pause(moved).await,
+                _ => {
+                    self.transport.check_handshakes(began, false)?;
+                    backoff.pause(moved).await;
+                }
             }
         }
     }

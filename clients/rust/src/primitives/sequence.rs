@@ -25,7 +25,7 @@ answers! {
 }
 
 /// The timeout for one attempt.
-const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A session's handle to a key sequence: `NAME/00000000000000000001` and so on. Created by
 /// [`Session::sequence`]. etcd clients can read and watch the keys.
@@ -105,8 +105,8 @@ impl Sequence {
             };
             long_poll(
                 core.transport(),
-                Some(CALL_TIMEOUT),
-                Some(CALL_TIMEOUT),
+                Some(WRITE_TIMEOUT),
+                Some(WRITE_TIMEOUT),
                 call,
             )
         };

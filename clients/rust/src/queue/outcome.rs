@@ -36,7 +36,7 @@ const POLL: Duration = Duration::from_secs(20);
 /// Most jobs finish sooner, and then cost no call.
 const WATCH_CLAIM_AFTER: Duration = Duration::from_millis(100);
 
-/// How a job finished. Returned by [`QueueAdmin::wait`](crate::Queues::wait).
+/// How a job finished. Returned by [`QueueAdmin::wait`](crate::QueueAdmin::wait).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum JobOutcome {

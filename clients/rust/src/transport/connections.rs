@@ -87,8 +87,10 @@ impl Connections {
         }
     }
 
-    pub(crate) fn is_rejected_since(&self, since: Instant) -> bool {
-        self.contacts.iter().any(|it| it.is_rejected_since(since))
+    pub(crate) fn rejection_since(&self, since: Instant) -> Option<String> {
+        self.contacts
+            .iter()
+            .find_map(|it| it.rejection_since(since))
     }
 
     pub(crate) fn channel(&self, api: Api) -> Channel {

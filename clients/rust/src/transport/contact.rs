@@ -28,8 +28,8 @@ pub(crate) struct Contact(Arc<Mutex<History>>);
 #[derive(Debug, Default)]
 struct History {
     known: Known,
-    /// When a TLS handshake was last rejected, by either side.
-    rejected_at: Option<Instant>,
+    /// When and why a TLS handshake was rejected by either side, unless a later one succeeded.
+    rejection: Option<(Instant, String)>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -51,15 +51,16 @@ impl Contact {
         }
     }
 
-    /// Whether a TLS handshake was rejected at or after this time.
-    pub(crate) fn is_rejected_since(&self, since: Instant) -> bool {
-        self.history().rejected_at >= Some(since)
+    /// Why a TLS handshake was rejected at or after this time, if one was.
+    pub(crate) fn rejection_since(&self, since: Instant) -> Option<String> {
+        let (at, reason) = self.history().rejection.clone()?;
+        (at >= since).then_some(reason)
     }
 
     /// Records the error if it is a rejected handshake, and returns the reason.
     pub(crate) fn note_rejection(&self, error: &io::Error) -> Option<String> {
         let reason = conclave_tls::explain(error)?;
-        self.history().rejected_at = Some(Instant::now());
+        self.history().rejection = Some((Instant::now(), reason.clone()));
         Some(reason)
     }
 
@@ -98,6 +99,7 @@ impl<S: AsyncRead + Unpin> Watched<S> {
 
     fn note_first(&mut self, bytes: &[u8]) {
         self.is_new = false;
+        self.contact.history().rejection = None;
         let speaks_tls = bytes.starts_with(b"HTTP/1.") || bytes.first() == Some(&ALERT);
         self.contact.note(match bytes.get(FRAME_TYPE) {
             Some(&SETTINGS) | None if !speaks_tls => Known::Answered,

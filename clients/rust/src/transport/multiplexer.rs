@@ -17,7 +17,10 @@ use tokio::{runtime::Handle, sync::oneshot};
 use tokio_stream::Stream;
 use tonic::{Code, Status};
 
-use crate::{error::AuthFailure, transport::login::Channel};
+use crate::{
+    error::{AuthFailure, describe},
+    transport::login::Channel,
+};
 
 /// The maximum calls per message. A server accepts 2 MiB; most calls are a few KiB at most.
 const FRAME_CALLS_MAX: usize = 256;
@@ -229,7 +232,7 @@ impl CallStream {
             Err(status) if AuthFailure::of(&status).is_some() => status,
             // The status is about the stream, so it must not look like a rejection of the calls.
             Err(status) if status.code() != Code::Unavailable => {
-                Status::unavailable(format!("the call stream failed: {}", status.message()))
+                Status::unavailable(format!("the call stream failed: {}", describe(&status)))
             }
             Err(status) => status,
         };

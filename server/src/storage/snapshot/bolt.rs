@@ -44,8 +44,6 @@ mod tests {
         os::unix::fs::FileExt as _,
     };
 
-    use rustix::fs::{MemfdFlags, memfd_create};
-
     use super::*;
 
     type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
@@ -63,7 +61,7 @@ mod tests {
             value,
         });
         let layout = Layout::new(BTreeMap::from([("b", items.collect()), ("a", Vec::new())]));
-        let mut file = File::from(memfd_create("bolt", MemfdFlags::CLOEXEC).unwrap());
+        let mut file = tempfile::tempfile().unwrap();
         layout
             .write(|value| Ok(value.to_vec()), |page| file.write_all(page))
             .unwrap();

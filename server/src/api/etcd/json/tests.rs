@@ -198,13 +198,13 @@ async fn json_responses_match_etcds_gateway() {
             let (our_code, mut answered) = post(&ours, &path, body, count).await;
             expected.iter_mut().for_each(normalized);
             answered.iter_mut().for_each(normalized);
-            let is_of_the_service = |error: &str| error.starts_with("etcdserver: ");
-            if !expected[0]["error"].as_str().is_none_or(is_of_the_service) {
-                // JSON parse errors are worded differently.
+            if let Some(message) = expected[0]["message"].as_str() {
+                assert_eq!(answered[0]["error"], answered[0]["message"]);
+                // JSON parse errors are worded differently, and newer gateways omit `error`.
+                let is_of_the_service = message.starts_with("etcdserver: ");
                 for values in [&mut expected, &mut answered] {
-                    assert!(values[0]["error"].is_string(), "{path} {body}: {values:?}");
-                    assert_eq!(values[0]["error"], values[0]["message"]);
-                    values[0] = json!({ "code": values[0]["code"] });
+                    let message = is_of_the_service.then(|| &values[0]["message"]);
+                    values[0] = json!({ "code": values[0]["code"], "message": message });
                 }
             }
             assert_eq!(our_code, newer(code), "{path} {body}: {answered:?}");

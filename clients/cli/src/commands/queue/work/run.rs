@@ -233,11 +233,11 @@ impl Runner {
             (0, _) => self.done(claim, printed.output).await,
             (EXIT_SNOOZE, Some(delay)) => claim.snooze(delay).await,
             (EXIT_PERMANENT_FAILURE, _) => {
-                self.report_line(&claim, &format!("exit code {code}; the job is dead"));
+                self.record_failure(&claim, &format!("exit code {code}; the job is dead"));
                 claim.bury(why(code, &printed.errors)).await
             }
             _ => {
-                self.report_line(&claim, &format!("exit code {code}"));
+                self.record_failure(&claim, &format!("exit code {code}"));
                 claim.nack(why(code, &printed.errors)).await
             }
         };
@@ -250,7 +250,7 @@ impl Runner {
         }
     }
 
-    fn report_line(&self, job: &Job, what: &str) {
+    fn record_failure(&self, job: &Job, what: &str) {
         self.failures.set(self.failures.get() + 1);
         let (number, attempt) = (job.number(), job.attempt());
         output::report_line(&format!("job {number} failed on attempt {attempt}: {what}"));
@@ -263,7 +263,7 @@ impl Runner {
         };
         if output.len() > OUTPUT_BYTES_MAX {
             let long = "the command's output exceeds 1 MiB";
-            self.report_line(&claim, long);
+            self.record_failure(&claim, long);
             return claim.nack(long).await;
         }
         let output = conclave_client::Bytes::from(output);
