@@ -65,7 +65,7 @@ pub enum Error {
         /// How the place was lost.
         message: String,
     },
-    /// This session and owner already holds or is waiting for the lock or leadership.
+    /// This owner in this session already holds or is waiting for the lock or leadership.
     #[error("this session and owner already holds or is waiting for the lock or leadership")]
     AlreadyContending,
     /// The grant with this token is not, or is no longer, held.

@@ -136,15 +136,15 @@ impl Group {
 
     /// Waits for the remaining descendants of a command that has exited.
     pub(crate) async fn wait_for_descendants(self, waiting: &str) {
-        let mut wait_until_empty = pin!(self.wait_until_empty());
-        if timeout(REPORT_AFTER, &mut wait_until_empty).await.is_err() {
+        let mut emptied = pin!(self.wait_until_empty());
+        if timeout(REPORT_AFTER, &mut emptied).await.is_err() {
             if let Some(left) = self.described() {
                 output::report_line(&format!(
                     "the command has exited, but its child processes are still running: {left}; \
                      {waiting}"
                 ));
             }
-            wait_until_empty.await;
+            emptied.await;
         }
     }
 
@@ -251,7 +251,7 @@ pub(crate) async fn ended(command: &mut Child) -> io::Result<ExitStatus> {
         }
     }
     output::report_line(
-        "the command is suspended, possibly because it cannot read from the terminal",
+        "the command is suspended, by a signal or because it cannot read from the terminal",
     );
     command.wait().await
 }

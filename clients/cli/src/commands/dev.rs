@@ -59,7 +59,7 @@ pub(crate) struct DevArgs {
     /// Client port of the first server.
     #[arg(long, default_value_t = 2379, value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) port: u16,
-    /// Enable TLS with generated certificates.
+    /// Enable TLS with generated certificates, and require client certificates.
     #[arg(long)]
     pub(crate) tls: bool,
     /// Command to run against the cluster; then stop and exit with its code.

@@ -76,7 +76,9 @@ fn guarded(kv: Kv, guard: Guard) -> Result<Kv, Failure> {
 /// Converts a write error into a failure. A lost lock or leadership has its own exit code.
 fn write_failure(error: Error) -> Failure {
     match error {
-        Error::NotHolder { .. } => Failure::new(HELD, format!("nothing was written: {error}")),
+        Error::NotHolder { message } => {
+            Failure::new(HELD, format!("nothing was written: {message}"))
+        }
         error => error.into(),
     }
 }

@@ -22,7 +22,8 @@ processes. Any that outlive the command are listed on stderr. Use `setsid` to st
 daemon that should continue without the lock.
 Signals are forwarded to all of them, except signals ignored at startup, as with `nohup`.
 If the lock is lost, they receive SIGTERM, then SIGKILL before another client can acquire
-it. They are also killed if `conclave lock` is killed. Ctrl-Z suspends them and lock
+it, unless `conclave lock` itself is paused: only the fencing token protects against that.
+They are also killed if `conclave lock` is killed. Ctrl-Z suspends them and lock
 renewal; they resume only if the lock is still held.
 The command runs in its own process group and cannot read from a terminal: for
 interactive use, acquire the lock without a command.

@@ -94,9 +94,9 @@ async fn bank_transfers_never_lose_money_while_servers_and_clients_are_killed() 
         sleep(Duration::from_millis(300)).await;
         clusters[cluster].spawn(node);
         eventually("transfers that go on", || async {
-            let wait_for_progress = TRANSFERS.load(Ordering::Relaxed) > transfers + 50
+            let is_running = TRANSFERS.load(Ordering::Relaxed) > transfers + 50
                 && COUNTED.load(Ordering::Relaxed) > counted + 5;
-            wait_for_progress.then_some(())
+            is_running.then_some(())
         })
         .await;
     }

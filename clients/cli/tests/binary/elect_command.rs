@@ -130,7 +130,7 @@ async fn background_processes_of_the_command_keep_the_leadership() {
          [ -e left.enough ] && break; sleep 0.02; done) & exit 5"
     );
     let leader = cluster.begin(["elect", "db", "me", "--", "sh", "-c", &script]);
-    eventually("a word on it", || async {
+    eventually("the log message", || async {
         let reported = leader.stderr().contains("leadership of `db` is held until");
         reported.then_some(())
     })

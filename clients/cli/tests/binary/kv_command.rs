@@ -273,7 +273,7 @@ async fn watch_waits_for_background_processes_before_the_next_change() {
                       [ -e left ] && break; sleep 0.02; done; echo worked) &";
         let line = ["watch", "l", "--rev", &revision, "--events", "2", "--"];
         let watching = shell.begin(&[&line[..], &["sh", "-c", script]].concat());
-        eventually("a word on it", || async {
+        eventually("the log message", || async {
             let reported = watching.stderr().contains("`conclave watch` is waiting");
             reported.then_some(())
         })

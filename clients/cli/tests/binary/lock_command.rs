@@ -351,7 +351,7 @@ async fn the_lock_is_held_until_all_processes_of_the_command_have_ended() {
         let holder = cluster.begin(["lock", "x", "--", "sh", "-c", &script]);
         let worker = worker_id(&cluster, name).await;
         holder.signal(signal);
-        eventually("a word on it", || async {
+        eventually("the log message", || async {
             let stderr = holder.stderr();
             let reported = stderr.contains("the lock `x` is held until");
             (reported && stderr.contains(&format!("{worker} (sh)"))).then_some(())
@@ -373,7 +373,7 @@ async fn background_processes_keep_the_lock_and_receive_signals() {
     let script = format!("{} & exit 7", worker(&cluster, "left"));
     let holder = cluster.begin(["lock", "x", "--", "sh", "-c", &script]);
     worker_id(&cluster, "left").await;
-    eventually("a word on it", || async {
+    eventually("the log message", || async {
         holder.stderr().contains("is held until").then_some(())
     })
     .await;
@@ -490,7 +490,7 @@ async fn lock_reports_that_its_command_is_suspended() {
     let cluster = one("lock-stopped").await;
     let script = "echo $$; kill -STOP $$; exit 3";
     let holder = cluster.begin(["lock", "x", "--", "sh", "-c", script]);
-    eventually("a word on it", || async {
+    eventually("the log message", || async {
         let reported = holder.stderr().contains("the command is suspended");
         reported.then_some(())
     })

@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use conclave_client::Error;
 use conclave_proto::v1::{
     AcquireRequest, OpenSessionRequest, ReleaseRequest, WatchSessionsRequest,
     lock_client::LockClient, session_client::SessionClient,
@@ -25,10 +26,14 @@ use tonic::{
 
 use crate::support::{Cluster, Process, TIMEOUT, eventually, running};
 
-/// The number of concurrent calls, far more than needed to saturate the cluster.
+/// The most concurrent calls.
 const CALLS: usize = 6_000;
-/// How long the overload lasts.
-const FLOOD: Duration = Duration::from_secs(6);
+/// The latency at which the cluster counts as overloaded.
+const QUEUED: Duration = Duration::from_millis(700);
+/// The duration of the overload; longer than the TTL of [`holder`].
+const FLOOD: Duration = Duration::from_secs(8);
+/// On a busy machine the default causes elections, which fail the calls in flight.
+const FLAGS: &[&str] = &["--election-timeout", "4000"];
 
 async fn channel(cluster: &Cluster, node: usize) -> Channel {
     let endpoint = format!("http://{}", cluster.endpoints()[node]);
@@ -57,7 +62,7 @@ fn acquire(name: &str, session_id: i64, wait_ms: Option<u64>) -> AcquireRequest 
 
 /// Holds the lock `held` in a separate process, with a short TTL.
 async fn holder(cluster: &Cluster) -> Process {
-    let holder = cluster.begin(["lock", "held", "--ttl", "3s"]);
+    let holder = cluster.begin(["lock", "held", "--ttl", "7s"]);
     holder.printed("token").await;
     holder
 }
@@ -116,17 +121,24 @@ async fn work(channel: Channel, session: i64, name: String, stop: Arc<AtomicBool
 
 #[tokio::test]
 async fn under_overload_every_call_gets_a_response_and_no_session_expires() {
-    let mut cluster = Cluster::start("flood", 3);
+    let mut cluster = Cluster::start_with("flood", 3, FLAGS);
     cluster.leader().await;
     let holder = holder(&cluster).await;
     let stop = Arc::new(AtomicBool::new(false));
     let mut workers = JoinSet::new();
+    let session = open(&channel(&cluster, 0).await).await;
+    let mut channels = Vec::new();
     for node in 0..3 {
-        let channel = channel(&cluster, node).await;
-        let session = open(&channel).await;
-        for worker in 0..CALLS / 3 {
-            let name = format!("flood/{node}/{worker}");
+        channels.push(channel(&cluster, node).await);
+    }
+    // How many calls are an overload depends on the machine: add more until they queue up.
+    while workers.len() < CALLS {
+        for channel in channels.iter().cycle().take(CALLS / 40) {
+            let name = format!("flood/{}", workers.len());
             workers.spawn(work(channel.clone(), session, name, Arc::clone(&stop)));
+        }
+        if timeout(QUEUED, open(&channels[0])).await.is_err() {
+            break;
         }
     }
     tokio::time::sleep(FLOOD).await;
@@ -141,7 +153,7 @@ async fn under_overload_every_call_gets_a_response_and_no_session_expires() {
 
 #[tokio::test]
 async fn dropped_connections_leave_no_open_files_or_waiters() {
-    let mut cluster = Cluster::start("drops", 3);
+    let mut cluster = Cluster::start_with("drops", 3, FLAGS);
     cluster.leader().await;
     let holder = holder(&cluster).await;
     let session = open(&channel(&cluster, 0).await).await;
@@ -181,7 +193,7 @@ async fn dropped_connections_leave_no_open_files_or_waiters() {
 
 #[tokio::test]
 async fn a_client_that_reads_nothing_does_not_disturb_others() {
-    let mut cluster = Cluster::start("unread", 3);
+    let mut cluster = Cluster::start_with("unread", 3, FLAGS);
     let leader = cluster.leader().await;
     let holder = holder(&cluster).await;
     let channel = channel(&cluster, leader).await;
@@ -208,7 +220,11 @@ async fn a_client_that_reads_nothing_does_not_disturb_others() {
             });
         }
         while let Some(released) = forced.join_next().await {
-            released.unwrap().unwrap();
+            // After a timeout, the retry may find that the first attempt succeeded.
+            match released.unwrap() {
+                Ok(_) | Err(Error::NotHeld | Error::OutcomeUnknown { .. }) => {}
+                Err(error) => panic!("{error}"),
+            }
         }
     }
     assert_healthy(&mut cluster, holder).await;

@@ -309,7 +309,7 @@ async fn a_rejected_certificate_is_not_retried() {
             "kv get a",
             "kv put a b",
             "lock a",
-            "watch a",
+            "kv watch a",
             "tso",
             "locks",
         ] {

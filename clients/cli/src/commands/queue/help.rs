@@ -11,6 +11,7 @@ The last column shows a queue's problems:
   jobs fail      some jobs are waiting for a retry; `conclave queue peek` shows them
   dead jobs      some jobs have failed too often; see `conclave queue dead`
 
+WAITING counts workers that wait for a job.
 READY includes jobs that are blocked by others in their groups. OLDEST is the time since the
 oldest ready job was enqueued.";
 

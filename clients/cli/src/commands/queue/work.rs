@@ -275,7 +275,9 @@ fn handle_signal(asked: &mut SignalState, signal: Signal) {
     if is_first_end {
         // Commands wake on every change and must not receive the previous signal again.
         (asked.is_ending, asked.signal) = (true, None);
-        output::report_line("no longer claiming jobs; running jobs finish, or get the next signal");
+        output::report_line(
+            "no longer claiming jobs; waiting for running jobs (signal again to stop them)",
+        );
     } else {
         let before = asked.signal.map_or(0, |(_, count)| count);
         asked.signal = Some((signal, before + 1));
