@@ -25,7 +25,8 @@ const STOP_PERCENT: u64 = 55;
 const FAILOVER: Micros = 1_250_000;
 /// The longest wait for a response before another renewal is sent.
 const ATTEMPT_TIMEOUT_MAX: Micros = 1_000_000;
-/// Bounds on the backoff after a failed renewal, and on the minimum wait for a late response.
+/// Bounds on the backoff after a failed renewal, and on the minimum time before a response counts
+/// as late.
 const RETRY_PAUSE_MIN: Micros = 20_000;
 const RETRY_PAUSE_MAX: Micros = 500_000;
 /// How many times the wait for a late response can double.
@@ -350,7 +351,7 @@ mod tests {
         assert_eq!(state.deadline(), TTL / 3 + 1_000_000 + TTL / 100 * 85);
     }
 
-    /// Which of three servers hangs. It is always the one that the client has been using.
+    /// The role of the server that hangs: one of three, and the one that the client has been using.
     #[derive(Clone, Copy, Debug)]
     enum Hangs {
         /// The other two elect a leader within a second, then fail the renewals they forwarded.

@@ -231,7 +231,8 @@ impl Transport {
         self.servers().routes.hedge_server(silent, clock::now())
     }
 
-    /// Records that a later attempt at another server won. Fails over if `index` is current.
+    /// Records that another server responded before the one at `index`, despite being called later.
+    /// Fails over if `index` is the current server.
     pub(crate) fn overtaken(&self, index: usize) {
         self.change(|servers| {
             if servers.routes.current() == index {

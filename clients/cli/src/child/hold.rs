@@ -1,8 +1,9 @@
 //! Runs a command under a lock or leadership, for `conclave lock` and `conclave elect`.
 //!
 //! The command and its descendants must exit before another client can acquire the lock. While
-//! renewals succeed, the lock is held until they do. If renewals fail, they get SIGTERM in time to
-//! exit cleanly, and SIGKILL shortly before the client's deadline, which precedes the cluster's.
+//! renewals succeed, the lock is held until they exit. If renewals fail, the processes get SIGTERM
+//! in time to exit cleanly, and SIGKILL shortly before the client's deadline, which precedes the
+//! cluster's.
 
 use std::{ffi::OsString, io, pin::pin, time::Duration};
 

@@ -134,8 +134,7 @@ async fn a_server_generates_its_own_certificate() {
     assert_eq!(trusted(&cluster).await.code, 0);
 }
 
-/// Migrates peers from plaintext to TLS one member at a time, under load. One member starts on the
-/// released version, if that is built.
+/// Migrates peers from plaintext to TLS one member at a time, under load.
 #[tokio::test]
 async fn members_migrate_to_tls_without_downtime() {
     let directory = Directory::new("tls-change");
@@ -303,7 +302,7 @@ async fn a_rejected_certificate_is_not_retried() {
             tokio::spawn(async move { copy_bidirectional(&mut from, &mut to).await });
         }
     });
-    // With the first the server rejects the client, and with the second the client the server.
+    // With the first CA file the server rejects the client; with the second, the reverse.
     for ca in ["ca.pem", "client.pem"] {
         for command in [
             "kv get a",

@@ -1,6 +1,6 @@
 //! Tests clusters that mix a released version with the current one, as during an upgrade.
 //!
-//! `.ci/released` builds the released binary. Without it, these tests print a notice and skip.
+//! `.ci/released` builds the released binaries. These tests need them and are ignored by default.
 
 use std::{
     path::Path,

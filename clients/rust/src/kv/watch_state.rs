@@ -17,7 +17,8 @@ use crate::kv::keys::Event;
 #[derive(Clone, Debug)]
 pub struct WatchState {
     request: WatchCreateRequest,
-    /// The next revision to deliver. `None` until a server reports the start of a watch from now.
+    /// The next revision to deliver. For a watch that starts at the current revision, `None` until
+    /// a server reports that revision.
     next: Option<i64>,
     /// The fragments of a split message received so far.
     parts: Vec<mvccpb::Event>,

@@ -33,7 +33,7 @@ answers! {
 
 /// The duration of one long poll. The client abandons a hung server shortly after.
 const POLL: Duration = Duration::from_secs(20);
-/// Most jobs finish sooner, and then cost no call.
+/// The delay before watching a claim. Most jobs finish sooner and so need no call.
 const WATCH_CLAIM_AFTER: Duration = Duration::from_millis(100);
 
 /// How a job finished. Returned by [`QueueAdmin::wait`](crate::QueueAdmin::wait).

@@ -18,7 +18,8 @@ pub(crate) struct Grants {
 
 #[derive(Debug)]
 struct Held {
-    /// The grant was made at or before this revision. The token reflects only when it was queued.
+    /// The grant was made at or before this revision. The token shows only when the request was
+    /// queued, not when it was granted.
     revision: u64,
     loss: Option<LossReason>,
     /// The number of guards that share the grant.

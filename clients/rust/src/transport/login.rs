@@ -88,7 +88,8 @@ impl Login {
         self.token.borrow().clone()
     }
 
-    /// Returns the token, or else the first from a login: at this server, or by another call.
+    /// Returns the current token. If there is none, logs in at this server and returns the first
+    /// token that arrives, which may come from another call's login.
     async fn token(self: Arc<Self>, server: Server) -> Result<Token, Status> {
         let known = self.known();
         if known != Token::Unknown {

@@ -27,7 +27,7 @@ async fn start(name: &str) -> Option<Etcd> {
     Some(etcd)
 }
 
-/// How many watches were begun, by its own count.
+/// Returns the number of watch streams started, from etcd's metrics.
 async fn watches(etcd: &Etcd) -> usize {
     let mut stream = TcpStream::connect(&etcd.endpoints()[0]).await.unwrap();
     let request = b"GET /metrics HTTP/1.0\r\n\r\n";

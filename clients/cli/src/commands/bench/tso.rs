@@ -38,7 +38,8 @@ pub(super) async fn run(load: BenchTso, global: Global) -> Result<u8, Failure> {
     tally.report(of, "timestamps", global.output)
 }
 
-/// Requests timestamps sequentially. Each must exceed all that any client had previously received.
+/// Requests timestamps sequentially. Each must exceed all that any client had received before the
+/// request was sent.
 async fn request_timestamps(client: Client, tally: Rc<RunStats>, highest: Rc<Cell<u64>>) {
     while !tally.is_over() {
         let (began, before) = (Instant::now(), highest.get());

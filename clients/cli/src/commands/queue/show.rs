@@ -138,7 +138,7 @@ pub(super) fn stats(info: &QueueInfo, format: Format) -> io::Result<()> {
     output::text(&lines.collect::<String>())
 }
 
-/// The policy settings that are set.
+/// The nonzero settings of a policy.
 fn policy_lines(policy: &QueuePolicy) -> impl Iterator<Item = (&'static str, String)> {
     let time = |ms| (ms != 0).then(|| duration::exact(ms));
     let number = |number: u32, unit: &str| (number != 0).then(|| format!("{number}{unit}"));
