@@ -1,6 +1,6 @@
 //! Metrics in the Prometheus text format.
 //!
-//! Dashboards rely on the names, so they are all listed here, and etcd's in `etcd`.
+//! Dashboards rely on the names, so they are all listed in `catalog`, and etcd's in `etcd`.
 
 mod catalog;
 mod etcd;

@@ -124,7 +124,7 @@ pub struct Options {
     /// Progress notification interval for idle watchers with `progress_notify`, in milliseconds. 0
     /// means 10 minutes; the minimum is 100.
     pub watch_progress_notify_interval_ms: u64,
-    /// When to close idle client connections.
+    /// When to ping silent clients and close their connections.
     pub keepalive: Keepalive,
     /// TLS for `https` client addresses.
     pub client_tls: TlsOptions,

@@ -23,7 +23,7 @@ pub(crate) const HTTP_2: &str = "h2";
 /// The ALPN name of the `peers` frame protocol.
 pub(crate) const FRAMES: &str = "conclave-frames";
 const DAYS_PER_YEAR: u32 = 365;
-/// A self-signed certificate is replaced at startup if it expires within this time.
+/// An auto-generated certificate is replaced at startup if it expires within this time.
 const RENEWED_BEFORE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// The TLS settings of one port, named after etcd's flags (prefixed with `peer-` for peers).
@@ -348,7 +348,7 @@ impl Tls {
         Acceptor::new(pair, clients, self.protocol.clone(), self.speaks)
     }
 
-    /// Builds the connector. As in etcd, members with self-signed certificates accept any server.
+    /// Builds the connector. As in etcd, members with auto-generated certificates accept any peer.
     pub(crate) fn connector(&self) -> Result<Connector, Error> {
         let servers = match self.own {
             Own::Files(_) => Servers::Trusted(self.trust.clone()),

@@ -192,7 +192,8 @@ impl Sender {
         })
     }
 
-    /// Starts sending the latest checkpoint. Requests a new one and fails if it lacks `at_least`.
+    /// Starts sending the latest checkpoint if it includes entry `at_least`. Otherwise requests a
+    /// new one and fails.
     pub(super) fn send(self: &Arc<Self>, at_least: Index, peer: &str) -> Result<Chunks, Status> {
         let busy = |_| Status::unavailable("already sending a checkpoint to another member");
         let turn = Arc::clone(&self.turn).try_acquire_owned().map_err(busy)?;

@@ -202,7 +202,8 @@ fn read_state(state: &mut State<Primitives>, sink: Sink<'_>) -> io::Result<Revis
 }
 
 /// Writes all of a member's files to [`UNFINISHED`]. `read` yields the old records and their newest
-/// revision. A failure leaves that directory empty, so that no server starts without the data.
+/// revision. A failure leaves that directory in place but empty, so that no server starts without
+/// the data.
 fn stage<T>(
     data_dir: &Path,
     topology: &Topology,

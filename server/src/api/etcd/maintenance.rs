@@ -289,8 +289,8 @@ async fn move_leader(etcd: &Etcd, request: MoveLeaderRequest) -> Result<MoveLead
     }
 }
 
-/// Rejects every downgrade: there is no earlier version. Cancelling succeeds, as it does in etcd
-/// when no downgrade is in progress.
+/// Rejects every downgrade: there is no etcd version to return to. Cancelling succeeds, as it does
+/// in etcd when no downgrade is in progress.
 fn downgrade(etcd: &Etcd, request: &DowngradeRequest) -> Result<DowngradeResponse, Error> {
     match DowngradeAction::try_from(request.action) {
         Ok(DowngradeAction::Cancel) => {

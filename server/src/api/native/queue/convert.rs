@@ -67,7 +67,8 @@ pub(super) fn new_job(job: v1::NewJob) -> Result<internal::NewJob, Invalid> {
     })
 }
 
-/// Converts a worker's report. Oversized errors are truncated and oversized results dropped.
+/// Converts a worker's report. Oversized errors and results never fail it: they are truncated and
+/// dropped, respectively.
 pub(super) fn reports(request: v1::FinishJobsRequest) -> Result<internal::QueueFinish, Invalid> {
     let v1::FinishJobsRequest {
         acks,
