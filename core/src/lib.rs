@@ -16,7 +16,8 @@
 //! Invariants:
 //! - Time, randomness and messages are passed in as parameters. Only [`node`] reads a clock.
 //! - The same entries produce the same state on every node.
-//! - No command gets a response before it is durable on a majority, and none after a failed sync.
+//! - No command gets a response before it is durable on a majority. After a failed sync, the node
+//!   responds to nothing.
 
 pub mod answer;
 pub mod auth;

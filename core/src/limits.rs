@@ -81,7 +81,7 @@ pub const READ_STEPS_MIN: usize = 64;
 pub const READ_STEPS_EACH: usize = 8;
 /// The cost of decoding and copying one session or contender for a response, in key lookups.
 pub const READ_STEPS_LISTED: usize = 16;
-/// Confirmed reads that wait for an iteration with spare capacity.
+/// Local and confirmed reads that wait for an iteration with spare capacity.
 pub const READABLE_MAX: usize = 65_536;
 /// Timers that one entry fires, so that no entry takes long to apply.
 pub const TIMERS_PER_ENTRY_MAX: usize = 1_024;

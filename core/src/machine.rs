@@ -144,7 +144,8 @@ pub trait Machine: fmt::Debug + PartialEq + Sized {
     /// Checks that the grant guarding a write to plain keys is still held.
     fn check_guard(&self, context: &Context<'_>, guard: Guard) -> Result<(), Self::Rejection>;
 
-    /// Runs the first due timer. Called only after `next_due` or `next_date`, and must advance it.
+    /// Runs the first due timer. Called only once the time from `next_due` or `next_date` has
+    /// passed, and must advance that time.
     fn fire(&self, context: &mut Context<'_>) -> Self::Note;
 
     /// The new value of a key that outlives its session and becomes unbound. `None` deletes it.

@@ -4,7 +4,8 @@
 //! exists and etcd clients never see it. Records count towards the state size and quota, and are
 //! included in checkpoints and the digest.
 //!
-//! A command that writes only records still takes a revision, since revisions serve as tokens.
+//! A command that writes only records still takes a revision, since revisions serve as tokens and
+//! no two commands may share one.
 
 use crate::{
     ids::{Revision, SessionId},

@@ -21,7 +21,7 @@
 //! - `versions`, `commands`, `batching`: proposing; `apply`: applying; `waiting`: pending clients;
 //! - `reads`, `queries`: quorum confirmation and reading the state;
 //! - `renewals`, `piggybacked`, `timestamps`: requests that the leader serves from memory;
-//! - `leadership`: leader-only state; `compaction`, `quota`, `wall_clock`: the leader's own decisions;
+//! - `leadership`: leader-only state; `compaction`, `quota`, `wall_clock`: the leader's decisions;
 //! - `peers`, `outbox`: incoming and outgoing peer messages; `saving`: persistence;
 //! - `admission`, `install`: admitting a new data directory and installing a checkpoint;
 //! - `members`: membership changes; `restore`: the first entry after a restore;

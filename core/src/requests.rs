@@ -91,7 +91,7 @@ pub enum NotRun {
         /// The current attachment.
         attachment: u64,
     },
-    /// A member may not know the command, since its binary is older or it holds the upgrade.
+    /// A member may not know the command, since its binary is older or it holds back the upgrade.
     UpgradeUnfinished,
 }
 

@@ -3,8 +3,9 @@
 //!
 //! The leader stamps entries with a wall-clock time that never goes back. Its own clock may be
 //! wrong, so it polls the other members and uses the time that a majority of clocks has reached.
-//! Until enough members respond, the time advances from the last entry by elapsed time. If it is
-//! ahead of the clocks, it runs at half speed until they catch up or an operator resets it.
+//! That majority includes a correct clock, unless most are wrong. Until enough members respond, the
+//! time advances from the last entry by elapsed time. If it is ahead of the clocks, it runs at half
+//! speed until they catch up or an operator resets it.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -30,7 +31,7 @@ pub(crate) struct WallClock {
     /// The latest wall-clock time, and the CLOCK_BOOTTIME at which it was read.
     date_us: u64,
     at_us: u64,
-    /// Each peer's clock offset from CLOCK_BOOTTIME, and when it was measured.
+    /// How far each peer's clock is ahead of CLOCK_BOOTTIME, and when that was measured.
     others: BTreeMap<NodeId, (i64, u64)>,
     next_ask_us: u64,
 }
@@ -80,7 +81,7 @@ impl WallClock {
         self.date_us > JUMP_US
     }
 
-    /// Each known clock's offset from the cluster's time, in milliseconds.
+    /// How far each known clock is ahead of the cluster's time, in milliseconds.
     pub(crate) fn clocks(&self, own: NodeId, now: Now) -> Vec<(NodeId, i64)> {
         if !self.is_known() {
             return Vec::new();

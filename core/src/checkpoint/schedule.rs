@@ -73,7 +73,8 @@ impl Schedule {
         self.is_writing
     }
 
-    /// Records that a checkpoint is being received. No write may be in progress, and none starts.
+    /// Records that a checkpoint is being received. No write may be in progress, and none starts
+    /// until receiving has ended.
     pub fn receive(&mut self) {
         debug_assert!(!self.is_writing, "a checkpoint is already in progress");
         self.is_writing = true;

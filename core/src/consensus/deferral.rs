@@ -20,7 +20,8 @@ use crate::ids::Index;
 /// The maximum deferral. Watchers on such a follower see events that much later.
 const DEFER_US: u64 = 2_000;
 
-/// A commit is late once it exceeds this multiple of the usual time and a typical disk sync.
+/// A commit is late once it takes longer than both this multiple of the usual latency and
+/// `LATE_US`, which exceeds the sync time of most disks.
 const LATE_TIMES: u64 = 8;
 const LATE_US: u64 = 2_000;
 

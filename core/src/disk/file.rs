@@ -52,7 +52,8 @@ impl FileDisk {
         })
     }
 
-    /// Opens an existing directory read-only and excludes writers. Does not create the lock file.
+    /// Opens an existing directory read-only and excludes writers. Creates nothing, not even the
+    /// lock file.
     ///
     /// Fails with [`io::ErrorKind::ResourceBusy`] if another process uses it.
     pub fn open_to_read(path: impl Into<PathBuf>) -> io::Result<Self> {

@@ -13,7 +13,8 @@ pub struct Batch {
     pub hard_state: Option<HardState>,
     /// The membership record, if it has changed.
     pub membership: Option<Membership>,
-    /// Drops all entries and restarts the log after this one. A durable checkpoint must include it.
+    /// The index and term of the entry after which the log restarts, dropping all existing entries.
+    /// A durable checkpoint must include that entry.
     pub last_included: Option<(Index, Term)>,
     /// New entries. Each replaces all earlier entries from its index on.
     pub entries: Vec<LogEntry>,

@@ -76,7 +76,8 @@ impl<M: Machine> Handle<M> {
         (self.shared.wake)();
     }
 
-    /// Delivers a peer's messages for a single iteration. Drops them if the queue is full.
+    /// Delivers a peer's messages together, so that one iteration takes them all. Drops them if the
+    /// queue is full.
     pub fn peer(&self, from: NodeId, messages: impl IntoIterator<Item = PeerMessage>) {
         let inputs = messages.into_iter();
         self.shared

@@ -5,8 +5,8 @@
 //! not vote or respond to Raft messages until enough other members have persisted it. Members store
 //! the first incarnation they see for an id, so a replacement directory is always detected.
 //!
-//! This applies to founding members. For a member added later, the leader records the first
-//! incarnation that contacts it in the cluster configuration.
+//! This applies to founding members. For a member added later, the cluster configuration records
+//! the first incarnation that contacts the leader.
 
 use std::collections::BTreeSet;
 

@@ -154,7 +154,8 @@ pub enum Failure {
     /// A queue is full. Definitely not applied.
     #[error("too many requests")]
     Overloaded,
-    /// The leader, its connection or its term was lost first. The request may (yet) be applied.
+    /// The leader, its connection or its term was lost before the response arrived. The request may
+    /// have been applied, or may be applied later.
     #[error("the outcome is unknown")]
     OutcomeUnknown,
     /// The node is stopping. Definitely not applied.

@@ -5,7 +5,7 @@
 //! times as many as in those entries (docs/internals/decisions/speed.md).
 //!
 //! An acquire of a lock that is held and has waiters is not urgent, since most of those ahead will
-//! release it with a command. It is logged right before the next command, preserving its queue
+//! release it with a command. It is proposed right before the next command, preserving its queue
 //! position. This halves the entries for a contended lock, and a handoff never waits for the sync
 //! of a request that only queues. The cost: if all contenders ahead expire without a command, the
 //! lock stays free for up to `limits::BATCHED_WITHIN_US`, the maximum delay for any command.

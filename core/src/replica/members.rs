@@ -51,7 +51,8 @@ impl<M: Machine> Replica<M> {
         self.consensus.roster()
     }
 
-    /// Decides on a membership change. Rejections are logged too, so the client's member sees them.
+    /// Decides on a membership change. A rejection also goes through the Raft log, which is how the
+    /// client's member learns of it.
     pub(super) fn change_members(&mut self, mut command: Command) {
         let Some(Body::ChangeMembers(asked)) = &mut command.body else {
             return;

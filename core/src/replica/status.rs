@@ -45,7 +45,7 @@ pub struct Status {
     pub dropped_message: Option<&'static str>,
     /// The members that raised the NOSPACE alarm.
     pub out_of_space: Vec<NodeId>,
-    /// Each member's clock offset from the cluster's time, in milliseconds. Only on the leader.
+    /// How far each member's clock is ahead of the cluster's time, in ms. Only on the leader.
     pub clocks: Arc<Vec<(NodeId, i64)>>,
     /// The number of timestamps that this node has issued.
     pub timestamps: u64,

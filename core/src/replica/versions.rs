@@ -136,7 +136,8 @@ impl<M: Machine> Replica<M> {
             && self.supported_by(self.roster().others(NodeId(asked.node))) >= Some(ROSTER_SINCE)
     }
 
-    /// The highest version that all these members support; `None` if one has never served.
+    /// The highest version that all these members support; `None` if one has never served, since
+    /// its version is unknown.
     fn supported_by(&self, members: impl Iterator<Item = NodeId>) -> Option<u32> {
         let published = self.state.system().members();
         let supported = |id| published.get(&id).map(|member| member.apply_version);

@@ -63,8 +63,8 @@ impl<M: Machine> State<M> {
         }
     }
 
-    /// The owner that this request gives to a session from before `auth enable`. Users must not
-    /// share request IDs, or one would get the other's responses.
+    /// The user who, with this request, becomes the owner of a session opened before `auth enable`.
+    /// Users must not share request IDs, or one would get the other's responses.
     pub(super) fn new_owner(&self, permit: &Permit<'_>, id: SessionId) -> Option<String> {
         let session = self.session_to_check(permit, id)?;
         let is_unclaimed = session.owner.is_none() && session.secret.is_some();

@@ -6,8 +6,8 @@
 //! The index is derived from the keys. Every key change, whatever its source, passes through
 //! [`Contenders::update`], and [`Contenders::rebuild`] builds the same index from the keys alone.
 //!
-//! All names share one ordered map, so there is no per-name overhead, and an operation costs O(log
-//! n) in the total number of contenders.
+//! All names share one ordered map, so there is no per-name overhead. An operation costs O(log n)
+//! in the total number of contenders.
 
 use std::{
     borrow::Borrow,

@@ -12,7 +12,8 @@
 //!   operator force-releases it, or its key is deleted.
 //! - Only the leader can proclaim and resign, and both are fenced by the term.
 //! - A lock and an election of the same name share one queue, so a candidate waits for the lock
-//!   holder and there is no leader meanwhile. Each session and owner can be queued only once.
+//!   holder and there is no leader meanwhile. Each session and owner can be queued only once, for
+//!   either the lock or the election.
 //!
 //! **Invariants.** At any revision there is at most one leader. A term has one leader and is never
 //! reused. The terms of an election increase.

@@ -19,7 +19,8 @@ use super::{
 type Reported = Result<(), JobClaim>;
 
 impl Commands<'_, '_> {
-    /// Ends and extends claims, and enqueues new jobs. With new jobs, any stale claim fails it all.
+    /// Ends and extends claims, and enqueues new jobs. If there are new jobs and any claim is
+    /// stale, nothing is applied.
     pub(super) fn finish(&mut self, finish: QueueFinish) -> Result<Reply, Rejection> {
         let QueueFinish {
             acks,

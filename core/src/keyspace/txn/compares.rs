@@ -32,7 +32,7 @@ pub(super) fn all_hold(
     Ok(true)
 }
 
-/// Whether a compare holds for every key in its range. An empty range compares as a key whose
+/// Whether a compare holds for every key in its range. A range without keys compares as a key whose
 /// numbers are all 0, and never satisfies a value compare.
 fn holds(keyspace: &Keyspace, compare: &Compare, visits: &mut Visits) -> Result<bool, TxnError> {
     let relation =
