@@ -1,4 +1,4 @@
-//! Planted bugs, which show that the checkers detect real faults.
+//! Planted bugs, which show that the checkers can detect bugs.
 //!
 //! Each bug is a line in the real code. It is compiled only with the feature `plants`, and active
 //! only when selected by name.
@@ -43,7 +43,7 @@ pub(crate) fn plant(name: &str) -> Result<(), String> {
 pub(crate) fn plant(name: &str) -> Result<(), String> {
     match is_known(name) {
         true => Err(
-            "this build has no planted bugs; they come with `cargo run --features plants`"
+            "this build has no planted bugs; enable them with `cargo run --features plants`"
                 .to_owned(),
         ),
         false => Err(unknown(name)),
@@ -57,7 +57,7 @@ fn is_known(name: &str) -> bool {
 fn unknown(name: &str) -> String {
     let names: Vec<&str> = PLANTED.iter().map(|(name, _)| *name).collect();
     let names = names.join(", ");
-    format!("there is no planted bug `{name}`; there are {names}")
+    format!("unknown planted bug `{name}`; expected one of: {names}")
 }
 
 /// Runs the `plants` command.
@@ -111,8 +111,7 @@ fn find(options: &Options, name: &str, seed: u64) -> Result<Option<String>, Stri
             return Ok(Some(violation));
         }
         warn(&format!(
-            "{name} is not found with seed {seed} any more: put the one that is found into \
-             core/src/plant.rs\n"
+            "seed {seed} no longer finds {name}: record the new seed in core/src/plant.rs\n"
         ));
     }
     simulate(options, name, options.start.unwrap_or(1), options.seeds)
@@ -129,14 +128,14 @@ fn simulate(
     let arguments = [
         "sim", "--plant", name, "--seeds", &seeds, "--start", &start, "--jobs", &jobs,
     ];
-    let myself = std::env::current_exe().map_err(|error| format!("who am I: {error}"))?;
+    let myself = std::env::current_exe().map_err(|error| format!("current_exe: {error}"))?;
     let mut command = Command::new(myself);
     command
         .args(arguments)
         .args(OF_MEMBERS.contains(&name).then_some("--members"))
         .stdin(Stdio::null())
         .stderr(Stdio::inherit());
-    warn(&format!("looking for {name}\n"));
+    warn(&format!("searching for {name}\n"));
     let output = command
         .output()
         .map_err(|error| format!("cannot start {command:?}: {error}"))?;
@@ -148,6 +147,6 @@ fn simulate(
                 .find_map(|line| line.strip_prefix("violation "));
             Ok(violation.map(str::to_owned))
         }
-        _ => Err(format!("{command:?} ended with {}", output.status)),
+        _ => Err(format!("{command:?} failed: {}", output.status)),
     }
 }

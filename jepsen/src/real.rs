@@ -59,23 +59,23 @@ use crate::{
 };
 
 pub(crate) const HELP: &str = "\
-Three or five servers run as processes of the built binary. All their connections
-and those of clients go through proxies that delay, hold, lose and cut, also one
-way; a preloaded library makes their syncs slow or fail, their disks full, their
-dates wrong and their clocks drift by up to 5 %; they are killed, stopped and
-restarted, one, the leader, or all. Without a C compiler `cc`, disks and clocks are
-left alone, and the run says so.
+Runs three or five server processes of the built binary. All peer and client
+connections go through proxies that delay, hold or drop data, in one direction or
+both, and close connections. A preloaded library injects slow or failed syncs, full
+disks, wall-clock steps and clock drift (by default up to 5 %). Servers are killed,
+paused and restarted: one, the leader, or all. Without the C compiler `cc`, the run
+skips disk and clock faults and reports that.
 
-Afterwards every client must be served again within 20 s, nothing may be left over,
-and the history is checked: locks and sessions are linearizable, one holder at a
-time, tokens grow, and what the locks protect has lost nothing; timestamps are unique and
-grow in real time. Workers of two job queues are killed and stopped, too: each job is
-done once by a claim that counts, and puts the next one. They also move money between
-accounts in transactions, of which none ever misses.
+After the faults, every client must be served within 20 s and nothing may be left
+over. Then the history is checked: locks and sessions are linearizable, a lock has one
+holder at a time, tokens increase, and the protected store has lost no writes;
+timestamps are unique and increase in real time. Workers on two job queues are also
+killed and paused: each job is finished once, by a valid claim, atomically with its
+follow-up job. Workers also run bank transactions, whose total must stay constant.
 
-The directory of a run keeps history.edn (for Jepsen and people), the servers'
-logs, and after a violation their data. A seed draws faults and clients, but when
-things happen is up to the machine.
+The run's directory contains history.edn (in Jepsen's format), the server logs and,
+after a violation, the server data. The seed determines faults and client operations,
+but not their timing.
 
 Examples:
   conclave-jepsen real --minutes 5
@@ -85,11 +85,11 @@ Examples:
   conclave-jepsen real --minutes 5 --secure
   conclave-jepsen real --minutes 60 --nodes 5 --members
   conclave-jepsen real --minutes 10 --nodes 5 --disasters
-  conclave-jepsen real --minutes 2 --drift 900   (must find something: a control)
+  conclave-jepsen real --minutes 2 --drift 900   (positive control: must find a violation)
 
 Exit codes:
   0 no violation   1 violation   2 usage
-  3 the harness failed, a fault never took place, or a search found no end";
+  3 the harness failed, a fault never took effect, or a search hit its step limit";
 
 /// The deadline for serving every client after the last fault. Longer than in the simulator, since
 /// servers restart first and the machine may be shared.
@@ -152,7 +152,7 @@ fn nodes(text: &str) -> Result<usize, String> {
     match text {
         "3" => Ok(3),
         "5" => Ok(5),
-        _ => Err("neither 3 nor 5".to_owned()),
+        _ => Err("must be 3 or 5".to_owned()),
     }
 }
 
@@ -161,7 +161,7 @@ fn minutes(text: &str) -> Result<f64, String> {
     if minutes > 0.0 && minutes <= 10_000.0 {
         Ok(minutes)
     } else {
-        Err("not between 0 and 10000".to_owned())
+        Err("must be greater than 0 and at most 10000".to_owned())
     }
 }
 
@@ -190,7 +190,7 @@ fn prepare_and_run(options: &Options, seed: u64) -> io::Result<ExitCode> {
         .clone()
         .unwrap_or_else(|| std::env::temp_dir().join(format!("conclave-real-{seed}")));
     if directory.exists() {
-        let what = format!("{} is there already", directory.display());
+        let what = format!("{} already exists", directory.display());
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, what));
     }
     fs::create_dir_all(&directory)?;
@@ -207,7 +207,7 @@ fn prepare_and_run(options: &Options, seed: u64) -> io::Result<ExitCode> {
     runtime.block_on(async {
         let library = shim::compile(&directory);
         let library = library
-            .inspect_err(|why| say(&format!("SKIPPED: faults of disks and clocks: {why}\n")))
+            .inspect_err(|why| say(&format!("SKIPPED: disk and clock faults: {why}\n")))
             .ok();
         let make = || endpoints::make_certificates(&binary, &directory);
         let certificates = options.secure.then(make).transpose()?;
@@ -281,13 +281,13 @@ async fn recover(
     crew: &mut JoinSet<()>,
 ) -> io::Result<()> {
     let (clients, within_us) = (callers.len(), RECOVERY.as_micros());
-    let within_us = u64::try_from(within_us).expect("a few seconds");
+    let within_us = u64::try_from(within_us).expect("fits in u64");
     let recovered = until(RECOVERY, async || world.recovered(clients, within_us)).await;
     world.note(recovered);
     world.stop();
     let ended = async { while callers.join_next().await.is_some() {} };
     if timeout(WAIT_TIMEOUT, ended).await.is_err() {
-        world.note(broken("liveness", "a client does not end".to_owned()));
+        world.note(broken("liveness", "a client did not finish".to_owned()));
     }
     let client = world.endpoints.client().map_err(io::Error::other)?;
     world.note(until(WAIT_TIMEOUT, async || crew::are_done(&client).await).await);
@@ -301,7 +301,7 @@ async fn recover(
     world.note(cluster.all_run()?);
     for node in cluster.members() {
         if !cluster.stop(node).await? {
-            let what = format!("{} does not stop when asked to", name(node));
+            let what = format!("{} did not exit with 0 after SIGTERM", name(node));
             world.note(broken(STAYS_UP, what));
         }
     }
@@ -316,7 +316,7 @@ async fn first_start(cluster: &mut Cluster) -> io::Result<()> {
     let began = Instant::now();
     while observer.leader().await.is_none() {
         if began.elapsed() > WAIT_TIMEOUT {
-            return Err(io::Error::other("no server leads after the first start"));
+            return Err(io::Error::other("no leader after the first start"));
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -339,7 +339,7 @@ async fn until(patience: Duration, verdict: impl AsyncFn() -> Verdict) -> Verdic
 async fn drained(cluster: &Cluster, client: &Client, world: &World) -> Verdict {
     let locks = match client.locks().await {
         Ok(locks) => locks,
-        Err(error) => return broken("liveness", format!("no list of locks: {error}")),
+        Err(error) => return broken("liveness", format!("cannot list locks: {error}")),
     };
     let contenders: Vec<String> = locks.into_iter().map(|lock| lock.name).collect();
     let observer = cluster.observer();
@@ -388,10 +388,10 @@ fn conclude(
             directory.display()
         ));
     } else if !missing.is_empty() {
-        say(&format!("never took place: {}\n", missing.join(" ")));
+        say(&format!("never took effect: {}\n", missing.join(" ")));
     }
     if !report.undecided.is_empty() {
-        say(&format!("not decided: keys {:?}\n", report.undecided));
+        say(&format!("undecided keys: {:?}\n", report.undecided));
     }
     say(&format!(
         "minutes={} ops={operations} faults={} unknown={unknown} violations={}\n",
@@ -411,7 +411,7 @@ fn conclude(
 /// Builds the binary with the profile of this harness. Returns its path.
 fn build() -> io::Result<PathBuf> {
     let own = std::env::current_exe()?;
-    let profile = own.parent().ok_or_else(|| io::Error::other("no folder"))?;
+    let profile = own.parent().ok_or_else(|| io::Error::other("no parent"))?;
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     warn("building the binary, if it is not up to date\n");
     let mut command = Command::new(cargo);
@@ -426,7 +426,7 @@ fn build() -> io::Result<PathBuf> {
     if command.status()?.success() {
         return Ok(profile.join("conclave"));
     }
-    Err(io::Error::other("the binary cannot be built"))
+    Err(io::Error::other("failed to build the binary"))
 }
 
 fn seed_from_clock() -> u64 {

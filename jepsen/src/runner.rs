@@ -121,7 +121,7 @@ fn found(options: &Options, seed: u64, outcome: &Outcome) -> String {
     let violation = outcome
         .violation
         .as_ref()
-        .expect("asked only if there is one");
+        .expect("called only after a violation");
     let at_ms = outcome.violation_us / 1_000;
     format!(
         "violation seed={seed} checker={} at_ms={at_ms} {}\n{}",
@@ -178,7 +178,7 @@ fn report_progress(options: &Options, stop: &AtomicBool, report: &Mutex<Report>,
 fn speed(sim_s: u64, options: &Options, started: Instant) -> String {
     let real_s = started.elapsed().as_secs_f64();
     let per_core = sim_s as f64 / real_s / options.jobs as f64;
-    format!("{real_s:.0} s, {per_core:.0} simulated seconds a second and core")
+    format!("{real_s:.0} s, {per_core:.0} simulated seconds per second per core")
 }
 
 fn conclude(options: &Options, report: &Report, started: Instant) -> ExitCode {

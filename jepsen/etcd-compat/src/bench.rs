@@ -197,7 +197,7 @@ async fn workload(
                 "keep-alive" => keep_alive(&plan, number, lease).await,
                 "watch" => watch(&plan, number).await,
                 "login" => login(&plan, number).await,
-                _ => Err(format!("no workload {name}").into()),
+                _ => Err(format!("unknown workload {name}").into()),
             }
         }));
     }
@@ -409,9 +409,9 @@ async fn keep_alive(plan: &Plan, number: usize, lease: i64) -> Result<(), Failur
     while plan.is_running() {
         let since = Instant::now();
         keeper.keep_alive().await?;
-        let kept = answers.message().await?.ok_or("the stream has ended")?;
+        let kept = answers.message().await?.ok_or("stream closed")?;
         if kept.ttl() <= 0 {
-            return Err("a lease is lost".into());
+            return Err("lease expired".into());
         }
         plan.done(since);
     }
@@ -427,7 +427,7 @@ async fn watch(plan: &Plan, number: usize) -> Result<(), Failure> {
     let mut stream = client
         .watch(key.as_str(), Some(WatchOptions::new()))
         .await?;
-    stream.message().await?.ok_or("the stream has ended")?;
+    stream.message().await?.ok_or("stream closed")?;
     while plan.is_running() {
         let since = Instant::now();
         let (put, event) = tokio::join!(client.put(key.as_str(), VALUE, None), async {
@@ -436,7 +436,7 @@ async fn watch(plan: &Plan, number: usize) -> Result<(), Failure> {
             event
         });
         put?;
-        event?.ok_or("the stream has ended")?;
+        event?.ok_or("stream closed")?;
         tokio::time::sleep(PAUSE).await;
     }
     Ok(())

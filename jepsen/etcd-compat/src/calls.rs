@@ -47,7 +47,7 @@ pub async fn run(endpoints: &[String], access: Access, may_refuse: &[String]) ->
     timeout(TIMEOUT, calls.auth(endpoints)).await??;
     calls.endpoints(endpoints).await?;
     println!(
-        "{} calls, {} of them refused",
+        "{} calls, {} of them rejected",
         calls.made.len(),
         calls.refused.len()
     );
@@ -55,12 +55,12 @@ pub async fn run(endpoints: &[String], access: Access, may_refuse: &[String]) ->
         println!("  {name}: {words}");
         check(
             may_refuse.iter().any(|may| may == name),
-            &format!("{name} is refused: {words}"),
+            &format!("{name} was rejected: {words}"),
         )?;
     }
     for name in may_refuse {
         let refused = calls.refused.iter().any(|(refused, _)| refused == name);
-        check(refused, &format!("{name} is not refused any more"))?;
+        check(refused, &format!("{name} is no longer rejected"))?;
     }
     Ok(())
 }
@@ -85,7 +85,7 @@ fn is_rejection(code: i32) -> bool {
 }
 
 async fn next(stream: &mut WatchStream) -> Result<WatchResponse, Box<dyn Error>> {
-    Ok(stream.message().await?.ok_or("a watch stream has ended")?)
+    Ok(stream.message().await?.ok_or("watch stream closed")?)
 }
 
 impl Calls {
@@ -116,7 +116,7 @@ impl Calls {
         let again = client
             .put("k/1", "two", Some(PutOptions::new().with_prev_key()))
             .await?;
-        let before = again.prev_key().ok_or("no value before")?;
+        let before = again.prev_key().ok_or("missing prev_kv")?;
         check(before.value() == b"one" && before.version() == 1, "prev_kv")?;
         let ignore = PutOptions::new().with_ignore_value().with_ignore_lease();
         client.put("k/1", "", Some(ignore)).await?;
@@ -128,12 +128,12 @@ impl Calls {
             .with_limit(2);
         let got = client.get("k/", Some(sorted)).await?;
         let values: Vec<_> = got.kvs().iter().map(|kv| kv.value()).collect();
-        check(values == [&b"two"[..], b"b"], "descending by value")?;
+        check(values == [&b"two"[..], b"b"], "descending value sort")?;
         check(got.more() && got.count() == 3, "more and count")?;
         let old = client
             .get("k/1", Some(GetOptions::new().with_revision(first)))
             .await?;
-        check(old.kvs()[0].value() == b"one", "an old revision")?;
+        check(old.kvs()[0].value() == b"one", "past revision read")?;
         let keys = GetOptions::new()
             .with_from_key()
             .with_keys_only()
@@ -184,21 +184,21 @@ impl Calls {
             ])
             .or_else([TxnOp::get("k/3", None)]);
         let done = self.client.txn(txn.clone()).await?;
-        check(done.succeeded(), "the transaction")?;
+        check(done.succeeded(), "transaction failed")?;
         let answers = done.op_responses();
-        check(answers.len() == 4, "an answer for each operation")?;
+        check(answers.len() == 4, "wrong number of responses")?;
         let TxnOpResponse::Get(seen) = &answers[1] else {
-            return Err("a get answers a get".into());
+            return Err("expected a get response".into());
         };
-        check(seen.kvs()[0].value() == b"x", "it sees its own writes")?;
+        check(seen.kvs()[0].value() == b"x", "txn missed its write")?;
         let TxnOpResponse::Txn(inner) = &answers[3] else {
-            return Err("a transaction answers a transaction".into());
+            return Err("expected a transaction response".into());
         };
-        check(inner.succeeded(), "the nested one")?;
+        check(inner.succeeded(), "nested transaction failed")?;
         let other = self.client.txn(txn).await?;
         check(
             !other.succeeded() && other.op_responses().len() == 1,
-            "the other branch",
+            "expected the failure branch",
         )?;
         self.made.push("txn");
         Ok(())
@@ -219,17 +219,17 @@ impl Calls {
         let past = next(&mut stream).await?;
         check(
             past.events()[0].kv().is_some_and(|kv| kv.key() == b"w/0"),
-            "the past",
+            "missing historical event",
         )?;
         let second = WatchOptions::new()
             .with_watch_id(9)
             .with_filters([WatchFilterType::NoPut]);
         stream.watch("w/0", Some(second)).await?;
         let created = next(&mut stream).await?;
-        check(created.created() && created.watch_id() == 9, "a chosen id")?;
+        check(created.created() && created.watch_id() == 9, "explicit ID")?;
         self.client.put("w/0", "1", None).await?;
         let event = next(&mut stream).await?;
-        let before = event.events()[0].prev_kv().ok_or("no value before")?;
+        let before = event.events()[0].prev_kv().ok_or("missing prev_kv")?;
         check(event.watch_id() == 0 && before.value() == b"0", "prev_kv")?;
         self.client.delete("w/0", None).await?;
         let mut ids = Vec::new();
@@ -237,12 +237,12 @@ impl Calls {
             let response = next(&mut stream).await?;
             check(
                 response.events()[0].event_type() == EventType::Delete,
-                "the delete",
+                "expected a delete event",
             )?;
             ids.push(response.watch_id());
         }
         ids.sort_unstable();
-        check(ids == [0, 9], "one event for each watch")?;
+        check(ids == [0, 9], "expected one event per watch")?;
         stream.request_progress().await?;
         let progress = next(&mut stream).await?;
         let known = progress.header().ok_or("no header")?.revision();
@@ -263,31 +263,31 @@ impl Calls {
         let own = client
             .lease_grant(60, Some(LeaseGrantOptions::new().with_id(4711)))
             .await?;
-        check(own.id() == 4711 && own.ttl() == 60, "a chosen id")?;
+        check(own.id() == 4711 && own.ttl() == 60, "explicit ID")?;
         let made = client.lease_grant(60, None).await?;
-        check(made.id() > 0, "a made id")?;
+        check(made.id() > 0, "generated ID")?;
         client
             .put("l/1", "", Some(PutOptions::new().with_lease(4711)))
             .await?;
         let asked = Some(LeaseTimeToLiveOptions::new().with_keys());
         let left = client.lease_time_to_live(4711, asked).await?;
         check(left.granted_ttl() == 60 && left.ttl() <= 60, "time to live")?;
-        check(left.keys() == [b"l/1".to_vec()], "its keys")?;
+        check(left.keys() == [b"l/1".to_vec()], "attached keys")?;
         let all = client.leases().await?;
         let listed = |id| all.leases().iter().any(|lease| lease.id() == id);
-        check(listed(4711) && listed(made.id()), "both are listed")?;
+        check(listed(4711) && listed(made.id()), "lease list")?;
         let (mut keeper, mut answers) = client.lease_keep_alive(4711).await?;
         keeper.keep_alive().await?;
-        let kept = answers.message().await?.ok_or("no answer")?;
-        check(kept.id() == 4711 && kept.ttl() == 60, "kept alive")?;
+        let kept = answers.message().await?.ok_or("no response")?;
+        check(kept.id() == 4711 && kept.ttl() == 60, "keep-alive response")?;
         client.lease_revoke(4711).await?;
         check(
             client.get("l/1", None).await?.kvs().is_empty(),
-            "its key goes",
+            "key of a revoked lease still exists",
         )?;
         keeper.keep_alive().await?;
-        let gone = answers.message().await?.ok_or("no answer")?;
-        check(gone.ttl() == 0, "a lease that is gone")?;
+        let gone = answers.message().await?.ok_or("no response")?;
+        check(gone.ttl() == 0, "revoked lease still has a TTL")?;
         client.lease_revoke(made.id()).await?;
         let names = [
             "lease_grant",
@@ -307,16 +307,19 @@ impl Calls {
         }
         let with = |lease| Some(LockOptions::new().with_lease(lease));
         let first = self.client.lock("door", with(101)).await?;
-        check(first.key() == b"door/65", "the key names the lease")?;
+        check(first.key() == b"door/65", "lock key lacks the lease ID")?;
         let mut other = self.client.clone();
         let waits = tokio::spawn(async move { other.lock("door", with(102)).await });
         while self.client.get("door/66", None).await?.kvs().is_empty() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        check(!waits.is_finished(), "the second one waits")?;
+        check(!waits.is_finished(), "second lock call did not wait")?;
         self.client.unlock(first.key()).await?;
         let second = waits.await??;
-        check(second.key() == b"door/66", "then it holds")?;
+        check(
+            second.key() == b"door/66",
+            "wrong key for the second holder",
+        )?;
         self.client.unlock(second.key()).await?;
         let anonymous = self.client.lock("door", None).await?;
         self.client.unlock(anonymous.key()).await?;
@@ -336,20 +339,20 @@ impl Calls {
         let key = won.leader().ok_or("no leader key")?.clone();
         check(
             key.key() == b"chair/c9" && key.lease() == 201,
-            "the leader's key",
+            "wrong leader key",
         )?;
         let mut observed = self.client.observe("chair").await?;
-        let seen = observed.message().await?.ok_or("nothing observed")?;
+        let seen = observed.message().await?.ok_or("no observe response")?;
         check(
             seen.kv().is_some_and(|kv| kv.value() == b"a"),
-            "the observed one",
+            "wrong observed leader",
         )?;
         let options = ProclaimOptions::new().with_leader(key.clone());
         self.client.proclaim("b", Some(options)).await?;
         let leader = self.client.leader("chair").await?;
         check(
             leader.kv().is_some_and(|kv| kv.value() == b"b"),
-            "what it proclaimed",
+            "wrong proclaimed value",
         )?;
         let mut other = self.client.clone();
         let waits = tokio::spawn(async move { other.campaign("chair", "c", 202).await });
@@ -359,12 +362,9 @@ impl Calls {
         let options = ResignOptions::new().with_leader(key);
         self.client.resign(Some(options)).await?;
         let next = waits.await??.leader().ok_or("no leader key")?.clone();
-        check(next.key() == b"chair/ca", "the next one leads")?;
+        check(next.key() == b"chair/ca", "wrong successor")?;
         loop {
-            let seen = observed
-                .message()
-                .await?
-                .ok_or("the observer's stream has ended")?;
+            let seen = observed.message().await?.ok_or("observe stream closed")?;
             if seen.kv().is_some_and(|kv| kv.value() == b"c") {
                 break;
             }
@@ -400,7 +400,7 @@ impl Calls {
         }
         check(
             response.compact_revision() == revision,
-            "a watch tells the compacted revision",
+            "wrong compacted revision in the watch response",
         )?;
         self.made.push("compact");
         Ok(())
@@ -419,13 +419,13 @@ impl Calls {
             .alarm(AlarmAction::Get, AlarmType::None, None)
             .await;
         if let Some(alarms) = self.done("alarm", alarms)? {
-            check(alarms.alarms().is_empty(), "no alarm")?;
+            check(alarms.alarms().is_empty(), "unexpected alarm")?;
         }
         let hash = self.client.hash().await;
         self.done("hash", hash)?;
         let hash = self.client.hash_kv(0).await;
         if let Some(hash) = self.done("hash_kv", hash)? {
-            check(hash.compact_version() > 0, "the compacted revision")?;
+            check(hash.compact_version() > 0, "no compacted revision")?;
         }
         let defragmented = self.client.defragment().await;
         self.done("defragment", defragmented)?;
@@ -435,7 +435,7 @@ impl Calls {
             while let Some(part) = stream.message().await? {
                 bytes += part.blob().len();
             }
-            check(bytes > 0, "a snapshot has something in it")?;
+            check(bytes > 0, "snapshot is empty")?;
         }
         Ok(())
     }
@@ -464,7 +464,7 @@ impl Calls {
         let member = listed.members()[0].clone();
         check(
             !member.client_urls().is_empty() && !member.name().is_empty(),
-            "a member",
+            "member has no name or client URLs",
         )?;
         self.made.push("member_list");
         let learner = Some(MemberAddOptions::new().with_is_learner());
@@ -481,7 +481,7 @@ impl Calls {
         self.done("member_update", updated)?;
         // The learner has no running server, so its promotion must fail.
         let promoted = self.client.member_promote(id.unwrap_or(1)).await;
-        check(promoted.is_err(), "a member that is not there is promoted")?;
+        check(promoted.is_err(), "promoted a member that is not running")?;
         self.made.push("member_promote");
         let removed = self.client.member_remove(id.unwrap_or(1)).await;
         self.done("member_remove", removed)?;
@@ -503,7 +503,7 @@ impl Calls {
         self.done("role_grant_permission", result)?;
         let result = self.client.role_get("reader").await;
         if let Some(role) = self.done("role_get", result)? {
-            check(role.permissions().len() == 1, "one permission")?;
+            check(role.permissions().len() == 1, "expected one permission")?;
         }
         let result = self.client.role_list().await;
         self.done("role_list", result)?;

@@ -10,8 +10,8 @@
 //!     [--pids P,P,P] [idle]
 //! ```
 //!
-//! For TLS and authentication, pass `--certs DIR` (created by `conclave certs DIR`) and `--user
-//! NAME:PASSWORD`. `versus` configures its servers with both; its user is `root`.
+//! For TLS and authentication, pass `--certs DIR` (created by `conclave certs DIR`) and
+//! `--user NAME:PASSWORD`. `versus` configures its servers with both; its user is `root`.
 //!
 //! `calls` makes every call in the crate and checks the responses. `bench` prints one JSON line per
 //! workload, including server CPU time if `--pids` is given. `versus` benchmarks three-member
@@ -94,7 +94,7 @@ impl Arguments {
 
     fn number(&self, option: &str, default: usize) -> usize {
         let value = self.options.get(option);
-        value.map_or(default, |value| value.parse().expect("read as a number"))
+        value.map_or(default, |value| value.parse().expect("already checked"))
     }
 }
 

@@ -139,11 +139,11 @@ impl Drop for Scratch {
 /// Runs the named workloads, or all, and prints a table of medians.
 pub async fn run(arguments: &Arguments) -> Result<(), Failure> {
     let option = |name: &str| arguments.options.get(name).map(String::as_str);
-    let conclave = option("conclave").ok_or("--conclave is missing: the path of its binary")?;
+    let conclave = option("conclave").ok_or("--conclave PATH is required")?;
     let (rival, binary, verbs) = match (option("etcd"), option("against")) {
         (Some(etcd), None) => ("etcd", etcd, &[][..]),
         (None, Some(build)) => ("other", build, &["serve"][..]),
-        _ => return Err("one of --etcd and --against is needed: the path of a binary".into()),
+        _ => return Err("exactly one of --etcd PATH and --against PATH is required".into()),
     };
     let bench = Bench::new(arguments);
     let rounds = arguments.number("rounds", 3);

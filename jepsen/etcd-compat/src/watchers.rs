@@ -105,7 +105,7 @@ impl Many {
                 let mut left = watchers;
                 while left > 0 {
                     let received = stream.message().await.map_err(|e| e.to_string())?;
-                    left -= received.ok_or("a stream has ended")?.events().len();
+                    left -= received.ok_or("stream closed")?.events().len();
                 }
                 Ok::<_, String>(stream)
             }));
@@ -130,10 +130,10 @@ async fn open(
     };
     let options = || Some(WatchOptions::new());
     let mut stream = client.watch(key_of(watchers.start), options()).await?;
-    stream.message().await?.ok_or("the stream has ended")?;
+    stream.message().await?.ok_or("stream closed")?;
     for watcher in watchers.skip(1) {
         stream.watch(key_of(watcher), options()).await?;
-        stream.message().await?.ok_or("the stream has ended")?;
+        stream.message().await?.ok_or("stream closed")?;
     }
     Ok(stream)
 }

@@ -1,9 +1,9 @@
 //! Checks that no acknowledged operation is lost.
 //!
-//! A session that was opened is alive at the end, or its end is recorded. A released grant stays
-//! released. A grant that its client still trusts exists: a check of its token succeeds, and so
-//! does its first release. No new request is rejected because its owner still contends with a
-//! released token. (`linearizable` checks the same for plain keys.)
+//! A session whose opening was acknowledged is alive at the end, or its end is recorded. A released
+//! grant stays released. A grant that its client still trusts exists: a check of its token
+//! succeeds, and so does its first release. No new request is rejected because its owner still
+//! contends with a released token. (`linearizable` checks the same for plain keys.)
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -90,7 +90,7 @@ impl Acknowledged {
         if self.released.contains_key(&token) {
             return broken(
                 NAME,
-                format!("token {token} contends although it was released"),
+                format!("token {token} still contends after its release"),
             );
         }
         Ok(())
@@ -111,7 +111,7 @@ impl Acknowledged {
             if lost {
                 return broken(
                     NAME,
-                    format!("session {session:x}: {promise:?} is forgotten"),
+                    format!("session {session:x}: acknowledged {promise:?} was lost"),
                 );
             }
         }
@@ -119,7 +119,7 @@ impl Acknowledged {
             .into_iter()
             .find(|token| self.released.contains_key(token))
         {
-            Some(token) => broken(NAME, format!("the release of token {token} is forgotten")),
+            Some(token) => broken(NAME, format!("the release of token {token} was lost")),
             None => Ok(()),
         }
     }
@@ -167,8 +167,8 @@ mod tests {
     #[test]
     fn finds_a_lost_grant() {
         let mut checker = Acknowledged::default();
-        assert!(checker.denied(5, "a check says no").is_err());
+        assert!(checker.denied(5, "its check failed").is_err());
         checker.forced(5);
-        checker.denied(5, "a check says no").unwrap();
+        checker.denied(5, "its check failed").unwrap();
     }
 }

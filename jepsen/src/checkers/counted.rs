@@ -34,10 +34,10 @@ impl Counted {
     /// An increment returned `sum`; `known` was the highest value when it was called.
     pub(crate) fn added(&mut self, now_us: u64, known: i64, sum: i64) -> Verdict {
         if !self.sums.insert(sum) {
-            return broken(NAME, format!("two additions came to {sum}"));
+            return broken(NAME, format!("two increments returned {sum}"));
         }
         if sum <= known {
-            return broken(NAME, format!("an addition to {known} came to {sum}"));
+            return broken(NAME, format!("an increment after {known} returned {sum}"));
         }
         self.is_possible(sum)?;
         self.report(now_us, sum);
@@ -47,7 +47,7 @@ impl Counted {
     /// A wait for `at_least` returned `value`.
     pub(crate) fn reached(&mut self, now_us: u64, at_least: i64, value: i64) -> Verdict {
         if value < at_least {
-            return broken(NAME, format!("a wait for {at_least} ended with {value}"));
+            return broken(NAME, format!("a wait for {at_least} returned {value}"));
         }
         self.is_possible(value)?;
         self.report(now_us, value);
@@ -63,7 +63,7 @@ impl Counted {
         match self.reported.get(later) {
             Some((at_us, value)) if *at_us < called_us + timeout_us => broken(
                 NAME,
-                format!("a wait for {at_least} ended in vain, and {value} was reached in time"),
+                format!("a wait for {at_least} timed out, but {value} was reached in time"),
             ),
             _ => Ok(()),
         }
@@ -74,7 +74,7 @@ impl Counted {
             let begun = self.begun;
             return broken(
                 NAME,
-                format!("{begun} additions were begun, and came to {value}"),
+                format!("value is {value}, but only {begun} increments were started"),
             );
         }
         Ok(())

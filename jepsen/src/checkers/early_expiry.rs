@@ -114,7 +114,7 @@ impl Watched {
                 NAME,
                 format!(
                     "session {session:x} with a TTL of {} us expired {elapsed} us after an \
-                     acknowledged renewal was sent, part of which its leader stood still",
+                     acknowledged renewal was sent, including time when its leader was stalled",
                     self.ttl_us
                 ),
             );

@@ -60,7 +60,7 @@ impl Fenced {
         }
         broken(
             NAME,
-            format!("lock {lock}: token {token} is trusted by its client, and fenced out"),
+            format!("lock {lock}: token {token} is trusted by its client, but was fenced off"),
         )
     }
 
@@ -79,13 +79,13 @@ impl Fenced {
             broken(NAME, format!("lock {lock}: element {element} {what}"))
         };
         if let Some(lost) = guarded.acknowledged.difference(&there).next() {
-            return wrong("was acknowledged and is lost", *lost);
+            return wrong("was acknowledged but is missing", *lost);
         }
         if let Some(ghost) = guarded.refused.intersection(&there).next() {
-            return wrong("was refused and is there", *ghost);
+            return wrong("was rejected but is present", *ghost);
         }
         if there.len() < elements.len() {
-            return broken(NAME, format!("lock {lock}: an element is there twice"));
+            return broken(NAME, format!("lock {lock}: duplicate element"));
         }
         Ok(())
     }

@@ -18,7 +18,7 @@ pub(crate) fn answered(lock: usize, token: u64, alive: &[u64]) -> Verdict {
     match alive.iter().find(|other| **other < token) {
         Some(first) => broken(
             NAME,
-            format!("lock {lock}: token {token} granted before live {first}"),
+            format!("lock {lock}: token {token} granted ahead of live token {first}"),
         ),
         None => Ok(()),
     }

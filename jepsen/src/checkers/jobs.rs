@@ -120,7 +120,7 @@ impl Jobs {
     /// A put returned `number`, and the job existed at `revision`.
     pub(crate) fn put(&mut self, body: u64, number: u64, revision: u64) -> Verdict {
         let Some(put) = self.puts.get_mut(&body) else {
-            return broken(KEPT, format!("a job {body} that nobody put has a number"));
+            return broken(KEPT, format!("unknown job body {body} has a number"));
         };
         put.done = Some((number, revision));
         let has_key = put.spec.key != 0;
@@ -145,32 +145,29 @@ impl Jobs {
         let job = self.jobs.entry(number).or_default();
         job.claims.insert(token, told.map(|(attempt, _)| attempt));
         if job.acked.is_some_and(|acked| token > acked) {
-            return broken(ONE_CLAIM, format!("job {number} runs again after its end"));
+            return broken(ONE_CLAIM, format!("job {number} ran again after its ack"));
         }
         if token > job.failed.0 && now_us < job.failed.1 {
-            return broken(
-                DELAY,
-                format!("job {number} runs before its backoff is over"),
-            );
+            return broken(DELAY, format!("job {number} ran before its backoff ended"));
         }
         let Some((attempt, body)) = told else {
             return Ok(());
         };
         if attempt > self.attempts_max {
-            return broken(ATTEMPTS, format!("job {number} runs {attempt} times"));
+            return broken(ATTEMPTS, format!("job {number} ran {attempt} times"));
         }
         if job.body.replace(body).is_some_and(|other| other != body) {
-            return broken(KEPT, format!("job {number} has another body"));
+            return broken(KEPT, format!("job {number} has a different body"));
         }
         let Some(put) = self.puts.get(&body) else {
-            return broken(KEPT, format!("nobody has put job {number}"));
+            return broken(KEPT, format!("job {number} was never enqueued"));
         };
         if put.is_refused {
-            return broken(NEXT, format!("job {number} was refused, and runs"));
+            return broken(NEXT, format!("job {number} was rejected, but ran"));
         }
         let is_due = now_us + WALL_CLOCK_ERROR_US >= put.spec.due_us;
         if now_us < put.called_us + at_least_us(put.spec.delay_ms) || !is_due {
-            return broken(DELAY, format!("job {number} runs before its time"));
+            return broken(DELAY, format!("job {number} ran before it was due"));
         }
         Ok(())
     }
@@ -192,7 +189,7 @@ impl Jobs {
         let newest = job.claims.last_key_value().map(|(token, _)| *token);
         let before = job.acked.replace(claim.token);
         if newest > Some(claim.token) || before.is_some_and(|before| before != claim.token) {
-            let what = format!("job {} ended by a claim that had ended", claim.number);
+            let what = format!("job {} was acked with a stale claim", claim.number);
             return broken(ONE_CLAIM, what);
         }
         Ok(())
@@ -206,7 +203,7 @@ impl Jobs {
 
     /// A claim became stale, although neither its timeout nor its session ended it.
     pub(crate) fn stale(claim: Claim) -> Verdict {
-        let what = format!("the claim of job {} ended by itself", claim.number);
+        let what = format!("the claim of job {} ended unexpectedly", claim.number);
         broken(ONE_CLAIM, what)
     }
 
@@ -231,11 +228,11 @@ impl Jobs {
                 return broken(KEPT, format!("job {number} is lost"));
             }
             if is_left && job.acked.is_some() {
-                return broken(KEPT, format!("job {number} is there after its end"));
+                return broken(KEPT, format!("job {number} still exists after its ack"));
             }
         }
         if put.is_refused && is_put {
-            return broken(NEXT, "a job was refused, and is there".to_owned());
+            return broken(NEXT, "a job was rejected, but exists".to_owned());
         }
         let Some(after) = put.after else {
             return Ok(());
@@ -244,11 +241,14 @@ impl Jobs {
         let newest = before.claims.last_key_value().map(|(token, _)| *token);
         let goes_on = left.contains_key(&after.number) || newest > Some(after.token);
         if is_put && goes_on {
-            let what = format!("job {} goes on beside what comes next", after.number);
+            let what = format!(
+                "job {} is unfinished, but its follow-up exists",
+                after.number
+            );
             return broken(NEXT, what);
         }
         if !is_put && !goes_on && before.acked.is_none() && before.may_be_acked == 1 {
-            let what = format!("job {} is gone without what comes next", after.number);
+            let what = format!("job {} is gone, but its follow-up is missing", after.number);
             return broken(NEXT, what);
         }
         Ok(())
@@ -275,7 +275,7 @@ impl Jobs {
                 .entry((put.spec.queue, put.spec.priority))
                 .or_default();
             if alike.last_key_value().is_some_and(|(last, _)| last > first) {
-                let what = format!("job {number} was taken before an earlier one");
+                let what = format!("job {number} was claimed before an earlier one");
                 return broken(ORDER, what);
             }
             alike.insert(*first, *number);
@@ -290,7 +290,7 @@ impl Jobs {
             let lower = taken.range((queue, i32::MIN)..(queue, priority));
             let mut before = lower.filter_map(|(_, taken)| taken.range(..first).next_back());
             if let Some((_, other)) = before.find(|(token, _)| **token > there_at) {
-                let what = format!("job {other} was taken before {number}, which is of more worth");
+                let what = format!("job {other} was claimed before higher-priority job {number}");
                 return broken(ORDER, what);
             }
         }
@@ -308,7 +308,7 @@ impl Jobs {
             let of = (put.spec.queue, put.spec.group);
             let before = newest.insert(of, *last.0);
             if before.is_some_and(|before| before >= *first.0) {
-                return broken(GROUP, format!("job {number} runs beside one of its group"));
+                return broken(GROUP, format!("job {number} overlaps one of its group"));
             }
         }
         Ok(())
@@ -322,7 +322,7 @@ impl Jobs {
             if let (Some((_, since)), Some(before)) = (since, alive.get(&of))
                 && *before > since
             {
-                return broken(KEY, format!("job {number} was put beside one with its key"));
+                return broken(KEY, format!("job {number} has the key of a live job"));
             }
             if let Some((last, _)) = job.claims.last_key_value() {
                 alive.insert(of, *last);

@@ -9,9 +9,9 @@
 //!   ended lease therefore never comes back.
 //! - No lease expires early, as defined by [`EarlyExpiry`].
 //! - The remaining time never exceeds the TTL. If the same member has led since long before the
-//!   last renewal's response, the bound shrinks by the time since then on that member's clock, less
-//!   its possible delay in applying the grant. This does not hold while a renewal may be in flight:
-//!   a forwarded one may arrive twice, and late.
+//!   last renewal's response, the bound shrinks by the time since that response on the member's
+//!   clock, less its possible delay in applying the grant. This does not hold while a renewal may
+//!   be in flight: a forwarded one may arrive twice, and late.
 
 use std::collections::BTreeMap;
 
@@ -132,7 +132,7 @@ impl Leases {
         if is_alive || is_wrong {
             return broken(
                 NAME,
-                format!("{chosen:x} was asked for, and {id:x} granted"),
+                format!("lease {id:x} wrongly granted for requested ID {chosen:x}"),
             );
         }
         self.count += 1;
@@ -178,7 +178,7 @@ impl Leases {
         if known.map(|(id, _, ttl_ms)| (id, ttl_ms)) != reported {
             return broken(
                 NAME,
-                format!("{reported:?} is granted where it was {known:?}"),
+                format!("grant returned {reported:?}, expected {known:?}"),
             );
         }
         let Some((id, number, ttl_ms)) = known else {
@@ -219,14 +219,14 @@ impl Leases {
         if reported == Reported::Over {
             let is_alive = first.is_some_and(|one| one.is_alive_throughout(within.0, within.1));
             return match is_alive {
-                true => broken(NAME, format!("{id:x} is said to be over, and lived")),
+                true => broken(NAME, format!("live lease {id:x} reported as ended")),
                 false => Ok(()),
             };
         }
         let Some(opening) = first else {
             return broken(
                 NAME,
-                format!("{call:?} is told {reported:?}, and was over before"),
+                format!("{call:?} returned {reported:?}, but the lease had already ended"),
             );
         };
         if second.is_some() {
@@ -253,7 +253,7 @@ impl Leases {
                 if ttl_ms == opening.ttl_ms && left_ms <= opening.left_ms_max(sent, leader) {
                     return Ok(());
                 }
-                let what = format!("{opening:?} is said to have {left_ms} of {ttl_ms} ms left");
+                let what = format!("{opening:?} reported with {left_ms} of {ttl_ms} ms left");
                 broken(NAME, what)
             }
             Reported::Revoked | Reported::Over => Ok(()),

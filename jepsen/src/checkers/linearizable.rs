@@ -65,7 +65,7 @@ impl Linearizable {
                 None => undecided.push(*key),
                 Some(false) => broken(
                     NAME,
-                    format!("key {key}: {} operations have no order", operations.len()),
+                    format!("key {key}: {} ops not linearizable", operations.len()),
                 )?,
             }
         }
@@ -398,7 +398,7 @@ mod tests {
         }
         assert!(
             (100..2_900).contains(&refused),
-            "{refused} refused: too one-sided a test"
+            "{refused} histories rejected: the test is too one-sided"
         );
     }
 

@@ -80,7 +80,7 @@ impl Liveness {
         if let Some((client, since)) = self.began.first_key_value() {
             return broken(
                 NAME,
-                format!("client {client} waits for an answer since {since} us"),
+                format!("client {client} has been waiting for a response since {since} us"),
             );
         }
         let has_caught_up = |index: &Option<u64>| index.is_some_and(|index| index >= upto);

@@ -3,8 +3,8 @@
 //! Let S be the true time at which the holder of a lock with a delay sent its newest acknowledged
 //! renewal. Its session expires no earlier than `S + TTL / 1.05` (see `early_expiry`). The delay
 //! then counts in log time, which runs at most 5 % fast under any leader. So unless the holder
-//! starts a release or an operator forces one, no later token is granted before `S + (TTL + delay)
-//! / 1.05`, less [`SLACK_US`].
+//! starts a release or an operator forces one, no later token is granted before
+//! `S + (TTL + delay) / 1.05`, less [`SLACK_US`].
 
 use std::collections::BTreeMap;
 
@@ -93,8 +93,8 @@ impl LockDelay {
             Some(guard) => broken(
                 NAME,
                 format!(
-                    "lock {lock}: token {token} granted {} us before the delay of the lost \
-                     token {} can have ended",
+                    "lock {lock}: token {token} granted {} us before the earliest end of the lock \
+                     delay of lost token {}",
                     guard.until_us - at_us,
                     guard.token
                 ),

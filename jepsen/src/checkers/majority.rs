@@ -30,7 +30,7 @@ impl Majority {
         let first = self.rosters.entry(roster.version);
         match first.or_insert_with(|| roster.clone()) {
             first if first == roster => Ok(()),
-            first => broken(NAME, format!("two rosters: {first:?} and {roster:?}")),
+            first => broken(NAME, format!("configs conflict: {first:?} and {roster:?}")),
         }
     }
 

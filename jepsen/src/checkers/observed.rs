@@ -80,7 +80,7 @@ impl Observed {
         match newest.max_by_key(|(at, _)| **at) {
             Some((_, known)) if *known != said => broken(
                 NAME,
-                format!("election {election}: {said:?} at {revision}, where it was {known:?}"),
+                format!("election {election}: {said:?} at {revision}, expected {known:?}"),
             ),
             _ => Ok(()),
         }
@@ -105,7 +105,7 @@ impl Observed {
             let is_passed = (reported.after + 1..=reported.upto).contains(&revision);
             if *of == election && *other != node && is_passed {
                 let what = format!(
-                    "election {election}: an observer at node {other} was not told of {said:?} \
+                    "election {election}: an observer at node {other} did not receive {said:?} \
                      at {revision}"
                 );
                 return broken(NAME, what);
@@ -169,7 +169,7 @@ impl Observed {
             .range((election, behind + 1)..=(election, upto));
         let mut missing = known.map(|((_, revision), _)| *revision);
         if let Some(revision) = missing.find(|revision| !reported.contains(revision)) {
-            let what = format!("election {election}: an observer at node {node} misses {revision}");
+            let what = format!("election {election}: an observer at node {node} missed {revision}");
             return broken(NAME, what);
         }
         let mut found = self.found.range((election, behind + 1)..=(election, upto));
@@ -188,7 +188,7 @@ impl Observed {
             });
             let known = self.history.get(&(*election, *revision));
             if is_observed && known != Some(said) {
-                let what = format!("election {election}: {said:?} at {revision} is {known:?}");
+                let what = format!("election {election}: {said:?} at {revision}, saw {known:?}");
                 return broken(NAME, what);
             }
         }
@@ -266,7 +266,7 @@ mod tests {
     fn finds_observers_that_miss_a_leader_which_a_new_observer_saw() {
         let mut observed = observed();
         observed.begins(1, 1, 12, Some((11, 0))).unwrap();
-        assert!(observed.left_out(0, 1, 9, 12, &[]).is_err(), "nobody leads");
+        assert!(observed.left_out(0, 1, 9, 12, &[]).is_err(), "no leader");
         observed.reported(0, 1, 11, Some((11, 0))).unwrap();
         observed.left_out(0, 1, 9, 12, &[11]).unwrap();
         observed.reported(0, 1, 12, None).unwrap();

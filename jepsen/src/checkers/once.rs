@@ -34,7 +34,7 @@ impl Once {
             return Ok(true);
         }
         let what = format!(
-            "request {number} of session {session:x} was answered {} at revision {}, and {} at {}",
+            "request {number} of session {session:x} returned {} at revision {}, and {} at {}",
             first.1, first.0, now.1, now.0
         );
         broken(NAME, what).map(|()| true)
@@ -42,13 +42,13 @@ impl Once {
 
     /// A retry from the current attachment is rejected as if the request were finished.
     pub(crate) fn refused(&self, session: i64, why: &str) -> Verdict {
-        let what = format!("a request of session {session:x} is not over, and refused as {why}");
+        let what = format!("a pending request of session {session:x} was rejected as {why}");
         broken(NAME, what)
     }
 
     /// A request from an older attachment was executed.
     pub(crate) fn served(&self, session: i64, what: &str) -> Verdict {
-        let what = format!("session {session:x}: {what} for an attachment that is over");
+        let what = format!("session {session:x}: {what} for a superseded attachment");
         broken(NAME, what)
     }
 }

@@ -76,8 +76,8 @@ impl OneHolder {
         }
         let other = beliefs.first().map(|belief| {
             format!(
-                "lock {lock}: client {client} holds with token {token} while client {} still \
-                 believes in token {} for {} us",
+                "lock {lock}: client {client} holds token {token} while client {} still trusts \
+                 token {} for another {} us",
                 belief.client,
                 belief.token,
                 belief.until_us - at_us

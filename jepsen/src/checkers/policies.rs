@@ -88,7 +88,7 @@ impl Policies {
     pub(crate) fn result(number: u64, kept: Option<&[u8]>, acked: &[u8]) -> Verdict {
         match kept.is_none_or(|kept| kept == acked) {
             true => Ok(()),
-            false => broken(RESULT, format!("job {number} has the result {kept:?}")),
+            false => broken(RESULT, format!("job {number} has wrong result {kept:?}")),
         }
     }
 
@@ -102,7 +102,7 @@ impl Policies {
             {
                 return broken(
                     CANCEL,
-                    format!("job {number} goes on after it was cancelled"),
+                    format!("job {number} continued after it was cancelled"),
                 );
             }
             let mut live = 1;
@@ -111,7 +111,7 @@ impl Policies {
                 if other == number && seen.answered_us < earlier.snoozed_until_us {
                     return broken(
                         SNOOZE,
-                        format!("job {number} runs before its delay is over"),
+                        format!("job {number} ran before its snooze delay ended"),
                     );
                 }
                 // A new leader's time may be ahead of the last entry, which fills the bucket once.
@@ -120,7 +120,7 @@ impl Policies {
                 if seen.answered_us.saturating_sub(earlier.called_us) < needed_us {
                     return broken(
                         RATE,
-                        format!("{count} claims up to token {token} are too fast"),
+                        format!("{count} claims up to token {token} exceed the rate limit"),
                     );
                 }
             }

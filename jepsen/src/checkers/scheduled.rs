@@ -22,16 +22,16 @@ impl Scheduled {
     pub(crate) fn seen(&mut self, number: u64, date_ms: u64, now_ms: u64) -> Verdict {
         let first = self.jobs.keys().next().copied().unwrap_or(date_ms);
         if *self.jobs.entry(date_ms).or_insert(number) != number {
-            return broken(ONCE, format!("job {number} is the second for its date"));
+            return broken(ONCE, format!("job {number} duplicates a scheduled run"));
         }
         if date_ms > now_ms + WALL_CLOCK_ERROR_US / 1_000 {
-            return broken(ONCE, format!("job {number} was put before its date"));
+            return broken(ONCE, format!("job {number} was enqueued too early"));
         }
         match first.abs_diff(date_ms) % EVERY_MS {
             0 => Ok(()),
             off => broken(
                 STEADY,
-                format!("the date of job {number} is off by {off} ms"),
+                format!("the scheduled time of job {number} is off by {off} ms"),
             ),
         }
     }

@@ -66,7 +66,7 @@ impl Serializable {
         if expected != revision {
             return broken(
                 NAME,
-                format!("{body:?} led from {before} to {revision}, and not to {expected}"),
+                format!("{body:?} moved revision {before} to {revision}, expected {expected}"),
             );
         }
         if expected > before {
@@ -74,7 +74,7 @@ impl Serializable {
         }
         let Some(origin) = origin else { return Ok(()) };
         if self.refused.contains(&origin) {
-            return broken(NAME, format!("{origin:?} was applied after it was refused"));
+            return broken(NAME, format!("{origin:?} was applied after its rejection"));
         }
         self.outcomes.insert(origin, (revision, outcome));
         Ok(())
@@ -90,11 +90,11 @@ impl Serializable {
         }
         broken(
             checker,
-            format!("revision {revision} did {events:?}, and not {expected:?}"),
+            format!("revision {revision} has events {events:?}, expected {expected:?}"),
         )
     }
 
-    /// Checks the response to a command. `reported` is `None` unless it concerns plain keys.
+    /// Checks the response to a command. `reported` is `None` if it is not a plain-key response.
     pub(crate) fn answered(
         &mut self,
         origin: Origin,
@@ -107,13 +107,13 @@ impl Serializable {
         {
             return Ok(());
         }
-        broken(NAME, format!("{reported:?} is told where it was {known:?}"))
+        broken(NAME, format!("got {reported:?}, expected {known:?}"))
     }
 
     /// A client is notified that a command has not been applied and never will be.
     pub(crate) fn refused(&mut self, origin: Origin) -> Verdict {
         if self.outcomes.contains_key(&origin) {
-            return broken(NAME, format!("{origin:?} is refused, and was applied"));
+            return broken(NAME, format!("{origin:?} was applied, but rejected"));
         }
         self.refused.insert(origin);
         Ok(())
@@ -124,7 +124,7 @@ impl Serializable {
         if revision < floor {
             return broken(
                 NAME,
-                format!("answered at {revision}, and called when there was {floor}"),
+                format!("response at revision {revision}, but {floor} existed before the call"),
             );
         }
         self.exists(revision)
@@ -136,7 +136,7 @@ impl Serializable {
         if revision > newest {
             return broken(
                 NAME,
-                format!("answered at {revision}, and {newest} is newest"),
+                format!("response at revision {revision}, but the newest is {newest}"),
             );
         }
         Ok(())
@@ -155,7 +155,7 @@ impl Serializable {
         let error = match reported {
             Ok(piece) if piece.next.is_some() || at < compacted || at > revision => {
                 let what =
-                    format!("{asked:?} at {revision}, {compacted} compacted, is {reported:?}");
+                    format!("{asked:?} at {revision} (compacted {compacted}) gave {reported:?}");
                 return broken(NAME, what);
             }
             Ok(piece) => {
@@ -165,7 +165,7 @@ impl Serializable {
                 }
                 return broken(
                     NAME,
-                    format!("{asked:?} at {revision} is {piece:?}, and was {seen:?}"),
+                    format!("{asked:?} at {revision} returned {piece:?}, expected {seen:?}"),
                 );
             }
             Err(error) => error,
@@ -180,7 +180,7 @@ impl Serializable {
         };
         match is_true {
             true => Ok(()),
-            false => broken(NAME, format!("{asked:?} at {revision} is refused: {error}")),
+            false => broken(NAME, format!("{asked:?} at {revision} rejected: {error}")),
         }
     }
 
@@ -197,7 +197,7 @@ impl Serializable {
         }
         broken(
             NAME,
-            format!("{session} has {reported:?} at {revision}, and had {bound:?}"),
+            format!("{session} has keys {reported:?} at {revision}, expected {bound:?}"),
         )
     }
 
@@ -208,7 +208,7 @@ impl Serializable {
         }
         broken(
             NAME,
-            format!("{compares:?} at {revision} came to {held}, and should not"),
+            format!("{compares:?} at {revision} wrongly evaluated to {held}"),
         )
     }
 }

@@ -16,20 +16,20 @@ pub(crate) fn released(token: u64, left: usize, is_there: bool) -> Verdict {
         return Ok(());
     }
     let is = if is_there { "still" } else { "not" };
-    let what = format!("token {token} is {is} there, and {left} acquires share it after a release");
+    let what = format!("token {token} is {is} held after a release, with {left} acquires left");
     broken(NAME, what)
 }
 
 /// A node acknowledges a second release of the same acquire.
 pub(crate) fn released_again(token: u64) -> Verdict {
-    broken(NAME, format!("token {token}: an acquire was undone twice"))
+    broken(NAME, format!("token {token}: an acquire released twice"))
 }
 
 /// A holder acquires its lock again, and gets the same token.
 pub(crate) fn joined(token: u64, may_share: bool) -> Verdict {
     match may_share {
         true => Ok(()),
-        false => broken(NAME, format!("token {token} is shared unasked")),
+        false => broken(NAME, format!("non-reentrant token {token} is shared")),
     }
 }
 

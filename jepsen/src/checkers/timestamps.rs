@@ -22,14 +22,14 @@ impl Timestamps {
     pub(crate) fn got(&mut self, known: u64, first: u64, count: u64) -> Verdict {
         let last = first + count - 1;
         if first <= known {
-            let what = format!("{first} was given to somebody who asked after {known} was there");
+            let what = format!("timestamp {first} was issued to a request sent after {known}");
             return broken(NAME, what);
         }
         let before = self.given.range(..=last).next_back();
         if before.is_some_and(|(_, before)| *before >= first) {
             return broken(
                 NAME,
-                format!("of {first} to {last}, some were given out twice"),
+                format!("some timestamps from {first} to {last} were issued twice"),
             );
         }
         self.given.insert(first, last);

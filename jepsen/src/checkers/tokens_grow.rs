@@ -29,7 +29,7 @@ impl TokensGrow {
         broken(
             NAME,
             format!(
-                "token {token} names lock {lock} of session {session:x}, and lock {} of {:x}",
+                "token {token} used for lock {lock} of session {session:x} and lock {} of {:x}",
                 owner.0, owner.1
             ),
         )

@@ -94,7 +94,7 @@ impl Wakeups {
                 NAME,
                 format!(
                     "lock {lock}: call {number} at node {node} is first in line \
-                     (session {session:x}, request {request}) and was not answered"
+                     (session {session:x}, request {request}) but got no response"
                 ),
             ),
             None => Ok(()),

@@ -86,7 +86,7 @@ impl Watched {
         };
         if !is_good {
             let what = format!(
-                "watcher {watcher} stands at {:?}, and asks from {from:?}",
+                "watcher {watcher} is at {:?}, but resumes from {from:?}",
                 known.next
             );
             return broken(NAME, what);
@@ -100,7 +100,7 @@ impl Watched {
         if newest > model.revision() {
             return broken(
                 NAME,
-                format!("watcher {watcher} begins at {newest}, yet to come"),
+                format!("watcher {watcher} starts at future revision {newest}"),
             );
         }
         if let Some(known) = self.watchers.get_mut(&watcher) {
@@ -125,7 +125,7 @@ impl Watched {
             .filter(|next| *next <= upto && upto <= model.revision())
         else {
             let what = format!(
-                "watcher {watcher} at {:?} is told of everything up to {upto}",
+                "watcher {watcher} at {:?} was wrongly advanced to revision {upto}",
                 known.next
             );
             return broken(NAME, what);
@@ -133,7 +133,7 @@ impl Watched {
         let expected = model.events((next, upto), |event| known.wanted.takes(event));
         if !is_same(events, &expected, model.compacted()) {
             let what = format!(
-                "watcher {watcher} is told of {next} to {upto}: {events:?}, and not {expected:?}"
+                "watcher {watcher} received {events:?} for {next} to {upto}, expected {expected:?}"
             );
             return broken(NAME, what);
         }
@@ -149,7 +149,7 @@ impl Watched {
             Some(_) => self.reported(watcher, upto, &[], model),
             None => broken(
                 NAME,
-                format!("watcher {watcher} has come to {upto} before it began"),
+                format!("watcher {watcher} got progress to {upto} before it started"),
             ),
         }
     }
@@ -172,7 +172,7 @@ impl Watched {
             false => broken(
                 NAME,
                 format!(
-                    "watcher {watcher} at {:?} is cancelled for {compacted}, and {} is compacted",
+                    "watcher {watcher} at {:?} cancelled as compacted at {compacted} (model: {})",
                     known.next,
                     model.compacted()
                 ),

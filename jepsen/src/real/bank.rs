@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use super::{history::Completion, world::World};
 use crate::checkers::{Verdict, broken};
 
-#[expect(dead_code, unreachable_pub, reason = "it is a program for people")]
+#[expect(dead_code, unreachable_pub, reason = "it is a standalone example")]
 #[path = "../../../clients/rust/examples/bank/main.rs"]
 mod example;
 
@@ -42,7 +42,7 @@ pub(crate) async fn audit(world: Arc<World>) {
     let client = world
         .endpoints
         .client()
-        .expect("others have connected with them");
+        .expect("other clients already use these endpoints");
     let store = enter(client).await;
     while !world.is_stopping() {
         match total(&store).await {
@@ -59,10 +59,10 @@ pub(crate) async fn is_whole(client: &Client) -> Verdict {
     match total(&Store::new(vec![client.clone()])).await {
         Ok(TOTAL) => Ok(()),
         Ok(other) => missing(other),
-        Err(error) => broken("liveness", format!("the bank does not answer: {error}")),
+        Err(error) => broken("liveness", format!("cannot read the accounts: {error}")),
     }
 }
 
 fn missing(total: i64) -> Verdict {
-    broken(NAME, format!("there are {total} of {TOTAL}"))
+    broken(NAME, format!("total balance is {total}, expected {TOTAL}"))
 }

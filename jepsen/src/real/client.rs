@@ -321,7 +321,7 @@ impl Caller {
                 if holds {
                     self.world.holds(lock.key, token, when);
                 } else if !guard.remaining().is_zero() {
-                    let how = format!("a check says no (trusted at {trusted_us} us)");
+                    let how = format!("its check failed (trusted at {trusted_us} us)");
                     self.world.denied(token, &how);
                 }
             }
@@ -347,7 +347,7 @@ impl Caller {
                 self.failed(call, &error, &value);
                 let is_denied = matches!(error, Error::NotHolder { .. });
                 if is_denied && !session.remaining().is_zero() {
-                    self.world.denied(token, "a release says no");
+                    self.world.denied(token, "its release was rejected");
                 }
                 false
             }
@@ -431,7 +431,7 @@ impl Caller {
     async fn take_timestamps(&mut self) -> bool {
         let known = self.world.highest_timestamp();
         if self.rng.chance(500_000) {
-            let count = u32::try_from(self.rng.skewed(20_000)).expect("it is less");
+            let count = u32::try_from(self.rng.skewed(20_000)).expect("fits in u32");
             let got = self.client.timestamps(count.max(1)).await;
             return got.map(|got| self.world.got_timestamps(known, got)).is_ok();
         }

@@ -30,7 +30,7 @@ use crate::{
 
 /// Polling interval for process exit.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Timeout for stopping a server.
+/// Timeout for stopping a server, and for running a command.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The server processes, which are killed on drop.
@@ -331,7 +331,7 @@ impl Cluster {
             if let Some(code) = self.exit_code(node)? {
                 return Ok(broken(
                     STAYS_UP,
-                    format!("{} ended by itself with code {code}", name(node)),
+                    format!("{} exited unexpectedly with code {code}", name(node)),
                 ));
             }
         }
@@ -400,7 +400,7 @@ fn url(port: u16, has_tls: bool) -> String {
 
 fn pid(child: &Child) -> io::Result<Pid> {
     let id = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
-    id.ok_or_else(|| io::Error::other("a process without a number"))
+    id.ok_or_else(|| io::Error::other("invalid process ID"))
 }
 
 /// Returns an unused port below the ephemeral range, so that no connection takes it while its

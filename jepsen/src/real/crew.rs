@@ -69,7 +69,7 @@ pub(crate) fn spawn_all(
 
 fn complain(world: &World, result: io::Result<()>) {
     if let Err(trouble) = result {
-        world.note(broken(STAYS_UP, format!("a worker: {trouble}")));
+        world.note(broken(STAYS_UP, format!("worker failed: {trouble}")));
     }
 }
 
@@ -78,7 +78,7 @@ pub(crate) async fn are_done(client: &Client) -> Verdict {
     match client.queues().list().await {
         Ok(queues) if left(&queues) == 0 => Ok(()),
         Ok(queues) => broken("liveness", format!("{} jobs are left", left(&queues))),
-        Err(error) => broken("liveness", format!("no list of queues: {error}")),
+        Err(error) => broken("liveness", format!("cannot list queues: {error}")),
     }
 }
 
@@ -95,7 +95,7 @@ async fn put_jobs(world: Arc<World>, mut rng: Rng) {
     let client = world
         .endpoints
         .client()
-        .expect("others have connected with them");
+        .expect("other clients already use these endpoints");
     while !world.is_stopping() {
         let Ok(session) = client.session(SessionOptions::default()).await else {
             sleep(POLL_INTERVAL).await;
@@ -189,7 +189,7 @@ async fn supervise_worker(
         loop {
             let life = Duration::from_millis(rng.between(LIFE_MS.0, LIFE_MS.1));
             if let Ok(status) = timeout(life, worker.wait()).await {
-                return Err(io::Error::other(format!("it ended by itself: {}", status?)));
+                return Err(io::Error::other(format!("unexpected exit: {}", status?)));
             }
             if !rng.chance(300_000) {
                 break;
@@ -200,7 +200,7 @@ async fn supervise_worker(
         }
         worker.kill().await?;
     }
-    Err(io::Error::other("no numbers are left for workers"))
+    Err(io::Error::other("worker serial numbers are exhausted"))
 }
 
 fn signal(worker: &Child, signal: Signal) -> io::Result<()> {
@@ -225,7 +225,7 @@ async fn listen(world: &World, output: PipeReader) -> io::Result<()> {
             Ok(&[worker, number, token, ref more @ ..]) => {
                 hear(world, worker, verb, Claim { number, token }, more);
             }
-            _ => return Err(io::Error::other(format!("a worker said {line:?}"))),
+            _ => return Err(io::Error::other(format!("invalid worker report {line:?}"))),
         }
     }
     Ok(())
@@ -244,7 +244,7 @@ fn hear(world: &World, worker: u64, verb: &str, claim: Claim, more: &[u64]) {
             world.believed(Belief {
                 // A claim is also checked as a lock that its worker holds.
                 lock: JOBS | claim.number,
-                client: usize::try_from(worker).expect("a small number"),
+                client: usize::try_from(worker).expect("value fits"),
                 token: claim.token,
                 since_us: world.history.at_us(since_us),
                 until_us: world.history.at_us(until_us),
@@ -282,6 +282,6 @@ fn hear(world: &World, worker: u64, verb: &str, claim: Claim, more: &[u64]) {
                 }
             });
         }
-        _ => unreachable!("workers say nothing else: {verb} {more:?}"),
+        _ => unreachable!("unknown worker report: {verb} {more:?}"),
     }
 }

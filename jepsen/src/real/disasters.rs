@@ -137,7 +137,7 @@ impl Run {
     }
 
     async fn force(&mut self, survivor: usize) -> Result<(), Stop> {
-        // A snapshot waits until the survivor's disk has all acknowledged writes.
+        // Taking a snapshot ensures that the survivor's disk has all acknowledged writes.
         let endpoint = self.cluster.client_url(survivor);
         self.cluster
             .run(&format!("snapshot save unused --endpoints {endpoint}"))
@@ -270,7 +270,7 @@ async fn pause_or_give_up(until: Instant, node: usize) -> Result<(), Stop> {
         true => Ok(()),
         false => Err(Stop::Violation(Violation {
             checker: "liveness",
-            what: format!("{} does not serve", name(node)),
+            what: format!("{} is not serving requests", name(node)),
         })),
     }
 }

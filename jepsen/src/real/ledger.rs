@@ -56,7 +56,7 @@ impl Ledger {
             true => Ok(()),
             false => broken(
                 NAME,
-                format!("{server} lacks {lost:?}, and has the undone {back:?}"),
+                format!("{server} lacks writes {lost:?}, and has rolled-back writes {back:?}"),
             ),
         })
     }
@@ -77,7 +77,7 @@ impl Ledger {
             match (0..drawn.len()).find(|at| drawn[*at] <= before[*at]) {
                 Some(at) => broken(
                     NAME,
-                    format!("{} {} follows {}", NUMBERS[at], drawn[at], before[at]),
+                    format!("{} {} issued after {}", NUMBERS[at], drawn[at], before[at]),
                 ),
                 None => Ok(()),
             },

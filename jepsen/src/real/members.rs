@@ -31,7 +31,7 @@ pub(crate) async fn remove(
         Some(0) => cluster.wipe(node)?,
         code => world.note(broken(
             STAYS_UP,
-            format!("{} was removed, and its exit code is {code:?}", name(node)),
+            format!("{} was removed, but its exit code is {code:?}", name(node)),
         )),
     }
     Ok(())
@@ -66,14 +66,14 @@ pub(crate) async fn add(
             break;
         }
         if Instant::now() >= until {
-            world.note(broken("liveness", format!("{} never votes", name(node))));
+            world.note(broken("liveness", format!("{} is not a voter", name(node))));
         }
         match cluster.ended(node, POLL_INTERVAL).await? {
             // A joining server exits if it reaches no majority for a few seconds.
             Some(1 | 69) if !cluster.data_dir(node).exists() => cluster.start(node)?,
             Some(code) => world.note(broken(
                 STAYS_UP,
-                format!("{} ended with {code} while it joined", name(node)),
+                format!("{} exited with code {code} while joining", name(node)),
             )),
             None => {}
         }

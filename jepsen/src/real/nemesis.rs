@@ -76,7 +76,7 @@ impl FromStr for Fault {
         let found = Self::ALL.iter().find(|fault| fault.word() == word);
         found.copied().ok_or_else(|| {
             let words: Vec<&str> = Self::ALL.iter().map(|fault| fault.word()).collect();
-            format!("there are {}", words.join(", "))
+            format!("expected one of: {}", words.join(", "))
         })
     }
 }
@@ -213,7 +213,7 @@ impl FaultSeries {
     fn new(kinds: &[Fault], plan: &Plan, rng: &mut Rng) -> Self {
         let kinds = plan.enabled(kinds);
         // Use less than an equal share, to leave time for retrying faults that had no effect.
-        let count = u32::try_from(kinds.len().max(1)).expect("a few kinds");
+        let count = u32::try_from(kinds.len().max(1)).expect("fits in u32");
         let share = plan.length * 7 / 10 / count;
         Self {
             tally: Tally(kinds.iter().map(|kind| (*kind, 0)).collect()),
@@ -396,7 +396,7 @@ impl FaultSeries {
         if let Some(code) = code.filter(|code| *code == 0 || *code >= 101) {
             world.note(broken(
                 STAYS_UP,
-                format!("{} ended with {code} at a {}", name(node), fault.word()),
+                format!("{} exited with {code} on {}", name(node), fault.word()),
             ));
         }
         sleep(self.part_of_slot(0, 30)).await;
@@ -454,7 +454,7 @@ impl FaultSeries {
     }
 
     fn signed(&mut self, low: u64, high: u64) -> i64 {
-        let size = i64::try_from(self.rng.between(low, high)).expect("a small number");
+        let size = i64::try_from(self.rng.between(low, high)).expect("value fits");
         if self.rng.chance(500_000) {
             size
         } else {

@@ -1,12 +1,12 @@
-/* Stands between a server and what its machine gives it: the disk and the clocks.
+/* Injects disk and clock faults into a server, through LD_PRELOAD.
  *
- * The harness writes what shall happen into the file named by SHIM_CONTROL, which
- * is mapped here, and reads there what did happen.
+ * The file named by SHIM_CONTROL is mapped into the process. The harness writes the
+ * faults to it, and reads the counters of affected calls from it.
  *
- * fsync and pwrite are taken over by name. The clock is not asked by name but
- * through the vDSO, so the first instructions of its clock_gettime are replaced
- * by a jump to ours. CLOCK_MONOTONIC stays as it is: absolute timeouts of futexes
- * are in it, and the kernel would not know of our drift.
+ * fsync, fdatasync and pwrite64 are interposed by symbol name. The server reads the
+ * clock directly through the vDSO, so the first instructions of the vDSO's
+ * clock_gettime are patched with a jump to ours. CLOCK_MONOTONIC is left unchanged:
+ * absolute futex timeouts use it, and the kernel would not follow our drift.
  */
 
 #define _GNU_SOURCE
@@ -30,9 +30,9 @@ enum { SYNC_AS_USUAL, SYNC_SLOW, SYNC_FAILS };
 /* The same layout as in shim.rs. */
 struct control {
     volatile uint64_t version;        /* odd while the clock is being changed */
-    volatile int64_t anchor_ns;       /* since when, by the true boot clock, */
-    volatile int64_t ahead_ns;        /* it was ahead by this much */
-    volatile int64_t rate_ppm;        /* and has run faster by this much */
+    volatile int64_t anchor_ns;       /* at this time on the true boot clock, */
+    volatile int64_t ahead_ns;        /* the clock was ahead by this much */
+    volatile int64_t rate_ppm;        /* and has gained at this rate since */
     volatile int64_t date_ahead_ns;
     volatile int64_t sync_mode;
     volatile int64_t sync_delay_ms;
@@ -121,7 +121,7 @@ static void take_over_clock(void)
     unsigned char jump[] = { 0x50, 0, 0, 0x58, 0, 2, 0x1f, 0xd6, 0, 0, 0, 0, 0, 0, 0, 0 };
     const size_t target = 8;
 #else
-#error "no way to take over the clock of this machine"
+#error "patching the vDSO clock is not supported on this architecture"
 #endif
     char *place = in_vdso("__vdso_clock_gettime", "__kernel_clock_gettime");
     int (*ours)(clockid_t, struct timespec *) = our_clock_gettime;

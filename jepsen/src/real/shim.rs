@@ -51,11 +51,11 @@ pub(crate) fn compile(directory: &Path) -> Result<PathBuf, String> {
         .args(["-shared", "-fPIC", "-O1", "-Wall", "-Werror", "-o"])
         .args([&library, &source])
         .status()
-        .map_err(|error| format!("no C compiler `cc`: {error}"))?;
+        .map_err(|error| format!("cannot run the C compiler `cc`: {error}"))?;
     if status.success() {
         Ok(library)
     } else {
-        Err(format!("{} does not compile here", source.display()))
+        Err(format!("failed to compile {}", source.display()))
     }
 }
 

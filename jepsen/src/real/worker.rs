@@ -41,7 +41,7 @@ pub(crate) fn run(options: &Options) -> ExitCode {
         Err(error) => Err(error.to_string()),
     };
     let Err(trouble) = ended;
-    warn(&format!("no worker: {trouble}\n"));
+    warn(&format!("worker failed: {trouble}\n"));
     ExitCode::from(3)
 }
 

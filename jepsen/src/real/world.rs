@@ -193,7 +193,7 @@ impl World {
     /// A client receives a grant.
     pub(crate) fn granted(&self, lock: u64, session: i64, token: u64, when: (u64, u64)) {
         let mut evidence = self.evidence();
-        let index = usize::try_from(lock).expect("a small number");
+        let index = usize::try_from(lock).expect("value fits");
         let verdict = evidence.tokens.answered(index, session, token);
         evidence.note(verdict);
         evidence.granted.insert(token);
@@ -390,7 +390,7 @@ impl Evidence {
         self.beliefs.sort_by_key(|belief| belief.since_us);
         let mut holders = OneHolder::default();
         for belief in &self.beliefs {
-            let lock = usize::try_from(belief.lock).expect("a small number");
+            let lock = usize::try_from(belief.lock).expect("value fits");
             let Belief {
                 client,
                 token,

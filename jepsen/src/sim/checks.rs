@@ -103,22 +103,22 @@ impl Checks {
 
     /// A node starts without an intact checkpoint, although none was corrupted.
     pub(crate) fn checkpoint_missing(&mut self, node: usize) {
-        let what = format!("node {node} starts without a whole checkpoint of what it cut off");
+        let what = format!("node {node} lacks an intact checkpoint of its compacted entries");
         self.note(broken(WHOLE_CHECKPOINT, what));
     }
 
     /// A node requests a checkpoint although the leader has all the entries that it lacks.
     pub(crate) fn needless_fetch(&mut self, node: usize, applied: u64, log_begins_behind: u64) {
         let what = format!(
-            "node {node} has applied {applied} and asks for a checkpoint, but the leader's log \
-             begins behind {log_begins_behind}"
+            "node {node} has applied {applied} and requests a checkpoint, but the leader's log \
+             starts after {log_begins_behind}"
         );
         self.note(broken(CATCHES_UP, what));
     }
 
     /// A node still waits for a checkpoint well after the faults stopped.
     pub(crate) fn still_behind(&mut self, node: usize) {
-        let what = format!("node {node} does not get on from its checkpoint while clients write");
+        let what = format!("node {node} does not catch up from its checkpoint under writes");
         self.note(broken(CATCHES_UP, what));
     }
 
@@ -406,7 +406,7 @@ impl Checks {
         let state = replica.state();
         let anew = Primitives::rebuild(state.keyspace(), state.records());
         self.note(equal_state::same(
-            "the index and the index made anew",
+            "the index and its rebuilt copy",
             state.machine(),
             &anew,
         ));
@@ -457,7 +457,7 @@ impl Checks {
                     right.sessions(),
                 ));
                 self.note(equal_state::same(
-                    "final system",
+                    "final system states",
                     left.system(),
                     right.system(),
                 ));
@@ -529,7 +529,7 @@ fn jobs_of(state: &State<Primitives>) -> BTreeMap<u64, u64> {
             let primitives::QueryResult::Queue(queue::QueryResult::Jobs { jobs: found, .. }) =
                 found
             else {
-                unreachable!("the answer to a question for jobs");
+                unreachable!("a jobs query returns jobs");
             };
             let Some(last) = found.last() else { break };
             after = last.number;

@@ -297,7 +297,7 @@ impl Trace {
                 at_us / 1_000_000,
                 at_us % 1_000_000
             )
-            .expect("a string takes everything");
+            .expect("writing to a string cannot fail");
         }
     }
 }

@@ -55,7 +55,7 @@ pub(crate) fn trouble(nodes: &mut [Node], actors: usize, context: &mut SimContex
     let next_us = context.now_us + context.rng.between(gap_us / 2, gap_us * 3 / 2);
     context.schedule(next_us, Event::InjectFault);
     let Some(kind) = choose(context) else { return };
-    context.trace(format_args!("trouble: {kind:?}"));
+    context.trace(format_args!("fault: {kind:?}"));
     match kind {
         Kind::Split | Kind::IsolateLeader | Kind::OneWay => partition(kind, nodes, actors, context),
         Kind::Storm => storm(context),

@@ -176,7 +176,7 @@ pub(crate) fn outcome(reply: Reply) -> (CallOutcome, Option<usize>) {
         | AnswerBody::Machine(Err(primitives::Rejection::Contention(Rejection::TooManyRequests))) => {
             Outcome::NotApplied
         }
-        AnswerBody::Denied(why) => panic!("a client may do everything, but was refused: {why}"),
+        AnswerBody::Denied(why) => panic!("a client with full access was denied: {why}"),
         AnswerBody::NotRun(why) => Outcome::Refused(FinalRejection::NotRun(why)),
         AnswerBody::Machine(Err(rejection)) => {
             Outcome::Refused(FinalRejection::Rejected(rejection))

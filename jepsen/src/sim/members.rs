@@ -159,7 +159,7 @@ fn greeting(roster: &Roster) -> PeerMessage {
 pub(crate) fn all_are_promoted(roster: &Roster) -> Verdict {
     let mut seats = roster.seats.iter();
     match seats.find(|(_, seat)| seat.suffrage == Suffrage::Staging) {
-        Some((id, _)) => broken("liveness", format!("member {id} is never promoted")),
+        Some((id, _)) => broken("liveness", format!("member {id} was never promoted")),
         None => Ok(()),
     }
 }

@@ -165,5 +165,5 @@ pub(crate) fn id(index: usize) -> NodeId {
 
 /// The node index for a member ID.
 pub(crate) fn index(id: NodeId) -> usize {
-    usize::try_from(id.0 - 1).expect("members are few")
+    usize::try_from(id.0 - 1).expect("member IDs are small")
 }

@@ -38,7 +38,7 @@ impl<T> Queue<T> {
         self.free.push(place);
         let thing = self.things[place]
             .take()
-            .expect("a place in the heap is taken");
+            .expect("heap entries point to occupied slots");
         Some((at_us, thing))
     }
 }

@@ -143,7 +143,7 @@ impl Replay {
             let index = self.state.applied() + 1;
             let log = self.logs.get_mut(&node);
             let Some(entry) = log.and_then(|log| log.remove(&index)) else {
-                let what = format!("node {node} has applied {index}, and never had it");
+                let what = format!("node {node} applied entry {index}, which it never logged");
                 return broken(STAYS_UP, what);
             };
             self.majority.applied((index, entry.term))?;
@@ -169,7 +169,7 @@ impl Replay {
         let applied = self.state.apply(entry.index, entry.term, data, |_| false);
         let applied = match applied {
             Ok(applied) => applied,
-            Err(fatal) => return broken(STAYS_UP, format!("nobody can apply this: {fatal}")),
+            Err(fatal) => return broken(STAYS_UP, format!("cannot apply entry: {fatal}")),
         };
         if self.ordered_from.is_none() && self.state.system().apply_version() >= 2 {
             self.ordered_from = Some(self.state.keyspace().revision() + 1);
@@ -293,7 +293,7 @@ impl Replay {
             }) if given == ttl_ms && !model.is_out_of_space => session,
             Some(AnswerBody::NoSpace) if model.is_out_of_space => return Ok(()),
             Some(AnswerBody::SessionExists) if model.is_alive(chosen) => return Ok(()),
-            body => return broken(LEASES, format!("{grant:?} came to {body:?}")),
+            body => return broken(LEASES, format!("{grant:?} returned {body:?}")),
         };
         model.opened(session);
         self.opened_at.insert(session, self.log_time);

@@ -56,7 +56,7 @@ impl SimContext {
         let at_us = self.arrival().max(line.asked_us + 1);
         let node = line.node;
         self.trace(format_args!(
-            "client {} asks node {node} on {stream:?}: {request:?}",
+            "client {} sends to node {node} on {stream:?}: {request:?}",
             line.actor
         ));
         if let Some(line) = self.streams.open.get_mut(&stream) {

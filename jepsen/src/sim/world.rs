@@ -286,7 +286,7 @@ impl World {
 
     fn drain(&mut self) {
         self.context
-            .trace(format_args!("clients begin nothing new"));
+            .trace(format_args!("clients stop starting operations"));
         self.context.draining = true;
         let living = (0..self.actors.len()).filter(|actor| self.actors[*actor].must_be_served());
         let liveness = &self.context.checks.liveness;
@@ -347,7 +347,7 @@ mod tests {
         let (one, other) = (run(), run());
         assert!(
             one.trace.len() > 100_000,
-            "{} bytes say little",
+            "trace is too short: {} bytes",
             one.trace.len()
         );
         assert!(one.trace == other.trace, "two runs of one seed differ");
@@ -373,9 +373,6 @@ mod tests {
             assert_eq!(outcome.violation, None, "seed {seed}");
             operations += outcome.tally.operations();
         }
-        assert!(
-            operations > 6 * 40 * 50,
-            "{operations} operations are too few"
-        );
+        assert!(operations > 6 * 40 * 50, "too few operations: {operations}");
     }
 }

@@ -38,7 +38,7 @@ impl Node {
             running.replica.freeze();
         }
         let read = 1 + context.rng.below(READ_PER_TURN_MAX);
-        let read = usize::try_from(read).expect("it is small");
+        let read = usize::try_from(read).expect("fits in usize");
         running.parts.extend(running.replica.read_frozen_part(read));
         if let Some(Part::Rest(frozen)) = running.parts.last() {
             let at = frozen.applied();

@@ -80,7 +80,7 @@ impl Node {
             // from the checkpoint directory.
             Ok(None) if whole.segments.len() == 1 => {}
             found => {
-                let what = format!("{name} was damaged at {at}, and a start found {found:?}");
+                let what = format!("{name} was corrupted at {at}, but recovery returned {found:?}");
                 context.checks.node_failed(self.index, &what);
             }
         }

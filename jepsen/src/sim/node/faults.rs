@@ -96,7 +96,7 @@ impl Node {
             return;
         }
         self.paused = false;
-        context.trace(format_args!("node {} goes on", self.index));
+        context.trace(format_args!("node {} resumes", self.index));
         let is_long = context.now_us - self.paused_us > 2 * ELECTION_MS * 1_000;
         let inbox = self.running.iter().flat_map(|running| &running.inbox);
         if is_long

@@ -156,7 +156,7 @@ impl Node {
             leads_no_more: false,
         });
         context.trace(format_args!(
-            "node {by} asks node {from} for a checkpoint up to {at_least}"
+            "node {by} requests a checkpoint up to {at_least} from node {from}"
         ));
         if context.network.is_cut(by, from) {
             return break_stream(by, fetch, context);

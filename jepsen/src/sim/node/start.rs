@@ -91,7 +91,7 @@ impl Node {
         self.damage_log(context);
         let (log, recovered) = match Log::open_with(self.disk.clone(), LAYOUT) {
             Ok(Some(opened)) => opened,
-            Ok(None) => return context.checks.node_failed(self.index, &"its log is gone"),
+            Ok(None) => return context.checks.node_failed(self.index, &"log is missing"),
             Err(error) => return context.checks.node_failed(self.index, &error),
         };
         let state = match checkpoint::restore::<Primitives>(&mut self.checkpoints, &recovered) {

@@ -35,7 +35,7 @@ impl Running {
             context.did(Operation::WatchedAtFollower);
         }
         for (stream, notice) in notices {
-            context.trace(format_args!("node {node} tells {stream:?}: {notice:?}"));
+            context.trace(format_args!("node {node} notifies {stream:?}: {notice:?}"));
             context.notify(stream, notice);
         }
     }

@@ -269,7 +269,7 @@ impl Running {
             let Some(caller) = self.callers.remove(&number) else {
                 context
                     .checks
-                    .node_failed(node, &format_args!("call {number} answered twice"));
+                    .node_failed(node, &format_args!("call {number} got two responses"));
                 continue;
             };
             context.checks.dropped(node, number, caller.about);
@@ -296,7 +296,7 @@ impl Running {
                 Err(failure) => Reply::Failure(failure),
             };
             context.trace(format_args!(
-                "node {node} answers {}.{}: {reply:?}",
+                "node {node} responds to {}.{}: {reply:?}",
                 caller.actor, caller.id
             ));
             context.send_reply(node, caller.actor, caller.id, reply);

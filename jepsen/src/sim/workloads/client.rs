@@ -313,7 +313,7 @@ impl LockClient {
     /// Crashes the client without closing its session.
     fn die(&mut self, context: &mut SimContext) {
         context.tally.fault(Fault::ClientDeath);
-        context.trace(format_args!("client {} dies", self.actor()));
+        context.trace(format_args!("client {} crashes", self.actor()));
         let before = self.session.as_ref().map(|session| SavedSession {
             id: session.id,
             secret: session.secret.clone(),

@@ -230,7 +230,7 @@ impl Paced for CounterClient {
                 AnswerBody::Machine(Ok(primitives::Reply::Sequence(sequence::Reply::Next(
                     number,
                 )))) => self.decided(Ok(number.cast_signed()), context),
-                other => unreachable!("no answer to this client: {other:?}"),
+                other => unreachable!("unexpected response: {other:?}"),
             },
             (
                 Outcome::Refused(FinalRejection::Rejected(primitives::Rejection::Counter(why))),

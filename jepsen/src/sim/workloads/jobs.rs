@@ -258,7 +258,7 @@ impl JobClient {
                     }
                 }
             }
-            (what, reply) => unreachable!("no answer to {what:?}: {reply:?}"),
+            (what, reply) => unreachable!("unexpected response to {what:?}: {reply:?}"),
         };
         context.checks.note(verdict);
     }
@@ -374,7 +374,7 @@ fn new_job((body, spec): &(u64, Spec)) -> NewJob {
 
 /// The number in the body of a job.
 pub(crate) fn body(bytes: &[u8]) -> u64 {
-    let bytes = bytes.try_into().expect("only these clients put jobs");
+    let bytes = bytes.try_into().expect("only this workload enqueues jobs");
     u64::from_be_bytes(bytes)
 }
 
@@ -459,7 +459,7 @@ impl Paced for JobClient {
                 AnswerBody::Machine(Ok(primitives::Reply::Queue(reply))) => {
                     self.done(reply, answer.revision, context);
                 }
-                other => unreachable!("no answer to this client: {other:?}"),
+                other => unreachable!("unexpected response: {other:?}"),
             },
             (Outcome::Refused(FinalRejection::Rejected(primitives::Rejection::Queue(why))), _) => {
                 match why {

@@ -51,7 +51,7 @@ impl Paced for TimestampClient {
         match outcome(reply) {
             (Outcome::Answered(answer), _) => {
                 let AnswerBody::Timestamps { first } = answer.body else {
-                    unreachable!("no answer to this client: {:?}", answer.body);
+                    unreachable!("unexpected response: {:?}", answer.body);
                 };
                 context.did(Operation::Timestamps);
                 let verdict = context.checks.timestamps.got(ask.known, first, ask.count);

@@ -230,7 +230,7 @@ impl WatchClient {
             }
             Notice::Denied { .. } => Err(Violation {
                 checker: "watched",
-                what: "a watch was refused, and nobody needs a permission here".to_owned(),
+                what: "a watch was denied, although clients have full access".to_owned(),
             }),
             Notice::Refused { .. } => {
                 context.break_stream(stream);

@@ -193,7 +193,7 @@ impl LockClient {
                 self.refused(&rejection, context);
             }
             Next::Done(Err(FinalRejection::Rejected(other))) => {
-                unreachable!("not of a lock: {other:?}")
+                unreachable!("not a lock rejection: {other:?}")
             }
         }
     }
@@ -217,12 +217,12 @@ impl LockClient {
                 Rejection::AlreadyContending { token: other } if *other == token => {
                     context.did(Operation::NotShared);
                     if may_share == [Some(true); 2] {
-                        self.denied(token, "it may not share its grant", context);
+                        self.denied(token, "its reentrant acquire failed", context);
                     }
                 }
                 Rejection::SessionEnded(_) | Rejection::Cancelled => {}
                 _ => {
-                    self.denied(token, "its next acquire does not find it", context);
+                    self.denied(token, "its next acquire did not find it", context);
                     self.lose_grant(token, context);
                 }
             }
@@ -263,7 +263,7 @@ impl LockClient {
                 return;
             }
             let before = holding.token;
-            self.denied(before, "its next acquire is granted another token", context);
+            self.denied(before, "its next acquire got a different token", context);
             self.lose_grant(before, context);
         }
         context.did(match wait_ms {

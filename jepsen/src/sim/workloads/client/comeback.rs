@@ -208,7 +208,7 @@ impl LockClient {
         context.attach(id, self.link.actor, self.link.node);
         for waiting in &has.waiting {
             if !has.wanted.contains(&waiting.request) {
-                let what = format!("{} waits still", waiting.request);
+                let what = format!("request {} still waits", waiting.request);
                 let verdict = context.checks.once.served(id, &what);
                 context.checks.note(verdict);
             }
@@ -281,5 +281,5 @@ pub(super) fn lock_of(name: &str, context: &SimContext) -> usize {
     let mut locks = 0..context.settings.locks;
     locks
         .find(|lock| lock_name(*lock) == name)
-        .expect("clients contend only for these")
+        .expect("clients use only known locks")
 }

@@ -185,11 +185,11 @@ impl LockClient {
             ) => {
                 context.did(Operation::Checked);
                 if !held && self.held() == Some(token) {
-                    self.denied(token, "a check says no", context);
+                    self.denied(token, "its check failed", context);
                 }
             }
             (ExtraCall::OldRenewal { session }, Outcome::Answered(_)) => {
-                let verdict = context.checks.once.served(session, "a renewal");
+                let verdict = context.checks.once.served(session, "accepted a renewal");
                 context.checks.note(verdict);
             }
             (ExtraCall::OldRenewal { .. }, Outcome::Refused(FinalRejection::NotRun(_))) => {
@@ -205,7 +205,7 @@ impl LockClient {
                 ))),
             ) => match aside {
                 ExtraCall::Proclaim { token } if self.held() == Some(token) => {
-                    self.denied(token, "it may not proclaim", context);
+                    self.denied(token, "its proclamation was rejected", context);
                 }
                 ExtraCall::Proclaim { .. } => context.did(Operation::StaleProclaimRefused),
                 ExtraCall::StaleRelease => context.did(Operation::StaleReleaseRefused),
@@ -319,7 +319,7 @@ impl LockClient {
                     Rejection::NotHolder { .. },
                 )) = refusal
                 {
-                    self.denied(token, "its release is refused", context);
+                    self.denied(token, "its release was rejected", context);
                 }
                 self.lose_grant(token, context);
             }

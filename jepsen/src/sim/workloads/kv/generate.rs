@@ -298,7 +298,7 @@ impl Draw<'_> {
             false => Vec::new(),
         };
         let mut branch = || match depth == 0 && self.rng.chance(100_000) {
-            // A range delete gets its own branch, since it could overlap the puts there.
+            // A range delete is alone in its branch, since it could overlap puts in that branch.
             true => {
                 let delete = self.delete_range();
                 vec![operation(Kind::DeleteRange(delete))]
