@@ -203,8 +203,8 @@ impl<M: Machine> State<M> {
             term,
             digest,
             keyspace,
-            sessions: sessions.expect("decoded earlier"),
-            records: records.expect("decoded earlier"),
+            sessions: sessions.expect("read earlier"),
+            records: records.expect("read earlier"),
             system,
         })
     }

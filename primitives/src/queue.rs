@@ -516,7 +516,7 @@ impl Rejection {
                 Kind::ResourceExhausted,
                 "TOO_MANY_JOBS",
                 format!(
-                    "the session already has {} jobs, locks and other keys",
+                    "the session already has {} jobs and other records",
                     limits::SESSION_JOBS_MAX
                 ),
             ),

@@ -66,7 +66,7 @@ pub enum Error {
         message: String,
     },
     /// This owner in this session already holds or is waiting for the lock or leadership.
-    #[error("this session and owner already holds or is waiting for the lock or leadership")]
+    #[error("this owner in this session already holds or is waiting for the lock or leadership")]
     AlreadyContending,
     /// The grant with this token is not, or is no longer, held.
     #[error("not held with this token: {message}")]

@@ -32,7 +32,7 @@ pub(crate) type Origin = (u64, u64, u64);
 
 /// A range to read.
 #[derive(Clone, Debug)]
-pub(crate) struct TxnCall {
+pub(crate) struct RangeRead {
     pub(crate) start: Bytes,
     pub(crate) end: Bytes,
     /// `None` for the newest.
@@ -146,7 +146,7 @@ impl Serializable {
     /// had to be visible at the time of the call.
     pub(crate) fn read(
         &self,
-        asked: &TxnCall,
+        asked: &RangeRead,
         revision: Revision,
         compacted: Revision,
         reported: &Result<Piece, RevisionError>,
@@ -277,8 +277,8 @@ mod tests {
         checker
     }
 
-    fn asked(at: Option<Revision>) -> TxnCall {
-        TxnCall {
+    fn asked(at: Option<Revision>) -> RangeRead {
+        RangeRead {
             start: "a".into(),
             end: Bytes::from_static(b"\0"),
             at,

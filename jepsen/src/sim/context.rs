@@ -95,7 +95,7 @@ pub(crate) enum Event {
         plain: Plain,
     },
     /// A watcher's request arrives on its stream.
-    TxnCall {
+    WatchRequest {
         node: usize,
         stream: StreamId,
         request: Request,

@@ -62,7 +62,7 @@ impl SimContext {
         if let Some(line) = self.streams.open.get_mut(&stream) {
             line.asked_us = at_us;
         }
-        let asked = Event::TxnCall {
+        let asked = Event::WatchRequest {
             node,
             stream,
             request,

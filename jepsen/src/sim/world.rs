@@ -255,7 +255,7 @@ impl World {
                 process,
                 plain,
             } => nodes[node].withdraw(process, plain, context),
-            Event::TxnCall {
+            Event::WatchRequest {
                 node,
                 stream,
                 request,

@@ -136,8 +136,8 @@ mod tests {
     use super::*;
 
     /// One letter per member for its directory; `.` is unknown.
-    fn lineage(deliveries: &str) -> Lineage {
-        let incarnations = deliveries.bytes().map(|letter| u64::from(letter - b'.'));
+    fn lineage(letters: &str) -> Lineage {
+        let incarnations = letters.bytes().map(|letter| u64::from(letter - b'.'));
         Lineage::default().with((1..).map(NodeId).zip(incarnations))
     }
 

@@ -47,64 +47,48 @@ fn url(port: u16) -> String {
 #[tokio::test]
 async fn wrong_serve_flags_are_usage_errors_and_create_no_files() {
     let directory = Directory::new("serve-flags");
-    let cases: [(&[&str], &str); 20] = [
-        (&["--no-such-flag"], "--no-such-flag"),
-        (&["-no-such-flag"], "--no-such-flag"),
+    let cases = [
+        ("--no-such-flag", "--no-such-flag"),
+        ("-no-such-flag", "--no-such-flag"),
         (
-            &[
-                "--name",
-                "x",
-                "--initial-cluster",
-                "a=http://h:1,b=http://i:1",
-            ],
+            "--name x --initial-cluster a=http://h:1,b=http://i:1",
             "`x`",
         ),
-        (&["--name", ""], "name"),
+        ("--name ", "name"),
+        ("--listen-client-urls 127.0.0.1:1", "--listen-client-urls"),
+        ("--listen-client-urls http://127.0.0.1", "missing port"),
         (
-            &["--listen-client-urls", "127.0.0.1:1"],
-            "--listen-client-urls",
-        ),
-        (
-            &["--listen-client-urls", "http://127.0.0.1"],
-            "missing port",
-        ),
-        (
-            &["--listen-peer-urls", "http://127.0.0.1:99999"],
+            "--listen-peer-urls http://127.0.0.1:99999",
             "--listen-peer-urls",
         ),
         (
-            &["--listen-peer-urls", "https://127.0.0.1:1"],
+            "--listen-peer-urls https://127.0.0.1:1",
             "https requires a certificate",
         ),
         (
-            &["--listen-client-urls", "http://0.0.0.0:1"],
+            "--listen-client-urls http://0.0.0.0:1",
             "--advertise-client-urls",
         ),
-        (&["--initial-cluster", "default"], "name=url"),
+        ("--initial-cluster default", "name=url"),
         (
-            &["--initial-cluster", "default=http://h:1,default=http://i:1"],
+            "--initial-cluster default=http://h:1,default=http://i:1",
             "twice",
         ),
         (
-            &["--heartbeat-interval", "200", "--election-timeout", "500"],
+            "--heartbeat-interval 200 --election-timeout 500",
             "--election-timeout",
         ),
-        (&["--max-request-bytes", "1"], "--max-request-bytes"),
-        (
-            &["--initial-cluster-state", "joined"],
-            "--initial-cluster-state",
-        ),
-        (&["--cert-file", "x"], "--cert-file"),
-        (&["--name"], "--name"),
-        (&["--election-timeout", "1s"], "'1s'"),
-        (
-            &["--initial-cluster", "default=\"http://h:1\""],
-            "quotation",
-        ),
-        (&["--log-level", "="], "--log-level"),
-        (&["--log-level", "debugg"], "debug, info, warn or error"),
+        ("--max-request-bytes 1", "--max-request-bytes"),
+        ("--initial-cluster-state joined", "--initial-cluster-state"),
+        ("--cert-file x", "--cert-file"),
+        ("--name", "--name"),
+        ("--election-timeout 1s", "'1s'"),
+        ("--initial-cluster default=\"http://h:1\"", "quotation"),
+        ("--log-level =", "--log-level"),
+        ("--log-level debugg", "debug, info, warn or error"),
     ];
-    for (arguments, reported) in cases {
+    for (line, reported) in cases {
+        let arguments = &Vec::from_iter(line.split(' '));
         let ended = refused(&directory, arguments).await;
         assert_eq!(ended.code, 64, "{arguments:?} {ended:?}");
         assert!(

@@ -38,7 +38,7 @@ const SETTLED_US: u64 = 2_000_000;
 #[derive(Debug)]
 pub(crate) enum Step {
     /// A node receives a request for its newest checkpoint.
-    TxnCall {
+    Requested {
         by: usize,
         fetch: u64,
         at_least: Index,
@@ -81,7 +81,7 @@ pub(super) struct Receiving {
 /// Runs a step at a node.
 pub(crate) fn happens(nodes: &mut [Node], node: usize, step: Step, context: &mut SimContext) {
     match step {
-        Step::TxnCall {
+        Step::Requested {
             by,
             fetch,
             at_least,
@@ -162,7 +162,7 @@ impl Node {
             return break_stream(by, fetch, context);
         }
         let at_us = context.arrival();
-        let step = Step::TxnCall {
+        let step = Step::Requested {
             by,
             fetch,
             at_least,

@@ -15,7 +15,7 @@ use conclave_proto::internal::Compare;
 
 use self::generate::{Drawn, draw};
 use crate::{
-    checkers::{Verdict, serializable::TxnCall},
+    checkers::{Verdict, serializable::RangeRead},
     sim::{
         context::{CallBody, CallInfo, Reply, SimContext},
         link::{Pending, outcome},
@@ -43,7 +43,7 @@ pub(crate) enum InFlight {
 #[derive(Debug)]
 pub(crate) struct Reading {
     /// What this call reads.
-    asked: TxnCall,
+    asked: RangeRead,
     /// Whether to read a member's applied state locally.
     is_local: bool,
     /// Whether to paginate: after the limit, the next call continues at the revision of the first.
@@ -195,7 +195,7 @@ fn next_piece(reading: Reading, piece: &Piece, revision: Revision) -> Option<Rea
     }
     let behind = Bytes::from([&last.key[..], &[0]].concat());
     Some(Reading {
-        asked: TxnCall {
+        asked: RangeRead {
             start: behind,
             at: reading.asked.at.or(Some(revision)),
             ..reading.asked

@@ -197,10 +197,7 @@ async fn hold(
     for (group, some) in sessions.chunks(SETUP_CONCURRENCY).enumerate() {
         let holding = some.iter().enumerate().map(|(number, session)| {
             let session = session.clone();
-            let number = u32::try_from(group * SETUP_CONCURRENCY + number).expect(
-                "fewer sessions \
-                than locks",
-            );
+            let number = u32::try_from(group * SETUP_CONCURRENCY + number).expect("it fits");
             let first = number * HELD_PER_SESSION;
             let locks = first..count.min(first + HELD_PER_SESSION);
             let run = run.to_owned();

@@ -158,8 +158,7 @@ impl Worker {
                 biased;
                 signal = signals.next() => self.ask.send_modify(|asked| handle_signal(asked, signal)),
                 _ = reaping.tick() => self.runner.orphans.reap(),
-                taken = async { taking.as_mut().expect("checked \
-                    by `if`").await }, if taking.is_some() => {
+                taken = async { taking.as_mut().expect("checked by `if`").await }, if taking.is_some() => {
                     taking = None;
                     match taken {
                         Ok(claims) if claims.is_empty() => return,

@@ -14,7 +14,7 @@ use conclave_proto::internal::{
     range::{By, Order},
 };
 
-use crate::{checkers::serializable::TxnCall, rng::Rng, sim::tally::Operation as Counted};
+use crate::{checkers::serializable::RangeRead, rng::Rng, sim::tally::Operation as Counted};
 
 /// The number of keys; small, so that clients conflict.
 const KEYS: u64 = 12;
@@ -23,7 +23,7 @@ const KEYS: u64 = 12;
 pub(super) enum Drawn {
     Command(command::Body, Counted),
     Range {
-        asked: TxnCall,
+        asked: RangeRead,
         is_local: bool,
         in_pieces: bool,
     },
@@ -84,7 +84,7 @@ pub(super) fn draw(rng: &mut Rng, value: u64, newest: Revision) -> Drawn {
     }
 }
 
-pub(super) fn query(asked: &TxnCall) -> Query<Primitives> {
+pub(super) fn query(asked: &RangeRead) -> Query<Primitives> {
     Query::Range {
         range: KeyRange::new(asked.start.clone(), asked.end.clone()),
         revision: asked.at,
@@ -151,7 +151,7 @@ impl Draw<'_> {
             true => self.rng.between(1, 4) as usize,
             false => usize::MAX,
         };
-        let asked = TxnCall {
+        let asked = RangeRead {
             start,
             end,
             at,
