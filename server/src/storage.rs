@@ -439,14 +439,20 @@ mod tests {
         ));
     }
 
-    #[test]
-    fn a_data_directory_without_its_log_is_rejected() {
+    /// A path that does not exist yet, and options that use it.
+    fn data_directory() -> (Scratch, PathBuf, Options) {
         let scratch = Scratch::new("storage");
         let path = scratch.join("data");
         let options = Options {
             data_dir: Some(path.clone()),
             ..Options::default()
         };
+        (scratch, path, options)
+    }
+
+    #[test]
+    fn a_data_directory_without_its_log_is_rejected() {
+        let (_scratch, path, options) = data_directory();
         let settings = options.validate().unwrap();
         drop(Storage::open(&settings).unwrap());
         fs::remove_dir_all(path.join(LOG)).unwrap();
@@ -456,12 +462,7 @@ mod tests {
 
     #[test]
     fn an_empty_log_segment_is_accepted_only_before_the_first_successful_start() {
-        let scratch = Scratch::new("storage");
-        let path = scratch.join("data");
-        let options = Options {
-            data_dir: Some(path.clone()),
-            ..Options::default()
-        };
+        let (_scratch, path, options) = data_directory();
         let settings = options.validate().unwrap();
         let segment = path.join(LOG).join("log-00000000000000000001");
         fs::create_dir_all(path.join(LOG)).unwrap();
@@ -488,13 +489,8 @@ mod tests {
 
     #[test]
     fn an_etcd_data_directory_is_rejected_and_left_unchanged() {
-        let scratch = Scratch::new("storage");
-        let path = scratch.join("data");
+        let (_scratch, path, options) = data_directory();
         fs::create_dir_all(path.join("member/wal")).unwrap();
-        let options = Options {
-            data_dir: Some(path.clone()),
-            ..Options::default()
-        };
         let opened = Storage::open(&options.validate().unwrap());
         assert!(matches!(opened, Err(StorageError::OfEtcd { .. })));
         assert_eq!(fs::read_dir(&path).unwrap().count(), 1);

@@ -547,6 +547,11 @@ impl Cluster {
         number
     }
 
+    fn has_session(&self, node: NodeId, session: SessionId) -> bool {
+        let sessions = self.nodes[&node].replica.state().sessions();
+        sessions.get(session).is_some()
+    }
+
     fn outcome(&mut self, node: NodeId, number: RequestNumber) -> String {
         let outcome = self.nodes.get_mut(&node).unwrap().outcomes.remove(&number);
         outcome.map_or_else(|| "none".to_owned(), |outcome| format!("{outcome:?}"))

@@ -8,7 +8,6 @@ use conclave_proto::{
     etcd::etcdserverpb::{WatchRequest, watch_client::WatchClient},
     v1::{self, call::Request, channel_client::ChannelClient, reply::Outcome},
 };
-use conclave_testkit::Scratch;
 use tokio::{
     sync::mpsc,
     time::{sleep, timeout},
@@ -107,9 +106,7 @@ fn release(session_id: i64, token: u64) -> v1::ReleaseRequest {
 
 #[tokio::test]
 async fn calls_on_one_stream_run_concurrently_and_are_matched_by_tag() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (node, client) = Node::with_client().await;
     let mut stream = Stream::open(&client).await;
     let (one, two) = (stream.open_session().await, stream.open_session().await);
     let renewal = v1::RenewSessionRequest {
@@ -142,9 +139,7 @@ async fn calls_on_one_stream_run_concurrently_and_are_matched_by_tag() {
 
 #[tokio::test]
 async fn a_rejected_call_reports_the_unary_error_and_keeps_the_stream_open() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (node, client) = Node::with_client().await;
     let mut stream = Stream::open(&client).await;
     let session = stream.open_session().await;
     let token = granted(stream.call(2, lock(session).unwrap()).await);
@@ -173,9 +168,7 @@ async fn a_rejected_call_reports_the_unary_error_and_keeps_the_stream_open() {
 
 #[tokio::test]
 async fn pending_calls_complete_after_the_client_closes_its_request_stream() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (node, client) = Node::with_client().await;
     let mut stream = Stream::open(&client).await;
     let (one, two) = (stream.open_session().await, stream.open_session().await);
     let first = granted(stream.call(3, lock(one).unwrap()).await);
@@ -191,9 +184,7 @@ async fn pending_calls_complete_after_the_client_closes_its_request_stream() {
 
 #[tokio::test]
 async fn a_broken_stream_cancels_calls_without_a_request_id() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (node, client) = Node::with_client().await;
     let mut stream = Stream::open(&client).await;
     let (one, two) = (stream.open_session().await, client.open("two").await);
     let first = granted(stream.call(3, lock(one).unwrap()).await);
@@ -234,9 +225,7 @@ async fn a_broken_stream_cancels_calls_without_a_request_id() {
 
 #[tokio::test]
 async fn a_stopping_server_responds_to_pending_calls_and_ends_the_stream() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (node, client) = Node::with_client().await;
     let mut stream = Stream::open(&client).await;
     let (one, two) = (stream.open_session().await, stream.open_session().await);
     granted(stream.call(3, lock(one).unwrap()).await);
@@ -261,9 +250,7 @@ async fn a_stopping_server_responds_to_pending_calls_and_ends_the_stream() {
 async fn a_client_that_stops_reading_is_throttled_and_gets_each_response_once() {
     const FRAMES: u64 = 4_000;
     const CALLS: u64 = 256;
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (node, client) = Node::with_client().await;
     let mut stream = Stream::open(&client).await;
     let mut sent = 0;
     let sending = async {
@@ -294,9 +281,7 @@ async fn a_client_that_sends_faster_than_it_reads_is_throttled() {
     const CALLS: u64 = 256;
     // What the server accepts, plus what flow-control windows and buffers hold.
     const UNREAD_MAX: u64 = 600_000;
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (node, client) = Node::with_client().await;
     let mut stream = Stream::open(&client).await;
     let (mut sent, mut read) = (0, 0);
     for _ in 0..20 {
@@ -319,9 +304,7 @@ async fn every_call_of_a_burst_gets_exactly_one_response() {
     // More than the 65,536 calls that may wait for the replica, which may or may not keep up.
     const CALLS: u64 = 20_000;
     const FRAMES: u64 = 8;
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (node, client) = Node::with_client().await;
     let mut stream = Stream::open(&client).await;
     let (one, two) = (stream.open_session().await, stream.open_session().await);
     let token = granted(stream.call(1, lock(one).unwrap()).await);
@@ -393,9 +376,7 @@ async fn call_under_load(stream: &mut Stream, tag: u64, request: Request) -> Out
 async fn calls_above_the_limit_of_waiting_commands_are_rejected_as_overload() {
     const EACH: usize = limits::SESSION_LOCKS_MAX;
     const SESSIONS: usize = limits::PENDING_COMMANDS_MAX / EACH + 1;
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (node, client) = Node::with_client().await;
     let mut stream = Stream::open(&client).await;
     let frames = stream.frames.clone().unwrap();
     let (holder, late) = (stream.open_session().await, stream.open_session().await);
@@ -471,9 +452,7 @@ fn counts(node: &Node, open: u64, ended: u64) -> bool {
 
 #[tokio::test]
 async fn streams_of_every_service_count_in_metrics_until_they_end() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (node, client) = Node::with_client().await;
     let channel = Stream::open(&client).await;
     let (follow, receiver) = mpsc::channel::<v1::WatchSessionsRequest>(1);
     let sessions = client.sessions().watch(ReceiverStream::new(receiver)).await;

@@ -6,7 +6,6 @@ use crate::harness::{Client, Node, TIMEOUT, acquire, reason};
 use conclave_proto::v1::{
     self, CampaignRequest, ProclaimRequest, RequestNumber, ResignRequest, session_event::Event,
 };
-use conclave_testkit::Scratch;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
@@ -85,9 +84,7 @@ async fn until_candidates(client: &Client, count: u64) {
 
 #[tokio::test]
 async fn only_the_elected_leader_can_proclaim_a_value() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let (a, b) = (client.open("a").await, client.open("b").await);
     assert_eq!(leader(&client).await, None);
     let first = lead(&client, campaign(a, "a:1")).await.unwrap();
@@ -125,9 +122,7 @@ async fn only_the_elected_leader_can_proclaim_a_value() {
 
 #[tokio::test]
 async fn a_campaign_that_times_out_or_is_cancelled_leaves_no_candidate() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let (a, b) = (client.open("a").await, client.open("b").await);
     lead(&client, campaign(a, "a")).await.unwrap();
     for (wait_ms, expected) in [(0, "LOCK_HELD"), (30, "WAIT_TIMED_OUT")] {
@@ -157,9 +152,7 @@ async fn a_campaign_that_times_out_or_is_cancelled_leaves_no_candidate() {
 
 #[tokio::test]
 async fn election_calls_with_a_request_id_are_safe_to_retry() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let a = client.open("a").await;
     let first = CampaignRequest {
         number: numbered(1),
@@ -218,9 +211,7 @@ async fn election_calls_with_a_request_id_are_safe_to_retry() {
 
 #[tokio::test]
 async fn a_deposed_leader_learns_the_reason() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let a = client.open("a").await;
     let term = lead(&client, campaign(a, "a")).await.unwrap();
     let watch = v1::WatchSessionsRequest {

@@ -110,9 +110,7 @@ fn unknown(text: &str) -> (Code, String) {
 
 #[tokio::test]
 async fn an_etcd_lock_is_an_empty_key_and_is_shared_by_calls_with_the_same_lease() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let (a, b) = (client.open("a").await, client.open("b").await);
     let key = lock(&client, "l", a).await.unwrap();
     assert_eq!(key, format!("l/{a:x}"));
@@ -147,9 +145,7 @@ async fn an_etcd_lock_is_an_empty_key_and_is_shared_by_calls_with_the_same_lease
 
 #[tokio::test]
 async fn native_etcd_and_plain_key_waiters_get_the_lock_in_order_of_arrival() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let mut sessions = Vec::new();
     for name in ["a", "b", "c", "d"] {
         sessions.push(client.open(name).await);
@@ -197,9 +193,7 @@ async fn native_etcd_and_plain_key_waiters_get_the_lock_in_order_of_arrival() {
 
 #[tokio::test]
 async fn cancelled_lock_calls_leave_no_key_and_dead_leases_get_no_lock() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let (a, b) = (client.open("a").await, client.open("b").await);
     let key = lock(&client, "l", a).await.unwrap();
     // Once with the caller's lease, once with a lease that the call creates.
@@ -303,9 +297,7 @@ async fn next(stream: &mut Streaming<LeaderResponse>) -> (Bytes, Bytes) {
 
 #[tokio::test]
 async fn the_election_service_behaves_like_etcd() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let (a, b) = (client.open("a").await, client.open("b").await);
     assert_eq!(
         reported(leader(&client).await.unwrap_err()),
@@ -358,9 +350,7 @@ async fn the_election_service_behaves_like_etcd() {
 
 #[tokio::test]
 async fn native_and_etcd_candidates_take_part_in_the_same_election() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let (a, b) = (client.open("a").await, client.open("b").await);
     let first = campaign(&client, a, "etcd").await.unwrap();
     let native = client.clone();
@@ -439,9 +429,7 @@ async fn observed(stream: &mut Streaming<v1::ObserveResponse>) -> (u64, Option<(
 
 #[tokio::test]
 async fn oversized_keys_and_values_that_look_like_a_native_lock_are_rejected() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let key = Bytes::from(vec![b'k'; 1_572_864]);
     let too_large = unknown("etcdserver: request is too large");
     let refused = unlock(&client, key.clone()).await.unwrap_err();
@@ -473,9 +461,7 @@ async fn oversized_keys_and_values_that_look_like_a_native_lock_are_rejected() {
 
 #[tokio::test]
 async fn a_proclaim_without_a_lease_keeps_the_lease_of_the_key() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let a = client.open("a").await;
     let key = campaign(&client, a, "1").await.unwrap();
     let without = LeaderKey {
@@ -492,9 +478,7 @@ async fn a_proclaim_without_a_lease_keeps_the_lease_of_the_key() {
 
 #[tokio::test]
 async fn the_keys_of_a_lease_include_those_of_waiting_lock_calls() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let (a, b) = (client.open("a").await, client.open("b").await);
     lock(&client, "l", a).await.unwrap();
     let waiting = waiting_lock(&client, b);

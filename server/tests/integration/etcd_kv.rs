@@ -37,9 +37,7 @@ fn reported(status: &Status) -> (Code, &str) {
 
 #[tokio::test]
 async fn a_key_that_was_put_can_be_read() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let first = kv(&client).put(put("a", "1")).await.unwrap().into_inner();
     let header = first.header.unwrap();
     assert_eq!(header.revision, 2);
@@ -58,9 +56,7 @@ async fn a_key_that_was_put_can_be_read() {
 
 #[tokio::test]
 async fn oversized_requests_are_rejected_with_etcd_errors() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let large = |bytes| put("a", &"x".repeat(bytes));
     let refused = kv(&client).put(large(1_572_864)).await.unwrap_err();
     let expected = (Code::InvalidArgument, "etcdserver: request is too large");
@@ -78,9 +74,7 @@ async fn oversized_requests_are_rejected_with_etcd_errors() {
 
 #[tokio::test]
 async fn compressed_requests_get_compressed_responses() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let encoding = async |mut kv: KvClient<Channel>| {
         let found = kv.range(from("a", "b")).await.unwrap();
         let encoding = found.metadata().get("grpc-encoding").cloned();
@@ -104,9 +98,7 @@ async fn compressed_requests_get_compressed_responses() {
 
 #[tokio::test]
 async fn an_unknown_method_is_named_in_the_error() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let mut grpc = Grpc::new(client.channel.clone());
     grpc.ready().await.unwrap();
     let path = PathAndQuery::from_static("/etcdserverpb.KV/Fly");
@@ -173,9 +165,7 @@ fn revisions(response: &TxnResponse) -> Vec<i64> {
 
 #[tokio::test]
 async fn without_a_sort_order_the_limit_applies_before_sorting() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     for (key, value) in [("a", "3"), ("b", "2"), ("c", "1")] {
         kv(&client).put(put(key, value)).await.unwrap();
     }
@@ -196,9 +186,7 @@ async fn without_a_sort_order_the_limit_applies_before_sorting() {
 
 #[tokio::test]
 async fn ranges_support_filters_sorting_limits_counts_and_past_revisions() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     for (key, value) in [("a", "3"), ("b", "2"), ("c", "1"), ("a", "4")] {
         kv(&client).put(put(key, value)).await.unwrap();
     }
@@ -268,9 +256,7 @@ async fn ranges_support_filters_sorting_limits_counts_and_past_revisions() {
 
 #[tokio::test]
 async fn invalid_ranges_are_rejected_with_etcd_errors() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let range = async |request: RangeRequest| kv(&client).range(request).await;
     let all = from("\0", "\0");
     let future = RangeRequest {
@@ -300,9 +286,7 @@ async fn invalid_ranges_are_rejected_with_etcd_errors() {
 
 #[tokio::test]
 async fn a_range_of_ten_thousand_keys_is_returned_completely() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let count = 10_000;
     for first in (0..count).step_by(100) {
         let puts = first..first + 100;
@@ -349,9 +333,7 @@ async fn a_range_of_ten_thousand_keys_is_returned_completely() {
 
 #[tokio::test]
 async fn a_range_stream_returns_all_keys_in_order() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let ask = async |request| kv(&client).range_stream(request).await;
     let all = from("k", "l");
     let sorted = |sort_order, sort_target| RangeRequest {
@@ -380,9 +362,7 @@ async fn a_range_stream_returns_all_keys_in_order() {
 
 #[tokio::test]
 async fn puts_and_deletes_return_the_previous_value_on_request() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let with_previous = |value: &str| PutRequest {
         prev_kv: true,
         ..put("a", value)
@@ -429,9 +409,7 @@ async fn puts_and_deletes_return_the_previous_value_on_request() {
 
 #[tokio::test]
 async fn invalid_puts_are_rejected_with_etcd_errors() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let refused = async |request| kv(&client).put(request).await.unwrap_err();
     for (request, code, text) in [
         (put("", "1"), Code::InvalidArgument, "key is not provided"),
@@ -483,9 +461,7 @@ async fn invalid_puts_are_rejected_with_etcd_errors() {
 
 #[tokio::test]
 async fn transactions_return_the_revision_that_each_operation_saw() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let inner = success(vec![
         Op::RequestRange(from("a", "")),
         Op::RequestPut(put("b", "1")),
@@ -537,9 +513,7 @@ async fn transactions_return_the_revision_that_each_operation_saw() {
 
 #[tokio::test]
 async fn invalid_transactions_are_rejected_with_etcd_errors() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let future = RangeRequest {
         revision: 9,
         ..from("a", "")
@@ -601,9 +575,7 @@ async fn invalid_transactions_are_rejected_with_etcd_errors() {
 
 #[tokio::test]
 async fn compacted_revisions_can_no_longer_be_read() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let compact = async |revision| {
         let request = CompactionRequest {
             revision,
@@ -675,9 +647,7 @@ async fn above_the_quota_puts_are_rejected_and_deletes_succeed() {
 
 #[tokio::test]
 async fn deleting_the_key_of_a_lock_holder_passes_the_lock_to_the_next_waiter() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let (one, two) = (client.open("one").await, client.open("two").await);
     let token = client.acquire(acquire("deploy", one, None)).await.unwrap();
     let waiting = tokio::spawn({

@@ -93,9 +93,7 @@ impl KeepAlive {
 
 #[tokio::test]
 async fn leases_get_generated_or_chosen_ids_and_invalid_grants_fail_as_in_etcd() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let made = grant(&client, 0, 60).await.unwrap();
     assert!(made.id > 0 && made.error.is_empty());
     assert_eq!((made.ttl, made.header.unwrap().revision), (60, 1));
@@ -125,9 +123,7 @@ async fn leases_get_generated_or_chosen_ids_and_invalid_grants_fail_as_in_etcd()
 
 #[tokio::test]
 async fn revoking_a_lease_deletes_its_keys() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let id = grant(&client, 0, 60).await.unwrap().id;
     put(&client, "b", id).await;
     let last = put(&client, "a", id).await;
@@ -149,9 +145,7 @@ async fn revoking_a_lease_deletes_its_keys() {
 
 #[tokio::test]
 async fn a_keepalive_stream_responds_in_order_and_reports_ended_leases_with_ttl_zero() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let long = grant(&client, 0, 60).await.unwrap().id;
     let other = grant(&client, -9, 30).await.unwrap().id;
     let mut stream = KeepAlive::open(&client).await;
@@ -182,11 +176,7 @@ async fn a_keepalive_stream_responds_in_order_and_reports_ended_leases_with_ttl_
 #[tokio::test]
 async fn a_lease_can_be_renewed_on_any_member_and_expires_without_renewals() {
     let directory = Scratch::new("server");
-    let nodes: Vec<Node> = three(&directory)
-        .iter()
-        .map(|member| Node::start(member).unwrap())
-        .collect();
-    nodes.iter().for_each(Node::await_ready);
+    let nodes = Node::start_all(&three(&directory));
     let mut clients = vec![];
     for node in &nodes {
         clients.push(node.connect().await);
@@ -215,9 +205,7 @@ async fn a_lease_can_be_renewed_on_any_member_and_expires_without_renewals() {
 
 #[tokio::test]
 async fn native_sessions_can_be_used_as_leases() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let request = v1::OpenSessionRequest {
         ttl_ms: 700,
         ..Default::default()
@@ -249,11 +237,7 @@ async fn native_sessions_can_be_used_as_leases() {
 #[tokio::test]
 async fn a_keepalive_stream_that_requires_a_leader_ends_when_there_is_none() {
     let directory = Scratch::new("server");
-    let mut nodes: Vec<Node> = three(&directory)
-        .iter()
-        .map(|member| Node::start(member).unwrap())
-        .collect();
-    nodes.iter().for_each(Node::await_ready);
+    let mut nodes = Node::start_all(&three(&directory));
     let left = nodes.pop().unwrap();
     let client = left.connect().await;
     let lease = grant(&client, 0, 60).await.unwrap().id;
@@ -302,9 +286,7 @@ async fn many_pending_renewals_without_a_leader_do_not_close_the_connection() {
 
 #[tokio::test]
 async fn a_stopping_server_ends_keepalive_streams() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (node, client) = Node::with_client().await;
     let lease = grant(&client, 0, 60).await.unwrap().id;
     let mut stream = KeepAlive::open(&client).await;
     stream.ask(lease);

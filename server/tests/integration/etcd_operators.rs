@@ -53,11 +53,7 @@ fn refused<T: std::fmt::Debug>(answer: Result<Response<T>, Status>, code: Code, 
 }
 
 async fn cluster(directory: &Scratch) -> (Vec<Node>, Vec<Client>) {
-    let nodes: Vec<Node> = three(directory)
-        .iter()
-        .map(|member| Node::start(member).unwrap())
-        .collect();
-    nodes.iter().for_each(Node::await_ready);
+    let nodes = Node::start_all(&three(directory));
     let mut clients = vec![];
     for node in &nodes {
         clients.push(node.connect().await);
@@ -228,9 +224,7 @@ async fn all_members_return_the_same_hash_at_the_same_revision() {
 #[tokio::test]
 #[expect(clippy::too_many_lines, reason = "one table")]
 async fn status_reports_leader_sizes_and_alarms() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (node, client) = Node::with_client().await;
     // Nonzero even when empty, because etcdctl divides by it.
     assert!(status(&client).await.db_size > 0);
     put(&client, "k", "v").await.unwrap();
@@ -386,9 +380,7 @@ async fn defragmenting_writes_a_new_checkpoint() {
 
 #[tokio::test]
 async fn downgrades_are_rejected_with_etcd_errors() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let ask = |action, version: &str| DowngradeRequest {
         action,
         version: version.to_owned(),
@@ -470,9 +462,7 @@ async fn externally_signed_jwts_are_accepted() {
 
 #[tokio::test]
 async fn a_new_cluster_has_no_users_and_auth_disabled() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (node, client) = Node::with_client().await;
     let mut auth = AuthClient::new(client.channel.clone());
     let reported = auth
         .auth_status(AuthStatusRequest {})

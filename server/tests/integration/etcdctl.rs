@@ -72,15 +72,6 @@ impl Etcdctl {
     }
 }
 
-fn start(directory: &Scratch) -> Vec<Node> {
-    let nodes: Vec<Node> = three(directory)
-        .iter()
-        .map(|member| Node::start(member).unwrap())
-        .collect();
-    nodes.iter().for_each(Node::await_ready);
-    nodes
-}
-
 fn text<'a>(value: &'a Value, path: &str) -> &'a str {
     value
         .pointer(path)
@@ -98,7 +89,7 @@ fn number(value: &Value, path: &str) -> u64 {
 #[test]
 fn etcdctl_shows_members_and_healthy_endpoints() {
     let directory = Scratch::new("server");
-    let nodes = start(&directory);
+    let nodes = Node::start_all(&three(&directory));
     let Some(tool) = Etcdctl::for_nodes(&nodes) else {
         return;
     };
@@ -138,7 +129,7 @@ fn etcdctl_shows_members_and_healthy_endpoints() {
 #[test]
 fn etcdctl_moves_the_leader() {
     let directory = Scratch::new("server");
-    let nodes = start(&directory);
+    let nodes = Node::start_all(&three(&directory));
     let Some(tool) = Etcdctl::for_nodes(&nodes) else {
         return;
     };
@@ -157,7 +148,7 @@ fn etcdctl_moves_the_leader() {
 #[test]
 fn etcdctl_grants_renews_and_revokes_leases() {
     let directory = Scratch::new("server");
-    let nodes = start(&directory);
+    let nodes = Node::start_all(&three(&directory));
     let Some(tool) = Etcdctl::for_nodes(&nodes) else {
         return;
     };

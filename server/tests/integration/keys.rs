@@ -8,7 +8,6 @@ use conclave_proto::{
 use tonic::{Code, Status};
 
 use crate::harness::{Client, Node, acquire, reason};
-use conclave_testkit::Scratch;
 
 fn put(value: &'static [u8]) -> Write {
     Write::Put(etcdserverpb::PutRequest {
@@ -33,9 +32,7 @@ async fn write(client: &Client, token: u64, write: Write) -> Result<Written, Sta
 
 #[tokio::test]
 async fn a_guarded_write_succeeds_only_while_its_lock_is_held() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let session = client.open("writer").await;
     let token = client
         .acquire(acquire("deploy", session, None))
@@ -74,9 +71,7 @@ async fn a_guarded_write_succeeds_only_while_its_lock_is_held() {
 
 #[tokio::test]
 async fn sequence_numbers_are_unique_and_skip_existing_keys() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let session_id = client.open("guest").await;
     let next = |request| v1::NextKeyRequest {
         session_id,

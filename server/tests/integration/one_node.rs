@@ -97,9 +97,7 @@ impl Watch {
 
 #[tokio::test]
 async fn a_lock_is_granted_listed_checked_and_released() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let session = client.open("worker").await;
     let granted = client
         .locks()
@@ -135,9 +133,7 @@ async fn a_lock_is_granted_listed_checked_and_released() {
 
 #[tokio::test]
 async fn waiters_get_the_lock_in_order_and_time_out_as_requested() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let (one, two) = (client.open("one").await, client.open("two").await);
     let first = client.acquire(acquire("l", one, None)).await.unwrap();
     let tried = client
@@ -169,9 +165,7 @@ async fn waiters_get_the_lock_in_order_and_time_out_as_requested() {
 
 #[tokio::test]
 async fn a_call_with_a_request_id_can_be_retried_and_cancelled() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let session = client.open("").await;
     let numbered = |request| v1::AcquireRequest {
         number: number(request),
@@ -219,24 +213,19 @@ async fn a_call_with_a_request_id_can_be_retried_and_cancelled() {
 
 #[tokio::test]
 async fn opening_a_session_twice_with_one_secret_returns_the_same_session() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let mut sessions = client.sessions();
-    let opened = sessions
-        .open(open_with(&[1; 16]))
-        .await
-        .unwrap()
-        .into_inner();
+    let opened = open_secret(&client, &[1; 16]).await;
     let session = opened.session_id;
-    let again = sessions
-        .open(open_with(&[1; 16]))
-        .await
-        .unwrap()
-        .into_inner();
+    let again = open_secret(&client, &[1; 16]).await;
     assert_eq!(again.session_id, session);
     let invalid = sessions.open(open_with(&[1; 15])).await.unwrap_err();
     assert_eq!(reason(&invalid), "INVALID_ARGUMENT");
+}
+
+async fn open_secret(client: &Client, secret: &'static [u8]) -> v1::OpenSessionResponse {
+    let opened = client.sessions().open(open_with(secret)).await;
+    opened.unwrap().into_inner()
 }
 
 fn open_with(secret: &'static [u8]) -> v1::OpenSessionRequest {
@@ -248,15 +237,9 @@ fn open_with(secret: &'static [u8]) -> v1::OpenSessionRequest {
 
 #[tokio::test]
 async fn a_restarted_client_takes_over_its_session_and_the_old_process_is_fenced() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let mut sessions = client.sessions();
-    let opened = sessions
-        .open(open_with(&[1; 16]))
-        .await
-        .unwrap()
-        .into_inner();
+    let opened = open_secret(&client, &[1; 16]).await;
     let session = opened.session_id;
     let token = client.acquire(acquire("l", session, None)).await.unwrap();
 
@@ -361,9 +344,7 @@ fn number(request: u64) -> Option<v1::RequestNumber> {
 
 #[tokio::test]
 async fn a_dropped_call_without_a_request_id_leaves_the_queue() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let (one, two) = (client.open("").await, client.open("").await);
     let token = client.acquire(acquire("l", one, None)).await.unwrap();
     let waiting = tokio::spawn({
@@ -383,9 +364,7 @@ async fn a_dropped_call_without_a_request_id_leaves_the_queue() {
 
 #[tokio::test]
 async fn a_session_watch_reports_grants_losses_and_the_end_of_the_session() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let session = client.open("").await;
     let token = client.acquire(acquire("l", session, None)).await.unwrap();
     let mut watch = Watch::open(&client).await;
@@ -458,9 +437,7 @@ async fn a_session_watch_reports_grants_losses_and_the_end_of_the_session() {
 
 #[tokio::test]
 async fn watching_an_ended_session_leaves_no_watch_behind() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (node, client) = Node::with_client().await;
     let session = client.open("").await;
     let mut watch = Watch::open(&client).await;
     watch.add(session).await;
@@ -478,9 +455,7 @@ async fn watching_an_ended_session_leaves_no_watch_behind() {
 
 #[tokio::test]
 async fn only_sessions_that_are_not_renewed_expire() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let open = v1::OpenSessionRequest {
         ttl_ms: 500,
         ..Default::default()
@@ -540,9 +515,7 @@ async fn only_sessions_that_are_not_renewed_expire() {
 
 #[tokio::test]
 async fn sessions_are_listed_in_pages() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let mut opened = Vec::new();
     for _ in 0..5 {
         opened.push(client.open("").await);
@@ -563,9 +536,7 @@ async fn sessions_are_listed_in_pages() {
 
 #[tokio::test]
 async fn invalid_requests_are_rejected_with_their_reason() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let session = client.open("").await;
     let long = "x".repeat(1_025);
     let numbered = v1::AcquireRequest {
@@ -722,9 +693,7 @@ fn livez_and_readyz_run_the_checks_of_etcd() {
 
 #[tokio::test]
 async fn health_watches_report_each_change_once_and_unknown_services() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (node, client) = Node::with_client().await;
     let mut health = HealthClient::new(client.channel.clone());
     let of = |service: &str| HealthCheckRequest {
         service: service.to_owned(),
@@ -769,9 +738,7 @@ async fn health_watches_report_each_change_once_and_unknown_services() {
 
 #[tokio::test]
 async fn grpc_health_and_reflection_are_served() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let service = "conclave.v1.Lock".to_owned();
     let mut health = HealthClient::new(client.channel.clone());
     let mut watch = health
@@ -885,9 +852,7 @@ async fn a_restart_uses_the_newest_intact_checkpoint() {
 
 #[tokio::test]
 async fn a_stopping_server_responds_to_waiters() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (node, client) = Node::with_client().await;
     let (one, two) = (client.open("").await, client.open("").await);
     client.acquire(acquire("l", one, None)).await.unwrap();
     let mut watch = Watch::open(&client).await;
@@ -955,9 +920,7 @@ fn each_startup_failure_has_its_own_error() {
 
 #[tokio::test]
 async fn compacting_the_same_revision_twice_is_rejected() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let session = client.open("s").await;
     let token = client.acquire(acquire("l", session, None)).await.unwrap();
     let compact = async |revision| {

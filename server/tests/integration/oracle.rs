@@ -8,7 +8,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 use crate::harness::{Node, TIMEOUT};
-use conclave_testkit::Scratch;
 
 async fn next(
     answers: &mut Streaming<GetTimestampsResponse>,
@@ -18,9 +17,7 @@ async fn next(
 
 #[tokio::test]
 async fn a_timestamp_stream_responds_in_order_until_either_side_ends_it() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (node, client) = Node::with_client().await;
     client.open("ready").await;
     let mut oracle = OracleClient::new(client.channel.clone());
     let (requests, stream) = mpsc::channel(100);

@@ -14,7 +14,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, transport::Channel};
 
 use crate::harness::{Client, Node, TIMEOUT, get, reason};
-use conclave_testkit::Scratch;
 
 /// Longer than a test takes.
 const LONG_MS: u64 = 600_000;
@@ -118,9 +117,7 @@ async fn list(client: &Client) -> Vec<v1::QueueInfo> {
 
 #[tokio::test]
 async fn a_job_goes_to_a_waiting_worker_and_finishing_it_can_add_the_next_job() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let (mut producer, mut worker) = (Worker::new(&client).await, Worker::new(&client).await);
     let wait = worker.take("fetch", LONG_MS);
     let again = wait.clone();
@@ -152,9 +149,7 @@ async fn a_job_goes_to_a_waiting_worker_and_finishing_it_can_add_the_next_job() 
 
 #[tokio::test]
 async fn a_job_that_fails_too_often_stays_dead_until_it_is_rescheduled() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let mut worker = Worker::new(&client).await;
     let configure = v1::ConfigureQueueRequest {
         queue: "mail".to_owned(),
@@ -205,9 +200,7 @@ async fn a_job_that_fails_too_often_stays_dead_until_it_is_rescheduled() {
 
 #[tokio::test]
 async fn a_claim_without_a_session_ends_after_its_timeout() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let mut producer = Worker::new(&client).await;
     producer.put(vec![job("mail", b"hello")]).await.unwrap();
     let take = v1::TakeJobsRequest {
@@ -229,9 +222,7 @@ async fn a_claim_without_a_session_ends_after_its_timeout() {
 
 #[tokio::test]
 async fn a_job_taken_for_a_disconnected_client_does_not_count_as_an_attempt() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let take = v1::TakeJobsRequest {
         queue: "mail".to_owned(),
         wait_ms: Some(TIMEOUT.as_millis() as u64),
@@ -260,9 +251,7 @@ async fn a_job_taken_for_a_disconnected_client_does_not_count_as_an_attempt() {
 
 #[tokio::test]
 async fn a_purge_runs_in_steps_and_keeps_claimed_jobs() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let mut worker = Worker::new(&client).await;
     for _ in 0..3 {
         let jobs = vec![job("mail", b"hello"); 900];
@@ -292,9 +281,7 @@ async fn a_purge_runs_in_steps_and_keeps_claimed_jobs() {
 
 #[tokio::test]
 async fn invalid_jobs_are_rejected_and_nothing_is_added() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let mut worker = Worker::new(&client).await;
     let long = v1::NewJob {
         body: vec![0; (1 << 20) + 1].into(),
@@ -385,9 +372,7 @@ impl Streaming {
 
 #[tokio::test]
 async fn a_worker_stream_delivers_jobs_and_extends_their_claims() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (node, client) = Node::with_client().await;
     let mut producer = Worker::new(&client).await;
     let jobs = vec![job("mail", b"1"), job("mail", b"2"), job("mail", b"3")];
     producer.put(jobs).await.unwrap();
@@ -446,9 +431,7 @@ async fn a_worker_stream_delivers_jobs_and_extends_their_claims() {
 
 #[tokio::test]
 async fn jobs_of_a_broken_worker_stream_go_to_other_workers() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let start = v1::WorkStart {
         queue: "mail".to_owned(),
         timeout_ms: 1_000,
@@ -472,9 +455,7 @@ async fn jobs_of_a_broken_worker_stream_go_to_other_workers() {
 
 #[tokio::test]
 async fn a_cancelled_take_stops_waiting() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let take = v1::TakeJobsRequest {
         queue: "mail".to_owned(),
         wait_ms: Some(60_000),
@@ -497,9 +478,7 @@ async fn a_cancelled_take_stops_waiting() {
 
 #[tokio::test]
 async fn a_report_is_accepted_with_a_long_error_or_result() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     let mut worker = Worker::new(&client).await;
     let kept = v1::NewJob {
         result_kept_ms: LONG_MS,
@@ -547,9 +526,7 @@ async fn a_report_is_accepted_with_a_long_error_or_result() {
 
 #[tokio::test]
 async fn pages_of_large_schedules_fit_into_a_default_grpc_message() {
-    let directory = Scratch::new("server");
-    let node = Node::alone(&directory);
-    let client = node.connect().await;
+    let (_node, client) = Node::with_client().await;
     for name in ["a", "b", "c", "d", "e"] {
         let schedule = v1::ScheduleJobRequest {
             name: name.to_owned(),

@@ -8,7 +8,7 @@ use conclave_proto::{
     internal::{PeerFrame, PeerGreeting},
     v1,
 };
-use conclave_server::{Options, ServerError};
+use conclave_server::ServerError;
 use conclave_testkit::Scratch;
 use prost::Message as _;
 use tokio::{
@@ -17,15 +17,6 @@ use tokio::{
     time::timeout,
 };
 use tonic::Code;
-
-fn start_all(options: &[Options]) -> Vec<Node> {
-    let nodes: Vec<Node> = options
-        .iter()
-        .map(|member| Node::start(member).unwrap())
-        .collect();
-    nodes.iter().for_each(Node::await_ready);
-    nodes
-}
 
 fn leads(node: &Node) -> bool {
     get(node.client(), "/metrics")
@@ -36,7 +27,7 @@ fn leads(node: &Node) -> bool {
 #[tokio::test]
 async fn any_member_grants_locks_to_clients_of_any_other_member() {
     let directory = Scratch::new("server");
-    let nodes = start_all(&three(&directory));
+    let nodes = Node::start_all(&three(&directory));
     let mut clients = vec![];
     for node in &nodes {
         clients.push(node.connect().await);
@@ -86,7 +77,7 @@ async fn any_member_grants_locks_to_clients_of_any_other_member() {
 async fn the_cluster_survives_the_loss_of_its_leader_which_catches_up_later() {
     let directory = Scratch::new("server");
     let options = three(&directory);
-    let mut nodes = start_all(&options);
+    let mut nodes = Node::start_all(&options);
     let leader = nodes.iter().position(leads).unwrap();
     let session = nodes[leader].connect().await.open("").await;
     nodes.remove(leader).stop().unwrap();
@@ -115,7 +106,7 @@ async fn the_cluster_survives_the_loss_of_its_leader_which_catches_up_later() {
 async fn a_member_without_a_majority_rejects_requests_instead_of_hanging() {
     let directory = Scratch::new("server");
     let options = three(&directory);
-    let mut nodes = start_all(&options);
+    let mut nodes = Node::start_all(&options);
     let left = nodes.pop().unwrap();
     let client = left.connect().await;
     // Stop gracefully: a dropped server may keep running for a moment.
@@ -154,7 +145,7 @@ async fn a_member_without_a_majority_rejects_requests_instead_of_hanging() {
 async fn a_member_without_a_leader_ends_election_observer_streams() {
     let directory = Scratch::new("server");
     let options = three(&directory);
-    let mut nodes = start_all(&options);
+    let mut nodes = Node::start_all(&options);
     let left = nodes.pop().unwrap();
     let client = left.connect().await;
     let observe = v1::ObserveRequest {
@@ -181,7 +172,7 @@ async fn a_member_without_a_leader_ends_election_observer_streams() {
 async fn a_known_member_with_an_emptied_data_directory_is_rejected() {
     let directory = Scratch::new("server");
     let options = three(&directory);
-    let mut nodes = start_all(&options);
+    let mut nodes = Node::start_all(&options);
     let session = nodes[0].connect().await.open("").await;
     nodes.pop().unwrap().stop().unwrap();
     fs::remove_dir_all(options[2].data_dir.as_ref().unwrap()).unwrap();
@@ -203,7 +194,7 @@ async fn a_known_member_with_an_emptied_data_directory_is_rejected() {
 async fn a_peer_with_a_wrong_greeting_is_rejected_with_the_reason() {
     let directory = Scratch::new("server");
     let options = three(&directory);
-    let nodes = start_all(&options);
+    let nodes = Node::start_all(&options);
     let topology = options[0].validate().unwrap().topology;
     let good = PeerGreeting {
         cluster_id: topology.cluster,

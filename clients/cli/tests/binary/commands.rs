@@ -145,8 +145,7 @@ async fn tables_do_not_print_control_characters_of_lock_names() {
 
 #[tokio::test]
 async fn the_lock_benchmark_prints_all_its_figures() {
-    let cluster = Cluster::start("bench", 3);
-    cluster.leader().await;
+    let cluster = Cluster::ready("bench", 3).await;
     for hot in [false, true] {
         let line = [
             "bench",
@@ -184,8 +183,7 @@ async fn the_lock_benchmark_prints_all_its_figures() {
 
 #[tokio::test]
 async fn the_lock_benchmark_can_share_sessions_among_several_owners() {
-    let cluster = Cluster::start("bench-owners", 1);
-    cluster.leader().await;
+    let cluster = Cluster::ready("bench-owners", 1).await;
     let line = "bench lock --clients 6 --owners 3 --held 5 --hot --seconds 1 -o json";
     let ended = cluster.run(line.split(' ')).await;
     assert_eq!(ended.code, 0, "{ended:?}");
@@ -198,8 +196,7 @@ async fn the_lock_benchmark_can_share_sessions_among_several_owners() {
 
 #[tokio::test]
 async fn the_kv_benchmark_finds_no_violation_and_deletes_its_keys() {
-    let cluster = Cluster::start("bench-kv", 3);
-    cluster.leader().await;
+    let cluster = Cluster::ready("bench-kv", 3).await;
     let line = "bench kv --clients 5 --reads 50 --value-bytes 8 --seconds 1 -o json";
     let ended = cluster.run(line.split(' ')).await;
     assert_eq!(ended.code, 0, "{ended:?}");
@@ -215,8 +212,7 @@ async fn the_kv_benchmark_finds_no_violation_and_deletes_its_keys() {
 
 #[tokio::test]
 async fn the_session_benchmark_loses_no_session_and_measures_expiry() {
-    let cluster = Cluster::start("bench-sessions", 1);
-    cluster.leader().await;
+    let cluster = Cluster::ready("bench-sessions", 1).await;
     for vanish in [false, true] {
         let line = "bench sessions --sessions 9 --ttl 1s --connections 2 --seconds 2 -o json";
         let line = line.split(' ').chain(vanish.then_some("--vanish"));
@@ -273,8 +269,7 @@ async fn the_help_of_every_command_has_examples() {
 
 #[tokio::test]
 async fn lock_and_election_names_may_begin_with_a_dash() {
-    let cluster = Cluster::start("dashes", 1);
-    cluster.leader().await;
+    let cluster = Cluster::ready("dashes", 1).await;
     let run = async |line: &str| cluster.run(line.split(' ')).await;
     let name = "printenv CONCLAVE_LOCK_NAME CONCLAVE_ELECTION_NAME";
     let locked = run(&format!("lock --ttl 5s -- --try -- {name}")).await;

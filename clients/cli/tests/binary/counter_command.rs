@@ -20,8 +20,7 @@ const TTL: Duration = Duration::from_secs(30);
 
 #[tokio::test]
 async fn counter_commands_respect_the_maximum_and_can_wait_for_a_value() {
-    let cluster = Cluster::start("counters", 1);
-    cluster.leader().await;
+    let cluster = Cluster::ready("counters", 1).await;
     let added = cluster
         .run(["counter", "add", "places", "--max", "2"])
         .await;
@@ -62,8 +61,7 @@ async fn counter_commands_respect_the_maximum_and_can_wait_for_a_value() {
 
 #[tokio::test]
 async fn a_guarded_counter_does_not_change_after_its_lock_is_lost() {
-    let cluster = Cluster::start("counter-guard", 1);
-    cluster.leader().await;
+    let cluster = Cluster::ready("counter-guard", 1).await;
     let outside = cluster.run(["counter", "add", "jobs", "--guard"]).await;
     assert_eq!(outside.code, 64, "{outside:?}");
     let add = "conclave counter add jobs --guard";
@@ -118,8 +116,7 @@ async fn a_counter_wait_continues_with_a_new_session_when_its_session_expires() 
 #[tokio::test]
 async fn thousands_of_dropped_counter_waits_are_all_cancelled() {
     const WAITS: usize = 4_300;
-    let cluster = Cluster::start("counter-dropped", 1);
-    cluster.leader().await;
+    let cluster = Cluster::ready("counter-dropped", 1).await;
     let client = cluster.client();
     let session = cluster.session(&client, TTL).await;
     session.counter("jobs").add(0).await.unwrap();
@@ -162,8 +159,7 @@ async fn add(client: Client, times: i64) {
 async fn each_counter_addition_counts_once_while_leaders_are_killed() {
     const CLIENTS: i64 = 8;
     const TIMES: i64 = 150;
-    let mut cluster = Cluster::start("count-once", 3);
-    cluster.leader().await;
+    let mut cluster = Cluster::ready("count-once", 3).await;
     let client = cluster.client();
     let session = cluster.session(&client, TTL).await;
     let waiting = session.clone();
@@ -172,13 +168,7 @@ async fn each_counter_addition_counts_once_while_leaders_are_killed() {
     for _ in 0..CLIENTS {
         clients.spawn(add(cluster.client(), TIMES));
     }
-    for _ in 0..2 {
-        sleep(Duration::from_millis(300)).await;
-        let leader = cluster.leader().await;
-        cluster.kill(leader);
-        sleep(Duration::from_millis(500)).await;
-        cluster.spawn(leader);
-    }
+    cluster.crash_leader_twice().await;
     while let Some(done) = clients.join_next().await {
         done.unwrap();
     }

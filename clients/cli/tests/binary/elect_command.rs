@@ -13,8 +13,7 @@ use crate::support::{Cluster, Process, TIMEOUT, eventually, runs};
 
 /// Starts a single-server cluster and waits for its leader.
 async fn one(name: &str) -> Cluster {
-    let cluster = Cluster::start(name, 1);
-    cluster.leader().await;
+    let cluster = Cluster::ready(name, 1).await;
     cluster
 }
 
@@ -231,8 +230,7 @@ fn serves_observer(cluster: &Cluster, node: usize) -> bool {
 
 #[tokio::test]
 async fn an_observer_misses_no_leader_when_its_server_is_killed() {
-    let mut cluster = Cluster::start("elect-observer", 3);
-    cluster.leader().await;
+    let mut cluster = Cluster::ready("elect-observer", 3).await;
     let observer = cluster.begin(["elect", "--observe", "db", "-o", "json"]);
     observer.printed("\"leader\":null").await;
     let mut running = Vec::new();

@@ -43,8 +43,7 @@ fn blocks(guide: &Path, language: &str) -> Vec<String> {
 async fn the_shell_examples_of_each_guide_run_in_order() {
     const STOP_JOBS: &str = "trap 'kill $(jobs -p) 2>/dev/null || true' EXIT\n";
     for guide in guides() {
-        let cluster = Cluster::start("guide", 1);
-        cluster.leader().await;
+        let cluster = Cluster::ready("guide", 1).await;
         let mut bash = conclave_at(Path::new("bash"));
         bash.arg("-exc")
             .arg(STOP_JOBS.to_owned() + &blocks(&guide, "sh").concat())
@@ -58,8 +57,7 @@ async fn the_shell_examples_of_each_guide_run_in_order() {
 #[tokio::test]
 async fn each_rust_example_runs() {
     for (index, example) in examples::ALL.iter().enumerate() {
-        let cluster = Cluster::start("guide-rust", 1);
-        cluster.leader().await;
+        let cluster = Cluster::ready("guide-rust", 1).await;
         let result = timeout(Duration::from_secs(60), example(cluster.client())).await;
         assert!(matches!(result, Ok(Ok(()))), "{index}: {result:?}");
     }

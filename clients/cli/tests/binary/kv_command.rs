@@ -370,8 +370,7 @@ async fn lease_commands_grant_renew_and_revoke_leases() {
 
 #[tokio::test]
 async fn kv_watch_and_elect_observe_end_when_their_output_pipe_closes() {
-    let cluster = Cluster::start("reader", 1);
-    cluster.leader().await;
+    let cluster = Cluster::ready("reader", 1).await;
     let ends = cluster.directory().join("ends");
     for (endless, change) in [
         ("kv watch k", &["kv", "put", "k", "v"][..]),

@@ -44,8 +44,7 @@ async fn begins(cluster: &Cluster, name: &str) {
 
 /// Starts a single-server cluster and waits for its leader.
 async fn one(name: &str) -> Cluster {
-    let cluster = Cluster::start(name, 1);
-    cluster.leader().await;
+    let cluster = Cluster::ready(name, 1).await;
     cluster
 }
 
@@ -659,8 +658,7 @@ async fn lost_with_delay(cluster: &Cluster, delay: &str) -> serde_json::Value {
 
 #[tokio::test]
 async fn a_lost_lock_is_free_again_after_its_lock_delay() {
-    let cluster = Cluster::start("delay", 1);
-    cluster.leader().await;
+    let cluster = Cluster::ready("delay", 1).await;
     let left = lost_with_delay(&cluster, "2s").await;
     let held = cluster.run(["lock", "a", "--try", "--", "true"]).await;
     assert_eq!(held.code, 73, "{held:?}");
@@ -675,8 +673,7 @@ async fn a_lost_lock_is_free_again_after_its_lock_delay() {
 
 #[tokio::test]
 async fn a_forced_unlock_ends_a_lock_delay_only_with_skip_delay() {
-    let cluster = Cluster::start("skip", 1);
-    cluster.leader().await;
+    let cluster = Cluster::ready("skip", 1).await;
     lost_with_delay(&cluster, "1m").await;
     let table = cluster.run(["locks"]).await.stdout;
     assert!(table.contains("delay "), "{table}");

@@ -28,8 +28,7 @@ pub async fn until(cluster: &Cluster, queue: &str, what: &str, count: u64) {
 
 #[tokio::test]
 async fn queue_commands_put_take_and_finish_jobs() {
-    let cluster = Cluster::start("queue", 1);
-    cluster.leader().await;
+    let cluster = Cluster::ready("queue", 1).await;
     let put = [
         "queue", "put", "mail", "hello", "--unique", "k", "--header", "to=me",
     ];
@@ -73,8 +72,7 @@ async fn queue_commands_put_take_and_finish_jobs() {
 
 #[tokio::test]
 async fn queue_work_puts_the_output_of_each_job_into_the_next_queue() {
-    let cluster = Cluster::start("queue-work", 1);
-    cluster.leader().await;
+    let cluster = Cluster::ready("queue-work", 1).await;
     for body in ["one", "two", "fail", "give up"] {
         assert_eq!(cluster.run(["queue", "put", "a", body]).await.code, 0);
     }
@@ -104,8 +102,7 @@ async fn queue_work_puts_the_output_of_each_job_into_the_next_queue() {
 
 #[tokio::test]
 async fn a_worker_reports_a_full_next_queue_and_returns_its_job_on_a_signal() {
-    let cluster = Cluster::start("queue-full", 1);
-    cluster.leader().await;
+    let cluster = Cluster::ready("queue-full", 1).await;
     let create = ["queue", "create", "b", "--jobs-max", "1"];
     assert_eq!(cluster.run(create).await.code, 0);
     for queue in ["a", "b"] {
@@ -129,8 +126,7 @@ async fn a_worker_reports_a_full_next_queue_and_returns_its_job_on_a_signal() {
 
 #[tokio::test]
 async fn schedules_continue_after_an_outage() {
-    let mut cluster = Cluster::start("queue-schedule", 1);
-    cluster.leader().await;
+    let mut cluster = Cluster::ready("queue-schedule", 1).await;
     let every = ["queue", "schedule", "poll", "feeds", "all", "--every", "1s"];
     assert_eq!(cluster.run(every).await.code, 0);
     for wrong in ["61 * * * *", "0 0 30 2 *"] {
@@ -160,8 +156,7 @@ async fn schedules_continue_after_an_outage() {
 
 #[tokio::test]
 async fn a_job_is_not_taken_before_it_is_due() {
-    let cluster = Cluster::start("queue-date", 3);
-    cluster.leader().await;
+    let cluster = Cluster::ready("queue-date", 3).await;
     let client = cluster.client();
     let session = cluster.session(&client, TTL).await;
     let date = std::time::SystemTime::now() + Duration::from_secs(2);
@@ -211,8 +206,7 @@ async fn work(client: Client) -> Vec<u64> {
 #[tokio::test]
 async fn each_job_is_done_once_while_leaders_are_killed() {
     const JOBS: usize = 2_000;
-    let mut cluster = Cluster::start("queue-once", 3);
-    cluster.leader().await;
+    let mut cluster = Cluster::ready("queue-once", 3).await;
     let client = cluster.client();
     let session = cluster.session(&client, TTL).await;
     let mut workers = JoinSet::new();
@@ -228,13 +222,7 @@ async fn each_job_is_done_once_while_leaders_are_killed() {
         put
     };
     let putting = tokio::spawn(put(session));
-    for _ in 0..2 {
-        sleep(Duration::from_millis(300)).await;
-        let leader = cluster.leader().await;
-        cluster.kill(leader);
-        sleep(Duration::from_millis(500)).await;
-        cluster.spawn(leader);
-    }
+    cluster.crash_leader_twice().await;
     let put = putting.await.unwrap();
     assert_eq!(put.len(), JOBS);
     let mut done = Vec::new();
@@ -266,8 +254,7 @@ async fn keys(client: &Client, prefix: &'static str) -> Vec<(String, String, i64
 
 #[tokio::test]
 async fn the_pipeline_example_works() {
-    let cluster = Cluster::start("example-pipeline", 3);
-    cluster.leader().await;
+    let cluster = Cluster::ready("example-pipeline", 3).await;
     let client = cluster.client();
     let session = cluster.session(&client, TTL).await;
     session
@@ -292,8 +279,7 @@ async fn the_pipeline_example_works() {
 
 #[tokio::test]
 async fn the_nightly_example_runs_its_job_once_each_time() {
-    let cluster = Cluster::start("example-nightly", 1);
-    cluster.leader().await;
+    let cluster = Cluster::ready("example-nightly", 1).await;
     let client = cluster.client();
     let mut programs = JoinSet::new();
     for _ in 0..3 {
@@ -326,8 +312,7 @@ async fn the_python_example_works_with_code_generated_from_the_schemas() {
         conclave_testkit::skip("grpcio-tools in target/tools/grpcio (.ci/tools)");
         return;
     }
-    let cluster = Cluster::start("example-python", 1);
-    cluster.leader().await;
+    let cluster = Cluster::ready("example-python", 1).await;
     let mut command = std::process::Command::new(PYTHON);
     command.args([WORKER, &cluster.endpoints()[0], "texts", "lengths"]);
     let worker = crate::support::Process::start(cluster.directory(), &mut command);

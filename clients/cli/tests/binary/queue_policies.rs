@@ -22,8 +22,7 @@ use crate::{
 const TTL: Duration = Duration::from_secs(30);
 
 pub async fn started(name: &str, size: usize) -> Cluster {
-    let cluster = Cluster::start(name, size);
-    cluster.leader().await;
+    let cluster = Cluster::ready(name, size).await;
     cluster
 }
 

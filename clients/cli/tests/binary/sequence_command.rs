@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use conclave_client::{Client, Error, Put, SessionOptions};
 use serde_json::Value;
-use tokio::{task::JoinSet, time::sleep};
+use tokio::task::JoinSet;
 
 use crate::support::{Cluster, eventually};
 
@@ -12,8 +12,7 @@ const TTL: Duration = Duration::from_secs(30);
 
 #[tokio::test]
 async fn kv_next_numbers_keys_in_sequence_and_its_name_cannot_be_locked() {
-    let cluster = Cluster::start("sequence", 1);
-    cluster.leader().await;
+    let cluster = Cluster::ready("sequence", 1).await;
     let next = ["kv", "next", "guests", "me"];
     for key in [
         "guests/00000000000000000001\n",
@@ -52,8 +51,7 @@ async fn value(cluster: &Cluster) -> Value {
 
 #[tokio::test]
 async fn a_guarded_write_is_rejected_after_its_lock_is_lost() {
-    let cluster = Cluster::start("guarded-keys", 1);
-    cluster.leader().await;
+    let cluster = Cluster::ready("guarded-keys", 1).await;
     let script = "conclave kv put a 1 --guard && conclave unlock deploy --force --reason stuck &&
         conclave kv put a 2 --guard";
     let ended = cluster
@@ -98,19 +96,12 @@ async fn number(client: Client, times: usize) -> Vec<u64> {
 async fn sequence_numbers_have_no_gaps_while_leaders_are_killed() {
     const CLIENTS: usize = 8;
     const TIMES: usize = 100;
-    let mut cluster = Cluster::start("sequence-once", 3);
-    cluster.leader().await;
+    let mut cluster = Cluster::ready("sequence-once", 3).await;
     let mut clients = JoinSet::new();
     for _ in 0..CLIENTS {
         clients.spawn(number(cluster.client(), TIMES));
     }
-    for _ in 0..2 {
-        sleep(Duration::from_millis(300)).await;
-        let leader = cluster.leader().await;
-        cluster.kill(leader);
-        sleep(Duration::from_millis(500)).await;
-        cluster.spawn(leader);
-    }
+    cluster.crash_leader_twice().await;
     let mut numbers = BTreeSet::new();
     while let Some(got) = clients.join_next().await {
         numbers.extend(got.unwrap());

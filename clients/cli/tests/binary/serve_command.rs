@@ -239,8 +239,7 @@ async fn clients_can_connect_to_every_listen_address() {
 
 #[tokio::test]
 async fn serve_names_a_port_or_data_directory_in_use() {
-    let mut cluster = Cluster::start("serve-use", 1);
-    cluster.leader().await;
+    let mut cluster = Cluster::ready("serve-use", 1).await;
     let directory = Directory::new("serve-port");
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = url(taken.local_addr().unwrap().port());
@@ -275,8 +274,7 @@ async fn serve_names_a_port_or_data_directory_in_use() {
 
 #[tokio::test]
 async fn a_data_directory_of_another_member_is_rejected_unchanged() {
-    let mut cluster = Cluster::start("serve-other", 3);
-    cluster.leader().await;
+    let mut cluster = Cluster::ready("serve-other", 3).await;
     for node in 0..3 {
         cluster.stop(node).await;
     }

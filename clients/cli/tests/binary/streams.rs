@@ -10,8 +10,7 @@ use crate::support::Cluster;
 
 #[tokio::test]
 async fn a_watch_stream_yields_changes_in_order() {
-    let cluster = Cluster::start("watch-stream", 1);
-    cluster.leader().await;
+    let cluster = Cluster::ready("watch-stream", 1).await;
     let client = cluster.client();
     let watch = client.watch(Watch::new(KeyRange::prefix("k/"))).await;
     let mut stream = watch.unwrap();
@@ -32,8 +31,7 @@ async fn a_watch_stream_yields_changes_in_order() {
 
 #[tokio::test]
 async fn an_observer_stream_yields_leaders_and_ends_after_an_error() {
-    let cluster = Cluster::start("observer-stream", 1);
-    cluster.leader().await;
+    let cluster = Cluster::ready("observer-stream", 1).await;
     let client = cluster.client();
     let mut stream = client.observe("primary");
     assert!(stream.try_next().await.unwrap().unwrap().leader.is_none());

@@ -262,6 +262,13 @@ impl Cluster {
         Self::start_in(directory, size, Box::new(|_, _| ()))
     }
 
+    /// Starts `size` servers and waits until they have a leader.
+    pub async fn ready(name: &str, size: usize) -> Self {
+        let cluster = Self::start(name, size);
+        cluster.leader().await;
+        cluster
+    }
+
     /// Like `start`, with extra flags.
     pub fn start_with(name: &str, size: usize, flags: &'static [&'static str]) -> Self {
         let directory = Directory::new(name);
@@ -426,6 +433,17 @@ impl Cluster {
         let mut server = self.servers[node].take().expect("it runs");
         server.kill().unwrap();
         server.wait().unwrap();
+    }
+
+    /// Kills and restarts the leader, and then the next one.
+    pub async fn crash_leader_twice(&mut self) {
+        for _ in 0..2 {
+            sleep(Duration::from_millis(300)).await;
+            let leader = self.leader().await;
+            self.kill(leader);
+            sleep(Duration::from_millis(500)).await;
+            self.spawn(leader);
+        }
     }
 
     /// Stops a server with SIGTERM and returns its exit code.

@@ -11,8 +11,7 @@ const COUNTER_BITS: u32 = 18;
 
 #[tokio::test]
 async fn tso_prints_increasing_timestamps_that_contain_the_wall_clock_time() {
-    let cluster = Cluster::start("tso", 1);
-    cluster.leader().await;
+    let cluster = Cluster::ready("tso", 1).await;
     let one = cluster.run(["tso"]).await;
     assert_eq!(one.code, 0);
     let one: u64 = one.stdout.trim().parse().unwrap();
@@ -34,8 +33,7 @@ async fn tso_prints_increasing_timestamps_that_contain_the_wall_clock_time() {
 
 #[tokio::test]
 async fn timestamps_grow_while_leaders_are_killed() {
-    let mut cluster = Cluster::start("tso-killed", 3);
-    cluster.leader().await;
+    let mut cluster = Cluster::ready("tso-killed", 3).await;
     let mut tasks = JoinSet::new();
     for _ in 0..3 {
         let client = cluster.client();
@@ -56,13 +54,7 @@ async fn timestamps_grow_while_leaders_are_killed() {
             got
         });
     }
-    for _ in 0..2 {
-        sleep(Duration::from_millis(300)).await;
-        let leader = cluster.leader().await;
-        cluster.kill(leader);
-        sleep(Duration::from_millis(300)).await;
-        cluster.spawn(leader);
-    }
+    cluster.crash_leader_twice().await;
     let mut all: Vec<u64> = tasks.join_all().await.concat();
     let count = all.len();
     all.sort_unstable();

@@ -4,8 +4,7 @@ use crate::support::Cluster;
 
 /// Starts one server with authentication enabled. The password of `root` is `pw`.
 async fn with_users(name: &str) -> Cluster {
-    let cluster = Cluster::start(name, 1);
-    cluster.leader().await;
+    let cluster = Cluster::ready(name, 1).await;
     let users = cluster.client().users();
     users.add("root", Some("pw")).await.unwrap();
     users.grant("root", "root").await.unwrap();

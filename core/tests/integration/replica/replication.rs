@@ -279,12 +279,5 @@ fn acknowledged_writes_and_sessions_survive_a_restart_of_all_members() {
     let number = cluster.read(node);
     cluster.settle();
     assert_eq!(cluster.outcome(node, number), r#"Ok(Query(b"a"))"#);
-    assert!(
-        cluster.nodes[&node]
-            .replica
-            .state()
-            .sessions()
-            .get(session)
-            .is_some()
-    );
+    assert!(cluster.has_session(node, session));
 }

@@ -130,23 +130,9 @@ fn a_new_leader_gives_every_session_its_full_ttl() {
     cluster.cut.push(old);
     cluster.run_ms(1_500);
     let new = cluster.leader();
-    assert!(
-        cluster.nodes[&new]
-            .replica
-            .state()
-            .sessions()
-            .get(session)
-            .is_some()
-    );
+    assert!(cluster.has_session(new, session));
     cluster.run_ms(2_500);
-    assert!(
-        cluster.nodes[&new]
-            .replica
-            .state()
-            .sessions()
-            .get(session)
-            .is_none()
-    );
+    assert!(!cluster.has_session(new, session));
 }
 
 #[test]
@@ -155,23 +141,9 @@ fn a_stall_of_the_leader_expires_no_session() {
     let session = cluster.open(NodeId(1), 2_000);
     cluster.boot_us += 60_000_000;
     cluster.settle();
-    assert!(
-        cluster.nodes[&NodeId(1)]
-            .replica
-            .state()
-            .sessions()
-            .get(session)
-            .is_some()
-    );
+    assert!(cluster.has_session(NodeId(1), session));
     cluster.run_ms(2_000);
-    assert!(
-        cluster.nodes[&NodeId(1)]
-            .replica
-            .state()
-            .sessions()
-            .get(session)
-            .is_none()
-    );
+    assert!(!cluster.has_session(NodeId(1), session));
 }
 
 /// Uses the shortest TTL and stalls of almost that length. The client renews in time, but the

@@ -5,8 +5,8 @@ use conclave_client::requests::{Outcome, Requests};
 use conclave_core::{ids::SessionId, replica::AnswerBody, requests::NotRun};
 use conclave_primitives::{self as primitives, counter::Rejection, sequence};
 use conclave_proto::internal::{
-    CounterAdd, CounterCommand, CounterWait, OpenSession, Request, SequenceCommand, SequenceNext,
-    command, counter_command::Command, sequence_command,
+    CounterAdd, CounterCommand, CounterWait, Request, SequenceCommand, SequenceNext, command,
+    counter_command::Command, sequence_command,
 };
 
 use crate::sim::{
@@ -114,18 +114,6 @@ impl CounterClient {
         }
     }
 
-    fn open(&mut self, context: &mut SimContext) {
-        let open = OpenSession {
-            ttl_ms: TTL_MS,
-            ..OpenSession::default()
-        };
-        let about = CallInfo::Open {
-            first_sent: context.moment(),
-        };
-        let body = CallBody::Command(command::Body::OpenSession(open));
-        self.pace.call(body, about, (), context);
-    }
-
     /// Retries the pending request, or starts a new one.
     fn ask(&mut self, context: &mut SimContext) {
         let Some((session, requests)) = &mut self.session else {
@@ -199,11 +187,11 @@ impl Paced for CounterClient {
     fn begin(&mut self, context: &mut SimContext) {
         self.pace.wander(context);
         match self.session {
-            None => self.open(context),
+            None => self.pace.open_session(TTL_MS, (), context),
             Some(_) if self.asks.is_none() && context.rng.chance(5_000) => {
                 // Simulate a crash: the keys are deleted when the session expires.
                 self.lost();
-                self.open(context);
+                self.pace.open_session(TTL_MS, (), context);
             }
             Some(_) => self.ask(context),
         }

@@ -8,8 +8,8 @@ use conclave_primitives::{
     queue::{Rejection, Reply as QueueReply, Taken},
 };
 use conclave_proto::internal::{
-    JobClaim, JobNack, NewJob, OpenSession, Queue, QueueCommand, QueueConfigure, QueueFinish,
-    QueuePut, QueueTake, Request, command, queue_command::Command,
+    JobClaim, JobNack, NewJob, Queue, QueueCommand, QueueConfigure, QueueFinish, QueuePut,
+    QueueTake, Request, queue_command::Command,
 };
 
 use crate::{
@@ -94,18 +94,6 @@ impl JobClient {
             claims: Vec::new(),
             asks: None,
         }
-    }
-
-    fn open(&mut self, context: &mut SimContext) {
-        let open = OpenSession {
-            ttl_ms: TTL_MS,
-            ..OpenSession::default()
-        };
-        let about = CallInfo::Open {
-            first_sent: context.moment(),
-        };
-        let body = CallBody::Command(command::Body::OpenSession(open));
-        self.pace.call(body, about, (), context);
     }
 
     fn choose(&mut self, context: &mut SimContext) -> RequestKind {
@@ -438,7 +426,7 @@ impl Paced for JobClient {
     fn begin(&mut self, context: &mut SimContext) {
         self.pace.wander(context);
         match self.session {
-            None => self.open(context),
+            None => self.pace.open_session(TTL_MS, (), context),
             Some(_) => self.ask(context),
         }
     }

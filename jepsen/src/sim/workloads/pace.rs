@@ -1,5 +1,7 @@
 //! Drives clients that make one call at a time and idle between calls.
 
+use conclave_proto::internal::{OpenSession, command};
+
 use crate::sim::{
     alarm::{Alarm, Owner},
     context::{CallBody, CallInfo, Reply, SimContext},
@@ -174,5 +176,18 @@ impl<C> Pace<C> {
             None => self.next_us,
         };
         self.alarm.set(at_us, context);
+    }
+
+    /// Starts a call that opens a session.
+    pub(crate) fn open_session(&mut self, ttl_ms: u64, call: C, context: &mut SimContext) {
+        let open = OpenSession {
+            ttl_ms,
+            ..OpenSession::default()
+        };
+        let about = CallInfo::Open {
+            first_sent: context.moment(),
+        };
+        let body = CallBody::Command(command::Body::OpenSession(open));
+        self.call(body, about, call, context);
     }
 }

@@ -10,9 +10,7 @@ use conclave_core::{
     replica::{Answer, AnswerBody},
 };
 use conclave_primitives::{self as primitives, Primitives, contention::Reply as LockReply};
-use conclave_proto::internal::{
-    DeleteRange, LockAcquire, LockCancel, OpenSession, command, primitive_command,
-};
+use conclave_proto::internal::{DeleteRange, LockAcquire, LockCancel, command, primitive_command};
 
 use crate::sim::{
     checks::lock_name,
@@ -117,18 +115,6 @@ impl PlainClient {
             pace: Pace::within(actor, begin_us, until_us, context),
             lease: None,
         }
-    }
-
-    fn open(&mut self, context: &mut SimContext) {
-        let open = OpenSession {
-            ttl_ms: context.rng.between(1_000, 2_500),
-            ..OpenSession::default()
-        };
-        let about = CallInfo::Open {
-            first_sent: context.moment(),
-        };
-        let body = CallBody::Command(command::Body::OpenSession(open));
-        self.pace.call(body, about, InFlight::Open, context);
     }
 
     fn lock(&mut self, context: &mut SimContext) {
@@ -275,7 +261,10 @@ impl Paced for PlainClient {
             context.checks.one_holder.gone(self.pace.link.actor);
         }
         match &self.lease {
-            None => self.open(context),
+            None => {
+                self.pace
+                    .open_session(context.rng.between(1_000, 2_500), InFlight::Open, context)
+            }
             Some(lease) if lease.holds.is_some() => self.unlock(context),
             Some(_) => self.lock(context),
         }

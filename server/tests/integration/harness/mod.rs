@@ -27,6 +27,8 @@ pub(crate) struct Node {
     pub(crate) addresses: Addresses,
     stopper: Stopper,
     thread: Option<JoinHandle<Result<(), ServerError>>>,
+    /// The parent of the data directory, unless the test owns it.
+    directory: Option<Scratch>,
 }
 
 impl Node {
@@ -39,6 +41,7 @@ impl Node {
             addresses,
             stopper,
             thread,
+            directory: None,
         })
     }
 
@@ -47,6 +50,22 @@ impl Node {
         let node = Self::start(&alone(directory)).unwrap();
         node.await_ready();
         node
+    }
+
+    /// Like [`Node::alone`], in a directory of its own and with a connected client.
+    pub(crate) async fn with_client() -> (Self, Client) {
+        let directory = Scratch::new("server");
+        let mut node = Self::alone(&directory);
+        node.directory = Some(directory);
+        let client = node.connect().await;
+        (node, client)
+    }
+
+    /// Starts all members and waits until they are ready.
+    pub(crate) fn start_all(members: &[Options]) -> Vec<Self> {
+        let nodes = Vec::from_iter(members.iter().map(|member| Self::start(member).unwrap()));
+        nodes.iter().for_each(Self::await_ready);
+        nodes
     }
 
     pub(crate) fn client(&self) -> SocketAddr {
