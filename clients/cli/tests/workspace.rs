@@ -52,7 +52,21 @@ const NOT_BELOW_CORE: [&str; 5] = ["tokio", "tonic", "hyper", "async-trait", "fu
 
 /// The top-level modules of a crate, from the highest layer to the lowest. Each may import only
 /// from its own layer and lower ones. The client's handles create one another, so they share one.
-const LAYERS: [(&str, &str); 3] = [
+const LAYERS: [(&str, &str); 6] = [
+    (
+        "core/src",
+        "node > replica > checkpoint > state > answer > machine > system watch > auth records \
+         > keyspace liveness > consensus plant session wall_clock \
+         > clock log page requests roster > disk frozen ids limits oracle",
+    ),
+    (
+        "primitives/src",
+        "contention > counter queue sequence > permissions > name > described primitive wire",
+    ),
+    (
+        "jepsen/src",
+        "runner > real sim > checkers plants > output rng",
+    ),
     (
         "server/src",
         "server > api > node > peers > net > storage > auth > metrics > config \
@@ -185,8 +199,12 @@ fn modules_import_only_from_lower_layers() {
                 continue;
             }
             let own = layer_of(module).unwrap_or_else(|| panic!("{path:?} is in no layer"));
-            for import in imports(&path).iter().filter(|name| !name.is_empty()) {
-                assert!(layer_of(import) >= Some(own), "{path:?} imports {import}");
+            for import in imports(&path) {
+                // Other names are items of the crate root.
+                let Some(layer) = layer_of(&import) else {
+                    continue;
+                };
+                assert!(layer >= own, "{path:?} imports {import}");
                 checked += 1;
             }
         }

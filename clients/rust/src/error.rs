@@ -108,7 +108,7 @@ pub enum Error {
     #[error("lease not found: it was revoked, has expired, or never existed")]
     LeaseNotFound,
     /// The requested history has been compacted.
-    #[error("{}", given_up(*.compacted))]
+    #[error("{}", compacted_message(*.compacted))]
     Compacted {
         /// The lowest revision that can still be read or watched from; 0 if not reported.
         compacted: i64,
@@ -146,7 +146,7 @@ fn listed(jobs: &[u64]) -> String {
     jobs.join(", ")
 }
 
-fn given_up(compacted: i64) -> String {
+fn compacted_message(compacted: i64) -> String {
     let what = match compacted {
         0 => "the history of that revision".to_owned(),
         compacted => format!("the history before revision {compacted}"),
@@ -581,7 +581,7 @@ mod tests {
         let full = "etcdserver: mvcc: database space exceeded";
         let full = failure(Code::ResourceExhausted, full).into_error(true);
         assert!(!full.is_retryable() && !full.may_have_applied());
-        assert!(!given_up(0).contains('0') && given_up(7).contains("revision 7"));
+        assert!(!compacted_message(0).contains('0') && compacted_message(7).contains("revision 7"));
         let compacted = "etcdserver: mvcc: required revision has been compacted";
         let compacted = failure(Code::OutOfRange, compacted);
         assert!(matches!(

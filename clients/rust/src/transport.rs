@@ -406,7 +406,7 @@ impl Transport {
             let is_final = is_unknown || matches!(failed.failure, Failure::Refused(_));
             self.check_handshakes(began, is_unknown)?;
             if is_final || Instant::now() >= give_up {
-                return Err(self.given_up(failed.failure, false));
+                return Err(self.final_error(failed.failure, false));
             }
             backoff.pause(failed.moved).await;
         }
@@ -436,7 +436,7 @@ impl Transport {
             let is_over = Instant::now() >= give_up && !(is_first && failed.moved);
             self.check_handshakes(began, may_have_applied)?;
             if is_final || is_over {
-                return Err(self.given_up(failed.failure, may_have_applied));
+                return Err(self.final_error(failed.failure, may_have_applied));
             }
             is_first = false;
             backoff.pause(failed.moved).await;
@@ -459,7 +459,7 @@ impl Transport {
         }
     }
 
-    fn given_up(&self, last: Failure, may_have_applied: bool) -> Error {
+    fn final_error(&self, last: Failure, may_have_applied: bool) -> Error {
         match last.into_error(may_have_applied) {
             Error::Unreachable { message } => self.unreachable(message),
             error => error,

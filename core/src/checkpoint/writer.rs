@@ -329,12 +329,12 @@ mod tests {
 
     /// Records the list of checkpoints whenever one is written.
     #[derive(Clone, Debug, Default)]
-    struct Watched {
+    struct RecordingStore {
         store: SimCheckpoints,
         seen: Arc<Mutex<Vec<Vec<Index>>>>,
     }
 
-    impl CheckpointStore for Watched {
+    impl CheckpointStore for RecordingStore {
         fn list(&self) -> io::Result<Vec<Index>> {
             self.store.list()
         }
@@ -485,7 +485,7 @@ mod tests {
 
     /// The checkpoints that exist while the one at 200 is written, and after that.
     fn write_behind(newest: Index, stored: &[Index]) -> (Vec<Index>, Vec<Index>) {
-        let mut watched = Watched::default();
+        let mut watched = RecordingStore::default();
         for at in stored {
             let mut rows = frozen(*at).into_records();
             watched.store.write((*at).into(), &mut rows).unwrap();

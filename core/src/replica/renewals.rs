@@ -246,7 +246,7 @@ impl<M: Machine> Replica<M> {
         let timestamps = &mut leadership.timestamps;
         timestamps.begin(self.state.system().timestamps_end());
         #[cfg(feature = "plants")]
-        timestamps.go_on_with(self.old.oracle.take());
+        timestamps.inherit_oracle(self.old.oracle.take());
         for renewal in mem::take(&mut leadership.early) {
             self.take_renewal(renewal.request);
         }

@@ -72,7 +72,7 @@ impl Timestamps {
     }
 
     #[cfg(feature = "plants")]
-    pub(super) fn go_on_with(&mut self, old: Option<Oracle>) {
+    pub(super) fn inherit_oracle(&mut self, old: Option<Oracle>) {
         if planted!(KeepTimestampsOverTerms) && old.is_some() {
             self.oracle = old;
         }

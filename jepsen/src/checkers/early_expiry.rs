@@ -39,7 +39,7 @@ pub(crate) struct Moment {
 }
 
 #[derive(Debug)]
-struct Watched {
+struct TrackedSession {
     ttl_us: u64,
     /// When the newest acknowledged renewal was sent.
     renewed: Moment,
@@ -48,7 +48,7 @@ struct Watched {
 
 #[derive(Debug, Default)]
 pub(crate) struct EarlyExpiry {
-    sessions: BTreeMap<i64, Watched>,
+    sessions: BTreeMap<i64, TrackedSession>,
     /// Sessions that expired before the response to their open request was seen.
     unknown: BTreeMap<i64, (Moment, [bool; NODES_MAX])>,
 }
@@ -57,7 +57,7 @@ impl EarlyExpiry {
     /// A node acknowledges a renewal or open request that was sent at `sent`.
     pub(crate) fn renewed(&mut self, session: i64, sent: Moment, ttl_ms: u64) -> Verdict {
         let unknown = self.unknown.remove(&session);
-        let watched = self.sessions.entry(session).or_insert(Watched {
+        let watched = self.sessions.entry(session).or_insert(TrackedSession {
             ttl_us: ttl_ms * 1_000,
             renewed: sent,
             expired: unknown,
@@ -89,7 +89,7 @@ impl EarlyExpiry {
     }
 }
 
-impl Watched {
+impl TrackedSession {
     fn verdict(&self, session: i64) -> Verdict {
         let Some((at, led)) = &self.expired else {
             return Ok(());

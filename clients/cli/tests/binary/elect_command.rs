@@ -11,12 +11,6 @@ use serde_json::Value;
 
 use crate::support::{Cluster, Process, TIMEOUT, eventually, runs};
 
-/// Starts a single-server cluster and waits for its leader.
-async fn one(name: &str) -> Cluster {
-    let cluster = Cluster::ready(name, 1).await;
-    cluster
-}
-
 /// Starts a candidate that records its terms and leads until `enough` is called.
 fn candidate(cluster: &Cluster, name: &str) -> Process {
     let directory = cluster.directory().display();
@@ -63,7 +57,7 @@ async fn candidates(cluster: &Cluster, count: u64) {
 
 #[tokio::test]
 async fn only_one_candidate_leads_at_a_time_and_observers_see_every_leader() {
-    let cluster = one("elect").await;
+    let cluster = Cluster::ready("elect", 1).await;
     let observer = cluster.begin(["elect", "--observe", "db", "-o", "json"]);
     observer.printed("\"leader\":null").await;
     let first = candidate(&cluster, "first");
@@ -122,7 +116,7 @@ async fn candidates_gone(cluster: &Cluster) {
 
 #[tokio::test]
 async fn background_processes_of_the_command_keep_the_leadership() {
-    let cluster = one("elect-left").await;
+    let cluster = Cluster::ready("elect-left", 1).await;
     let directory = cluster.directory().display();
     let script = format!(
         "cd {directory}; (i=0; while [ $((i += 1)) -le 3000 ]; do \
@@ -142,7 +136,7 @@ async fn background_processes_of_the_command_keep_the_leadership() {
 
 #[tokio::test]
 async fn the_command_gets_its_leadership_in_environment_variables() {
-    let cluster = one("elect-env").await;
+    let cluster = Cluster::ready("elect-env", 1).await;
     let script = "echo \"$CONCLAVE_ELECTION_NAME,$CONCLAVE_ELECTION_KEY,\
                   $CONCLAVE_ELECTION_TERM,$CONCLAVE_SESSION\"; \
                   conclave elections \"$CONCLAVE_ELECTION_NAME\" -o json; exit 3";
@@ -191,7 +185,7 @@ async fn an_election_survives_the_loss_of_the_raft_leader() {
 
 #[tokio::test]
 async fn a_leader_resumed_after_its_session_expired_kills_its_command() {
-    let cluster = one("elect-suspended").await;
+    let cluster = Cluster::ready("elect-suspended", 1).await;
     let script = "trap '' TERM; echo $$; i=0; while [ $((i += 1)) -le 3000 ]; do sleep 0.02; done";
     let first = cluster.begin([
         "elect", "db", "first", "--ttl", "3s", "--", "sh", "-c", script,

@@ -42,12 +42,6 @@ async fn begins(cluster: &Cluster, name: &str) {
     .await;
 }
 
-/// Starts a single-server cluster and waits for its leader.
-async fn one(name: &str) -> Cluster {
-    let cluster = Cluster::ready(name, 1).await;
-    cluster
-}
-
 #[tokio::test]
 async fn commands_under_one_lock_never_overlap_while_the_leader_is_killed() {
     let mut cluster = Cluster::start("lock-leader", 3);
@@ -85,7 +79,7 @@ async fn commands_under_one_lock_never_overlap_while_the_leader_is_killed() {
 
 #[tokio::test]
 async fn killing_the_holder_kills_its_command_and_the_next_waits_for_the_ttl() {
-    let cluster = one("lock-kill").await;
+    let cluster = Cluster::ready("lock-kill", 1).await;
     // The command and its child ignore SIGTERM, SIGINT and SIGHUP.
     let script = format!(
         "cd {}; trap '' TERM INT HUP; echo $$ > pids; echo \"$CONCLAVE_SESSION\" > session; \
@@ -132,7 +126,7 @@ async fn killing_the_holder_kills_its_command_and_the_next_waits_for_the_ttl() {
 
 #[tokio::test]
 async fn the_command_gets_its_lock_in_environment_variables() {
-    let cluster = one("lock-env").await;
+    let cluster = Cluster::ready("lock-env", 1).await;
     let script = "echo \"$CONCLAVE_LOCK_NAME,$CONCLAVE_LOCK_KEY,$CONCLAVE_LOCK_TOKEN,\
                   $CONCLAVE_SESSION\"; conclave locks \"$CONCLAVE_LOCK_NAME\" -o json";
     let ended = cluster.run(["lock", "a b", "--", "sh", "-c", script]).await;
@@ -153,7 +147,7 @@ async fn the_command_gets_its_lock_in_environment_variables() {
 
 #[tokio::test]
 async fn lock_returns_the_exit_code_of_its_command_as_a_shell_does() {
-    let cluster = one("lock-codes").await;
+    let cluster = Cluster::ready("lock-codes", 1).await;
     let plain = cluster.directory().join("plain");
     fs::write(&plain, "not for running").unwrap();
     fs::set_permissions(&plain, fs::Permissions::from_mode(0o644)).unwrap();
@@ -181,7 +175,7 @@ async fn lock_returns_the_exit_code_of_its_command_as_a_shell_does() {
 
 #[tokio::test]
 async fn a_held_lock_fails_with_try_and_times_out_with_wait() {
-    let cluster = one("lock-held").await;
+    let cluster = Cluster::ready("lock-held", 1).await;
     let holder = cluster.begin(["lock", "held"]);
     holder.printed("token").await;
     let marker = cluster.directory().join("ran");
@@ -198,7 +192,7 @@ async fn a_held_lock_fails_with_try_and_times_out_with_wait() {
 
 #[tokio::test]
 async fn without_a_command_the_lock_is_held_until_a_signal() {
-    let cluster = one("lock-hold").await;
+    let cluster = Cluster::ready("lock-hold", 1).await;
     for signal in [Signal::TERM, Signal::INT] {
         let holder = cluster.begin(["lock", "hold"]);
         holder.printed("token").await;
@@ -224,7 +218,7 @@ async fn without_a_command_the_lock_is_held_until_a_signal() {
 
 #[tokio::test]
 async fn a_forced_unlock_ends_the_holders_command_and_reports_the_reason() {
-    let cluster = one("lock-force").await;
+    let cluster = Cluster::ready("lock-force", 1).await;
     let script = format!(
         "cd {}; trap 'echo told; exit 0' TERM; echo $CONCLAVE_LOCK_TOKEN; \
          {LONG} do sleep 0.02; done",
@@ -254,7 +248,7 @@ async fn a_forced_unlock_ends_the_holders_command_and_reports_the_reason() {
 
 #[tokio::test]
 async fn the_command_is_killed_before_the_lock_expires_when_the_cluster_is_down() {
-    let mut cluster = one("lock-lost").await;
+    let mut cluster = Cluster::ready("lock-lost", 1).await;
     let script = format!("trap '' TERM; echo $$; {LONG} do sleep 0.02; done");
     let holder = cluster.begin(["lock", "x", "--ttl", "2s", "--", "sh", "-c", &script]);
     holder.printed("\n").await;
@@ -268,7 +262,7 @@ async fn the_command_is_killed_before_the_lock_expires_when_the_cluster_is_down(
 /// Simulates a sleeping laptop or a paused machine, where nothing can stop the command in time.
 #[tokio::test]
 async fn a_holder_resumed_after_its_lock_expired_kills_its_command() {
-    let cluster = one("lock-suspended").await;
+    let cluster = Cluster::ready("lock-suspended", 1).await;
     let script = format!("trap '' TERM; echo $$; {LONG} do sleep 0.02; done");
     let holder = cluster.begin(["lock", "x", "--ttl", "3s", "--", "sh", "-c", &script]);
     holder.printed("\n").await;
@@ -290,7 +284,7 @@ async fn a_holder_resumed_after_its_lock_expired_kills_its_command() {
 
 #[tokio::test]
 async fn signals_are_forwarded_to_the_command() {
-    let cluster = one("lock-signals").await;
+    let cluster = Cluster::ready("lock-signals", 1).await;
     let script = format!(
         "trap 'echo user' USR1; trap 'echo hangup' HUP; \
          trap 'echo interrupted; exit 9' INT; echo ready; {LONG} do sleep 0.02; done"
@@ -342,7 +336,7 @@ async fn ends(process: u32) {
 
 #[tokio::test]
 async fn the_lock_is_held_until_all_processes_of_the_command_have_ended() {
-    let cluster = one("lock-group").await;
+    let cluster = Cluster::ready("lock-group", 1).await;
     for (signal, code) in [(Signal::TERM, 143), (Signal::HUP, 129)] {
         let name = &code.to_string();
         // The signal kills the shell, but not its child.
@@ -368,7 +362,7 @@ async fn the_lock_is_held_until_all_processes_of_the_command_have_ended() {
 
 #[tokio::test]
 async fn background_processes_keep_the_lock_and_receive_signals() {
-    let cluster = one("lock-left").await;
+    let cluster = Cluster::ready("lock-left", 1).await;
     let script = format!("{} & exit 7", worker(&cluster, "left"));
     let holder = cluster.begin(["lock", "x", "--", "sh", "-c", &script]);
     worker_id(&cluster, "left").await;
@@ -384,7 +378,7 @@ async fn background_processes_keep_the_lock_and_receive_signals() {
 
 #[tokio::test]
 async fn a_daemon_keeps_the_lock_even_if_its_parents_exit_at_once() {
-    let cluster = one("lock-daemon").await;
+    let cluster = Cluster::ready("lock-daemon", 1).await;
     let daemon = "exit if fork; exit if fork; select(undef, undef, undef, 0.2); print 'worked'";
     for run in 0..20 {
         let name = run.to_string();
@@ -397,7 +391,7 @@ async fn a_daemon_keeps_the_lock_even_if_its_parents_exit_at_once() {
 
 #[tokio::test]
 async fn background_processes_are_killed_when_the_lock_is_lost() {
-    let mut cluster = one("lock-left-lost").await;
+    let mut cluster = Cluster::ready("lock-left-lost", 1).await;
     let script = format!("{} & true", worker(&cluster, "killed"));
     let holder = cluster.begin(["lock", "x", "--", "sh", "-c", &script]);
     let worker_of_killed = worker_id(&cluster, "killed").await;
@@ -416,7 +410,7 @@ async fn background_processes_are_killed_when_the_lock_is_lost() {
 /// `timeout` creates its own process group.
 #[tokio::test]
 async fn a_command_in_another_process_group_is_signalled_and_killed_too() {
-    let mut cluster = one("lock-moved").await;
+    let mut cluster = Cluster::ready("lock-moved", 1).await;
     let begin = |name: &str| {
         let script = format!("timeout 60 {}", worker(&cluster, name));
         cluster.begin(["lock", name, "--ttl", "2s", "--", "sh", "-c", &script])
@@ -442,7 +436,7 @@ async fn a_command_in_another_process_group_is_signalled_and_killed_too() {
 
 #[tokio::test]
 async fn zombies_and_processes_of_another_unix_session_do_not_keep_the_lock() {
-    let cluster = one("lock-zombie").await;
+    let cluster = Cluster::ready("lock-zombie", 1).await;
     // The second `sleep` leaves the Unix session and never reaps its child, the first one.
     let daemon = cluster.directory().join("daemon");
     let script = format!(
@@ -465,7 +459,7 @@ async fn holder_id(cluster: &Cluster) -> u32 {
 /// `killall -9 conclave` must not leave the command behind.
 #[tokio::test]
 async fn the_watchdog_process_does_not_have_conclave_in_its_name() {
-    let cluster = one("lock-name").await;
+    let cluster = Cluster::ready("lock-name", 1).await;
     let holder = cluster.begin(["lock", "x", "--", "sh", "-c", "echo ready; exec sleep 60"]);
     holder.printed("ready").await;
     let parent = format!("\nPPid:\t{}\n", holder_id(&cluster).await);
@@ -486,7 +480,7 @@ fn is_stopped(process: u32) -> bool {
 
 #[tokio::test]
 async fn lock_reports_that_its_command_is_suspended() {
-    let cluster = one("lock-stopped").await;
+    let cluster = Cluster::ready("lock-stopped", 1).await;
     let script = "echo $$; kill -STOP $$; exit 3";
     let holder = cluster.begin(["lock", "x", "--", "sh", "-c", script]);
     eventually("the log message", || async {
@@ -502,7 +496,7 @@ async fn lock_reports_that_its_command_is_suspended() {
 /// A shell puts each job in its own process group, which Ctrl-Z stops.
 #[tokio::test]
 async fn a_suspended_shell_job_continues_only_if_it_still_holds_the_lock() {
-    let cluster = one("lock-job").await;
+    let cluster = Cluster::ready("lock-job", 1).await;
     let job = |name: &str, ttl: &str| {
         let script = worker(&cluster, name);
         let mut command = cluster.conclave(["lock", "x", "--ttl", ttl, "--", "sh", "-c", &script]);
@@ -538,7 +532,7 @@ async fn a_suspended_shell_job_continues_only_if_it_still_holds_the_lock() {
 /// `nohup` and a shell's background jobs start with signals ignored.
 #[tokio::test]
 async fn signals_ignored_at_the_start_stay_ignored() {
-    let cluster = one("lock-nohup").await;
+    let cluster = Cluster::ready("lock-nohup", 1).await;
     let nohup = |line: &str| {
         let script = format!("trap '' HUP INT; exec conclave {line}");
         let shell = conclave();
@@ -578,7 +572,7 @@ async fn signals_ignored_at_the_start_stay_ignored() {
 
 #[tokio::test]
 async fn an_interrupted_waiter_leaves_the_queue() {
-    let cluster = one("lock-leave").await;
+    let cluster = Cluster::ready("lock-leave", 1).await;
     let holder = cluster.begin(["lock", "x"]);
     holder.printed("token").await;
     let waiter = cluster.begin(["lock", "x", "--", "true"]);
@@ -590,7 +584,7 @@ async fn an_interrupted_waiter_leaves_the_queue() {
 
 #[tokio::test]
 async fn wrong_arguments_are_usage_errors() {
-    let cluster = one("lock-usage").await;
+    let cluster = Cluster::ready("lock-usage", 1).await;
     let long = "x".repeat(1_025);
     let cases: [&[&OsStr]; 9] = [
         &[],
@@ -694,7 +688,7 @@ async fn a_forced_unlock_ends_a_lock_delay_only_with_skip_delay() {
 
 #[tokio::test]
 async fn a_plain_key_that_blocks_a_lock_is_named_in_the_error() {
-    let cluster = one("lock-stray-key").await;
+    let cluster = Cluster::ready("lock-stray-key", 1).await;
     assert_eq!(cluster.run(["kv", "put", "deploy/x", "1"]).await.code, 0);
     let refused = cluster.run(["lock", "deploy", "--try", "--", "true"]).await;
     assert_eq!(refused.code, 73);

@@ -137,7 +137,9 @@ async fn under_overload_every_call_gets_a_response_and_no_session_expires() {
             let name = format!("flood/{}", workers.len());
             workers.spawn(work(channel.clone(), session, name, Arc::clone(&stop)));
         }
-        if timeout(QUEUED, open(&channels[0])).await.is_err() {
+        let mut locks = LockClient::new(channels[0].clone());
+        let probe = locks.acquire(acquire("held", session, Some(0)));
+        if timeout(QUEUED, probe).await.is_err() {
             break;
         }
     }

@@ -21,11 +21,6 @@ use crate::{
 
 const TTL: Duration = Duration::from_secs(30);
 
-pub async fn started(name: &str, size: usize) -> Cluster {
-    let cluster = Cluster::ready(name, size).await;
-    cluster
-}
-
 /// Runs `conclave queue` with the arguments in `line`.
 pub async fn queue(cluster: &Cluster, line: &str) -> Ended {
     cluster
@@ -42,7 +37,7 @@ pub async fn ok(cluster: &Cluster, line: &str) -> String {
 
 #[tokio::test]
 async fn put_with_wait_prints_the_result_or_says_why_there_is_none() {
-    let cluster = started("queue-results", 1).await;
+    let cluster = Cluster::ready("queue-results", 1).await;
     let script = "read -r body; case $body in
         big) head -c 70000 /dev/zero;; bad) echo why >&2; exit 100;; *) echo \"<$body>\";; esac";
     let _worker = cluster.begin(["queue", "work", "q", "--", "sh", "-c", script]);
@@ -82,7 +77,7 @@ async fn put_with_wait_prints_the_result_or_says_why_there_is_none() {
 
 #[tokio::test]
 async fn a_wait_outlasts_its_server_and_totals_outlast_the_jobs() {
-    let mut cluster = started("queue-wait", 1).await;
+    let mut cluster = Cluster::ready("queue-wait", 1).await;
     let waiter = cluster.begin(["queue", "put", "q", "x", "--wait"]);
     until(&cluster, "q", "ready", 1).await;
     eventually("a call that waits", || async {
@@ -104,7 +99,7 @@ async fn a_wait_outlasts_its_server_and_totals_outlast_the_jobs() {
 
 #[tokio::test]
 async fn a_command_is_stopped_when_its_job_is_cancelled_or_times_out() {
-    let cluster = started("queue-stop", 1).await;
+    let cluster = Cluster::ready("queue-stop", 1).await;
     ok(&cluster, "create q --attempts 1").await;
     let script = "read -r body; [ $body = deaf ] && trap '' TERM; [ $body = fine ] || sleep 98761";
     let work = [
@@ -138,7 +133,7 @@ async fn a_command_is_stopped_when_its_job_is_cancelled_or_times_out() {
 
 #[tokio::test]
 async fn handlers_return_results_snooze_bury_and_learn_of_a_cancellation() {
-    let cluster = started("queue-handlers", 1).await;
+    let cluster = Cluster::ready("queue-handlers", 1).await;
     let client = cluster.client();
     let (queues, queue) = (
         client.queues(),
@@ -191,7 +186,7 @@ async fn handlers_return_results_snooze_bury_and_learn_of_a_cancellation() {
 #[tokio::test]
 async fn limits_hold_across_workers_and_a_change_of_leader() {
     const JOBS: usize = 400;
-    let mut cluster = started("queue-limits", 3).await;
+    let mut cluster = Cluster::ready("queue-limits", 3).await;
     ok(&cluster, "create q --concurrency 5 --rate 100/s").await;
     let client = cluster.client();
     let producer = cluster.session(&client, TTL).await.queue("q");
@@ -253,7 +248,7 @@ fn limit_is_named(ended: &Ended) {
 
 #[tokio::test]
 async fn bad_settings_change_nothing() {
-    let cluster = started("queue-settings", 1).await;
+    let cluster = Cluster::ready("queue-settings", 1).await;
     ok(&cluster, "create q --backoff 6h").await;
     for flags in [
         "--backoff-max 1h",
@@ -272,7 +267,7 @@ async fn bad_settings_change_nothing() {
 
 #[tokio::test]
 async fn a_restart_does_not_reset_a_delay() {
-    let mut cluster = started("queue-delay", 1).await;
+    let mut cluster = Cluster::ready("queue-delay", 1).await;
     ok(&cluster, "put q x --delay 1d").await;
     let age_ms = async |cluster: &Cluster| {
         let shown = queue(cluster, "show 1 -o json").await.json();
@@ -290,7 +285,7 @@ async fn a_restart_does_not_reset_a_delay() {
 
 #[tokio::test]
 async fn a_scheduled_job_knows_its_time_and_printed_times_can_be_parsed() {
-    let cluster = started("queue-dates", 1).await;
+    let cluster = Cluster::ready("queue-dates", 1).await;
     let printed = ok(&cluster, "schedule s q --every 1s").await;
     assert_eq!(printed.lines().count(), 3, "{printed}");
     let worker = cluster.begin([

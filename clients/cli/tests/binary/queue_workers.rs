@@ -7,7 +7,7 @@ use rustix::process::Signal;
 
 use crate::{
     queue_command::{stats, until},
-    queue_policies::{ok, queue, started},
+    queue_policies::{ok, queue},
     support::{Cluster, Process, eventually},
 };
 
@@ -35,7 +35,7 @@ fn shell(cluster: &Cluster, script: &str) -> Process {
 
 #[tokio::test]
 async fn a_take_returns_no_job_after_its_session_was_lost_during_a_pause() {
-    let cluster = started("take-paused", 1).await;
+    let cluster = Cluster::ready("take-paused", 1).await;
     let ttl = Duration::from_secs(3);
     let session = cluster.session(&cluster.client(), ttl).await;
     let mut take = session.queue("q").take().into_future();
@@ -51,7 +51,7 @@ async fn a_take_returns_no_job_after_its_session_was_lost_during_a_pause() {
 
 #[tokio::test]
 async fn a_graceful_stop_does_not_repeat_an_earlier_signal() {
-    let cluster = started("work-signal-once", 1).await;
+    let cluster = Cluster::ready("work-signal-once", 1).await;
     put(&cluster, 1, "x").await;
     let job = "trap 'echo signalled' USR1; echo started; until [ -e go ]; do sleep 0.1; done; \
                sleep 0.5; true";
@@ -69,7 +69,7 @@ async fn a_graceful_stop_does_not_repeat_an_earlier_signal() {
 
 #[tokio::test]
 async fn a_graceful_stop_uses_no_attempt_of_a_job_that_never_ran() {
-    let cluster = started("work-stop", 1).await;
+    let cluster = Cluster::ready("work-stop", 1).await;
     ok(&cluster, "create q --attempts 1").await;
     for _ in 0..10 {
         put(&cluster, 1_000, "x").await;
@@ -83,7 +83,7 @@ async fn a_graceful_stop_uses_no_attempt_of_a_job_that_never_ran() {
 
 #[tokio::test]
 async fn a_worker_without_enough_descriptors_runs_fewer_jobs_and_fails_none() {
-    let cluster = started("work-descriptors", 1).await;
+    let cluster = Cluster::ready("work-descriptors", 1).await;
     put(&cluster, 60, "x").await;
     let script = "ulimit -n 64; exec $0 queue work q --drain --jobs 50 -- sleep 0.2";
     let ended = shell(&cluster, script).ended().await;
@@ -98,7 +98,7 @@ async fn a_worker_without_enough_descriptors_runs_fewer_jobs_and_fails_none() {
 
 #[tokio::test]
 async fn drain_keeps_its_slots_for_jobs_that_jobs_put_and_waits_for_a_limit() {
-    let cluster = started("work-drain", 1).await;
+    let cluster = Cluster::ready("work-drain", 1).await;
     ok(&cluster, "create q --rate 5/s").await;
     put(&cluster, 1, "first").await;
     // The three later jobs finish only if they run concurrently.
@@ -116,7 +116,7 @@ async fn drain_keeps_its_slots_for_jobs_that_jobs_put_and_waits_for_a_limit() {
 
 #[tokio::test]
 async fn a_job_waits_for_its_background_processes_but_not_for_a_daemon() {
-    let cluster = started("work-daemon", 1).await;
+    let cluster = Cluster::ready("work-daemon", 1).await;
     let job = "setsid timeout 60 sh -c 'until [ -e stop ]; do sleep 0.05; done; echo bye >&2; touch left' &
         (sleep 0.3; echo late) &";
     fs::write(cluster.directory().join("job"), job).unwrap();
@@ -132,7 +132,7 @@ async fn a_job_waits_for_its_background_processes_but_not_for_a_daemon() {
 
 #[tokio::test]
 async fn a_command_snoozes_its_job_only_with_the_flag() {
-    let cluster = started("work-snooze", 1).await;
+    let cluster = Cluster::ready("work-snooze", 1).await;
     put(&cluster, 1, "x").await;
     let work = [
         "queue", "work", "q", "--drain", "--snooze", "1h", "--", "sh", "-c", "exit 75",
@@ -151,7 +151,7 @@ async fn a_command_snoozes_its_job_only_with_the_flag() {
 
 #[tokio::test]
 async fn a_worker_without_a_permission_fails_at_once() {
-    let cluster = started("work-denied", 1).await;
+    let cluster = Cluster::ready("work-denied", 1).await;
     let users = cluster.client().users();
     for name in ["root", "ann"] {
         users.add(name, Some("pw")).await.unwrap();
@@ -170,7 +170,7 @@ async fn a_worker_without_a_permission_fails_at_once() {
 
 #[tokio::test]
 async fn lines_with_headers_groups_and_odd_names_are_put_and_shown() {
-    let cluster = started("work-lines", 1).await;
+    let cluster = Cluster::ready("work-lines", 1).await;
     let script = "seq 500 >in; $0 queue put q --lines --group g --header h=$(seq -s, 2000) <in";
     assert_eq!(
         shell(&cluster, script).ended().await.stdout,
@@ -188,7 +188,7 @@ async fn lines_with_headers_groups_and_odd_names_are_put_and_shown() {
 
 #[tokio::test]
 async fn a_worker_continues_after_its_binary_is_replaced() {
-    let cluster = started("work-replaced", 1).await;
+    let cluster = Cluster::ready("work-replaced", 1).await;
     let worker = shell(&cluster, "cp $0 copy; exec ./copy queue work q -- cat");
     until(&cluster, "q", "waiting", 1).await;
     fs::remove_file(cluster.directory().join("copy")).unwrap();
@@ -198,7 +198,7 @@ async fn a_worker_continues_after_its_binary_is_replaced() {
 
 #[tokio::test]
 async fn a_command_may_acknowledge_its_own_job_and_continue() {
-    let cluster = started("work-own-ack", 1).await;
+    let cluster = Cluster::ready("work-own-ack", 1).await;
     put(&cluster, 1, "x").await;
     let script = "$0 queue ack $CONCLAVE_JOB $CONCLAVE_JOB_TOKEN; sleep 1; echo more";
     let work = [
@@ -209,7 +209,7 @@ async fn a_command_may_acknowledge_its_own_job_and_continue() {
 
 #[tokio::test]
 async fn a_command_that_leaves_its_session_is_stopped_at_its_timeout() {
-    let cluster = started("work-setsid", 1).await;
+    let cluster = Cluster::ready("work-setsid", 1).await;
     ok(&cluster, "create q --attempts 1 --attempt-timeout 300ms").await;
     put(&cluster, 1, "x").await;
     let ended = queue(&cluster, "work q --drain --grace 1h -- setsid sleep 600").await;
@@ -218,7 +218,7 @@ async fn a_command_that_leaves_its_session_is_stopped_at_its_timeout() {
 
 #[tokio::test]
 async fn a_worker_keeps_its_session_while_its_output_is_read_slowly() {
-    let cluster = started("work-slow-reader", 1).await;
+    let cluster = Cluster::ready("work-slow-reader", 1).await;
     put(&cluster, 1, NewJob::new("x").keep_result(TTL)).await;
     let script = "$0 queue work q --ttl 4s --drain -- head -c 300000 /dev/zero | (sleep 6; wc -c)";
     assert_eq!(

@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use conclave_client::{Client, Error};
 use conclave_testkit::free_ports;
 use tokio::{
     io::copy_bidirectional,
@@ -320,4 +321,7 @@ async fn a_rejected_certificate_is_not_retried() {
             assert!(dialled.swap(0, Ordering::Relaxed) <= 5, "{line}");
         }
     }
+    let client = Client::builder(cluster.endpoints()).ca_file(files.join("client.pem"));
+    let error = client.connect().unwrap().kv().get("a").await.unwrap_err();
+    assert!(matches!(error, Error::Handshake { .. }) && !error.is_retryable());
 }

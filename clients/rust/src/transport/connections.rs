@@ -17,7 +17,7 @@ use tonic::transport::{self, Endpoint, Uri};
 use tower::{Service as _, service_fn};
 
 use crate::transport::{
-    contact::{Contact, Watched},
+    contact::{Contact, ContactStream},
     login::{Channel, Login},
     multiplexer::{Call, Calls},
     routes::TLS,
@@ -159,7 +159,7 @@ fn connect(
                 }
                 None => Stream::Plain(stream),
             };
-            Ok::<_, io::Error>(TokioIo::new(Watched::new(stream, contact)))
+            Ok::<_, io::Error>(TokioIo::new(ContactStream::new(stream, contact)))
         };
         // tonic's timeout is not a `ConnectError`, so the call would count as possibly applied.
         async { timeout(CONNECT_TIMEOUT, connecting).await? }

@@ -77,7 +77,7 @@ impl Contact {
 }
 
 /// A connection that reports to a `Contact`.
-pub(crate) struct Watched<S> {
+pub(crate) struct ContactStream<S> {
     stream: S,
     contact: Contact,
     is_new: bool,
@@ -85,7 +85,7 @@ pub(crate) struct Watched<S> {
     broken: Option<io::Error>,
 }
 
-impl<S: AsyncRead + Unpin> Watched<S> {
+impl<S: AsyncRead + Unpin> ContactStream<S> {
     pub(crate) fn new(stream: S, contact: Contact) -> Self {
         // Do not attribute the previous connection's rejection to this one.
         contact.note(Known::Nothing);
@@ -145,7 +145,7 @@ impl<S: AsyncRead + Unpin> Watched<S> {
     }
 }
 
-impl<S> Drop for Watched<S> {
+impl<S> Drop for ContactStream<S> {
     fn drop(&mut self) {
         if self.is_new {
             // Its responses may have been lost.
@@ -154,7 +154,7 @@ impl<S> Drop for Watched<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for ContactStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -173,7 +173,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Watched<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ContactStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

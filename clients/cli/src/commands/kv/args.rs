@@ -253,7 +253,7 @@ pub(crate) struct TxnArgs {
 
 /// Which changes to watch.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct Watched {
+pub(crate) struct WatchFilterArgs {
     #[command(flatten)]
     pub(crate) keys: Keys,
     /// Start at this revision; default: new changes only.
@@ -276,7 +276,7 @@ pub(crate) struct Watched {
 #[derive(Debug, Args)]
 pub(crate) struct KvWatchArgs {
     #[command(flatten)]
-    pub(crate) watched: Watched,
+    pub(crate) watched: WatchFilterArgs,
 }
 
 #[derive(Debug, Args)]
@@ -321,7 +321,7 @@ Exit codes:
 #[derive(Debug, Args)]
 pub(crate) struct WatchArgs {
     #[command(flatten)]
-    pub(crate) watched: Watched,
+    pub(crate) watched: WatchFilterArgs,
     /// Keep only the last change of each key while the command runs.
     #[arg(long)]
     pub(crate) latest: bool,
