@@ -316,7 +316,9 @@ async fn a_rejected_certificate_is_not_retried() {
             let line = format!("{command} {endpoint} --cacert={}", files.join(ca).display());
             let ended = cluster.own_directory().run(&line).await;
             assert_eq!(ended.code, 69, "{line}: {ended:?}");
-            assert!(ended.error_message().contains("certificate"), "{ended:?}");
+            // A write can fail before the alert is read.
+            let names = |cause| ended.error_message().contains(cause);
+            assert!(names("certificate") || names("broken pipe"), "{ended:?}");
             // Retries until the timeout would be dozens.
             assert!(dialled.swap(0, Ordering::Relaxed) <= 5, "{line}");
         }
