@@ -7,7 +7,7 @@ use std::{
     process::Command,
 };
 
-use conclave_testkit::free_ports;
+use conclave_testkit::{free_ports, lacks};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::{Cluster, Directory, Process, conclave, eventually, running, runs};
@@ -378,6 +378,9 @@ async fn background_processes_keep_the_lock_and_receive_signals() {
 
 #[tokio::test]
 async fn a_daemon_keeps_the_lock_even_if_its_parents_exit_at_once() {
+    if lacks("perl") {
+        return;
+    }
     let cluster = Cluster::ready("lock-daemon", 1).await;
     let daemon = "exit if fork; exit if fork; select(undef, undef, undef, 0.2); print 'worked'";
     for run in 0..20 {

@@ -14,7 +14,7 @@ use std::{
 use conclave_client::{Client, Error};
 use conclave_testkit::free_ports;
 use tokio::{
-    io::copy_bidirectional,
+    io::copy,
     net::{TcpListener, TcpStream},
 };
 
@@ -78,8 +78,7 @@ async fn each_side_names_the_cause_if_only_one_speaks_tls() {
     assert_eq!(ended.code, 64, "{ended:?}");
     assert!(ended.error_message().contains("cannot read /none"));
 
-    let insecure = Cluster::start("tls-none", 1);
-    insecure.leader().await;
+    let insecure = Cluster::ready("tls-none", 1).await;
     let url = format!("https://{}", insecure.endpoints()[0]);
     let ended = run(&["--endpoints", &url, "--cacert", &authority]).await;
     assert_eq!(ended.code, 69, "{ended:?}");
@@ -297,10 +296,14 @@ async fn a_rejected_certificate_is_not_retried() {
     let (server, dialled) = (cluster.ports(0).0, Arc::new(AtomicUsize::new(0)));
     let count = Arc::clone(&dialled);
     tokio::spawn(async move {
-        while let Ok((mut from, _)) = relay.accept().await {
+        while let Ok((from, _)) = relay.accept().await {
             count.fetch_add(1, Ordering::Relaxed);
-            let mut to = TcpStream::connect(("127.0.0.1", server)).await.unwrap();
-            tokio::spawn(async move { copy_bidirectional(&mut from, &mut to).await });
+            let to = TcpStream::connect(("127.0.0.1", server)).await.unwrap();
+            // Independently, or a failed write to the server would discard its TLS alert.
+            let (mut requests, mut to_client) = from.into_split();
+            let (mut responses, mut to_server) = to.into_split();
+            tokio::spawn(async move { copy(&mut requests, &mut to_server).await });
+            tokio::spawn(async move { copy(&mut responses, &mut to_client).await });
         }
     });
     // With the first CA file the server rejects the client; with the second, the reverse.
@@ -316,9 +319,7 @@ async fn a_rejected_certificate_is_not_retried() {
             let line = format!("{command} {endpoint} --cacert={}", files.join(ca).display());
             let ended = cluster.own_directory().run(&line).await;
             assert_eq!(ended.code, 69, "{line}: {ended:?}");
-            // A write can fail before the alert is read.
-            let names = |cause| ended.error_message().contains(cause);
-            assert!(names("certificate") || names("broken pipe"), "{ended:?}");
+            assert!(ended.error_message().contains("certificate"), "{ended:?}");
             // Retries until the timeout would be dozens.
             assert!(dialled.swap(0, Ordering::Relaxed) <= 5, "{line}");
         }

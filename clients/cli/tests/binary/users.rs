@@ -14,8 +14,7 @@ async fn with_users(name: &str) -> Cluster {
 
 #[tokio::test]
 async fn a_login_moves_on_from_a_member_without_a_leader() {
-    let mut alone = Cluster::start("users-alone", 3);
-    alone.leader().await;
+    let mut alone = Cluster::ready("users-alone", 3).await;
     alone.kill(1);
     alone.kill(2);
     let cluster = with_users("users").await;

@@ -45,10 +45,10 @@ const PROBE_AFTER_IDLE: Duration = Duration::from_secs(5);
 /// # }
 /// ```
 #[derive(Debug)]
-pub struct Observer(Polled<Follower>);
+pub struct Observer(Polled<ObserverState>);
 
 #[derive(Debug)]
-struct Follower {
+struct ObserverState {
     transport: Arc<Transport>,
     name: String,
     /// The revision of the last reported change; 0 before the first.
@@ -82,7 +82,7 @@ pub struct Observed {
 
 impl Observer {
     pub(crate) fn new(transport: &Arc<Transport>, name: String) -> Observer {
-        Observer(Polled::new(Follower {
+        Observer(Polled::new(ObserverState {
             transport: Arc::clone(transport),
             name,
             reported: 0,
@@ -112,7 +112,7 @@ impl Stream for Observer {
     }
 }
 
-impl Source for Follower {
+impl Source for ObserverState {
     type Item = Observed;
 
     async fn next(&mut self) -> Result<Observed, Error> {
@@ -148,7 +148,7 @@ impl Source for Follower {
     }
 }
 
-impl Follower {
+impl ObserverState {
     /// Returns the next change. Fails with the server's index, and a status if the stream broke or
     /// `None` if the client has switched servers.
     async fn step(&mut self) -> Result<Observed, (usize, Option<Status>)> {

@@ -66,31 +66,28 @@ pub(crate) struct Connections {
     /// The stream on `native` for calls that can be large.
     long_calls: Arc<Calls>,
     etcd: Channel,
-    contacts: [Contact; 2],
 }
 
 impl Connections {
     /// Connects lazily to an address from [`crate::transport::routes::normalize`].
     pub(crate) fn new(address: &str, security: &Security, runtime: &Handle) -> Connections {
-        let contacts: [Contact; 2] = Default::default();
-        let channel = |pings, contact: &Contact| {
+        let channel = |pings| {
+            let contact = Contact::default();
             let server = connect(address, security.tls.as_ref(), pings, contact.clone());
-            Channel::new(server, contact.clone(), security.login.clone())
+            Channel::new(server, contact, security.login.clone())
         };
-        let native = channel(NATIVE_PINGS, &contacts[0]);
+        let native = channel(NATIVE_PINGS);
         Connections {
             calls: Arc::new(Calls::new(native.clone(), runtime.clone())),
             long_calls: Arc::new(Calls::new(native.clone(), runtime.clone())),
             native,
-            etcd: channel(ETCD_PINGS, &contacts[1]),
-            contacts,
+            etcd: channel(ETCD_PINGS),
         }
     }
 
     pub(crate) fn rejection_since(&self, since: Instant) -> Option<String> {
-        self.contacts
-            .iter()
-            .find_map(|it| it.rejection_since(since))
+        let of = |channel: &Channel| channel.contact().rejection_since(since);
+        of(&self.native).or_else(|| of(&self.etcd))
     }
 
     pub(crate) fn channel(&self, api: Api) -> Channel {

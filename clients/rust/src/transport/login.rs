@@ -226,6 +226,10 @@ impl Channel {
         }
     }
 
+    pub(crate) fn contact(&self) -> &Contact {
+        &self.server.contact
+    }
+
     /// The same connection, for unauthenticated calls.
     pub(crate) fn without_login(mut self) -> Channel {
         self.login = None;
