@@ -188,6 +188,7 @@ fn modules_import_only_from_lower_layers() {
             let has = |layer: &str| layer.split_whitespace().any(|name| name == module);
             layers.split('>').position(has)
         };
+        let has_root_items = matches!(root, "core/src" | "primitives/src");
         let root = Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("../..")
             .join(root);
@@ -199,12 +200,10 @@ fn modules_import_only_from_lower_layers() {
                 continue;
             }
             let own = layer_of(module).unwrap_or_else(|| panic!("{path:?} is in no layer"));
-            for import in imports(&path) {
-                // Other names are items of the crate root.
-                let Some(layer) = layer_of(&import) else {
-                    continue;
-                };
-                assert!(layer >= own, "{path:?} imports {import}");
+            let unlisted = has_root_items.then_some(own);
+            for import in imports(&path).iter().filter(|name| !name.is_empty()) {
+                let layer = layer_of(import).or(unlisted);
+                assert!(layer >= Some(own), "{path:?} imports {import}");
                 checked += 1;
             }
         }

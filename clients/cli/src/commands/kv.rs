@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use self::{
     args::{
         CompactKvArgs, DelArgs, GetArgs, Guard, Keys, KvArgs, KvCommand, NextArgs, PutArgs, Sort,
-        TxnArgs, WatchFilterArgs,
+        TxnArgs, WatchOptions,
     },
     txn::bytes_of,
 };
@@ -185,7 +185,7 @@ async fn txn(client: &Client, args: TxnArgs, format: Format) -> Result<u8, Failu
     Ok(0)
 }
 
-async fn watch(client: &Client, watched: WatchFilterArgs, format: Format) -> Result<u8, Failure> {
+async fn watch(client: &Client, watched: WatchOptions, format: Format) -> Result<u8, Failure> {
     let mut watching = client.watch(watch_of(&watched)).await?;
     let mut left = watched.events.unwrap_or(u64::MAX);
     let mut unread = pin!(output::unread());
@@ -240,7 +240,7 @@ pub(crate) fn range_of(keys: &Keys) -> KeyRange {
     }
 }
 
-pub(crate) fn watch_of(watched: &WatchFilterArgs) -> Watch {
+pub(crate) fn watch_of(watched: &WatchOptions) -> Watch {
     let mut watch = Watch::new(range_of(&watched.keys));
     if let Some(revision) = watched.rev {
         watch = watch.from_revision(revision);

@@ -139,8 +139,12 @@ async fn under_overload_every_call_gets_a_response_and_no_session_expires() {
         }
         let mut locks = LockClient::new(channels[0].clone());
         let probe = locks.acquire(acquire("held", session, Some(0)));
-        if timeout(QUEUED, probe).await.is_err() {
-            break;
+        match timeout(QUEUED, probe)
+            .await
+            .map(|it| it.unwrap_err().code())
+        {
+            Err(_) | Ok(Code::ResourceExhausted | Code::Unavailable) => break,
+            Ok(code) => assert_eq!(code, Code::FailedPrecondition),
         }
     }
     tokio::time::sleep(FLOOD).await;

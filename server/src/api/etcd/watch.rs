@@ -79,7 +79,7 @@ struct StreamState {
     reader: WatchStream,
     /// `None` once the client has half-closed the stream. The watchers remain.
     requests: Option<Streaming<WatchRequest>>,
-    watchers: BTreeMap<WatcherId, WatcherOptions>,
+    watchers: BTreeMap<WatcherId, WatcherState>,
     /// Watchers by wire ID, until the client cancels them. A compaction does not free the ID.
     named: BTreeMap<i64, WatcherId>,
     next_name: i64,
@@ -96,7 +96,7 @@ struct StreamState {
 
 /// A watcher's options, as requested by the client.
 #[derive(Clone, Copy, Debug)]
-struct WatcherOptions {
+struct WatcherState {
     name: i64,
     prev_kv: bool,
     fragment: bool,
@@ -210,7 +210,7 @@ impl StreamState {
             name => name,
         };
         let watcher = self.reader.watcher();
-        let watched = WatcherOptions {
+        let watched = WatcherState {
             name,
             prev_kv: create.prev_kv,
             fragment: create.fragment,
@@ -353,7 +353,7 @@ impl StreamState {
         self.ready.push_back(response);
     }
 
-    fn send_events(&mut self, watched: WatcherOptions, revision: Revision, events: &[Event]) {
+    fn send_events(&mut self, watched: WatcherState, revision: Revision, events: &[Event]) {
         let events = events.iter().map(|event| wire(event, watched.prev_kv));
         let response = WatchResponse {
             events: events.collect(),

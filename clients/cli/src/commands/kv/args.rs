@@ -253,7 +253,7 @@ pub(crate) struct TxnArgs {
 
 /// Which changes to watch.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct WatchFilterArgs {
+pub(crate) struct WatchOptions {
     #[command(flatten)]
     pub(crate) keys: Keys,
     /// Start at this revision; default: new changes only.
@@ -276,7 +276,7 @@ pub(crate) struct WatchFilterArgs {
 #[derive(Debug, Args)]
 pub(crate) struct KvWatchArgs {
     #[command(flatten)]
-    pub(crate) watched: WatchFilterArgs,
+    pub(crate) watched: WatchOptions,
 }
 
 #[derive(Debug, Args)]
@@ -321,7 +321,7 @@ Exit codes:
 #[derive(Debug, Args)]
 pub(crate) struct WatchArgs {
     #[command(flatten)]
-    pub(crate) watched: WatchFilterArgs,
+    pub(crate) watched: WatchOptions,
     /// Keep only the last change of each key while the command runs.
     #[arg(long)]
     pub(crate) latest: bool,
