@@ -4,9 +4,10 @@ use std::{env, error::Error, fs, path::PathBuf};
 
 use prost::Message as _;
 
-const SCHEMAS: [&str; 17] = [
+const SCHEMAS: [&str; 18] = [
     "conclave/v1/session.proto",
     "conclave/v1/counter.proto",
+    "conclave/v1/barrier.proto",
     "conclave/v1/queue.proto",
     "conclave/v1/keys.proto",
     "conclave/v1/oracle.proto",

@@ -65,6 +65,9 @@ pub(crate) const RESTORE_NUMBERING_SINCE: u32 = 5;
 /// The apply version that added the leader's quota to entries.
 pub(crate) const STAMPED_QUOTA_SINCE: u32 = 5;
 
+/// The apply version that added shared locks, sets of locks, and barriers.
+pub const LOCK_SETS_SINCE: u32 = 5;
+
 /// The highest apply version that this binary supports. The version determines command semantics:
 /// code branches on the one that the cluster has agreed on in the log.
 ///
@@ -73,5 +76,6 @@ pub(crate) const STAMPED_QUOTA_SINCE: u32 = 5;
 /// - 3: records without history (checkpoint format 3) and counters.
 /// - 4: membership changes and restores (checkpoint format 4).
 /// - 5: one permission rule for leases and sessions, short revisions after a restore, large
-///   commands, queue policies and results, and opening sessions at the quota.
+///   commands, queue policies and results, opening sessions at the quota, shared locks, sets of
+///   locks, and barriers.
 pub const APPLY_VERSION: u32 = 5;

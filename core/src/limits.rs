@@ -40,6 +40,14 @@ pub const REQUEST_NUMBER_MAX: u64 = u64::MAX >> 1;
 pub const LOCK_DELAY_MS_MAX: u64 = 60_000;
 /// Acquires that share one grant. All are stored in its key's value.
 pub const LOCK_HOLDS_MAX: usize = 64;
+/// Locks that one request acquires together.
+pub const LOCK_SET_MAX: usize = 64;
+/// Shared holders and waiters of one lock. A single release may grant it to all of them.
+pub const LOCK_SHARED_MAX: usize = 32_768;
+/// Sets of locks that one state change cleans up after.
+pub const LOCK_SETS_SWEPT_MAX: usize = 64;
+/// Keys that a search for deadlocks examines in each of its two passes.
+pub const DEADLOCK_KEYS_MAX: usize = 32_768;
 /// Locks and elections that a session may hold, lead or wait for. They are listed, handed over and
 /// ended together, which takes about 10 ms at this limit.
 pub const SESSION_LOCKS_MAX: usize = 16_384;
@@ -193,7 +201,11 @@ pub const LIST_SESSIONS_MAX: usize = 1_000;
 pub const LIST_COUNTERS_MAX: usize = 1_000;
 /// Requests that wait for one counter. A single command may end all of them.
 pub const COUNTER_WAITS_MAX: usize = 10_000;
-/// Counter waits ended per state change.
+/// Parties of a barrier. The last arrival ends all their waits.
+pub const BARRIER_PARTIES_MAX: u32 = 10_000;
+/// Barriers per list response.
+pub const LIST_BARRIERS_MAX: usize = 1_000;
+/// Counter or barrier waits ended per state change.
 pub const COUNTER_WAITS_ENDED_MAX: usize = 256;
 /// Bytes of a job's body.
 pub const JOB_BYTES_MAX: usize = 1 << 20;

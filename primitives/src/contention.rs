@@ -2,24 +2,35 @@
 //!
 //! In reading order:
 //!
-//! - `value`: the value of a contender's key;
+//! - `value`: the value of a contender's key; `mode`: exclusive, shared or semaphore;
+//! - `ticket`: a position in a queue; `sets`: the requests that are shared or for several locks;
 //! - `contenders`: the index of all queues, which also determines the holders;
 //! - `places`: the rules that locks and elections share;
 //! - [`mutex`]: the rules of the mutex;
+//! - [`shared`]: the rules of shared locks, semaphores and several locks at once;
 //! - [`election`]: the rules of the election, on the same queues;
 //! - [`observer`]: derives the leader from the keys of an election;
+//! - `listing`, `deadlock`: reports for operators;
 //! - `kept`: the stored form of responses, for request deduplication.
 
 mod contenders;
+mod counts;
+mod deadlock;
 pub mod election;
 mod kept;
+mod listing;
+mod mode;
 pub mod mutex;
 pub mod observer;
 mod places;
+mod sets;
+pub mod shared;
+mod ticket;
 mod value;
 
 use bytes::Bytes;
 use conclave_core::{
+    LOCK_SETS_SINCE,
     auth::{Denied, Permit},
     ids::{LogTime, Revision, SessionId},
     keyspace::{Keyspace, Overlay, Record},
@@ -31,11 +42,15 @@ use conclave_core::{
 };
 use conclave_proto::internal::{Guard, Request, kept_answer, primitive_command};
 
+pub(crate) use self::sets::is_well_formed;
 pub use self::{
     contenders::Contenders,
+    deadlock::DeadlockWait,
     election::{ElectionInfo, Leader},
-    mutex::LockInfo,
-    places::{Contender, Grant, Held, LossReason, Note, Waiting},
+    listing::{Contender, LockInfo},
+    mode::{Mode, validate_locks},
+    places::{Grant, Held, LossReason, Note, Waiting},
+    sets::Standing,
     value::is_lock_delay,
 };
 use crate::{
@@ -63,6 +78,10 @@ pub enum Reply {
     },
     /// The lock was released.
     Released,
+    /// The grant of a set had been lost, and its remaining locks were released.
+    ReleasedAfterLoss,
+    /// The grant is now shared.
+    Downgraded,
     /// The request was withdrawn.
     Cancelled,
     /// An operator force-released this contender's lock.
@@ -106,6 +125,10 @@ pub enum Rejection {
     TooManyHolds,
     /// The session already contends for `limits::SESSION_LOCKS_MAX` locks and elections.
     TooManyLocks,
+    /// The lock already has `limits::LOCK_SHARED_MAX` shared holders and waiters.
+    TooManyShared,
+    /// The grant is shared, and the guard requires an exclusive one.
+    NotExclusive,
 }
 
 impl From<Invalid> for Rejection {
@@ -161,6 +184,8 @@ pub enum Query {
     },
     /// A session's grants, waits and forced releases.
     GrantsOf(SessionId),
+    /// The cycles of (session, owner) pairs that wait for each other.
+    Deadlocks,
 }
 
 /// The response to a [`Query`].
@@ -198,19 +223,25 @@ pub enum QueryResult {
         /// The forced releases still on record, sorted by token.
         forced: Vec<ForcedRelease>,
     },
+    /// For `Query::Deadlocks`.
+    Deadlocks {
+        /// The cycles.
+        deadlocks: Vec<Vec<DeadlockWait>>,
+        /// Whether there may be more.
+        is_truncated: bool,
+        /// How many keys were examined.
+        examined: usize,
+    },
 }
 
 impl Contenders {
     /// Checks that the grant guarding a command is held.
-    pub(crate) fn check_guard(
-        &self,
-        context: &Context<'_>,
-        Guard { name, token }: Guard,
-    ) -> Result<(), Rejection> {
-        let lock = Bytes::from(name);
-        match places::is_held(self, &lock, token) {
-            true => Ok(()),
-            false => Err(places::not_holder(context, &lock, token)),
+    pub(crate) fn check_guard(&self, context: &Context<'_>, guard: Guard) -> Result<(), Rejection> {
+        let lock = Bytes::from(guard.name);
+        match places::held_as(self, &lock, guard.token) {
+            Some(mode) if mode.is_shared() && !guard.allow_shared => Err(Rejection::NotExclusive),
+            Some(_) => Ok(()),
+            None => Err(places::not_holder(context, &lock, guard.token)),
         }
     }
 }
@@ -225,13 +256,18 @@ impl Primitive for Contenders {
     type Query = Query;
     type QueryResult = QueryResult;
 
-    fn rebuild(keyspace: &Keyspace, _: &Records) -> Self {
-        Self::rebuild(keyspace)
+    fn rebuild(keyspace: &Keyspace, records: &Records) -> Self {
+        Self::rebuild(keyspace, records)
     }
 
     fn permits(&self, permit: &Permit<'_>, _: View<'_>, command: &Command) -> Result<(), Denied> {
         let name = match command {
             Command::LockAcquire(command) => &command.name,
+            Command::LockAcquireSet(command) => {
+                let mut locks = command.locks.iter();
+                return locks.try_for_each(|lock| permissions::write_keys(permit, &lock.name));
+            }
+            Command::LockDowngrade(command) => &command.name,
             Command::LockRelease(command) => &command.name,
             Command::LockCancel(command) => &command.name,
             Command::LockForceRelease(_) => return permit.administer(),
@@ -257,7 +293,10 @@ impl Primitive for Contenders {
             | Query::Leader { name }
             | Query::Check { name, .. } => permissions::read_keys(permit, name),
             // Lists omit what the caller may not read, and core checks the session.
-            Query::Locks { .. } | Query::Elections { .. } | Query::GrantsOf(_) => Ok(()),
+            Query::Locks { .. }
+            | Query::Elections { .. }
+            | Query::GrantsOf(_)
+            | Query::Deadlocks => Ok(()),
         }
     }
 
@@ -270,6 +309,7 @@ impl Primitive for Contenders {
             | Command::ElectCampaign(_)
             | Command::ElectProclaim(_)
             | Command::ElectResign(_) => 1,
+            Command::LockAcquireSet(_) | Command::LockDowngrade(_) => LOCK_SETS_SINCE,
         }
     }
 
@@ -278,10 +318,12 @@ impl Primitive for Contenders {
             Command::LockRelease(_)
             | Command::LockCancel(_)
             | Command::LockForceRelease(_)
+            | Command::LockDowngrade(_)
             | Command::ElectResign(_) => true,
-            Command::LockAcquire(_) | Command::ElectCampaign(_) | Command::ElectProclaim(_) => {
-                false
-            }
+            Command::LockAcquire(_)
+            | Command::LockAcquireSet(_)
+            | Command::ElectCampaign(_)
+            | Command::ElectProclaim(_) => false,
         }
     }
 
@@ -299,16 +341,19 @@ impl Primitive for Contenders {
     }
 
     fn execute(&self, context: &mut Context<'_>, command: Command) -> Result<Executed, Rejection> {
-        let wanted = match &command {
-            Command::LockAcquire(command) => Some(&command.name),
-            Command::ElectCampaign(command) => Some(&command.name),
-            _ => None,
+        let wants_sequence = match &command {
+            Command::LockAcquire(it) => is_sequence(context, &it.name),
+            Command::LockAcquireSet(it) => it.locks.iter().any(|it| is_sequence(context, &it.name)),
+            Command::ElectCampaign(it) => is_sequence(context, &it.name),
+            _ => false,
         };
-        if wanted.is_some_and(|name| is_sequence(context, name)) {
+        if wants_sequence {
             return Err(Rejection::Invalid(Invalid::NameOfSequence));
         }
         match command {
             Command::LockAcquire(command) => mutex::acquire(self, context, command),
+            Command::LockAcquireSet(command) => shared::acquire(self, context, command),
+            Command::LockDowngrade(command) => shared::downgrade(self, context, command),
             Command::LockRelease(command) => mutex::release(self, context, command),
             Command::LockCancel(command) => places::cancel(self, context, command),
             Command::LockForceRelease(command) => mutex::force_release(self, context, command),
@@ -319,7 +364,7 @@ impl Primitive for Contenders {
     }
 
     fn settle(&mut self, changes: &Changes, cause: Cause<'_, Note>) -> Settled {
-        places::settle(self.update(&changes.keys), cause)
+        places::settle(self.update(changes), cause)
     }
 
     fn next_due(&self) -> Option<LogTime> {
@@ -340,15 +385,16 @@ impl Primitive for Contenders {
 
     fn query(&self, view: View<'_>, query: Query) -> QueryResult {
         match query {
-            Query::Locks { name, after, limit } => mutex::locks(self, view, name, after, limit),
+            Query::Locks { name, after, limit } => listing::locks(self, view, name, after, limit),
             Query::Leader { name } => election::leader(self, view, name),
             Query::Elections { name, after, limit } => {
                 election::elections(self, view, name, after, limit)
             }
             Query::Check { name, token } => {
-                QueryResult::Checked(places::is_held(self, &Bytes::from(name), token))
+                QueryResult::Checked(places::held_as(self, &Bytes::from(name), token).is_some())
             }
             Query::GrantsOf(session) => places::grants_of(self, view, session),
+            Query::Deadlocks => deadlock::deadlocks(self, view),
         }
     }
 
@@ -359,7 +405,10 @@ impl Primitive for Contenders {
         };
         match answer {
             QueryResult::Locks { locks, skipped, .. } => {
-                let of = |lock: &LockInfo| work(1 + lock.waiters.len(), 1 + lock.waiters_total);
+                let of = |lock: &LockInfo| {
+                    work(1 + lock.waiters.len(), 1 + lock.waiters_total)
+                        + work(lock.other_holders.len(), lock.other_holders_total)
+                };
                 locks.iter().map(of).sum::<usize>() + skipped
             }
             QueryResult::Elections {
@@ -375,7 +424,15 @@ impl Primitive for Contenders {
                 waiting,
                 forced,
             } => work(grants.len() + waiting.len() + forced.len(), 0),
+            QueryResult::Deadlocks { examined, .. } => work(*examined, 0),
             QueryResult::Leader(_) | QueryResult::Checked(_) => 1,
+        }
+    }
+
+    fn reach(command: &Command) -> usize {
+        match command {
+            Command::LockAcquireSet(command) => command.locks.len(),
+            _ => 0,
         }
     }
 
@@ -407,6 +464,8 @@ impl Primitive for Contenders {
 fn sender(command: &Command) -> Option<(i64, Option<&Request>)> {
     let (session, request) = match command {
         Command::LockAcquire(command) => (command.session_id, &command.request),
+        Command::LockAcquireSet(command) => (command.session_id, &command.request),
+        Command::LockDowngrade(command) => (command.session_id, &command.request),
         Command::LockRelease(command) => (command.session_id, &command.request),
         Command::LockCancel(command) => (command.session_id, &command.request),
         Command::LockForceRelease(_) => return None,
@@ -486,6 +545,16 @@ impl Rejection {
                 Kind::ResourceExhausted,
                 "TOO_MANY_LOCKS",
                 "the session holds or waits for too many locks and elections",
+            ),
+            Self::TooManyShared => described(
+                Kind::ResourceExhausted,
+                "TOO_MANY_WAITS",
+                "the lock has too many shared holders and waiters",
+            ),
+            Self::NotExclusive => described(
+                Kind::FailedPrecondition,
+                "NOT_HOLDER",
+                "the grant is shared, and the guard requires an exclusive one",
             ),
         }
     }

@@ -1,8 +1,7 @@
 //! Counters: integers that sessions can add to and wait on.
 //!
-//! **Records.** A counter is the record `counter/NAME`, optionally bound to a session. A wait is
-//! the record `counter-wait/NAME`, followed by a zero byte and the revision at which the wait
-//! began. It is bound to the waiting session.
+//! **Records.** A counter is the record `counter/NAME`, optionally bound to a session. Its waits
+//! are records under `counter-wait/`.
 //!
 //! **Rules.**
 //! - A missing counter reads as 0, and an add or set creates it. On request, the new counter is
@@ -14,13 +13,13 @@
 //!
 //! **Invariants.** After a command, no wait remains for a reached value. Each wait ends once.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use conclave_core::{
     auth::{Denied, Permit},
-    ids::{LogTime, Revision, SessionId},
-    keyspace::{Change, KeyRange, Keyspace, Record},
+    ids::{LogTime, SessionId},
+    keyspace::{KeyRange, Keyspace, Record},
     limits,
     machine::{Cause, Changes, Context, Executed, NamedSessions, Outcome, Settled, View, WaiterId},
     page::Page,
@@ -29,8 +28,8 @@ use conclave_core::{
     session::EndReason,
 };
 use conclave_proto::internal::{
-    Counter, CounterAdd, CounterAnswer, CounterCommand, CounterSet, CounterWait, CounterWaiter,
-    Request, counter_answer::Kind as Kept, counter_command::Command,
+    Counter, CounterAdd, CounterAnswer, CounterCommand, CounterSet, Request,
+    counter_answer::Kind as Kept, counter_command::Command,
 };
 use prost::Message as _;
 
@@ -40,23 +39,19 @@ use crate::{
     name::{INVALID, validate_name},
     permissions::Kind as Resource,
     primitive::Primitive,
+    waits::{self, Wait, WaitChange, Waits},
 };
 
 const COUNTERS: &[u8] = b"counter/";
 const WAITS: &[u8] = b"counter-wait/";
-/// Separates the name of a counter from the revision of a wait.
-const END_OF_NAME: u8 = 0;
 
 /// The index of waits on counters.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Debug, PartialEq)]
 pub struct Counters {
-    /// Waits per counter, sorted by awaited value.
-    waiting: BTreeMap<Bytes, BTreeSet<(i64, WaiterId)>>,
+    waits: Waits,
     /// Counters that have reached an awaited value, with their values. `fire` ends those waits
     /// right after the command, so this is empty between commands.
     reached: BTreeMap<Bytes, i64>,
-    /// The waits that have a timeout.
-    timers: BTreeSet<(LogTime, Bytes)>,
 }
 
 /// The result of a command that changed nothing, or of a wait that failed.
@@ -157,12 +152,10 @@ impl Primitive for Counters {
     type QueryResult = QueryResult;
 
     fn rebuild(_: &Keyspace, records: &Records) -> Self {
-        let mut counters = Self::default();
-        let waits = KeyRange::prefix(WAITS);
-        records
-            .range(&waits)
-            .for_each(|record| counters.insert(record));
-        counters
+        Self {
+            waits: Waits::rebuild(WAITS, records),
+            reached: BTreeMap::new(),
+        }
     }
 
     fn permits(
@@ -182,8 +175,7 @@ impl Primitive for Counters {
     }
 
     fn permits_record(&self, permit: &Permit<'_>, record: &Record) -> Option<Result<(), Denied>> {
-        if record.key.starts_with(WAITS) {
-            let name = awaited(&record.key);
+        if let Some(name) = self.waits.name_of(&record.key) {
             return Some(Resource::Counter.read(permit, &String::from_utf8_lossy(&name)));
         }
         let is_counter = record.key.starts_with(COUNTERS);
@@ -280,12 +272,20 @@ impl Primitive for Counters {
                 Outcome::Done(new)
             }
             Some(Command::Wait(wait)) if wait.at_least > value => {
-                let waiting = self.waiting.get(command.name.as_bytes());
-                if waiting.is_some_and(|waits| waits.len() >= limits::COUNTER_WAITS_MAX) {
+                if self.waits.count(command.name.as_bytes()) >= limits::COUNTER_WAITS_MAX {
                     return Err(Rejection::TooManyWaits);
                 }
-                let number = command.request.map_or(0, |request| request.number);
-                Outcome::Waiting(begin_wait(context, &command.name, session, number, &wait)?)
+                if wait.wait_ms == Some(0) {
+                    return Err(Rejection::WaitTimedOut);
+                }
+                let wait = Wait {
+                    name: &command.name,
+                    session,
+                    request: command.request.map_or(0, |request| request.number),
+                    target: wait.at_least,
+                    wait_ms: wait.wait_ms,
+                };
+                Outcome::Waiting(self.waits.begin(context, &wait))
             }
             Some(Command::Delete(_)) => {
                 context.records.delete(&key);
@@ -308,9 +308,12 @@ impl Primitive for Counters {
                 let name = change.key.slice_ref(name);
                 self.note_value(&name, value_of(change.after.as_ref()));
             }
-            let Some(ended) = self.update_waiting(change) else {
+            let Some(WaitChange::Ended(name, ended)) = self.waits.update(change) else {
                 continue;
             };
+            if let Some(value) = self.reached.get(&name).copied() {
+                self.note_value(&name, value);
+            }
             settled.resolved.push((ended, wait_ended(&cause)));
         }
         settled
@@ -318,7 +321,7 @@ impl Primitive for Counters {
 
     fn next_due(&self) -> Option<LogTime> {
         match self.reached.is_empty() {
-            true => self.timers.first().map(|(end, _)| *end),
+            true => self.waits.next_due(),
             false => Some(0),
         }
     }
@@ -326,31 +329,19 @@ impl Primitive for Counters {
     fn fire(&self, context: &mut Context<'_>) -> Note {
         if let Some((name, value)) = self.reached.first_key_value() {
             let upto = value + i64::from(planted!(CountOneTooEarly));
-            let waiting = self.waiting.get(name).into_iter().flatten();
-            let reached = waiting.take_while(|(at_least, _)| *at_least <= upto);
-            for (_, waiter) in reached.take(limits::COUNTER_WAITS_ENDED_MAX) {
-                context.records.delete(&waiter.key);
-            }
+            self.waits.end_reached(context, name, upto);
             return Note::Reached(*value);
         }
-        let (_, key) = self.timers.first().expect("fired only when a timer is due");
-        context.records.delete(key);
+        self.waits.time_out(context);
         Note::TimedOut
     }
 
     fn withdraw(&self, context: &mut Context<'_>, session: SessionId, ends: &dyn Fn(u64) -> bool) {
-        let bound = context.view().records.of_session(session);
-        for record in bound.filter(|record| record.key.starts_with(WAITS)) {
-            if ends(waiter(record).request) {
-                context.records.delete(&record.key);
-            }
-        }
+        self.waits.withdraw(context, session, ends);
     }
 
     fn end_wait(&self, context: &mut Context<'_>, place: &WaiterId) {
-        if place.key.starts_with(WAITS) {
-            context.records.delete(&place.key);
-        }
+        self.waits.end(context, place);
     }
 
     fn query(&self, view: View<'_>, query: Query) -> QueryResult {
@@ -380,60 +371,12 @@ impl Primitive for Counters {
 impl Counters {
     /// Records whether the counter has reached an awaited value.
     fn note_value(&mut self, name: &Bytes, value: i64) {
-        let first = self.waiting.get(name).and_then(BTreeSet::first);
+        let first = self.waits.lowest_target(name);
         let first = first.filter(|_| !planted!(ForgetWhoWaitsForACount));
-        match first.is_some_and(|(at_least, _)| *at_least <= value) {
+        match first.is_some_and(|at_least| at_least <= value) {
             true => self.reached.insert(name.clone(), value),
             false => self.reached.remove(name),
         };
-    }
-
-    /// Updates the index if the change begins or ends a wait. Returns the wait if it ended.
-    fn update_waiting(&mut self, change: &Change) -> Option<WaiterId> {
-        if !change.key.starts_with(WAITS) {
-            return None;
-        }
-        match (&change.before, &change.after) {
-            (None, Some(record)) => {
-                self.insert(record);
-                None
-            }
-            (Some(record), None) => Some(self.remove(record)),
-            _ => None,
-        }
-    }
-
-    fn insert(&mut self, record: &Record) {
-        let CounterWaiter {
-            at_least,
-            wait_until_ms,
-            ..
-        } = waiter(record);
-        let waiting = self.waiting.entry(awaited(&record.key)).or_default();
-        waiting.insert((at_least, WaiterId::of(record)));
-        if wait_until_ms != 0 {
-            self.timers.insert((wait_until_ms, record.key.clone()));
-        }
-    }
-
-    fn remove(&mut self, record: &Record) -> WaiterId {
-        let CounterWaiter {
-            at_least,
-            wait_until_ms,
-            ..
-        } = waiter(record);
-        let (name, place) = (awaited(&record.key), WaiterId::of(record));
-        self.timers.remove(&(wait_until_ms, record.key.clone()));
-        if let Some(waiting) = self.waiting.get_mut(&name) {
-            waiting.remove(&(at_least, place.clone()));
-            if waiting.is_empty() {
-                self.waiting.remove(&name);
-            }
-        }
-        if let Some(value) = self.reached.get(&name).copied() {
-            self.note_value(&name, value);
-        }
-        place
     }
 
     fn list(&self, view: View<'_>, after: &str, limit: usize) -> QueryResult {
@@ -460,7 +403,7 @@ impl Counters {
                 name: name_of(record),
                 value: value_of(Some(record)),
                 session: record.lease,
-                waiters: self.waiting.get(&name).map_or(0, BTreeSet::len),
+                waiters: self.waits.count(&name),
             }
         });
         QueryResult::Counters {
@@ -547,52 +490,12 @@ fn write(
     context.records.put(key, value.into(), session);
 }
 
-fn begin_wait(
-    context: &mut Context<'_>,
-    name: &str,
-    session: SessionId,
-    request: u64,
-    wait: &CounterWait,
-) -> Result<WaiterId, Rejection> {
-    if wait.wait_ms == Some(0) {
-        return Err(Rejection::WaitTimedOut);
-    }
-    let revision: Revision = context.records.revision();
-    let key = [
-        WAITS,
-        name.as_bytes(),
-        &[END_OF_NAME],
-        &revision.to_be_bytes(),
-    ]
-    .concat();
-    let key = Bytes::from(key);
-    let now = context.now();
-    let waiter = CounterWaiter {
-        at_least: wait.at_least,
-        request,
-        wait_until_ms: wait
-            .wait_ms
-            .map_or(0, |ms| now.saturating_add(ms).saturating_add(1)),
-    };
-    let value = waiter.encode_to_vec();
-    context
-        .records
-        .put(key.clone(), value.into(), Some(session));
-    Ok(WaiterId { revision, key })
-}
-
 fn name_of(counter: &Record) -> String {
     String::from_utf8_lossy(&counter.key[COUNTERS.len()..]).into_owned()
 }
 
 fn key_of(name: &[u8]) -> Bytes {
     [COUNTERS, name].concat().into()
-}
-
-/// The counter's name in the key of a wait. Shares the key's memory.
-fn awaited(key: &Bytes) -> Bytes {
-    let name_end = key.len() - size_of::<Revision>() - 1;
-    key.slice(WAITS.len()..name_end)
 }
 
 fn value_of(record: Option<&Record>) -> i64 {
@@ -602,16 +505,8 @@ fn value_of(record: Option<&Record>) -> i64 {
     })
 }
 
-fn waiter(record: &Record) -> CounterWaiter {
-    CounterWaiter::decode(record.value.clone()).expect("written by this primitive")
-}
-
 /// See [`crate::is_well_formed`].
 pub(crate) fn is_well_formed(record: &Record) -> bool {
-    let Some(rest) = record.key.strip_prefix(WAITS) else {
-        return record.key.starts_with(COUNTERS) && Counter::decode(&*record.value).is_ok();
-    };
-    let name = rest.strip_suffix(&record.create_revision.to_be_bytes());
-    name.is_some_and(|name| name.ends_with(&[END_OF_NAME]))
-        && CounterWaiter::decode(&*record.value).is_ok()
+    let is_counter = record.key.starts_with(COUNTERS) && Counter::decode(&*record.value).is_ok();
+    is_counter || waits::target_of(WAITS, record).is_some()
 }

@@ -1,5 +1,5 @@
-//! The primitives of Conclave (locks, elections, counters, job queues, sequences) as deterministic
-//! procedures on the replicated keyspace and on records without history.
+//! The primitives of Conclave (locks, elections, counters, barriers, job queues, sequences) as
+//! deterministic procedures on the replicated keyspace and on records without history.
 //!
 //! In reading order:
 //!
@@ -8,7 +8,9 @@
 //! - `primitive`: the `Primitive` trait, and the macro that combines all primitives into one
 //!   machine;
 //! - [`contention`]: locks and elections;
+//! - `waits`: the waiting requests of counters and barriers;
 //! - [`counter`]: counters that clients can wait on;
+//! - [`barrier`]: barriers that release their parties together;
 //! - [`queue`]: job queues;
 //! - [`sequence`]: sequentially numbered keys;
 //! - [`described`]: rejections as reported to clients;
@@ -17,6 +19,7 @@
 //! [`Primitives`] is the single [`Machine`] that core replicates. Its only state is indexes derived
 //! from keys and records. It uses no clock, network or disk.
 
+pub mod barrier;
 pub mod contention;
 pub mod counter;
 pub mod described;
@@ -25,10 +28,12 @@ mod permissions;
 mod primitive;
 pub mod queue;
 pub mod sequence;
+mod waits;
 mod wire;
 
 use bytes::Bytes;
 use conclave_core::{
+    LOCK_SETS_SINCE,
     auth::{Denied, Permit},
     ids::{LogTime, SessionId},
     keyspace::{Keyspace, Overlay, Record},
@@ -50,17 +55,21 @@ primitive::primitives! {
     Counter(counters: counter::Counters),
     Queue(queues: queue::Queues),
     Sequence(sequences: sequence::Sequences),
+    Barrier(barriers: barrier::Barriers),
 }
 wire::schema! {
     Counter: counter::Counters,
     Queue: queue::Queues,
     Sequence: sequence::Sequences,
+    Barrier: barrier::Barriers,
 }
 
 /// Whether a primitive could have written this record. Primitives trust their records and panic on
 /// malformed ones, so records from a snapshot must be checked.
 pub fn is_well_formed(record: &Record) -> bool {
-    counter::is_well_formed(record)
+    contention::is_well_formed(record)
+        || counter::is_well_formed(record)
+        || barrier::is_well_formed(record)
         || queue::is_well_formed(record)
         || sequence::is_well_formed(record)
 }
@@ -79,7 +88,11 @@ impl Guarded {
     const SINCE: u32 = 3;
 
     fn known_since(&self) -> u32 {
-        let guarded = self.guard.as_ref().map_or(0, |_| Self::SINCE);
+        let guarded = match &self.guard {
+            Some(guard) if guard.allow_shared => LOCK_SETS_SINCE,
+            Some(_) => Self::SINCE,
+            None => 0,
+        };
         guarded.max(self.command.known_since())
     }
 }

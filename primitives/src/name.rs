@@ -13,7 +13,10 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use conclave_core::{
     ids::SessionId,
-    limits::{ELECTION_VALUE_BYTES_MAX, NAME_BYTES_MAX, OWNER_BYTES_MAX, REASON_BYTES_MAX},
+    limits::{
+        BARRIER_PARTIES_MAX, ELECTION_VALUE_BYTES_MAX, LOCK_SET_MAX, NAME_BYTES_MAX,
+        OWNER_BYTES_MAX, REASON_BYTES_MAX,
+    },
 };
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -30,7 +33,7 @@ const HEX_DIGITS: &[u8; 16] = b"0123456789abcdef";
 /// Space for a `/` and a session ID.
 const SUFFIX_BYTES: usize = 18;
 
-/// Why a name, owner, reason or value is rejected.
+/// Why an argument is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Invalid {
     /// The name is empty.
@@ -63,10 +66,37 @@ pub enum Invalid {
     /// A sequence has this name.
     #[error("name is in use by a sequence, whose keys would collide with a lock or election")]
     NameOfSequence,
+    /// A set has no locks, or too many.
+    #[error("a request must name 1 to {LOCK_SET_MAX} locks")]
+    SetSize,
+    /// A set names a lock twice.
+    #[error("the same lock is named twice")]
+    LockTwice,
+    /// A set of several locks is reentrant.
+    #[error("a request for several locks cannot be reentrant")]
+    ReentrantSet,
+    /// A semaphore's limit is missing or 0.
+    #[error("a semaphore needs a limit of at least 1")]
+    Limit,
+    /// A semaphore's permits are 0 or above its limit.
+    #[error("permits must be at least 1 and at most the limit")]
+    Permits,
+    /// A shared holder requested the lock exclusively.
+    #[error("a shared lock cannot be upgraded: release it, then acquire it exclusively")]
+    Upgrade,
+    /// The grant is reentered, or is not a native lock's.
+    #[error("cannot downgrade a reentered lock, a leadership or an etcd client's lock")]
+    Downgrade,
+    /// A forced release without a token found several holders.
+    #[error("the lock has several holders: give the token of the one to release")]
+    TokenNeeded,
+    /// A barrier has no parties, or too many.
+    #[error("a barrier must have 1 to {BARRIER_PARTIES_MAX} parties")]
+    Parties,
 }
 
 /// All variants of `Invalid`. Append only: stored responses hold an index into this table.
-pub(crate) const INVALID: [Invalid; 10] = [
+pub(crate) const INVALID: [Invalid; 19] = [
     Invalid::NameEmpty,
     Invalid::NameTooLong,
     Invalid::NameWithZero,
@@ -77,6 +107,15 @@ pub(crate) const INVALID: [Invalid; 10] = [
     Invalid::ValueTooLong,
     Invalid::ValueOfLock,
     Invalid::NameOfSequence,
+    Invalid::SetSize,
+    Invalid::LockTwice,
+    Invalid::ReentrantSet,
+    Invalid::Limit,
+    Invalid::Permits,
+    Invalid::Upgrade,
+    Invalid::Downgrade,
+    Invalid::TokenNeeded,
+    Invalid::Parties,
 ];
 
 impl Invalid {
@@ -91,6 +130,12 @@ impl Invalid {
             Self::OwnerTooLong => "INVALID_OWNER",
             Self::ReasonEmpty | Self::ReasonTooLong => "INVALID_REASON",
             Self::ValueTooLong | Self::ValueOfLock => "INVALID_VALUE",
+            Self::SetSize | Self::LockTwice | Self::ReentrantSet => "INVALID_LOCKS",
+            Self::Limit | Self::Permits => "INVALID_PERMITS",
+            Self::Upgrade => "INVALID_UPGRADE",
+            Self::Downgrade => "INVALID_DOWNGRADE",
+            Self::TokenNeeded => "INVALID_TOKEN",
+            Self::Parties => "INVALID_PARTIES",
         };
         Described::new(Kind::InvalidArgument, reason, self.to_string())
     }

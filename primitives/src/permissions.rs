@@ -11,6 +11,7 @@ use crate::name::percent_encode;
 /// A primitive without keys.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Kind {
+    Barrier,
     Counter,
     Queue,
     Schedule,
@@ -19,6 +20,7 @@ pub(crate) enum Kind {
 impl Kind {
     fn prefix(self) -> &'static str {
         match self {
+            Self::Barrier => "_conclave/barrier/",
             Self::Counter => "_conclave/counter/",
             Self::Queue => "_conclave/queue/",
             Self::Schedule => "_conclave/schedule/",

@@ -128,6 +128,7 @@ mod tests {
         let guard = Some(Guard {
             name: "b".to_owned(),
             token: 3,
+            allow_shared: true,
         });
         let counter = Command::Counter(Default::default());
         for command in [release(), Guarded { guard, ..release() }, counter.into()] {

@@ -51,6 +51,8 @@ impl Method {
         matches!(
             self,
             Self::LockAcquire
+                | Self::LockAcquireSet
+                | Self::BarrierWait
                 | Self::ElectionCampaign
                 | Self::CounterWait
                 | Self::QueueTake
@@ -101,6 +103,7 @@ macro_rules! with_methods {
                 SessionClose "Session/Close" => session::close,
                 SessionWithdraw "Session/Withdraw" => session::withdraw,
                 LockRelease "Lock/Release" => lock::release,
+                LockDowngrade "Lock/Downgrade" => lock::downgrade,
                 LockCancel "Lock/Cancel" => lock::cancel,
                 ElectionResign "Election/Resign" => election::resign,
                 ElectionCancel "Election/Cancel" => lock::cancel,
@@ -117,11 +120,13 @@ macro_rules! with_methods {
                 SessionOpen "Session/Open" => session::open,
                 SessionAttach "Session/Attach" => session::attach,
                 LockAcquire "Lock/Acquire" => lock::acquire,
+                LockAcquireSet "Lock/AcquireSet" => lock::acquire_set,
                 ElectionCampaign "Election/Campaign" => election::campaign,
                 ElectionProclaim "Election/Proclaim" => election::proclaim,
                 CounterAdd "Counter/Add" => counter::add,
                 CounterSet "Counter/Set" => counter::set,
                 CounterWait "Counter/Wait" => counter::wait,
+                BarrierWait "Barrier/Wait" => barrier::wait,
                 QueuePut "Queue/Put" => queue::put,
                 QueueTake "Queue/Take" => queue::take,
                 QueueConfigure "Queue/Configure" => queue::configure,
@@ -140,6 +145,7 @@ macro_rules! with_methods {
             others {
                 CounterGet "Counter/Get" needs Permissions,
                 CounterList "Counter/List" needs Permissions,
+                BarrierList "Barrier/List" needs Permissions,
                 QueueList "Queue/List" needs Permissions,
                 QueueShow "Queue/Show" needs Permissions,
                 QueueWork "Queue/Work" needs Permissions,
@@ -149,6 +155,7 @@ macro_rules! with_methods {
                 LockForceRelease "Lock/ForceRelease" needs Root,
                 LockList "Lock/List" needs Permissions,
                 LockCheck "Lock/Check" needs Permissions,
+                LockDeadlocks "Lock/Deadlocks" needs Permissions,
                 ElectionLeader "Election/Leader" needs Permissions,
                 ElectionList "Election/List" needs Permissions,
                 ElectionObserve "Election/Observe" needs Permissions,

@@ -10,6 +10,7 @@ use clap_complete::Shell;
 
 use crate::{
     commands::{
+        barrier::{self, BarrierArgs},
         bench::args::BenchArgs,
         certs::{self, CertsArgs},
         check_data::{CHECK_DATA_HELP, CheckDataArgs},
@@ -19,8 +20,9 @@ use crate::{
         elect::{ELECT_HELP, ElectArgs},
         gateway::{self, GatewayArgs},
         kv::args::{KvArgs, KvCommand, LeaseArgs, LeaseCommand, WATCH_HELP, WatchArgs},
-        list::{ELECTIONS_HELP, ElectionsArgs, LOCKS_HELP, LocksArgs, SESSIONS_HELP},
+        list::{ELECTIONS_HELP, ElectionsArgs, SESSIONS_HELP},
         lock::{LOCK_HELP, LockArgs},
+        locks::{LOCKS_HELP, LocksArgs},
         member::{self, MemberArgs},
         queue::args::{QUEUE_HELP, QueueArgs},
         serve::ServeArgs,
@@ -55,13 +57,13 @@ pub(crate) enum Command {
     /// Start a local cluster for development and testing.
     #[command(after_help = DEV_HELP)]
     Dev(DevArgs),
-    /// Run a command while holding a lock.
+    /// Run a command while holding a lock, a semaphore or several locks.
     #[command(after_help = LOCK_HELP)]
     Lock(LockArgs),
     /// Force-release a lock.
     #[command(after_help = UNLOCK_HELP)]
     Unlock(UnlockArgs),
-    /// List locks with their holders and waiters.
+    /// List locks with their holders and waiters, and report deadlocks.
     #[command(after_help = LOCKS_HELP)]
     Locks(LocksArgs),
     /// Run a command as leader, or observe an election.
@@ -72,6 +74,12 @@ pub(crate) enum Command {
     Elections(ElectionsArgs),
     /// Manage distributed counters.
     Counter(CounterArgs),
+    /// Wait at a barrier until all parties have arrived.
+    #[command(after_help = barrier::HELP)]
+    Barrier(BarrierArgs),
+    /// List barriers and the parties that wait at them.
+    #[command(after_help = "Example:\n  conclave barriers")]
+    Barriers,
     /// Get unique, increasing timestamps.
     #[command(after_help = tso::HELP)]
     Tso(TsoArgs),
@@ -151,6 +159,7 @@ impl Command {
             Self::Unlock(_)
             | Self::Locks(_)
             | Self::Elections(_)
+            | Self::Barriers
             | Self::Tso(_)
             | Self::Sessions
             | Self::Status { .. }

@@ -1,5 +1,6 @@
 //! The subcommands, each with its arguments and help.
 
+pub(crate) mod barrier;
 pub(crate) mod bench;
 pub(crate) mod certs;
 pub(crate) mod check_data;
@@ -12,6 +13,7 @@ pub(crate) mod kv;
 pub(crate) mod lease;
 pub(crate) mod list;
 pub(crate) mod lock;
+pub(crate) mod locks;
 pub(crate) mod member;
 pub(crate) mod queue;
 pub(crate) mod readiness;

@@ -61,7 +61,8 @@ const LAYERS: [(&str, &str); 6] = [
     ),
     (
         "primitives/src",
-        "contention > counter queue sequence > permissions > name > described primitive wire",
+        "contention > barrier counter queue sequence > permissions waits > name \
+         > described primitive wire",
     ),
     (
         "jepsen/src",
@@ -75,7 +76,7 @@ const LAYERS: [(&str, &str); 6] = [
     ("clients/cli/src", "cli > commands > child > common"),
     (
         "clients/rust/src",
-        "admin builder client kv primitives queue resume session > transport > error > clock \
+        "admin builder client kv primitives queue resume session > transport > error > clock guard \
          > session_state",
     ),
 ];

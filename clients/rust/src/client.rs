@@ -237,7 +237,8 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::NotHeld`] if the lock is not held, [`Error::NotHolder`] if it is held with another
-    /// token, and [`Error::OutcomeUnknown`] if no token was given and no server responded.
+    /// token, [`Error::InvalidArgument`] if it has several holders and no token was given, and
+    /// [`Error::OutcomeUnknown`] if no token was given and no server responded.
     pub async fn force_release(
         &self,
         name: &str,
@@ -288,7 +289,7 @@ impl Client {
         answer.released.ok_or_else(|| incomplete("released"))
     }
 
-    /// Whether the grant with this token still holds the lock. Linearizable.
+    /// Whether the grant with this token still holds the lock, in any mode. Linearizable.
     pub async fn check(&self, name: &str, token: u64) -> Result<bool, Error> {
         let request = v1::CheckRequest {
             name: name.to_owned(),

@@ -52,8 +52,8 @@ pub enum Error {
     /// The lock or leadership is already held, and the call was set not to wait.
     #[error("the lock or leadership is already held")]
     LockHeld,
-    /// The wait timed out before the lock was granted, the election was won, or the counter reached
-    /// the value.
+    /// The wait timed out before the lock was granted, the election was won, the counter reached
+    /// the value, or the barrier opened.
     #[error("the wait timed out")]
     WaitTimedOut,
     /// The request was cancelled.

@@ -30,6 +30,7 @@ use self::{
 };
 use crate::{
     error::{Error, incomplete},
+    guard,
     transport::{
         CALL_TIMEOUT, READ_TIMEOUT, RESPONSE_BYTES_MAX, Transport, answers,
         idle_timeout::{Line, sign_of_life},
@@ -156,8 +157,13 @@ impl Kv {
     /// # Ok(()) }
     /// ```
     pub fn guarded(mut self, name: impl Into<String>, token: u64) -> Kv {
-        let name = name.into();
-        self.guard = Some(Guard { name, token });
+        self.guard = Some(guard::exclusive(name.into(), token));
+        self
+    }
+
+    /// Like [`Kv::guarded`], but also accepts a shared holder or a semaphore's.
+    pub fn guarded_shared(mut self, name: impl Into<String>, token: u64) -> Kv {
+        self.guard = Some(guard::any_holder(name.into(), token));
         self
     }
 

@@ -44,8 +44,8 @@
 //! - `client`: [`Client`], the calls that need no session; `builder`: [`ClientBuilder`];
 //! - `session`: [`Session`], with its renewals, events and idempotent requests; `resume`:
 //!   [`Resumed`], a session resumed after a process restart;
-//! - `primitives`: [`LockGuard`], [`Leadership`], [`Observer`], [`Counter`], [`Sequence`] and
-//!   timestamps;
+//! - `primitives`: [`LockGuard`], [`Leadership`], [`Observer`], [`Counter`], [`Barrier`],
+//!   [`Sequence`] and timestamps; `guard`: what makes their requests depend on a lock;
 //! - `queue`: [`Queue`], [`Claim`] and [`Worker`], and [`QueueAdmin`] for operators;
 //! - `kv`: [`Kv`], [`WatchStream`] and [`Lease`];
 //! - `admin`: [`Members`], [`Users`], [`Snapshot`] and [`Readiness`];
@@ -71,6 +71,7 @@ mod builder;
 mod client;
 mod clock;
 mod error;
+mod guard;
 mod kv;
 mod primitives;
 mod queue;
@@ -88,8 +89,9 @@ pub use bytes::Bytes;
 pub use client::{Client, ServerStatus};
 pub use conclave_proto::v1::job_info::Status as JobStatus;
 pub use conclave_proto::v1::{
-    Clock, Contender, CounterInfo, ElectionInfo, JobInfo, Leader, LockInfo, Member, QueueInfo,
-    QueuePolicy, QueueSettings, QueueTotals, ScheduleInfo, SessionInfo, StatusResponse, TakenJob,
+    BarrierInfo, Clock, Contender, CounterInfo, Deadlock, DeadlockWait, ElectionInfo, JobInfo,
+    Leader, LockInfo, Member, QueueInfo, QueuePolicy, QueueSettings, QueueTotals, ScheduleInfo,
+    SessionInfo, StatusResponse, TakenJob,
 };
 pub use error::Error;
 pub use kv::keys::{Event, EventKind, KeyRange, KeyValue};
@@ -98,9 +100,10 @@ pub use kv::txn::{Compare, Compared, ComparedValue, Op, OpResult, Txn, TxnDone};
 pub use kv::watch::{Watch, WatchStream};
 pub use kv::watch_state;
 pub use kv::{Delete, Deleted, Get, GetResponse, Kv, Put, PutResponse, SortBy};
+pub use primitives::barrier::{Barrier, Opened};
 pub use primitives::counter::Counter;
 pub use primitives::election::{Campaign, Leadership, stand_by};
-pub use primitives::lock::{LockGuard, LockRequest};
+pub use primitives::lock::{Deadlocks, LockGuard, LockRequest, LockSpec};
 pub use primitives::observe::{Observed, Observer};
 pub use primitives::sequence::{Numbered, Sequence};
 pub use queue::admin::{QueueAdmin, Rule};

@@ -1,5 +1,6 @@
 //! Locks, elections, counters, sequences and timestamps.
 
+pub(crate) mod barrier;
 pub(crate) mod contention;
 pub(crate) mod counter;
 pub(crate) mod election;

@@ -26,6 +26,7 @@ use self::{
 };
 use crate::{
     error::Error,
+    guard,
     session::{
         Session,
         numbered::{self, ask, long_poll, repeat, retry_until_response, wait_ms},
@@ -208,8 +209,13 @@ impl Queue {
     /// Enqueues jobs only while this token holds the named lock or election. Once it is lost, calls
     /// fail with [`Error::NotHolder`] and enqueue nothing.
     pub fn guarded(mut self, name: impl Into<String>, token: u64) -> Queue {
-        let name = name.into();
-        self.guard = Some(Guard { name, token });
+        self.guard = Some(guard::exclusive(name.into(), token));
+        self
+    }
+
+    /// Like [`Queue::guarded`], but also accepts a shared holder or a semaphore's.
+    pub fn guarded_shared(mut self, name: impl Into<String>, token: u64) -> Queue {
+        self.guard = Some(guard::any_holder(name.into(), token));
         self
     }
 

@@ -210,13 +210,18 @@ fn adopt_grants(
             token,
             entries,
             candidate,
+            other_locks,
         } = grant;
         let granted = Granted {
             key,
             token,
             revision,
         };
-        let contended = Contended::new(lock, owner);
+        let contended = Contended {
+            name: lock,
+            others: other_locks,
+            owner,
+        };
         for entry in entries {
             let session = resumed.session.clone();
             let granted = granted.clone();
@@ -235,7 +240,11 @@ fn adopt_grants(
         };
         wanted.retain(|other| *other != request);
         let session = resumed.session.clone();
-        let contended = Contended::new(grant.lock, grant.owner);
+        let contended = Contended {
+            name: grant.lock,
+            others: grant.other_locks,
+            owner: grant.owner,
+        };
         let pending = Pending::resumed(session.core(), contended, grant.candidate, request);
         match grant.candidate {
             true => resumed.campaigns.push(Candidacy { session, pending }),

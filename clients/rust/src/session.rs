@@ -37,8 +37,8 @@ use crate::{
     clock,
     error::{Error, incomplete},
     primitives::{
-        contention::Contended, counter::Counter, election::Campaign, lock::LockRequest,
-        sequence::Sequence,
+        barrier::Barrier, contention::Contended, counter::Counter, election::Campaign,
+        lock::LockRequest, sequence::Sequence,
     },
     queue::Queue,
     session_state::{LossReason, SessionState, Status},
@@ -111,11 +111,15 @@ struct SessionInner {
     state: SessionState,
     requests: Requests,
     grants: Grants,
-    /// Background releases and cancellations in progress, counted per lock or election.
-    leaving: BTreeMap<Contended, usize>,
+    /// Background releases and cancellations in progress, counted per name and owner.
+    leaving: BTreeMap<(String, String), usize>,
 }
 
 impl SessionInner {
+    fn is_leaving(&self, lock: &Contended) -> bool {
+        !self.leaving.is_empty() && lock.each().any(|each| self.leaving.contains_key(&each))
+    }
+
     fn end_request(&mut self, request: u64) {
         self.requests.end(request);
         if self.requests.is_idle() {
@@ -287,6 +291,12 @@ impl Session {
         Counter::new(self.clone(), name.into())
     }
 
+    /// Returns the barrier with this name (1 to 1,024 bytes), which opens when this many parties
+    /// (1 to 10,000) wait. Sends no request.
+    pub fn barrier(&self, name: impl Into<String>, parties: u32) -> Barrier {
+        Barrier::new(self.clone(), name.into(), parties)
+    }
+
     /// Returns the job queue with this name (1 to 1,024 bytes). Sends no request.
     pub fn queue(&self, name: impl Into<String>) -> Queue {
         Queue::new(self.clone(), name.into())
@@ -384,16 +394,21 @@ impl Core {
 
     /// Records a background release or cancellation for this lock, until [`Core::has_left`].
     pub(crate) fn leaves(&self, lock: &Contended) {
-        *self.life().leaving.entry(lock.clone()).or_default() += 1;
+        let mut life = self.life();
+        for each in lock.each() {
+            *life.leaving.entry(each).or_default() += 1;
+        }
     }
 
     /// Undoes [`Core::leaves`] once the cluster has responded or the session has ended.
     pub(crate) fn has_left(&self, lock: &Contended) {
         let mut life = self.life();
-        if let Some(times) = life.leaving.get_mut(lock) {
-            *times -= 1;
-            if *times == 0 {
-                life.leaving.remove(lock);
+        for each in lock.each() {
+            if let Some(times) = life.leaving.get_mut(&each) {
+                *times -= 1;
+                if *times == 0 {
+                    life.leaving.remove(&each);
+                }
             }
         }
         drop(life);
@@ -405,7 +420,7 @@ impl Core {
     pub(crate) async fn left(&self, lock: &Contended) {
         loop {
             let notified = self.departures.notified();
-            if !self.life().leaving.contains_key(lock) {
+            if !self.life().is_leaving(lock) {
                 return;
             }
             notified.await;

@@ -13,7 +13,7 @@ use super::{
     reads::{PendingRead, PendingReadBody},
 };
 use crate::{
-    APPLY_VERSION, APPLY_VERSION_FIRST, ROSTER_SINCE,
+    APPLY_VERSION, APPLY_VERSION_FIRST, LOCK_SETS_SINCE, ROSTER_SINCE,
     auth::Caller,
     ids::{NodeId, RequestNumber, SessionId},
     limits,
@@ -36,6 +36,9 @@ fn known_since<M: Machine>(body: &Body) -> u32 {
         Body::Machine(bytes) => {
             let command = M::decode(bytes.clone());
             command.map_or(u32::MAX, |command| M::known_since(&command))
+        }
+        Body::GuardedWrite(write) if write.guard.as_ref().is_some_and(|it| it.allow_shared) => {
+            LOCK_SETS_SINCE
         }
         Body::WithdrawRequest(_)
         | Body::GuardedWrite(_)

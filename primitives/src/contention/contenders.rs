@@ -1,46 +1,49 @@
 //! The ordered index of the contenders for all locks and elections.
 //!
-//! The holder of a name is its live key with the lowest (create revision, key). If that key is the
-//! lock-delay of a former holder, there is no holder.
+//! The queue of a name is its live keys by (create revision, key). The first one holds it, unless
+//! it is the lock-delay of a former holder. [`holders`] extends this rule to shared locks and sets.
 //!
-//! The index is derived from the keys. Every key change, whatever its source, passes through
-//! [`Contenders::update`], and [`Contenders::rebuild`] builds the same index from the keys alone.
+//! The index is derived from keys and records. Every change, whatever its source, passes through
+//! [`Contenders::update`], and [`Contenders::rebuild`] builds the same index from the state alone.
 //!
 //! All names share one ordered map, so there is no per-name overhead. An operation costs O(log n)
 //! in the total number of contenders.
 
+mod holders;
+
 use std::{
-    borrow::Borrow,
-    cmp::Ordering,
     collections::{BTreeMap, BTreeSet},
     ops::Bound,
 };
 
 use bytes::Bytes;
 use conclave_core::{
-    ids::{LogTime, Revision, SessionId},
+    ids::{LogTime, SessionId},
     keyspace::{Change, KeyRange, Keyspace, Record},
-    machine::WaiterId,
+    machine::Changes,
     planted,
+    records::Records,
 };
 
-use super::value::{self, ContenderKind};
+use super::{
+    counts::decrement,
+    sets::{self, Sets, Standing},
+    ticket::Ticket,
+    value::{self, ContenderKind},
+};
 use crate::name;
-
-/// A position in a queue. Tickets sort by name, and within a name the holder comes first.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Ticket {
-    /// The contender's key and the token it has or will have.
-    pub(crate) waiter: WaiterId,
-    /// The length of the name, which is a prefix of the key.
-    name_bytes: u16,
-}
 
 /// The index of all contenders.
 #[derive(Debug, Default, PartialEq)]
 pub struct Contenders {
     /// Every contender, and every lock-delay.
     tickets: BTreeMap<Ticket, ContenderKind>,
+    /// The requests that are shared or for several locks.
+    pub(super) sets: Sets,
+    /// The admitted shared contenders, with their permits.
+    sharing: BTreeMap<Ticket, u32>,
+    /// The sum of those permits per lock.
+    permits: BTreeMap<Bytes, u64>,
     /// The number of candidates per election, counted by their companion keys.
     elections: BTreeMap<Bytes, usize>,
     /// The number of plain contenders per lock that had to wait and so have a companion key.
@@ -58,7 +61,7 @@ pub struct Contenders {
 pub(crate) struct QueueChanges {
     /// Pre-existing contenders in order of removal, including those that left a lock-delay.
     pub(crate) gone: Vec<RemovedContender>,
-    /// New holders, sorted by name.
+    /// New holders, sorted by name. A set is represented by its first ticket.
     pub(crate) granted: Vec<Ticket>,
     /// The keys of removed candidates.
     pub(crate) campaigns_over: BTreeSet<Bytes>,
@@ -73,64 +76,14 @@ pub(crate) struct RemovedContender {
     pub(crate) session: Option<SessionId>,
 }
 
-impl Ticket {
-    fn of(record: &Record, lock: &Bytes) -> Self {
-        Self::new(record.key.clone(), lock, record.create_revision)
-    }
-
-    fn new(key: Bytes, lock: &Bytes, create_revision: Revision) -> Self {
-        let name_bytes = u16::try_from(lock.len()).unwrap_or(u16::MAX);
-        Self {
-            waiter: WaiterId {
-                revision: create_revision,
-                key,
-            },
-            name_bytes,
-        }
-    }
-
-    /// Sorts before every ticket of a name.
-    fn before(lock: &Bytes) -> Self {
-        Self::new(lock.clone(), lock, Revision::MIN)
-    }
-
-    /// Sorts after every ticket of a name, since no key has this revision.
-    fn behind(lock: &Bytes) -> Self {
-        Self::new(lock.clone(), lock, Revision::MAX)
-    }
-
-    /// The lock or election name. Shares the key's memory.
-    pub(crate) fn lock(&self) -> Bytes {
-        self.waiter.key.slice(..usize::from(self.name_bytes))
-    }
-
-    pub(crate) fn lock_name(&self) -> String {
-        String::from_utf8_lossy(self.name()).into_owned()
-    }
-
-    fn name(&self) -> &[u8] {
-        &self.waiter.key[..self.name_bytes.into()]
-    }
-}
-
-impl Ord for Ticket {
-    fn cmp(&self, other: &Self) -> Ordering {
-        let names = self.name().cmp(other.name());
-        names.then_with(|| self.waiter.cmp(&other.waiter))
-    }
-}
-
-impl PartialOrd for Ticket {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
 impl Contenders {
-    pub(crate) fn rebuild(keyspace: &Keyspace) -> Self {
+    pub(crate) fn rebuild(keyspace: &Keyspace, records: &Records) -> Self {
         let keys = KeyRange::prefix(b"");
         let mut tickets = Vec::new();
-        let mut contenders = Self::default();
+        let mut contenders = Self {
+            sets: Sets::rebuild(records),
+            ..Self::default()
+        };
         for record in keyspace.range(&keys, None) {
             contenders.insert_companion(record);
             contenders.insert_plain_wait(&record.key);
@@ -141,6 +94,7 @@ impl Contenders {
         }
         // The tickets are nearly sorted, so `collect` sorts fast and builds the tree in one pass.
         contenders.tickets = tickets.into_iter().collect();
+        contenders.rebuild_holders();
         let ends = contenders.tickets.iter();
         let ends = ends.filter_map(|(ticket, kind)| Some((kind.end()?, ticket)));
         let deadlines = contenders
@@ -149,7 +103,7 @@ impl Contenders {
             .map(|(ticket, end)| (*end, ticket));
         let mut timers = Vec::new();
         for (end, ticket) in ends.chain(deadlines) {
-            if contenders.holder(&ticket.lock()) != Some(ticket) {
+            if contenders.is_delay(ticket) || contenders.standing(ticket) == Standing::Waits {
                 timers.push((end, ticket.clone()));
             }
         }
@@ -159,12 +113,16 @@ impl Contenders {
 
     /// Applies the changes of one command. Holders are determined only at the end, so a contender
     /// that was first only in the middle of the command never held the lock.
-    pub(crate) fn update(&mut self, changes: &[Change]) -> QueueChanges {
+    pub(crate) fn update(&mut self, changes: &Changes) -> QueueChanges {
         let mut shift = QueueChanges::default();
-        let mut holders = BTreeMap::<Bytes, Option<Ticket>>::new();
+        // The changed locks, each with the contender that was at its front.
+        let downgraded = self.update_sets(&changes.records).into_iter();
+        let mut fronts: BTreeMap<_, _> = downgraded
+            .map(|lock| (lock.clone(), self.front(&lock).cloned()))
+            .collect();
         // Contenders that replaced a lock-delay in this command, and so count as new.
         let mut over_delays = BTreeSet::new();
-        for change in changes {
+        for change in &changes.keys {
             if is_same_contender(change) {
                 continue;
             }
@@ -173,9 +131,9 @@ impl Contenders {
             let Some(lock) = name::lock_of(candidate.as_ref().unwrap_or(&change.key)) else {
                 continue;
             };
-            let holder = holders
+            let front = fronts
                 .entry(lock.clone())
-                .or_insert_with(|| self.holder(&lock).cloned());
+                .or_insert_with(|| self.front(&lock).cloned());
             if let Some(candidate) = candidate {
                 self.update_companion(change);
                 if change.after.is_none() {
@@ -186,6 +144,16 @@ impl Contenders {
             let (before, after) = (change.before.as_ref(), change.after.as_ref());
             let removed = before.and_then(|record| self.remove(record, &lock));
             let inserted = after.and_then(|record| self.insert(record, &lock));
+            if let Some(record) = before.filter(|record| self.set_of(record).is_some()) {
+                if let Some(ticket) = removed.filter(|it| inserted.as_ref() != Some(it)) {
+                    self.break_set(ticket, record.lease, &mut shift);
+                }
+                if after.is_none() {
+                    self.stop_sharing(&Ticket::of(record, &lock));
+                    self.end_set_if_empty(record.create_revision);
+                }
+                continue;
+            }
             let was_before = |ticket: &Ticket| ticket.waiter.revision < change.revision;
             if removed.is_none() {
                 over_delays.extend(inserted.clone().filter(was_before));
@@ -197,43 +165,61 @@ impl Contenders {
             {
                 let session = before.and_then(|record| record.lease);
                 shift.gone.push(RemovedContender {
-                    held: holder.as_ref() == Some(&ticket),
+                    held: front.as_ref() == Some(&ticket),
                     ticket,
                     session,
                 });
             }
         }
-        for (lock, before) in holders {
-            let Some((holder, wait)) = self.holder_and_wait(&lock) else {
-                continue;
-            };
-            let holder = holder.clone();
-            self.stop_wait(&holder, wait);
-            let second = planted!(GrantSecond, self.queue(&lock).nth(1).cloned(), None);
-            let holder = second.unwrap_or(holder);
-            if before.as_ref() != Some(&holder) {
-                shift.granted.push(holder);
-            }
+        for (lock, before) in fronts {
+            self.grant(&lock, before.as_ref(), &mut shift.granted);
+        }
+        let deleted = changes.records.iter().filter(|it| it.after.is_none());
+        for token in deleted.filter_map(|change| sets::token_of(&change.key)) {
+            self.sets.remove(token);
         }
         shift
     }
 
-    /// The lock holder or leader; `None` during a lock-delay.
-    pub(crate) fn holder(&self, lock: &Bytes) -> Option<&Ticket> {
-        self.holder_and_wait(lock).map(|(holder, _)| holder)
-    }
-
-    /// The holder and the deadline of its former wait.
-    fn holder_and_wait(&self, lock: &Bytes) -> Option<(&Ticket, Option<LogTime>)> {
-        match self.entries(lock).next()? {
-            (holder, ContenderKind::Contends(end)) => Some((holder, *end)),
-            (_, ContenderKind::Delays(_)) => None,
+    /// Finds the new holders of a lock. `before` was at its front before the command.
+    fn grant(&mut self, lock: &Bytes, before: Option<&Ticket>, granted: &mut Vec<Ticket>) {
+        let Some((first, kind)) = self.entries(lock).next() else {
+            return;
+        };
+        let (first, kind) = (first.clone(), *kind);
+        let waiter = &first.waiter;
+        if self.sets.of(&waiter.key, waiter.revision).is_some() {
+            return self.advance(lock, granted);
+        }
+        let ContenderKind::Contends(wait) = kind else {
+            return;
+        };
+        self.stop_wait(&first, wait);
+        let second = planted!(GrantSecond, self.queue(lock).nth(1).cloned(), None);
+        let holder = second.unwrap_or(first);
+        if before != Some(&holder) {
+            granted.push(holder);
+        }
+        if planted!(ShareWithAWriter) {
+            self.advance(lock, granted);
         }
     }
 
-    /// The head of the queue: the holder, or the lock-delay of a former one.
+    /// The first contender; `None` during a lock-delay. Unless it is part of a set, it is the only
+    /// holder or the leader.
+    pub(crate) fn front(&self, lock: &Bytes) -> Option<&Ticket> {
+        let (first, kind) = self.entries(lock).next()?;
+        (!kind.is_delay()).then_some(first)
+    }
+
+    /// The head of the queue: a contender, or the lock-delay of a former holder.
     pub(crate) fn first(&self, lock: &Bytes) -> Option<&Ticket> {
         self.queue(lock).next()
+    }
+
+    /// Whether this is the lock-delay of a former holder.
+    pub(crate) fn is_delay(&self, ticket: &Ticket) -> bool {
+        self.tickets.get(ticket).is_some_and(|kind| kind.is_delay())
     }
 
     /// All contenders for this name, in queue order.
@@ -272,6 +258,12 @@ impl Contenders {
     /// How many locks and elections a session holds or waits for, counting each owner separately.
     pub(crate) fn contends_for(&self, session: SessionId) -> usize {
         self.of_sessions.get(&session).copied().unwrap_or(0)
+    }
+
+    /// The sessions that contend for more than one lock or election.
+    pub(crate) fn busy_sessions(&self) -> impl Iterator<Item = SessionId> {
+        let busy = self.of_sessions.iter().filter(|(_, count)| **count > 1);
+        busy.map(|(session, _)| *session)
     }
 
     /// The next wait deadline or lock-delay expiration, with its ticket.
@@ -370,21 +362,13 @@ fn is_same_contender(change: &Change) -> bool {
         && ContenderKind::of(before) == ContenderKind::of(after)
 }
 
-fn decrement<K: Borrow<Q> + Ord, Q: Ord + ?Sized>(counts: &mut BTreeMap<K, usize>, of: &Q) {
-    let count = counts.get_mut(of).expect("counted on insertion");
-    *count -= 1;
-    if *count == 0 {
-        counts.remove(of);
-    }
-}
-
 /// Whether this is a contender (native or etcd) or lock-delay, not just a key that contains a `/`.
 pub(crate) fn is_lock_key(record: &Record) -> bool {
     contends_as(record).is_some() || ContenderKind::of(record).is_delay()
 }
 
 /// The session that the key is both bound to and named after. Any other key may be a plain key.
-fn contends_as(record: &Record) -> Option<SessionId> {
+pub(crate) fn contends_as(record: &Record) -> Option<SessionId> {
     record
         .lease
         .filter(|session| name::is_of(&record.key, *session))

@@ -32,9 +32,10 @@ use conclave_proto::internal::{Campaign, ElectCampaign, ElectProclaim, ElectResi
 use super::{
     Executed, QueryResult, Rejection, Reply,
     contenders::Contenders,
+    listing::{Contender, ListBudget},
     places::{
-        Contender, ListBudget, Note, done, found, handle_retry, has_others, hold_of, is_holder,
-        live, not_holder, put_companion, remove, remove_if_restored, waiting_on,
+        Note, done, found, handle_retry, has_others, hold_of, is_holder, live, not_holder,
+        put_companion, remove, remove_if_restored, waiting_on,
     },
     value,
 };
@@ -232,7 +233,7 @@ pub(crate) fn leader(contenders: &Contenders, view: View<'_>, name: String) -> Q
 }
 
 fn leader_of(contenders: &Contenders, view: View<'_>, lock: &Bytes) -> Option<Leader> {
-    let holder = contenders.holder(lock)?;
+    let holder = contenders.front(lock)?;
     let record = live(view.keyspace.get(&holder.waiter.key));
     leads(record).then(|| Leader::of(record))
 }

@@ -24,6 +24,8 @@ pub(super) fn keep(answer: Result<&Reply, &Rejection>) -> Kept {
             token: *token,
         }),
         Ok(Reply::Released) => Kept::Released(true),
+        Ok(Reply::ReleasedAfterLoss) => Kept::Released(false),
+        Ok(Reply::Downgraded) => Kept::Downgraded(true),
         Ok(Reply::Cancelled) => Kept::Cancelled(true),
         Ok(Reply::Proclaimed) => Kept::Proclaimed(true),
         Ok(Reply::Resigned) => Kept::Resigned(true),
@@ -56,6 +58,8 @@ fn refusal(rejection: &Rejection) -> Kind {
         Rejection::TooManyHolds => Kind::TooManyHolds(true),
         Rejection::TooManyRequests => Kind::TooManyRequests(true),
         Rejection::TooManyLocks => Kind::TooManyLocks(true),
+        Rejection::TooManyShared => Kind::TooManyShared(true),
+        Rejection::NotExclusive => Kind::NotExclusive(true),
     }
 }
 
@@ -63,7 +67,9 @@ fn refusal(rejection: &Rejection) -> Kind {
 pub(super) fn recall(kept: Kept) -> Option<Result<Reply, Rejection>> {
     Some(match kept {
         Kept::Granted(Granted { key, token }) => Ok(Reply::Granted { key, token }),
-        Kept::Released(_) => Ok(Reply::Released),
+        Kept::Released(true) => Ok(Reply::Released),
+        Kept::Released(false) => Ok(Reply::ReleasedAfterLoss),
+        Kept::Downgraded(_) => Ok(Reply::Downgraded),
         Kept::Cancelled(_) => Ok(Reply::Cancelled),
         Kept::Proclaimed(_) => Ok(Reply::Proclaimed),
         Kept::Resigned(_) => Ok(Reply::Resigned),
@@ -91,6 +97,8 @@ fn rejection(kind: Kind) -> Option<Rejection> {
         Kind::TooManyHolds(_) => Rejection::TooManyHolds,
         Kind::TooManyRequests(_) => Rejection::TooManyRequests,
         Kind::TooManyLocks(_) => Rejection::TooManyLocks,
+        Kind::TooManyShared(_) => Rejection::TooManyShared,
+        Kind::NotExclusive(_) => Rejection::NotExclusive,
     })
 }
 
@@ -147,6 +155,8 @@ mod tests {
         let mut answers = vec![
             Ok(Reply::Granted { key, token: 3 }),
             Ok(Reply::Released),
+            Ok(Reply::ReleasedAfterLoss),
+            Ok(Reply::Downgraded),
             Ok(Reply::Cancelled),
             Ok(Reply::Proclaimed),
             Ok(Reply::Resigned),
@@ -164,6 +174,8 @@ mod tests {
             Err(Rejection::TooManyHolds),
             Err(Rejection::TooManyRequests),
             Err(Rejection::TooManyLocks),
+            Err(Rejection::TooManyShared),
+            Err(Rejection::NotExclusive),
         ];
         answers.extend(INVALID.map(|invalid| Err(Rejection::Invalid(invalid))));
         answers.extend(END_REASONS.map(|end| Err(Rejection::SessionEnded(end))));

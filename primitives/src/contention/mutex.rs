@@ -21,53 +21,42 @@
 //! - A plain acquire (from etcd's lock service) puts a key without a value. It joins an existing
 //!   native or etcd contender with that key, but not a lock-delay, which can never hold again.
 //!
-//! **Invariants.** At any revision at most one key holds a lock. The tokens of a lock increase.
-//! Waiters are granted in arrival order. A lock with contenders is held or in a lock-delay.
+//! Releases, forced releases and lock-delays also apply to [shared locks and sets](super::shared).
+//!
+//! **Invariants.** At any revision an exclusive holder is the only one. The tokens of a lock
+//! increase. Waiters are granted in arrival order.
 
 use bytes::Bytes;
 use conclave_core::{
-    ids::{LogTime, SessionId},
+    ids::{LogTime, Revision, SessionId},
     keyspace::Record,
     limits,
-    machine::{Context, View},
-    page::Page,
+    machine::Context,
     planted,
     session::EndReason,
     system::ForcedRelease,
 };
-use conclave_proto::internal::{
-    Campaign, LockAcquire, LockContender, LockForceRelease, LockRelease,
-};
+use conclave_proto::internal::{Campaign, LockAcquire, LockForceRelease, LockRelease};
 use prost::Message as _;
 
 use super::{
-    Executed, QueryResult, Rejection, Reply,
-    contenders::{Contenders, Ticket, is_lock_key},
+    Executed, Rejection, Reply,
+    contenders::{Contenders, is_lock_key},
+    listing::listed,
+    mode::Mode,
     places::{
-        Contender, ListBudget, Note, contender, done, found, handle_retry, has_others, hold_of,
-        is_candidate, is_first, is_holder, is_requested_by, leave, listed, live, not_holder,
-        put_companion, remove, remove_if_restored, rewrite, waiting_on,
+        Note, done, found, handle_retry, has_others, hold_of, is_candidate, is_holder,
+        is_requested_by, leave, live, not_holder, put_companion, remove_if_restored, remove_key,
+        remove_set, rewrite, standing, waiting_on,
     },
+    sets::Standing,
+    ticket::Ticket,
     value::{self, native},
 };
 use crate::{
+    Invalid,
     name::{contender_key, lock_of, plain_wait_key, validate_name, validate_reason},
-    permissions::read_keys,
 };
-
-/// A lock with its contenders.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LockInfo {
-    /// The lock's name.
-    pub name: String,
-    /// The holder, or the former holder during a lock-delay.
-    pub holder: Contender,
-    /// The waiters, in order. A response lists at most `limits::LIST_WAITERS_MAX` across all locks.
-    pub waiters: Vec<Contender>,
-    /// The total number of waiters. Beyond those listed, a response counts at most
-    /// `limits::LIST_COUNTED_MAX` across all locks.
-    pub waiters_total: usize,
-}
 
 /// Acquires the lock, or joins its queue.
 pub(crate) fn acquire(
@@ -93,8 +82,8 @@ pub(crate) fn acquire(
         return acquire_plain(contenders, context, &lock, key, (id, hold));
     }
     if let Some(record) = context.overlay.get(&key).cloned() {
-        let reply = join(contenders, context, &lock, &record, hold, reentrant)?;
-        return Ok(done(reply, Note::Kept));
+        let wanted = (Mode::Exclusive, reentrant);
+        return join(contenders, context, &lock, &record, hold, wanted);
     }
     if wait_ms == Some(0) && has_others(contenders, &lock, &key) {
         return Err(Rejection::Held);
@@ -102,16 +91,7 @@ pub(crate) fn acquire(
     if contenders.contends_for(id) >= limits::SESSION_LOCKS_MAX {
         return Err(Rejection::TooManyLocks);
     }
-    let now = context.now();
-    let value = LockContender {
-        request: hold,
-        wait_until_ms: wait_ms.map_or(0, |ms| value::end_of(now, ms)),
-        asked_ms: now,
-        delay_ms: delay_ms.min(limits::LOCK_DELAY_MS_MAX),
-        reentrant,
-        mark: value::MARK,
-        ..LockContender::default()
-    };
+    let value = value::new(context.now(), hold, wait_ms, delay_ms, reentrant);
     let value = value.encode_to_vec().into();
     context.overlay.put(key.clone(), value, Some(id));
     Ok(waiting_on(live(context.overlay.get(&key))))
@@ -129,7 +109,9 @@ fn acquire_plain(
 ) -> Result<Executed, Rejection> {
     let before = context.overlay.get(&key).cloned();
     if let Some(record) = &before
-        && (value::delay(record).is_some() || is_candidate(context.overlay.base(), &key))
+        && (value::delay(record).is_some()
+            || is_candidate(context.overlay.base(), &key)
+            || contenders.set_of(record).is_some())
     {
         let token = record.create_revision;
         return Err(Rejection::AlreadyContending { token });
@@ -164,19 +146,25 @@ fn acquire_plain(
     Ok(executed)
 }
 
-/// Handles an acquire whose key already exists. It shares the grant if both are reentrant.
-fn join(
+/// Handles an acquire whose key already exists. It shares the grant if both are reentrant and have
+/// the same mode.
+pub(super) fn join(
     contenders: &Contenders,
     context: &mut Context<'_>,
     lock: &Bytes,
     record: &Record,
     hold: u64,
-    reentrant: bool,
-) -> Result<Reply, Rejection> {
+    (mode, reentrant): (Mode, bool),
+) -> Result<Executed, Rejection> {
     let token = record.create_revision;
     let key = record.key.clone();
     let is_holder = is_holder(contenders, lock, record);
-    let shared = native(record).filter(|value| is_holder && value.reentrant && reentrant);
+    let held = contenders.sets.mode_of(&key, token);
+    if is_holder && held.is_shared() && !mode.is_shared() {
+        return Err(Invalid::Upgrade.into());
+    }
+    let may_join = is_holder && reentrant && held == mode;
+    let shared = native(record).filter(|value| may_join && value.reentrant);
     let Some(mut value) =
         shared.filter(|_| hold != 0 && !is_requested_by(contenders, context, record, hold))
     else {
@@ -190,7 +178,7 @@ fn join(
         value.inner.push(hold);
     }
     rewrite(context, record, &value);
-    Ok(Reply::Granted { key, token })
+    Ok(done(Reply::Granted { key, token }, Note::Kept))
 }
 
 /// Releases the lock, or ends a former holder's lock-delay, since a release means that the client
@@ -209,10 +197,15 @@ pub(crate) fn release(
         request: _,
     } = command;
     let key = contender_key(&name, SessionId(session_id), &owner)?;
+    let set = contenders.sets.of(&key, token);
+    if let Some(set) = set.filter(|set| set.members.len() > 1 && set.standing == Standing::Lost) {
+        remove_set(contenders, context, set);
+        return Ok(done(Reply::ReleasedAfterLoss, Note::Released));
+    }
     let lock = Bytes::from(name);
     let grant = context.overlay.get(&key).filter(|record| {
         record.create_revision == token
-            && is_first(contenders, &lock, record)
+            && standing(contenders, &lock, record) != Standing::Waits
             && is_undone_by(contenders, context, record, hold)
     });
     let grant = planted!(AcceptStaleRelease, context.overlay.get(&key), grant);
@@ -223,7 +216,7 @@ pub(crate) fn release(
     Ok(done(Reply::Released, Note::Released))
 }
 
-/// Takes the lock from its holder, or ends a lock-delay early. Never deletes a possible plain key.
+/// Takes the lock from a holder, or ends a lock-delay early. Never deletes a possible plain key.
 pub(crate) fn force_release(
     contenders: &Contenders,
     context: &mut Context<'_>,
@@ -238,31 +231,15 @@ pub(crate) fn force_release(
     validate_name(&name)?;
     validate_reason(&reason)?;
     let lock = Bytes::from(name);
-    let holder = match skip_delay {
-        true => contenders.first(&lock),
-        false => contenders.holder(&lock),
-    };
-    let holder = holder.ok_or(Rejection::NotHeld)?;
-    if token != 0 && holder.waiter.revision != token {
-        return Err(not_holder(context, &lock, token));
-    }
+    let holder = to_release(contenders, context, &lock, token, skip_delay)?;
     let record = live(context.overlay.get(&holder.waiter.key)).clone();
     if !is_lock_key(&record) {
         return Err(Rejection::NotHeld);
     }
-    let session = record.lease.and_then(|id| context.session(id).ok());
-    let session_name = session
-        .map(|session| session.name.clone())
-        .unwrap_or_default();
-    let released = contender(
-        contenders,
-        context.overlay.base(),
-        &record,
-        session_name,
-        context.now(),
-        0,
-    );
-    if let Some(session) = released.session {
+    let released = listed(contenders, context.view(), holder, 0);
+    // A set that waits for another lock has no grant: it only loses its places.
+    let was_granted = released.standing != Standing::Waits;
+    if let Some(session) = released.session.filter(|_| was_granted) {
         context.record_forced_release(ForcedRelease {
             session,
             token: released.token,
@@ -272,13 +249,36 @@ pub(crate) fn force_release(
         });
     }
     match value::lock_delay_value(&record, context.now()) {
-        Some(left) if !skip_delay => {
+        Some(left) if was_granted && !skip_delay => {
             context.gives_back();
             context.overlay.put(record.key, left, None);
         }
-        _ => remove(contenders, context, &record),
+        _ => remove_key(contenders, context, &record.key),
     }
     Ok(done(Reply::ForceReleased(released), Note::Forced(reason)))
+}
+
+/// The admitted contender with this token, or the only one if the token is 0. Lock-delays count
+/// only with `skip_delay`.
+fn to_release<'a>(
+    contenders: &'a Contenders,
+    context: &Context<'_>,
+    lock: &Bytes,
+    token: Revision,
+    skip_delay: bool,
+) -> Result<&'a Ticket, Rejection> {
+    let counts = |ticket: &&Ticket| skip_delay || !contenders.is_delay(ticket);
+    let mut admitted = contenders.admitted(lock).filter(counts);
+    let first = admitted.next().ok_or(Rejection::NotHeld)?;
+    if token == 0 {
+        return match admitted.next() {
+            Some(_) => Err(Invalid::TokenNeeded.into()),
+            None => Ok(first),
+        };
+    }
+    let found = contenders.find(lock, token).filter(counts);
+    let found = found.filter(|ticket| contenders.is_admitted(ticket));
+    found.ok_or_else(|| not_holder(context, lock, token))
 }
 
 /// The lock-delay value for a lost holder's key, if the holder requested a delay. Closing a session
@@ -297,68 +297,8 @@ pub(crate) fn outlives(
         EndReason::Closed | EndReason::Unknown => return None,
     }
     let lock = lock_of(&record.key)?;
-    let holder = Some(record).filter(|record| is_holder(contenders, &lock, record))?;
+    let holder = Some(record).filter(|it| standing(contenders, &lock, it) != Standing::Waits)?;
     value::lock_delay_value(holder, now)
-}
-
-/// Returns the named lock, or a page of locks sorted by name.
-pub(crate) fn locks(
-    contenders: &Contenders,
-    view: View<'_>,
-    name: Option<String>,
-    after: String,
-    limit: usize,
-) -> QueryResult {
-    let mut room = ListBudget::new();
-    let info = |first| lock_info(contenders, view, first, &mut room);
-    if let Some(name) = name {
-        let first = contenders.first(&Bytes::from(name));
-        let locks = first.map(info).into_iter().collect();
-        return QueryResult::Locks {
-            locks,
-            next: None,
-            skipped: 0,
-        };
-    }
-    let limit = match limit {
-        0 => limits::LIST_LOCKS_MAX,
-        limit => limit.min(limits::LIST_LOCKS_MAX),
-    };
-    let page = Page::read(contenders.firsts_after(after.into()), limit, |first| {
-        is_lock(contenders, view, &first.lock())
-            && read_keys(&view.reader, &first.lock_name()).is_ok()
-    });
-    QueryResult::Locks {
-        locks: page.shown.into_iter().map(info).collect(),
-        next: page.next.map(Ticket::lock_name),
-        skipped: page.skipped,
-    }
-}
-
-/// Whether this name is really a lock or election. Any plain key with a `/` looks like a contender,
-/// and there may be many, so only the first `limits::LIST_QUEUE_LOOKED_AT` are checked. A contender
-/// behind those is missing from lists, but can still be found by name or session.
-fn is_lock(contenders: &Contenders, view: View<'_>, name: &Bytes) -> bool {
-    let queue = contenders.queue(name).take(limits::LIST_QUEUE_LOOKED_AT);
-    let mut records = queue.map(|ticket| live(view.keyspace.get(&ticket.waiter.key)));
-    records.any(is_lock_key)
-}
-
-fn lock_info(
-    contenders: &Contenders,
-    view: View<'_>,
-    first: &Ticket,
-    room: &mut ListBudget,
-) -> LockInfo {
-    let lock = first.lock();
-    let queue = contenders.queue(&lock).enumerate().skip(1);
-    let (waiters, waiters_total) = room.list(contenders, view, queue);
-    LockInfo {
-        name: first.lock_name(),
-        holder: listed(contenders, view, first, 0),
-        waiters_total,
-        waiters,
-    }
 }
 
 /// Whether a release undoes one of the acquires that share this key. `hold` identifies the acquire;

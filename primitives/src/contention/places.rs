@@ -4,7 +4,7 @@
 //! stores it in the key's value. Candidates (whose value is the proclaimed value) and waiting plain
 //! contenders store it in a companion key (see [`crate::name`]), created and deleted with theirs.
 //!
-//! Only `settle` determines the holder, once per command, based on the changed keys.
+//! Only `settle` determines the holders, once per command, based on the changed keys.
 
 use bytes::Bytes;
 use conclave_core::{
@@ -14,7 +14,7 @@ use conclave_core::{
     machine::{Cause, Context, Outcome, View, WaiterId},
     planted,
     requests::RequestStatus,
-    session::{EndReason, Sessions},
+    session::EndReason,
     system::ForcedRelease,
 };
 use conclave_proto::internal::{Campaign, LockCancel, LockContender};
@@ -22,7 +22,10 @@ use prost::Message as _;
 
 use super::{
     Event, Executed, QueryResult, Rejection, Reply, Settled,
-    contenders::{Contenders, QueueChanges, Ticket},
+    contenders::{Contenders, QueueChanges},
+    mode::Mode,
+    sets::{self, Set, Standing},
+    ticket::Ticket,
     value::{self, native},
 };
 use crate::{
@@ -69,6 +72,8 @@ pub struct Grant {
     pub token: Revision,
     /// Whether the holder is a candidate in an election.
     pub is_candidate: bool,
+    /// The other locks of its set. Empty in events, which name the lock that was lost.
+    pub other_locks: Vec<String>,
 }
 
 /// A grant that a session holds, with the acquires that share it.
@@ -91,31 +96,6 @@ pub struct Waiting {
     pub request: u64,
 }
 
-/// A listed contender: a holder, leader or waiter.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Contender {
-    /// The contender's key.
-    pub key: Bytes,
-    /// The session that the key is bound to, if any. For a lock-delay, the former holder's.
-    pub session: Option<SessionId>,
-    /// The display name of that session, while it is alive.
-    pub session_name: String,
-    /// The owner inside the session.
-    pub owner: String,
-    /// The token it has or will have.
-    pub token: Revision,
-    /// How long it has contended, in log time; 0 if not known.
-    pub since_ms: u64,
-    /// Its position in the queue; 0 for the holder.
-    pub place: usize,
-    /// The remaining lock-delay of a former holder. `None` for a real contender.
-    pub delay_left_ms: Option<u64>,
-    /// How many acquires share its position or grant.
-    pub holds: usize,
-    /// Whether it is a native candidate.
-    pub is_candidate: bool,
-}
-
 /// Withdraws an acquire or campaign, whether it is waiting, granted, or yet to arrive.
 pub(crate) fn cancel(
     contenders: &Contenders,
@@ -136,10 +116,14 @@ pub(crate) fn cancel(
         context.session(id).map_err(Rejection::SessionEnded)?;
     }
     let found = context.overlay.get(&key).cloned();
-    match found.filter(|record| is_requested_by(contenders, context, record, hold)) {
-        Some(record) => leave(contenders, context, &record, hold),
-        None if is_numbered => forestall(context, id, hold)?,
-        None => {}
+    let found = found.filter(|record| is_requested_by(contenders, context, record, hold));
+    let set = contenders.sets.of_request(&key, id, hold);
+    // The set may have lost this key.
+    match (set.filter(|set| hold != 0 && set.members.len() > 1), found) {
+        (Some(set), _) => remove_set(contenders, context, set),
+        (None, Some(record)) => leave(contenders, context, &record, hold),
+        (None, None) if is_numbered => forestall(context, id, hold)?,
+        (None, None) => {}
     }
     Ok(done(Reply::Cancelled, Note::Cancelled))
 }
@@ -155,7 +139,8 @@ fn forestall(context: &mut Context<'_>, id: SessionId, number: u64) -> Result<()
     }
 }
 
-/// Ends the waits of a session's requests whose IDs `ends` selects.
+/// Ends the waits of a session's requests whose IDs `ends` selects. Also removes the remains of its
+/// lost sets, which the new client process would not know to release.
 pub(crate) fn withdraw(
     contenders: &Contenders,
     context: &mut Context<'_>,
@@ -165,10 +150,12 @@ pub(crate) fn withdraw(
     let keyspace = context.overlay.base();
     for key in keyspace.keys_of(session) {
         let record = live(keyspace.get(key));
-        let waits = lock_of(key).is_some_and(|lock| !is_holder(contenders, &lock, record));
-        let request = request_of(contenders, keyspace, record);
-        if waits && request.is_some_and(ends) {
-            remove(contenders, context, record);
+        match lock_of(key).map(|lock| standing(contenders, &lock, record)) {
+            Some(Standing::Waits) if request_of(contenders, keyspace, record).is_some_and(ends) => {
+                remove(contenders, context, record);
+            }
+            Some(Standing::Lost) => remove_key(contenders, context, key),
+            _ => {}
         }
     }
 }
@@ -201,18 +188,32 @@ pub(crate) fn waits_long(
     contenders.queue(&lock).nth(1).is_some() && is_new()
 }
 
-/// When the next wait times out or lock-delay ends.
+/// When the next wait times out or lock-delay ends; immediately if a set has ended.
 pub(crate) fn next_due(contenders: &Contenders) -> Option<LogTime> {
-    contenders.first_timer().map(|(end, _)| *end)
+    match contenders.sets.ended.is_empty() {
+        true => contenders.first_timer().map(|(end, _)| *end),
+        false => Some(0),
+    }
 }
 
-/// Fires the earliest timer, ending a wait or lock-delay.
+/// Removes the remains of ended sets, or else fires the earliest timer, ending a wait or
+/// lock-delay.
 pub(crate) fn fire(contenders: &Contenders, context: &mut Context<'_>) -> Note {
-    let (_, waiter) = contenders
+    let sets = &contenders.sets;
+    if !sets.ended.is_empty() {
+        let ended = sets.ended.iter().take(limits::LOCK_SETS_SWEPT_MAX);
+        for set in ended.filter_map(|token| sets.get(*token)) {
+            remove_set(contenders, context, set);
+        }
+        return Note::Kept;
+    }
+    let (_, Ticket { waiter, .. }) = contenders
         .first_timer()
         .expect("fired only when a timer is due");
-    context.overlay.delete(&waiter.waiter.key);
-    remove_companions(contenders, &mut context.overlay, &waiter.waiter.key);
+    match sets.of(&waiter.key, waiter.revision) {
+        Some(set) if set.standing == Standing::Waits => remove_set(contenders, context, set),
+        _ => remove_key(contenders, context, &waiter.key),
+    }
     Note::WaitTimedOut
 }
 
@@ -271,8 +272,9 @@ fn loss(cause: &Cause<'_, Note>) -> Option<LossReason> {
 /// Keeps companion keys and lock-delays consistent with a transaction on plain keys.
 ///
 /// Companion keys are deleted when the contender's key is deleted or moves to another session,
-/// since they describe the former contender. A key that overwrites a lock-delay is a new contender:
-/// it gets a new create revision and queues behind all waiters.
+/// since they describe the former contender. A key that overwrites a lock-delay or a member of a
+/// set is a new, exclusive contender: it gets a new create revision and queues behind all waiters.
+/// In place, it would take the lock from the shared holders behind it.
 pub(crate) fn follow(contenders: &Contenders, overlay: &mut Overlay<'_>) {
     let left = |change: &Change| {
         let before = change.before.as_ref()?;
@@ -292,7 +294,10 @@ pub(crate) fn follow(contenders: &Contenders, overlay: &mut Overlay<'_>) {
         overlay.delete(&companion);
     }
     let changes = overlay.changes().iter();
-    let overwritten: Vec<Bytes> = changes.filter_map(overwritten_delay).collect();
+    let overwritten: Vec<Bytes> = changes
+        .filter(|change| is_new_contender(contenders, change))
+        .map(|change| change.key.clone())
+        .collect();
     for key in overwritten {
         if let Some(record) = overlay.get(&key).cloned() {
             overlay.delete(&key);
@@ -301,17 +306,19 @@ pub(crate) fn follow(contenders: &Contenders, overlay: &mut Overlay<'_>) {
     }
 }
 
-/// The key, if this change replaces a lock-delay with a new contender.
-fn overwritten_delay(change: &Change) -> Option<Bytes> {
-    let (before, after) = (change.before.as_ref()?, change.after.as_ref()?);
-    let contends = value::delay(before).is_some() && value::delay(after).is_none();
-    (contends && lock_of(&change.key).is_some()).then(|| change.key.clone())
+/// Whether this change overwrites a member of a set, or replaces a lock-delay with a contender.
+fn is_new_contender(contenders: &Contenders, change: &Change) -> bool {
+    let (Some(before), Some(after)) = (&change.before, &change.after) else {
+        return false;
+    };
+    let ends_delay = value::delay(before).is_some() && value::delay(after).is_none();
+    contenders.set_of(before).is_some() || (ends_delay && lock_of(&change.key).is_some())
 }
 
-/// Whether the grant with this token is held.
-pub(crate) fn is_held(contenders: &Contenders, lock: &Bytes, token: Revision) -> bool {
-    let holder = contenders.holder(lock);
-    holder.is_some_and(|holder| holder.waiter.revision == token)
+/// The mode in which the grant with this token is held, if it is.
+pub(crate) fn held_as(contenders: &Contenders, lock: &Bytes, token: Revision) -> Option<Mode> {
+    let ticket = contenders.find(lock, token)?;
+    (contenders.standing(ticket) == Standing::Holds).then(|| contenders.mode(ticket))
 }
 
 /// A session's grants, waits and forced releases.
@@ -324,12 +331,19 @@ pub(crate) fn grants_of(
     for key in view.keyspace.keys_of(session) {
         let record = live(view.keyspace.get(key));
         let Some(lock) = lock_of(key) else { continue };
+        let set = contenders.set_of(record);
+        // A set is listed once, under its first lock, and a lost one not at all.
+        if set.is_some_and(|set| set.first().waiter.key != key || set.standing == Standing::Lost) {
+            continue;
+        }
+        let others = set.into_iter().flat_map(|set| set.tickets().skip(1));
         let contends = Grant {
             lock: String::from_utf8_lossy(&lock).into_owned(),
             owner: owner_of(key),
             key: key.clone(),
             token: record.create_revision,
             is_candidate: is_candidate(view.keyspace, key),
+            other_locks: others.map(Ticket::lock_name).collect(),
         };
         if is_holder(contenders, &lock, record) {
             let campaign = request_of(contenders, view.keyspace, record);
@@ -363,92 +377,9 @@ pub(crate) fn grants_of(
     }
 }
 
-pub(crate) fn listed(
-    contenders: &Contenders,
-    view: View<'_>,
-    ticket: &Ticket,
-    place: usize,
-) -> Contender {
-    let record = live(view.keyspace.get(&ticket.waiter.key));
-    let name = session_name(view.sessions, record);
-    contender(contenders, view.keyspace, record, name, view.now, place)
-}
-
-/// How many more contenders one response may list and count.
-pub(crate) struct ListBudget {
-    shown: usize,
-    counted: usize,
-}
-
-impl ListBudget {
-    pub(crate) fn new() -> Self {
-        Self {
-            shown: limits::LIST_WAITERS_MAX,
-            counted: limits::LIST_COUNTED_MAX,
-        }
-    }
-
-    /// Lists a queue and returns its length, both capped by the remaining budget.
-    pub(crate) fn list<'a>(
-        &mut self,
-        contenders: &Contenders,
-        view: View<'_>,
-        mut queue: impl Iterator<Item = (usize, &'a Ticket)>,
-    ) -> (Vec<Contender>, usize) {
-        let shown = queue.by_ref().take(self.shown);
-        let shown: Vec<Contender> = shown
-            .map(|(place, ticket)| listed(contenders, view, ticket, place))
-            .collect();
-        self.shown -= shown.len();
-        let others = queue.take(self.counted).count();
-        self.counted -= others;
-        let total = shown.len() + others;
-        (shown, total)
-    }
-}
-
-/// Describes a contender for a list, at log time `now`.
-pub(crate) fn contender(
-    contenders: &Contenders,
-    keyspace: &Keyspace,
-    record: &Record,
-    session_name: String,
-    now: LogTime,
-    place: usize,
-) -> Contender {
-    let delay = value::delay(record);
-    let delay_left_ms = delay
-        .as_ref()
-        .map(|delay| delay.delay_until_ms.saturating_sub(now));
-    let companion = companion_of(contenders, keyspace, &record.key);
-    let is_candidate = is_candidate(keyspace, &record.key);
-    let value = value::native_or_lost(record);
-    let asked = value.as_ref().map(|value| value.asked_ms);
-    let asked = companion.map(|campaign| campaign.asked_ms).or(asked);
-    Contender {
-        key: record.key.clone(),
-        session: value::session_of(record),
-        session_name,
-        owner: owner_of(&record.key),
-        token: record.create_revision,
-        since_ms: asked.map_or(0, |asked| now.saturating_sub(asked)),
-        place,
-        delay_left_ms,
-        holds: value.map_or(1, |value| value::holds(&value).count()),
-        is_candidate,
-    }
-}
-
 /// Unwraps a record that the index refers to.
 pub(crate) fn live(record: Option<&Record>) -> &Record {
     record.expect("the index refers only to live keys")
-}
-
-fn session_name(sessions: &Sessions, record: &Record) -> String {
-    let session = record.lease.and_then(|id| sessions.get(id));
-    session
-        .map(|session| session.name.clone())
-        .unwrap_or_default()
 }
 
 pub(crate) fn done(reply: Reply, note: Note) -> Executed {
@@ -477,18 +408,13 @@ pub(crate) fn found(contenders: &Contenders, lock: &Bytes, record: &Record) -> E
     }
 }
 
-/// Whether this key is the lock holder or leader.
-pub(crate) fn is_holder(contenders: &Contenders, lock: &Bytes, record: &Record) -> bool {
-    contenders
-        .holder(lock)
-        .is_some_and(|holder| holder.waiter.key == record.key)
+pub(crate) fn standing(contenders: &Contenders, lock: &Bytes, record: &Record) -> Standing {
+    contenders.standing(&Ticket::of(record, lock))
 }
 
-/// Whether this key is first in the queue: the holder's, or a lock-delay.
-pub(crate) fn is_first(contenders: &Contenders, lock: &Bytes, record: &Record) -> bool {
-    contenders
-        .first(lock)
-        .is_some_and(|first| first.waiter.key == record.key)
+/// Whether this key is a lock holder or the leader.
+pub(crate) fn is_holder(contenders: &Contenders, lock: &Bytes, record: &Record) -> bool {
+    standing(contenders, lock, record) == Standing::Holds
 }
 
 /// Whether this is the key of a native candidate.
@@ -537,16 +463,31 @@ pub(crate) fn has_others(contenders: &Contenders, lock: &Bytes, key: &Bytes) -> 
     contenders.queue(lock).any(|other| other.waiter.key != key)
 }
 
-/// Deletes a contender's key and its companions.
+/// Deletes a contender: its key and companions, or its entire set.
 pub(crate) fn remove(contenders: &Contenders, context: &mut Context<'_>, record: &Record) {
-    context.overlay.delete(&record.key);
-    remove_companions(contenders, &mut context.overlay, &record.key);
+    match contenders.set_of(record) {
+        Some(set) => remove_set(contenders, context, set),
+        None => remove_key(contenders, context, &record.key),
+    }
 }
 
-fn remove_companions(contenders: &Contenders, overlay: &mut Overlay<'_>, key: &Bytes) {
+/// Deletes one key and its companions.
+pub(crate) fn remove_key(contenders: &Contenders, context: &mut Context<'_>, key: &Bytes) {
+    context.overlay.delete(key);
     for companion in companions(contenders, key) {
-        overlay.delete(&companion);
+        context.overlay.delete(&companion);
     }
+}
+
+/// Deletes the remaining keys of a set, and its record.
+pub(crate) fn remove_set(contenders: &Contenders, context: &mut Context<'_>, set: &Set) {
+    for Ticket { waiter, .. } in set.tickets() {
+        let record = context.overlay.get(&waiter.key);
+        if record.is_some_and(|record| record.create_revision == waiter.revision) {
+            remove_key(contenders, context, &waiter.key);
+        }
+    }
+    sets::delete(context, set.first().waiter.revision);
 }
 
 /// The companion keys that a contender's key may have.
@@ -628,7 +569,11 @@ fn request_of(contenders: &Contenders, keyspace: &Keyspace, record: &Record) -> 
 }
 
 /// The request in the companion key of a contender.
-fn companion_of(contenders: &Contenders, keyspace: &Keyspace, key: &Bytes) -> Option<Campaign> {
+pub(crate) fn companion_of(
+    contenders: &Contenders,
+    keyspace: &Keyspace,
+    key: &Bytes,
+) -> Option<Campaign> {
     let companion = companions(contenders, key).find_map(|key| keyspace.get(&key));
     companion.and_then(value::campaign)
 }
@@ -650,5 +595,6 @@ fn grant(ticket: &Ticket, is_candidate: bool) -> Grant {
         key: ticket.waiter.key.clone(),
         token: ticket.waiter.revision,
         is_candidate,
+        other_locks: Vec::new(),
     }
 }

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use conclave_core::{
     ids::{LogTime, SessionId},
     keyspace::Record,
+    limits,
 };
 use conclave_proto::internal::{Campaign, LockContender};
 use prost::Message as _;
@@ -20,7 +21,7 @@ use prost::Message as _;
 use crate::name;
 
 /// Marks the value of every native lock contender.
-pub(crate) const MARK: u32 = 0xC0_9C_1A_7E;
+const MARK: u32 = 0xC0_9C_1A_7E;
 
 /// What a contender's key represents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +54,25 @@ impl ContenderKind {
             Self::Contends(end) => end,
             Self::Delays(end) => Some(end),
         }
+    }
+}
+
+/// The value for a request that arrives now.
+pub(crate) fn new(
+    now: LogTime,
+    request: u64,
+    wait_ms: Option<u64>,
+    delay_ms: u64,
+    reentrant: bool,
+) -> LockContender {
+    LockContender {
+        request,
+        wait_until_ms: wait_ms.map_or(0, |ms| end_of(now, ms)),
+        asked_ms: now,
+        delay_ms: delay_ms.min(limits::LOCK_DELAY_MS_MAX),
+        reentrant,
+        mark: MARK,
+        ..LockContender::default()
     }
 }
 

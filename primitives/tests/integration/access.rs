@@ -194,6 +194,7 @@ fn guards_and_retried_opens_are_checked_since_version_5() {
         Some(Guard {
             name: "b".into(),
             token: 1,
+            allow_shared: false,
         })
     };
     for version in [4, 5] {

@@ -649,6 +649,7 @@ impl Model {
                     key: gone.key.clone().into(),
                     token: gone.token,
                     is_candidate: false,
+                    other_locks: Vec::new(),
                 };
                 events.push((
                     session,

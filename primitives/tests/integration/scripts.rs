@@ -25,9 +25,11 @@
 //!
 //! The submodules document the commands of the other primitives.
 
+mod barrier;
 mod counter;
 mod queue;
 mod sequence;
+mod sets;
 
 use std::{collections::BTreeMap, env, fmt::Write as _, fs, path::Path};
 
@@ -348,7 +350,9 @@ impl Script {
                 let step = self.driver.run(body);
                 self.report(step)
             }
-            "locks" | "check" | "grants" | "leader" | "elections" => self.ask(verb, first, &words),
+            "locks" | "check" | "grants" | "leader" | "elections" | "deadlocks" => {
+                self.ask(verb, first, &words)
+            }
             "keys" => self.keys(),
             "withdraw" => {
                 let step = self.driver.run(Body::WithdrawRequest(WithdrawRequest {
@@ -361,6 +365,9 @@ impl Script {
                 }));
                 self.report(step)
             }
+            "take_all" | "downgrade" => self.set_command(verb, &rest, &words),
+            "arrive" => self.arrive(&rest, &words),
+            "barriers" => self.barriers(&words),
             "counters" => self.counters(&words),
             "count" => self.count(&rest, &words),
             "number" | "forget" => self.sequence(verb, &rest, &words),
@@ -499,6 +506,7 @@ impl Script {
         let query = match verb {
             "locks" => Query::Locks { name, after, limit },
             "elections" => Query::Elections { name, after, limit },
+            "deadlocks" => Query::Deadlocks,
             "leader" => Query::Leader {
                 name: first.to_owned(),
             },
@@ -544,7 +552,11 @@ impl Script {
             Found::Locks { locks, next, .. } => {
                 for lock in locks {
                     writeln!(out, "{}, {} waiting", lock.name, lock.waiters_total).unwrap();
-                    for contender in [lock.holder].iter().chain(&lock.waiters) {
+                    for contender in [lock.holder]
+                        .iter()
+                        .chain(&lock.other_holders)
+                        .chain(&lock.waiters)
+                    {
                         writeln!(out, "  {}", self.contender(contender)).unwrap();
                     }
                 }
@@ -552,6 +564,7 @@ impl Script {
                     out.push_str("and more\n");
                 }
             }
+            Found::Deadlocks { deadlocks, .. } => out = sets::cycles(&deadlocks),
             Found::Checked(held) => writeln!(out, "{held}").unwrap(),
             Found::Leader(leader) => writeln!(out, "{}", self.leader(leader.as_ref())).unwrap(),
             Found::Elections {
@@ -683,6 +696,8 @@ impl Script {
             Err(primitives::Rejection::Sequence(why)) => {
                 format!("refused: {}", sequence::refusal(&why))
             }
+            Ok(primitives::Reply::Barrier(opened)) => barrier::result(opened),
+            Err(primitives::Rejection::Barrier(why)) => format!("refused: {}", why.describe().text),
             of_lock => self.result_of_lock(lock_result(of_lock)),
         }
     }
@@ -693,6 +708,8 @@ impl Script {
                 format!("granted {}, token {token}", self.with_names(&key))
             }
             Ok(Reply::Released) => "released".to_owned(),
+            Ok(Reply::ReleasedAfterLoss) => "released the rest".to_owned(),
+            Ok(Reply::Downgraded) => "downgraded".to_owned(),
             Ok(Reply::Proclaimed) => "proclaimed".to_owned(),
             Ok(Reply::Resigned) => "resigned".to_owned(),
             Ok(Reply::Cancelled) => "cancelled".to_owned(),
@@ -715,6 +732,7 @@ impl Script {
             delay_left_ms,
             holds: entries,
             is_candidate,
+            ..
         } = contender;
         if delay_left_ms.is_none() {
             assert_eq!(
@@ -736,7 +754,7 @@ impl Script {
         if *is_candidate {
             out.push_str(", candidate");
         }
-        out
+        out + &sets::described(contender)
     }
 
     fn session(&self, name: &str) -> SessionId {
@@ -768,7 +786,8 @@ impl Script {
 fn held_as_reported(Held { grant, holds }: &Held) -> String {
     let owner = with_owner(&grant.owner);
     let verb = if grant.is_candidate { "leads" } else { "holds" };
-    let held = format!("{verb} {}{owner}, token {}", grant.lock, grant.token);
+    let with: String = grant.other_locks.iter().flat_map(|it| ["+", it]).collect();
+    let held = format!("{verb} {}{with}{owner}, token {}", grant.lock, grant.token);
     match &holds[..] {
         [_] => held,
         shared => format!("{held}, shared by {shared:?}"),
@@ -837,5 +856,7 @@ fn refusal(rejection: Rejection) -> String {
         Rejection::TooManyRequests => "too many requests".to_owned(),
         Rejection::TooManyHolds => "too many entries".to_owned(),
         Rejection::TooManyLocks => "too many locks".to_owned(),
+        Rejection::TooManyShared => "too many shared".to_owned(),
+        Rejection::NotExclusive => "not exclusive".to_owned(),
     }
 }

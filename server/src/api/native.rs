@@ -1,6 +1,7 @@
 //! The `conclave.v1` services, one per module. `validate` checks their requests, `convert` builds
 //! their responses, `events` streams session events, and `dispatch` finds the handler of a call.
 
+pub(crate) mod barrier;
 pub(crate) mod channel;
 pub(crate) mod cluster;
 mod convert;

@@ -4,9 +4,10 @@ use std::{convert::Infallible, future::Future, sync::Arc, time::Duration};
 
 use axum::Router;
 use conclave_proto::v1::{
-    channel_server::ChannelServer, cluster_server::ClusterServer, counter_server::CounterServer,
-    election_server::ElectionServer, keys_server::KeysServer, lock_server::LockServer,
-    oracle_server::OracleServer, queue_server::QueueServer, session_server::SessionServer,
+    barrier_server::BarrierServer, channel_server::ChannelServer, cluster_server::ClusterServer,
+    counter_server::CounterServer, election_server::ElectionServer, keys_server::KeysServer,
+    lock_server::LockServer, oracle_server::OracleServer, queue_server::QueueServer,
+    session_server::SessionServer,
 };
 use futures_util::{TryFutureExt as _, future::Either};
 use tokio::{sync::watch, time};
@@ -29,9 +30,9 @@ use crate::{
             browsers::{self, Policy},
         },
         native::{
-            channel::ChannelService, cluster::ClusterService, counter::CounterService,
-            election::ElectionService, keys::KeysService, lock::LockService, oracle::OracleService,
-            queue::QueueService, session::SessionService,
+            barrier::BarrierService, channel::ChannelService, cluster::ClusterService,
+            counter::CounterService, election::ElectionService, keys::KeysService,
+            lock::LockService, oracle::OracleService, queue::QueueService, session::SessionService,
         },
         schemas,
         services::{Services, with_all},
@@ -155,6 +156,7 @@ fn native_services(
             LockServer::new(LockService(Arc::clone(context))),
             ElectionServer::new(ElectionService(Arc::clone(context))),
             CounterServer::new(CounterService(Arc::clone(context))),
+            BarrierServer::new(BarrierService(Arc::clone(context))),
             QueueServer::new(QueueService(Arc::clone(context))),
             KeysServer::new(KeysService(Arc::clone(context))),
             OracleServer::new(OracleService(Arc::clone(context))),

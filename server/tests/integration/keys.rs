@@ -23,6 +23,7 @@ async fn write(client: &Client, token: u64, write: Write) -> Result<Written, Sta
         guard: Some(v1::Guard {
             name: "deploy".to_owned(),
             token,
+            allow_shared: false,
         }),
         write: Some(write),
     };

@@ -105,6 +105,23 @@ const CALLS: &[(&str, &str, Outcomes)] = &[
         BY_NAME,
     ),
     (
+        "conclave.v1.Lock/AcquireSet",
+        r#"{"locks":[{"name":"a/first"},{"name":"NAME","shared":true}],"session_id":"OWN","wait_ms":"0"}"#,
+        BY_NAME,
+    ),
+    (
+        "conclave.v1.Lock/Downgrade",
+        r#"{"name":"NAME","session_id":"OWN","token":"1"}"#,
+        BY_NAME,
+    ),
+    ("conclave.v1.Lock/Deadlocks", "{}", ANY_USER),
+    (
+        "conclave.v1.Barrier/Wait",
+        r#"{"name":"NAME","session_id":"OWN","parties":1,"number":{"request":"NTH"}}"#,
+        BY_NAME,
+    ),
+    ("conclave.v1.Barrier/List", "{}", ANY_USER),
+    (
         "conclave.v1.Lock/Release",
         r#"{"name":"NAME","session_id":"OWN","token":"1"}"#,
         BY_NAME,
@@ -528,7 +545,7 @@ async fn add_users(client: &Client) {
     }
     let name = "of a".to_owned();
     auth.role_add(AuthRoleAddRequest { name }).await.unwrap();
-    let kinds = ["counter", "queue", "schedule"];
+    let kinds = ["barrier", "counter", "queue", "schedule"];
     let primitives = kinds.map(|kind| format!("_conclave/{kind}/a"));
     for prefix in primitives.iter().map(String::as_str).chain(["a"]) {
         let end = &prefix[..prefix.len() - 1];

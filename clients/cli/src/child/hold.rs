@@ -23,7 +23,7 @@ use crate::{
         global::Global,
         output::{self, Format},
         process::{Signals, command, not_started, signal_code},
-        session::{CLEANUP_TIMEOUT, GUARD_NAME, GUARD_TOKEN},
+        session::{CLEANUP_TIMEOUT, GUARD_NAME, GUARD_TOKEN, process_name},
     },
 };
 
@@ -59,7 +59,10 @@ impl Held {
     /// The kind and name, for messages.
     fn described(&self) -> String {
         match self {
-            Self::Lock(guard) => format!("lock `{}`", guard.name()),
+            Self::Lock(guard) => format!(
+                "lock `{}`",
+                guard.names().collect::<Vec<_>>().join("` with `")
+            ),
             Self::Leadership(leadership) => format!("leadership of `{}`", leadership.name()),
         }
     }
@@ -149,7 +152,7 @@ impl Held {
 pub(crate) async fn run<F>(
     global: &Global,
     ttl: Duration,
-    name: &str,
+    names: &[&str],
     args: &[OsString],
     request: impl FnOnce(&Session) -> F,
 ) -> Result<u8, Failure>
@@ -170,8 +173,13 @@ where
             granted = request(&opened) => match granted {
                 Ok(held) => held,
                 Err(error) => {
-                    explain(&client, name, &error).await;
-                    return Err(not_acquired(name, error));
+                    let explained = async {
+                        for name in names {
+                            explain(&client, name, &error).await;
+                        }
+                    };
+                    timeout(DIAGNOSE_TIMEOUT, explained).await.ok();
+                    return Err(not_acquired(&names.join("` with `"), error));
                 }
             },
             signal = signals.end() => return Ok(signal_code(signal.as_raw())),
@@ -198,8 +206,7 @@ async fn explain(client: &Client, name: &str, error: &Error) {
     if !matches!(error, Error::LockHeld | Error::WaitTimedOut) {
         return;
     }
-    let asked = timeout(DIAGNOSE_TIMEOUT, client.lock_info(name)).await;
-    if let Ok(Ok(Some(lock))) = asked
+    if let Ok(Some(lock)) = client.lock_info(name).await
         && let Some(first) = lock.holder
         && first.session_id == 0
     {
@@ -208,12 +215,7 @@ async fn explain(client: &Client, name: &str, error: &Error) {
 }
 
 async fn open_for(client: &Client, ttl: Duration) -> Result<Session, Failure> {
-    let system = rustix::system::uname();
-    let name = format!(
-        "{}/{}",
-        system.nodename().to_string_lossy(),
-        std::process::id()
-    );
+    let name = process_name();
     let options = SessionOptions {
         ttl,
         name,

@@ -15,7 +15,7 @@ use crate::common::{
     global::Global,
     output::{self, Format, session_hex, session_value},
     process::Signals,
-    session::{Ended, grant, in_session},
+    session::{Ended, Guard, in_session},
 };
 
 /// Extra time past a wait's timeout before the server is considered unresponsive.
@@ -97,13 +97,6 @@ struct OneCounter {
 }
 
 #[derive(Debug, Args)]
-struct Guard {
-    /// Apply only if the innermost enclosing `conclave lock` or `conclave elect` is still held.
-    #[arg(long = "guard")]
-    is_guarded: bool,
-}
-
-#[derive(Debug, Args)]
 struct AddArgs {
     #[command(flatten)]
     counter: OneCounter,
@@ -155,7 +148,7 @@ pub(crate) async fn run(args: CounterArgs, global: Global) -> Result<u8, Failure
             }
             let add =
                 async |counter: Counter| counter.add_within(args.amount, bounds.0..=bounds.1).await;
-            change(&global, args.counter.name, &args.guard, add).await
+            change(&global, args.counter.name, args.guard, add).await
         }
         CounterCommand::Set(args) => {
             let set = async |counter: Counter| {
@@ -165,7 +158,7 @@ pub(crate) async fn run(args: CounterArgs, global: Global) -> Result<u8, Failure
                 }
                 Ok(args.value)
             };
-            change(&global, args.counter.name, &args.guard, set).await
+            change(&global, args.counter.name, args.guard, set).await
         }
         CounterCommand::Delete(OneCounter { name }) => {
             let value = connect(&global)?.delete_counter(&name).await?;
@@ -192,15 +185,16 @@ pub(crate) async fn run(args: CounterArgs, global: Global) -> Result<u8, Failure
 async fn change<F>(
     global: &Global,
     name: String,
-    guard: &Guard,
+    guard: Guard,
     work: impl FnOnce(Counter) -> F,
 ) -> Result<u8, Failure>
 where
     F: Future<Output = Result<i64, Error>>,
 {
-    let grant = guard.is_guarded.then(grant).transpose()?;
+    let grant = guard.grant()?;
     let guarded = |counter: Counter| match &grant {
-        Some((lock, token)) => counter.guarded(lock, *token),
+        Some(it) if it.may_be_shared => counter.guarded_shared(&it.name, it.token),
+        Some(it) => counter.guarded(&it.name, it.token),
         None => counter,
     };
     let mut signals = Signals::new()?;
@@ -217,12 +211,9 @@ where
         Ended::Done(Err(error @ (Error::OutOfBounds { .. } | Error::NotExpected { .. }))) => {
             return Err(Failure::new(HELD, error.to_string()));
         }
-        Ended::Done(Err(Error::NotHolder { .. })) => {
-            let lock = grant.map_or(String::new(), |(lock, _)| lock);
-            let lost = format!(
-                "`{}` was lost: the counter was not changed",
-                output::plain(&lock)
-            );
+        Ended::Done(Err(Error::NotHolder { message })) => {
+            let lock = grant.map_or(String::new(), |grant| grant.name);
+            let lost = output::plain(&format!("`{lock}`: {message}; the counter was not changed"));
             return Err(Failure::new(HELD, lost));
         }
         Ended::Done(Err(error @ Error::SessionLost(_))) => Failure::from(error),

@@ -82,7 +82,7 @@ pub(crate) async fn run(args: ElectArgs, global: Global) -> Result<u8, Failure> 
         return observe(&args.name, &global).await;
     }
     let value = args.value.clone().unwrap_or_default();
-    hold::run(&global, args.ttl, &args.name, &args.command, |session| {
+    hold::run(&global, args.ttl, &[&args.name], &args.command, |session| {
         let campaign = session.campaign(&args.name).value(value);
         let campaign = match (args.try_now, args.wait) {
             (true, _) => campaign.try_now(),

@@ -19,8 +19,8 @@ use serde_json::{Value, json};
 
 use self::{
     args::{
-        CompactKvArgs, DelArgs, GetArgs, Guard, Keys, KvArgs, KvCommand, NextArgs, PutArgs, Sort,
-        TxnArgs, WatchOptions,
+        CompactKvArgs, DelArgs, GetArgs, Keys, KvArgs, KvCommand, NextArgs, PutArgs, Sort, TxnArgs,
+        WatchOptions,
     },
     txn::bytes_of,
 };
@@ -30,7 +30,7 @@ use crate::common::{
     global::Global,
     output::{self, Format},
     process::Signals,
-    session::{Ended, grant, in_session},
+    session::{Ended, Guard, in_session},
 };
 
 pub(crate) async fn run(args: KvArgs, global: Global) -> Result<u8, Failure> {
@@ -66,11 +66,11 @@ async fn put(client: &Client, args: PutArgs, format: Format) -> Result<u8, Failu
 
 /// With `--guard`, makes writes conditional on the enclosing `conclave lock` or `conclave elect`.
 fn guarded(kv: Kv, guard: Guard) -> Result<Kv, Failure> {
-    if !guard.is_guarded {
-        return Ok(kv);
-    }
-    let (lock, token) = grant()?;
-    Ok(kv.guarded(lock, token))
+    Ok(match guard.grant()? {
+        Some(it) if it.may_be_shared => kv.guarded_shared(it.name, it.token),
+        Some(it) => kv.guarded(it.name, it.token),
+        None => kv,
+    })
 }
 
 /// Converts a write error into a failure. A lost lock or leadership has its own exit code.
@@ -84,7 +84,7 @@ fn write_failure(error: Error) -> Failure {
 }
 
 async fn next(args: NextArgs, global: &Global) -> Result<u8, Failure> {
-    let guard = args.guard.is_guarded.then(grant).transpose()?;
+    let guard = args.guard.grant()?;
     let value = match args.value == "-" {
         true => stdin()?,
         false => args.value.into_vec(),
@@ -96,7 +96,8 @@ async fn next(args: NextArgs, global: &Global) -> Result<u8, Failure> {
             .sequence(args.name)
             .lease(args.lease.unwrap_or_default());
         let sequence = match guard {
-            Some((lock, token)) => sequence.guarded(lock, token),
+            Some(it) if it.may_be_shared => sequence.guarded_shared(it.name, it.token),
+            Some(it) => sequence.guarded(it.name, it.token),
             None => sequence,
         };
         sequence.next(value).await

@@ -1,9 +1,9 @@
-//! `conclave locks`, `conclave elections` and `conclave sessions`.
+//! `conclave elections` and `conclave sessions`.
 
 use clap::Args;
 use std::collections::BTreeMap;
 
-use conclave_client::{Contender, ElectionInfo, Leader, LockInfo, SessionInfo};
+use conclave_client::{Contender, ElectionInfo, Leader, SessionInfo};
 use serde_json::{Value, json};
 
 use crate::common::{
@@ -13,16 +13,6 @@ use crate::common::{
     global::Global,
     output::{self, Format, session_hex, session_value},
 };
-
-pub(crate) const LOCKS_HELP: &str = "\
-Place 0 holds the lock; the others wait in order. Each token is the one its grant
-will have. `delay 4.2s` instead of `holder` means the holder was lost and the lock
-is unavailable for that long.
-
-Examples:
-  conclave locks
-  conclave locks deploy
-  conclave locks -o json | jq '.locks[] | select(.waiters_total > 0) | .name'";
 
 pub(crate) const ELECTIONS_HELP: &str = "\
 Place 0 leads, the others follow in this order. An election whose candidates are all
@@ -43,36 +33,9 @@ Examples:
   conclave sessions -o json | jq '.sessions[].session_id'";
 
 #[derive(Debug, Args)]
-pub(crate) struct LocksArgs {
-    /// Only this lock.
-    pub(crate) name: Option<String>,
-}
-
-#[derive(Debug, Args)]
 pub(crate) struct ElectionsArgs {
     /// Only this election.
     pub(crate) name: Option<String>,
-}
-
-/// `conclave locks`.
-pub(crate) async fn locks(args: LocksArgs, global: Global) -> Result<u8, Failure> {
-    let client = connect(&global)?;
-    let locks = match &args.name {
-        Some(name) => client.lock_info(name).await?.into_iter().collect(),
-        None => client.locks().await?,
-    };
-    match global.output {
-        Format::Json => {
-            let locks: Vec<Value> = locks.iter().map(lock).collect();
-            output::json(&json!({ "locks": locks }))?;
-        }
-        Format::Table => {
-            let header = ["LOCK", "PLACE", "TOKEN", "SESSION", "NAME", "OWNER", "FOR"];
-            let rows: Vec<Vec<String>> = locks.iter().flat_map(lock_rows).collect();
-            output::table(&header, &rows)?;
-        }
-    }
-    Ok(0)
 }
 
 /// `conclave elections`.
@@ -123,15 +86,6 @@ pub(crate) async fn sessions(global: Global) -> Result<u8, Failure> {
     Ok(0)
 }
 
-fn lock(lock: &LockInfo) -> Value {
-    json!({
-        "name": lock.name,
-        "holder": lock.holder.as_ref().map(contender),
-        "waiters": lock.waiters.iter().map(contender).collect::<Vec<_>>(),
-        "waiters_total": lock.waiters_total,
-    })
-}
-
 pub(super) fn contender(contender: &Contender) -> Value {
     let mut shown = json!({
         "session_id": session_value(contender.session_id),
@@ -142,33 +96,19 @@ pub(super) fn contender(contender: &Contender) -> Value {
         "place": contender.place,
         "entries": contender.entries,
         "candidate": contender.candidate,
+        "shared": contender.shared,
+        "reserved": contender.reserved,
+        "lost": contender.lost,
     });
+    if contender.limit != 0 {
+        shown["permits"] = contender.permits.into();
+        shown["limit"] = contender.limit.into();
+    }
     output::put_bytes(&mut shown, "key", &contender.key);
     if let Some(left_ms) = contender.delay_left_ms {
         shown["delay_left_ms"] = left_ms.into();
     }
     shown
-}
-
-fn lock_rows(lock: &LockInfo) -> Vec<Vec<String>> {
-    let row = |contender: &Contender| {
-        let place = match (contender.place, contender.delay_left_ms) {
-            (_, Some(left_ms)) => format!("delay {}", duration::show(left_ms)),
-            (0, None) if contender.candidate => "leader".to_owned(),
-            (0, None) => "holder".to_owned(),
-            (place, None) => place.to_string(),
-        };
-        vec![
-            lock.name.clone(),
-            place,
-            contender.token.to_string(),
-            session_hex(contender.session_id),
-            contender.session_name.clone(),
-            contender.owner.clone(),
-            duration::show(contender.since_ms),
-        ]
-    };
-    lock.holder.iter().chain(&lock.waiters).map(row).collect()
 }
 
 fn election(election: &ElectionInfo) -> Value {

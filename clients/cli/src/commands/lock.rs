@@ -5,9 +5,14 @@ use crate::{
     common::{duration, failure::Failure, flags, global::Global},
 };
 use clap::Args;
-use std::{ffi::OsString, time::Duration};
+use conclave_client::{LockRequest, LockSpec, Session};
+use std::{ffi::OsString, iter, time::Duration};
 
 pub(crate) const LOCK_HELP: &str = "\
+Requests are granted in arrival order, whatever their modes. --shared, --limit and --permits
+apply to NAME only. With --with, all locks are granted together and have one token; such
+requests cannot deadlock each other, as nested `conclave lock` commands can.
+
 Environment variables set for the command:
   CONCLAVE_LOCK_NAME   the lock name
   CONCLAVE_LOCK_KEY    the key that represents the grant
@@ -34,6 +39,9 @@ Examples:
   conclave lock deploy -- ./deploy.sh
   conclave lock nightly --try -- ./report.sh      exit immediately if held
   conclave lock db --ttl 3s --wait 1m -- make migrate
+  conclave lock db --shared -- ./backup.sh        together with other readers
+  conclave lock gpus --limit 4 --permits 2 -- ./train.sh
+  conclave lock alice --with bob -- ./transfer.sh
   conclave lock --try -- -name -- ./report.sh     a name that begins with a dash
 
 Exit codes:
@@ -46,6 +54,21 @@ pub(crate) struct LockArgs {
     /// Lock name: 1 to 1,024 bytes.
     #[arg(value_parser = flags::text)]
     pub(crate) name: String,
+    /// Share the lock with other --shared holders.
+    #[arg(long)]
+    shared: bool,
+    /// Use the lock as a semaphore with this many permits.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    limit: Option<u32>,
+    /// How many of the --limit permits to take [default: 1].
+    #[arg(long, value_name = "N", requires = "limit", value_parser = clap::value_parser!(u32).range(1..))]
+    permits: Option<u32>,
+    /// Also acquire this lock, exclusively. May be repeated.
+    #[arg(long, value_name = "NAME", value_parser = flags::text)]
+    with: Vec<String>,
+    /// Also acquire this lock, as shared. May be repeated.
+    #[arg(long, value_name = "NAME", value_parser = flags::text)]
+    with_shared: Vec<String>,
     /// How long the lock outlives this process if it dies: 500ms to 24h. Below 3s, a server failure
     /// may stop the command.
     #[arg(long, default_value = "10s", value_parser = duration::parse)]
@@ -64,19 +87,38 @@ pub(crate) struct LockArgs {
     pub(crate) command: Vec<OsString>,
 }
 
-/// Holds the lock while the command (if any) runs.
-pub(crate) async fn run(args: LockArgs, global: Global) -> Result<u8, Failure> {
-    hold::run(&global, args.ttl, &args.name, &args.command, |session| {
-        let request = session.lock(&args.name);
-        let request = match (args.try_now, args.wait) {
+impl LockArgs {
+    fn request(&self, session: &Session) -> LockRequest {
+        let mut request = session.lock(&self.name);
+        if self.shared {
+            request = request.shared();
+        }
+        if let Some(limit) = self.limit {
+            request = request.limit(limit).permits(self.permits.unwrap_or(1));
+        }
+        let exclusive = self.with.iter().map(LockSpec::exclusive);
+        for other in exclusive.chain(self.with_shared.iter().map(LockSpec::shared)) {
+            request = request.with(other);
+        }
+        if let Some(delay) = self.lock_delay {
+            request = request.lock_delay(delay);
+        }
+        match (self.try_now, self.wait) {
             (true, _) => request.try_now(),
             (false, Some(limit)) => request.wait(limit),
             (false, None) => request,
-        };
-        let request = match args.lock_delay {
-            Some(delay) => request.lock_delay(delay),
-            None => request,
-        };
+        }
+    }
+}
+
+/// Holds the lock while the command (if any) runs.
+pub(crate) async fn run(args: LockArgs, global: Global) -> Result<u8, Failure> {
+    let names = iter::once(&args.name)
+        .chain(&args.with)
+        .chain(&args.with_shared);
+    let names: Vec<&str> = names.map(String::as_str).collect();
+    hold::run(&global, args.ttl, &names, &args.command, |session| {
+        let request = args.request(session);
         async move {
             let granted = request.await.map(Held::Lock);
             granted.map_err(|error| hold::try_or_timeout_error(args.try_now, error))

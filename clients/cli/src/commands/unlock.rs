@@ -2,25 +2,28 @@
 
 use crate::{
     child::hold::blocking_key_message,
-    commands::list::contender,
+    commands::{list::contender, locks::contenders},
     common::{
         connect::connect,
         duration,
-        failure::{Failure, GENERAL},
+        failure::{Failure, GENERAL, USAGE},
         global::Global,
         output::{self, Format, session_hex},
     },
 };
 use clap::Args;
-use conclave_client::Error;
+use conclave_client::{Contender, Error, LockInfo};
 use serde_json::json;
 
 pub(crate) const UNLOCK_HELP: &str = "\
 The holder is notified of the reason and loses the lock immediately; the next waiter
 acquires it. Until the holder notices, only the fencing token stops it.
+If the holder acquired several locks together, the others stay blocked until it releases
+them, or until they are force-released too.
 
-Example:
-  conclave unlock deploy --force --reason 'host is being replaced'";
+Examples:
+  conclave unlock deploy --force --reason 'host is being replaced'
+  conclave unlock gpus --force --token 1842 --reason 'job hangs'   one of several holders";
 
 #[derive(Debug, Args)]
 pub(crate) struct UnlockArgs {
@@ -32,6 +35,10 @@ pub(crate) struct UnlockArgs {
     /// Reason sent to the holder.
     #[arg(long, value_name = "TEXT")]
     pub(crate) reason: String,
+    /// Release only the holder with this token, as `conclave locks` shows it. Required if the lock
+    /// has several holders.
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    token: Option<u64>,
     /// Release immediately, skipping or ending any lock-delay.
     #[arg(long)]
     pub(crate) skip_delay: bool,
@@ -42,9 +49,9 @@ pub(crate) async fn run(args: UnlockArgs, global: Global) -> Result<u8, Failure>
     let client = connect(&global)?;
     let not_held = || Failure::new(GENERAL, format!("`{}` is not held", args.name));
     let lock = client.lock_info(&args.name).await?.ok_or_else(not_held)?;
-    let holder = lock.holder.ok_or_else(not_held)?;
-    let token = Some(holder.token);
-    let released = match (args.skip_delay, holder.delay_left_ms) {
+    let holder = listed_holder(&lock, args.token)?;
+    let token = args.token.or(holder.map(|holder| holder.token));
+    let released = match (args.skip_delay, holder.and_then(|it| it.delay_left_ms)) {
         (true, _) => {
             client
                 .force_release_at_once(&args.name, &args.reason, token)
@@ -53,8 +60,8 @@ pub(crate) async fn run(args: UnlockArgs, global: Global) -> Result<u8, Failure>
         (false, Some(left_ms)) => return Err(delayed(&args.name, left_ms)),
         (false, None) => client.force_release(&args.name, &args.reason, token).await,
     };
-    let released = match released {
-        Err(Error::NotHeld | Error::NotHolder { .. }) => {
+    let released = match (released, holder) {
+        (Err(Error::NotHeld | Error::NotHolder { .. }), Some(holder)) => {
             let lock = client.lock_info(&args.name).await?;
             let first = lock.and_then(|lock| lock.holder);
             if first.is_some_and(|first| first.token == holder.token) {
@@ -62,9 +69,9 @@ pub(crate) async fn run(args: UnlockArgs, global: Global) -> Result<u8, Failure>
                 return Err(Failure::new(GENERAL, text));
             }
             // An earlier attempt of this call released the lock, or the holder did.
-            holder
+            holder.clone()
         }
-        released => released?,
+        (released, _) => released?,
     };
     match global.output {
         Format::Json => {
@@ -79,6 +86,19 @@ pub(crate) async fn run(args: UnlockArgs, global: Global) -> Result<u8, Failure>
         ))?,
     }
     Ok(0)
+}
+
+/// The holder with this token, or the only one. `None` if the list does not have the token.
+fn listed_holder(lock: &LockInfo, token: Option<u64>) -> Result<Option<&Contender>, Failure> {
+    if token.is_none() && lock.other_holders_total != 0 {
+        let (name, holders) = (output::plain(&lock.name), lock.other_holders_total + 1);
+        let text = format!(
+            "`{name}` has {holders} holders: choose one with --token; `conclave locks` lists them"
+        );
+        return Err(Failure::new(USAGE, text));
+    }
+    let mut holders = contenders(lock).filter(|contender| contender.place == 0);
+    Ok(holders.find(|holder| token.is_none_or(|token| holder.token == token)))
 }
 
 fn delayed(name: &str, left_ms: u64) -> Failure {

@@ -167,6 +167,9 @@ struct ResourceArgs {
     /// A queue.
     #[arg(long, value_name = "NAME")]
     queue: Option<String>,
+    /// A barrier.
+    #[arg(long, value_name = "NAME")]
+    barrier: Option<String>,
     /// A counter.
     #[arg(long, value_name = "NAME")]
     counter: Option<String>,
@@ -192,6 +195,7 @@ impl ResourceArgs {
         let named = [
             (lock, Resource::lock as fn(&str) -> Resource),
             (self.queue, Resource::queue),
+            (self.barrier, Resource::barrier),
             (self.counter, Resource::counter),
             (self.schedule, Resource::schedule),
         ];

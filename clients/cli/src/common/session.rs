@@ -3,6 +3,7 @@
 use std::env;
 use std::time::Duration;
 
+use clap::Args;
 use conclave_client::{Error, Session, SessionOptions};
 use tokio::time::timeout;
 
@@ -50,15 +51,51 @@ where
     Ok(ended)
 }
 
-/// The name and token of the innermost enclosing `conclave lock` or `conclave elect`.
-pub(crate) fn grant() -> Result<(String, u64), Failure> {
-    let token = env::var(GUARD_TOKEN).ok().and_then(|it| it.parse().ok());
-    env::var(GUARD_NAME).ok().zip(token).ok_or_else(|| {
-        Failure::new(
-            USAGE,
-            "--guard works only in commands run by `conclave lock` or `conclave elect`",
-        )
-    })
+/// A session name that identifies this process: `HOST/PID`.
+pub(crate) fn process_name() -> String {
+    let system = rustix::system::uname();
+    let host = system.nodename().to_string_lossy();
+    format!("{host}/{}", std::process::id())
+}
+
+/// The options for writes that need a lock or leadership.
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct Guard {
+    /// Write only if the innermost enclosing `conclave lock` or `conclave elect` is still held, and
+    /// is exclusive.
+    #[arg(long = "guard")]
+    is_guarded: bool,
+    /// Like --guard, but also for a shared lock or a semaphore.
+    #[arg(long = "guard-shared", conflicts_with = "is_guarded")]
+    allows_shared: bool,
+}
+
+/// The innermost enclosing `conclave lock` or `conclave elect`.
+pub(crate) struct Grant {
+    pub(crate) name: String,
+    pub(crate) token: u64,
+    pub(crate) may_be_shared: bool,
+}
+
+impl Guard {
+    /// The grant that the write depends on, if any.
+    pub(crate) fn grant(self) -> Result<Option<Grant>, Failure> {
+        if !self.is_guarded && !self.allows_shared {
+            return Ok(None);
+        }
+        let token = env::var(GUARD_TOKEN).ok().and_then(|it| it.parse().ok());
+        let (name, token) = env::var(GUARD_NAME).ok().zip(token).ok_or_else(|| {
+            Failure::new(
+                USAGE,
+                "--guard works only in commands run by `conclave lock` or `conclave elect`",
+            )
+        })?;
+        Ok(Some(Grant {
+            name,
+            token,
+            may_be_shared: self.allows_shared,
+        }))
+    }
 }
 
 /// Environment variables with the name and token of the innermost enclosing lock or election.

@@ -73,6 +73,11 @@ impl Resource {
         Resource::encoded("queue", name)
     }
 
+    /// The barrier with this name.
+    pub fn barrier(name: &str) -> Resource {
+        Resource::encoded("barrier", name)
+    }
+
     /// The counter with this name.
     pub fn counter(name: &str) -> Resource {
         Resource::encoded("counter", name)

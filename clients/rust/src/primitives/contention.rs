@@ -8,8 +8,8 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use conclave_proto::v1::{
-    AcquireRequest, AcquireResponse, CampaignRequest, CampaignResponse, CancelRequest,
-    ReleaseRequest, ResignRequest, ResponseHeader,
+    self, AcquireRequest, AcquireResponse, AcquireSetRequest, CampaignRequest, CampaignResponse,
+    CancelRequest, DowngradeRequest, LockSpec, ReleaseRequest, ResignRequest, ResponseHeader,
 };
 use tokio::time::{Instant, timeout};
 
@@ -17,18 +17,31 @@ use crate::{
     error::Error,
     session::{
         Core, Session,
-        numbered::{long_poll, retry_until_response, split, wait_ms},
+        numbered::{ask, long_poll, retry_until_response, split, wait_ms},
         renewals::Renewable as _,
         requests::{Acquire, Granted, Next},
     },
     session_state::LossReason,
-    transport::{ATTEMPT_TIMEOUT, Backoff, CALL_TIMEOUT, Failed},
+    transport::{
+        ATTEMPT_TIMEOUT, Backoff, CALL_TIMEOUT, Failed, answers, multiplexer::named_calls,
+    },
 };
 
+named_calls! {
+    "Lock/AcquireSet": AcquireSetRequest => AcquireResponse,
+    "Lock/Downgrade": DowngradeRequest => DowngradeResponse,
+}
+
+answers! {
+    Native, v1: DowngradeResponse,
+}
+
 /// The name of a lock or election, and the owner on whose behalf the session contends for it.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug)]
 pub(crate) struct Contended {
     pub(crate) name: String,
+    /// The other locks of the same request.
+    pub(crate) others: Vec<String>,
     pub(crate) owner: String,
 }
 
@@ -36,6 +49,8 @@ pub(crate) struct Contended {
 pub(crate) enum Claim {
     /// A lock, with these options.
     Lock(LockOptions),
+    /// Locks that are shared or several.
+    Set(Vec<LockSpec>, LockOptions),
     /// Leadership, with the value to proclaim.
     Lead(Bytes),
 }
@@ -80,7 +95,22 @@ enum Kind {
 
 impl Contended {
     pub(crate) fn new(name: String, owner: String) -> Contended {
-        Contended { name, owner }
+        Contended {
+            name,
+            others: Vec::new(),
+            owner,
+        }
+    }
+
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        let others = self.others.iter().map(String::as_str);
+        std::iter::once(self.name.as_str()).chain(others)
+    }
+
+    /// Each name with the owner.
+    pub(crate) fn each(&self) -> impl Iterator<Item = (String, String)> {
+        self.names()
+            .map(|name| (name.to_owned(), self.owner.clone()))
     }
 }
 
@@ -191,6 +221,20 @@ impl Pending {
                 let AcquireResponse { header, key, token } = answer;
                 Ok(granted(header, key, token))
             }
+            Claim::Set(locks, terms) => {
+                let request = AcquireSetRequest {
+                    locks: locks.clone(),
+                    session_id,
+                    owner,
+                    number,
+                    wait_ms,
+                    lock_delay_ms: terms.lock_delay_ms,
+                    reentrant: terms.is_reentrant,
+                };
+                let answer = long_poll(self.core.transport(), wait, left, request).await?;
+                let AcquireResponse { header, key, token } = answer;
+                Ok(granted(header, key, token))
+            }
             Claim::Lead(value) => {
                 let request = CampaignRequest {
                     name,
@@ -215,7 +259,7 @@ impl Pending {
         self.core.granted(self.acquire.request(), token, revision);
         let kind = match &self.claim {
             Claim::Lead(_) => Kind::Leader,
-            Claim::Lock(_) => Kind::Lock {
+            Claim::Lock(_) | Claim::Set(..) => Kind::Lock {
                 entry: self.acquire.request(),
             },
         };
@@ -333,6 +377,21 @@ impl Held {
         self.session.core().lost_grant(self.granted.token).await
     }
 
+    pub(crate) async fn downgrade(&self) -> Result<(), Error> {
+        let core = self.session.core();
+        let attempt = |number| {
+            let request = DowngradeRequest {
+                name: self.contended.name.clone(),
+                session_id: core.id(),
+                owner: self.contended.owner.clone(),
+                token: self.granted.token,
+                number: Some(number),
+            };
+            core.transport().call(ATTEMPT_TIMEOUT, request)
+        };
+        ask(core, attempt).await.map(drop)
+    }
+
     /// Releases the grant and waits for the cluster to confirm.
     pub(crate) async fn give_up(mut self) -> Result<(), Error> {
         self.is_given_up();
@@ -401,10 +460,16 @@ struct GiveUp {
 
 impl GiveUp {
     async fn run(&self, core: &Core) -> Result<(), Error> {
-        retry_until_response(core, self.request, || self.attempt(core)).await
+        match retry_until_response(core, self.request, || self.attempt(core)).await? {
+            false => Ok(()),
+            true => Err(Error::NotHolder {
+                message: "one of the locks was lost; the others are now released".to_owned(),
+            }),
+        }
     }
 
-    async fn attempt(&self, core: &Core) -> Result<(), Failed> {
+    /// Returns whether the grant had been lost.
+    async fn attempt(&self, core: &Core) -> Result<bool, Failed> {
         let name = self.contended.name.clone();
         let owner = self.contended.owner.clone();
         let session_id = core.id();
@@ -420,7 +485,7 @@ impl GiveUp {
                     entry,
                     number,
                 };
-                transport.call(ATTEMPT_TIMEOUT, request).await.map(drop)
+                Ok(transport.call(ATTEMPT_TIMEOUT, request).await?.lost)
             }
             Kind::Leader => {
                 let request = ResignRequest {
@@ -430,7 +495,10 @@ impl GiveUp {
                     term: self.token,
                     number,
                 };
-                transport.call(ATTEMPT_TIMEOUT, request).await.map(drop)
+                transport
+                    .call(ATTEMPT_TIMEOUT, request)
+                    .await
+                    .map(|_| false)
             }
         }
     }

@@ -2,7 +2,6 @@
 
 use std::{
     ops::{Bound, RangeBounds},
-    sync::Arc,
     time::Duration,
 };
 
@@ -10,14 +9,14 @@ use conclave_proto::v1::{
     self, AddCounterRequest, CounterInfo, DeleteCounterRequest, Guard, SetCounterRequest,
     WaitCounterRequest, counter_client::CounterClient,
 };
-use tokio::time::Instant;
 
 use crate::{
     client::Client,
     error::Error,
+    guard,
     session::{
-        Core, Session,
-        numbered::{ask, long_poll, retry_until_response, wait_ms, withdraw},
+        Session,
+        numbered::{ask, ask_and_wait},
         renewals::Renewable as _,
     },
     transport::{
@@ -92,8 +91,13 @@ impl Counter {
     /// # Ok(()) }
     /// ```
     pub fn guarded(mut self, name: impl Into<String>, token: u64) -> Counter {
-        let name = name.into();
-        self.guard = Some(Guard { name, token });
+        self.guard = Some(guard::exclusive(name.into(), token));
+        self
+    }
+
+    /// Like [`Counter::guarded`], but also accepts a shared holder or a semaphore's.
+    pub fn guarded_shared(mut self, name: impl Into<String>, token: u64) -> Counter {
+        self.guard = Some(guard::any_holder(name.into(), token));
         self
     }
 
@@ -210,50 +214,14 @@ impl Counter {
 
     async fn wait_within(&self, at_least: i64, wait: Option<Duration>) -> Result<i64, Error> {
         let core = self.session.core();
-        let started = Instant::now();
-        let mut waiting = PendingWait {
-            core: Arc::clone(core),
-            request: core.begin_request()?,
-            is_over: false,
+        let call = |number, wait_ms| WaitCounterRequest {
+            name: self.name.clone(),
+            session_id: core.id(),
+            number: Some(number),
+            at_least,
+            wait_ms,
         };
-        let request = waiting.request;
-        let attempt = || {
-            let left = wait.map(|wait| wait.saturating_sub(started.elapsed()));
-            let call = WaitCounterRequest {
-                name: self.name.clone(),
-                session_id: core.id(),
-                number: Some(core.number(request)),
-                at_least,
-                wait_ms: wait_ms(wait, left),
-            };
-            long_poll(core.transport(), wait, left, call)
-        };
-        let waited = retry_until_response(core, request, attempt).await;
-        waiting.is_over = true;
-        Ok(waited?.value)
-    }
-}
-
-/// A pending wait. Dropping it withdraws it in the background.
-struct PendingWait {
-    core: Arc<Core>,
-    request: u64,
-    is_over: bool,
-}
-
-impl Drop for PendingWait {
-    fn drop(&mut self) {
-        if self.is_over {
-            return;
-        }
-        let (core, request) = (Arc::clone(&self.core), self.request);
-        let runtime = core.transport().runtime().clone();
-        runtime.spawn(async move {
-            let attempt = || withdraw(&core, request);
-            if let Err(error) = retry_until_response(&core, request, attempt).await {
-                tracing::debug!(%error, request, "failed to cancel a dropped wait");
-            }
-        });
+        Ok(ask_and_wait(core, wait, call).await?.value)
     }
 }
 

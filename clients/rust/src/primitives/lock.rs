@@ -3,13 +3,20 @@
 use std::{future::IntoFuture, pin::Pin, time::Duration};
 
 use bytes::Bytes;
+use conclave_proto::v1::{self, Deadlock, lock_client::LockClient};
 
 use crate::{
+    client::Client,
     error::Error,
     primitives::contention::{Claim, Contended, Held, LockOptions, contend},
     session::Session,
     session_state::LossReason,
+    transport::{CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, answers},
 };
+
+answers! {
+    Native, v1: DeadlocksResponse,
+}
 
 /// A lock request. Await it to acquire the lock. Created by [`Session::lock`].
 ///
@@ -26,15 +33,70 @@ use crate::{
 /// let brief = session.lock("b").wait(Duration::from_secs(5)).await?;
 /// // Does not wait; fails with `Error::LockHeld`.
 /// let now = session.lock("c").try_now().await?;
+/// // Excludes only exclusive holders.
+/// let reader = session.lock("d").shared().await?;
+/// // Takes one of four permits.
+/// let slot = session.lock("e").limit(4).await?;
+/// // Takes both locks or neither.
+/// let both = session.lock("f").with("g").await?;
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing unless awaited"]
 pub struct LockRequest {
     session: Session,
-    lock: Contended,
+    lock: v1::LockSpec,
+    others: Vec<v1::LockSpec>,
+    owner: String,
     wait: Option<Duration>,
     terms: LockOptions,
+}
+
+/// A further lock and its mode, for [`LockRequest::with`]. A plain name is an exclusive lock.
+#[derive(Clone, Debug)]
+pub struct LockSpec(v1::LockSpec);
+
+/// The result of [`Client::deadlocks`].
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Deadlocks {
+    /// The cycles of waits.
+    pub cycles: Vec<Deadlock>,
+    /// Whether there were too many contenders or cycles to report all.
+    pub truncated: bool,
+}
+
+impl LockSpec {
+    /// An exclusive lock.
+    pub fn exclusive(name: impl Into<String>) -> LockSpec {
+        LockSpec(v1::LockSpec {
+            name: name.into(),
+            ..v1::LockSpec::default()
+        })
+    }
+
+    /// A shared lock; see [`LockRequest::shared`].
+    pub fn shared(name: impl Into<String>) -> LockSpec {
+        LockSpec(v1::LockSpec {
+            shared: true,
+            ..LockSpec::exclusive(name).0
+        })
+    }
+
+    /// Permits of a semaphore; see [`LockRequest::limit`].
+    pub fn semaphore(name: impl Into<String>, permits: u32, limit: u32) -> LockSpec {
+        LockSpec(v1::LockSpec {
+            permits: Some(permits),
+            limit: Some(limit),
+            ..LockSpec::shared(name).0
+        })
+    }
+}
+
+impl<S: Into<String>> From<S> for LockSpec {
+    fn from(name: S) -> LockSpec {
+        LockSpec::exclusive(name)
+    }
 }
 
 /// A held lock. Dropping the guard releases the lock in the background and ignores errors;
@@ -47,7 +109,9 @@ impl LockRequest {
     pub(crate) fn new(session: Session, name: String) -> LockRequest {
         LockRequest {
             session,
-            lock: Contended::new(name, String::new()),
+            lock: LockSpec::exclusive(name).0,
+            others: Vec::new(),
+            owner: String::new(),
             wait: None,
             terms: LockOptions::default(),
         }
@@ -56,7 +120,39 @@ impl LockRequest {
     /// Sets the owner of the request: different owners are mutually exclusive, even within one
     /// session. At most 256 bytes.
     pub fn owner(mut self, owner: impl Into<String>) -> LockRequest {
-        self.lock.owner = owner.into();
+        self.owner = owner.into();
+        self
+    }
+
+    /// Shares the lock with other shared holders. A request still waits behind all earlier ones, so
+    /// exclusive requests do not starve. A shared lock cannot be upgraded: the holder's exclusive
+    /// request fails with [`Error::InvalidArgument`].
+    pub fn shared(mut self) -> LockRequest {
+        self.lock.shared = true;
+        self
+    }
+
+    /// Uses the lock as a semaphore: shares it once the permits of all earlier requests plus its
+    /// own are at most `limit`. The limit is not stored, and applies only to this request.
+    pub fn limit(mut self, limit: u32) -> LockRequest {
+        self.lock.limit = Some(limit);
+        self
+    }
+
+    /// Sets how many permits to take, from 1 (the default) to the [limit](LockRequest::limit).
+    pub fn permits(mut self, permits: u32) -> LockRequest {
+        self.lock.permits = Some(permits);
+        self
+    }
+
+    /// Adds a lock, up to 64 in total. All are granted together, with one token and one guard, and
+    /// such requests cannot deadlock each other. `shared`, `limit` and `permits` apply only to the
+    /// first lock; use a [`LockSpec`] to set the mode of another.
+    ///
+    /// If one lock is lost, the guard is lost, and the others stay blocked until it is released or
+    /// dropped.
+    pub fn with(mut self, lock: impl Into<LockSpec>) -> LockRequest {
+        self.others.push(lock.into().0);
         self
     }
 
@@ -85,7 +181,7 @@ impl LockRequest {
     /// Shares the lock with other reentrant requests from the same session and owner. While the
     /// lock is held, they are granted immediately with the same token; the lock is free once all
     /// their guards are released. At most 64 requests can share a lock. A request fails with
-    /// [`Error::AlreadyContending`] while the first is still waiting.
+    /// [`Error::AlreadyContending`] while the first is still waiting, or if their modes differ.
     pub fn reentrant(mut self) -> LockRequest {
         self.terms.is_reentrant = true;
         self
@@ -95,10 +191,23 @@ impl LockRequest {
         let LockRequest {
             session,
             lock,
+            others,
+            owner,
             wait,
             terms,
         } = self;
-        let held = contend(session, lock, Claim::Lock(terms), wait).await?;
+        let contended = Contended {
+            name: lock.name.clone(),
+            others: others.iter().map(|other| other.name.clone()).collect(),
+            owner,
+        };
+        let has_mode = lock.shared || lock.limit.or(lock.permits).is_some();
+        // Older servers know only the single exclusive lock.
+        let claim = match has_mode || !others.is_empty() {
+            true => Claim::Set(std::iter::once(lock).chain(others).collect(), terms),
+            false => Claim::Lock(terms),
+        };
+        let held = contend(session, contended, claim, wait).await?;
         Ok(LockGuard(held))
     }
 }
@@ -113,13 +222,19 @@ impl IntoFuture for LockRequest {
 }
 
 impl LockGuard {
-    /// The name of the lock.
+    /// The name of the lock, or of the first of several.
     pub fn name(&self) -> &str {
         &self.0.contended().name
     }
 
+    /// The names of all locks, in the order of the request.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.contended().names()
+    }
+
     /// The fencing token, higher than that of every earlier holder. Pass it to the protected
-    /// resource, which must reject lower tokens.
+    /// resource, which must reject lower tokens. Shared holders each have their own token, so for
+    /// them it must reject only tokens below that of the latest exclusive holder.
     pub fn token(&self) -> u64 {
         self.0.token()
     }
@@ -146,6 +261,17 @@ impl LockGuard {
         self.0.lost().await
     }
 
+    /// Makes the lock shared without releasing it, so that no exclusive holder comes in between.
+    /// The token stays, but no longer passes exclusive guards. Of several locks, this affects the
+    /// first. Does nothing to a shared lock. If the future is dropped, the lock may be either.
+    ///
+    /// # Errors
+    /// [`Error::NotHolder`] or [`Error::SessionLost`] if the lock was lost, and
+    /// [`Error::InvalidArgument`] if several reentrant requests hold it.
+    pub async fn downgrade(&self) -> Result<(), Error> {
+        self.0.downgrade().await
+    }
+
     /// Releases the lock and waits for the cluster to confirm, for as long as the session lives. If
     /// the future is dropped, the release continues in the background.
     ///
@@ -153,5 +279,22 @@ impl LockGuard {
     /// [`Error::NotHolder`] or [`Error::SessionLost`] if the lock was already lost.
     pub async fn release(self) -> Result<(), Error> {
         self.0.give_up().await
+    }
+}
+
+impl Client {
+    /// Finds cycles of (session, owner) pairs that wait for each other's locks. Linearizable. The
+    /// cluster never breaks them, since tasks that share a pair may still release their locks.
+    pub async fn deadlocks(&self) -> Result<Deadlocks, Error> {
+        let call = |line| async move {
+            let mut client = LockClient::new(line).max_decoding_message_size(RESPONSE_BYTES_MAX);
+            client.deadlocks(v1::DeadlocksRequest {}).await
+        };
+        let found = self.transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await;
+        let found = found.map_err(Error::of_newer_call)?;
+        Ok(Deadlocks {
+            cycles: found.deadlocks,
+            truncated: found.truncated,
+        })
     }
 }

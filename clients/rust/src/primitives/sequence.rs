@@ -7,6 +7,7 @@ use conclave_proto::v1::{self, Guard, NextKeyRequest};
 
 use crate::{
     error::Error,
+    guard,
     session::{
         Session,
         numbered::{ask, long_poll},
@@ -81,8 +82,13 @@ impl Sequence {
     /// Puts keys only while this token holds the named lock or election. Once it is lost, calls
     /// fail with [`Error::NotHolder`].
     pub fn guarded(mut self, name: impl Into<String>, token: u64) -> Sequence {
-        let name = name.into();
-        self.guard = Some(Guard { name, token });
+        self.guard = Some(guard::exclusive(name.into(), token));
+        self
+    }
+
+    /// Like [`Sequence::guarded`], but also accepts a shared holder or a semaphore's.
+    pub fn guarded_shared(mut self, name: impl Into<String>, token: u64) -> Sequence {
+        self.guard = Some(guard::any_holder(name.into(), token));
         self
     }
 

@@ -4,7 +4,7 @@
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use conclave_proto::v1::{RequestNumber, WithdrawRequest, WithdrawResponse};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
 use crate::{
@@ -60,6 +60,53 @@ struct RequestIdGuard<'a> {
 impl Drop for RequestIdGuard<'_> {
     fn drop(&mut self) {
         self.core.end_request(self.request);
+    }
+}
+
+/// Like [`ask`], for a request that waits in the cluster for up to `wait`. `call` builds it from
+/// its ID and the remaining milliseconds. Dropping the future withdraws it in the background.
+pub(crate) async fn ask_and_wait<C: Call<Response: WithHeader>>(
+    core: &Arc<Core>,
+    wait: Option<Duration>,
+    call: impl Fn(RequestNumber, Option<u64>) -> C,
+) -> Result<C::Response, Error> {
+    let started = Instant::now();
+    let request = core.begin_request()?;
+    let mut waiting = PendingWait {
+        core: Arc::clone(core),
+        request,
+        is_over: false,
+    };
+    let attempt = || {
+        let left = wait.map(|wait| wait.saturating_sub(started.elapsed()));
+        let call = call(core.number(request), wait_ms(wait, left));
+        long_poll(core.transport(), wait, left, call)
+    };
+    let waited = retry_until_response(core, request, attempt).await;
+    waiting.is_over = true;
+    waited
+}
+
+/// A pending wait. Dropping it withdraws it in the background.
+struct PendingWait {
+    core: Arc<Core>,
+    request: u64,
+    is_over: bool,
+}
+
+impl Drop for PendingWait {
+    fn drop(&mut self) {
+        if self.is_over {
+            return;
+        }
+        let (core, request) = (Arc::clone(&self.core), self.request);
+        let runtime = core.transport().runtime().clone();
+        runtime.spawn(async move {
+            let attempt = || withdraw(&core, request);
+            if let Err(error) = retry_until_response(&core, request, attempt).await {
+                tracing::debug!(%error, request, "failed to cancel a dropped wait");
+            }
+        });
     }
 }
 

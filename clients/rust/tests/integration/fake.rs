@@ -446,7 +446,29 @@ impl lock_server::Lock for Server {
         }
         self.leave(v1::ReleaseResponse {
             header: self.header(),
+            lost: false,
         })
+    }
+
+    async fn acquire_set(
+        &self,
+        _: Request<v1::AcquireSetRequest>,
+    ) -> Result<Response<v1::AcquireResponse>, Status> {
+        Err(Status::unimplemented("not in this fake"))
+    }
+
+    async fn downgrade(
+        &self,
+        _: Request<v1::DowngradeRequest>,
+    ) -> Result<Response<v1::DowngradeResponse>, Status> {
+        Err(Status::unimplemented("not in this fake"))
+    }
+
+    async fn deadlocks(
+        &self,
+        _: Request<v1::DeadlocksRequest>,
+    ) -> Result<Response<v1::DeadlocksResponse>, Status> {
+        Err(Status::unimplemented("not in this fake"))
     }
 
     async fn cancel(

@@ -5,7 +5,7 @@
 //! count SESSION COUNTER set=N [expected=N] [bound=1] [GUARD] [REQUEST]
 //! count SESSION COUNTER until=N [wait=MS] [REQUEST]
 //! count SESSION COUNTER delete=1 [GUARD] [REQUEST]
-//!   GUARD: lock=LOCK token=N
+//!   GUARD: lock=LOCK token=N [allow_shared=1]
 //! counters [after=COUNTER] [limit=N]
 //! ```
 
@@ -63,6 +63,7 @@ impl Script {
         let guard = words.named.get("lock").map(|name| Guard {
             name: (*name).to_owned(),
             token: words.number("token").unwrap(),
+            allow_shared: words.named.contains_key("allow_shared"),
         });
         Guarded {
             guard,

@@ -5,7 +5,7 @@ use conclave_core::{
     session::{EndReason, SessionInfo},
     system::ForcedRelease,
 };
-use conclave_primitives::contention;
+use conclave_primitives::contention::{self, Mode, Standing};
 use conclave_proto::v1;
 
 pub(crate) fn session_info(
@@ -32,6 +32,7 @@ pub(crate) fn grant(grant: contention::Grant) -> v1::Grant {
         token: grant.token,
         candidate: grant.is_candidate,
         entries: Vec::new(),
+        other_locks: grant.other_locks,
     }
 }
 
@@ -93,6 +94,8 @@ pub(crate) fn end_reason(end: EndReason) -> v1::LossReason {
 }
 
 pub(crate) fn contender(contender: contention::Contender) -> v1::Contender {
+    let blocks_as = |standing| contender.place == 0 && contender.standing == standing;
+    let (reserved, lost) = (blocks_as(Standing::Waits), blocks_as(Standing::Lost));
     v1::Contender {
         key: contender.key,
         session_id: contender.session.map_or(0, |session| session.0),
@@ -104,6 +107,14 @@ pub(crate) fn contender(contender: contention::Contender) -> v1::Contender {
         delay_left_ms: contender.delay_left_ms,
         entries: contender.holds as u64,
         candidate: contender.is_candidate,
+        shared: contender.mode.is_shared(),
+        permits: contender.mode.permits(),
+        limit: match contender.mode {
+            Mode::Semaphore { limit, .. } => limit,
+            Mode::Exclusive | Mode::Shared => 0,
+        },
+        reserved,
+        lost,
     }
 }
 
@@ -113,6 +124,19 @@ pub(crate) fn lock(lock: contention::LockInfo) -> v1::LockInfo {
         holder: Some(contender(lock.holder)),
         waiters: lock.waiters.into_iter().map(contender).collect(),
         waiters_total: lock.waiters_total as u64,
+        other_holders: lock.other_holders.into_iter().map(contender).collect(),
+        other_holders_total: lock.other_holders_total as u64,
+    }
+}
+
+pub(crate) fn deadlock(waits: Vec<contention::DeadlockWait>) -> v1::Deadlock {
+    let waits = waits.into_iter().map(|wait| v1::DeadlockWait {
+        lock: wait.lock,
+        waiter: Some(contender(wait.waiter)),
+        blocker: Some(contender(wait.blocker)),
+    });
+    v1::Deadlock {
+        waits: waits.collect(),
     }
 }
 

@@ -17,7 +17,7 @@ use crate::{
     node::{
         context::ServiceContext,
         replicated::{Header, REQUEST_ID_REUSED, filled_page, query, run},
-        status::{Invalid, Refusal},
+        status::Refusal,
     },
 };
 
@@ -77,15 +77,7 @@ pub(crate) async fn wait(
     context: &ServiceContext,
     request: v1::WaitCounterRequest,
 ) -> Result<v1::WaitCounterResponse, Refusal> {
-    if request
-        .number
-        .as_ref()
-        .is_none_or(|number| number.request == 0)
-    {
-        return Err(
-            Invalid::Argument("number: required, so that the wait can be cancelled").into(),
-        );
-    }
+    validate::number_of_wait(request.number.clone())?;
     let of = CommonFields {
         name: request.name,
         session_id: request.session_id,

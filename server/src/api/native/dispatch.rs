@@ -8,7 +8,7 @@ use prost::Message as _;
 use tonic::Status;
 
 use crate::{
-    api::native::{counter, election, keys, lock, oracle, queue, session},
+    api::native::{barrier, counter, election, keys, lock, oracle, queue, session},
     methods::{Method, with_methods},
     node::{context::ServiceContext, status::Invalid},
 };

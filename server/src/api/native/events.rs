@@ -382,6 +382,7 @@ mod tests {
         let key = format!("l/{token}").into();
         contention::Grant {
             is_candidate: false,
+            other_locks: Vec::new(),
             lock: "l".to_owned(),
             owner: String::new(),
             key,

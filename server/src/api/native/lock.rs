@@ -9,8 +9,8 @@ use conclave_primitives::{
 };
 use conclave_proto::{
     internal::{
-        self, LockAcquire, LockCancel, LockForceRelease, LockRelease,
-        primitive_command::Contention as Command,
+        self, LockAcquire, LockAcquireSet, LockCancel, LockDowngrade, LockForceRelease,
+        LockRelease, primitive_command::Contention as Command,
     },
     v1::{self, lock_server::Lock},
 };
@@ -29,11 +29,14 @@ const UNEXPECTED_RESPONSE: Refusal = Refusal::Internal("lock");
 service! {
     LockService: Lock {
         acquire(AcquireRequest) -> AcquireResponse: LockAcquire,
+        acquire_set(AcquireSetRequest) -> AcquireResponse: LockAcquireSet,
+        downgrade(DowngradeRequest) -> DowngradeResponse: LockDowngrade,
         release(ReleaseRequest) -> ReleaseResponse: LockRelease,
         cancel(CancelRequest) -> CancelResponse: LockCancel,
         force_release(ForceReleaseRequest) -> ForceReleaseResponse: LockForceRelease,
         list(ListLocksRequest) -> ListLocksResponse: LockList,
         check(CheckRequest) -> CheckResponse: LockCheck,
+        deadlocks(DeadlocksRequest) -> DeadlocksResponse: LockDeadlocks,
     }
 }
 
@@ -56,21 +59,68 @@ pub(crate) async fn acquire(
         reentrant: request.reentrant,
         plain: false,
     };
-    let (header, reply) = if is_numbered {
-        run(context, Command::LockAcquire(command)).await?
-    } else {
-        let contender = (
-            command.name.clone(),
-            command.session_id,
-            command.owner.clone(),
-        );
-        let tagged = |tag| Command::LockAcquire(LockAcquire { tag, ..command });
-        of_contention(run_without_request_id(context, contender, None, tagged).await?)?
+    if is_numbered {
+        return granted(run(context, Command::LockAcquire(command)).await?);
+    }
+    let (name, owner) = (command.name.clone(), command.owner.clone());
+    let contender = (name, command.session_id, owner);
+    let tagged = |tag| Command::LockAcquire(LockAcquire { tag, ..command });
+    let ran = run_without_request_id(context, contender, None, tagged).await?;
+    granted(of_contention(ran)?)
+}
+
+pub(crate) async fn acquire_set(
+    context: &Arc<ServiceContext>,
+    request: v1::AcquireSetRequest,
+) -> Result<v1::AcquireResponse, Refusal> {
+    let locks = validate::locks(request.locks, request.reentrant)?;
+    validate::contender(&locks[0].name, request.session_id, &request.owner)?;
+    validate::lock_delay(request.lock_delay_ms)?;
+    let number = validate::number(request.number)?;
+    let is_numbered = number.number != 0;
+    let command = LockAcquireSet {
+        locks,
+        session_id: request.session_id,
+        owner: request.owner,
+        request: Some(number),
+        tag: 0,
+        wait_ms: request.wait_ms,
+        delay_ms: request.lock_delay_ms,
+        reentrant: request.reentrant,
     };
-    let Reply::Granted { key, token } = reply else {
-        return Err(REQUEST_ID_REUSED.into());
-    };
-    Ok(v1::AcquireResponse { header, key, token })
+    if is_numbered {
+        return granted(run(context, Command::LockAcquireSet(command)).await?);
+    }
+    let (name, owner) = (command.locks[0].name.clone(), command.owner.clone());
+    let contender = (name, command.session_id, owner);
+    let tagged = |tag| Command::LockAcquireSet(LockAcquireSet { tag, ..command });
+    let ran = run_without_request_id(context, contender, None, tagged).await?;
+    granted(of_contention(ran)?)
+}
+
+fn granted((header, reply): (Header, Reply)) -> Result<v1::AcquireResponse, Refusal> {
+    match reply {
+        Reply::Granted { key, token } => Ok(v1::AcquireResponse { header, key, token }),
+        _ => Err(REQUEST_ID_REUSED.into()),
+    }
+}
+
+pub(crate) async fn downgrade(
+    context: &ServiceContext,
+    request: v1::DowngradeRequest,
+) -> Result<v1::DowngradeResponse, Refusal> {
+    validate::contender(&request.name, request.session_id, &request.owner)?;
+    let command = Command::LockDowngrade(LockDowngrade {
+        name: request.name,
+        session_id: request.session_id,
+        owner: request.owner,
+        token: request.token,
+        request: Some(validate::number(request.number)?),
+    });
+    match run(context, command).await? {
+        (header, Reply::Downgraded) => Ok(v1::DowngradeResponse { header }),
+        _ => Err(REQUEST_ID_REUSED.into()),
+    }
 }
 
 pub(crate) async fn release(
@@ -97,7 +147,10 @@ pub(crate) async fn release(
             .transpose()?,
     });
     match run(context, command).await? {
-        (header, Reply::Released) => Ok(v1::ReleaseResponse { header }),
+        (header, reply @ (Reply::Released | Reply::ReleasedAfterLoss)) => {
+            let lost = reply == Reply::ReleasedAfterLoss;
+            Ok(v1::ReleaseResponse { header, lost })
+        }
         _ => Err(REQUEST_ID_REUSED.into()),
     }
 }
@@ -202,6 +255,26 @@ async fn check(
         return Err(UNEXPECTED_RESPONSE);
     };
     Ok(v1::CheckResponse { header, held })
+}
+
+async fn deadlocks(
+    context: &ServiceContext,
+    _: v1::DeadlocksRequest,
+) -> Result<v1::DeadlocksResponse, Refusal> {
+    let (header, found) = query(context, Query::Deadlocks).await?;
+    let QueryResult::Deadlocks {
+        deadlocks,
+        is_truncated,
+        ..
+    } = found
+    else {
+        return Err(UNEXPECTED_RESPONSE);
+    };
+    Ok(v1::DeadlocksResponse {
+        header,
+        deadlocks: deadlocks.into_iter().map(convert::deadlock).collect(),
+        truncated: is_truncated,
+    })
 }
 
 /// Replicates a command for a lock or election.

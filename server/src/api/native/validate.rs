@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 
 use conclave_core::{ids::SessionId, limits, session::EndReason};
-use conclave_primitives::name;
+use conclave_primitives::{contention::validate_locks, name};
 use conclave_proto::{
-    internal::{Guard, Request},
+    internal::{Guard, LockSpec, Request},
     v1,
 };
 
@@ -24,11 +24,38 @@ pub(crate) fn lock_name(name: &str) -> Result<(), Invalid> {
 
 /// Validates the lock and token on which a request depends.
 pub(crate) fn guard(guard: Option<v1::Guard>) -> Result<Option<Guard>, Invalid> {
-    let Some(v1::Guard { name, token }) = guard else {
+    let Some(guard) = guard else {
         return Ok(None);
     };
-    lock_name(&name)?;
-    Ok(Some(Guard { name, token }))
+    lock_name(&guard.name)?;
+    Ok(Some(Guard {
+        name: guard.name,
+        token: guard.token,
+        allow_shared: guard.allow_shared,
+    }))
+}
+
+/// Validates the locks of one request, and fills in the default number of permits.
+pub(crate) fn locks(
+    locks: Vec<v1::LockSpec>,
+    is_reentrant: bool,
+) -> Result<Vec<LockSpec>, Invalid> {
+    let spec = |lock: v1::LockSpec| {
+        let (permits, limit) = match (lock.permits, lock.limit) {
+            (None, None) => (0, 0),
+            (_, None | Some(0)) => return Err(name::Invalid::Limit),
+            (permits, Some(limit)) => (permits.unwrap_or(1), limit),
+        };
+        Ok(LockSpec {
+            name: lock.name,
+            shared: lock.shared || limit != 0,
+            permits,
+            limit,
+        })
+    };
+    let locks = locks.into_iter().map(spec).collect::<Result<Vec<_>, _>>()?;
+    validate_locks(&locks, is_reentrant)?;
+    Ok(locks)
 }
 
 /// Validates a list filter: one name, or all names after `after`.
@@ -120,6 +147,14 @@ pub(crate) fn number(number: Option<v1::RequestNumber>) -> Result<Request, Inval
         acknowledged,
         unfinished,
     })
+}
+
+/// Validates the request ID of a wait that can only be withdrawn by it.
+pub(crate) fn number_of_wait(wait: Option<v1::RequestNumber>) -> Result<Request, Invalid> {
+    let missing = Invalid::Argument("number: required, so that the wait can be cancelled");
+    Some(number(wait)?)
+        .filter(|it| it.number != 0)
+        .ok_or(missing)
 }
 
 /// Validates a session ID. No session has ID 0.

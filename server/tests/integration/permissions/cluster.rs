@@ -71,6 +71,7 @@ impl Teams {
                 .await;
             for kind in [
                 "",
+                "_conclave/barrier/",
                 "_conclave/counter/",
                 "_conclave/queue/",
                 "_conclave/schedule/",

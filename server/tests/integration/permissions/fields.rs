@@ -27,6 +27,18 @@ const SESSIONS: &[(&str, &str)] = &[
     ),
     ("Lock/Acquire", r#"{"session_id":"@","name":"NAME"}"#),
     (
+        "Lock/AcquireSet",
+        r#"{"session_id":"@","locks":[{"name":"NAME","shared":true}]}"#,
+    ),
+    (
+        "Lock/Downgrade",
+        r#"{"session_id":"@","name":"NAME","token":1}"#,
+    ),
+    (
+        "Barrier/Wait",
+        r#"{"session_id":"@","name":"NAME","parties":1,"number":{"request":10}}"#,
+    ),
+    (
         "Lock/Release",
         r#"{"session_id":"@","name":"NAME","token":1}"#,
     ),

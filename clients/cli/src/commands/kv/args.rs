@@ -4,7 +4,7 @@ use std::{ffi::OsString, time::Duration};
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use crate::common::{duration, flags};
+use crate::common::{duration, flags, session::Guard};
 
 #[derive(Debug, Args)]
 pub(crate) struct KvArgs {
@@ -155,14 +155,6 @@ pub(crate) struct PutArgs {
     pub(crate) prev: bool,
     #[command(flatten)]
     pub(crate) guard: Guard,
-}
-
-/// The option for writes that need a lock or leadership.
-#[derive(Clone, Copy, Debug, Args)]
-pub(crate) struct Guard {
-    /// Write only if the innermost enclosing `conclave lock` or `conclave elect` is still held.
-    #[arg(long = "guard")]
-    pub(crate) is_guarded: bool,
 }
 
 #[derive(Clone, Debug, Args)]

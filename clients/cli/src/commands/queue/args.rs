@@ -9,7 +9,7 @@ use std::{
 use clap::{ArgGroup, Args, Subcommand, builder::NonEmptyStringValueParser};
 
 use super::help;
-use crate::common::{date, duration, flags};
+use crate::common::{date, duration, flags, session::Guard};
 
 pub(crate) const QUEUE_HELP: &str = "\
 Each job goes to one worker at a time and is kept until completed.
@@ -149,9 +149,8 @@ pub(crate) struct PutArgs {
     /// A header for the worker.
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = header)]
     pub(crate) headers: Vec<(String, String)>,
-    /// Enqueue only if the innermost enclosing `conclave lock` or `conclave elect` is still held.
-    #[arg(long = "guard")]
-    pub(crate) is_guarded: bool,
+    #[command(flatten)]
+    pub(crate) guard: Guard,
     #[command(flatten)]
     pub(crate) job: JobArgs,
     /// Wait for the job to finish and print its result; `--wait=TIME` sets a timeout.

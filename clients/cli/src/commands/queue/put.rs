@@ -24,7 +24,7 @@ use crate::common::{
     global::Global,
     output::{self, Format},
     process::Signals,
-    session::{Ended, grant, in_session},
+    session::{Ended, in_session},
 };
 
 /// Maximum protobuf framing overhead per header.
@@ -36,7 +36,7 @@ const JOBS_MAX: usize = 1_000;
 
 /// Enqueues one job, or one per line.
 pub(super) async fn run(mut args: PutArgs, global: &Global) -> Result<u8, Failure> {
-    let guard = args.is_guarded.then(grant).transpose()?;
+    let guard = args.guard.grant()?;
     let queue = args.queue.queue.clone();
     prepare_wait(&mut args);
     let mut bodies = match args.lines {
@@ -53,7 +53,8 @@ pub(super) async fn run(mut args: PutArgs, global: &Global) -> Result<u8, Failur
     let put_all = async |session: Session| {
         let queue = session.queue(&queue);
         let queue = match &guard {
-            Some((lock, token)) => queue.guarded(lock, *token),
+            Some(it) if it.may_be_shared => queue.guarded_shared(&it.name, it.token),
+            Some(it) => queue.guarded(&it.name, it.token),
             None => queue,
         };
         loop {
@@ -79,9 +80,9 @@ pub(super) async fn run(mut args: PutArgs, global: &Global) -> Result<u8, Failur
         Ended::Done(Err(error @ Error::QueueFull { .. })) => {
             (Failure::new(HELD, output::plain(&error.to_string())), true)
         }
-        Ended::Done(Err(Error::NotHolder { .. })) => {
-            let lock = guard.map_or(String::new(), |(lock, _)| lock);
-            let lost = format!("`{}` was lost", output::plain(&lock));
+        Ended::Done(Err(Error::NotHolder { message })) => {
+            let lock = guard.map_or(String::new(), |grant| grant.name);
+            let lost = output::plain(&format!("`{lock}`: {message}"));
             (Failure::new(HELD, lost), true)
         }
         Ended::Done(Err(error)) => {

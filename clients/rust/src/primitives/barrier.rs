@@ -1,0 +1,117 @@
+//! Barriers, at which a number of parties wait for each other.
+
+use std::time::Duration;
+
+use conclave_proto::v1::{self, BarrierInfo, WaitBarrierRequest, barrier_client::BarrierClient};
+
+use crate::{
+    client::Client,
+    error::Error,
+    session::{Session, numbered::ask_and_wait},
+    transport::{
+        CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, answers, multiplexer::named_calls, pages,
+    },
+};
+
+named_calls! {
+    "Barrier/Wait": WaitBarrierRequest => WaitBarrierResponse,
+}
+
+answers! {
+    Native, v1: WaitBarrierResponse,
+    ListBarriersResponse,
+}
+
+/// A session's handle to a barrier. Created by [`Session::barrier`].
+///
+/// Each wait is one party, also within one session. When enough parties wait, all are released
+/// together, and the barrier can be used again at once.
+///
+/// ```no_run
+/// # async fn example(session: conclave_client::Session) -> Result<(), conclave_client::Error> {
+/// let opened = session.barrier("load-test", 3).wait().await?;
+/// println!("this is party {} of generation {}", opened.index, opened.generation);
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Barrier {
+    session: Session,
+    name: String,
+    parties: u32,
+}
+
+/// The result of a wait at a [`Barrier`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Opened {
+    /// The same for all parties that were released together, and higher for later ones. It is a
+    /// revision, so generations are not consecutive.
+    pub generation: u64,
+    /// This party's position in arrival order, from 0 to the number of parties minus 1.
+    pub index: u32,
+}
+
+impl Barrier {
+    pub(crate) fn new(session: Session, name: String, parties: u32) -> Barrier {
+        Barrier {
+            session,
+            name,
+            parties,
+        }
+    }
+
+    /// Waits until all parties wait, for as long as the session lives. Dropping the future leaves
+    /// the barrier in the background, so this party may still be counted for a moment.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if the waiting parties gave another number of parties.
+    pub async fn wait(&self) -> Result<Opened, Error> {
+        self.wait_within(None).await
+    }
+
+    /// Like [`Barrier::wait`], but waits at most this long, by the cluster's clock.
+    ///
+    /// # Errors
+    /// [`Error::WaitTimedOut`]: this party has left, and was not counted in any generation.
+    pub async fn wait_for(&self, limit: Duration) -> Result<Opened, Error> {
+        self.wait_within(Some(limit)).await
+    }
+
+    async fn wait_within(&self, wait: Option<Duration>) -> Result<Opened, Error> {
+        let core = self.session.core();
+        let call = |number, wait_ms| WaitBarrierRequest {
+            name: self.name.clone(),
+            session_id: core.id(),
+            number: Some(number),
+            parties: self.parties,
+            wait_ms,
+        };
+        let response = ask_and_wait(core, wait, call).await?;
+        Ok(Opened {
+            generation: response.generation,
+            index: response.index,
+        })
+    }
+}
+
+impl Client {
+    /// Lists by name the barriers at which parties wait. Linearizable for up to 1,000 barriers;
+    /// longer lists take several reads.
+    pub async fn barriers(&self) -> Result<Vec<BarrierInfo>, Error> {
+        let page = |after| async {
+            let request = v1::ListBarriersRequest { after, limit: 0 };
+            let call = |line| {
+                let request = request.clone();
+                async move {
+                    let mut client =
+                        BarrierClient::new(line).max_decoding_message_size(RESPONSE_BYTES_MAX);
+                    client.list(request).await
+                }
+            };
+            let page = self.transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await;
+            let page = page.map_err(Error::of_newer_call)?;
+            Ok((page.barriers, page.more))
+        };
+        pages::all(|barrier: &BarrierInfo| barrier.name.clone(), page).await
+    }
+}

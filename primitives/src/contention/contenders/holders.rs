@@ -1,0 +1,217 @@
+//! Determines the holders: the longest prefix of each queue that fits.
+//!
+//! A contender in that prefix is *admitted*. It stays so until its key is deleted, since contenders
+//! join only at the end of the queue and modes only become weaker. The first contender is always
+//! admitted, so only shared ones are indexed. An admitted contender holds the lock, unless it is a
+//! lock-delay or its set is incomplete.
+
+use std::{collections::BTreeSet, ops::Bound};
+
+use bytes::Bytes;
+use conclave_core::{
+    ids::{Revision, SessionId},
+    keyspace::{Change, Record},
+    planted,
+};
+
+use super::{Contenders, QueueChanges, RemovedContender};
+use crate::contention::{
+    mode::Mode,
+    sets::{self, Set, Standing},
+    ticket::Ticket,
+};
+
+impl Contenders {
+    pub(crate) fn mode(&self, ticket: &Ticket) -> Mode {
+        self.sets
+            .mode_of(&ticket.waiter.key, ticket.waiter.revision)
+    }
+
+    /// The set that a contender's key belongs to, unless it is a single exclusive one.
+    pub(crate) fn set_of(&self, record: &Record) -> Option<&Set> {
+        self.sets.of(&record.key, record.create_revision)
+    }
+
+    /// The standing of a queued contender.
+    pub(crate) fn standing(&self, ticket: &Ticket) -> Standing {
+        if let Some(set) = self.sets.of(&ticket.waiter.key, ticket.waiter.revision) {
+            return set.standing;
+        }
+        match self.entries(&ticket.lock()).next() {
+            Some((first, kind)) if first == ticket && kind.is_delay() => Standing::Lost,
+            Some((first, _)) if first == ticket => Standing::Holds,
+            _ => Standing::Waits,
+        }
+    }
+
+    pub(crate) fn is_admitted(&self, ticket: &Ticket) -> bool {
+        self.sharing.contains_key(ticket) || self.first(&ticket.lock()) == Some(ticket)
+    }
+
+    /// The first contender for a lock that has this token.
+    pub(crate) fn find(&self, lock: &Bytes, token: Revision) -> Option<&Ticket> {
+        let from = Ticket::new(lock.clone(), lock, token);
+        let (ticket, _) = self.tickets.range(from..).next()?;
+        (ticket.name() == lock && ticket.waiter.revision == token).then_some(ticket)
+    }
+
+    /// The admitted contenders for a lock, in order.
+    pub(crate) fn admitted(&self, lock: &Bytes) -> impl Iterator<Item = &Ticket> {
+        let last = self.last_sharing(lock).or_else(|| self.first(lock));
+        self.queue(lock)
+            .take_while(move |ticket| Some(*ticket) <= last)
+    }
+
+    /// The contenders behind the admitted ones, in order.
+    pub(crate) fn waiters(&self, lock: &Bytes) -> impl Iterator<Item = &Ticket> {
+        let last = self.last_sharing(lock).or_else(|| self.first(lock));
+        last.into_iter().flat_map(|last| self.behind(last))
+    }
+
+    /// Whether a new contender in this mode would be admitted behind the current ones.
+    pub(crate) fn has_room(&self, lock: &Bytes, mode: Mode) -> bool {
+        let is_open = |last| self.behind(last).next().is_none();
+        self.last_sharing(lock).is_some_and(is_open) && mode.fits_behind(self.permits_taken(lock))
+    }
+
+    fn behind<'a>(&'a self, ticket: &'a Ticket) -> impl Iterator<Item = &'a Ticket> {
+        let later = (Bound::Excluded(ticket), Bound::Unbounded);
+        let later = self.tickets.range(later).map(|(later, _)| later);
+        later.take_while(|later| later.name() == ticket.name())
+    }
+
+    fn last_sharing(&self, lock: &Bytes) -> Option<&Ticket> {
+        let (last, _) = self.sharing.range(..Ticket::behind(lock)).next_back()?;
+        (last.name() == lock).then_some(last)
+    }
+
+    fn permits_taken(&self, lock: &Bytes) -> u64 {
+        self.permits.get(lock).copied().unwrap_or(0)
+    }
+
+    /// Admits the next contender if it is shared and fits. Returns its token.
+    fn admit_next(&mut self, lock: &Bytes) -> Option<Revision> {
+        let fits = |next: &&Ticket| self.mode(next).fits_behind(self.permits_taken(lock));
+        let next = match self.last_sharing(lock) {
+            Some(last) if planted!(LetReadersPassAWaiter) => self.behind(last).find(fits),
+            Some(last) => self.behind(last).next().filter(fits),
+            None if planted!(ShareWithAWriter) => self.queue(lock).take(2).find(fits),
+            None => self.first(lock).filter(fits),
+        };
+        let next = next?.clone();
+        let (token, permits) = (next.waiter.revision, self.mode(&next).permits());
+        if permits != 0 {
+            *self.permits.entry(lock.clone()).or_default() += u64::from(permits);
+        }
+        self.sharing.insert(next, permits);
+        Some(token)
+    }
+
+    /// Frees the permits of a deleted key.
+    pub(super) fn stop_sharing(&mut self, ticket: &Ticket) {
+        let Some(permits) = self.sharing.remove(ticket) else {
+            return;
+        };
+        if let Some(taken) = self.permits.get_mut(ticket.name()) {
+            *taken -= u64::from(permits);
+            if *taken == 0 {
+                self.permits.remove(ticket.name());
+            }
+        }
+    }
+
+    /// Admits all contenders for a lock that now fit, and grants the sets that this completes.
+    pub(super) fn advance(&mut self, lock: &Bytes, granted: &mut Vec<Ticket>) {
+        let mut next = self.first(lock).map(|first| first.waiter.revision);
+        while let Some(token) = next {
+            granted.extend(self.grant_if_complete(token));
+            next = self.admit_next(lock);
+        }
+    }
+
+    /// Returns the set's first ticket if it was waiting, and now holds.
+    fn grant_if_complete(&mut self, token: Revision) -> Option<Ticket> {
+        let set = self.sets.get(token)?;
+        let needed = planted!(GrantPartOfASet, 1, set.members.len());
+        let is_complete = set.standing == Standing::Waits
+            && set.tickets().take(needed).all(|it| self.is_admitted(it));
+        let first = is_complete.then(|| set.first().clone())?;
+        self.sets.set_standing(token, Standing::Holds);
+        let wait = self.tickets.get(&first).and_then(|kind| kind.end());
+        self.stop_wait(&first, wait);
+        Some(first)
+    }
+
+    /// Ends the wait or the grant of the set that this contender was removed from.
+    pub(super) fn break_set(
+        &mut self,
+        ticket: Ticket,
+        session: Option<SessionId>,
+        shift: &mut QueueChanges,
+    ) {
+        let token = ticket.waiter.revision;
+        let Some(set) = self.sets.get(token) else {
+            return;
+        };
+        let (ticket, held) = match set.standing {
+            Standing::Waits => (set.first().clone(), false),
+            Standing::Holds => (ticket, true),
+            Standing::Lost => return,
+        };
+        self.sets.set_standing(token, Standing::Lost);
+        if !held {
+            self.sets.ended.insert(token);
+        }
+        shift.gone.push(RemovedContender {
+            ticket,
+            held,
+            session,
+        });
+    }
+
+    /// Marks a set for removal if it has no keys left.
+    pub(super) fn end_set_if_empty(&mut self, token: Revision) {
+        let is_empty = |set: &Set| !set.tickets().any(|it| self.tickets.contains_key(it));
+        if self.sets.get(token).is_some_and(is_empty) {
+            self.sets.ended.insert(token);
+        }
+    }
+
+    /// Applies the changes to records of sets. Returns the locks of downgraded ones.
+    pub(super) fn update_sets(&mut self, records: &[Change]) -> Vec<Bytes> {
+        let mut downgraded = Vec::new();
+        for change in records {
+            match (sets::token_of(&change.key), &change.after) {
+                (Some(token), Some(record)) if token == change.revision => {
+                    self.sets.insert(record, Standing::Waits);
+                }
+                // Only a downgrade writes the record later, and only for a holder.
+                (Some(token), Some(record)) => {
+                    self.sets.insert(record, Standing::Holds);
+                    let tickets = self.sets.get(token).into_iter().flat_map(Set::tickets);
+                    downgraded.extend(tickets.map(Ticket::lock));
+                }
+                _ => {}
+            }
+        }
+        downgraded
+    }
+
+    /// Derives the standing of all sets, which begin as waiting, from their keys.
+    pub(super) fn rebuild_holders(&mut self) {
+        let mut locks = BTreeSet::new();
+        for token in self.sets.tokens().collect::<Vec<_>>() {
+            let tickets = || self.sets.get(token).into_iter().flat_map(Set::tickets);
+            locks.extend(tickets().map(Ticket::lock));
+            let contends = |it| self.tickets.get(it).is_some_and(|kind| !kind.is_delay());
+            // A waiting set that loses a key is removed at once, so this one had been granted.
+            if !tickets().all(contends) {
+                self.sets.set_standing(token, Standing::Lost);
+                self.end_set_if_empty(token);
+            }
+        }
+        for lock in locks {
+            self.advance(&lock, &mut Vec::new());
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! `conclave.v1.Barrier`.
+
+use conclave_primitives::{
+    self as primitives, QueryResult, Reply,
+    barrier::{BarrierInfo, Opened, Query, validate_parties},
+};
+use conclave_proto::{
+    internal::BarrierCommand,
+    v1::{self, barrier_server::Barrier},
+};
+
+use crate::{
+    api::native::{dispatch::service, validate},
+    node::{
+        context::ServiceContext,
+        replicated::{REQUEST_ID_REUSED, filled_page, query, run},
+        status::{Invalid, Refusal},
+    },
+};
+
+service! {
+    BarrierService: Barrier {
+        wait(WaitBarrierRequest) -> WaitBarrierResponse: BarrierWait,
+        list(ListBarriersRequest) -> ListBarriersResponse: BarrierList,
+    }
+}
+
+pub(crate) async fn wait(
+    context: &ServiceContext,
+    request: v1::WaitBarrierRequest,
+) -> Result<v1::WaitBarrierResponse, Refusal> {
+    validate::lock_name(&request.name)?;
+    validate_parties(request.parties).map_err(Invalid::from)?;
+    validate::session(request.session_id)?;
+    let command = BarrierCommand {
+        name: request.name,
+        session_id: request.session_id,
+        request: Some(validate::number_of_wait(request.number)?),
+        parties: request.parties,
+        wait_ms: request.wait_ms,
+    };
+    let (header, Reply::Barrier(Opened { generation, index })) = run(context, command).await?
+    else {
+        return Err(REQUEST_ID_REUSED.into());
+    };
+    Ok(v1::WaitBarrierResponse {
+        header,
+        generation,
+        index,
+    })
+}
+
+async fn list(
+    context: &ServiceContext,
+    request: v1::ListBarriersRequest,
+) -> Result<v1::ListBarriersResponse, Refusal> {
+    let v1::ListBarriersRequest { after, limit } = request;
+    validate::listed(String::new(), &after)?;
+    // The primitive caps the limit and treats 0 as its maximum.
+    let limit = limit as usize;
+    let read = async |after| {
+        let question = primitives::Query::Barrier(Query { after, limit });
+        let (header, QueryResult::Barrier(page)) = query(context, question).await? else {
+            return Err(Refusal::Internal("barrier"));
+        };
+        let barriers = page.barriers.into_iter().map(info).collect();
+        Ok((header, barriers, page.next))
+    };
+    let (header, barriers, more) = filled_page(after, read).await?;
+    Ok(v1::ListBarriersResponse {
+        header,
+        barriers,
+        more,
+    })
+}
+
+fn info(barrier: BarrierInfo) -> v1::BarrierInfo {
+    v1::BarrierInfo {
+        name: barrier.name,
+        parties: barrier.parties,
+        waiting: barrier.waiting,
+        session_names: barrier.session_names,
+    }
+}
