@@ -292,7 +292,11 @@ fn is_login_refused(response: &http::Response<Body>) -> bool {
 fn is_login_needed(status: &Status) -> bool {
     match status.code() {
         Code::Unauthenticated => true,
-        Code::InvalidArgument => status.message() == "etcdserver: user name is empty",
+        // etcd invalidates every JWT when any user or role changes.
+        Code::InvalidArgument => matches!(
+            status.message(),
+            "etcdserver: user name is empty" | "etcdserver: revision of auth store is old"
+        ),
         _ => false,
     }
 }
