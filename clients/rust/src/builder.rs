@@ -1,13 +1,18 @@
 //! Client configuration beyond the server addresses.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use conclave_tls::{Connector, Pair, Protocol, Servers, Trust};
 
 use crate::{
     client::Client,
     error::Error,
-    transport::{Transport, connections::Security, login::Login, routes},
+    transport::{
+        TIMEOUT_MAX, Transport,
+        connections::{Security, Timeouts},
+        login::Login,
+        routes,
+    },
 };
 
 /// A builder for a [`Client`]; see [`Client::builder`].
@@ -31,6 +36,7 @@ pub struct ClientBuilder {
     pair: Option<Pair>,
     trusts_any: bool,
     login: Option<Arc<Login>>,
+    timeouts: Timeouts,
 }
 
 impl ClientBuilder {
@@ -42,6 +48,7 @@ impl ClientBuilder {
             pair: None,
             trusts_any: false,
             login: None,
+            timeouts: Timeouts::default(),
         }
     }
 
@@ -95,6 +102,22 @@ impl ClientBuilder {
         Ok(self)
     }
 
+    /// Sets how long connecting to one server may take, including the TLS handshake. The default
+    /// is 500 ms, and the maximum one day.
+    pub fn connect_timeout(mut self, timeout: Duration) -> Self {
+        self.timeouts.connect = timeout.min(TIMEOUT_MAX);
+        self
+    }
+
+    /// Pings a server that has sent nothing for `interval` while calls wait, and closes the
+    /// connection if it does not respond within `timeout`. Each defaults to 2 s, and is at most one
+    /// day. Connections for the etcd API are pinged at most every 10 s, as etcd's clients do.
+    pub fn keepalive(mut self, interval: Duration, timeout: Duration) -> Self {
+        self.timeouts.ping_interval = interval.min(TIMEOUT_MAX);
+        self.timeouts.ping = timeout.min(TIMEOUT_MAX);
+        self
+    }
+
     /// Creates the client, which connects on the first call. Endpoints without a scheme use TLS if
     /// any TLS option was set.
     ///
@@ -111,11 +134,12 @@ impl ClientBuilder {
             .map(|endpoint| routes::normalize(endpoint, prefers_tls))
             .collect::<Result<_, _>>()?;
         let has_tls = addresses.iter().any(|it| it.starts_with(routes::TLS));
+        let timeouts = self.timeouts;
         let security = Security {
             login: self.login.clone(),
             tls: has_tls.then(|| self.connector()).transpose()?,
         };
-        Ok(Client::over(Transport::new(addresses, security)?))
+        Ok(Client::over(Transport::new(addresses, security, timeouts)?))
     }
 
     fn connector(self) -> Result<Arc<Connector>, Error> {

@@ -11,7 +11,7 @@ pub(crate) mod txn;
 pub(crate) mod watch;
 pub mod watch_state;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use conclave_proto::{
@@ -32,7 +32,7 @@ use crate::{
     error::{Error, incomplete},
     guard,
     transport::{
-        CALL_TIMEOUT, READ_TIMEOUT, RESPONSE_BYTES_MAX, Transport, answers,
+        CALL_TIMEOUT, READ_TIMEOUT, RESPONSE_BYTES_MAX, TIMEOUT_MAX, Transport, answers,
         idle_timeout::{Line, sign_of_life},
     },
 };
@@ -72,6 +72,7 @@ const KEYS_MANY: i64 = 1_000;
 pub struct Kv {
     transport: Arc<Transport>,
     guard: Option<Guard>,
+    timeout: Duration,
 }
 
 /// A read of one key or a range.
@@ -140,6 +141,7 @@ impl Kv {
         Kv {
             transport,
             guard: None,
+            timeout: CALL_TIMEOUT,
         }
     }
 
@@ -167,6 +169,13 @@ impl Kv {
         self
     }
 
+    /// Sets how long a call waits for a response, including retries, before it fails. An attempt in
+    /// progress may run longer. The default is 5 s, and the maximum one day.
+    pub fn timeout(mut self, timeout: Duration) -> Kv {
+        self.timeout = timeout.min(TIMEOUT_MAX);
+        self
+    }
+
     /// Sends a write that the server applies only while the guard's token is held.
     async fn write(&self, guard: &Guard, write: Write) -> Result<Option<Wrote>, Error> {
         let request = WriteKeysRequest {
@@ -180,7 +189,7 @@ impl Kv {
                 keys.write(request).await
             }
         };
-        Ok(self.transport.once(CALL_TIMEOUT, call).await?.written)
+        Ok(self.transport.once(self.timeout, call).await?.written)
     }
 
     /// Reads keys. Linearizable, unless [`Get::serializable`] is set.
@@ -198,7 +207,7 @@ impl Kv {
             };
             let answer = self
                 .transport
-                .read(CALL_TIMEOUT, CALL_TIMEOUT, call)
+                .read(self.timeout, self.timeout, call)
                 .await?;
             return Ok(answer.into());
         }
@@ -208,7 +217,7 @@ impl Kv {
         };
         let answer = self
             .transport
-            .read(CALL_TIMEOUT, READ_TIMEOUT, call)
+            .read(self.timeout, READ_TIMEOUT, call)
             .await?;
         Ok(answer.into())
     }
@@ -230,7 +239,7 @@ impl Kv {
             let request = request.clone();
             async move { client(line).put(request).await }
         };
-        Ok(self.transport.once(CALL_TIMEOUT, call).await?.into())
+        Ok(self.transport.once(self.timeout, call).await?.into())
     }
 
     /// Deletes keys. Succeeds even if none match.
@@ -249,7 +258,7 @@ impl Kv {
             let request = request.clone();
             async move { client(line).delete_range(request).await }
         };
-        Ok(self.transport.once(CALL_TIMEOUT, call).await?.into())
+        Ok(self.transport.once(self.timeout, call).await?.into())
     }
 
     /// Checks the conditions, and runs the operations of the matching branch atomically: all at one
@@ -274,7 +283,7 @@ impl Kv {
             };
             let answer = self
                 .transport
-                .read(CALL_TIMEOUT, CALL_TIMEOUT, call)
+                .read(self.timeout, self.timeout, call)
                 .await?;
             return Ok(answer.into());
         }
@@ -282,7 +291,7 @@ impl Kv {
             let request = request.clone();
             async move { client(line).txn(request).await }
         };
-        Ok(self.transport.once(CALL_TIMEOUT, call).await?.into())
+        Ok(self.transport.once(self.timeout, call).await?.into())
     }
 
     /// Compacts history below a revision; current keys are kept. With `physical`, the call waits
@@ -299,7 +308,7 @@ impl Kv {
         };
         let is_done = |error: &Error| matches!(error, Error::Compacted { .. });
         self.transport
-            .complete(CALL_TIMEOUT, CALL_TIMEOUT, is_done, call)
+            .complete(self.timeout, self.timeout, is_done, call)
             .await
     }
 }

@@ -33,7 +33,7 @@ use tonic::{Response, Status};
 
 pub(crate) use self::backoff::Backoff;
 use self::{
-    connections::{Api, Connections, Security},
+    connections::{Api, Connections, Security, Timeouts},
     idle_timeout::Line,
     login::Channel,
     multiplexer::{Call, Calls},
@@ -52,6 +52,8 @@ pub(crate) const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The attempt timeout for key reads and lease calls, some of which are slower.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(2);
+/// The cap on configured timeouts, so that deadlines cannot overflow.
+pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(86_400);
 /// The maximum response size; lists can be long.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// The minimum interval between leader searches.
@@ -72,6 +74,7 @@ struct Servers {
     /// The connections to each address of `routes`, in the same order.
     connections: Vec<Connections>,
     security: Security,
+    timeouts: Timeouts,
     searched: Option<Instant>,
 }
 
@@ -185,7 +188,11 @@ answers!(
 impl Transport {
     /// Prepares lazy connections to addresses from [`crate::transport::routes::normalize`]. Must be
     /// called in a tokio runtime.
-    pub(crate) fn new(addresses: Vec<String>, security: Security) -> Result<Transport, Error> {
+    pub(crate) fn new(
+        addresses: Vec<String>,
+        security: Security,
+        timeouts: Timeouts,
+    ) -> Result<Transport, Error> {
         if addresses.is_empty() {
             return Err(Error::InvalidEndpoint {
                 endpoint: String::new(),
@@ -197,6 +204,7 @@ impl Transport {
             routes,
             connections: Vec::new(),
             security,
+            timeouts,
             searched: None,
         };
         let runtime = Handle::current();
@@ -587,7 +595,8 @@ impl Transport {
 impl Servers {
     fn connect_new(&mut self, runtime: &Handle) {
         let new = self.routes.addresses().skip(self.connections.len());
-        let new = new.map(|address| Connections::new(address, &self.security, runtime));
+        let new =
+            new.map(|address| Connections::new(address, &self.security, self.timeouts, runtime));
         self.connections.extend(new);
     }
 

@@ -23,11 +23,12 @@ use crate::transport::{
     routes::TLS,
 };
 
+/// The default timeout for connecting, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// While calls wait on a connection, it is pinged after this long without incoming data.
 const NATIVE_PINGS: Duration = Duration::from_secs(2);
-/// The ping interval for the etcd API. By default, etcd accepts a ping every 5 s. Other servers
-/// accept one every 10 s, since grpc-go never pings more often.
+/// The shortest ping interval for the etcd API. By default, etcd accepts a ping every 5 s. Other
+/// servers accept one every 10 s, since grpc-go never pings more often.
 const ETCD_PINGS: Duration = Duration::from_secs(10);
 /// The connection is closed if a ping is not acknowledged within this time.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
@@ -57,6 +58,24 @@ pub(crate) struct Security {
     pub(crate) login: Option<Arc<Login>>,
 }
 
+/// How quickly a client gives up on a connection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Timeouts {
+    pub(crate) connect: Duration,
+    pub(crate) ping_interval: Duration,
+    pub(crate) ping: Duration,
+}
+
+impl Default for Timeouts {
+    fn default() -> Self {
+        Self {
+            connect: CONNECT_TIMEOUT,
+            ping_interval: NATIVE_PINGS,
+            ping: PING_TIMEOUT,
+        }
+    }
+}
+
 /// Both connections to one server.
 #[derive(Debug)]
 pub(crate) struct Connections {
@@ -70,18 +89,27 @@ pub(crate) struct Connections {
 
 impl Connections {
     /// Connects lazily to an address from [`crate::transport::routes::normalize`].
-    pub(crate) fn new(address: &str, security: &Security, runtime: &Handle) -> Connections {
-        let channel = |pings| {
+    pub(crate) fn new(
+        address: &str,
+        security: &Security,
+        timeouts: Timeouts,
+        runtime: &Handle,
+    ) -> Connections {
+        let channel = |ping_interval| {
+            let timeouts = Timeouts {
+                ping_interval,
+                ..timeouts
+            };
             let contact = Contact::default();
-            let server = connect(address, security.tls.as_ref(), pings, contact.clone());
+            let server = connect(address, security.tls.as_ref(), timeouts, contact.clone());
             Channel::new(server, contact, security.login.clone())
         };
-        let native = channel(NATIVE_PINGS);
+        let native = channel(timeouts.ping_interval);
         Connections {
             calls: Arc::new(Calls::new(native.clone(), runtime.clone())),
             long_calls: Arc::new(Calls::new(native.clone(), runtime.clone())),
             native,
-            etcd: channel(ETCD_PINGS),
+            etcd: channel(timeouts.ping_interval.max(ETCD_PINGS)),
         }
     }
 
@@ -108,7 +136,7 @@ impl Connections {
 fn connect(
     address: &str,
     tls: Option<&Arc<Connector>>,
-    pings: Duration,
+    timeouts: Timeouts,
     contact: Contact,
 ) -> transport::Channel {
     let has_tls = address.starts_with(TLS);
@@ -121,12 +149,12 @@ fn connect(
     let mut endpoint = Endpoint::from_shared(url)
         .expect("a normalized address is a valid authority")
         .tcp_nodelay(true)
-        .http2_keep_alive_interval(pings)
-        .keep_alive_timeout(PING_TIMEOUT)
+        .http2_keep_alive_interval(timeouts.ping_interval)
+        .keep_alive_timeout(timeouts.ping)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     if is_path {
-        return endpoint.connect_timeout(CONNECT_TIMEOUT).connect_lazy();
+        return endpoint.connect_timeout(timeouts.connect).connect_lazy();
     }
     if has_tls {
         let origin = address.parse();
@@ -159,7 +187,7 @@ fn connect(
             Ok::<_, io::Error>(TokioIo::new(ContactStream::new(stream, contact)))
         };
         // tonic's timeout is not a `ConnectError`, so the call would count as possibly applied.
-        async { timeout(CONNECT_TIMEOUT, connecting).await? }
+        async move { timeout(timeouts.connect, connecting).await? }
     };
     endpoint.connect_with_connector_lazy(service_fn(connect))
 }
