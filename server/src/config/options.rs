@@ -14,9 +14,11 @@ use conclave_core::{
 };
 use conclave_tls::Protocol;
 
+pub use conclave_core::limits::VOTERS_MAX;
+
 pub use self::{
     extra::{ExtraOptions, QueueNames},
-    validate::check_name,
+    validate::{check_name, parse_member},
 };
 pub use crate::config::{
     address::{Address, Url},

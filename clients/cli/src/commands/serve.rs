@@ -2,10 +2,11 @@
 //!
 //! [`settings`] preprocesses flags and environment variables for clap, [`etcd_flags`] lists the
 //! unsupported etcd flags, [`config_file`] reads etcd's configuration file, and [`first_start`]
-//! discovers the other members.
+//! and [`discovery`] find the other members.
 
 mod access;
 mod config_file;
+mod discovery;
 mod etcd_flags;
 mod first_start;
 pub(crate) mod settings;
@@ -33,7 +34,7 @@ use tokio::{
 };
 use tracing_subscriber::{EnvFilter, filter::LevelFilter};
 
-use self::{access::AccessArgs, tls::TlsArgs};
+use self::{access::AccessArgs, discovery::DiscoveryArgs, tls::TlsArgs};
 use crate::common::{
     discovery::SrvArgs,
     duration,
@@ -55,7 +56,12 @@ Example, one of three members:
 
 Join a running cluster:
   conclave serve --name d --data-dir /var/lib/conclave --join 10.0.0.1:2379 \\
-    --listen-client-urls http://10.0.0.4:2379 --listen-peer-urls http://10.0.0.4:2380";
+    --listen-client-urls http://10.0.0.4:2379 --listen-peer-urls http://10.0.0.4:2380
+
+Bootstrap from a discovery cluster: set the size once, then start each member with the token.
+  conclave kv put /_etcd/registry/prod-1/_config/size 3 --endpoints 10.0.0.5:2379
+  conclave serve --name a --discovery-token prod-1 --discovery-endpoints 10.0.0.5:2379 \\
+    --listen-client-urls http://10.0.0.1:2379 --listen-peer-urls http://10.0.0.1:2380";
 
 /// The flags of a server.
 #[derive(Debug, Args)]
@@ -194,6 +200,8 @@ pub(crate) struct ServeArgs {
     pub(crate) tls: TlsArgs,
     #[command(flatten)]
     pub(crate) access: AccessArgs,
+    #[command(flatten)]
+    pub(crate) discovery: DiscoveryArgs,
 }
 
 /// The format of the log.
@@ -215,25 +223,36 @@ pub(crate) fn run(args: ServeArgs, global: Global) -> Result<u8, Failure> {
     if args.stop_on_stdin_eof {
         thread::spawn(stop_on_stdin_eof);
     }
-    start(args, global)?
-        .wait(Shutdown::on_signals())
-        .map_err(failure)?;
+    if let Some((server, shutdown)) = start(args, global)? {
+        server.wait(shutdown).map_err(failure)?;
+    }
     Ok(0)
 }
 
-/// Starts the server. On first start, joins or discovers the cluster if configured.
-fn start(args: ServeArgs, global: Global) -> Result<Server, Failure> {
+/// Starts the server. On first start, joins or discovers the cluster if configured. Returns
+/// `None` if a signal ended the wait for the other members.
+fn start(args: ServeArgs, global: Global) -> Result<Option<(Server, Shutdown)>, Failure> {
     let (extra, srv) = (extra_options(&args), args.srv.clone());
+    let discovery = args.discovery.clone();
     let cluster = Global {
         endpoints: args.join.clone(),
         ..global
     };
     let mut options = Options::from(args);
     let is_first = storage::is_new(&options.data_dir()) && !options.force_new_cluster;
-    let mut added = None;
+    let (mut added, mut shutdown) = (None, Shutdown::on_signals());
+    let discovers = is_first && cluster.endpoints.is_empty() && discovery.is_given();
+    if !discovers {
+        discovery.log_unused();
+    }
     if is_first && !cluster.endpoints.is_empty() {
         Server::check(&options).map_err(failure)?;
         added = runtime::run(first_start::join(&mut options, &cluster))?;
+    } else if discovers {
+        match discovery::bootstrap(&mut options, &discovery, &srv)? {
+            Some(signals) => shutdown = signals,
+            None => return Ok(None),
+        }
     } else if is_first && srv.domain().is_some() {
         runtime::run(first_start::discover(&mut options, &srv))?;
     }
@@ -242,7 +261,7 @@ fn start(args: ServeArgs, global: Global) -> Result<Server, Failure> {
     if let Some(id) = added.filter(|_| started.is_err() && storage::is_new(&options.data_dir())) {
         runtime::run(first_start::leave(id, &cluster))?;
     }
-    started.map_err(failure)
+    Ok(Some((started.map_err(failure)?, shutdown)))
 }
 
 fn failure(error: ServerError) -> Failure {

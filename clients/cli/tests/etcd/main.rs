@@ -8,6 +8,7 @@ mod contend;
 mod contending;
 mod differences;
 mod differential;
+mod discovery;
 mod etcdctl;
 mod fuzz;
 mod generate;

@@ -190,6 +190,23 @@ async fn a_cluster_grows_replaces_a_machine_and_shrinks() {
 }
 
 #[tokio::test]
+async fn a_cluster_bootstraps_from_a_discovery_cluster() {
+    let Some(mut machines) = Machines::new() else {
+        return;
+    };
+    let listen =
+        "--listen-client-urls http://10.0.0.5:2379 --listen-peer-urls http://10.0.0.5:2380";
+    machines.run(&format!("e$ conclave serve {listen}")).await;
+    machines
+        .run("$ until conclave tso; do sleep 0.1; done")
+        .await;
+    machines.follow("Bootstrap from a discovery cluster").await;
+    machines.servers.remove("e");
+    machines.run("$ conclave kv put k v").await;
+    machines.have(&["a", "b", "c"]).await;
+}
+
+#[tokio::test]
 async fn a_member_moves_and_a_learner_is_promoted() {
     let Some(mut machines) = Machines::three().await else {
         return;

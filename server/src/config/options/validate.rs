@@ -285,7 +285,7 @@ impl Options {
         let members = self
             .initial_cluster
             .iter()
-            .map(|entry| member(entry))
+            .map(|entry| parse_member(entry))
             .collect::<Result<_, _>>()?;
         let topology = Topology::new(&self.name, members, &self.initial_cluster_token)?;
         match advertised {
@@ -330,7 +330,8 @@ fn peer_urls(flag: &'static str, texts: &[String]) -> Result<Vec<Url>, OptionsEr
         .collect()
 }
 
-fn member(entry: &str) -> Result<(String, Url), OptionsError> {
+/// Parses one `name=url` entry of [`Options::initial_cluster`].
+pub fn parse_member(entry: &str) -> Result<(String, Url), OptionsError> {
     let (name, url) = entry
         .split_once('=')
         .ok_or_else(|| OptionsError::BadMember {

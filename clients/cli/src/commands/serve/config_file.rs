@@ -1,7 +1,7 @@
 //! `--config-file`: reads etcd's YAML configuration file.
 //!
-//! Keys are flag names, with etcd's exceptions: TLS settings are in two sections, and durations are
-//! in nanoseconds. Every value may also use the syntax of its flag.
+//! Keys are flag names, with etcd's exceptions: TLS and discovery settings are in sections, and
+//! durations are in nanoseconds. Every value may also use the syntax of its flag.
 
 use std::{
     any::TypeId,
@@ -12,21 +12,26 @@ use std::{
 
 use clap::Command;
 use conclave_server::storage;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::{etcd_flags::EtcdFlag, settings::stable_name, yaml};
 use crate::common::failure::{Failure, USAGE};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// Section names and the flag prefix for their keys.
-const SECTIONS: [(&str, &str); 4] = [
+/// Section names and the flag prefix for their keys. A nested section's name has that prefix, too.
+const SECTIONS: [(&str, &str); 7] = [
     ("client-transport-security", ""),
     ("peer-transport-security", "peer-"),
     ("socket-options", "socket-"),
     ("discovery-config", "discovery-"),
+    ("discovery-client", "discovery-"),
+    ("discovery-secure", "discovery-"),
+    ("discovery-auth", "discovery-auth-"),
 ];
-/// Keys in the TLS sections whose names differ from their flags.
-const RENAMED: [(&str, &str); 5] = [
+/// Keys in sections whose names differ from their flags.
+const RENAMED: [(&str, &str); 7] = [
+    ("discovery-auth-username", "discovery-user"),
+    ("discovery-auth-password", "discovery-password"),
     ("allowed-cn", "client-cert-allowed-cn"),
     ("allowed-hostname", "client-cert-allowed-hostname"),
     ("crl-file", "client-crl-file"),
@@ -72,17 +77,24 @@ fn parse(bytes: &[u8], serve: &Command) -> Result<Vec<(String, String)>, String>
 /// Maps flag names to values. Keys are case-insensitive, as in etcd. Keys in sections come first,
 /// so that they override the top-level equivalents, which etcd ignores.
 fn flatten(file: &Value) -> Result<Vec<(String, &Value)>, String> {
-    let keys = match file {
-        Value::Null => return Ok(Vec::new()),
-        Value::Object(keys) => keys,
-        _ => return Err("the file has no `key: value` entries".to_owned()),
-    };
+    match file {
+        Value::Null => Ok(Vec::new()),
+        Value::Object(keys) => flatten_section(None, keys),
+        _ => Err("the file has no `key: value` entries".to_owned()),
+    }
+}
+
+/// `prefix` is `None` at the top level.
+fn flatten_section<'a>(
+    prefix: Option<&str>,
+    keys: &'a Map<String, Value>,
+) -> Result<Vec<(String, &'a Value)>, String> {
     let (mut nested, mut top) = (Vec::new(), Vec::new());
     for (key, value) in keys {
-        let key = key.to_ascii_lowercase();
+        let key = prefix.map_or_else(|| key.to_ascii_lowercase(), |prefix| flag(prefix, key));
         match (SECTIONS.iter().find(|(name, _)| *name == key), value) {
             (Some((_, prefix)), Value::Object(keys)) => {
-                nested.extend(keys.iter().map(|(key, value)| (flag(prefix, key), value)));
+                nested.extend(flatten_section(Some(prefix), keys)?);
             }
             (Some(_), Value::Null) => {}
             (Some(_), _) => return Err(format!("`{key}` must contain nested settings")),
@@ -105,10 +117,7 @@ fn joined(key: &str, spelled: &Value) -> Result<String, String> {
             let items: Result<Vec<_>, _> = list.iter().map(|item| joined(key, item)).collect();
             Ok(items?.join(","))
         }
-        // Some of etcd's discovery settings have no equivalent flags here.
-        Value::Object(_) if !key.starts_with("discovery-") => {
-            Err(format!("`{key}` must be a value, not nested settings"))
-        }
+        Value::Object(_) => Err(format!("`{key}` must be a value, not nested settings")),
         scalar => Ok(scalar.as_str().unwrap_or_default().to_owned()),
     }
 }
@@ -275,6 +284,22 @@ mod tests {
             "client-cert-auth=false",
         ];
         assert_eq!(settings, expected);
+    }
+
+    #[test]
+    fn the_discovery_section_is_nested_as_in_etcd() {
+        let settings = read(
+            "discovery-config: {token: 01, client: {endpoints: [a, b], dial-timeout: 2000000000, \
+             secure: {cacert: c, insecure-transport: no}, \
+             auth: {username: u, password: 1.10, token: t}}}",
+        );
+        let mut settings = Vec::from_iter(settings.iter().map(|(key, it)| format!("{key}={it}")));
+        settings.sort_unstable();
+        assert_eq!(
+            settings.join(" ").replace("discovery-", ""),
+            "auth-token=t cacert=c dial-timeout=2000000000ns endpoints=a,b \
+             insecure-transport=false password=1.10 token=01 user=u"
+        );
     }
 
     #[test]

@@ -101,27 +101,16 @@ const GATES: &[&str] = &[
     "TxnModeWriteWithSharedBuffer",
 ];
 
-const DISCOVERY: &str =
-    "the discovery service is not supported; use --initial-cluster, --discovery-srv or --join";
-
 const ETCD_FLAGS: &[EtcdFlag] = &[
     // Cluster identity.
-    value("discovery", &[]).rejected(DISCOVERY),
-    value("discovery-endpoints", &[]).rejected(DISCOVERY),
-    value("discovery-token", &[]).rejected(DISCOVERY),
+    value("discovery", &[]).rejected("v2 discovery is not supported; use --discovery-token"),
     value("discovery-proxy", &[]),
     value("discovery-fallback", &["proxy", "exit"]),
-    value("discovery-dial-timeout", &["2s"]),
-    value("discovery-request-timeout", &["5s"]),
-    value("discovery-keepalive-time", &["2s"]),
-    value("discovery-keepalive-timeout", &["6s"]),
-    switch("discovery-insecure-transport", true),
-    switch("discovery-insecure-skip-tls-verify", false),
-    value("discovery-cert", &[]),
-    value("discovery-key", &[]),
-    value("discovery-cacert", &[]),
-    value("discovery-user", &[]),
-    value("discovery-password", &[]),
+    // etcd has these three only in its configuration file.
+    value("discovery-server-name", &[])
+        .rejected("certificates are verified against the hosts in --discovery-endpoints"),
+    value("discovery-max-request-bytes", &["0"]),
+    value("discovery-max-recv-bytes", &["0"]),
     value("proxy", &["off"]).rejected("proxy mode is not supported; use --endpoints"),
     value("proxy-failure-wait", &["5000"]),
     value("proxy-refresh-interval", &["30000"]),

@@ -28,6 +28,12 @@ const CONFIG_FILE: &str = "config-file";
 const INFO_FLAGS: [&str; 4] = ["--help", "-h", "--version", "-V"];
 /// Client variables such as `CONCLAVE_ENDPOINTS`, which are not server settings.
 const FOR_CLIENTS: [&str; 6] = ["endpoints", "cacert", "cert", "key", "user", "password"];
+/// Settings that may contain a password, and so are neither trimmed nor quoted in messages.
+const SECRETS: [&str; 3] = [
+    "discovery-user",
+    "discovery-password",
+    "discovery-auth-token",
+];
 
 /// Rewrites the command line of `conclave serve` for clap.
 pub(crate) fn prepare(
@@ -221,8 +227,8 @@ impl Settings {
 
 impl Given {
     fn as_flag(&self, own: &Arg) -> Result<Option<OsString>, Failure> {
-        let mut flag = OsString::from("--");
-        flag.push(own.get_long().unwrap_or_default());
+        let name = own.get_long().unwrap_or_default();
+        let mut flag = OsString::from(format!("--{name}"));
         if !flags::takes_next(own) {
             let is_on = self.value.to_str().and_then(boolean).ok_or_else(|| {
                 let message = format!(
@@ -244,11 +250,11 @@ impl Given {
                 flag.push(list.join(","));
                 Ok((!list.is_empty()).then_some(flag))
             }
-            Some(value) => {
+            Some(value) if !SECRETS.contains(&name) => {
                 flag.push(self.clean(value, own)?);
                 Ok(Some(flag))
             }
-            None => {
+            _ => {
                 flag.push(&self.value);
                 Ok(Some(flag))
             }
@@ -420,6 +426,13 @@ mod tests {
         for quoted in ["--data-dir='/d'", "--name=\"a\""] {
             assert!(refusal(quoted).contains("has quotes around it"), "{quoted}");
         }
+    }
+
+    #[test]
+    fn passwords_are_kept_verbatim() {
+        let environment = [("ETCD_DISCOVERY_PASSWORD", " 'a' ")];
+        let read = "conclave serve --discovery-password= 'a' ";
+        assert_eq!(prepared("conclave serve", &environment).unwrap(), read);
     }
 
     #[test]
