@@ -220,17 +220,19 @@ async fn mistakes_are_explained_and_take_no_place() {
         token.refuses(0, "", 1, "size key is bad").await;
     }
     token.put("_config/size", "3").await;
-    let _first = token.start_waiting(0, "1 of 3 members").await;
+    let first = token.start_waiting(0, "1 of 3 members").await;
     let taken = format!(
         "--initial-advertise-peer-urls http://127.0.0.1:{}",
         token.peers[0]
     );
     let busy = format!("--listen-metrics-urls http://{}", token.endpoint);
+    let peer_port = format!("--discovery-endpoints 127.0.0.1:{}", cluster.ports(0).1);
     let plain = format!("--discovery-endpoints http://{}", token.endpoint);
     let secure = format!("{plain} --discovery-insecure-transport=false");
     for (flags, code, reason) in [
         ("--name n0", 1, "duplicate name"),
         (&taken, 1, "duplicate peer URL"),
+        (&peer_port, 1, "not peer addresses"),
         (&busy, 1, "in use"),
         ("--discovery-token=", 64, "needs --discovery-token"),
         ("--discovery-endpoints=", 64, "needs --discovery-endpoints"),
@@ -248,6 +250,12 @@ async fn mistakes_are_explained_and_take_no_place() {
         token.refuses(1, flags, code, reason).await;
     }
     assert_eq!(token.registrations().await, [1]);
+    // It would seal the list below.
+    drop(first);
+    token.put("_config/size", "2").await;
+    let of_etcd = format!("n1=http://127.0.0.1:{}", token.peers[1]);
+    token.put("members/1", &of_etcd).await;
+    token.refuses(1, "", 1, "such as etcd").await;
     token.put("members/1", "nonsense").await;
     token.refuses(1, "", 1, "members/1 is \"nonsense\"").await;
 }

@@ -166,13 +166,19 @@ async fn pause_or_fail(error: Error, keys: &Keys) -> Result<(), Failure> {
         Error::Server { reason, .. } if reason == "PERMISSION_DENIED" => {
             format!("; the user needs to read and write the prefix {keys}")
         }
+        Error::Server { reason, .. } if reason == "Unimplemented" => {
+            "; --discovery-endpoints must be client addresses, not peer addresses".to_owned()
+        }
         Error::Handshake { .. } => {
             "; check --discovery-cacert, --discovery-cert and --discovery-key".to_owned()
         }
         _ => String::new(),
     };
     let code = Failure::from(error).code;
-    Err(Failure::new(code, format!("discovery: {text}{hint}")))
+    Err(Failure::new(
+        code,
+        format!("discovery: {}{hint}", text.trim_end_matches([':', ' '])),
+    ))
 }
 
 /// SIGTERM and SIGINT.

@@ -195,6 +195,12 @@ impl<'a> Registry<'a> {
                 self.check_fits(own, &entries)?;
                 Ok(Step::Write(Put::new(key, own.entry.to_string())))
             }
+            // etcd derives other IDs. Its cluster's data must not be replaced by an empty one.
+            (false, true) if entries.contains(&own.entry) => Err(format!(
+                "cluster is full: another program, such as etcd, has registered {}; use a new token, or \
+                 import etcd's data with `conclave snapshot restore`",
+                own.entry
+            )),
             (false, true) => Err(full(&entries, own)),
             (true, false) => {
                 let names = entries.into_iter().map(|it| it.name).collect();
