@@ -76,8 +76,8 @@ const LAYERS: [(&str, &str); 6] = [
     ("clients/cli/src", "cli > commands > child > common"),
     (
         "clients/rust/src",
-        "admin builder client kv primitives queue resume session > transport > error > clock guard \
-         > session_state",
+        "config > admin builder client kv primitives queue resume session > namespace transport \
+         > error > clock > session_state",
     ),
 ];
 

@@ -18,6 +18,7 @@ use crate::{
         lease::{Lease, Leases},
         watch::{Watch, WatchStream},
     },
+    namespace::Namespace,
     primitives::{observe::Observer, timestamps::Timestamps},
     queue::admin::QueueAdmin,
     resume::{Resumed, resume},
@@ -45,6 +46,7 @@ pub struct Client {
     pub(crate) transport: Arc<Transport>,
     pub(crate) events: Arc<Events>,
     pub(crate) timestamps: Arc<Timestamps>,
+    pub(crate) namespace: Namespace,
 }
 
 /// One server's view of itself and the cluster.
@@ -80,6 +82,39 @@ impl Client {
             transport: Arc::new(transport),
             events: Arc::default(),
             timestamps: Arc::default(),
+            namespace: Namespace::default(),
+        }
+    }
+
+    /// Returns a client that adds `prefix` to every key and name, and strips it from results, like
+    /// the `namespace` package of etcd's Go client. It shares this client's connections, and
+    /// namespaces nest. The prefix is used verbatim, so end it with a separator: `app` would also
+    /// contain the keys of `apple`.
+    ///
+    /// - Keys, watches and the keys of a lease are confined to the namespace, even by
+    ///   [`KeyRange::all`](crate::KeyRange::all).
+    /// - So are the names of locks, elections, counters, barriers, sequences and guards, and their
+    ///   lists.
+    /// - Job queues have no namespace: their calls fail with [`Error::InvalidArgument`].
+    /// - Revisions, compaction, lease and session IDs, timestamps, members, snapshots, users and
+    ///   permissions remain cluster-wide.
+    ///
+    /// Only this client enforces the namespace. To confine a user, grant a permission on the prefix.
+    ///
+    /// ```no_run
+    /// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {
+    /// use conclave_client::Put;
+    ///
+    /// let staging = client.namespace("staging/");
+    /// staging.kv().put(Put::new("color", "green")).await?;
+    /// assert_eq!(client.kv().get("staging/color").await?.count, 1);
+    /// # Ok(()) }
+    /// ```
+    #[must_use = "this returns a new client and leaves the original unchanged"]
+    pub fn namespace(&self, prefix: &str) -> Client {
+        Client {
+            namespace: self.namespace.nested(prefix),
+            ..self.clone()
         }
     }
 
@@ -106,7 +141,8 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::SessionLost`] if the session has ended, or if another run of the program has taken
-    /// it over in the meantime.
+    /// it over in the meantime. [`Error::InvalidArgument`] if it holds or waits for a name outside
+    /// this client's namespace.
     pub async fn resume(
         &self,
         credentials: &Credentials,
@@ -117,7 +153,7 @@ impl Client {
 
     /// Returns the key-value API: reads, writes and transactions.
     pub fn kv(&self) -> Kv {
-        Kv::new(Arc::clone(&self.transport))
+        Kv::new(Arc::clone(&self.transport), self.namespace.clone())
     }
 
     /// Watches keys for changes. Returns once the watch is live, so that it misses no later change.
@@ -126,7 +162,7 @@ impl Client {
     /// [`Error::Unreachable`] if no server starts the watch within five seconds, or the server's
     /// error if it rejects the watch. [`WatchStream::next`] reports a compacted start revision.
     pub async fn watch(&self, watch: Watch) -> Result<WatchStream, Error> {
-        WatchStream::open(Arc::clone(&self.transport), watch).await
+        WatchStream::open(Arc::clone(&self.transport), self.namespace.clone(), watch).await
     }
 
     /// Grants a lease and keeps it alive in the background. Combines [`Leases::grant`] and
@@ -141,7 +177,7 @@ impl Client {
 
     /// Returns the job queue API that needs no session.
     pub fn queues(&self) -> QueueAdmin {
-        QueueAdmin::new(Arc::clone(&self.transport))
+        QueueAdmin::new(Arc::clone(&self.transport), self.namespace.clone())
     }
 
     /// Manages users, roles and permissions.
@@ -168,7 +204,7 @@ impl Client {
 
     /// Manages leases by ID.
     pub fn leases(&self) -> Leases {
-        Leases::new(Arc::clone(&self.transport))
+        Leases::new(Arc::clone(&self.transport)).within(self.namespace.clone())
     }
 
     /// Discovers the leader and routes later calls to it. Returns whether it was found. Calls
@@ -196,7 +232,7 @@ impl Client {
 
     /// Returns the leader of an election, if any. Linearizable.
     pub async fn leader(&self, name: &str) -> Result<Option<Leader>, Error> {
-        let name = name.to_owned();
+        let name = self.namespace.name(name);
         let call = |line| {
             let request = v1::LeaderRequest { name: name.clone() };
             async move { ElectionClient::new(line).leader(request).await }
@@ -205,13 +241,13 @@ impl Client {
             .transport
             .read(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call)
             .await?;
-        Ok(answer.leader)
+        Ok(self.namespace.stripped(answer.leader))
     }
 
     /// Observes an election's leader and the values it proclaims. Sends nothing until
     /// [`Observer::next`] is called.
     pub fn observe(&self, name: impl Into<String>) -> Observer {
-        Observer::new(&self.transport, name.into())
+        Observer::new(&self.transport, &self.namespace, name.into())
     }
 
     /// Lists by name all elections with candidates that use this API (not etcd's), with leaders and
@@ -270,7 +306,7 @@ impl Client {
         skip_delay: bool,
     ) -> Result<Contender, Error> {
         let request = v1::ForceReleaseRequest {
-            name: name.to_owned(),
+            name: self.namespace.name(name),
             reason: reason.to_owned(),
             token: token.unwrap_or(0),
             skip_delay,
@@ -286,13 +322,14 @@ impl Client {
         } else {
             self.transport.once(CALL_TIMEOUT, call).await?
         };
-        answer.released.ok_or_else(|| incomplete("released"))
+        let released = self.namespace.stripped(answer.released);
+        released.ok_or_else(|| incomplete("released"))
     }
 
     /// Whether the grant with this token still holds the lock, in any mode. Linearizable.
     pub async fn check(&self, name: &str, token: u64) -> Result<bool, Error> {
         let request = v1::CheckRequest {
-            name: name.to_owned(),
+            name: self.namespace.name(name),
             token,
         };
         let call = |line| {
@@ -409,9 +446,9 @@ impl Client {
         after: String,
     ) -> Result<v1::ListElectionsResponse, Error> {
         let request = v1::ListElectionsRequest {
-            name,
+            name: self.namespace.name(name),
             limit: 0,
-            after,
+            after: self.namespace.after(&after),
         };
         let call = |line| {
             let request = request.clone();
@@ -421,7 +458,12 @@ impl Client {
                 client.list(request).await
             }
         };
-        self.transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await
+        let mut page = self
+            .transport
+            .read(CALL_TIMEOUT, LIST_TIMEOUT, call)
+            .await?;
+        page.more &= self.namespace.page(&mut page.elections, |it| &it.name);
+        Ok(page)
     }
 
     async fn list_locks(
@@ -430,9 +472,9 @@ impl Client {
         after: String,
     ) -> Result<v1::ListLocksResponse, Error> {
         let request = v1::ListLocksRequest {
-            name,
+            name: self.namespace.name(name),
             limit: 0,
-            after,
+            after: self.namespace.after(&after),
         };
         let call = |line| {
             let request = request.clone();
@@ -442,6 +484,11 @@ impl Client {
                 client.list(request).await
             }
         };
-        self.transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await
+        let mut page = self
+            .transport
+            .read(CALL_TIMEOUT, LIST_TIMEOUT, call)
+            .await?;
+        page.more &= self.namespace.page(&mut page.locks, |it| &it.name);
+        Ok(page)
     }
 }

@@ -426,7 +426,10 @@ fn unexplained(status: &Status) -> Failure {
             message,
             is_reached: false,
         },
-        Code::ResourceExhausted => Failure::Overloaded { message },
+        // gRPC uses the same code for a request that is too large, which no retry can change.
+        Code::ResourceExhausted if !message.contains("larger than max") => {
+            Failure::Overloaded { message }
+        }
         code => Failure::Refused(Error::Server {
             reason: format!("{code:?}"),
             message,

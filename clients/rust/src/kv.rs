@@ -30,7 +30,7 @@ use self::{
 };
 use crate::{
     error::{Error, incomplete},
-    guard,
+    namespace::{Namespace, Strip},
     transport::{
         CALL_TIMEOUT, READ_TIMEOUT, RESPONSE_BYTES_MAX, TIMEOUT_MAX, Transport, answers,
         idle_timeout::{Line, sign_of_life},
@@ -70,7 +70,8 @@ const KEYS_MANY: i64 = 1_000;
 /// ```
 #[derive(Clone, Debug)]
 pub struct Kv {
-    transport: Arc<Transport>,
+    pub(crate) transport: Arc<Transport>,
+    pub(crate) namespace: Namespace,
     guard: Option<Guard>,
     timeout: Duration,
 }
@@ -137,9 +138,10 @@ pub struct Deleted {
 }
 
 impl Kv {
-    pub(crate) fn new(transport: Arc<Transport>) -> Kv {
+    pub(crate) fn new(transport: Arc<Transport>, namespace: Namespace) -> Kv {
         Kv {
             transport,
+            namespace,
             guard: None,
             timeout: CALL_TIMEOUT,
         }
@@ -159,13 +161,13 @@ impl Kv {
     /// # Ok(()) }
     /// ```
     pub fn guarded(mut self, name: impl Into<String>, token: u64) -> Kv {
-        self.guard = Some(guard::exclusive(name.into(), token));
+        self.guard = Some(self.namespace.guard(name, token));
         self
     }
 
     /// Like [`Kv::guarded`], but also accepts a shared holder or a semaphore's.
     pub fn guarded_shared(mut self, name: impl Into<String>, token: u64) -> Kv {
-        self.guard = Some(guard::any_holder(name.into(), token));
+        self.guard = Some(self.namespace.shared_guard(name, token));
         self
     }
 
@@ -174,6 +176,11 @@ impl Kv {
     pub fn timeout(mut self, timeout: Duration) -> Kv {
         self.timeout = timeout.min(TIMEOUT_MAX);
         self
+    }
+
+    /// Converts a response into a result with keys relative to the namespace.
+    fn result<T: From<A>, A: Strip>(&self, answer: A) -> T {
+        self.namespace.stripped(answer).into()
     }
 
     /// Sends a write that the server applies only while the guard's token is held.
@@ -198,7 +205,7 @@ impl Kv {
     /// [`Error::Compacted`] for a compacted revision; [`Error::Server`] with `OUT_OF_RANGE` for a
     /// future revision.
     pub async fn get(&self, get: impl Into<Get>) -> Result<GetResponse, Error> {
-        let request = get.into().0;
+        let request = self.namespace.entered(get.into().0);
         if is_large(&request) {
             let call = |line: Line| {
                 let request = request.clone();
@@ -209,7 +216,7 @@ impl Kv {
                 .transport
                 .read(self.timeout, self.timeout, call)
                 .await?;
-            return Ok(answer.into());
+            return Ok(self.result(answer));
         }
         let call = |line| {
             let request = request.clone();
@@ -219,7 +226,7 @@ impl Kv {
             .transport
             .read(self.timeout, READ_TIMEOUT, call)
             .await?;
-        Ok(answer.into())
+        Ok(self.result(answer))
     }
 
     /// Writes one key.
@@ -228,10 +235,10 @@ impl Kv {
     /// [`Error::LeaseNotFound`] if the given lease does not exist; [`Error::OutcomeUnknown`] if no
     /// server responded.
     pub async fn put(&self, put: Put) -> Result<PutResponse, Error> {
-        let request = put.0;
+        let request = self.namespace.entered(put.0);
         if let Some(guard) = &self.guard {
             return match self.write(guard, Write::Put(request)).await? {
-                Some(Wrote::Put(answer)) => Ok(answer.into()),
+                Some(Wrote::Put(answer)) => Ok(self.result(answer)),
                 _ => Err(incomplete("put")),
             };
         }
@@ -239,7 +246,7 @@ impl Kv {
             let request = request.clone();
             async move { client(line).put(request).await }
         };
-        Ok(self.transport.once(self.timeout, call).await?.into())
+        Ok(self.result(self.transport.once(self.timeout, call).await?))
     }
 
     /// Deletes keys. Succeeds even if none match.
@@ -247,10 +254,10 @@ impl Kv {
     /// # Errors
     /// [`Error::OutcomeUnknown`] if no server responded.
     pub async fn delete(&self, delete: impl Into<Delete>) -> Result<Deleted, Error> {
-        let request = delete.into().0;
+        let request = self.namespace.entered(delete.into().0);
         if let Some(guard) = &self.guard {
             return match self.write(guard, Write::Delete(request)).await? {
-                Some(Wrote::Delete(answer)) => Ok(answer.into()),
+                Some(Wrote::Delete(answer)) => Ok(self.result(answer)),
                 _ => Err(incomplete("delete")),
             };
         }
@@ -258,7 +265,7 @@ impl Kv {
             let request = request.clone();
             async move { client(line).delete_range(request).await }
         };
-        Ok(self.transport.once(self.timeout, call).await?.into())
+        Ok(self.result(self.transport.once(self.timeout, call).await?))
     }
 
     /// Checks the conditions, and runs the operations of the matching branch atomically: all at one
@@ -268,10 +275,10 @@ impl Kv {
     /// [`Error::InvalidArgument`] for too many operations, or two puts of the same key;
     /// [`Error::OutcomeUnknown`] if no server responded.
     pub async fn txn(&self, txn: Txn) -> Result<TxnDone, Error> {
-        let request = txn.0;
+        let request = self.namespace.entered(txn.0);
         if let Some(guard) = &self.guard {
             return match self.write(guard, Write::Txn(request)).await? {
-                Some(Wrote::Txn(answer)) => Ok(answer.into()),
+                Some(Wrote::Txn(answer)) => Ok(self.result(answer)),
                 _ => Err(incomplete("txn")),
             };
         }
@@ -285,13 +292,13 @@ impl Kv {
                 .transport
                 .read(self.timeout, self.timeout, call)
                 .await?;
-            return Ok(answer.into());
+            return Ok(self.result(answer));
         }
         let call = |line| {
             let request = request.clone();
             async move { client(line).txn(request).await }
         };
-        Ok(self.transport.once(self.timeout, call).await?.into())
+        Ok(self.result(self.transport.once(self.timeout, call).await?))
     }
 
     /// Compacts history below a revision; current keys are kept. With `physical`, the call waits

@@ -45,9 +45,11 @@
 //! - `session`: [`Session`], with its renewals, events and idempotent requests; `resume`:
 //!   [`Resumed`], a session resumed after a process restart;
 //! - `primitives`: [`LockGuard`], [`Leadership`], [`Observer`], [`Counter`], [`Barrier`],
-//!   [`Sequence`] and timestamps; `guard`: what makes their requests depend on a lock;
+//!   [`Sequence`] and timestamps;
 //! - `queue`: [`Queue`], [`Claim`] and [`Worker`], and [`QueueAdmin`] for operators;
 //! - `kv`: [`Kv`], [`WatchStream`] and [`Lease`];
+//! - [`config`]: history, rollback, import and export of keys;
+//! - `namespace`: the prefix of [`Client::namespace`];
 //! - `admin`: [`Members`], [`Users`], [`Snapshot`] and [`Readiness`];
 //! - `transport`: connections, authentication, retries and failover; `error`: [`Error`];
 //! - [`session_state`], [`requests`] and [`watch_state`]: state machines without a clock or I/O,
@@ -70,9 +72,10 @@ mod admin;
 mod builder;
 mod client;
 mod clock;
+pub mod config;
 mod error;
-mod guard;
 mod kv;
+mod namespace;
 mod primitives;
 mod queue;
 mod resume;

@@ -26,7 +26,6 @@ use self::{
 };
 use crate::{
     error::Error,
-    guard,
     session::{
         Session,
         numbered::{self, ask, long_poll, repeat, retry_until_response, wait_ms},
@@ -209,13 +208,13 @@ impl Queue {
     /// Enqueues jobs only while this token holds the named lock or election. Once it is lost, calls
     /// fail with [`Error::NotHolder`] and enqueue nothing.
     pub fn guarded(mut self, name: impl Into<String>, token: u64) -> Queue {
-        self.guard = Some(guard::exclusive(name.into(), token));
+        self.guard = Some(self.session.core().namespace.guard(name, token));
         self
     }
 
     /// Like [`Queue::guarded`], but also accepts a shared holder or a semaphore's.
     pub fn guarded_shared(mut self, name: impl Into<String>, token: u64) -> Queue {
-        self.guard = Some(guard::any_holder(name.into(), token));
+        self.guard = Some(self.session.core().namespace.shared_guard(name, token));
         self
     }
 
@@ -238,6 +237,7 @@ impl Queue {
         jobs: impl IntoIterator<Item = J>,
     ) -> Result<Vec<PutJob>, Error> {
         let core = self.session.core();
+        core.namespace.allow_queues()?;
         let jobs = in_queues(jobs.into_iter().map(Into::into), &self.name)?;
         let method = jobs.iter().any(has_options).then_some("Queue/Submit");
         let attempt = |number| {
@@ -346,6 +346,7 @@ impl Take {
 
     async fn run(self) -> Result<Vec<Claim>, Error> {
         let core = self.queue.session.core();
+        core.namespace.allow_queues()?;
         let mut pending = PendingTake {
             request: core.begin_request()?,
             call: TakeJobsRequest {

@@ -57,7 +57,7 @@ pub struct Waiting {
 impl Waiting {
     /// The name of the lock.
     pub fn name(&self) -> &str {
-        &self.pending.contended().name
+        self.session.relative(&self.pending.contended().name)
     }
 
     /// The owner of the request; empty by default.
@@ -92,7 +92,7 @@ pub struct Candidacy {
 impl Candidacy {
     /// The name of the election.
     pub fn name(&self) -> &str {
-        &self.pending.contended().name
+        self.session.relative(&self.pending.contended().name)
     }
 
     /// The candidate's owner; empty by default.
@@ -127,9 +127,17 @@ pub(crate) async fn resume(
         ..AttachSessionRequest::default()
     };
     let present = attach(client, ask.clone()).await?;
+    let namespace = &client.namespace;
+    let waits = present.places.iter().flat_map(|place| &place.contends);
+    let grants = waits.chain(&present.grants);
+    let mut locks = grants.flat_map(|it| it.other_locks.iter().chain([&it.lock]));
+    if let Some(lock) = locks.find(|lock| !namespace.contains(lock)) {
+        return Err(namespace.rejects(&format!("the session contends for `{lock}`")));
+    }
     let wanted = present.places.iter().filter(|place| {
         let contends = place.contends.as_ref();
-        place.request != 0 && contends.is_some_and(|grant| keep(&grant.lock, &grant.owner))
+        place.request != 0
+            && contends.is_some_and(|grant| keep(namespace.relative(&grant.lock), &grant.owner))
     });
     let wanted: Vec<u64> = wanted.map(|place| place.request).collect();
     let attached = attach(

@@ -36,6 +36,7 @@ use crate::{
     client::Client,
     clock,
     error::{Error, incomplete},
+    namespace::Namespace,
     primitives::{
         barrier::Barrier, contention::Contended, counter::Counter, election::Campaign,
         lock::LockRequest, sequence::Sequence,
@@ -94,6 +95,7 @@ pub(crate) struct Core {
     credentials: Credentials,
     transport: Arc<Transport>,
     events: Arc<Events>,
+    pub(crate) namespace: Namespace,
     life: Mutex<SessionInner>,
     status: watch::Sender<Status>,
     /// Wakes tasks that wait for the loss of the session or of a grant.
@@ -215,6 +217,7 @@ impl Session {
             credentials,
             transport: Arc::clone(&client.transport),
             events: Arc::clone(&client.events),
+            namespace: client.namespace.clone(),
             life: Mutex::new(SessionInner {
                 state,
                 requests,
@@ -278,33 +281,34 @@ impl Session {
 
     /// Requests the lock with this name (1 to 1,024 bytes), once awaited.
     pub fn lock(&self, name: impl Into<String>) -> LockRequest {
-        LockRequest::new(self.clone(), name.into())
+        LockRequest::new(self.clone(), self.core().namespace.name(name))
     }
 
     /// Campaigns in the election with this name (1 to 1,024 bytes), once awaited.
     pub fn campaign(&self, name: impl Into<String>) -> Campaign {
-        Campaign::new(self.clone(), name.into())
+        Campaign::new(self.clone(), self.core().namespace.name(name))
     }
 
     /// Returns the counter with this name (1 to 1,024 bytes). Sends no request.
     pub fn counter(&self, name: impl Into<String>) -> Counter {
-        Counter::new(self.clone(), name.into())
+        Counter::new(self.clone(), self.core().namespace.name(name))
     }
 
     /// Returns the barrier with this name (1 to 1,024 bytes), which opens when this many parties
     /// (1 to 10,000) wait. Sends no request.
     pub fn barrier(&self, name: impl Into<String>, parties: u32) -> Barrier {
-        Barrier::new(self.clone(), name.into(), parties)
+        Barrier::new(self.clone(), self.core().namespace.name(name), parties)
     }
 
-    /// Returns the job queue with this name (1 to 1,024 bytes). Sends no request.
+    /// Returns the job queue with this name (1 to 1,024 bytes). Sends no request. Its calls fail
+    /// in a [namespace](Client::namespace).
     pub fn queue(&self, name: impl Into<String>) -> Queue {
         Queue::new(self.clone(), name.into())
     }
 
     /// Returns the key sequence with this name (1 to 1,024 bytes). Sends no request.
     pub fn sequence(&self, name: impl Into<String>) -> Sequence {
-        Sequence::new(self.clone(), name.into())
+        Sequence::new(self.clone(), self.core().namespace.name(name))
     }
 
     /// Closes the session. The cluster immediately releases everything bound to it, and its guards
@@ -319,6 +323,11 @@ impl Session {
         core.takes_withdrawn().await;
         core.ended(LossReason::SessionClosed);
         core.close().await
+    }
+
+    /// Strips the namespace from the full name of a lock or election.
+    pub(crate) fn relative<'a>(&self, name: &'a str) -> &'a str {
+        self.core().namespace.relative(name)
     }
 
     pub(crate) fn core(&self) -> &Arc<Core> {

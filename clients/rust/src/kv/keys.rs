@@ -5,6 +5,8 @@ use conclave_proto::etcd::mvccpb;
 
 pub use conclave_proto::etcd::mvccpb::KeyValue;
 
+use crate::namespace::strip_fields;
+
 /// One key, or a range of keys in byte order. Strings and byte slices convert into a single key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyRange {
@@ -101,6 +103,10 @@ pub struct Event {
     /// The key before the event, if the watch requested it, the key existed, and that version is
     /// not compacted.
     pub previous: Option<KeyValue>,
+}
+
+strip_fields! {
+    Event: kv, previous;
 }
 
 /// What happened to a key.

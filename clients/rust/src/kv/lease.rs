@@ -22,6 +22,7 @@ use tonic::Response;
 use crate::{
     clock,
     error::{Error, Failure},
+    namespace::Namespace,
     session::renewals::{Renewable, keep_alive},
     session_state::{LossReason, Micros, SessionState, Status},
     transport::{
@@ -67,6 +68,7 @@ struct Core {
 #[derive(Clone, Debug)]
 pub struct Leases {
     transport: Arc<Transport>,
+    namespace: Namespace,
 }
 
 /// The cluster's view of a lease.
@@ -78,13 +80,21 @@ pub struct LeaseInfo {
     pub left: Duration,
     /// The TTL that was granted, which each renewal restores.
     pub ttl: Duration,
-    /// The keys bound to the lease, if requested.
+    /// The keys bound to the lease, if requested; only those in the client's namespace.
     pub keys: Vec<Bytes>,
 }
 
 impl Leases {
     pub(crate) fn new(transport: Arc<Transport>) -> Leases {
-        Leases { transport }
+        let namespace = Namespace::default();
+        Leases {
+            transport,
+            namespace,
+        }
+    }
+
+    pub(crate) fn within(self, namespace: Namespace) -> Leases {
+        Leases { namespace, ..self }
     }
 
     /// Grants a lease without keeping it alive. With `id` 0, the cluster chooses the ID. Returns
@@ -171,15 +181,16 @@ impl Leases {
             keys: with_keys,
         };
         let call = |line| async move { client(line).lease_time_to_live(request).await };
-        let answer = self
+        let mut answer = self
             .transport
             .read(CALL_TIMEOUT, READ_TIMEOUT, call)
             .await?;
+        answer.keys.retain(|key| self.namespace.contains(key));
         Ok((answer.ttl >= 0).then(|| LeaseInfo {
             id: answer.id,
             left: seconds(answer.ttl),
             ttl: seconds(answer.granted_ttl),
-            keys: answer.keys,
+            keys: self.namespace.stripped(answer.keys),
         }))
     }
 

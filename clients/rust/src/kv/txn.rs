@@ -65,6 +65,10 @@ impl Txn {
         self.0.failure.extend(ops.into_iter().map(|op| op.into().0));
         self
     }
+
+    pub(crate) fn encoded_len(&self) -> usize {
+        prost::Message::encoded_len(&self.0)
+    }
 }
 
 /// A condition without its comparison: which property of which keys to compare.

@@ -1,6 +1,8 @@
 //! Watches: streams of key changes. [`crate::watch_state`] tracks which events are new; this module
 //! adds the network.
 
+pub(crate) mod replay;
+
 use std::{
     pin::Pin,
     sync::Arc,
@@ -29,6 +31,7 @@ use crate::{
         revision_reached,
         watch_state::{Step, WatchEnd, WatchState},
     },
+    namespace::Namespace,
     transport::{
         ATTEMPT_TIMEOUT, Backoff, CALL_TIMEOUT, RESPONSE_BYTES_MAX, Transport, WithHeader as _,
         connections::Api,
@@ -130,6 +133,7 @@ pub struct WatchStream {
 #[derive(Debug)]
 struct Watcher {
     transport: Arc<Transport>,
+    namespace: Namespace,
     /// The first key of the watched range, which liveness probes read.
     key: Bytes,
     state: WatchState,
@@ -218,41 +222,13 @@ impl Open {
 impl WatchStream {
     pub(crate) async fn open(
         transport: Arc<Transport>,
+        namespace: Namespace,
         watch: Watch,
     ) -> Result<WatchStream, Error> {
-        if watch.0.start_revision < 0 {
-            return Err(Error::InvalidArgument {
-                reason: "INVALID_REVISION".to_owned(),
-                message: "a watch cannot start at a negative revision".to_owned(),
-            });
-        }
-        let began = Instant::now();
-        let mut watcher = Watcher {
-            transport,
-            key: watch.0.key.clone(),
-            state: WatchState::new(watch.0),
-            stream: None,
-            backoff: Backoff::default(),
-            broken: None,
-            ended: None,
-        };
-        let live = async {
-            while watcher.step().await? != Step::Live {
-                watcher.transport.check_handshakes(began, false)?;
-            }
-            Ok(())
-        };
-        if let Ok(result) = timeout(CALL_TIMEOUT, live).await {
-            result?;
-            let watcher = Polled::new(watcher);
-            return Ok(WatchStream {
-                watcher,
-                revision: 0,
-            });
-        }
-        let cause = watcher.broken.as_deref().unwrap_or("no response");
-        let message = format!("no server started the watch: {cause}");
-        Err(watcher.transport.unreachable(message))
+        Ok(WatchStream {
+            watcher: Polled::new(Watcher::open(transport, namespace, watch).await?),
+            revision: 0,
+        })
     }
 
     /// Returns the next events: at least one, in order, and never splitting a revision. Waits for
@@ -289,13 +265,51 @@ impl Source for Watcher {
     async fn next(&mut self) -> Result<Vec<Event>, Error> {
         loop {
             if let Step::Events(events) = self.step().await? {
-                return Ok(events);
+                return Ok(self.namespace.stripped(events));
             }
         }
     }
 }
 
 impl Watcher {
+    /// Returns once the watch is live.
+    async fn open(
+        transport: Arc<Transport>,
+        namespace: Namespace,
+        watch: Watch,
+    ) -> Result<Watcher, Error> {
+        if watch.0.start_revision < 0 {
+            return Err(Error::InvalidArgument {
+                reason: "INVALID_REVISION".to_owned(),
+                message: "a watch cannot start at a negative revision".to_owned(),
+            });
+        }
+        let request = namespace.entered(watch.0);
+        let began = Instant::now();
+        let mut watcher = Watcher {
+            transport,
+            namespace,
+            key: request.key.clone(),
+            state: WatchState::new(request),
+            stream: None,
+            backoff: Backoff::default(),
+            broken: None,
+            ended: None,
+        };
+        let live = async {
+            while watcher.step().await? != Step::Live {
+                watcher.transport.check_handshakes(began, false)?;
+            }
+            Ok(())
+        };
+        if let Ok(result) = timeout(CALL_TIMEOUT, live).await {
+            return result.map(|()| watcher);
+        }
+        let cause = watcher.broken.as_deref().unwrap_or("no response");
+        let message = format!("no server started the watch: {cause}");
+        Err(watcher.transport.unreachable(message))
+    }
+
     /// Handles the next server message, or connects to a server.
     async fn step(&mut self) -> Result<Step, Error> {
         if let Some(error) = &self.ended {

@@ -23,6 +23,8 @@ pub struct WatchState {
     /// The fragments of a split message received so far.
     parts: Vec<mvccpb::Event>,
     stage: Stage,
+    /// The revision of the last stream-wide progress notification.
+    progress: i64,
 }
 
 /// The progress of the current stream's server.
@@ -88,6 +90,7 @@ impl WatchState {
             next,
             parts: Vec::new(),
             stage: Stage::Asked,
+            progress: 0,
         }
     }
 
@@ -104,6 +107,12 @@ impl WatchState {
     /// The revision up to which all events were delivered; `None` if the watch has not started.
     pub fn revision(&self) -> Option<i64> {
         self.next.map(|next| next - 1)
+    }
+
+    /// Like [`WatchState::revision`], but also trusts responses to progress requests, which older
+    /// etcd versions may send too early.
+    pub(crate) fn progress(&self) -> i64 {
+        self.progress.max(self.revision().unwrap_or(0))
     }
 
     /// How many consecutive progress requests may get no response before the client considers the
@@ -145,6 +154,7 @@ impl WatchState {
         if answer.watch_id == NO_WATCH {
             // Only a liveness signal. The revision must not advance the watch, since older etcd
             // versions may still have events below it to send.
+            self.progress = revision;
             self.stage = Stage::CaughtUp;
             return Step::Nothing;
         }

@@ -98,7 +98,8 @@ impl Client {
     /// Lists by name the barriers at which parties wait. Linearizable for up to 1,000 barriers;
     /// longer lists take several reads.
     pub async fn barriers(&self) -> Result<Vec<BarrierInfo>, Error> {
-        let page = |after| async {
+        let page = |after: String| async move {
+            let after = self.namespace.after(&after);
             let request = v1::ListBarriersRequest { after, limit: 0 };
             let call = |line| {
                 let request = request.clone();
@@ -109,7 +110,8 @@ impl Client {
                 }
             };
             let page = self.transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await;
-            let page = page.map_err(Error::of_newer_call)?;
+            let mut page = page.map_err(Error::of_newer_call)?;
+            page.more &= self.namespace.page(&mut page.barriers, |it| &it.name);
             Ok((page.barriers, page.more))
         };
         pages::all(|barrier: &BarrierInfo| barrier.name.clone(), page).await

@@ -321,7 +321,8 @@ async fn cancel(core: &Core, contended: &Contended, acquire: &Acquire) {
 }
 
 impl Held {
-    fn new(session: Session, contended: Contended, granted: Granted, kind: Kind) -> Held {
+    fn new(session: Session, contended: Contended, mut granted: Granted, kind: Kind) -> Held {
+        granted.key = session.core().namespace.stripped(granted.key);
         Held {
             session,
             contended,

@@ -13,7 +13,6 @@ use conclave_proto::v1::{
 use crate::{
     client::Client,
     error::Error,
-    guard,
     session::{
         Session,
         numbered::{ask, ask_and_wait},
@@ -91,13 +90,13 @@ impl Counter {
     /// # Ok(()) }
     /// ```
     pub fn guarded(mut self, name: impl Into<String>, token: u64) -> Counter {
-        self.guard = Some(guard::exclusive(name.into(), token));
+        self.guard = Some(self.session.core().namespace.guard(name, token));
         self
     }
 
     /// Like [`Counter::guarded`], but also accepts a shared holder or a semaphore's.
     pub fn guarded_shared(mut self, name: impl Into<String>, token: u64) -> Counter {
-        self.guard = Some(guard::any_holder(name.into(), token));
+        self.guard = Some(self.session.core().namespace.shared_guard(name, token));
         self
     }
 
@@ -230,7 +229,7 @@ impl Client {
     pub async fn counter_value(&self, name: &str) -> Result<Option<i64>, Error> {
         let call = |line| {
             let request = v1::GetCounterRequest {
-                name: name.to_owned(),
+                name: self.namespace.name(name),
             };
             async move { CounterClient::new(line).get(request).await }
         };
@@ -250,7 +249,7 @@ impl Client {
     pub async fn delete_counter(&self, name: &str) -> Result<i64, Error> {
         let call = |line| {
             let request = DeleteCounterRequest {
-                name: name.to_owned(),
+                name: self.namespace.name(name),
                 ..DeleteCounterRequest::default()
             };
             async move { CounterClient::new(line).delete(request).await }
@@ -261,7 +260,8 @@ impl Client {
     /// Lists all counters by name. Linearizable for up to 1,000 counters; longer lists take several
     /// reads.
     pub async fn counters(&self) -> Result<Vec<CounterInfo>, Error> {
-        let page = |after| async {
+        let page = |after: String| async move {
+            let after = self.namespace.after(&after);
             let request = v1::ListCountersRequest { after, limit: 0 };
             let call = |line| {
                 let request = request.clone();
@@ -271,10 +271,11 @@ impl Client {
                     client.list(request).await
                 }
             };
-            let page = self
+            let mut page = self
                 .transport
                 .read(CALL_TIMEOUT, LIST_TIMEOUT, call)
                 .await?;
+            page.more &= self.namespace.page(&mut page.counters, |it| &it.name);
             Ok((page.counters, page.more))
         };
         pages::all(|counter: &CounterInfo| counter.name.clone(), page).await

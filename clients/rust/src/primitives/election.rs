@@ -119,7 +119,7 @@ impl Leadership {
 
     /// The name of the election.
     pub fn name(&self) -> &str {
-        &self.held.contended().name
+        self.session().relative(&self.held.contended().name)
     }
 
     /// The term, which is also the fencing token: later leaders have higher terms. Pass it to the

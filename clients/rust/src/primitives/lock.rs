@@ -152,7 +152,9 @@ impl LockRequest {
     /// If one lock is lost, the guard is lost, and the others stay blocked until it is released or
     /// dropped.
     pub fn with(mut self, lock: impl Into<LockSpec>) -> LockRequest {
-        self.others.push(lock.into().0);
+        let LockSpec(mut lock) = lock.into();
+        lock.name = self.session.core().namespace.name(lock.name);
+        self.others.push(lock);
         self
     }
 
@@ -224,12 +226,13 @@ impl IntoFuture for LockRequest {
 impl LockGuard {
     /// The name of the lock, or of the first of several.
     pub fn name(&self) -> &str {
-        &self.0.contended().name
+        self.session().relative(&self.0.contended().name)
     }
 
     /// The names of all locks, in the order of the request.
     pub fn names(&self) -> impl Iterator<Item = &str> {
-        self.0.contended().names()
+        let names = self.0.contended().names();
+        names.map(|name| self.session().relative(name))
     }
 
     /// The fencing token, higher than that of every earlier holder. Pass it to the protected
@@ -291,9 +294,11 @@ impl Client {
             client.deadlocks(v1::DeadlocksRequest {}).await
         };
         let found = self.transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await;
-        let found = found.map_err(Error::of_newer_call)?;
+        let mut found = found.map_err(Error::of_newer_call)?;
+        let is_inside = |it: &Deadlock| it.waits.iter().all(|it| self.namespace.contains(&it.lock));
+        found.deadlocks.retain(is_inside);
         Ok(Deadlocks {
-            cycles: found.deadlocks,
+            cycles: self.namespace.stripped(found.deadlocks),
             truncated: found.truncated,
         })
     }

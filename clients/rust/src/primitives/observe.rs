@@ -16,6 +16,7 @@ use tonic::{Status, Streaming};
 
 use crate::{
     error::{Error, Failure},
+    namespace::Namespace,
     transport::{
         ATTEMPT_TIMEOUT, Backoff, CALL_TIMEOUT, RESPONSE_BYTES_MAX, Transport,
         connections::Api,
@@ -50,6 +51,7 @@ pub struct Observer(Polled<ObserverState>);
 #[derive(Debug)]
 struct ObserverState {
     transport: Arc<Transport>,
+    namespace: Namespace,
     name: String,
     /// The revision of the last reported change; 0 before the first.
     reported: u64,
@@ -81,10 +83,11 @@ pub struct Observed {
 }
 
 impl Observer {
-    pub(crate) fn new(transport: &Arc<Transport>, name: String) -> Observer {
+    pub(crate) fn new(transport: &Arc<Transport>, namespace: &Namespace, name: String) -> Observer {
         Observer(Polled::new(ObserverState {
             transport: Arc::clone(transport),
-            name,
+            namespace: namespace.clone(),
+            name: namespace.name(name),
             reported: 0,
             missed: false,
             stream: None,
@@ -181,7 +184,7 @@ impl ObserverState {
                     self.reported = reported.revision;
                     return Ok(Observed {
                         revision: reported.revision,
-                        leader: reported.leader,
+                        leader: self.namespace.stripped(reported.leader),
                         missed: std::mem::take(&mut self.missed),
                     });
                 }

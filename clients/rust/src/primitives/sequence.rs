@@ -7,7 +7,6 @@ use conclave_proto::v1::{self, Guard, NextKeyRequest};
 
 use crate::{
     error::Error,
-    guard,
     session::{
         Session,
         numbered::{ask, long_poll},
@@ -82,13 +81,13 @@ impl Sequence {
     /// Puts keys only while this token holds the named lock or election. Once it is lost, calls
     /// fail with [`Error::NotHolder`].
     pub fn guarded(mut self, name: impl Into<String>, token: u64) -> Sequence {
-        self.guard = Some(guard::exclusive(name.into(), token));
+        self.guard = Some(self.session.core().namespace.guard(name, token));
         self
     }
 
     /// Like [`Sequence::guarded`], but also accepts a shared holder or a semaphore's.
     pub fn guarded_shared(mut self, name: impl Into<String>, token: u64) -> Sequence {
-        self.guard = Some(guard::any_holder(name.into(), token));
+        self.guard = Some(self.session.core().namespace.shared_guard(name, token));
         self
     }
 
@@ -118,7 +117,7 @@ impl Sequence {
         };
         let answer = ask(core, attempt).await?;
         Ok(Numbered {
-            key: answer.key,
+            key: core.namespace.stripped(answer.key),
             number: answer.number,
         })
     }

@@ -13,6 +13,7 @@ use conclave_proto::v1::{
 pub use self::schedules::Rule;
 use crate::{
     error::{Error, UPGRADE_UNFINISHED},
+    namespace::Namespace,
     queue::{
         ms,
         outcome::{self, JobOutcome},
@@ -39,20 +40,27 @@ answers! {
 const JOBS_MAX: usize = 1_000;
 
 /// A cluster's job queues, for operators and programs without a session. Created by
-/// [`Client::queues`](crate::Client::queues).
+/// [`Client::queues`](crate::Client::queues). All calls fail in a
+/// [namespace](crate::Client::namespace).
 #[derive(Clone, Debug)]
 pub struct QueueAdmin {
     transport: Arc<Transport>,
+    namespace: Namespace,
     /// Truncates listed bodies to this length; 0 means no limit.
     body_bytes_max: u32,
 }
 
 impl QueueAdmin {
-    pub(crate) fn new(transport: Arc<Transport>) -> QueueAdmin {
+    pub(crate) fn new(transport: Arc<Transport>, namespace: Namespace) -> QueueAdmin {
         QueueAdmin {
             transport,
+            namespace,
             body_bytes_max: 0,
         }
+    }
+
+    fn transport(&self) -> Result<&Arc<Transport>, Error> {
+        self.namespace.allow_queues().map(|()| &self.transport)
     }
 
     /// Truncates each body to this many bytes, so that more jobs fit in one response.
@@ -104,7 +112,9 @@ impl QueueAdmin {
                 client.list(request).await
             }
         };
-        self.transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await
+        self.transport()?
+            .read(CALL_TIMEOUT, LIST_TIMEOUT, call)
+            .await
     }
 
     /// Updates a queue's settings, creating the queue if necessary. Settings that are `None` are
@@ -119,7 +129,7 @@ impl QueueAdmin {
             async move { QueueClient::new(line).configure(request).await }
         };
         let configured = self
-            .transport
+            .transport()?
             .repeat(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call)
             .await;
         configured.map(drop)
@@ -156,7 +166,7 @@ impl QueueAdmin {
             async move { QueueClient::new(line).set_policy(request).await }
         };
         let set = self
-            .transport
+            .transport()?
             .repeat(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call)
             .await;
         set.map(drop).map_err(Error::of_newer_call)
@@ -168,7 +178,7 @@ impl QueueAdmin {
     /// # Errors
     /// [`Error::Unreachable`] only at the start: the wait survives later outages.
     pub async fn wait(&self, number: u64) -> Result<JobOutcome, Error> {
-        outcome::of_job(&self.transport, number).await
+        outcome::of_job(self.transport()?, number).await
     }
 
     /// Deletes all unclaimed jobs in a queue, or only the dead ones. Deletion runs in batches;
@@ -210,7 +220,7 @@ impl QueueAdmin {
                 async move { QueueClient::new(line).purge(request).await }
             };
             let purged = self
-                .transport
+                .transport()?
                 .repeat(CALL_TIMEOUT, LIST_TIMEOUT, call)
                 .await?;
             deleted += purged.deleted;
@@ -279,7 +289,7 @@ impl QueueAdmin {
             }
         };
         let shown = self
-            .transport
+            .transport()?
             .read(CALL_TIMEOUT, LIST_TIMEOUT, call)
             .await?;
         Ok(shown.jobs)
@@ -299,7 +309,7 @@ impl QueueAdmin {
                 async move { QueueClient::new(line).redrive(request).await }
             };
             let step = self
-                .transport
+                .transport()?
                 .repeat(CALL_TIMEOUT, LIST_TIMEOUT, call)
                 .await?;
             redriven += step.redriven;
@@ -334,7 +344,7 @@ impl QueueAdmin {
                 let request = request.clone();
                 async move { QueueClient::new(line).reschedule(request).await }
             };
-            let done = self.transport.once(CALL_TIMEOUT, call).await?;
+            let done = self.transport()?.once(CALL_TIMEOUT, call).await?;
             rescheduled.extend(done.numbers);
         }
         Ok(rescheduled)
@@ -377,7 +387,7 @@ impl QueueAdmin {
                     }
                 }
             };
-            let done = self.transport.once(CALL_TIMEOUT, call).await;
+            let done = self.transport()?.once(CALL_TIMEOUT, call).await;
             let done = done.map_err(Error::of_newer_call)?;
             deleted.extend(done.numbers);
         }

@@ -46,7 +46,11 @@ impl QueueAdmin {
                 client.take(request).await
             }
         };
-        Ok(self.transport.once(wait + CALL_TIMEOUT, call).await?.jobs)
+        Ok(self
+            .transport()?
+            .once(wait + CALL_TIMEOUT, call)
+            .await?
+            .jobs)
     }
 
     /// Acknowledges a job that was claimed without a session.
@@ -164,7 +168,7 @@ impl QueueAdmin {
                 }
             }
         };
-        let finished = self.transport.once(CALL_TIMEOUT, call).await;
+        let finished = self.transport()?.once(CALL_TIMEOUT, call).await;
         lost(&finished.map_err(Error::of_newer_call)?)
     }
 }

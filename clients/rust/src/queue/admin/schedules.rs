@@ -96,7 +96,7 @@ impl QueueAdmin {
             }
         };
         let scheduled = self
-            .transport
+            .transport()?
             .repeat(CALL_TIMEOUT, LIST_TIMEOUT, call)
             .await;
         let date = |ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms));
@@ -117,7 +117,7 @@ impl QueueAdmin {
             async move { QueueClient::new(line).unschedule(request).await }
         };
         let ended = self
-            .transport
+            .transport()?
             .repeat(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call)
             .await;
         ended.map(drop)
@@ -137,7 +137,7 @@ impl QueueAdmin {
                 }
             };
             let page = self
-                .transport
+                .transport()?
                 .read(CALL_TIMEOUT, LIST_TIMEOUT, call)
                 .await?;
             Ok((page.schedules, page.more))

@@ -1,0 +1,116 @@
+//! Imports entries under a prefix.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use crate::{
+    config::{
+        Changes, ConfigError, Entries, Plan,
+        plan::{Leased, Others, Target},
+    },
+    error::Error,
+    kv::{Kv, keys::KeyRange},
+    transport::Backoff,
+};
+
+/// How often an import is planned before it reports a conflict.
+const ATTEMPTS: usize = 8;
+
+/// Entries to write under a prefix; see [`Kv::import`].
+#[derive(Clone, Debug)]
+#[must_use = "an import does nothing unless passed to `Kv::import`"]
+pub struct Import {
+    prefix: Bytes,
+    entries: Entries,
+    prunes: bool,
+    keeps_leases: bool,
+}
+
+impl Import {
+    /// Writes each entry's value to the key that consists of `prefix` and the entry's key.
+    pub fn new(prefix: impl Into<Bytes>, entries: Entries) -> Import {
+        Import {
+            prefix: prefix.into(),
+            entries,
+            prunes: false,
+            keeps_leases: false,
+        }
+    }
+
+    /// Also deletes all other keys with the prefix, except those that are bound to a lease.
+    pub fn prune(mut self) -> Import {
+        self.prunes = true;
+        self
+    }
+
+    /// Allows changing the values of keys that are bound to a lease. They keep their leases.
+    pub fn keep_lease(mut self) -> Import {
+        self.keeps_leases = true;
+        self
+    }
+}
+
+impl Kv {
+    /// Computes the changes of an import without making them.
+    ///
+    /// # Errors
+    /// [`ConfigError::Leased`], [`ConfigError::TooManyChanges`], and [`Error::InvalidArgument`] for
+    /// an empty or reserved key.
+    pub async fn plan_import(&self, import: &Import) -> Result<Plan, ConfigError> {
+        let full = |(key, value): (&Bytes, &Bytes)| {
+            (
+                Bytes::from([&import.prefix[..], key].concat()),
+                value.clone(),
+            )
+        };
+        let entries: Entries = import.entries.iter().map(full).collect();
+        if entries
+            .keys()
+            .any(|key| key.is_empty() || self.namespace.is_reserved(key))
+        {
+            return Err(ConfigError::Client(Error::InvalidArgument {
+                reason: "INVALID_ARGUMENT".to_owned(),
+                message: "a key is empty or under the reserved prefix `_conclave/`".to_owned(),
+            }));
+        }
+        let mut keys = entries.keys();
+        let (range, others) = match (import.prunes, keys.next(), keys.next_back()) {
+            (true, ..) => (KeyRange::prefix(import.prefix.clone()), Others::Prune),
+            (false, Some(first), Some(last)) => {
+                let end = [last, &b"\0"[..]].concat();
+                (KeyRange::between(first.clone(), end), Others::Ignore)
+            }
+            (false, Some(only), None) => (KeyRange::from(only), Others::Ignore),
+            (false, None, _) => (KeyRange::prefix(import.prefix.clone()), Others::Ignore),
+        };
+        let target = Target {
+            range,
+            entries,
+            others,
+            were_leased: BTreeSet::new(),
+            leased: match import.keeps_leases {
+                true => Leased::Write,
+                false => Leased::Fail,
+            },
+        };
+        target.plan(self).await
+    }
+
+    /// Writes the entries that differ from the current keys, all in one revision or none. After a
+    /// concurrent write, it compares again, so concurrent imports never mix. Safe to repeat.
+    ///
+    /// # Errors
+    /// As [`Kv::plan_import`] and [`Plan::apply`]. [`ConfigError::Conflict`] only if other clients
+    /// keep writing to the prefix.
+    pub async fn import(&self, import: &Import) -> Result<Changes, ConfigError> {
+        let mut backoff = Backoff::default();
+        for _ in 1..ATTEMPTS {
+            match self.plan_import(import).await?.apply().await {
+                Err(ConfigError::Conflict) => backoff.pause(false).await,
+                applied => return applied,
+            }
+        }
+        self.plan_import(import).await?.apply().await
+    }
+}

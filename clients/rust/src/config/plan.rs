@@ -1,0 +1,246 @@
+//! Plans: the writes of an import or rollback, as one conditional transaction.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use crate::{
+    config::{ConfigError, Entries, scan::scan},
+    error::Error,
+    kv::{
+        Delete, Get, Kv, Put,
+        keys::{KeyRange, KeyValue},
+        txn::{Compare, Op, OpResult, Txn},
+    },
+};
+
+/// The maximum number of keys that one import or rollback can change. Unchanged keys do not count.
+pub const CHANGES_MAX: usize = 4_000;
+/// The maximum length of a list in the transaction. By default, servers allow a list and one nested
+/// in it 128 items together, and the transaction 4,096 in total.
+const LIST_MAX: usize = 64;
+/// The highest `--max-request-bytes`.
+const REQUEST_BYTES_MAX: usize = 32 << 20;
+
+// The outer list also counts the keys, and there is one condition.
+const _: () = assert!(CHANGES_MAX.div_ceil(LIST_MAX) < LIST_MAX && CHANGES_MAX + LIST_MAX < 4_096);
+
+/// What an import or rollback changes. Keys include the prefix and are sorted.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Changes {
+    /// The revision that the changes are based on. Roll back to it to undo them.
+    pub base_revision: i64,
+    /// The revision that made the changes; `None` if there are none or they are only planned.
+    pub revision: Option<i64>,
+    /// Keys that did not exist.
+    pub created: Vec<Bytes>,
+    /// Keys that had another value.
+    pub updated: Vec<Bytes>,
+    /// Keys that are pruned.
+    pub deleted: Vec<Bytes>,
+    /// The number of keys that already have their value, and are not written.
+    pub unchanged: usize,
+    /// The number of keys that pruning would delete. Only a rollback counts them.
+    pub kept: usize,
+    /// The number of keys that are left alone because they are or were bound to a lease.
+    pub leased: usize,
+    /// The number of keys in the range that others deleted between planning and applying. No
+    /// condition on a range detects that: such a key exists again only if the plan wrote it.
+    pub concurrently_deleted: usize,
+}
+
+/// Changes that are computed but not yet applied. Created by [`Kv::plan_import`] and
+/// [`Kv::plan_rollback`].
+#[derive(Clone, Debug)]
+#[must_use = "a plan changes nothing unless applied"]
+pub struct Plan {
+    kv: Kv,
+    changes: Changes,
+    txn: Txn,
+    /// The number of keys in the range, if the transaction counts them again.
+    count: Option<usize>,
+}
+
+/// The desired state of a range of keys.
+pub(super) struct Target {
+    pub(super) range: KeyRange,
+    /// Full keys, all within the range.
+    pub(super) entries: Entries,
+    pub(super) others: Others,
+    /// Keys that were bound to a lease at the revision to restore. They are left alone.
+    pub(super) were_leased: BTreeSet<Bytes>,
+    pub(super) leased: Leased,
+}
+
+/// What to do with keys that are in the range, but not among the entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Others {
+    Ignore,
+    Count,
+    Prune,
+}
+
+/// What to do if an entry would change a key that is bound to a lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Leased {
+    Fail,
+    Skip,
+    Write,
+}
+
+impl Plan {
+    /// What applying this plan would change.
+    pub fn changes(&self) -> &Changes {
+        &self.changes
+    }
+
+    /// The size of the transaction, which the servers' `--max-request-bytes` limits.
+    pub fn bytes(&self) -> usize {
+        self.txn.encoded_len()
+    }
+
+    /// Makes all changes in one revision, or none. Sends nothing if there are no changes.
+    ///
+    /// # Errors
+    /// [`ConfigError::Conflict`] if a key that the plan depends on was written since planning;
+    /// [`ConfigError::TooLarge`] and [`ConfigError::TooManyOperations`] at the servers' limits.
+    pub async fn apply(self) -> Result<Changes, ConfigError> {
+        let bytes = self.bytes();
+        let mut changes = self.changes;
+        if changes.is_empty() {
+            return Ok(changes);
+        }
+        let done = self.kv.txn(self.txn).await;
+        let done = done.map_err(|error| at_limit(error, changes.len(), bytes))?;
+        if !done.succeeded {
+            return Err(ConfigError::Conflict);
+        }
+        if let (Some(before), Some(OpResult::Found(now))) = (self.count, done.results.first()) {
+            changes.concurrently_deleted = before.saturating_sub(now.count as usize);
+        }
+        changes.revision = Some(done.revision);
+        Ok(changes)
+    }
+}
+
+impl Changes {
+    /// The number of created, updated and deleted keys.
+    pub fn len(&self) -> usize {
+        self.created.len() + self.updated.len() + self.deleted.len()
+    }
+
+    /// Whether no key changes.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+}
+
+impl Target {
+    /// Reads the range and computes the transaction that gives it the desired state.
+    pub(super) async fn plan(self, kv: &Kv) -> Result<Plan, ConfigError> {
+        let (mut changes, mut current, mut count) = (Changes::default(), BTreeMap::new(), 0);
+        let sort = |found: KeyValue| {
+            count += 1;
+            match self.others {
+                _ if self.entries.contains_key(&found.key) => {
+                    current.insert(found.key.clone(), found);
+                }
+                Others::Ignore => {}
+                _ if self.were_leased.contains(&found.key) => {}
+                _ if found.lease != 0 => changes.leased += 1,
+                Others::Count => changes.kept += 1,
+                Others::Prune => changes.deleted.push(found.key),
+            }
+        };
+        let base_revision = scan(kv, &self.range, None, sort).await?;
+        changes.base_revision = base_revision;
+        changes.leased += self.were_leased.len();
+        let ops = self.writes(&current, &mut changes)?;
+        if ops.len() > CHANGES_MAX {
+            return Err(ConfigError::TooManyChanges { changes: ops.len() });
+        }
+        let (txn, count) = match self.exact_conditions(&current) {
+            Some(conditions) => (Txn::when(conditions), None),
+            None => (self.unwritten_since(base_revision), Some(count)),
+        };
+        let txn = match ops.len() < LIST_MAX {
+            true => txn.then(ops),
+            false => txn.then(
+                ops.chunks(LIST_MAX)
+                    .map(|ops| Txn::default().then(ops.to_vec())),
+            ),
+        };
+        match txn.encoded_len() {
+            bytes if bytes > REQUEST_BYTES_MAX => Err(ConfigError::TooLarge { bytes }),
+            _ => Ok(Plan {
+                kv: kv.clone(),
+                changes,
+                txn,
+                count,
+            }),
+        }
+    }
+
+    /// Returns the puts and deletes, and records the puts in `changes`.
+    fn writes(
+        &self,
+        current: &BTreeMap<Bytes, KeyValue>,
+        changes: &mut Changes,
+    ) -> Result<Vec<Op>, ConfigError> {
+        let mut ops = Vec::from_iter(changes.deleted.iter().map(|key| Delete::new(key).into()));
+        for (key, value) in &self.entries {
+            let (key, put) = (key.clone(), Put::new(key.clone(), value.clone()));
+            match current.get(&key) {
+                None => {
+                    ops.push(put.into());
+                    changes.created.push(key);
+                }
+                Some(now) if now.value == value => changes.unchanged += 1,
+                Some(now) if now.lease == 0 || self.leased == Leased::Write => {
+                    ops.push(put.lease(now.lease).into());
+                    changes.updated.push(key);
+                }
+                Some(_) if self.leased == Leased::Skip => changes.leased += 1,
+                Some(_) => return Err(ConfigError::Leased { key }),
+            }
+        }
+        Ok(ops)
+    }
+
+    /// One condition per key, if the plan depends on few keys. Unlike a condition on the range,
+    /// these detect deletions and ignore unrelated keys.
+    fn exact_conditions(&self, current: &BTreeMap<Bytes, KeyValue>) -> Option<Vec<Compare>> {
+        let unchanged = |key: &Bytes| {
+            Compare::mod_revision(key).equals(current.get(key).map_or(0, |kv| kv.mod_revision))
+        };
+        let is_single = self.range.end.is_empty() && !self.entries.is_empty();
+        let is_few = self.others != Others::Prune && self.entries.len() <= LIST_MAX;
+        (is_single || is_few).then(|| self.entries.keys().map(unchanged).collect())
+    }
+
+    /// Starts a transaction that requires no put in the range after `revision`, and counts its keys.
+    fn unwritten_since(&self, revision: i64) -> Txn {
+        let unwritten = Compare::mod_revision(self.range.clone()).is_below(revision + 1);
+        Txn::when([unwritten]).then([Get::new(self.range.clone()).count_only()])
+    }
+}
+
+/// Recognizes the servers' limits by etcd's messages, since its API has no error reasons.
+fn at_limit(error: Error, changes: usize, bytes: usize) -> ConfigError {
+    let message = error.to_string();
+    let too_large = [
+        "request is too large",
+        "larger than max",
+        "length too large",
+    ];
+    if error.may_have_applied() {
+        error.into()
+    } else if message.contains("too many operations") {
+        ConfigError::TooManyOperations { changes }
+    } else if too_large.iter().any(|text| message.contains(text)) {
+        ConfigError::TooLarge { bytes }
+    } else {
+        error.into()
+    }
+}

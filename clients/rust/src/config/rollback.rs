@@ -1,0 +1,121 @@
+//! Restores the values that keys had at an earlier revision.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use crate::{
+    config::{
+        Changes, ConfigError, Entries, Plan,
+        plan::{Leased, Others, Target},
+        scan::scan,
+    },
+    kv::{
+        Kv,
+        keys::{KeyRange, KeyValue},
+    },
+};
+
+/// The keys to restore, and the revision to take their values from; see [`Kv::rollback`].
+#[derive(Clone, Debug)]
+#[must_use = "a rollback does nothing unless passed to `Kv::rollback`"]
+pub struct Rollback {
+    range: KeyRange,
+    revision: i64,
+    others: Others,
+    leased: Leased,
+}
+
+impl Rollback {
+    /// Restores one key. Fails if it did not exist at `revision`, or because of a lease.
+    pub fn key(key: impl Into<Bytes>, revision: i64) -> Rollback {
+        Rollback {
+            range: KeyRange::key(key),
+            revision,
+            others: Others::Count,
+            leased: Leased::Fail,
+        }
+    }
+
+    /// Restores all keys with a prefix. Keeps keys that did not exist at `revision`, and skips
+    /// those that are or were bound to a lease.
+    pub fn prefix(prefix: impl Into<Bytes>, revision: i64) -> Rollback {
+        Rollback {
+            range: KeyRange::prefix(prefix),
+            revision,
+            others: Others::Count,
+            leased: Leased::Skip,
+        }
+    }
+
+    /// Deletes keys that did not exist at the revision, unless they are bound to a lease.
+    pub fn prune(mut self) -> Rollback {
+        self.others = Others::Prune;
+        self
+    }
+
+    /// Allows changing the value of a single key that is bound to a lease. It keeps its current
+    /// lease. Has no effect on a prefix.
+    pub fn keep_lease(mut self) -> Rollback {
+        if self.is_single() {
+            self.leased = Leased::Write;
+        }
+        self
+    }
+
+    fn is_single(&self) -> bool {
+        self.range.end.is_empty()
+    }
+}
+
+impl Kv {
+    /// Computes the changes of a rollback without making them.
+    ///
+    /// # Errors
+    /// [`ConfigError::Compacted`] and [`ConfigError::NoSuchRevision`] if the revision is
+    /// unreadable. For a single key, [`ConfigError::NotFound`], [`ConfigError::Leased`] and
+    /// [`ConfigError::WasLeased`]; for a prefix, [`ConfigError::TooManyChanges`].
+    pub async fn plan_rollback(&self, rollback: &Rollback) -> Result<Plan, ConfigError> {
+        let (range, revision) = (&rollback.range, rollback.revision);
+        let is_single = rollback.is_single();
+        let mut target = Target {
+            range: range.clone(),
+            entries: Entries::new(),
+            others: rollback.others,
+            were_leased: BTreeSet::new(),
+            leased: rollback.leased,
+        };
+        let mut was_leased = false;
+        let restore = |old: KeyValue| {
+            was_leased |= old.lease != 0;
+            if old.lease == 0 || is_single {
+                target.entries.insert(old.key, old.value);
+            } else {
+                target.were_leased.insert(old.key);
+            }
+        };
+        scan(self, range, Some(revision), restore).await?;
+        let key = range.key.clone();
+        if is_single && target.entries.is_empty() && target.others != Others::Prune {
+            return Err(ConfigError::NotFound { key, revision });
+        }
+        let plan = target.plan(self).await?;
+        if is_single && was_leased && !plan.changes().created.is_empty() {
+            return Err(ConfigError::WasLeased { key });
+        }
+        if is_single && plan.changes().leased > 0 {
+            return Err(ConfigError::Leased { key });
+        }
+        Ok(plan)
+    }
+
+    /// Writes the values that keys had at an earlier revision as one new revision. Keys that
+    /// already have their old value are not written.
+    ///
+    /// # Errors
+    /// As [`Kv::plan_rollback`] and [`Plan::apply`]. A [`ConfigError::Conflict`] is not retried,
+    /// since that would overwrite a change that the caller has not seen.
+    pub async fn rollback(&self, rollback: &Rollback) -> Result<Changes, ConfigError> {
+        self.plan_rollback(rollback).await?.apply().await
+    }
+}

@@ -1,0 +1,59 @@
+//! Reads past events: a watch that ends at a given revision.
+
+use std::time::Duration;
+
+use conclave_proto::etcd::etcdserverpb::{
+    WatchProgressRequest, WatchRequest, watch_request::RequestUnion,
+};
+use tokio::time::{Instant, timeout};
+
+use super::{Watch, Watcher};
+use crate::{
+    error::Error,
+    kv::{Kv, keys::Event, watch_state::Step},
+    transport::CALL_TIMEOUT,
+};
+
+/// How often to ask whether all past events were sent. A server responds only once they are.
+const ASK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Passes the watch's events to `each`, in order, up to and including revision `last`, which the
+/// cluster must have reached. Unlike a live watch, this fails if no server is reachable.
+pub(crate) async fn replay(
+    kv: &Kv,
+    watch: Watch,
+    last: i64,
+    mut each: impl FnMut(Event),
+) -> Result<(), Error> {
+    let mut watcher = Watcher::open(kv.transport.clone(), kv.namespace.clone(), watch).await?;
+    let mut connected = Instant::now();
+    while watcher.state.progress() < last {
+        if let Step::Events(events) = step(&mut watcher).await? {
+            let events = kv.namespace.stripped(events).into_iter();
+            let past = events.take_while(|event| event.kv.mod_revision <= last);
+            past.for_each(&mut each);
+        }
+        // No progress request may go unanswered until the server has created the watch.
+        if watcher.stream.is_some() && watcher.state.unanswered_max() > 0 {
+            connected = Instant::now();
+        } else if connected.elapsed() >= CALL_TIMEOUT {
+            let cause = watcher.broken.take().unwrap_or_default();
+            return Err(watcher.transport.unreachable(cause));
+        }
+    }
+    Ok(())
+}
+
+/// Handles the next message, or requests a progress notification if there is none.
+async fn step(watcher: &mut Watcher) -> Result<Step, Error> {
+    let Some(requests) = watcher.stream.as_ref().map(|open| open.requests.clone()) else {
+        return watcher.step().await;
+    };
+    let stepped = timeout(ASK_INTERVAL, watcher.step()).await;
+    stepped.unwrap_or_else(|_| {
+        let request_union = Some(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+        // If the channel is full, a request is already on its way.
+        requests.try_send(WatchRequest { request_union }).ok();
+        Ok(Step::Nothing)
+    })
+}
