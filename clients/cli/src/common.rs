@@ -7,6 +7,7 @@ pub(crate) mod duration;
 pub(crate) mod failure;
 pub(crate) mod flags;
 pub(crate) mod global;
+pub(crate) mod namespace;
 pub(crate) mod output;
 pub(crate) mod password;
 pub(crate) mod process;

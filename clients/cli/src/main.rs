@@ -28,7 +28,7 @@ use crate::{
     common::{
         failure::{Failure, UNREACHABLE, USAGE},
         global::Global,
-        output,
+        namespace, output,
         runtime::run,
     },
 };
@@ -60,6 +60,7 @@ fn main() -> ExitCode {
 
 fn dispatch(cli: Cli) -> Result<u8, Failure> {
     let Cli { command, global } = cli;
+    namespace::set(global.namespace.clone());
     let call = Call {
         limit: global.command_timeout.filter(|_| command.is_short()),
         global: global.clone(),

@@ -16,7 +16,7 @@ use tokio::{
 use crate::{
     child::stat::Stat,
     common::{
-        output,
+        namespace, output,
         process::{exit_code, is_termination, pid},
     },
 };
@@ -62,8 +62,9 @@ impl Group {
         self.leader
     }
 
-    /// Makes the command join the group when it starts.
+    /// Makes the command join the group, and inherit the namespace, when it starts.
     pub(crate) fn enrol(self, command: &mut Command) {
+        namespace::pass_on(command);
         command
             .process_group(self.leader.as_raw_nonzero().get())
             .env(VARIABLE, self.leader.to_string());

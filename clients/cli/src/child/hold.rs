@@ -21,6 +21,7 @@ use crate::{
         connect::{connect, open},
         failure::{Failure, LOST, UNREACHABLE},
         global::Global,
+        namespace,
         output::{self, Format},
         process::{Signals, command, not_started, signal_code},
         session::{CLEANUP_TIMEOUT, GUARD_NAME, GUARD_TOKEN, process_name},
@@ -141,7 +142,7 @@ impl Held {
             (name_variable, name.to_owned()),
             (key_variable, String::from_utf8_lossy(key).into_owned()),
             (token_variable, token.to_string()),
-            (GUARD_NAME, name.to_owned()),
+            (GUARD_NAME, [namespace::get(), name].concat()),
             (GUARD_TOKEN, token.to_string()),
             ("CONCLAVE_SESSION", output::session_hex(self.session().id())),
         ]

@@ -1,6 +1,7 @@
 //! `conclave kv`: reads, writes and watches keys.
 
 pub(crate) mod args;
+pub(crate) mod config;
 pub(crate) mod show;
 mod txn;
 
@@ -42,6 +43,10 @@ pub(crate) async fn run(args: KvArgs, global: Global) -> Result<u8, Failure> {
         KvCommand::Del(args) => del(&client, args, global.output).await,
         KvCommand::Txn(args) => txn(&client, args, global.output).await,
         KvCommand::Watch(args) => watch(&client, args.watched, global.output).await,
+        KvCommand::History(args) => config::history(&client, args, global.output).await,
+        KvCommand::Rollback(args) => config::rollback(&client, args, global.output).await,
+        KvCommand::Export(args) => config::export(&client, args, global.output).await,
+        KvCommand::Import(args) => config::import(&client, args, global.output).await,
         KvCommand::Compact(args) => compact(&client, args, global.output).await,
     }
 }

@@ -21,6 +21,7 @@ use crate::common::{
     connect::connect,
     failure::{Failure, TIMED_OUT, USAGE},
     global::Global,
+    namespace,
     output::{self, Format},
 };
 
@@ -30,6 +31,7 @@ use self::args::{ClaimArgs, QueueArgs, QueueCommand, TakeArgs};
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 pub(crate) async fn run(args: QueueArgs, global: Global) -> Result<u8, Failure> {
+    namespace::forbid("job queues are cluster-wide")?;
     let command = match args.what {
         Some(QueueCommand::Put(args)) => return put::run(args, &global).await,
         Some(QueueCommand::Work(args)) => return work::run(args, &global).await,

@@ -14,6 +14,7 @@ use crate::common::{
     connect::connect,
     failure::{Failure, USAGE},
     global::Global,
+    namespace,
     output::{self, Format},
     password::password,
 };
@@ -271,6 +272,12 @@ async fn list_users(users: &Users, format: Format) -> Result<(), Failure> {
 }
 
 pub(crate) async fn role(args: RoleArgs, global: Global) -> Result<u8, Failure> {
+    if matches!(
+        args.what,
+        RoleCommand::Grant { .. } | RoleCommand::Revoke { .. }
+    ) {
+        namespace::forbid("permissions take full keys and names")?;
+    }
     let users = connect(&global)?.users();
     match args.what {
         RoleCommand::Add { role } => users.add_role(&role).await?,

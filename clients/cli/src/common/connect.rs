@@ -3,6 +3,7 @@
 use crate::common::{
     failure::{Failure, USAGE},
     global::{DEFAULT_ENDPOINT, Global},
+    namespace,
     password::password,
 };
 use conclave_client::{Client, ClientBuilder, Error, Session, SessionOptions};
@@ -63,7 +64,7 @@ pub(crate) fn connect(global: &Global) -> Result<Client, Failure> {
         };
         client = client.user(name, password);
     }
-    Ok(client.connect()?)
+    Ok(client.connect()?.namespace(namespace::get()))
 }
 
 /// Opens a session. If no server responds, the session may still exist; it then expires unused.

@@ -4,7 +4,7 @@ use std::{ffi::OsString, time::Duration};
 
 use clap::{Args, builder::OsStringValueParser};
 
-use crate::common::{duration, flags, output::Format};
+use crate::common::{duration, flags, namespace, output::Format};
 
 /// The endpoint used if neither a flag nor the environment sets one.
 pub(crate) const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
@@ -24,6 +24,9 @@ pub(crate) struct Global {
     pub(crate) endpoints: Vec<String>,
     #[command(flatten)]
     pub(crate) access: Access,
+    /// Prefix for all keys, and for the names of locks, elections, counters and barriers, such as `staging/`.
+    #[arg(long, global = true, env = namespace::VARIABLE, value_name = "PREFIX", value_parser = namespace::parse, hide_short_help = true, hide_env_values = true)]
+    pub(crate) namespace: Option<String>,
     /// Output format.
     #[arg(
         short,

@@ -11,7 +11,7 @@ use crate::common::{
     connect::{connect, open},
     failure::{Failure, USAGE},
     global::Global,
-    output,
+    namespace, output,
     process::{Signals, signal_code},
 };
 
@@ -90,15 +90,21 @@ impl Guard {
                 "--guard works only in commands run by `conclave lock` or `conclave elect`",
             )
         })?;
+        let namespace = namespace::get();
+        let Some(name) = name.strip_prefix(namespace).filter(|it| !it.is_empty()) else {
+            let message = format!("--guard: `{name}` is outside the namespace `{namespace}`");
+            return Err(Failure::new(USAGE, message));
+        };
         Ok(Some(Grant {
-            name,
+            name: name.to_owned(),
             token,
             may_be_shared: self.allows_shared,
         }))
     }
 }
 
-/// Environment variables with the name and token of the innermost enclosing lock or election.
+/// Environment variables with the name and token of the innermost enclosing lock or election. The
+/// name includes its namespace, since a command may use another one.
 pub(crate) const GUARD_NAME: &str = "CONCLAVE_GUARD_NAME";
 
 pub(crate) const GUARD_TOKEN: &str = "CONCLAVE_GUARD_TOKEN";

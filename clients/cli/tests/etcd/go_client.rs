@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Built by `.ci/tools`.
-const PROGRAM: &str = concat!(
+pub const PROGRAM: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/../../target/tools/etcd-3.7/go-client"
 );

@@ -14,6 +14,7 @@ mod fuzz;
 mod generate;
 mod go_client;
 mod names;
+mod namespace;
 mod packages;
 mod reference;
 mod rights;

@@ -4,6 +4,7 @@ use std::{ffi::OsString, time::Duration};
 
 use clap::{Args, Subcommand, ValueEnum};
 
+use super::config::args::{self as config, ExportArgs, HistoryArgs, ImportArgs, RollbackArgs};
 use crate::common::{duration, flags, session::Guard};
 
 #[derive(Debug, Args)]
@@ -32,6 +33,18 @@ pub(crate) enum KvCommand {
     /// Put a key with the next sequence number.
     #[command(after_help = NEXT_HELP)]
     Next(NextArgs),
+    /// List the changes of a key.
+    #[command(after_help = config::HISTORY_HELP)]
+    History(HistoryArgs),
+    /// Restore a key or prefix to an earlier revision.
+    #[command(after_help = config::ROLLBACK_HELP)]
+    Rollback(RollbackArgs),
+    /// Save a prefix as JSON, YAML or .env.
+    #[command(after_help = config::EXPORT_HELP)]
+    Export(ExportArgs),
+    /// Load a JSON, YAML or .env file into a prefix, atomically.
+    #[command(after_help = config::IMPORT_HELP)]
+    Import(ImportArgs),
     /// Compact history below a revision.
     #[command(after_help = KV_COMPACT_HELP)]
     Compact(CompactKvArgs),

@@ -2,6 +2,37 @@
 
 pub const ALL: &[super::Example] = &[
 |client| Box::pin(async move {
+use conclave_client::config::{Format, Import, Rollback};
+
+let kv = client.kv();
+let entries = Format::Env.parse(b"color=green\nsize=01\n")?;
+kv.import(&Import::new("shop/", entries)).await?;
+
+let entries = Format::Json.parse(br#"{"color": "purpel"}"#)?;
+let changes = kv.import(&Import::new("shop/", entries).prune()).await?;
+for event in kv.history("shop/color", None, 10).await?.events {
+    println!("{} {:?}", event.kv.mod_revision, event.kv.value);
+}
+
+let plan = kv.plan_rollback(&Rollback::prefix("shop/", changes.base_revision)).await?;
+println!("restoring {} keys", plan.changes().len());
+plan.apply().await?;
+print!("{}", Format::Json.write(&kv.export("shop/", None).await?.entries)?);
+Ok(())
+}),
+|client| Box::pin(async move {
+use conclave_client::{Put, SessionOptions};
+
+let staging = client.namespace("staging/");
+let session = staging.session(SessionOptions::default()).await?;
+let lock = session.lock("deploy").await?;
+staging.kv().guarded(lock.name(), lock.token()).put(Put::new("color", "green")).await?;
+
+assert!(client.check("staging/deploy", lock.token()).await?);
+assert_eq!(client.kv().get("staging/color").await?.count, 1);
+Ok(())
+}),
+|client| Box::pin(async move {
 use conclave_client::SessionOptions;
 
 let session = client.session(SessionOptions::default()).await?;

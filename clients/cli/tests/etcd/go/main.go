@@ -32,6 +32,9 @@ func main() {
 	if os.Args[1] == "bench-timestamps" {
 		benchTimestamps(os.Args[2:])
 	}
+	if os.Args[1] == "namespace" {
+		inNamespace(os.Args[2:])
+	}
 	time.AfterFunc(patience, func() { panic("it hangs") })
 	config := clientv3.Config{
 		Endpoints:   strings.Split(os.Args[1], ","),

@@ -1,0 +1,171 @@
+//! `conclave kv history`, `rollback`, `export` and `import`.
+
+pub(crate) mod args;
+mod files;
+mod report;
+
+use std::{ffi::OsString, os::unix::ffi::OsStringExt as _};
+
+use conclave_client::{
+    Client,
+    config::{ConfigError, Import, Rollback},
+};
+use serde_json::json;
+
+use self::args::{ExportArgs, HistoryArgs, ImportArgs, RollbackArgs};
+use super::{guarded, write_failure};
+use crate::common::{
+    failure::{Failure, GENERAL, USAGE},
+    output::{self, Format},
+};
+
+pub(super) async fn history(
+    client: &Client,
+    args: HistoryArgs,
+    format: Format,
+) -> Result<u8, Failure> {
+    let key = args.key.into_vec();
+    let name = output::shown(&key);
+    let limit = if args.limit == 0 {
+        usize::MAX
+    } else {
+        args.limit
+    };
+    let history = client.kv().history(key, args.rev, limit).await;
+    let history = history.map_err(failure)?;
+    report::history(&history, format)?;
+    let note = report::history_end(&history);
+    if history.events.is_empty() {
+        let note = note.map(|note| format!("; {note}")).unwrap_or_default();
+        return Err(Failure::new(
+            GENERAL,
+            format!("no changes of key `{name}` found{note}"),
+        ));
+    }
+    if let (Some(note), Format::Table) = (note, format) {
+        output::report_line(&note);
+    }
+    Ok(0)
+}
+
+pub(super) async fn rollback(
+    client: &Client,
+    args: RollbackArgs,
+    format: Format,
+) -> Result<u8, Failure> {
+    let kv = guarded(client.kv(), args.write.guard)?;
+    let mut rollback = match args.prefix {
+        true => Rollback::prefix(args.key.into_vec(), args.rev),
+        false => Rollback::key(args.key.into_vec(), args.rev),
+    };
+    if args.prune {
+        rollback = rollback.prune();
+    }
+    if args.write.keep_lease {
+        rollback = rollback.keep_lease();
+    }
+    let plan = kv.plan_rollback(&rollback).await.map_err(failure)?;
+    match args.write.dry_run {
+        true => report::plan(&plan, format)?,
+        false => report::changes(&plan.apply().await.map_err(failure)?, false, format)?,
+    }
+    Ok(0)
+}
+
+pub(super) async fn export(
+    client: &Client,
+    args: ExportArgs,
+    format: Format,
+) -> Result<u8, Failure> {
+    let export = client.kv().export(prefix(args.prefix)?, args.rev).await;
+    let export = export.map_err(failure)?;
+    files::write(&args.file, args.format, &export.entries)?;
+    let (keys, revision) = (export.entries.len(), export.revision);
+    match format {
+        _ if files::is_stdio(&args.file) => {}
+        Format::Json => {
+            output::json(&json!({ "revision": revision, "keys": keys, "leased": export.leased }))?;
+        }
+        Format::Table => output::text(&format!("{keys} exported, revision {revision}\n"))?,
+    }
+    report::leased(export.leased);
+    if keys == 0 {
+        output::report_line("no keys were exported; check the prefix and the namespace");
+    }
+    Ok(0)
+}
+
+pub(super) async fn import(
+    client: &Client,
+    args: ImportArgs,
+    format: Format,
+) -> Result<u8, Failure> {
+    let kv = guarded(client.kv(), args.write.guard)?;
+    let prefix = prefix(args.prefix)?;
+    let entries = files::read(&args.file, args.format)?;
+    // An empty file is more often the output of a failed command than intended.
+    if args.prune && entries.is_empty() {
+        let message = "the file has no keys, so --prune would delete the entire prefix; \
+                       if that is intended, use `conclave kv del --prefix`";
+        return Err(Failure::new(USAGE, message));
+    }
+    let mut import = Import::new(prefix, entries);
+    if args.prune {
+        import = import.prune();
+    }
+    if args.write.keep_lease {
+        import = import.keep_lease();
+    }
+    match args.write.dry_run {
+        true => report::plan(&kv.plan_import(&import).await.map_err(failure)?, format)?,
+        false => report::changes(&kv.import(&import).await.map_err(failure)?, false, format)?,
+    }
+    Ok(0)
+}
+
+/// Rejects a prefix without a separator: `app` would create `appcolor` and prune `apple/`.
+fn prefix(prefix: OsString) -> Result<Vec<u8>, Failure> {
+    let prefix = prefix.into_vec();
+    if !String::from_utf8_lossy(&prefix).ends_with(char::is_alphanumeric) {
+        return Ok(prefix);
+    }
+    let shown = output::shown(&prefix);
+    let message = format!("the prefix must end with a separator, as in `{shown}/`");
+    Err(Failure::new(USAGE, message))
+}
+
+fn failure(error: ConfigError) -> Failure {
+    let (code, hint) = match &error {
+        ConfigError::Client(error) if error.may_have_applied() => {
+            let Failure { code, message } = error.clone().into();
+            let hint = "all changes were made or none; check with --dry-run";
+            return Failure::new(code, format!("{message}; {hint}"));
+        }
+        ConfigError::Client(error) => return write_failure(error.clone()),
+        ConfigError::Conflict => (GENERAL, "; nothing was written: check them and try again"),
+        ConfigError::Compacted { .. } => (GENERAL, report::RETENTION_HINT),
+        ConfigError::NotFound { .. } => (
+            GENERAL,
+            "; add --prune to delete it, or --prefix for a prefix",
+        ),
+        ConfigError::Leased { .. } => (
+            GENERAL,
+            "; nothing was written. --keep-lease allows changing its value, but never deleting it",
+        ),
+        ConfigError::WasLeased { .. } => (
+            GENERAL,
+            "; use `kv get --rev` and `kv put` if that is intended",
+        ),
+        ConfigError::TooManyChanges { .. } => (
+            USAGE,
+            "; nothing was written. Split the work into narrower prefixes or smaller files",
+        ),
+        ConfigError::TooLarge { .. } | ConfigError::TooManyOperations { .. } => (
+            USAGE,
+            "; nothing was written. Raise it on all servers, or split the work into narrower \
+             prefixes or smaller files",
+        ),
+        _ => (GENERAL, ""),
+    };
+    Failure::new(code, format!("{error}{hint}"))
+}

@@ -1,0 +1,98 @@
+//! Reads and writes the files of imports and exports.
+
+use std::{
+    fs::{self, File},
+    io::{self, IsTerminal as _, Read, Write as _},
+    path::Path,
+};
+
+use conclave_client::config::{Entries, FILE_BYTES_MAX, Format};
+use tempfile::NamedTempFile;
+
+use super::args::FileFormat;
+use crate::common::{
+    failure::{Failure, GENERAL, USAGE},
+    output,
+};
+
+pub(super) fn is_stdio(path: &Path) -> bool {
+    path == Path::new("-")
+}
+
+pub(super) fn read(path: &Path, given: Option<FileFormat>) -> Result<Entries, Failure> {
+    let (name, file) = match is_stdio(path) {
+        true => {
+            if io::stdin().is_terminal() {
+                output::report_line("reading from stdin; end with Ctrl-D");
+            }
+            ("stdin".to_owned(), bounded(io::stdin()))
+        }
+        false => (
+            path.display().to_string(),
+            File::open(path).and_then(bounded),
+        ),
+    };
+    let file = file.map_err(|error| Failure::new(USAGE, format!("cannot read {name}: {error}")))?;
+    let format = format_of(path, given);
+    format
+        .unwrap_or(Format::Json)
+        .parse(&file)
+        .map_err(|error| {
+            let hint = match format.is_none() && error.line().is_some() {
+                true => "; if it is not JSON, set --format",
+                false => "",
+            };
+            Failure::new(USAGE, format!("{name}: {error}{hint}"))
+        })
+}
+
+pub(super) fn write(
+    path: &Path,
+    given: Option<FileFormat>,
+    entries: &Entries,
+) -> Result<(), Failure> {
+    let text = format_of(path, given)
+        .unwrap_or(Format::Json)
+        .write(entries);
+    let text = text.map_err(|error| Failure::new(GENERAL, error.to_string()))?;
+    if is_stdio(path) {
+        return Ok(output::text(&text)?);
+    }
+    replace(path, text.as_bytes())
+        .map_err(|error| Failure::new(GENERAL, format!("cannot write {}: {error}", path.display())))
+}
+
+fn format_of(path: &Path, given: Option<FileFormat>) -> Option<Format> {
+    match given {
+        Some(FileFormat::Json) => Some(Format::Json),
+        Some(FileFormat::Yaml) => Some(Format::Yaml),
+        Some(FileFormat::Env) => Some(Format::Env),
+        None => Format::of_path(path),
+    }
+}
+
+/// Reads just enough for the parser to reject a file that is too large.
+fn bounded(file: impl Read) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    file.take(FILE_BYTES_MAX as u64 + 1)
+        .read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// Replaces a regular file atomically, keeping its permissions and any symbolic link to it.
+fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let old = fs::metadata(path).ok();
+    let path = match &old {
+        Some(old) if !old.is_file() => return fs::write(path, bytes),
+        Some(_) => fs::canonicalize(path)?,
+        None => std::path::absolute(path)?,
+    };
+    let mut file = NamedTempFile::new_in(path.parent().unwrap_or(&path))?;
+    file.write_all(bytes)?;
+    if let Some(old) = old {
+        file.as_file().set_permissions(old.permissions())?;
+    }
+    file.as_file().sync_all()?;
+    file.persist(path)?;
+    Ok(())
+}
