@@ -296,16 +296,25 @@ async fn run(cluster: &Cluster, line: &str) -> Ended {
         .await
 }
 
-#[tokio::test]
-async fn the_commands_import_export_and_roll_back_files() {
-    let cluster = Cluster::ready("config-cli", 1).await;
-    let kv = cluster.client().kv();
+/// Starts a cluster with some files, and imports `a.env` at revision 2.
+async fn with_files(name: &str) -> Cluster {
+    let cluster = Cluster::ready(name, 1).await;
     let write = |name, text: &str| fs::write(cluster.directory().join(name), text).unwrap();
     write("a.env", "\u{feff}export A=01\r\nB='x\r\ny' # comment\r\n");
     write("b.yml", "A: no\nC:\n  d: !!binary /w==\n");
     write("bad.env", "A=1\n\nA=2\n");
     write("empty.env", "");
-    let first = run(&cluster, "import c/ a.env -o json").await.json()["revision"].clone();
+    assert_eq!(
+        run(&cluster, "import c/ a.env -o json").await.json()["revision"],
+        2
+    );
+    cluster
+}
+
+#[tokio::test]
+async fn dry_runs_and_bad_input_change_nothing() {
+    let cluster = with_files("config-errors").await;
+    let kv = cluster.client().kv();
     assert_eq!(exported(&kv).await, entries(&[("A", "01"), ("B", "x\ny")]));
     let planned = run(&cluster, "import c/ b.yml --prune --dry-run")
         .await
@@ -334,8 +343,13 @@ async fn the_commands_import_export_and_roll_back_files() {
             "{ended:?}"
         );
     }
-    assert_eq!(json!(kv.get("k").await.unwrap().revision), first);
+    assert_eq!(kv.get("k").await.unwrap().revision, 2);
+}
 
+#[tokio::test]
+async fn the_commands_export_import_and_roll_back() {
+    let cluster = with_files("config-files").await;
+    let kv = cluster.client().kv();
     assert_eq!(run(&cluster, "import c/ b.yml --prune").await.code, 0);
     let expected = json!({ "A": "no", "C/d": { "$base64": "/w==" } });
     assert_eq!(run(&cluster, "export c/").await.json(), expected);
@@ -368,12 +382,7 @@ async fn the_commands_import_export_and_roll_back_files() {
         1
     );
 
-    assert_eq!(
-        run(&cluster, &format!("rollback c/A --rev {first}"))
-            .await
-            .code,
-        0
-    );
+    assert_eq!(run(&cluster, "rollback c/A --rev 2").await.code, 0);
     kv.compact(4, true).await.unwrap();
     let history = run(&cluster, "history c/A -o json").await.json();
     let values = [
@@ -385,8 +394,14 @@ async fn the_commands_import_export_and_roll_back_files() {
         ([&json!("01"), &json!("no")], &json!("compacted"))
     );
     let note = run(&cluster, "history c/A").await.stderr;
+    assert!(note.contains("before revision 4"), "{note}");
+    // The write at revision 3 was still current at the compaction; the one at 2 was not.
     assert!(
-        note.contains("before revision 4") && note.contains("--rev 4"),
-        "{note}"
+        run(&cluster, "rollback c/A --rev 2")
+            .await
+            .error_message()
+            .contains("compacted")
     );
+    assert_eq!(run(&cluster, "rollback c/A --rev 3").await.code, 0);
+    assert_eq!(kv.get("c/A").await.unwrap().kvs[0].value, "no");
 }

@@ -27,7 +27,7 @@ impl Kv {
     /// Omits keys that are bound to a lease, since importing them would make them permanent.
     ///
     /// # Errors
-    /// [`ConfigError::Compacted`] and [`ConfigError::NoSuchRevision`] if the revision is unreadable.
+    /// [`ConfigError::Compacted`] and [`ConfigError::NoSuchRevision`] for an unreadable revision.
     pub async fn export(
         &self,
         prefix: impl Into<Bytes>,

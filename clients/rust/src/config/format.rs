@@ -40,7 +40,7 @@ pub enum Format {
     #[cfg(feature = "yaml")]
     Yaml,
     /// Lines of `NAME=value`, with comments, `export` and quotes. Names consist of letters, digits
-    /// and `_.-/:`. Values must be UTF-8, without control characters other than tabs and line breaks.
+    /// and `_.-/:`. Values must be UTF-8, with no control characters but tabs and line breaks.
     Env,
 }
 

@@ -219,7 +219,7 @@ impl Target {
         (is_single || is_few).then(|| self.entries.keys().map(unchanged).collect())
     }
 
-    /// Starts a transaction that requires no put in the range after `revision`, and counts its keys.
+    /// A transaction that requires no put in the range after `revision`, and counts its keys.
     fn unwritten_since(&self, revision: i64) -> Txn {
         let unwritten = Compare::mod_revision(self.range.clone()).is_below(revision + 1);
         Txn::when([unwritten]).then([Get::new(self.range.clone()).count_only()])

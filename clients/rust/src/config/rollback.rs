@@ -11,7 +11,7 @@ use crate::{
         scan::scan,
     },
     kv::{
-        Kv,
+        Get, Kv,
         keys::{KeyRange, KeyValue},
     },
 };
@@ -27,7 +27,8 @@ pub struct Rollback {
 }
 
 impl Rollback {
-    /// Restores one key. Fails if it did not exist at `revision`, or because of a lease.
+    /// Restores one key. Fails if it did not exist at `revision`, or because of a lease. Any write
+    /// that [`Kv::history`] lists can be restored, even if its revision is compacted.
     pub fn key(key: impl Into<Bytes>, revision: i64) -> Rollback {
         Rollback {
             range: KeyRange::key(key),
@@ -86,7 +87,7 @@ impl Kv {
             leased: rollback.leased,
         };
         let mut was_leased = false;
-        let restore = |old: KeyValue| {
+        let mut restore = |old: KeyValue| {
             was_leased |= old.lease != 0;
             if old.lease == 0 || is_single {
                 target.entries.insert(old.key, old.value);
@@ -94,8 +95,23 @@ impl Kv {
                 target.were_leased.insert(old.key);
             }
         };
-        scan(self, range, Some(revision), restore).await?;
         let key = range.key.clone();
+        match scan(self, range, Some(revision), &mut restore).await {
+            // Compaction keeps the version that was current, which `history` therefore lists.
+            Err(error @ ConfigError::Compacted { oldest, .. }) if is_single => {
+                let kept = self
+                    .get(Get::new(&key).at_revision(oldest))
+                    .await?
+                    .kvs
+                    .pop();
+                restore(
+                    kept.filter(|kept| kept.mod_revision <= revision)
+                        .ok_or(error)?,
+                );
+            }
+            Err(error) => return Err(error),
+            Ok(_) => {}
+        }
         if is_single && target.entries.is_empty() && target.others != Others::Prune {
             return Err(ConfigError::NotFound { key, revision });
         }

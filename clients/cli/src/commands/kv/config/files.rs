@@ -3,6 +3,7 @@
 use std::{
     fs::{self, File},
     io::{self, IsTerminal as _, Read, Write as _},
+    os::unix::fs::{MetadataExt as _, fchown},
     path::Path,
 };
 
@@ -16,7 +17,7 @@ use crate::common::{
 };
 
 pub(super) fn is_stdio(path: &Path) -> bool {
-    path == Path::new("-")
+    path == Path::new("-") || path == Path::new("/dev/stdout")
 }
 
 pub(super) fn read(path: &Path, given: Option<FileFormat>) -> Result<Entries, Failure> {
@@ -79,7 +80,7 @@ fn bounded(file: impl Read) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Replaces a regular file atomically, keeping its permissions and any symbolic link to it.
+/// Replaces a regular file atomically, keeping its owner, permissions and symbolic links.
 fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let old = fs::metadata(path).ok();
     let path = match &old {
@@ -90,6 +91,8 @@ fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = NamedTempFile::new_in(path.parent().unwrap_or(&path))?;
     file.write_all(bytes)?;
     if let Some(old) = old {
+        // Only root may give a file away.
+        fchown(&file, Some(old.uid()), Some(old.gid())).ok();
         file.as_file().set_permissions(old.permissions())?;
     }
     file.as_file().sync_all()?;

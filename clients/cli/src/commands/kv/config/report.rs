@@ -57,17 +57,10 @@ pub(super) fn history_end(history: &History) -> Option<String> {
         .map_or(0, |last| last.kv.mod_revision - 1);
     match history.end {
         HistoryEnd::Complete => None,
-        HistoryEnd::Compacted { oldest } => {
-            // Compaction keeps the version that was current, but not the revision that wrote it.
-            let last = match (1..oldest - 1).contains(&next) {
-                true => format!(" (to restore the last row, use --rev {oldest})"),
-                false => String::new(),
-            };
-            Some(format!(
-                "history before revision {oldest} has been compacted, so earlier changes may be \
-                 missing{last}{RETENTION_HINT}"
-            ))
-        }
+        HistoryEnd::Compacted { oldest } => Some(format!(
+            "history before revision {oldest} has been compacted, so earlier changes may be \
+             missing{RETENTION_HINT}"
+        )),
         _ => Some(format!(
             "there may be earlier changes; raise --limit, or continue with --rev {next}"
         )),
