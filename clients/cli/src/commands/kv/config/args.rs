@@ -4,7 +4,7 @@ use std::{ffi::OsString, path::PathBuf};
 
 use clap::{Args, ValueEnum, value_parser};
 
-use crate::{commands::kv::args::Guard, common::flags};
+use crate::common::{flags, session::Guard};
 
 pub(crate) const HISTORY_HELP: &str = "\
 Lists writes and deletions, newest first. History reaches back to the last compaction;
