@@ -16,7 +16,7 @@ pub(crate) struct BenchArgs {
 pub(crate) enum BenchCommand {
     /// Acquire and release locks.
     #[command(
-        after_help = "One operation is an acquire and a release, both acknowledged. Verifies\nincreasing tokens and mutual exclusion. Exit 0 only if ops > 0 and violations = 0.\n\nExamples:\n  conclave bench lock --clients 64 --seconds 10 --hot -o json\n  conclave bench lock --clients 100000 --owners 100 --hot     (100,000 waiters)\n  conclave bench lock --held 1000000                (with a million locks held)"
+        after_help = "One operation is an acquire and a release, both acknowledged. Verifies\nincreasing tokens and mutual exclusion. Exit 0 only if ops > 0 and violations = 0.\n\nExamples:\n  conclave bench lock --clients 64 --seconds 10 --hot -o json\n  conclave bench lock --clients 100000 --owners 100 --hot     (100,000 waiters)\n  conclave bench lock --held 1000000                (with a million locks held)\n  conclave bench lock --hot --shared --held 10000   (next to 10,000 other readers)"
     )]
     Lock(BenchLock),
     /// Campaign and resign.
@@ -60,7 +60,13 @@ pub(crate) struct BenchLock {
     /// Contend on one lock, so each operation is a handoff. Timing starts once all are waiting.
     #[arg(long)]
     pub(crate) hot: bool,
-    /// Number of locks held in the background.
+    /// Acquire the locks as shared. Tokens and exclusion are then not verified.
+    #[arg(long, conflicts_with = "limit")]
+    pub(crate) shared: bool,
+    /// Acquire one permit of a semaphore with this limit, also without verification.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) limit: Option<u32>,
+    /// Number of locks held in the background. With --hot --shared, they are holders of that lock.
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=10_000_000))]
     pub(crate) held: u32,
     /// Number of shared connections; by default 4, or fewer for fewer clients.

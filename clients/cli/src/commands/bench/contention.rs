@@ -33,6 +33,8 @@ const FINISH_WITHIN: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Lock,
+    Shared,
+    Semaphore(u32),
     Election,
 }
 
@@ -55,11 +57,14 @@ impl From<BenchLock> for Load {
             owners,
             seconds,
             hot,
+            shared,
+            limit,
             held,
             connections,
         } = load;
+        let kind = if shared { Kind::Shared } else { Kind::Lock };
         Load {
-            kind: Kind::Lock,
+            kind: limit.map_or(kind, Kind::Semaphore),
             clients,
             owners,
             seconds,
@@ -120,11 +125,11 @@ async fn measure(
     let options = SessionOptions::default();
     let sessions = open(clients, workers.div_ceil(owners), &options).await?;
     let run = format!("bench/{:x}", sessions[0].id());
-    let holders = hold(clients, load.held, &run).await?;
+    let holders = hold(clients, load, &run).await?;
     let tally = Rc::new(OnceCell::new());
     let hot = Rc::new(Observed::new());
-    // Hold the shared lock until all clients are waiting for it.
-    let gate = match load.hot {
+    // Hold the common lock until all clients are waiting for it. Readers never wait.
+    let gate = match load.hot && load.kind != Kind::Shared {
         true => Some(sessions[0].lock(run.clone()).owner("gate").await?),
         false => None,
     };
@@ -185,12 +190,13 @@ async fn until_queued(client: &Client, name: &str, waiters: usize) -> Result<(),
     }
 }
 
-/// Acquires `count` background locks in separate sessions.
+/// Acquires the background locks in separate sessions.
 async fn hold(
     clients: &[Client],
-    count: u32,
+    load: &Load,
     run: &str,
 ) -> Result<Vec<(Session, Vec<LockGuard>)>, Failure> {
+    let (count, are_readers) = (load.held, load.hot && load.kind == Kind::Shared);
     let needed = count.div_ceil(HELD_PER_SESSION) as usize;
     let sessions = open(clients, needed, &SessionOptions::default()).await?;
     let mut holders = Vec::new();
@@ -204,7 +210,11 @@ async fn hold(
             spawn_local(async move {
                 let mut guards = Vec::new();
                 for lock in locks {
-                    guards.push(session.lock(format!("{run}-held/{lock}")).await?);
+                    let request = match are_readers {
+                        true => session.lock(&run).shared().owner(lock.to_string()),
+                        false => session.lock(format!("{run}-held/{lock}")),
+                    };
+                    guards.push(request.await?);
                 }
                 Ok::<_, Error>((session, guards))
             })
@@ -225,7 +235,7 @@ impl Worker {
         while !self.is_over() {
             let began = Instant::now();
             let result = match self.kind {
-                Kind::Lock => self.lock_once().await,
+                Kind::Lock | Kind::Shared | Kind::Semaphore(_) => self.lock_once().await,
                 Kind::Election => self.lead_once().await,
             };
             let Some(tally) = self.tally.get() else {
@@ -248,8 +258,15 @@ impl Worker {
 
     async fn lock_once(&self) -> Result<(), Error> {
         let request = self.session.lock(self.name.clone());
+        let request = match self.kind {
+            Kind::Shared => request.shared(),
+            Kind::Semaphore(limit) => request.limit(limit),
+            Kind::Lock | Kind::Election => request,
+        };
         let guard = request.owner(self.owner.clone()).await?;
-        self.granted(guard.token());
+        if self.kind == Kind::Lock {
+            self.granted(guard.token());
+        }
         guard.release().await
     }
 
@@ -279,7 +296,7 @@ fn report(
 ) -> Result<u8, Failure> {
     let (handoff_p50_us, handoff_p99_us) = hot.hand_offs();
     let (bench, done) = match load.kind {
-        Kind::Lock => ("lock", "locks acquired and released"),
+        Kind::Lock | Kind::Shared | Kind::Semaphore(_) => ("lock", "locks acquired and released"),
         Kind::Election => ("election", "elections won and resigned"),
     };
     let of = json!({
@@ -289,12 +306,13 @@ fn report(
         "owners": load.owners,
         "held": load.held,
         "connections": connections,
-        // 0 unless all clients share one lock.
+        // 0 unless all clients contend for one exclusive lock.
         "handoff_p50_us": handoff_p50_us,
         "handoff_p99_us": handoff_p99_us,
     });
     let code = tally.report(of, done, format)?;
-    if load.hot && format == Format::Table {
+    let is_exclusive = matches!(load.kind, Kind::Lock | Kind::Election);
+    if load.hot && is_exclusive && format == Format::Table {
         output::text(&format!(
             "handoff: p50 {handoff_p50_us} us, p99 {handoff_p99_us} us\n"
         ))?;

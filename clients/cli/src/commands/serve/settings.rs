@@ -27,7 +27,15 @@ const CONFIG_FILE: &str = "config-file";
 /// Informational flags. They work regardless of other settings and do not start a server.
 const INFO_FLAGS: [&str; 4] = ["--help", "-h", "--version", "-V"];
 /// Client variables such as `CONCLAVE_ENDPOINTS`, which are not server settings.
-const FOR_CLIENTS: [&str; 7] = ["endpoints", "namespace", "cacert", "cert", "key", "user", "password"];
+const FOR_CLIENTS: [&str; 7] = [
+    "endpoints",
+    "namespace",
+    "cacert",
+    "cert",
+    "key",
+    "user",
+    "password",
+];
 /// Settings that may contain a password, and so are neither trimmed nor quoted in messages.
 const SECRETS: [&str; 3] = [
     "discovery-user",

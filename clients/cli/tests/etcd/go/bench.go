@@ -13,6 +13,7 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/concurrency"
 	recipe "go.etcd.io/etcd/client/v3/experimental/recipes"
 )
 
@@ -44,6 +45,30 @@ func benchQueue(arguments []string) {
 		}
 	})
 	fmt.Printf("%s: %.0f jobs a second\n", system, jobs)
+	os.Exit(0)
+}
+
+// benchShared prints how many read locks per second the clients acquire and release on one RWMutex.
+//
+//	go-client bench-shared ADDRESS[,ADDRESS] CLIENTS SECONDS
+func benchShared(arguments []string) {
+	var client *clientv3.Client
+	pairs := rate(arguments[1], arguments[2], func(at int) func() bool {
+		var err error
+		if at%clientsPerConnection == 0 {
+			client, err = clientv3.New(clientv3.Config{Endpoints: strings.Split(arguments[0], ",")})
+			must(err)
+		}
+		session, err := concurrency.NewSession(client)
+		must(err)
+		lock := recipe.NewRWMutex(session, "bench-shared")
+		return func() bool {
+			must(lock.RLock())
+			must(lock.RUnlock())
+			return true
+		}
+	})
+	fmt.Printf("%.0f read locks per second\n", pairs)
 	os.Exit(0)
 }
 

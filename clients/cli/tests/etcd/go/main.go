@@ -29,6 +29,9 @@ func main() {
 	if os.Args[1] == "bench-queue" {
 		benchQueue(os.Args[2:])
 	}
+	if os.Args[1] == "bench-shared" {
+		benchShared(os.Args[2:])
+	}
 	if os.Args[1] == "bench-timestamps" {
 		benchTimestamps(os.Args[2:])
 	}
