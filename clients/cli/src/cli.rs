@@ -26,6 +26,7 @@ use crate::{
         member::{self, MemberArgs},
         queue::args::{QUEUE_HELP, QueueArgs},
         serve::ServeArgs,
+        service::ServiceArgs,
         snapshot::{self, SnapshotArgs},
         status::STATUS_HELP,
         tso::{self, TsoArgs},
@@ -86,6 +87,8 @@ pub(crate) enum Command {
     /// Enqueue and process jobs.
     #[command(after_help = QUEUE_HELP)]
     Queue(QueueArgs),
+    /// Register and find instances of services.
+    Service(ServiceArgs),
     /// List the live sessions.
     #[command(after_help = SESSIONS_HELP)]
     Sessions,
@@ -156,6 +159,7 @@ impl Command {
         match self {
             Self::Kv(args) => !matches!(args.what, KvCommand::Watch(_)),
             Self::Lease(args) => !matches!(args.what, LeaseCommand::KeepAlive(_)),
+            Self::Service(args) => args.is_short(),
             Self::Unlock(_)
             | Self::Locks(_)
             | Self::Elections(_)

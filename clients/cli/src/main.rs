@@ -23,7 +23,7 @@ use crate::{
         barrier, bench, certs, check_data, compact, counter, dev, elect, gateway, kv, lease, list,
         lock, locks, member, queue, readiness,
         serve::{self, settings},
-        snapshot, status, tso, unlock, users, watch,
+        service, snapshot, status, tso, unlock, users, watch,
     },
     common::{
         failure::{Failure, UNREACHABLE, USAGE},
@@ -79,6 +79,7 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
         Command::Barriers => call.run(barrier::list(global)),
         Command::Tso(args) => call.run(tso::run(args, global)),
         Command::Queue(args) => call.run(queue::run(args, global)),
+        Command::Service(args) => call.run(service::run(args, global)),
         Command::Sessions => call.run(list::sessions(global)),
         Command::Status { check: false } => run(within(call.limit, status::run(global))),
         Command::Status { check: true } => run(within(call.limit, readiness::check(global))),

@@ -76,8 +76,8 @@ const LAYERS: [(&str, &str); 6] = [
     ("clients/cli/src", "cli > commands > child > common"),
     (
         "clients/rust/src",
-        "config > admin builder client kv primitives queue resume session > namespace transport \
-         > error > clock > session_state",
+        "config discovery > admin builder cache client kv primitives queue resume session \
+         > namespace transport > error > clock > session_state",
     ),
 ];
 

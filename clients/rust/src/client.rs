@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use conclave_proto::v1::{
     self, Contender, ElectionInfo, Leader, LockInfo, SessionInfo, StatusResponse,
     cluster_client::ClusterClient, election_client::ElectionClient, lock_client::LockClient,
@@ -12,9 +13,11 @@ use tokio::{task::JoinSet, time::timeout};
 use crate::{
     admin::{members::Members, snapshot::Snapshot, users::Users},
     builder::ClientBuilder,
+    cache::Cache,
     error::{Error, Failure, incomplete},
     kv::{
         Kv,
+        keys::KeyRange,
         lease::{Lease, Leases},
         watch::{Watch, WatchStream},
     },
@@ -173,6 +176,14 @@ impl Client {
     /// expires unused.
     pub async fn lease(&self, ttl: Duration) -> Result<Lease, Error> {
         Lease::open(Arc::clone(&self.transport), ttl).await
+    }
+
+    /// Reads all keys with this prefix, and keeps a local copy of them current.
+    ///
+    /// # Errors
+    /// If the first read fails. Later failures are retried.
+    pub async fn cache(&self, prefix: impl Into<Bytes>) -> Result<Cache, Error> {
+        Box::pin(Cache::open(self, KeyRange::prefix(prefix))).await
     }
 
     /// Returns the job queue API that needs no session.

@@ -50,6 +50,7 @@
 //! - `kv`: [`Kv`], [`WatchStream`] and [`Lease`];
 //! - [`config`]: history, rollback, import and export of keys;
 //! - `namespace`: the prefix of [`Client::namespace`];
+//! - `cache`: [`Cache`]; `discovery` (a cargo feature): the service registry and its channel;
 //! - `admin`: [`Members`], [`Users`], [`Snapshot`] and [`Readiness`];
 //! - `transport`: connections, authentication, retries and failover; `error`: [`Error`];
 //! - [`session_state`], [`requests`] and [`watch_state`]: state machines without a clock or I/O,
@@ -70,9 +71,12 @@
 
 mod admin;
 mod builder;
+mod cache;
 mod client;
 mod clock;
 pub mod config;
+#[cfg(feature = "discovery")]
+mod discovery;
 mod error;
 mod kv;
 mod namespace;
@@ -89,12 +93,21 @@ pub use admin::snapshot::Snapshot;
 pub use admin::users::{Access, Permission, Resource, Users};
 pub use builder::ClientBuilder;
 pub use bytes::Bytes;
+pub use cache::{Cache, CacheSnapshot};
 pub use client::{Client, ServerStatus};
 pub use conclave_proto::v1::job_info::Status as JobStatus;
 pub use conclave_proto::v1::{
     BarrierInfo, Clock, Contender, CounterInfo, Deadlock, DeadlockWait, ElectionInfo, JobInfo,
     Leader, LockInfo, Member, QueueInfo, QueuePolicy, QueueSettings, QueueTotals, ScheduleInfo,
     SessionInfo, StatusResponse, TakenJob,
+};
+#[cfg(feature = "discovery")]
+pub use discovery::{
+    Service,
+    channel::ServiceChannel,
+    instance::{Instance, NewInstance},
+    registration::{Registration, RegistrationStatus},
+    watch::{Instances, ServiceWatch},
 };
 pub use error::Error;
 pub use kv::keys::{Event, EventKind, KeyRange, KeyValue};

@@ -3,7 +3,9 @@
 #![expect(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 #![expect(unreachable_pub, reason = "shared between tests, not an interface")]
 
+mod balancing;
 mod bank;
+mod cache;
 mod certificates;
 mod check_data;
 mod clocks;
@@ -31,11 +33,13 @@ mod queue_command;
 mod queue_policies;
 mod queue_workers;
 mod readiness;
+mod registry;
 mod released;
 mod restrictions;
 mod sequence_command;
 mod serve_command;
 mod service;
+mod service_command;
 mod snapshot_fuzz;
 mod snapshots;
 mod streams;

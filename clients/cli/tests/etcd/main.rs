@@ -15,6 +15,7 @@ mod generate;
 mod go_client;
 mod names;
 mod namespace;
+mod naming;
 mod packages;
 mod reference;
 mod rights;

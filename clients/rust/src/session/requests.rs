@@ -222,7 +222,7 @@ mod tests {
             requests.end(short);
         }
         let next = requests.begin();
-        assert_eq!(requests.number(next).unfinished, []);
+        assert!(requests.number(next).unfinished.is_empty());
         requests.end(next);
         let next = requests.begin();
         let number = requests.number(next);

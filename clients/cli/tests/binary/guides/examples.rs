@@ -2,6 +2,24 @@
 
 pub const ALL: &[super::Example] = &[
 |client| Box::pin(async move {
+use conclave_client::{Error, SessionOptions};
+
+let session = client.session(SessionOptions::default()).await?;
+let barrier = session.barrier("phases", 2);
+let worker = async || {
+    for phase in ["map", "reduce"] {
+        if barrier.wait().await?.index == 0 {
+            println!("everybody is ready to {phase}");
+        }
+    }
+    Ok::<(), Error>(())
+};
+
+// Usually, each party is a different process.
+tokio::try_join!(worker(), worker())?;
+Ok(())
+}),
+|client| Box::pin(async move {
 use conclave_client::config::{Format, Import, Rollback};
 
 let kv = client.kv();
@@ -64,6 +82,44 @@ println!("invoice {} is at {:?}", invoice.number, invoice.key);
 // With `bound`, the key is deleted when the session ends.
 let worker = session.sequence("workers").bound().next("10.0.0.7").await?;
 println!("this is worker {}", worker.number);
+Ok(())
+}),
+|client| Box::pin(async move {
+use std::time::Duration;
+
+use conclave_client::NewInstance;
+use tonic::transport::{Server, server::TcpIncoming};
+use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
+
+let service = client.service("services/health")?;
+
+// In each server: listen, then register.
+let incoming = TcpIncoming::bind("127.0.0.1:0".parse()?)?;
+let instance = NewInstance::new(incoming.local_addr()?.to_string())?;
+let (_, health) = tonic_health::server::health_reporter();
+tokio::spawn(Server::builder().serve_with_incoming(health, incoming));
+let registration = service.register(instance).await?;
+
+// In each client:
+let timeout = Duration::from_secs(2);
+let channel = service.channel_with(move |it| Ok(it.endpoint()?.timeout(timeout))).await?;
+HealthClient::new(channel).check(HealthCheckRequest::default()).await?;
+
+// To stop without a failed call: deregister, keep serving for a second, then shut down.
+registration.deregister().await?;
+Ok(())
+}),
+|client| Box::pin(async move {
+use conclave_client::Put;
+
+client.kv().put(Put::new("config/color", "green")).await?;
+let mut config = client.cache("config/").await?;
+assert_eq!(config.snapshot().len(), 1);    // no call to the cluster
+
+let written = client.kv().put(Put::new("config/color", "blue")).await?;
+let snapshot = config.changed().await;
+assert_eq!(snapshot.revision(), written.revision);
+println!("{:?}", snapshot.get("config/color"));
 Ok(())
 }),
 |client| Box::pin(async move {
@@ -209,6 +265,28 @@ use conclave_client::{NewJob, Rule};
 let rule = Rule::cron("0 3 * * *").zone("Europe/Berlin");
 let report = NewJob::new("all").queue("reports");
 client.queues().schedule("nightly", rule, report).await?;
+Ok(())
+}),
+|client| Box::pin(async move {
+use conclave_client::SessionOptions;
+
+let session = client.session(SessionOptions::default()).await?;
+let writer = session.lock("db").await?;
+writer.downgrade().await?;
+
+// Tasks that share a session need different owners.
+let reader = session.lock("db").shared().owner("report").await?;
+assert!(reader.token() > writer.token());
+Ok(())
+}),
+|client| Box::pin(async move {
+use conclave_client::{LockSpec, SessionOptions};
+
+let session = client.session(SessionOptions::default()).await?;
+let request = session.lock("accounts/ann").with("accounts/bob");
+let locks = request.with(LockSpec::semaphore("transfers", 1, 10)).await?;
+assert!(client.check("accounts/bob", locks.token()).await?);
+locks.release().await?;
 Ok(())
 }),
 |client| Box::pin(async move {

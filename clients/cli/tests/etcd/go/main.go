@@ -39,6 +39,10 @@ func main() {
 		inNamespace(os.Args[2:])
 	}
 	time.AfterFunc(patience, func() { panic("it hangs") })
+	if os.Args[1] == "naming" {
+		naming(os.Args[2:])
+		return
+	}
 	config := clientv3.Config{
 		Endpoints:   strings.Split(os.Args[1], ","),
 		DialTimeout: patience,
