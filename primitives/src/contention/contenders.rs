@@ -146,7 +146,7 @@ impl Contenders {
             let inserted = after.and_then(|record| self.insert(record, &lock));
             if let Some(record) = before.filter(|record| self.set_of(record).is_some()) {
                 if let Some(ticket) = removed.filter(|it| inserted.as_ref() != Some(it)) {
-                    self.break_set(ticket, record.lease, &mut shift);
+                    self.break_set(ticket, &mut shift);
                 }
                 if after.is_none() {
                     self.stop_sharing(&Ticket::of(record, &lock));

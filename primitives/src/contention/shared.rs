@@ -14,8 +14,8 @@
 //! - A downgrade makes a holder shared, in place. An upgrade is rejected: two would deadlock.
 //! - A lock-delay keeps its mode and permits.
 //!
-//! **Invariants.** Removing a key never takes a grant from another request. No request overtakes an
-//! earlier one in any queue, so writers and large requests do not starve, and sets cannot deadlock
+//! **Invariants.** Removing a key never takes a grant from another request. No request fits before
+//! an earlier one in any queue, so writers and large requests do not starve, and sets cannot deadlock
 //! each other.
 
 use bytes::Bytes;

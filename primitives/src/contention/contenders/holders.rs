@@ -9,7 +9,7 @@ use std::{collections::BTreeSet, ops::Bound};
 
 use bytes::Bytes;
 use conclave_core::{
-    ids::{Revision, SessionId},
+    ids::Revision,
     keyspace::{Change, Record},
     planted,
 };
@@ -143,16 +143,13 @@ impl Contenders {
     }
 
     /// Ends the wait or the grant of the set that this contender was removed from.
-    pub(super) fn break_set(
-        &mut self,
-        ticket: Ticket,
-        session: Option<SessionId>,
-        shift: &mut QueueChanges,
-    ) {
+    pub(super) fn break_set(&mut self, ticket: Ticket, shift: &mut QueueChanges) {
         let token = ticket.waiter.revision;
         let Some(set) = self.sets.get(token) else {
             return;
         };
+        // Not the key's session, which the write that ends the set may already have changed.
+        let session = Some(set.session);
         let (ticket, held) = match set.standing {
             Standing::Waits => (set.first().clone(), false),
             Standing::Holds => (ticket, true),
