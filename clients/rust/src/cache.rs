@@ -1,7 +1,6 @@
 //! A local copy of all keys with a prefix: read once, then updated by a watch.
 
 mod history;
-mod load;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -13,24 +12,27 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use self::history::History;
-pub(crate) use self::load::load;
 use crate::{
     client::Client,
     error::Error,
     kv::{
+        Kv,
         keys::{Event, EventKind, KeyRange, KeyValue},
+        pages::read_pages,
         watch::{Watch, WatchStream},
     },
 };
 
 /// The pause after a failed read.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// How often a read starts over because its revision was compacted.
+const RESTARTS_MAX: u32 = 3;
 
 /// A local copy of all keys with a prefix, kept current in the background. Created by
 /// [`Client::cache`]. Clones share the copy, and dropping the last one stops the updates.
 ///
 /// The cache never gives up. During an outage it keeps its last state, and it reads all keys again
-/// after a compaction or a restore. A cluster that was recreated without its data does not end a
+/// after a restore, or a compaction of changes that it missed. A cluster that was recreated without its data does not end a
 /// watch, so the cache also compares a sample of the keys with the cluster's history: every two
 /// seconds, or less often if the prefix is large.
 ///
@@ -139,6 +141,25 @@ impl CacheSnapshot {
     }
 }
 
+/// Reads all keys of a range. Linearizable.
+pub(crate) async fn load(kv: &Kv, range: &KeyRange) -> Result<CacheSnapshot, Error> {
+    let mut restarts = 0;
+    loop {
+        let mut keys = BTreeMap::new();
+        match read_pages(kv, range, &mut None, |kv| insert(&mut keys, &kv)).await {
+            Err(Error::Compacted { .. }) if restarts < RESTARTS_MAX => restarts += 1,
+            revision => {
+                return Ok(CacheSnapshot {
+                    revision: revision?,
+                    keys: Arc::new(keys),
+                    reloads: 0,
+                    stale: None,
+                });
+            }
+        }
+    }
+}
+
 /// Copies the bytes, since a decoded key keeps the buffer of its entire response alive.
 fn insert(keys: &mut BTreeMap<Bytes, KeyValue>, kv: &KeyValue) {
     let stored = keys.get(&kv.key).map(|stored| stored.key.clone());
@@ -177,7 +198,8 @@ impl Follower {
                     sender.send_modify(|snapshot| snapshot.apply(events));
                 }
                 () = sleep_until(check_at) => {
-                    let checked = self.history.is_intact(self.watch.revision()).await;
+                    let cached = history::sample_of(&sender.borrow());
+                    let checked = self.history.is_intact(self.watch.revision(), cached).await;
                     check_at = Instant::now() + match checked {
                         Ok(true) => self.history.interval(),
                         Ok(false) => return,

@@ -102,7 +102,7 @@ impl Client {
     /// - Revisions, compaction, lease and session IDs, timestamps, members, snapshots, users and
     ///   permissions remain cluster-wide.
     ///
-    /// A namespace is not access control. To confine a user, grant a permission on the prefix.
+    /// A namespace is not access control. To confine a user, grant permissions.
     ///
     /// ```no_run
     /// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {

@@ -7,6 +7,7 @@
 
 pub(crate) mod keys;
 pub(crate) mod lease;
+pub(crate) mod pages;
 pub(crate) mod txn;
 pub(crate) mod watch;
 pub mod watch_state;

@@ -32,7 +32,7 @@ use crate::{
     commands::certs::{self, Certificates},
     common::{
         failure::{Failure, GENERAL, USAGE},
-        output,
+        namespace, output,
         process::{Signals, command, exit_code, not_started, signal_code},
     },
 };
@@ -445,7 +445,9 @@ async fn run_command(
     environment: &Environment,
     signals: &mut Signals,
 ) -> Result<u8, Failure> {
-    let mut child = command(words)
+    let mut command = command(words);
+    namespace::pass_on(&mut command);
+    let mut child = command
         .envs(environment.iter().map(|(name, value)| (name, value)))
         .env("PATH", path_with_this_binary()?)
         .spawn()

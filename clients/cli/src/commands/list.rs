@@ -26,7 +26,7 @@ Examples:
 pub(crate) const SESSIONS_HELP: &str = "\
 A session expires, releasing its locks, if it is not renewed within its TTL.
 KEYS counts what is attached to it: held or awaited locks, elections, counters,
-and keys that use it as their lease.
+barrier waits, and keys that use it as their lease.
 
 Examples:
   conclave sessions

@@ -9,7 +9,7 @@ use conclave_client::{LockRequest, LockSpec, Session};
 use std::{ffi::OsString, iter, time::Duration};
 
 pub(crate) const LOCK_HELP: &str = "\
-Requests are granted in arrival order, whatever their modes. --shared, --limit and --permits
+Requests that conflict are granted in arrival order. --shared, --limit and --permits
 apply to NAME only. With --with, all locks are granted together and have one token; such
 requests cannot deadlock each other, as nested `conclave lock` commands can.
 
@@ -17,7 +17,8 @@ Environment variables set for the command:
   CONCLAVE_LOCK_NAME   the lock name
   CONCLAVE_LOCK_KEY    the key that represents the grant
   CONCLAVE_LOCK_TOKEN  the fencing token: pass it to the protected resource,
-                       which should reject lower tokens
+                       which should reject lower tokens (shared holders each have
+                       their own, and need a different rule)
   CONCLAVE_SESSION     the session ID, in hexadecimal
 CONCLAVE_GUARD_NAME and CONCLAVE_GUARD_TOKEN identify the innermost lock or election for
 `conclave counter --guard`.

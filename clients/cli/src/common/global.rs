@@ -37,8 +37,8 @@ pub(crate) struct Global {
         value_name = "FORMAT"
     )]
     pub(crate) output: Format,
-    /// Command timeout. Does not apply to blocking commands: lock, elect, counter, queue, watches
-    /// and keep-alive.
+    /// Command timeout. Does not apply to blocking commands: lock, elect, counter, barrier,
+    /// queue, watches and keep-alive.
     #[arg(long, global = true, value_parser = duration::parse, value_name = "TIME", hide_short_help = true)]
     pub(crate) command_timeout: Option<Duration>,
 }

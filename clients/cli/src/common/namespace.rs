@@ -1,6 +1,6 @@
 //! The namespace of this process: `--namespace` or `CONCLAVE_NAMESPACE`.
 
-use std::sync::OnceLock;
+use std::{env, sync::OnceLock};
 
 use tokio::process::Command;
 
@@ -37,6 +37,12 @@ pub(crate) fn pass_on(command: &mut Command) {
     if let Some(Some(namespace)) = NAMESPACE.get() {
         command.env(VARIABLE, namespace);
     }
+}
+
+/// Undoes [`pass_on`]. A queue worker needs `--namespace ''`, which must not move its handlers out
+/// of the namespace in the environment.
+pub(crate) fn keep_inherited(command: &mut Command) {
+    command.env(VARIABLE, env::var_os(VARIABLE).unwrap_or_default());
 }
 
 /// Fails if a namespace is set, for commands that a user might wrongly expect it to confine.

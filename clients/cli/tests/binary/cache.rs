@@ -1,6 +1,6 @@
 //! Tests the client's prefix cache on a real server.
 
-use std::fs;
+use std::{fs, time::Duration};
 
 use conclave_client::{Cache, CacheSnapshot, Client, Put, Txn};
 use tokio::time::timeout;
@@ -101,6 +101,20 @@ async fn a_cache_outlasts_an_outage_a_compaction_and_a_restore() {
     until(&mut cache, |it| contents(it) == "c/a=1").await;
     let revision = put(&client, "c/c", "3").await;
     until(&mut cache, |it| it.revision() == revision).await;
+}
+
+#[tokio::test]
+async fn a_cache_that_is_current_does_not_reload_after_a_compaction() {
+    let cluster = Cluster::ready("cache-compacted", 1).await;
+    let client = cluster.client();
+    put(&client, "c/a", "1").await;
+    let mut cache = client.cache("c/").await.unwrap();
+    put(&client, "other", "1").await;
+    let revision = put(&client, "other", "2").await;
+    client.compact(revision.cast_unsigned()).await.unwrap();
+    // Long enough for a check of the history.
+    let changed = timeout(Duration::from_secs(3), cache.changed()).await;
+    assert!(changed.is_err(), "{changed:?}");
 }
 
 #[tokio::test]

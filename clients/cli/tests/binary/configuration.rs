@@ -288,6 +288,42 @@ async fn concurrent_imports_and_exports_never_mix() {
     }
 }
 
+#[tokio::test]
+async fn an_import_that_only_prunes_conflicts_with_a_concurrent_one() {
+    let cluster = Cluster::ready("prune-race", 1).await;
+    let kv = cluster.client().kv();
+    let import = |keys: &[&'static str]| {
+        let pairs: Vec<_> = keys.iter().map(|key| (*key, "1")).collect();
+        Import::new("c/", entries(&pairs)).prune()
+    };
+    kv.import(&import(&["a", "b", "c"])).await.unwrap();
+    let late = kv.plan_import(&import(&["a", "c"])).await.unwrap();
+    kv.import(&import(&["a", "b"])).await.unwrap();
+    assert!(matches!(late.apply().await, Err(ConfigError::Conflict)));
+    assert_eq!(exported(&kv).await, entries(&[("a", "1"), ("b", "1")]));
+}
+
+#[tokio::test]
+async fn likely_mistakes_destroy_no_key_file_or_lock_delay() {
+    let cluster = with_files("config-mistakes").await;
+    let client = cluster.client();
+    for (line, code) in [
+        ("rollback c --prefix --prune --rev 1", 64),
+        ("rollback c/ --prune --rev 1", 1),
+        ("export typo/ b.yml", 1),
+    ] {
+        assert_eq!(run(&cluster, line).await.code, code, "{line}");
+    }
+    let session = client.session(Default::default()).await.unwrap();
+    let delay = Duration::from_secs(60);
+    let _lock = session.lock("c/l").lock_delay(delay).await.unwrap();
+    client.force_release("c/l", "test", None).await.unwrap();
+    assert_eq!(exported(&client.kv()).await.len(), 2);
+    assert_eq!(run(&cluster, "import c/ b.yml --prune").await.code, 0);
+    assert_eq!(exported(&client.kv()).await[&b"A"[..]], "no");
+    assert!(client.lock_info("c/l").await.unwrap().is_some());
+}
+
 async fn run(cluster: &Cluster, line: &str) -> Ended {
     let endpoint = &cluster.endpoints()[0];
     cluster

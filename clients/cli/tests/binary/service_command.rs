@@ -56,6 +56,29 @@ async fn the_instance_is_deregistered_before_the_command_is_signalled() {
 }
 
 #[tokio::test]
+async fn a_reload_keeps_the_instance_and_a_crash_removes_it_despite_its_children() {
+    let cluster = Cluster::ready("service-reload", 1).await;
+    let client = cluster.client();
+    let service = client.namespace("staging/").service("web").unwrap();
+    let script = "trap 'echo reloaded' HUP; (trap '' HUP; sleep 60) & \
+                  until [ -e crash ]; do sleep 0.05; done; exit 3";
+    let server = register(
+        &cluster,
+        &["--namespace", "staging/", "--", "sh", "-c", script],
+    );
+    let lease = listed(&service, 1).await[0].lease;
+    server.signal(Signal::HUP);
+    server.printed("reloaded").await;
+    let junk = Put::new("staging/web/h:1", "junk").lease(lease);
+    client.kv().put(junk).await.unwrap();
+    listed(&service, 1).await;
+    fs::write(cluster.directory().join("crash"), "").unwrap();
+    listed(&service, 0).await;
+    server.signal(Signal::TERM);
+    assert_eq!(server.ended().await.code, 3);
+}
+
+#[tokio::test]
 async fn a_restart_within_the_ttl_stays_registered_and_a_killed_instance_expires() {
     let cluster = Cluster::ready("service-restart", 1).await;
     let client = cluster.client();

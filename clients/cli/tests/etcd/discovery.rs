@@ -234,6 +234,7 @@ async fn mistakes_are_explained_and_take_no_place() {
         (&taken, 1, "duplicate peer URL"),
         (&peer_port, 1, "not peer addresses"),
         (&busy, 1, "in use"),
+        ("--data-dir /dev/null/data", 1, "Not a directory"),
         ("--discovery-token=", 64, "needs --discovery-token"),
         ("--discovery-endpoints=", 64, "needs --discovery-endpoints"),
         ("--discovery-token https://a.test/t", 64, "not a URL"),

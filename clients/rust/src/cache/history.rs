@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::{CacheSnapshot, load::size};
+use super::CacheSnapshot;
 use crate::{
     error::{Error, incomplete},
     kv::{
@@ -30,21 +30,27 @@ pub(super) struct History {
     sample: GetResponse,
     /// The first put since then. Later ones may already come from another history.
     put: Option<KeyValue>,
+    /// Whether the last check found the sample compacted, and the cache different from the cluster.
+    has_differed: bool,
+}
+
+pub(super) fn sample_of(cached: &CacheSnapshot) -> GetResponse {
+    GetResponse {
+        revision: cached.revision(),
+        kvs: cached.iter().take(SAMPLE_KEYS).cloned().collect(),
+        count: cached.len() as i64,
+        more: cached.len() > SAMPLE_KEYS,
+    }
 }
 
 impl History {
     pub(super) fn new(kv: Kv, range: KeyRange, loaded: &CacheSnapshot) -> History {
-        let sample = GetResponse {
-            revision: loaded.revision(),
-            kvs: loaded.iter().take(SAMPLE_KEYS).cloned().collect(),
-            count: loaded.len() as i64,
-            more: loaded.len() > SAMPLE_KEYS,
-        };
         History {
             kv,
             range,
-            sample,
+            sample: sample_of(loaded),
             put: None,
+            has_differed: false,
         }
     }
 
@@ -59,20 +65,29 @@ impl History {
     /// The time until the next check.
     pub(super) fn interval(&self) -> Duration {
         let for_keys = self.sample.count.unsigned_abs() * MICROS_PER_KEY;
-        let for_bytes = size(&self.sample.kvs) as u64 * MICROS_PER_BYTE;
+        let sizes = self
+            .sample
+            .kvs
+            .iter()
+            .map(|kv| kv.key.len() + kv.value.len());
+        let for_bytes = sizes.sum::<usize>() as u64 * MICROS_PER_BYTE;
         INTERVAL_MIN.max(Duration::from_micros(for_keys.max(for_bytes)))
     }
 
     /// Whether the cluster has reached `revision` and still has the history seen so far. If so,
-    /// takes a new sample in the same transaction.
-    pub(super) async fn is_intact(&mut self, revision: i64) -> Result<bool, Error> {
+    /// takes a new sample in the same transaction. `cached` is a sample of the cache's keys.
+    pub(super) async fn is_intact(
+        &mut self,
+        revision: i64,
+        cached: GetResponse,
+    ) -> Result<bool, Error> {
         let now = Get::new(self.range.clone()).limit(SAMPLE_KEYS as i64);
         let then = now.clone().at_revision(self.sample.revision);
         let put = self.put.as_ref();
         let put = put.map(|put| Get::new(&put.key).at_revision(put.mod_revision));
         let reads = Txn::default().then([now, then]).then(put);
         let done = match self.kv.txn(reads).await {
-            Err(Error::Compacted { .. }) => return Ok(false),
+            Err(Error::Compacted { .. }) => return self.is_current(cached).await,
             Err(Error::Server { reason, .. }) if reason == "OUT_OF_RANGE" => return Ok(false),
             done => done?,
         };
@@ -93,5 +108,17 @@ impl History {
             ..now
         };
         Ok(is_intact)
+    }
+
+    /// Compares the present instead of a compacted past, so that a compaction does not make all
+    /// caches reload. The first difference may be an event in transit.
+    async fn is_current(&mut self, cached: GetResponse) -> Result<bool, Error> {
+        let now = Get::new(self.range.clone()).limit(SAMPLE_KEYS as i64);
+        let now = self.kv.get(now).await?;
+        if (now.count, &now.kvs) != (cached.count, &cached.kvs) {
+            return Ok(!std::mem::replace(&mut self.has_differed, true));
+        }
+        (self.sample, self.put, self.has_differed) = (now, None, false);
+        Ok(true)
     }
 }

@@ -3,7 +3,10 @@
 use bytes::Bytes;
 
 use crate::{
-    config::{ConfigError, Entries, scan::scan},
+    config::{
+        ConfigError, Entries,
+        scan::{is_transient, scan},
+    },
     kv::{
         Kv,
         keys::{KeyRange, KeyValue},
@@ -35,9 +38,9 @@ impl Kv {
     ) -> Result<Export, ConfigError> {
         let prefix = prefix.into();
         let (mut entries, mut leased) = (Entries::new(), 0);
-        let add = |kv: KeyValue| match kv.lease {
-            0 => drop(entries.insert(kv.key.slice(prefix.len()..), kv.value)),
-            _ => leased += 1,
+        let add = |kv: KeyValue| match is_transient(&kv) {
+            false => drop(entries.insert(kv.key.slice(prefix.len()..), kv.value)),
+            true => leased += 1,
         };
         let revision = scan(self, &KeyRange::prefix(prefix.clone()), revision, add).await?;
         Ok(Export {

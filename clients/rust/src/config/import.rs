@@ -98,7 +98,8 @@ impl Kv {
     }
 
     /// Writes the entries that differ from the current keys, all in one revision or none. After a
-    /// concurrent write, it compares again, so concurrent imports never mix. Safe to repeat.
+    /// concurrent write, it compares again, so concurrent imports never mix; but see
+    /// [`Changes::concurrently_deleted`]. Safe to repeat.
     ///
     /// # Errors
     /// As [`Kv::plan_import`] and [`Plan::apply`]. [`ConfigError::Conflict`] only if other clients

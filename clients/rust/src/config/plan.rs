@@ -5,7 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::{
-    config::{ConfigError, Entries, scan::scan},
+    config::{
+        ConfigError, Entries,
+        scan::{is_transient, scan},
+    },
     error::Error,
     kv::{
         Delete, Get, Kv, Put,
@@ -22,8 +25,8 @@ const LIST_MAX: usize = 64;
 /// The highest `--max-request-bytes`.
 const REQUEST_BYTES_MAX: usize = 32 << 20;
 
-// The outer list also counts the keys, and there is one condition.
-const _: () = assert!(CHANGES_MAX.div_ceil(LIST_MAX) < LIST_MAX && CHANGES_MAX + LIST_MAX < 4_096);
+// There may be one more put. The outer list also counts the keys, and there is one condition.
+const _: () = assert!(CHANGES_MAX / LIST_MAX + 1 < LIST_MAX && CHANGES_MAX + LIST_MAX + 1 < 4_096);
 
 /// What an import or rollback changes. Keys include the prefix and are sorted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,7 +42,8 @@ pub struct Changes {
     pub updated: Vec<Bytes>,
     /// Keys that are pruned.
     pub deleted: Vec<Bytes>,
-    /// The number of keys that already have their value, and are not written.
+    /// The number of keys that already have their value. They are not written, except for one if
+    /// all changes are deletions.
     pub unchanged: usize,
     /// The number of keys that pruning would delete. Only a rollback counts them.
     pub kept: usize,
@@ -148,7 +152,7 @@ impl Target {
                 }
                 Others::Ignore => {}
                 _ if self.were_leased.contains(&found.key) => {}
-                _ if found.lease != 0 => changes.leased += 1,
+                _ if is_transient(&found) => changes.leased += 1,
                 Others::Count => changes.kept += 1,
                 Others::Prune => changes.deleted.push(found.key),
             }
@@ -156,9 +160,16 @@ impl Target {
         let base_revision = scan(kv, &self.range, None, sort).await?;
         changes.base_revision = base_revision;
         changes.leased += self.were_leased.len();
-        let ops = self.writes(&current, &mut changes)?;
+        let mut ops = self.writes(&current, &mut changes)?;
         if ops.len() > CHANGES_MAX {
             return Err(ConfigError::TooManyChanges { changes: ops.len() });
+        }
+        // A condition on a range does not see deletions, so a concurrent plan needs a put to fail.
+        if !ops.is_empty()
+            && ops.len() == changes.deleted.len()
+            && let Some(kept) = current.values().find(|kv| !is_transient(kv))
+        {
+            ops.push(Put::new(kept.key.clone(), kept.value.clone()).into());
         }
         let (txn, count) = match self.exact_conditions(&current) {
             Some(conditions) => (Txn::when(conditions), None),

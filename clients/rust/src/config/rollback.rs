@@ -8,7 +8,7 @@ use crate::{
     config::{
         Changes, ConfigError, Entries, Plan,
         plan::{Leased, Others, Target},
-        scan::scan,
+        scan::{is_transient, scan},
     },
     kv::{
         Get, Kv,
@@ -88,8 +88,8 @@ impl Kv {
         };
         let mut was_leased = false;
         let mut restore = |old: KeyValue| {
-            was_leased |= old.lease != 0;
-            if old.lease == 0 || is_single {
+            was_leased |= is_transient(&old);
+            if !is_transient(&old) || is_single {
                 target.entries.insert(old.key, old.value);
             } else {
                 target.were_leased.insert(old.key);
@@ -112,10 +112,13 @@ impl Kv {
             Err(error) => return Err(error),
             Ok(_) => {}
         }
-        if is_single && target.entries.is_empty() && target.others != Others::Prune {
+        let was_missing = is_single && target.entries.is_empty();
+        let plan = target.plan(self).await?;
+        let is_pruned =
+            rollback.others == Others::Prune && plan.changes().len() + plan.changes().leased > 0;
+        if was_missing && !is_pruned {
             return Err(ConfigError::NotFound { key, revision });
         }
-        let plan = target.plan(self).await?;
         if is_single && was_leased && !plan.changes().created.is_empty() {
             return Err(ConfigError::WasLeased { key });
         }

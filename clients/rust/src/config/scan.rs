@@ -1,4 +1,4 @@
-//! Reads a range of any size at one revision, in pages.
+//! Reads the configuration in a range, and explains unreadable revisions.
 
 use bytes::Bytes;
 
@@ -8,17 +8,10 @@ use crate::{
     kv::{
         Get, Kv,
         keys::{KeyRange, KeyValue},
+        pages::read_pages,
         watch::{Watch, replay::replay},
     },
 };
-
-/// Keys in the first page. At the default request size, they fit into any response.
-const FIRST_PAGE_KEYS: usize = 128;
-/// The target size of a page. Servers count the rest of the range for each page, so small pages
-/// would make a scan quadratic.
-const PAGE_BYTES: usize = 16 << 20;
-/// How much a page can grow or shrink from one request to the next.
-const PAGE_FACTOR: usize = 16;
 
 /// Passes each key of the range to `each`, in order, except for the server's internal keys. Reads
 /// at `revision`, or the latest one, and returns the revision that was read.
@@ -31,31 +24,14 @@ pub(super) async fn scan(
     if let Some(revision @ ..=0) = revision {
         return Err(no_such_revision(kv, &range.key, revision).await);
     }
-    let (mut rest, mut limit) = (range.clone(), FIRST_PAGE_KEYS);
-    loop {
-        let at = revision.unwrap_or(0);
-        let get = Get::new(rest.clone()).at_revision(at).limit(limit as i64);
-        let page = match kv.get(get).await {
-            Ok(page) => page,
-            // The response exceeds the client's size limit.
-            Err(Error::Server { reason, .. }) if reason == "OutOfRange" && limit > 1 => {
-                limit = limit.div_ceil(PAGE_FACTOR);
-                continue;
-            }
-            Err(error) => return Err(explain(kv, &range.key, at, error).await),
-        };
-        let read = *revision.get_or_insert(page.revision);
-        let last = page.kvs.last().filter(|_| page.more);
-        let next = last.map(|last| Bytes::from([&last.key[..], b"\0"].concat()));
-        let bytes: usize = page.kvs.iter().map(prost::Message::encoded_len).sum();
-        let kvs = page.kvs.into_iter();
-        kvs.filter(|it| !kv.namespace.is_reserved(&it.key))
-            .for_each(&mut each);
-        let Some(next) = next else {
-            return Ok(read);
-        };
-        rest.key = next;
-        limit = (PAGE_BYTES / (bytes / limit).max(1)).clamp(1, limit * PAGE_FACTOR);
+    let visible = |it: KeyValue| {
+        if !kv.namespace.is_reserved(&it.key) {
+            each(it);
+        }
+    };
+    match read_pages(kv, range, &mut revision, visible).await {
+        Ok(read) => Ok(read),
+        Err(error) => Err(explain(kv, &range.key, revision.unwrap_or(0), error).await),
     }
 }
 
@@ -91,4 +67,11 @@ pub(super) async fn oldest_revision(kv: &Kv, key: &Bytes, compacted: i64) -> Res
         // The watch went to a member that has not applied the compaction yet.
         replayed => replayed.map(|()| compacted + 1),
     }
+}
+
+/// Whether a key belongs to a running program: it is bound to a lease, or is a lock-delay.
+pub(super) fn is_transient(kv: &KeyValue) -> bool {
+    /// The last field in the value of a lock's key.
+    const LOCK_MARK: &[u8] = b"\x45\x7e\x1a\x9c\xc0";
+    kv.lease != 0 || kv.value.ends_with(LOCK_MARK)
 }

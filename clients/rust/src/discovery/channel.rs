@@ -48,10 +48,12 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 ///   until it responds again.
 /// - A call that could not be sent moves to another instance. A call that was sent is never
 ///   repeated, and continues if its instance deregisters.
-/// - If no instance is reachable, a call waits for five seconds, or for its own timeout if that is
-///   shorter, and then fails with `UNAVAILABLE`.
+/// - If no instance is reachable, a call waits for five seconds, or for the time given to
+///   [`tonic::Request::set_timeout`] if that is shorter, and then fails with `UNAVAILABLE`. Its
+///   timeout starts again once it is sent.
 /// - While no registered instance is reachable, calls go to instances that are still connected and
-///   whose lease expired in the last minute.
+///   whose lease expired or was revoked in the last minute. That includes one that deregistered
+///   more than its TTL before this client learned of it.
 #[derive(Clone, Debug)]
 pub struct ServiceChannel(Arc<Balancer>);
 

@@ -5,7 +5,7 @@ use std::{net::IpAddr, time::Duration};
 use bytes::Bytes;
 use serde_json::{Map, Value};
 use tonic::{
-    codegen::http::uri::Authority,
+    codegen::http::uri::{Authority, Uri},
     transport::{self, Endpoint},
 };
 
@@ -141,17 +141,28 @@ fn check_address(address: &str) -> Result<(), &'static str> {
     if address.contains(|c: char| c.is_control() || c.is_whitespace()) {
         return Err("must not contain spaces or control characters");
     }
-    if is_url(address) {
+    if address.starts_with("unix:/") {
         return Ok(());
     }
-    let authority: Authority = address.parse().map_err(|_| FORM)?;
+    let authority: Authority = match is_url(address) {
+        true => address
+            .parse::<Uri>()
+            .ok()
+            .and_then(|it| it.into_parts().authority),
+        false => address
+            .parse()
+            .ok()
+            .filter(|it: &Authority| it.port().is_some()),
+    }
+    .ok_or(FORM)?;
     let host = authority.host().trim_matches(['[', ']']);
-    if host.is_empty() || matches!(authority.port_u16(), None | Some(0)) {
+    if host.is_empty() || authority.port_u16() == Some(0) || authority.as_str().contains('@') {
         return Err(FORM);
     }
-    match host.parse::<IpAddr>() {
-        Ok(ip) if ip.is_unspecified() => Err("must be one that clients can reach, not a wildcard"),
-        _ => Ok(()),
+    let is_unspecified = host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
+    match is_unspecified || matches!(host, "*" | "0") {
+        true => Err("must be one that clients can reach, not a wildcard"),
+        false => Ok(()),
     }
 }
 
@@ -174,7 +185,8 @@ mod tests {
             assert!(NewInstance::new(good).is_ok(), "{good}");
         }
         let bad = "|h|80|:80|h:|h:0|h:65536|h:x|::1:80|0.0.0.0:80|[::]:80|b/h:1|h:1 |h:1\n";
-        for bad in bad.split('|') {
+        let more = "http://0.0.0.0:80|http://[::]|http://h:0|http://:80|http://|://|*:80|u@h:1";
+        for bad in bad.split('|').chain(more.split('|')) {
             assert!(NewInstance::new(bad).is_err(), "{bad}");
         }
     }

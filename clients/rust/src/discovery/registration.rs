@@ -214,16 +214,17 @@ impl Registrar {
         let Owner { client, key, lease } = &self.owner;
         loop {
             let found = client.kv().get(key).await?.kvs.pop().unwrap_or_default();
-            if found.lease == *lease {
+            let value = self.instance.encode();
+            if found.lease == *lease && found.value == value {
                 self.written = found.mod_revision;
                 return Ok(RegistrationStatus::Registered);
             }
             // A key without a lease belongs to no process, and would outlive this one.
-            if found.lease != 0 && found.mod_revision > self.written {
+            if ![0, *lease].contains(&found.lease) && found.mod_revision > self.written {
                 return Ok(RegistrationStatus::Superseded);
             }
             let is_unchanged = Compare::mod_revision(key).equals(found.mod_revision);
-            let put = Put::new(key.clone(), self.instance.encode()).lease(*lease);
+            let put = Put::new(key.clone(), value).lease(*lease);
             let done = client
                 .kv()
                 .txn(Txn::when([is_unchanged]).then([put]))

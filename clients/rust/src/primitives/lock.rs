@@ -235,9 +235,10 @@ impl LockGuard {
         names.map(|name| self.session().relative(name))
     }
 
-    /// The fencing token, higher than that of every earlier holder. Pass it to the protected
-    /// resource, which must reject lower tokens. Shared holders each have their own token, so for
-    /// them it must reject only tokens below that of the latest exclusive holder.
+    /// The fencing token, higher than that of every earlier holder that conflicts with this one.
+    /// Pass it to the protected resource, which must reject lower tokens. Shared holders each have
+    /// their own token: reject a reader's only if it is below the latest writer's, and verify a
+    /// semaphore's with [`Client::check`].
     pub fn token(&self) -> u64 {
         self.0.token()
     }
@@ -288,6 +289,7 @@ impl LockGuard {
 impl Client {
     /// Finds cycles of (session, owner) pairs that wait for each other's locks. Linearizable. The
     /// cluster never breaks them, since tasks that share a pair may still release their locks.
+    /// In a namespace, cycles that include a lock outside it are omitted.
     pub async fn deadlocks(&self) -> Result<Deadlocks, Error> {
         let call = |line| async move {
             let mut client = LockClient::new(line).max_decoding_message_size(RESPONSE_BYTES_MAX);

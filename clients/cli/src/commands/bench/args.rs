@@ -16,7 +16,7 @@ pub(crate) struct BenchArgs {
 pub(crate) enum BenchCommand {
     /// Acquire and release locks.
     #[command(
-        after_help = "One operation is an acquire and a release, both acknowledged. Verifies\nincreasing tokens and mutual exclusion. Exit 0 only if ops > 0 and violations = 0.\n\nExamples:\n  conclave bench lock --clients 64 --seconds 10 --hot -o json\n  conclave bench lock --clients 100000 --owners 100 --hot     (100,000 waiters)\n  conclave bench lock --held 1000000                (with a million locks held)\n  conclave bench lock --hot --shared --held 10000   (next to 10,000 other readers)"
+        after_help = "One operation is an acquire and a release, both acknowledged. Verifies\nincreasing tokens and mutual exclusion of exclusive locks.\nExit 0 only if ops > 0 and violations = 0.\n\nExamples:\n  conclave bench lock --clients 64 --seconds 10 --hot -o json\n  conclave bench lock --clients 100000 --owners 100 --hot     (100,000 waiters)\n  conclave bench lock --held 1000000                (with a million locks held)\n  conclave bench lock --hot --shared --held 10000   (next to 10,000 other readers)"
     )]
     Lock(BenchLock),
     /// Campaign and resign.

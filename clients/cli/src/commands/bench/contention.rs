@@ -299,9 +299,12 @@ fn report(
         Kind::Lock | Kind::Shared | Kind::Semaphore(_) => ("lock", "locks acquired and released"),
         Kind::Election => ("election", "elections won and resigned"),
     };
+    let is_exclusive = matches!(load.kind, Kind::Lock | Kind::Election);
     let of = json!({
         "bench": bench,
         "hot": load.hot,
+        "shared": !is_exclusive,
+        "limit": if let Kind::Semaphore(limit) = load.kind { limit } else { 0 },
         "clients": load.clients,
         "owners": load.owners,
         "held": load.held,
@@ -311,7 +314,6 @@ fn report(
         "handoff_p99_us": handoff_p99_us,
     });
     let code = tally.report(of, done, format)?;
-    let is_exclusive = matches!(load.kind, Kind::Lock | Kind::Election);
     if load.hot && is_exclusive && format == Format::Table {
         output::text(&format!(
             "handoff: p50 {handoff_p50_us} us, p99 {handoff_p99_us} us\n"

@@ -16,6 +16,7 @@ use self::args::{ExportArgs, HistoryArgs, ImportArgs, RollbackArgs};
 use super::{guarded, write_failure};
 use crate::common::{
     failure::{Failure, GENERAL, USAGE},
+    namespace,
     output::{self, Format},
 };
 
@@ -55,7 +56,7 @@ pub(super) async fn rollback(
 ) -> Result<u8, Failure> {
     let kv = guarded(client.kv(), args.write.guard)?;
     let mut rollback = match args.prefix {
-        true => Rollback::prefix(args.key.into_vec(), args.rev),
+        true => Rollback::prefix(prefix(args.key)?, args.rev),
         false => Rollback::key(args.key.into_vec(), args.rev),
     };
     if args.prune {
@@ -79,6 +80,11 @@ pub(super) async fn export(
 ) -> Result<u8, Failure> {
     let export = client.kv().export(prefix(args.prefix)?, args.rev).await;
     let export = export.map_err(failure)?;
+    if export.entries.is_empty() && !files::is_stdio(&args.file) && args.file.is_file() {
+        let message =
+            "there are no keys, so the file was not replaced; check the prefix and the namespace";
+        return Err(Failure::new(GENERAL, message));
+    }
     files::write(&args.file, args.format, &export.entries)?;
     let (keys, revision) = (export.entries.len(), export.revision);
     match format {
@@ -126,11 +132,15 @@ pub(super) async fn import(
 /// Rejects a prefix without a separator: `app` would create `appcolor` and prune `apple/`.
 fn prefix(prefix: OsString) -> Result<Vec<u8>, Failure> {
     let prefix = prefix.into_vec();
-    if !String::from_utf8_lossy(&prefix).ends_with(char::is_alphanumeric) {
+    let (what, last) = match prefix.is_empty() {
+        true => ("namespace", namespace::get().as_bytes()),
+        false => ("prefix", &prefix[..]),
+    };
+    if !String::from_utf8_lossy(last).ends_with(char::is_alphanumeric) {
         return Ok(prefix);
     }
-    let shown = output::shown(&prefix);
-    let message = format!("the prefix must end with a separator, as in `{shown}/`");
+    let shown = output::shown(last);
+    let message = format!("the {what} must end with a separator, as in `{shown}/`");
     Err(Failure::new(USAGE, message))
 }
 
@@ -146,7 +156,7 @@ fn failure(error: ConfigError) -> Failure {
         ConfigError::Compacted { .. } => (GENERAL, report::RETENTION_HINT),
         ConfigError::NotFound { .. } => (
             GENERAL,
-            "; add --prune to delete it, or --prefix for a prefix",
+            "; add --prefix for a prefix, or --prune to delete a newer key",
         ),
         ConfigError::Leased { .. } => (
             GENERAL,

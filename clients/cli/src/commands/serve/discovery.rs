@@ -11,6 +11,7 @@ use std::{io, thread, time::Duration};
 
 use conclave_client::{Client, Error, Kv, Watch};
 use conclave_server::{ClusterState, Options, Server, Shutdown};
+use rustix::fs::{Access, access};
 use tokio::{
     runtime::Builder,
     signal::unix::{Signal, SignalKind, signal},
@@ -43,6 +44,7 @@ pub(super) fn bootstrap(
     check_conflicts(options, srv)?;
     // A member that cannot start must not take a place in the cluster.
     Server::check(options).map_err(failure)?;
+    check_data_dir(options)?;
     let applicant = Applicant::new(options).map_err(|error| failure(error.into()))?;
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let inside = runtime.enter();
@@ -68,7 +70,8 @@ pub(super) fn bootstrap(
         tracing::info!("stopped waiting for members; start again with the same flags to resume");
         return Ok(None);
     };
-    tracing::info!(members = members.join(","), "discovered all members");
+    let token = &options.initial_cluster_token;
+    tracing::info!(token, members = members.join(","), "discovered all members");
     options.initial_cluster = members;
     Ok(Some(shutdown))
 }
@@ -85,6 +88,17 @@ fn check_conflicts(options: &Options, srv: &SrvArgs) -> Result<(), Failure> {
         return Ok(());
     };
     Err(Failure::new(USAGE, message))
+}
+
+/// Checks that the data directory can be written or created, without creating it.
+fn check_data_dir(options: &Options) -> Result<(), Failure> {
+    let path = std::path::absolute(options.data_dir())?;
+    let existing = path.ancestors().find(|it| it.exists()).unwrap_or(&path);
+    // The `.` makes this fail for a file.
+    access(existing.join("."), Access::WRITE_OK).map_err(|error| {
+        let (path, error) = (path.display(), io::Error::from(error));
+        Failure::new(GENERAL, format!("data directory {path}: {error}"))
+    })
 }
 
 /// One member's connection to the registry.

@@ -6,14 +6,21 @@ use clap::Args;
 use conclave_client::NewInstance;
 use rustix::process::Signal;
 use serde_json::Value;
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::Notify,
+    time::{sleep, timeout},
+};
 
 use super::{
     check::Check,
     presence::{Presence, State},
 };
 use crate::{
-    child::{group::Group, suspension::suspend, watchdog::Watchdog},
+    child::{
+        group::{Group, ended},
+        suspension::suspend,
+        watchdog::Watchdog,
+    },
     common::{
         connect::connect,
         duration,
@@ -21,13 +28,14 @@ use crate::{
         flags,
         global::Global,
         output::Format,
-        process::{Signals, command, is_termination, not_started, signal_code},
+        process::{Signals, command, exit_code, is_termination, not_started, signal_code},
     },
 };
 
 pub(super) const HELP: &str = "\
-The instance stays registered until SIGINT or SIGTERM, or until the command and all its
-descendants exit. It registers again after an outage, or if its key is deleted. With
+The instance stays registered until SIGINT or SIGTERM, or until the command fails, or until
+it and all its descendants exit. SIGHUP is only passed on to the command.
+The instance registers again after an outage, or if its key is deleted or changed. With
 --check, it is registered only after a check has passed, and not while checks fail.
 The command keeps running in all these cases.
 
@@ -133,8 +141,16 @@ async fn supervise(
         .spawn();
     let mut child = child.map_err(|error| not_started(&words[0], &error))?;
     let waiting = "`conclave service register` is waiting for them";
-    let mut finished = pin!(group.finished(&mut child, waiting));
-    let mut signal = tokio::select! {
+    let has_failed = Notify::new();
+    let mut finished = pin!(async {
+        let code = exit_code(ended(&mut child).await?);
+        if code != 0 {
+            has_failed.notify_one();
+        }
+        group.wait_for_descendants(waiting).await;
+        io::Result::Ok(code)
+    });
+    let signal = tokio::select! {
         code = &mut finished => {
             presence.withdraw().await;
             return Ok(code?);
@@ -143,22 +159,26 @@ async fn supervise(
             terminate(group, finished).await;
             return Err(failure);
         }
-        signal = termination(&mut signals, group) => signal,
+        // What a crashed server leaves behind does not serve its address.
+        () = has_failed.notified() => None,
+        signal = termination(&mut signals, group) => Some(signal),
     };
     let drained = async {
-        if presence.withdraw().await {
+        if presence.withdraw().await && signal.is_some() {
             sleep(drain).await;
         }
     };
-    tokio::select! {
-        () = drained => {}
-        second = termination(&mut signals, group) => signal = second,
-    }
+    let mut signal = tokio::select! {
+        () = drained => signal,
+        second = termination(&mut signals, group) => Some(second),
+    };
     loop {
-        group.signal(signal);
+        if let Some(signal) = signal {
+            group.signal(signal);
+        }
         tokio::select! {
             code = &mut finished => return Ok(code?),
-            next = termination(&mut signals, group) => signal = next,
+            next = termination(&mut signals, group) => signal = Some(next),
         }
     }
 }
@@ -168,7 +188,8 @@ async fn termination(signals: &mut Signals, group: Group) -> Signal {
     loop {
         match signals.next().await {
             Signal::TSTP => suspend(group, || true),
-            signal if is_termination(signal) => return signal,
+            // Many servers reload on SIGHUP, and keep serving.
+            signal if is_termination(signal) && signal != Signal::HUP => return signal,
             signal => group.signal(signal),
         }
     }

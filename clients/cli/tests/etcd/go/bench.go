@@ -17,7 +17,7 @@ import (
 	recipe "go.etcd.io/etcd/client/v3/experimental/recipes"
 )
 
-// The number of clients that share a connection, as in `conclave bench`.
+// The number of clients that share a connection.
 const clientsPerConnection = 8
 
 // benchQueue prints the throughput, in jobs per second, of etcd's queue recipe or of beanstalkd.
@@ -81,9 +81,12 @@ func rate(clients, seconds string, prepare func(at int) func() bool) float64 {
 	must(err)
 	var done atomic.Int64
 	var running sync.WaitGroup
+	attempts := make([]func() bool, count)
+	for at := range attempts {
+		attempts[at] = prepare(at)
+	}
 	began := time.Now()
-	for at := range count {
-		attempt := prepare(at)
+	for _, attempt := range attempts {
 		running.Go(func() {
 			for time.Since(began) < time.Duration(length)*time.Second {
 				if attempt() {

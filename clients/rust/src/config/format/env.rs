@@ -65,6 +65,8 @@ fn assignment(text: &str) -> Result<(&str, String, &str), &'static str> {
     } else if let Some(inside) = start.strip_prefix('"') {
         let end = closing_quote(inside).ok_or(unclosed)?;
         (unescape(&inside[..end])?, &inside[end + 1..])
+    } else if start.starts_with('`') {
+        return Err("ambiguous backtick; use single or double quotes");
     } else {
         return Ok((name, unquoted(right).to_owned(), next_lines));
     };
@@ -91,14 +93,15 @@ fn closing_quote(inside: &str) -> Option<usize> {
 }
 
 /// Decodes the text between double quotes. Unknown escapes are kept. If they are mixed with `\n`,
-/// `\r` or `\t`, or if these follow a drive letter, the text is more likely a Windows path.
+/// `\r`, `\t` or `\\`, or if one of the first three follows a drive letter, the text is more likely
+/// a Windows path.
 fn unescape(inside: &str) -> Result<String, &'static str> {
     let mut value = String::new();
-    let (mut has_control, mut has_unknown) = (false, false);
+    let (mut has_known, mut has_unknown) = (false, false);
     let mut chars = inside.chars();
     while let Some(c) = chars.next() {
         let escaped = if c == '\\' { chars.next() } else { None };
-        has_control |= matches!(escaped, Some('n' | 'r' | 't'));
+        has_known |= matches!(escaped, Some('n' | 'r' | 't' | '\\'));
         match escaped {
             None => value.push(c),
             Some('n') => value.push('\n'),
@@ -118,7 +121,7 @@ fn unescape(inside: &str) -> Result<String, &'static str> {
         inside.as_bytes(),
         [drive, b':', b'\\', b'n' | b'r' | b't', ..] if drive.is_ascii_alphabetic()
     );
-    match has_drive || (has_control && has_unknown) {
+    match has_drive || (has_known && has_unknown) {
         true => Err("ambiguous backslashes; use single quotes, or write `\\\\`"),
         false => Ok(value),
     }

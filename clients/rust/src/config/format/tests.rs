@@ -128,6 +128,8 @@ L={"a": "b#c"}"#;
         ("A=\"1\nB=\"2\"", 1, "closing quote"),
         (r#"A="C:\new""#, 1, "ambiguous"),
         (r#"A="..\Users\tom""#, 1, "ambiguous"),
+        (r#"A="\\srv\share""#, 1, "ambiguous"),
+        ("A=`a # b`", 1, "ambiguous"),
         ("# old Mac\rA=1\r", 1, "carriage return"),
     ]);
 }

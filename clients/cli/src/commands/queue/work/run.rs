@@ -29,7 +29,7 @@ use crate::{
     common::{
         date,
         failure::{Failure, LOST},
-        output,
+        namespace, output,
         process::{command, exit_code, not_started, pid},
     },
 };
@@ -112,6 +112,7 @@ impl Runner {
         };
         let mut command = command(&self.args.command);
         group.enrol(&mut command);
+        namespace::keep_inherited(&mut command);
         let headers = serde_json::to_string(job.headers()).unwrap_or_default();
         let scheduled = job.scheduled_for().map(date::rfc3339).unwrap_or_default();
         command
