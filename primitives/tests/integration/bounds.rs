@@ -5,7 +5,7 @@ use conclave_core::{
     limits,
     machine::Outcome,
     replica::{Answer, AnswerBody},
-    state::State,
+    state::{Applied, State},
 };
 use conclave_primitives::{Primitives, Rejection, command, contention::Rejection::TooManyLocks};
 use conclave_proto::internal::{
@@ -15,10 +15,10 @@ use conclave_proto::internal::{
 use prost::Message as _;
 
 /// Applies commands in one entry.
-fn run(
+pub(crate) fn apply(
     state: &mut State<Primitives>,
-    bodies: impl Iterator<Item = Body>,
-) -> Vec<Outcome<Answer<Primitives>>> {
+    bodies: impl IntoIterator<Item = Body>,
+) -> Applied<Primitives> {
     let command = |body| Command {
         origin: Some(Origin::default()),
         body: Some(body),
@@ -26,15 +26,22 @@ fn run(
     };
     let entry = Entry {
         stamp: Some(Stamp::default()),
-        commands: bodies.map(command).collect(),
+        commands: bodies.into_iter().map(command).collect(),
     };
     let data = entry.encode_to_vec().into();
     let applied = state.apply(state.applied() + 1, 1, &data, |_| true);
-    let outcomes = applied.expect("all of them are known").outcomes.into_iter();
+    applied.expect("all of them are known")
+}
+
+fn run(
+    state: &mut State<Primitives>,
+    bodies: impl Iterator<Item = Body>,
+) -> Vec<Outcome<Answer<Primitives>>> {
+    let outcomes = apply(state, bodies).outcomes.into_iter();
     outcomes.map(|(_, outcome)| outcome).collect()
 }
 
-fn open(state: &mut State<Primitives>) -> i64 {
+pub(crate) fn open(state: &mut State<Primitives>) -> i64 {
     let open = Body::OpenSession(OpenSession::default());
     match run(state, std::iter::once(open)).pop() {
         Some(Outcome::Done(Answer {

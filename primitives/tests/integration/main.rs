@@ -3,9 +3,11 @@
 #![expect(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
 mod access;
+mod barriers;
 mod batching;
 mod bounds;
 mod counters;
+mod crowds;
 mod elections;
 mod harness;
 mod model;
@@ -14,3 +16,4 @@ mod queues;
 mod replay;
 mod schedules;
 mod scripts;
+mod shared_locks;
