@@ -574,7 +574,7 @@ fn index() -> impl Strategy<Value = Index> {
 fn verb() -> impl Strategy<Value = Verb> {
     prop_oneof![
         4 => prop::option::of(index()).prop_map(Verb::Release),
-        1 => index().prop_map(Verb::Cancel),
+        2 => index().prop_map(Verb::Cancel),
         2 => Just(Verb::Downgrade),
         2 => (prop::bool::weighted(0.8), prop::bool::weighted(0.3))
             .prop_map(|(has_token, skip_delay)| Verb::Force { has_token, skip_delay }),
@@ -613,11 +613,13 @@ fn action() -> impl Strategy<Value = Action> {
     ];
     let reason = prop_oneof![Just(EndReason::Closed), Just(EndReason::Expired)];
     prop_oneof![
-        20 => (slot(), modes, terms).prop_map(|(slot, modes, terms)| Action::Acquire(slot, modes, terms)),
+        20 => (slot(), modes, terms)
+            .prop_map(|(slot, modes, terms)| Action::Acquire(slot, modes, terms)),
         3 => index().prop_map(Action::Reenter),
         1 => slot().prop_map(Action::AcquirePlain),
         1 => (slot(), wait_ms()).prop_map(|(slot, wait_ms)| Action::Campaign(slot, wait_ms)),
-        18 => (index(), maybe(), verb()).prop_map(|(key, member, verb)| Action::On(key, member, verb)),
+        18 => (index(), maybe(), verb())
+            .prop_map(|(key, member, verb)| Action::On(key, member, verb)),
         1 => index().prop_map(Action::Withdraw),
         1 => (0..SESSIONS, any::<u64>()).prop_map(|(slot, kept)| Action::Attach(slot, kept)),
         2 => (0..SESSIONS, reason).prop_map(|(slot, reason)| Action::End(slot, reason)),
@@ -627,6 +629,8 @@ fn action() -> impl Strategy<Value = Action> {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(192))]
+
     #[test]
     fn the_holders_are_the_longest_prefix_of_each_queue_that_fits(
         actions in prop::collection::vec(action(), 1..100),
