@@ -268,7 +268,15 @@ impl Primitive for Contenders {
                 return locks.try_for_each(|lock| permissions::write_keys(permit, &lock.name));
             }
             Command::LockDowngrade(command) => &command.name,
-            Command::LockRelease(command) => &command.name,
+            Command::LockRelease(command) => {
+                // It releases the entire set, and needs no live session to end its lock-delays.
+                let set = self.sets.get(command.token).into_iter();
+                let set = set.filter(|set| set.session.0 == command.session_id);
+                for ticket in set.flat_map(sets::Set::tickets) {
+                    permissions::write_keys(permit, &ticket.lock_name())?;
+                }
+                &command.name
+            }
             Command::LockCancel(command) => &command.name,
             Command::LockForceRelease(_) => return permit.administer(),
             Command::ElectCampaign(command) => &command.name,

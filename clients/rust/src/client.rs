@@ -135,7 +135,7 @@ impl Client {
     ///
     /// The result contains a guard for each lock and leadership the session holds; reentrant
     /// requests that share a lock each get their own guard. For each pending request, `keep`
-    /// receives the lock name and owner and decides whether to keep waiting; the others are
+    /// receives the (first) lock name and owner and decides whether to keep waiting; the others are
     /// cancelled.
     ///
     /// The earlier run must have exited. The cluster rejects all its requests from now on, but

@@ -219,6 +219,7 @@ fn adopt_grants(
             entries,
             candidate,
             other_locks,
+            shared,
         } = grant;
         let granted = Granted {
             key,
@@ -228,6 +229,7 @@ fn adopt_grants(
         let contended = Contended {
             name: lock,
             others: other_locks,
+            is_shared: shared,
             owner,
         };
         for entry in entries {
@@ -251,6 +253,7 @@ fn adopt_grants(
         let contended = Contended {
             name: grant.lock,
             others: grant.other_locks,
+            is_shared: grant.shared,
             owner: grant.owner,
         };
         let pending = Pending::resumed(session.core(), contended, grant.candidate, request);

@@ -74,6 +74,8 @@ pub struct Grant {
     pub is_candidate: bool,
     /// The other locks of its set. Empty in events, which name the lock that was lost.
     pub other_locks: Vec<String>,
+    /// Whether `lock` is shared. False in events.
+    pub is_shared: bool,
 }
 
 /// A grant that a session holds, with the acquires that share it.
@@ -344,6 +346,7 @@ pub(crate) fn grants_of(
             token: record.create_revision,
             is_candidate: is_candidate(view.keyspace, key),
             other_locks: others.map(Ticket::lock_name).collect(),
+            is_shared: set.is_some_and(|set| set.members[0].1.is_shared()),
         };
         if is_holder(contenders, &lock, record) {
             let campaign = request_of(contenders, view.keyspace, record);
@@ -596,5 +599,6 @@ fn grant(ticket: &Ticket, is_candidate: bool) -> Grant {
         token: ticket.waiter.revision,
         is_candidate,
         other_locks: Vec::new(),
+        is_shared: false,
     }
 }

@@ -650,6 +650,7 @@ impl Model {
                     token: gone.token,
                     is_candidate: false,
                     other_locks: Vec::new(),
+                    is_shared: false,
                 };
                 events.push((
                     session,

@@ -113,6 +113,7 @@ impl Held {
             (Self::Lock(guard), Format::Json) => {
                 let mut shown = json!({
                     "lock": guard.name(),
+                    "with": guard.names().skip(1).collect::<Vec<_>>(),
                     "token": number,
                     "session_id": session,
                 });

@@ -56,6 +56,7 @@ pub(crate) async fn run(args: LocksArgs, global: Global) -> Result<u8, Failure> 
         Format::Json => output::json(&json!({
             "locks": locks.iter().map(lock).collect::<Vec<_>>(),
             "deadlocks": deadlocks.cycles.iter().map(deadlock).collect::<Vec<_>>(),
+            "deadlocks_truncated": deadlocks.truncated,
         }))?,
         Format::Table => {
             table(&locks)?;

@@ -4,7 +4,13 @@
 //! Dropping either cleans up in the background: it cancels the request or releases the grant,
 //! retrying until the cluster responds or the session has ended.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
 use conclave_proto::v1::{
@@ -42,6 +48,8 @@ pub(crate) struct Contended {
     pub(crate) name: String,
     /// The other locks of the same request.
     pub(crate) others: Vec<String>,
+    /// Whether the first lock was shared when it was requested or resumed.
+    pub(crate) is_shared: bool,
     pub(crate) owner: String,
 }
 
@@ -78,6 +86,7 @@ pub(crate) struct Held {
     contended: Contended,
     granted: Granted,
     kind: Kind,
+    is_downgraded: AtomicBool,
     is_given_up: bool,
     /// The ID of the release request, once allocated.
     give_up: Option<u64>,
@@ -98,6 +107,7 @@ impl Contended {
         Contended {
             name,
             others: Vec::new(),
+            is_shared: false,
             owner,
         }
     }
@@ -328,6 +338,7 @@ impl Held {
             contended,
             granted,
             kind,
+            is_downgraded: AtomicBool::new(false),
             is_given_up: false,
             give_up: None,
             is_over: false,
@@ -378,7 +389,13 @@ impl Held {
         self.session.core().lost_grant(self.granted.token).await
     }
 
+    pub(crate) fn is_shared(&self) -> bool {
+        self.contended.is_shared || self.is_downgraded.load(Ordering::Relaxed)
+    }
+
     pub(crate) async fn downgrade(&self) -> Result<(), Error> {
+        // Set first, since the request may take effect even if this future is dropped.
+        let was_downgraded = self.is_downgraded.swap(true, Ordering::Relaxed);
         let core = self.session.core();
         let attempt = |number| {
             let request = DowngradeRequest {
@@ -390,7 +407,11 @@ impl Held {
             };
             core.transport().call(ATTEMPT_TIMEOUT, request)
         };
-        ask(core, attempt).await.map(drop)
+        let result = ask(core, attempt).await.map(drop);
+        if result.is_err() && !was_downgraded {
+            self.is_downgraded.store(false, Ordering::Relaxed);
+        }
+        result
     }
 
     /// Releases the grant and waits for the cluster to confirm.

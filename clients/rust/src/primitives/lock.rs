@@ -198,12 +198,13 @@ impl LockRequest {
             wait,
             terms,
         } = self;
+        let has_mode = lock.shared || lock.limit.or(lock.permits).is_some();
         let contended = Contended {
+            is_shared: has_mode,
             name: lock.name.clone(),
             others: others.iter().map(|other| other.name.clone()).collect(),
             owner,
         };
-        let has_mode = lock.shared || lock.limit.or(lock.permits).is_some();
         // Older servers know only the single exclusive lock.
         let claim = match has_mode || !others.is_empty() {
             true => Claim::Set(std::iter::once(lock).chain(others).collect(), terms),
@@ -241,6 +242,12 @@ impl LockGuard {
     /// semaphore's with [`Client::check`].
     pub fn token(&self) -> u64 {
         self.0.token()
+    }
+
+    /// Whether others may hold the lock too: it is shared, a semaphore, or being downgraded. Of
+    /// several locks, this describes the first.
+    pub fn is_shared(&self) -> bool {
+        self.0.is_shared()
     }
 
     /// The key that represents the grant, visible to etcd clients.

@@ -33,6 +33,7 @@ pub(crate) fn grant(grant: contention::Grant) -> v1::Grant {
         candidate: grant.is_candidate,
         entries: Vec::new(),
         other_locks: grant.other_locks,
+        shared: grant.is_shared,
     }
 }
 

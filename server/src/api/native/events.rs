@@ -383,6 +383,7 @@ mod tests {
         contention::Grant {
             is_candidate: false,
             other_locks: Vec::new(),
+            is_shared: false,
             lock: "l".to_owned(),
             owner: String::new(),
             key,

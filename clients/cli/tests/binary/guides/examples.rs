@@ -273,6 +273,7 @@ use conclave_client::SessionOptions;
 let session = client.session(SessionOptions::default()).await?;
 let writer = session.lock("db").await?;
 writer.downgrade().await?;
+assert!(writer.is_shared());
 
 // Tasks that share a session need different owners.
 let reader = session.lock("db").shared().owner("report").await?;
