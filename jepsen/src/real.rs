@@ -6,6 +6,7 @@
 //! faults, including changes of [`members`]. [`client`] uses locks and keys, and [`store`] is the
 //! resource that the locks protect. [`crew`] enqueues jobs and spawns [`worker`] processes.
 //! [`bank`] audits their transfers. [`history`] records events, and [`world`] feeds the checkers.
+//! [`holders`] checks shared locks, and [`generations`] checks barriers.
 //! [`disasters`] is a separate run with lost disks and restores, which [`ledger`] checks.
 //!
 //! A run has the same phases as in the simulator: faults, recovery within a deadline, and a drain
@@ -21,7 +22,9 @@ mod cluster;
 mod crew;
 mod disasters;
 mod endpoints;
+mod generations;
 mod history;
+mod holders;
 mod ledger;
 mod members;
 mod nemesis;
@@ -46,7 +49,7 @@ use tokio::{
 };
 
 use self::{
-    client::Caller,
+    client::{Caller, SHARING, sharing::REQUIRED},
     cluster::{Cluster, name},
     history::History,
     nemesis::{Fault, Plan, Tally},
@@ -72,6 +75,9 @@ holder at a time, tokens increase, and the protected store has lost no writes;
 timestamps are unique and increase in real time. Workers on two job queues are also
 killed and paused: each job is finished once, by a valid claim, atomically with its
 follow-up job. Workers also run bank transactions, whose total must stay constant.
+Further clients take shared locks, semaphores and sets of locks, against etcd clients,
+and wait at barriers: a writer holds alone, permits stay within their limit, no request
+overtakes an earlier one, and no barrier opens early.
 
 The run's directory contains history.edn (in Jepsen's format), the server logs and,
 after a violation, the server data. The seed determines faults and client operations,
@@ -89,7 +95,8 @@ Examples:
 
 Exit codes:
   0 no violation   1 violation   2 usage
-  3 the harness failed, a fault never took effect, or a search hit its step limit";
+  3 the harness failed, a fault or operation never took effect, or a search hit its
+    step limit";
 
 /// The deadline for serving every client after the last fault. Longer than in the simulator, since
 /// servers restart first and the machine may be shared.
@@ -118,7 +125,7 @@ pub(crate) struct Options {
     /// that, the checkers must find violations.
     #[arg(long, default_value_t = 5, value_name = "PERCENT", value_parser = clap::value_parser!(u16).range(1..=1_000))]
     drift: u16,
-    /// Number of clients.
+    /// Number of clients, besides the 14 for shared locks and barriers.
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(8..=1_000))]
     clients: u16,
     /// Number of locks that the clients contend for at a time.
@@ -239,7 +246,7 @@ async fn run_phases(
     first_start(cluster).await?;
     let secured = world.endpoints.add_users().await;
     secured.map_err(io::Error::other)?;
-    let clients = usize::from(options.clients);
+    let clients = usize::from(options.clients) + SHARING;
     let mut callers = JoinSet::new();
     for index in 0..clients {
         let rng = Rng::new(rng.next());
@@ -379,7 +386,8 @@ fn conclude(
         "faults {}\noperations {kinds}\n",
         faults.join(" ")
     ));
-    let missing = report.tally.missing();
+    let mut missing = report.tally.missing();
+    missing.extend(world.missing(&REQUIRED));
     if let Some(violation) = &report.violation {
         say(&format!(
             "violation seed={seed} checker={} {}\nhistory, logs and data: {}\n",

@@ -1,6 +1,8 @@
 //! The client workload. Each client is a task with its own connections and session, and runs one
 //! operation at a time until the run ends.
 
+pub(super) mod sharing;
+
 use std::{sync::Arc, time::Duration};
 
 use conclave_client::{Client, Error, LockGuard, Session, SessionOptions};
@@ -20,6 +22,8 @@ use crate::rng::Rng;
 const LOCK_US: u64 = 20_000_000;
 /// How often a visitor lists sessions, at most.
 const LISTS: u64 = 3;
+/// The number of clients for shared locks and barriers, which come after the others.
+pub(crate) const SHARING: usize = 14;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
@@ -31,6 +35,12 @@ enum Role {
     Reader,
     /// Requests timestamps.
     Timekeeper,
+    /// Acquires locks in all modes, and sets of them.
+    Sharer,
+    /// Contends with the sharers through the etcd API.
+    Etcd,
+    /// Waits at barriers.
+    Party,
 }
 
 #[derive(Debug)]
@@ -83,11 +93,14 @@ impl Caller {
 
     /// Runs operations until the run ends, then closes the session.
     pub(crate) async fn work(mut self) {
-        let role = match self.index % 8 {
-            0 => Role::Visitor,
-            1 => Role::Reader,
-            2 => Role::Timekeeper,
-            _ => Role::Worker,
+        let role = match (self.index.checked_sub(self.count - SHARING), self.index % 8) {
+            (Some(0..4), _) => Role::Party,
+            (Some(4..6), _) => Role::Etcd,
+            (Some(_), _) => Role::Sharer,
+            (None, 0) => Role::Visitor,
+            (None, 1) => Role::Reader,
+            (None, 2) => Role::Timekeeper,
+            (None, _) => Role::Worker,
         };
         while !self.world.is_stopping() {
             self.world.begins(self.index);
@@ -96,6 +109,9 @@ impl Caller {
                 Role::Visitor => self.visit().await,
                 Role::Reader => self.read().await,
                 Role::Timekeeper => self.take_timestamps().await,
+                Role::Sharer => self.share_locks().await,
+                Role::Etcd => self.lock_as_etcd().await,
+                Role::Party => self.meet().await,
             };
             self.world.ends(self.index, is_done);
             sleep(Duration::from_micros(self.rng.skewed(10_000))).await;

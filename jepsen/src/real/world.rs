@@ -12,7 +12,9 @@ use std::{
 
 use super::{
     endpoints::Endpoints,
+    generations::{Generations, Party},
     history::{Completion, History},
+    holders::{Hold, Holders},
     store::{Fenced as Refused, Store},
 };
 use crate::checkers::{
@@ -84,6 +86,8 @@ struct Evidence {
     jobs: Jobs,
     timestamps: Timestamps,
     liveness: Liveness,
+    holders: Holders,
+    generations: Generations,
     granted: BTreeSet<u64>,
     maybes: Vec<AbandonedAcquire>,
     sightings: Vec<Sighting>,
@@ -265,6 +269,23 @@ impl World {
         }
     }
 
+    /// Like [`World::believed`], for a lock that is used in all modes.
+    pub(crate) fn held(&self, lock: &str, hold: Hold) {
+        if hold.until_us > hold.since_us {
+            self.evidence().holders.held(lock, hold);
+        }
+    }
+
+    /// A barrier released a party.
+    pub(crate) fn passed(&self, barrier: &str, party: Party) {
+        self.evidence().generations.released(barrier, party);
+    }
+
+    /// A wait at a barrier ended with an unknown outcome.
+    pub(crate) fn may_have_arrived(&self, barrier: &str, called_us: u64) {
+        self.evidence().generations.unknown(barrier, called_us);
+    }
+
     /// A session was opened.
     pub(crate) fn opened(&self, session: i64, when: (u64, u64)) {
         let action = Action::Swap {
@@ -339,6 +360,15 @@ impl World {
         self.evidence().conclude()
     }
 
+    /// Those of `operations` that never succeeded, and `sharing` if no lock had two holders.
+    pub(crate) fn missing(&self, operations: &[&'static str]) -> Vec<&'static str> {
+        let mut evidence = self.evidence();
+        let mut missing = operations.to_vec();
+        missing.retain(|operation| !evidence.completed.contains_key(&(*operation, "ok")));
+        missing.extend((!evidence.holders.were_shared()).then_some("sharing"));
+        missing
+    }
+
     /// Returns the number of known outcomes and of unknown ones, and a breakdown by kind.
     pub(crate) fn counts(&self) -> (u64, u64, String) {
         let evidence = self.evidence();
@@ -365,6 +395,8 @@ impl Evidence {
 
     fn conclude(&mut self) -> (Option<Violation>, Vec<u64>) {
         let verdict = self.beliefs_agree();
+        self.note(verdict);
+        let verdict = self.holders.verdict().and(self.generations.verdict());
         self.note(verdict);
         let lists = self.store.lists();
         let wrong = lists.map(|(lock, elements)| self.fenced.check_final(lock, elements));
@@ -502,6 +534,42 @@ mod tests {
             });
         }
         assert_eq!(found(&by_clock), Some("one_holder"));
+    }
+
+    #[test]
+    fn finds_a_second_writer_and_a_barrier_that_opens_for_one() {
+        let locks = world();
+        for token in [1, 2] {
+            let hold = Hold {
+                mode: crate::real::holders::Mode::Exclusive,
+                token,
+                called_us: 0,
+                queued_us: 1,
+                since_us: 1,
+                downgraded_us: None,
+                until_us: 2,
+            };
+            locks.held("a", hold);
+        }
+        assert_eq!(found(&locks), Some("lone_writer"));
+        let barriers = world();
+        let party = Party {
+            generation: 1,
+            index: 0,
+            called_us: 0,
+            returned_us: 1,
+        };
+        barriers.passed("b", party);
+        assert_eq!(found(&barriers), Some("full_barrier"));
+    }
+
+    #[test]
+    fn reports_operations_that_never_succeeded() {
+        let world = world();
+        world.completed("barrier", "timed-out", Completion::Fail);
+        world.completed("downgrade", "ok", Completion::Ok);
+        let missing = world.missing(&["barrier", "downgrade"]);
+        assert_eq!(missing, ["barrier", "sharing"]);
     }
 
     #[test]
