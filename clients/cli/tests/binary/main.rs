@@ -6,6 +6,7 @@
 mod balancing;
 mod bank;
 mod cache;
+mod barrier_command;
 mod certificates;
 mod check_data;
 mod clocks;
@@ -25,6 +26,9 @@ mod install;
 mod kv_command;
 mod large_requests;
 mod lock_command;
+mod lock_modes;
+mod lock_sets;
+mod lock_sets_under_load;
 mod members;
 mod monitoring;
 mod namespaces;

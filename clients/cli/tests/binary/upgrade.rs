@@ -21,7 +21,9 @@ use tonic::transport::Channel;
 
 use crate::{
     cluster::Load,
-    support::{Cluster, Directory, eventually, ready},
+    lock_modes::{fails, revision, run},
+    lock_sets::reason,
+    support::{Cluster, Directory, TIMEOUT, eventually, ready},
 };
 
 const FIRST_RELEASE: &str = concat!(
@@ -280,8 +282,8 @@ async fn a_rolling_upgrade_loses_no_data_and_can_be_undone() {
     cluster.spawn(0);
     assert_eq!(cluster.ended(0).await, 1, "{}", cluster.log(0));
     let log = cluster.log(0);
-    let reason = log.lines().last().unwrap();
-    assert!(reason.contains("apply version"), "{reason}");
+    let why = log.lines().last().unwrap();
+    assert!(why.contains("apply version"), "{why}");
 }
 
 /// Stops a server and starts another binary on its data.
@@ -339,4 +341,64 @@ async fn a_member_that_never_started_does_not_hold_the_upgrade_back() {
         (cluster.run(limit).await.code == 0).then_some(())
     })
     .await;
+}
+
+#[tokio::test]
+#[ignore = "needs .ci/released; .ci/soak runs it"]
+async fn shared_locks_and_barriers_wait_for_the_last_member() {
+    const UNFINISHED: &str = "UPGRADE_UNFINISHED";
+    let current = Path::new(CURRENT);
+    let programs = [released(), current, current];
+    let directory = Directory::new("upgrade-locks");
+    let mut cluster = Cluster::start_programs(directory, &programs, Box::new(|_, _| ()));
+    let endpoints = cluster.endpoints();
+    let [old, new] = [0, 1].map(|node| Client::connect([&endpoints[node]]).unwrap());
+    let of_old = cluster.session(&old, 4 * TIMEOUT).await;
+    let of_new = cluster.session(&new, 4 * TIMEOUT).await;
+    let held = [
+        of_old.lock("old").await.unwrap(),
+        of_new.lock("db").await.unwrap(),
+    ];
+    let token = held[1].token();
+    // With a waiter, `conclave locks` also asks for deadlocks.
+    let waiter = tokio::spawn(of_new.lock("old").into_future());
+    let listed = eventually("a list from the old server", || async {
+        let line = format!("locks old -o json --endpoints {}", endpoints[0]);
+        let listed = run(&cluster, &line).await.json();
+        (listed["locks"][0]["waiters_total"] == 1).then_some(listed)
+    });
+    assert_eq!(listed.await["deadlocks"], serde_json::json!([]));
+
+    // Not through the old server: it ignores `allow_shared`, which is safe while no lock is shared.
+    let kv = new.kv().guarded_shared("db", token);
+    let counter = of_new.counter("c").guarded_shared("db", token);
+    for leader in [0, 1] {
+        make_leader(&cluster, leader).await;
+        let before = revision(&cluster).await;
+        for guard in &held {
+            let session = guard.session();
+            assert_eq!(reason(session.lock("a").shared().await), UNFINISHED);
+            assert_eq!(reason(session.lock("a").limit(2).await), UNFINISHED);
+            assert_eq!(reason(session.lock("a").with("b").await), UNFINISHED);
+            assert_eq!(reason(session.barrier("b", 1).wait().await), UNFINISHED);
+            assert_eq!(reason(guard.downgrade().await), UNFINISHED);
+        }
+        assert_eq!(reason(kv.put(Put::new("k", "")).await), UNFINISHED);
+        assert_eq!(reason(counter.add(1).await), UNFINISHED);
+        fails(&cluster, "lock a --shared -- true", 1, UNFINISHED).await;
+        assert_eq!(revision(&cluster).await, before);
+    }
+    assert_eq!(reason(old.deadlocks().await), UNFINISHED);
+    assert_eq!(reason(old.barriers().await), UNFINISHED);
+
+    replace(&mut cluster, 0, current).await;
+    let downgraded = || async { held[1].downgrade().await.ok() };
+    eventually("the new apply version", downgraded).await;
+    let _set = of_old.lock("db").shared().with("a").await.unwrap();
+    of_old.barrier("b", 1).wait().await.unwrap();
+    kv.put(Put::new("k", "")).await.unwrap();
+    assert_eq!(counter.add(1).await.unwrap(), 1);
+    drop(held);
+    let _granted = waiter.await.unwrap().unwrap();
+    assert_equal(&mut cluster).await;
 }

@@ -21,6 +21,7 @@ mod reference;
 mod rights;
 mod runbooks;
 mod secured;
+mod shared_locks;
 mod side;
 mod step;
 mod tls;

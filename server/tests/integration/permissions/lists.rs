@@ -1,13 +1,15 @@
 //! Tests that lists show only what the caller may read.
 
 use conclave_core::limits::LIST_NAMES_MAX;
-use futures_util::{StreamExt as _, stream};
+use futures_util::{StreamExt as _, future::select_all, stream};
 use serde_json::{Value, json};
+use tokio::time::{Duration, sleep, timeout};
 
 use super::{
     Caller,
     cluster::{Teams, bytes},
 };
+use crate::harness::TIMEOUT;
 
 /// Creates an election, a counter, a queue and a schedule with this name. Returns their session.
 async fn create(caller: &Caller, name: &str) -> Value {
@@ -90,4 +92,71 @@ async fn the_list_of_leases_omits_those_of_other_teams() {
             assert_eq!(list["leases"].as_array().unwrap().contains(&entry), sees);
         }
     }
+}
+
+/// Polls a list until it has `count` entries.
+async fn until_listed(caller: &Caller, call: &str, entries: &str, count: usize) {
+    let polled = async {
+        loop {
+            let listed = caller.ok(call, json!({})).await[entries].take();
+            if listed.as_array().unwrap().len() == count {
+                return;
+            }
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(TIMEOUT, polled).await.expect(call);
+}
+
+/// Makes calls that wait, and runs `check` meanwhile.
+async fn while_waiting(caller: &Caller, call: &str, waits: Vec<Value>, check: impl Future) {
+    let waits = waits.into_iter().zip(1..).map(|(mut wait, request)| {
+        wait["session_id"] = caller.session.into();
+        wait["number"] = json!({"request": request});
+        Box::pin(caller.ask(call, wait))
+    });
+    tokio::select! {
+        (ended, ..) = select_all(waits) => panic!("{ended:?}"),
+        _ = check => {}
+    }
+}
+
+#[tokio::test]
+async fn the_list_of_barriers_omits_those_of_other_teams() {
+    let teams = Teams::start().await;
+    let [root, a, b] = teams.enable().await;
+    let names = ["a1", "a2", "a3", "b1", "b2", "b3", "c"];
+    let waits = names.map(|name| json!({"name": name, "parties": 2}));
+    let check = Box::pin(async {
+        until_listed(&root, "Barrier/List", "barriers", names.len()).await;
+        for (caller, own) in [(&a, &names[..3]), (&b, &names[3..6])] {
+            assert_eq!(
+                listed(caller, "Barrier/List", "barriers", "/name").await,
+                own
+            );
+        }
+    });
+    while_waiting(&root, "Barrier/Wait", waits.into(), check).await;
+}
+
+#[tokio::test]
+async fn a_deadlock_is_reported_only_to_those_who_may_read_all_its_locks() {
+    let teams = Teams::start().await;
+    let [root, a, b] = teams.enable().await;
+    let mut waits = Vec::new();
+    // Each owner holds the lock of its name, and waits for the other.
+    for (held, wanted) in [("a1", "a2"), ("a2", "a1"), ("a3", "b3"), ("b3", "a3")] {
+        let hold = json!({"name": held, "owner": held, "session_id": root.session});
+        root.ok("Lock/Acquire", hold).await;
+        waits.push(json!({"name": wanted, "owner": held}));
+    }
+    let check = Box::pin(async {
+        until_listed(&root, "Lock/Deadlocks", "deadlocks", 2).await;
+        let seen = a.ok("Lock/Deadlocks", json!({})).await;
+        assert_eq!(seen["deadlocks"].as_array().unwrap().len(), 1, "{seen}");
+        assert!(!seen.to_string().contains("\"b3\""), "{seen}");
+        let seen = b.ok("Lock/Deadlocks", json!({})).await;
+        assert_eq!(seen["deadlocks"], json!([]));
+    });
+    while_waiting(&root, "Lock/Acquire", waits, check).await;
 }
