@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use conclave_client::{Client, Delete, Get, KeyRange, Op, Put, Txn};
+use conclave_client::{Client, Delete, Get, KeyRange, LockGuard, Op, Put, Txn};
 use conclave_proto::etcd::etcdserverpb::{
     HashKvRequest, MoveLeaderRequest, maintenance_client::MaintenanceClient,
 };
@@ -343,62 +343,65 @@ async fn a_member_that_never_started_does_not_hold_the_upgrade_back() {
     .await;
 }
 
+const UNFINISHED: &str = "UPGRADE_UNFINISHED";
+
+/// Asserts that a server rejects shared locks, sets and barriers. It is made the leader, since
+/// clients move there. Returns its client, and an exclusive lock with this name.
+async fn assert_rejects_sharing(cluster: &Cluster, node: usize, name: &str) -> (Client, LockGuard) {
+    make_leader(cluster, node).await;
+    let client = Client::connect([&cluster.endpoints()[node]]).unwrap();
+    let session = cluster.session(&client, 4 * TIMEOUT).await;
+    let held = session.lock(name).await.unwrap();
+    let before = revision(cluster).await;
+    assert_eq!(reason(session.lock("a").shared().await), UNFINISHED);
+    assert_eq!(reason(session.lock("a").limit(2).await), UNFINISHED);
+    assert_eq!(reason(session.lock("a").with("b").await), UNFINISHED);
+    assert_eq!(reason(session.barrier("b", 1).wait().await), UNFINISHED);
+    assert_eq!(reason(held.downgrade().await), UNFINISHED);
+    assert_eq!(revision(cluster).await, before);
+    fails(cluster, "lock a --shared -- true", 1, UNFINISHED).await;
+    (client, held)
+}
+
 #[tokio::test]
 #[ignore = "needs .ci/released; .ci/soak runs it"]
 async fn shared_locks_and_barriers_wait_for_the_last_member() {
-    const UNFINISHED: &str = "UPGRADE_UNFINISHED";
     let current = Path::new(CURRENT);
     let programs = [released(), current, current];
     let directory = Directory::new("upgrade-locks");
     let mut cluster = Cluster::start_programs(directory, &programs, Box::new(|_, _| ()));
-    let endpoints = cluster.endpoints();
-    let [old, new] = [0, 1].map(|node| Client::connect([&endpoints[node]]).unwrap());
-    let of_old = cluster.session(&old, 4 * TIMEOUT).await;
-    let of_new = cluster.session(&new, 4 * TIMEOUT).await;
-    let held = [
-        of_old.lock("old").await.unwrap(),
-        of_new.lock("db").await.unwrap(),
-    ];
-    let token = held[1].token();
+    let (old, of_old) = assert_rejects_sharing(&cluster, 0, "old").await;
+    assert_eq!(reason(old.deadlocks().await), UNFINISHED);
+    assert_eq!(reason(old.barriers().await), UNFINISHED);
     // With a waiter, `conclave locks` also asks for deadlocks.
-    let waiter = tokio::spawn(of_new.lock("old").into_future());
+    let waiter = tokio::spawn(of_old.session().lock("old").owner("next").into_future());
+    let line = format!("locks -o json --endpoints {}", cluster.endpoints()[0]);
     let listed = eventually("a list from the old server", || async {
-        let line = format!("locks old -o json --endpoints {}", endpoints[0]);
         let listed = run(&cluster, &line).await.json();
         (listed["locks"][0]["waiters_total"] == 1).then_some(listed)
     });
     assert_eq!(listed.await["deadlocks"], serde_json::json!([]));
 
-    // Not through the old server: it ignores `allow_shared`, which is safe while no lock is shared.
-    let kv = new.kv().guarded_shared("db", token);
-    let counter = of_new.counter("c").guarded_shared("db", token);
-    for leader in [0, 1] {
-        make_leader(&cluster, leader).await;
-        let before = revision(&cluster).await;
-        for guard in &held {
-            let session = guard.session();
-            assert_eq!(reason(session.lock("a").shared().await), UNFINISHED);
-            assert_eq!(reason(session.lock("a").limit(2).await), UNFINISHED);
-            assert_eq!(reason(session.lock("a").with("b").await), UNFINISHED);
-            assert_eq!(reason(session.barrier("b", 1).wait().await), UNFINISHED);
-            assert_eq!(reason(guard.downgrade().await), UNFINISHED);
-        }
-        assert_eq!(reason(kv.put(Put::new("k", "")).await), UNFINISHED);
-        assert_eq!(reason(counter.add(1).await), UNFINISHED);
-        fails(&cluster, "lock a --shared -- true", 1, UNFINISHED).await;
-        assert_eq!(revision(&cluster).await, before);
-    }
-    assert_eq!(reason(old.deadlocks().await), UNFINISHED);
-    assert_eq!(reason(old.barriers().await), UNFINISHED);
+    // Only a new server rejects `allow_shared`. An old one ignores it, which is safe while no lock
+    // can be shared.
+    let (new, held) = assert_rejects_sharing(&cluster, 1, "db").await;
+    let kv = new.kv().guarded_shared("db", held.token());
+    let counter = held.session().counter("c");
+    let counter = counter.guarded_shared("db", held.token());
+    assert_eq!(reason(kv.put(Put::new("k", "")).await), UNFINISHED);
+    assert_eq!(reason(counter.add(1).await), UNFINISHED);
 
     replace(&mut cluster, 0, current).await;
-    let downgraded = || async { held[1].downgrade().await.ok() };
+    let downgraded = || async { held.downgrade().await.ok() };
     eventually("the new apply version", downgraded).await;
-    let _set = of_old.lock("db").shared().with("a").await.unwrap();
-    of_old.barrier("b", 1).wait().await.unwrap();
+    let session = of_old.session();
+    let set = session.lock("db").shared().with("a").try_now();
+    let _set = set.await.unwrap();
+    session.barrier("b", 1).wait().await.unwrap();
     kv.put(Put::new("k", "")).await.unwrap();
     assert_eq!(counter.add(1).await.unwrap(), 1);
-    drop(held);
-    let _granted = waiter.await.unwrap().unwrap();
+    of_old.release().await.unwrap();
+    let granted = tokio::time::timeout(TIMEOUT, waiter).await;
+    let _granted = granted.unwrap().unwrap().unwrap();
     assert_equal(&mut cluster).await;
 }
