@@ -298,7 +298,10 @@ async fn recover(
     }
     let client = world.endpoints.client().map_err(io::Error::other)?;
     world.note(until(WAIT_TIMEOUT, async || crew::are_done(&client).await).await);
-    world.note(until(WAIT_TIMEOUT, async || bank::is_whole(&client).await).await);
+    // Without workers, there are no accounts.
+    if !crew.is_empty() {
+        world.note(until(WAIT_TIMEOUT, async || bank::is_whole(&client).await).await);
+    }
     crew.shutdown().await;
     let drained = until(WAIT_TIMEOUT, async || {
         drained(cluster, &client, world).await

@@ -396,7 +396,9 @@ impl Evidence {
     fn conclude(&mut self) -> (Option<Violation>, Vec<u64>) {
         let verdict = self.beliefs_agree();
         self.note(verdict);
-        let verdict = self.holders.verdict().and(self.generations.verdict());
+        let verdict = self.holders.verdict();
+        self.note(verdict);
+        let verdict = self.generations.verdict();
         self.note(verdict);
         let lists = self.store.lists();
         let wrong = lists.map(|(lock, elements)| self.fenced.check_final(lock, elements));
