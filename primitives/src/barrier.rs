@@ -366,7 +366,7 @@ impl Rejection {
             Self::OtherParties(parties) => Described::new(
                 Kind::InvalidArgument,
                 "INVALID_PARTIES",
-                format!("the parties at this barrier wait for {parties} parties"),
+                format!("the parties disagree: those already waiting expect {parties} parties"),
             )
             .with("parties", parties),
             Self::WaitTimedOut => Described::new(

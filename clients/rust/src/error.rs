@@ -50,7 +50,7 @@ pub enum Error {
         message: String,
     },
     /// The lock or leadership is already held, and the call was set not to wait.
-    #[error("the lock or leadership is already held")]
+    #[error("the lock or leadership is already held, or others are waiting for it")]
     LockHeld,
     /// The wait timed out before the lock was granted, the election was won, the counter reached
     /// the value, or the barrier opened.

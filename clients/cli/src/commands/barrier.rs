@@ -40,7 +40,7 @@ pub(crate) struct BarrierArgs {
     #[arg(value_parser = flags::text)]
     name: String,
     /// How many parties must arrive, including this one: 1 to 10,000.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "N", value_parser = flags::positive)]
     parties: u32,
     /// Maximum time to wait.
     #[arg(long, value_parser = duration::parse)]

@@ -21,7 +21,7 @@ Environment variables set for the command:
                        their own, and need a different rule)
   CONCLAVE_SESSION     the session ID, in hexadecimal
 CONCLAVE_GUARD_NAME and CONCLAVE_GUARD_TOKEN identify the innermost lock or election for
-`conclave counter --guard`.
+`conclave kv put --guard` and others. Under --shared or --limit, use --guard-shared.
 
 The lock is held until the command and all its descendants exit, including background
 processes. Any that outlive the command are listed on stderr. Use `setsid` to start a
@@ -55,14 +55,14 @@ pub(crate) struct LockArgs {
     /// Lock name: 1 to 1,024 bytes.
     #[arg(value_parser = flags::text)]
     pub(crate) name: String,
-    /// Share the lock with other --shared holders.
+    /// Share the lock with other shared holders. Without --limit, this takes no permit.
     #[arg(long)]
     shared: bool,
-    /// Use the lock as a semaphore with this many permits.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    /// Use the lock as a semaphore with this many permits. Implies --shared.
+    #[arg(long, value_name = "N", value_parser = flags::positive)]
     limit: Option<u32>,
     /// How many of the --limit permits to take [default: 1].
-    #[arg(long, value_name = "N", requires = "limit", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "N", requires = "limit", value_parser = flags::positive)]
     permits: Option<u32>,
     /// Also acquire this lock, exclusively. May be repeated.
     #[arg(long, value_name = "NAME", value_parser = flags::text)]

@@ -19,7 +19,7 @@ pub(crate) const UNLOCK_HELP: &str = "\
 The holder is notified of the reason and loses the lock immediately; the next waiter
 acquires it. Until the holder notices, only the fencing token stops it.
 If the holder acquired several locks together, the others stay blocked until it releases
-them, or until they are force-released too.
+them, or until they are force-released too. A `reserved` lock's request is cancelled.
 
 Examples:
   conclave unlock deploy --force --reason 'host is being replaced'

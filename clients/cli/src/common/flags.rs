@@ -3,6 +3,7 @@
 use std::{
     convert::Infallible,
     ffi::OsString,
+    num::ParseIntError,
     os::unix::ffi::{OsStrExt as _, OsStringExt as _},
 };
 
@@ -26,6 +27,14 @@ pub(crate) fn bytes() -> impl TypedValueParser<Value = OsString> {
         let bytes = bytes.strip_prefix(&[MARK as u8]).unwrap_or(bytes);
         OsString::from_vec(bytes.to_vec())
     })
+}
+
+/// Parses a count that must not be 0.
+pub(crate) fn positive(text: &str) -> Result<u32, String> {
+    match text.parse() {
+        Ok(0) => Err("must be at least 1".to_owned()),
+        count => count.map_err(|error: ParseIntError| error.to_string()),
+    }
 }
 
 /// Parses the value of an optional boolean flag.

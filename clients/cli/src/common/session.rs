@@ -87,7 +87,7 @@ impl Guard {
         let (name, token) = env::var(GUARD_NAME).ok().zip(token).ok_or_else(|| {
             Failure::new(
                 USAGE,
-                "--guard works only in commands run by `conclave lock` or `conclave elect`",
+                "--guard and --guard-shared work only in commands run by `conclave lock` or `conclave elect`",
             )
         })?;
         let namespace = namespace::get();

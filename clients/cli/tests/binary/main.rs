@@ -5,8 +5,8 @@
 
 mod balancing;
 mod bank;
-mod cache;
 mod barrier_command;
+mod cache;
 mod certificates;
 mod check_data;
 mod clocks;
