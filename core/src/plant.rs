@@ -121,6 +121,15 @@ pub const OF_MEMBERS: [&str; 3] = [
     "change-members-before-the-commit",
 ];
 
+/// The planted bugs of shared locks, semaphores, sets and barriers.
+pub const OF_SHARING: [&str; 5] = [
+    "share-with-a-writer",
+    "grant-one-permit-too-many",
+    "let-readers-pass-a-waiter",
+    "grant-part-of-a-set",
+    "open-a-barrier-early",
+];
+
 #[cfg(feature = "plants")]
 mod active {
     use std::{cell::Cell, sync::atomic::Ordering};

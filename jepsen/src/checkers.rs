@@ -5,6 +5,7 @@
 //! has a positive control: a test with an invalid history that the checker must reject.
 
 pub(crate) mod acknowledged;
+pub(crate) mod barriers;
 pub(crate) mod counted;
 pub(crate) mod early_expiry;
 pub(crate) mod equal_state;
@@ -24,6 +25,7 @@ pub(crate) mod policies;
 pub(crate) mod scheduled;
 pub(crate) mod serializable;
 pub(crate) mod shared;
+pub(crate) mod sharing;
 pub(crate) mod timestamps;
 pub(crate) mod tokens_grow;
 pub(crate) mod wakeups;

@@ -8,7 +8,7 @@ use std::{
     time::Instant,
 };
 
-use conclave_core::plant::{OF_MEMBERS, PLANTED};
+use conclave_core::plant::{OF_MEMBERS, OF_SHARING, PLANTED};
 
 use crate::output::{say, warn};
 
@@ -48,6 +48,12 @@ pub(crate) fn plant(name: &str) -> Result<(), String> {
         ),
         false => Err(unknown(name)),
     }
+}
+
+/// Whether the search for a bug needs the workloads for shared locks and barriers. Other searches
+/// run without them, so that they are faster and keep their seeds when those workloads change.
+pub(crate) fn needs_sharing(name: &str) -> bool {
+    OF_SHARING.contains(&name)
 }
 
 fn is_known(name: &str) -> bool {

@@ -98,6 +98,9 @@ fn simulate(options: &Options, next: &AtomicU64, stop: &AtomicBool, report: &Mut
         if options.users {
             world = world.with_users();
         }
+        if options.plant.as_deref().is_none_or(plants::needs_sharing) {
+            world = world.with_sharing();
+        }
         let outcome = world.run();
         SEED.set(None);
         let mut report = report.lock().unwrap_or_else(PoisonError::into_inner);

@@ -32,6 +32,7 @@ use super::{
 use crate::checkers::{
     CATCHES_UP, STAYS_UP, Verdict, Violation, WELL_FORMED, WHOLE_CHECKPOINT,
     acknowledged::{Acknowledged, Known},
+    barriers::Barriers,
     broken,
     counted::Counted,
     early_expiry::{EarlyExpiry, Moment, NODES_MAX},
@@ -49,6 +50,7 @@ use crate::checkers::{
     scheduled::Scheduled,
     serializable::Serializable,
     shared,
+    sharing::Sharing,
     timestamps::Timestamps,
     tokens_grow::TokensGrow,
     wakeups::Wakeups,
@@ -77,6 +79,8 @@ pub(crate) struct Checks {
     pub(crate) serializable: Serializable,
     pub(crate) watched: Watched,
     pub(crate) leases: Leases,
+    pub(crate) sharing: Sharing,
+    pub(crate) barriers: Barriers,
     replay: Replay,
     observed: Observed,
     /// By node and lock.
@@ -429,6 +433,8 @@ impl Checks {
             .filter_map(|(_, replica)| *replica)
             .take(1)
             .flat_map(|replica| contenders(replica.state().keyspace(), locks))
+            .chain(self.sharing.keys().values().map(|key| format!("{key:?}")))
+            .chain(self.barriers.waiting().map(|party| format!("{party:?}")))
             .collect();
         let verdict = self.liveness.drained(&contenders, &applied, upto);
         self.note(verdict);

@@ -202,6 +202,8 @@ pub(crate) enum CallInfo {
     PlainUnlock,
     /// A server withdraws an etcd lock call whose client is gone.
     Withdrawal(Plain),
+    /// An operator's call that concerns shared locks or their keys.
+    Meddling,
     /// Grants a lease.
     Grant,
     Lease(leases::Call),

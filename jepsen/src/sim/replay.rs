@@ -5,6 +5,8 @@
 //! execute those writes. They are distinguished by prefix, since plain keys are all under
 //! [`PLAIN`].
 
+mod sharing;
+
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
@@ -26,12 +28,15 @@ use prost::Message as _;
 
 use super::node::CLUSTER;
 use crate::checkers::{
-    STAYS_UP, Verdict, broken,
+    STAYS_UP, Verdict,
+    barriers::Barriers,
+    broken,
     early_expiry::Moment,
     equal_state::same,
     leases::{self, Leases, NAME as LEASES},
     majority::Majority,
     serializable::{Origin, Serializable},
+    sharing::Sharing,
 };
 
 /// The prefixes of plain keys.
@@ -42,6 +47,8 @@ pub(crate) const PLAIN: [&[u8]; 2] = [b"kv/", b"register/"];
 pub(crate) struct Histories<'a> {
     pub(crate) keys: &'a mut Serializable,
     pub(crate) leases: &'a mut Leases,
+    pub(crate) sharing: &'a mut Sharing,
+    pub(crate) barriers: &'a mut Barriers,
     pub(crate) at: Moment,
     pub(crate) led: &'a leases::Led,
 }
@@ -166,6 +173,7 @@ impl Replay {
 
     fn apply(&mut self, entry: &LogEntry, histories: &mut Histories<'_>) -> Verdict {
         let data = &entry.data;
+        let before = self.state.keyspace().revision();
         let applied = self.state.apply(entry.index, entry.term, data, |_| false);
         let applied = match applied {
             Ok(applied) => applied,
@@ -177,6 +185,8 @@ impl Replay {
         let decoded = Entry::decode(data.clone()).unwrap_or_default();
         let stamp = decoded.stamp.unwrap_or_default();
         self.log_time = self.log_time.max(stamp.log_time_ms);
+        let checkers = (&mut *histories.sharing, &mut *histories.barriers);
+        sharing::check(checkers, &self.state, before, &decoded.commands, &applied)?;
         let mut outcomes = applied.outcomes.into_iter();
         for command in decoded.commands {
             let outcome = command.origin.and_then(|_| outcomes.next());
@@ -216,6 +226,7 @@ impl Replay {
         match &body {
             // The key of a lock.
             Body::DeleteRange(delete) if !is_plain(&delete.key) => Ok(()),
+            Body::Put(put) if !is_plain(&put.key) => Ok(()),
             Body::Txn(_) | Body::Put(_) | Body::DeleteRange(_) | Body::Compact(_) => {
                 if let Some(answer) = &answer {
                     self.others(answer.revision, histories);

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::checkers::sharing::Coverage;
+
 macro_rules! counted {
     ($(#[$doc:meta])* $name:ident { $($variant:ident = $word:literal,)* }) => {
         $(#[$doc])*
@@ -148,6 +150,30 @@ counted! {
         CountReached = "count_reached",
         CountNotReached = "count_not_reached",
         Numbered = "numbered",
+        RwExclusive = "rw_exclusive",
+        RwShared = "rw_shared",
+        RwPermits = "rw_permits",
+        RwSet = "rw_set",
+        RwPlain = "rw_plain",
+        RwTogether = "rw_held_together",
+        RwLastPermit = "rw_last_permit",
+        RwDowngraded = "rw_downgraded",
+        RwBusy = "rw_busy",
+        RwTimedOut = "rw_timed_out",
+        RwCancelled = "rw_cancelled",
+        RwPlaceLost = "rw_place_lost",
+        RwReleased = "rw_released",
+        RwReleasedAfterLoss = "rw_released_after_loss",
+        RwDelayed = "rw_lock_delay",
+        RwForced = "rw_force_released",
+        RwKeyDeleted = "rw_key_deleted",
+        RwKeyWritten = "rw_key_written",
+        RwRevoked = "rw_session_revoked",
+        RwChecked = "rw_checked",
+        BarrierOpened = "barrier_opened",
+        BarrierTimedOut = "barrier_timed_out",
+        BarrierWithdrawn = "barrier_withdrawn",
+        BarrierRefused = "barrier_refused",
         JobPut = "job_put",
         JobTaken = "job_taken",
         NoJob = "no_job",
@@ -193,6 +219,13 @@ impl Tally {
         self.operations[operation as usize] += 1;
     }
 
+    /// Adds the situations that only the checker of shared locks sees.
+    pub(crate) fn cover(&mut self, coverage: Coverage) {
+        self.operations[Operation::RwTogether as usize] += coverage.together;
+        self.operations[Operation::RwLastPermit as usize] += coverage.last_permits;
+        self.operations[Operation::RwDelayed as usize] += coverage.delays;
+    }
+
     pub(crate) fn add(&mut self, other: &Self) {
         let pairs = self.faults.iter_mut().zip(&other.faults);
         pairs.for_each(|(mine, theirs)| *mine += theirs);
@@ -234,6 +267,9 @@ impl Tally {
             Operation::WatchBehind,
             Operation::WatchedAtFollower,
             Operation::IndexRebuilt,
+            Operation::RwTogether,
+            Operation::RwLastPermit,
+            Operation::RwDelayed,
         ];
         let completed = Operation::ALL
             .iter()

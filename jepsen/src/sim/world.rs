@@ -16,10 +16,10 @@ use super::{
     settings::Settings,
     tally::Tally,
     workloads::{
-        client::LockClient, counter::CounterClient, jobs::JobClient, kv::KvClient,
-        lease::LeaseClient, limited::LimitedClient, operator::Operator, pace::Paced,
-        plain::PlainClient, register::RegisterClient, scheduler::Scheduler,
-        timestamps::TimestampClient, watch::WatchClient,
+        barrier::BarrierClient, client::LockClient, counter::CounterClient, jobs::JobClient,
+        kv::KvClient, lease::LeaseClient, limited::LimitedClient, meddler::Meddler,
+        operator::Operator, pace::Paced, plain::PlainClient, register::RegisterClient,
+        scheduler::Scheduler, sets::SetClient, timestamps::TimestampClient, watch::WatchClient,
     },
 };
 use crate::{
@@ -97,11 +97,21 @@ impl Actor for WatchClient {
     }
 }
 
-/// Creates all clients and the operator. Each group has a size and a constructor.
+/// The size of a group of actors, and their constructor.
+type Group = (usize, fn(usize, &mut SimContext) -> Box<dyn Actor>);
+
+fn add_actors(actors: &mut Vec<Box<dyn Actor>>, groups: &[Group], context: &mut SimContext) {
+    for (count, new) in groups {
+        for _ in 0..*count {
+            actors.push(new(actors.len(), context));
+        }
+    }
+}
+
+/// Creates the operator and the clients of every run.
 fn actors(context: &mut SimContext) -> Vec<Box<dyn Actor>> {
-    type New = fn(usize, &mut SimContext) -> Box<dyn Actor>;
     let settings = &context.settings;
-    let groups: [(usize, New); 13] = [
+    let groups: [Group; 13] = [
         (settings.lock_clients, |at, c| {
             Box::new(LockClient::new(at, c))
         }),
@@ -135,11 +145,7 @@ fn actors(context: &mut SimContext) -> Vec<Box<dyn Actor>> {
         }),
     ];
     let mut actors = Vec::new();
-    for (count, new) in groups {
-        for _ in 0..count {
-            actors.push(new(actors.len(), context));
-        }
-    }
+    add_actors(&mut actors, &groups, context);
     actors
 }
 
@@ -189,6 +195,18 @@ impl World {
         self
     }
 
+    /// Adds the workloads for shared locks, semaphores, sets and barriers.
+    pub(crate) fn with_sharing(mut self) -> Self {
+        let groups: [Group; 4] = [
+            (5, |at, c| Box::new(SetClient::new(at, false, c))),
+            (1, |at, c| Box::new(SetClient::new(at, true, c))),
+            (1, |at, c| Box::new(Meddler::new(at, c))),
+            (4, |at, c| Box::new(BarrierClient::new(at, c))),
+        ];
+        add_actors(&mut self.actors, &groups, &mut self.context);
+        self
+    }
+
     /// Runs to the end, or to the first violation.
     pub(crate) fn run(mut self) -> Outcome {
         while let Some(event) = self.context.advance() {
@@ -213,6 +231,8 @@ impl World {
             self.context
                 .trace(format_args!("{}: {}", violation.checker, violation.what));
         }
+        let coverage = self.context.checks.sharing.coverage;
+        self.context.tally.cover(coverage);
         Outcome {
             violation,
             violation_us: self.context.now_us,
@@ -343,7 +363,7 @@ mod tests {
 
     #[test]
     fn the_same_seed_gives_the_same_trace() {
-        let run = || World::new(3, 26, false, true).run();
+        let run = || World::new(3, 26, false, true).with_sharing().run();
         let (one, other) = (run(), run());
         assert!(
             one.trace.len() > 100_000,
@@ -351,7 +371,7 @@ mod tests {
             one.trace.len()
         );
         assert!(one.trace == other.trace, "two runs of one seed differ");
-        assert!(World::new(4, 26, false, true).run().trace != one.trace);
+        assert!(World::new(4, 26, false, true).with_sharing().run().trace != one.trace);
     }
 
     #[test]

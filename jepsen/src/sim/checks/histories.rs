@@ -60,6 +60,8 @@ impl Checks {
         let mut histories = Histories {
             keys: &mut self.serializable,
             leases: &mut self.leases,
+            sharing: &mut self.sharing,
+            barriers: &mut self.barriers,
             at,
             led,
         };

@@ -50,14 +50,14 @@ impl Node {
             sent: call.sent,
             about: call.about,
             is_command: matches!(call.body, CallBody::Command(_) | CallBody::CommandOf(..))
-                && !matches!(call.about, CallInfo::PlainUnlock),
+                && !matches!(call.about, CallInfo::PlainUnlock | CallInfo::Meddling),
         };
         running.callers.insert(number, caller);
-        // Compaction and membership changes need the operator's permissions.
+        // Compaction, membership changes and meddling need the operator's permissions.
         let operates = matches!(
             call.body,
             CallBody::Command(command::Body::Compact(_) | command::Body::ChangeMembers(_))
-        );
+        ) || matches!(call.about, CallInfo::Meddling);
         let from =
             context.caller(operates || [context.operator, context.scheduler].contains(&call.actor));
         let input = match call.body {

@@ -540,7 +540,7 @@ fn secret(context: &mut SimContext) -> Bytes {
 }
 
 /// Converts a request ID to its log format.
-fn internal(number: RequestNumber) -> Request {
+pub(super) fn internal(number: RequestNumber) -> Request {
     let RequestNumber {
         attachment,
         request: number,
