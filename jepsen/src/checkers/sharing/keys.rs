@@ -127,16 +127,15 @@ impl Sharing {
 
     pub(super) fn deleted(&mut self, revision: u64, place: Place) -> Verdict {
         let (key, request) = (&self.keys[&place], &self.requests[&place.1]);
-        let mut causes = self.causes_of(place);
+        let causes = || self.causes_of(place);
         let has_reason = match request.standing {
-            Standing::Waits => request.is_overdue(self.now_ms) || causes.next().is_some(),
+            Standing::Waits => request.is_overdue(self.now_ms) || causes().next().is_some(),
             Standing::Left => true,
             Standing::Holds(_) | Standing::Held(..) => {
-                causes.any(|cause| request.acquire.delay_ms == 0 || !cause.leaves_delay())
+                causes().any(|cause| request.acquire.delay_ms == 0 || !cause.leaves_delay())
                     || self.is_delay_over(key, request)
             }
         };
-        drop(causes);
         if !has_reason {
             let what = format!("{place:?} was deleted at {}: {request:?}", self.now_ms);
             return broken(PLACES, what);

@@ -84,7 +84,10 @@ impl BarrierClient {
             Some(End::Opened { .. }) => Operation::BarrierOpened,
             Some(End::TimedOut) => Operation::BarrierTimedOut,
             Some(End::Withdrawn) => Operation::BarrierWithdrawn,
-            Some(End::SessionEnded) => return self.session = None,
+            Some(End::SessionEnded) => {
+                self.session = None;
+                return;
+            }
             None => Operation::BarrierRefused,
         });
         if let Some(end) = end {
@@ -137,7 +140,7 @@ impl Paced for BarrierClient {
         use primitives::contention::Rejection::Cancelled;
         let mut rest_us = context.rng.skewed(40_000);
         if has_no_space(&reply) {
-            // The server stores this rejection as the request's response.
+            // The server stores this rejection as the request's response, so start over.
             self.session = None;
             self.pace.link.served(context);
             return self.pace.rest(NO_SPACE_BACKOFF_US, context);

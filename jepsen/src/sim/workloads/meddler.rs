@@ -101,10 +101,9 @@ impl Meddler {
             }
             (InFlight::Revoke, AnswerBody::Done) => context.did(Operation::RwRevoked),
             (_, AnswerBody::Machine(Ok(_))) => context.did(Operation::RwForced),
-            (_, AnswerBody::Operation(Ok(OperationReply::DeleteRange { deleted, .. }))) => {
-                if deleted > 0 {
-                    context.did(Operation::RwKeyDeleted);
-                }
+            (_, AnswerBody::Operation(Ok(OperationReply::DeleteRange { deleted: 0, .. }))) => {}
+            (_, AnswerBody::Operation(Ok(OperationReply::DeleteRange { .. }))) => {
+                context.did(Operation::RwKeyDeleted);
             }
             (_, AnswerBody::Operation(Ok(_))) => context.did(Operation::RwKeyWritten),
             _ => {}

@@ -284,7 +284,7 @@ impl SetClient {
 
     fn rejected(&mut self, why: &Rejection, context: &mut SimContext) {
         match why {
-            Rejection::SessionEnded(_) => return self.step = Step::Open,
+            Rejection::SessionEnded(_) => self.step = Step::Open,
             Rejection::Held => context.did(Operation::RwBusy),
             Rejection::WaitTimedOut => context.did(Operation::RwTimedOut),
             Rejection::PlaceLost(_) => context.did(Operation::RwPlaceLost),
@@ -307,7 +307,7 @@ impl SetClient {
     }
 
     /// The cluster is out of space, or not upgraded. That may last until the end of the run.
-    fn is_unavailable(&mut self, context: &mut SimContext) {
+    fn back_off(&mut self, context: &mut SimContext) {
         if matches!(self.step, Step::Acquire) {
             self.give_up();
         } else if matches!(self.step, Step::Downgrade(..)) {
@@ -363,7 +363,7 @@ impl Paced for SetClient {
 
     fn ended(&mut self, (): (), pending: Pending, reply: Reply, context: &mut SimContext) {
         if has_no_space(&reply) {
-            return self.is_unavailable(context);
+            return self.back_off(context);
         }
         match outcome(reply) {
             (Outcome::Answered(answer), _) => match answer.body {
@@ -386,7 +386,7 @@ impl Paced for SetClient {
                 _,
             ) => self.rejected(&why, context),
             (Outcome::Refused(FinalRejection::NotRun(NotRun::UpgradeUnfinished)), _) => {
-                return self.is_unavailable(context);
+                return self.back_off(context);
             }
             (Outcome::Refused(why), _) => unreachable!("unexpected rejection: {why:?}"),
             (Outcome::NotApplied | Outcome::Unknown, hint) => {
