@@ -76,6 +76,8 @@ struct Lease {
     /// The lock that was requested without a response.
     wants: Option<usize>,
     holds: Option<Held>,
+    /// An unlock had no response. It has no token, so it may still delete the key of a later grant.
+    may_unlock_late: bool,
 }
 
 #[derive(Debug)]
@@ -83,8 +85,6 @@ struct Held {
     lock: usize,
     key: Bytes,
     token: u64,
-    /// The unlock may have been applied.
-    is_unlocking: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -164,6 +164,7 @@ impl PlainClient {
                     locks_left: context.rng.between(1, LOCKS_MAX),
                     wants: None,
                     holds: None,
+                    may_unlock_late: false,
                 };
                 opened.renewed(pending.sent_us);
                 *lease = Some(opened);
@@ -182,12 +183,11 @@ impl PlainClient {
                 }
                 lease.wants = None;
                 lease.locks_left -= 1;
-                lease.holds = Some(Held {
-                    lock,
-                    key,
-                    token,
-                    is_unlocking: false,
-                });
+                lease.holds = Some(Held { lock, key, token });
+                context.did(Operation::PlainLocked);
+                if lease.may_unlock_late {
+                    return;
+                }
                 let until_us = lease.until_us;
                 let (now_us, actor) = (context.now_us, self.pace.link.actor);
                 let believed = &mut context.checks.one_holder;
@@ -195,7 +195,6 @@ impl PlainClient {
                 context.checks.note(verdict);
                 let verdict = context.checks.tokens_grow.believes(lock, token);
                 context.checks.note(verdict);
-                context.did(Operation::PlainLocked);
             }
             (
                 InFlight::Unlock,
@@ -205,7 +204,7 @@ impl PlainClient {
                 let Some(held) = lease.holds.take() else {
                     return;
                 };
-                let trusts = !held.is_unlocking && context.now_us < lease.until_us;
+                let trusts = !lease.may_unlock_late && context.now_us < lease.until_us;
                 let acknowledged = &mut context.checks.acknowledged;
                 let verdict = match deleted {
                     0 if trusts => acknowledged.denied(held.token, "there is no key to unlock"),
@@ -234,9 +233,8 @@ impl PlainClient {
                 }
             }
             InFlight::Unlock => {
-                let holds = self.lease.as_mut().and_then(|lease| lease.holds.as_mut());
-                if let Some(held) = holds {
-                    held.is_unlocking = true;
+                if let Some(lease) = &mut self.lease {
+                    lease.may_unlock_late = true;
                 }
             }
         }
