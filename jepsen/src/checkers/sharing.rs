@@ -1,9 +1,9 @@
 //! Checks shared locks, semaphores and sets of locks.
 //!
-//! The checker keeps its own queues. It takes their keys from the history of the keyspace, and their
-//! modes from the committed commands, so it shares nothing with the servers' index. After every
-//! revision, the granted requests must be exactly those that fit ([`rule`]). A key may go only for
-//! a reason ([`keys`]). What clients are told must agree with this history.
+//! The checker keeps its own queues. It takes their keys from the history of the keyspace, and
+//! their modes from the committed commands, so it shares nothing with the servers' index. After
+//! each revision, the granted requests must be exactly those that fit ([`rule`]). A key may go only
+//! for a reason ([`keys`]). What clients are told must agree with this history.
 
 mod keys;
 mod rule;

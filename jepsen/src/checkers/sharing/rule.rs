@@ -100,8 +100,8 @@ impl Sharing {
         broken(checker, what)
     }
 
-    /// Checks that no request waits although it fits, and that no try waits at all. Sets then cannot
-    /// deadlock: the oldest one fits once the holders are gone.
+    /// Checks that no request waits although it fits, and that no try waits at all. Sets then
+    /// cannot deadlock: the oldest one fits once the holders are gone.
     pub(super) fn check_waiters(&self) -> Verdict {
         for (_, token) in self.keys.keys() {
             let Request {

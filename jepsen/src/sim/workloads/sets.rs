@@ -1,6 +1,6 @@
-//! The workload for shared locks, semaphores and sets. A client acquires up to three locks in random
-//! modes and order, holds them, perhaps downgrades, and releases. It may try, time out, cancel or
-//! crash. Some clients use etcd's lock service on the same names.
+//! The workload for shared locks, semaphores and sets. A client acquires up to three locks in
+//! random modes and order, holds them, perhaps downgrades, and releases. It may try, time out,
+//! cancel or crash. Some clients use etcd's lock service on the same names.
 //!
 //! Once faults have stopped, clients wait without a timeout, and only a grant counts as being
 //! served. So a deadlock or starvation violates `liveness`.
