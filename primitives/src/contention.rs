@@ -502,23 +502,7 @@ impl Rejection {
                 "timed out waiting for the lock or election",
             ),
             Self::Cancelled => described(Kind::Cancelled, "CANCELLED", "the request was cancelled"),
-            Self::PlaceLost(loss) => {
-                let (text, detail) = match loss {
-                    LossReason::Forced(reason) => (
-                        format!("the waiter was removed by force: {reason}"),
-                        Some(reason),
-                    ),
-                    LossReason::KeyDeleted | LossReason::SessionEnded(_) => (
-                        "the waiter was removed: its key was deleted".to_owned(),
-                        None,
-                    ),
-                };
-                let described = Described::new(Kind::Aborted, "PLACE_LOST", text);
-                let described = described.with("loss", loss_name(loss));
-                detail.into_iter().fold(described, |described, detail| {
-                    described.with("detail", detail)
-                })
-            }
+            Self::PlaceLost(loss) => place_lost(loss),
             Self::AlreadyContending { token } => Described::new(
                 Kind::AlreadyExists,
                 "ALREADY_CONTENDING",
@@ -566,6 +550,24 @@ impl Rejection {
             ),
         }
     }
+}
+
+fn place_lost(loss: &LossReason) -> Described {
+    let (text, detail) = match loss {
+        LossReason::Forced(reason) => (
+            format!("the waiter was removed by force: {reason}"),
+            Some(reason),
+        ),
+        LossReason::KeyDeleted | LossReason::SessionEnded(_) => (
+            "the waiter was removed: its key was deleted".to_owned(),
+            None,
+        ),
+    };
+    let described = Described::new(Kind::Aborted, "PLACE_LOST", text);
+    let described = described.with("loss", loss_name(loss));
+    detail.into_iter().fold(described, |described, detail| {
+        described.with("detail", detail)
+    })
 }
 
 /// The name of a loss reason, as used in the client's session states.

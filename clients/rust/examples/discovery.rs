@@ -65,7 +65,7 @@ pub async fn serve(service: &Service, stop: impl Future<Output = ()>) -> Result<
     let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
     Server::builder()
         .add_service(HealthServer::new(Named(address.clone())))
-        .serve_with_incoming_shutdown(incoming, drained)
+        .serve_with_incoming_shutdown(incoming, Box::pin(drained))
         .await?;
     println!("{address} has stopped");
     Ok(())

@@ -9,7 +9,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use crate::checkers::{Verdict, broken};
 
-const LONE_WRITER: &str = "lone_writer";
+const ONE_WRITER: &str = "one_writer";
 const PERMITS: &str = "permits";
 const FIFO: &str = "fifo";
 
@@ -101,7 +101,7 @@ fn grants_fit(lock: &str, holds: &mut [Hold]) -> Verdict {
 fn misfit(queue: &[&Hold], at_us: u64) -> Option<&'static str> {
     let mut taken = 0;
     queue.iter().find_map(|hold| match hold.mode_at(at_us) {
-        Mode::Exclusive => (queue.len() > 1).then_some(LONE_WRITER),
+        Mode::Exclusive => (queue.len() > 1).then_some(ONE_WRITER),
         Mode::Shared => None,
         Mode::Semaphore { permits, limit } => {
             taken += permits;
@@ -174,7 +174,7 @@ mod tests {
     fn finds_a_writer_together_with_another_holder() {
         for (first, second) in [(Exclusive, Shared), (of(1, 2), Exclusive)] {
             let holds = [hold(first, 1, 10, 20), hold(second, 2, 19, 30)];
-            assert_eq!(found(&holds), Some(LONE_WRITER));
+            assert_eq!(found(&holds), Some(ONE_WRITER));
         }
     }
 
@@ -186,7 +186,7 @@ mod tests {
         };
         assert_eq!(found(&[writer, hold(Shared, 2, 16, 30)]), None);
         for wrong in [hold(Shared, 2, 14, 30), hold(Exclusive, 2, 16, 30)] {
-            assert_eq!(found(&[writer, wrong]), Some(LONE_WRITER));
+            assert_eq!(found(&[writer, wrong]), Some(ONE_WRITER));
         }
     }
 

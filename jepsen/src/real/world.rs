@@ -553,7 +553,7 @@ mod tests {
             };
             locks.held("a", hold);
         }
-        assert_eq!(found(&locks), Some("lone_writer"));
+        assert_eq!(found(&locks), Some("one_writer"));
         let barriers = world();
         let party = Party {
             generation: 1,

@@ -186,8 +186,8 @@ impl<'a> Search<'a> {
         let party_at = |(queue, at): At| self.queues[queue].entries[at].party;
         let mut is_seen = vec![false; self.parties.len()];
         let mut cycles = Vec::new();
-        for mut party in 0..self.parties.len() {
-            let mut path = Vec::new();
+        for first in 0..self.parties.len() {
+            let (mut party, mut path) = (first, Vec::new());
             while !std::mem::replace(&mut is_seen[party], true)
                 && let Some((waiter, blocker)) = self.edge(party)
             {

@@ -3,14 +3,14 @@
 
 use bytes::Bytes;
 use conclave_core::{machine::Outcome, replica::AnswerBody};
-use conclave_primitives::{Guarded, command};
+use conclave_primitives::{Guarded, command, contention};
 use conclave_proto::internal::{
     AddUser, AttachSession, Caller, ChangeAuth, CloseSession, CounterCommand, CounterWait, Guard,
-    GuardedWrite, LockAcquire, OpenSession, Permission, Put, QueueCommand, QueueTake,
-    RaiseApplyVersion, Request, RevokeLease, RolePermission, SequenceCommand, SequenceNext,
-    UserRole, WithdrawRequest, change_auth::Change, command::Body, counter_command,
-    guarded_write::Write, permission::Kind, primitive_command::Contention, queue_command,
-    sequence_command,
+    GuardedWrite, LockAcquire, LockAcquireSet, LockRelease, LockSpec, OpenSession, Permission, Put,
+    QueueCommand, QueueTake, RaiseApplyVersion, Request, RevokeLease, RolePermission,
+    SequenceCommand, SequenceNext, UserRole, WithdrawRequest, change_auth::Change, command::Body,
+    counter_command, guarded_write::Write, permission::Kind, primitive_command::Contention,
+    queue_command, sequence_command,
 };
 
 use crate::harness::Driver;
@@ -215,6 +215,37 @@ fn guards_and_retried_opens_are_checked_since_version_5() {
         ] {
             assert_eq!(is_denied(&mut driver, "a", body), version == 5);
         }
+    }
+}
+
+#[test]
+fn releasing_a_set_needs_permission_for_all_its_locks() {
+    for (other, is_refused) in [("ab", false), ("b", true)] {
+        let mut driver = Driver::at_version(5);
+        let session = driver.open("s", SECRET).unwrap();
+        let lock = |name: &str| LockSpec {
+            name: name.into(),
+            ..LockSpec::default()
+        };
+        driver.run(command(contention::Command::LockAcquireSet(
+            LockAcquireSet {
+                locks: vec![lock("a"), lock(other)],
+                session_id: session.0,
+                delay_ms: 1_000,
+                ..LockAcquireSet::default()
+            },
+        )));
+        let token = driver.state.keyspace().revision();
+        // Leaves lock-delays, which are protected by no session.
+        driver.expire(session);
+        enable_auth(&mut driver);
+        let release = command(contention::Command::LockRelease(LockRelease {
+            name: "a".into(),
+            session_id: session.0,
+            token,
+            ..LockRelease::default()
+        }));
+        assert_eq!(is_denied(&mut driver, "a", release), is_refused);
     }
 }
 

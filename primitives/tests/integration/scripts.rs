@@ -354,17 +354,7 @@ impl Script {
                 self.ask(verb, first, &words)
             }
             "keys" => self.keys(),
-            "withdraw" => {
-                let step = self.driver.run(Body::WithdrawRequest(WithdrawRequest {
-                    session_id: self.session(first).0,
-                    request: Some(Request {
-                        attachment: words.number("attachment").unwrap_or_default(),
-                        number: words.number("number").unwrap(),
-                        ..Request::default()
-                    }),
-                }));
-                self.report(step)
-            }
+            "withdraw" => self.withdraw(first, &words),
             "take_all" | "downgrade" => self.set_command(verb, &rest, &words),
             "arrive" => self.arrive(&rest, &words),
             "barriers" => self.barriers(&words),
@@ -378,6 +368,18 @@ impl Script {
                 self.report(step)
             }
         }
+    }
+
+    fn withdraw(&mut self, session: &str, words: &Args<'_>) -> String {
+        let step = self.driver.run(Body::WithdrawRequest(WithdrawRequest {
+            session_id: self.session(session).0,
+            request: Some(Request {
+                attachment: words.number("attachment").unwrap_or_default(),
+                number: words.number("number").unwrap(),
+                ..Request::default()
+            }),
+        }));
+        self.report(step)
     }
 
     fn lock_command(&self, verb: &str, rest: &[&str], words: &Args<'_>) -> Command {

@@ -432,7 +432,7 @@ impl World {
             let existing = |key| pick(&self.before.keys, key).map(|key| key.who);
             let who = match *edit {
                 Edit::Delete(key) => existing(key),
-                Edit::Put(key, slot, ..) => key.and_then(existing).or(Some(self.who(slot))),
+                Edit::Put(key, slot, ..) => key.and_then(existing).or_else(|| Some(self.who(slot))),
             };
             // A transaction may write a key only once.
             if let Some(who) = who.filter(|who| !written.contains(who)) {

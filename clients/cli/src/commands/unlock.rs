@@ -50,7 +50,7 @@ pub(crate) async fn run(args: UnlockArgs, global: Global) -> Result<u8, Failure>
     let not_held = || Failure::new(GENERAL, format!("`{}` is not held", args.name));
     let lock = client.lock_info(&args.name).await?.ok_or_else(not_held)?;
     let holder = listed_holder(&lock, args.token)?;
-    let token = args.token.or(holder.map(|holder| holder.token));
+    let token = args.token.or_else(|| holder.map(|holder| holder.token));
     let released = match (args.skip_delay, holder.and_then(|it| it.delay_left_ms)) {
         (true, _) => {
             client

@@ -316,9 +316,14 @@ async fn likely_mistakes_destroy_no_key_file_or_lock_delay() {
     }
     let session = client.session(Default::default()).await.unwrap();
     let delay = Duration::from_secs(60);
-    let _lock = session.lock("c/l").lock_delay(delay).await.unwrap();
+    let lock = session.lock("c/l").lock_delay(delay).await.unwrap();
     client.force_release("c/l", "test", None).await.unwrap();
     assert_eq!(exported(&client.kv()).await.len(), 2);
+    let revived = Rollback::key(lock.key().clone(), lock.token().cast_signed());
+    assert!(matches!(
+        client.kv().rollback(&revived.keep_lease()).await,
+        Err(ConfigError::Leased { .. })
+    ));
     assert_eq!(run(&cluster, "import c/ b.yml --prune").await.code, 0);
     assert_eq!(exported(&client.kv()).await[&b"A"[..]], "no");
     assert!(client.lock_info("c/l").await.unwrap().is_some());

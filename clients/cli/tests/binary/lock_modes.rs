@@ -102,7 +102,7 @@ async fn the_permits_of_a_killed_holder_return_and_a_killed_waiter_gets_none() {
     let cluster = Cluster::ready("modes-permits", 1).await;
     let killed = hold(&cluster, "gpus --limit 4 --permits 2 --ttl 3s").await;
     let stays = hold(&cluster, "gpus --limit 4").await;
-    let dead = ask(&cluster, "gpus --limit 4 --permits 4 --ttl 3s");
+    let dead = ask(&cluster, "gpus --limit 4 --permits 3 --ttl 3s");
     cluster.waiters("gpus", 1).await;
     // One permit is free, but an earlier request waits.
     fails(&cluster, "lock gpus --limit 4 --try -- true", 73, "held").await;
@@ -110,8 +110,12 @@ async fn the_permits_of_a_killed_holder_return_and_a_killed_waiter_gets_none() {
     cluster.waiters("gpus", 2).await;
     let waiter = &cluster.lock("gpus").await["waiters"][1];
     assert_eq!([&waiter["permits"], &waiter["limit"]], [3, 4]);
-    killed.signal(Signal::KILL);
     dead.signal(Signal::KILL);
+    eventually("the dead waiter to expire", || async {
+        (cluster.lock("gpus").await["waiters_total"] == 1).then_some(())
+    })
+    .await;
+    killed.signal(Signal::KILL);
     token(&next).await;
     let expected = ["gpus holder 1 of 4", "gpus holder 3 of 4"];
     assert_eq!(table(&cluster).await, expected);

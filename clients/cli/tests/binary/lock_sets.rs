@@ -135,11 +135,13 @@ async fn a_resumed_session_has_its_held_and_waiting_sets() {
     let [waiting] = <[_; 1]>::try_from(resumed.waiting).unwrap();
     assert_eq!(Vec::from_iter(guard.names()), ["b", "a"]);
     assert_eq!(guard.token(), held.token());
+    assert!(guard.is_shared());
     assert_eq!(client.lock_info("e").await.unwrap(), None);
     let waiting = tokio::spawn(waiting.into_future());
     blocker.release().await.unwrap();
     let second = granted(waiting).await;
     assert_eq!(Vec::from_iter(second.names()), ["c", "d"]);
+    assert!(!second.is_shared());
     guard.release().await.unwrap();
     second.release().await.unwrap();
     assert_eq!(client.locks().await.unwrap(), []);

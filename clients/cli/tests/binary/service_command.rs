@@ -60,22 +60,22 @@ async fn a_reload_keeps_the_instance_and_a_crash_removes_it_despite_its_children
     let cluster = Cluster::ready("service-reload", 1).await;
     let client = cluster.client();
     let service = client.namespace("staging/").service("web").unwrap();
-    let script = "trap 'echo reloaded' HUP; (trap '' HUP; sleep 60) & \
+    let script = "trap 'echo reloaded' HUP; sleep 600 & echo ready; \
                   until [ -e crash ]; do sleep 0.05; done; exit 3";
     let server = register(
         &cluster,
         &["--namespace", "staging/", "--", "sh", "-c", script],
     );
     let lease = listed(&service, 1).await[0].lease;
+    server.printed("ready").await;
     server.signal(Signal::HUP);
     server.printed("reloaded").await;
     let junk = Put::new("staging/web/h:1", "junk").lease(lease);
     client.kv().put(junk).await.unwrap();
     listed(&service, 1).await;
     fs::write(cluster.directory().join("crash"), "").unwrap();
-    listed(&service, 0).await;
-    server.signal(Signal::TERM);
     assert_eq!(server.ended().await.code, 3);
+    assert!(service.instances().await.unwrap().instances.is_empty());
 }
 
 #[tokio::test]

@@ -165,9 +165,10 @@ impl Target {
             return Err(ConfigError::TooManyChanges { changes: ops.len() });
         }
         // A condition on a range does not see deletions, so a concurrent plan needs a put to fail.
+        let permanent = current.values().filter(|kv| !is_transient(kv));
         if !ops.is_empty()
             && ops.len() == changes.deleted.len()
-            && let Some(kept) = current.values().find(|kv| !is_transient(kv))
+            && let Some(kept) = permanent.min_by_key(|kv| kv.value.len())
         {
             ops.push(Put::new(kept.key.clone(), kept.value.clone()).into());
         }
@@ -208,7 +209,9 @@ impl Target {
                     changes.created.push(key);
                 }
                 Some(now) if now.value == value => changes.unchanged += 1,
-                Some(now) if now.lease == 0 || self.leased == Leased::Write => {
+                Some(now)
+                    if !is_transient(now) || (now.lease != 0 && self.leased == Leased::Write) =>
+                {
                     ops.push(put.lease(now.lease).into());
                     changes.updated.push(key);
                 }

@@ -129,7 +129,7 @@ impl Kv {
     }
 
     /// Writes the values that keys had at an earlier revision as one new revision. Keys that
-    /// already have their old value are not written.
+    /// already have their old value are not written; but see [`Changes::unchanged`].
     ///
     /// # Errors
     /// As [`Kv::plan_rollback`] and [`Plan::apply`]. A [`ConfigError::Conflict`] is not retried,

@@ -41,7 +41,10 @@ fn listing(state: &State<Primitives>, model: &Model, lock: &str) {
     let mut place = 0;
     for (it, key) in listed.into_iter().zip(model.queue(lock)) {
         place += usize::from(!model.is_admitted(key));
-        let holds = key.native().or(key.delay()).map_or(1, |it| it.holds.len());
+        let holds = key
+            .native()
+            .or_else(|| key.delay())
+            .map_or(1, |it| it.holds.len());
         let delay_until = key.delay().and_then(|it| it.delay_until);
         assert_eq!(
             (&it.key, it.token, it.place, it.mode, it.standing, it.holds),

@@ -359,7 +359,7 @@ impl Model {
     }
 
     fn leave(&mut self, key: &Key, hold: u64) {
-        match key.native().or(key.delay()).map(|it| &it.holds[..]) {
+        match key.native().or_else(|| key.delay()).map(|it| &it.holds[..]) {
             Some([_, .., newest]) => {
                 let undone = if hold == 0 { *newest } else { hold };
                 let value = self.change(key).value.as_mut().unwrap();

@@ -156,7 +156,7 @@ fn failure(error: ConfigError) -> Failure {
         ConfigError::Compacted { .. } => (GENERAL, report::RETENTION_HINT),
         ConfigError::NotFound { .. } => (
             GENERAL,
-            "; add --prefix for a prefix, or --prune to delete a newer key",
+            "; use --prefix for a prefix; if the key exists now, --prune deletes it",
         ),
         ConfigError::Leased { .. } => (
             GENERAL,

@@ -1,10 +1,10 @@
 //! `conclave service register`.
 
-use std::{ffi::OsString, io, pin::pin, time::Duration};
+use std::{cell::Cell, ffi::OsString, io, pin::pin, time::Duration};
 
 use clap::Args;
 use conclave_client::NewInstance;
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::{
     sync::Notify,
@@ -28,13 +28,14 @@ use crate::{
         flags,
         global::Global,
         output::Format,
-        process::{Signals, command, exit_code, is_termination, not_started, signal_code},
+        process::{Signals, command, exit_code, is_termination, not_started, pid, signal_code},
     },
 };
 
 pub(super) const HELP: &str = "\
-The instance stays registered until SIGINT or SIGTERM, or until the command fails, or until
-it and all its descendants exit. SIGHUP is only passed on to the command.
+The instance stays registered until SIGINT or SIGTERM, or until the command and all its
+descendants exit. If the command fails, its descendants are stopped. While it runs, SIGHUP
+is only passed on to it.
 The instance registers again after an outage, or if its key is deleted or changed. With
 --check, it is registered only after a check has passed, and not while checks fail.
 The command keeps running in all these cases.
@@ -58,7 +59,7 @@ Exit codes:
 
 const TTL_MIN: Duration = Duration::from_secs(2);
 const TTL_MAX: Duration = Duration::from_secs(24 * 3_600);
-/// Time between SIGTERM and SIGKILL if the registration is rejected.
+/// Time between SIGTERM and SIGKILL if the registration is rejected or the command fails.
 const GRACE: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
@@ -141,64 +142,74 @@ async fn supervise(
         .spawn();
     let mut child = child.map_err(|error| not_started(&words[0], &error))?;
     let waiting = "`conclave service register` is waiting for them";
-    let has_failed = Notify::new();
+    let (running, has_failed) = (Cell::new(pid(&child)), Notify::new());
     let mut finished = pin!(async {
         let code = exit_code(ended(&mut child).await?);
+        running.set(None);
         if code != 0 {
             has_failed.notify_one();
         }
         group.wait_for_descendants(waiting).await;
         io::Result::Ok(code)
     });
-    let signal = tokio::select! {
+    let mut signal = tokio::select! {
         code = &mut finished => {
             presence.withdraw().await;
             return Ok(code?);
         }
         Err(failure) = presence.maintain() => {
-            terminate(group, finished).await;
+            terminate(group, finished).await.ok();
             return Err(failure);
         }
-        // What a crashed server leaves behind does not serve its address.
-        () = has_failed.notified() => None,
-        signal = termination(&mut signals, group) => Some(signal),
+        // Exit, so that a supervisor can restart the server despite what it left behind.
+        () = has_failed.notified() => {
+            presence.withdraw().await;
+            return Ok(terminate(group, finished).await?);
+        }
+        signal = termination(&mut signals, group, &running) => signal,
     };
     let drained = async {
-        if presence.withdraw().await && signal.is_some() {
+        if presence.withdraw().await {
             sleep(drain).await;
         }
     };
-    let mut signal = tokio::select! {
-        () = drained => signal,
-        second = termination(&mut signals, group) => Some(second),
-    };
+    tokio::select! {
+        () = drained => {}
+        second = termination(&mut signals, group, &running) => signal = second,
+    }
     loop {
-        if let Some(signal) = signal {
-            group.signal(signal);
-        }
+        group.signal(signal);
         tokio::select! {
             code = &mut finished => return Ok(code?),
-            next = termination(&mut signals, group) => signal = Some(next),
+            next = termination(&mut signals, group, &running) => signal = next,
         }
     }
 }
 
-/// Returns the next termination signal, and forwards other signals to the command.
-async fn termination(signals: &mut Signals, group: Group) -> Signal {
+/// Returns the next termination signal, and forwards other signals. `running` is the command's
+/// process until it exits.
+async fn termination(signals: &mut Signals, group: Group, running: &Cell<Option<Pid>>) -> Signal {
     loop {
-        match signals.next().await {
-            Signal::TSTP => suspend(group, || true),
-            // Many servers reload on SIGHUP, and keep serving.
-            signal if is_termination(signal) && signal != Signal::HUP => return signal,
-            signal => group.signal(signal),
+        match (signals.next().await, running.get()) {
+            (Signal::TSTP, _) => suspend(group, || true),
+            // Many servers reload on SIGHUP, which their workers would not survive.
+            (Signal::HUP, Some(command)) => drop(kill_process(command, Signal::HUP)),
+            (signal, _) if is_termination(signal) => return signal,
+            (signal, _) => group.signal(signal),
         }
     }
 }
 
-async fn terminate(group: Group, finished: impl Future<Output = io::Result<u8>>) {
+async fn terminate(
+    group: Group,
+    mut finished: impl Future<Output = io::Result<u8>> + Unpin,
+) -> io::Result<u8> {
     group.signal(Signal::TERM);
-    if timeout(GRACE, finished).await.is_err() {
-        group.kill();
+    loop {
+        match timeout(GRACE, &mut finished).await {
+            Ok(code) => return code,
+            Err(_) => group.kill(),
+        }
     }
 }
 

@@ -39,7 +39,8 @@ Examples:
 
 pub(crate) const IMPORT_HELP: &str = "\
 All changes are made in one transaction, or none. Keys that already have their value are
-not written. At most 4,000 keys can change, within the server's --max-request-bytes.
+not written, except for one if all changes are deletions.
+At most 4,000 keys can change, within the server's --max-request-bytes.
 Values keep their text: 01, no, null and $HOME are not interpreted. Nested maps and lists
 become keys such as db/hosts/0. Files may be UTF-8 or UTF-16.
 
