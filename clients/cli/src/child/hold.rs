@@ -113,10 +113,12 @@ impl Held {
             (Self::Lock(guard), Format::Json) => {
                 let mut shown = json!({
                     "lock": guard.name(),
-                    "with": guard.names().skip(1).collect::<Vec<_>>(),
                     "token": number,
                     "session_id": session,
                 });
+                if guard.names().nth(1).is_some() {
+                    shown["with"] = guard.names().skip(1).collect();
+                }
                 output::put_bytes(&mut shown, "key", key);
                 output::json(&shown)?;
             }

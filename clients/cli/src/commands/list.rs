@@ -96,10 +96,15 @@ pub(super) fn contender(contender: &Contender) -> Value {
         "place": contender.place,
         "entries": contender.entries,
         "candidate": contender.candidate,
-        "shared": contender.shared,
-        "reserved": contender.reserved,
-        "lost": contender.lost,
     });
+    let flags = [
+        ("shared", contender.shared),
+        ("reserved", contender.reserved),
+        ("lost", contender.lost),
+    ];
+    for (name, _) in flags.into_iter().filter(|(_, is_set)| *is_set) {
+        shown[name] = true.into();
+    }
     if contender.limit != 0 {
         shown["permits"] = contender.permits.into();
         shown["limit"] = contender.limit.into();

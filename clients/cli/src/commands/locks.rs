@@ -25,6 +25,8 @@ PLACE is one of:
   lost        another lock of its request was lost; this one is blocked until released
   delay 4.2s  the holder was lost, and the lock is blocked for that long
 MODE appears if a lock is shared; `2 of 4` is a semaphore's permits and limit.
+Likewise, JSON has `shared`, `permits`, `limit`, `reserved`, `lost`, `other_holders` and
+`deadlocks` only where they apply.
 
 Deadlocks among sessions are reported below the table. They are never broken: use
 `conclave unlock`. Nested `conclave lock` commands have separate sessions, so a deadlock
@@ -53,11 +55,14 @@ pub(crate) async fn run(args: LocksArgs, global: Global) -> Result<u8, Failure> 
         deadlocks.cycles.retain(involves);
     }
     match global.output {
-        Format::Json => output::json(&json!({
-            "locks": locks.iter().map(lock).collect::<Vec<_>>(),
-            "deadlocks": deadlocks.cycles.iter().map(deadlock).collect::<Vec<_>>(),
-            "deadlocks_truncated": deadlocks.truncated,
-        }))?,
+        Format::Json => {
+            let mut shown = json!({ "locks": locks.iter().map(lock).collect::<Vec<_>>() });
+            if !deadlocks.cycles.is_empty() || deadlocks.truncated {
+                shown["deadlocks"] = deadlocks.cycles.iter().map(deadlock).collect();
+                shown["deadlocks_truncated"] = deadlocks.truncated.into();
+            }
+            output::json(&shown)?;
+        }
         Format::Table => {
             table(&locks)?;
             output::text(&deadlocks.cycles.iter().map(described).collect::<String>())?;
@@ -91,14 +96,17 @@ pub(super) fn contenders(lock: &LockInfo) -> impl Iterator<Item = &Contender> {
 }
 
 fn lock(lock: &LockInfo) -> Value {
-    json!({
+    let mut shown = json!({
         "name": lock.name,
         "holder": lock.holder.as_ref().map(contender),
-        "other_holders": lock.other_holders.iter().map(contender).collect::<Vec<_>>(),
-        "other_holders_total": lock.other_holders_total,
         "waiters": lock.waiters.iter().map(contender).collect::<Vec<_>>(),
         "waiters_total": lock.waiters_total,
-    })
+    });
+    if lock.other_holders_total != 0 {
+        shown["other_holders"] = lock.other_holders.iter().map(contender).collect();
+        shown["other_holders_total"] = lock.other_holders_total.into();
+    }
+    shown
 }
 
 fn deadlock(cycle: &Deadlock) -> Value {

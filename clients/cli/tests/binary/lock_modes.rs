@@ -208,7 +208,7 @@ async fn locks_reports_a_deadlock_until_it_is_broken() {
     let deadlocks = async |line| run(&cluster, line).await.json()["deadlocks"].take();
     let ann = tokio::spawn(lock("b", "ann"));
     cluster.waiters("b", 1).await;
-    assert_eq!(deadlocks("locks -o json").await, json!([]));
+    assert_eq!(deadlocks("locks -o json").await, json!(null));
     let _bob = tokio::spawn(lock("a", "bob"));
     let _bystander = tokio::spawn(lock("c", "dan"));
     cluster.waiters("a", 1).await;
@@ -219,7 +219,7 @@ async fn locks_reports_a_deadlock_until_it_is_broken() {
     let waits = found[0]["waits"].as_array().unwrap();
     assert_eq!(waits.len(), 2, "{found}");
     assert_eq!(waits[0]["blocker"]["owner"], waits[1]["waiter"]["owner"]);
-    assert_eq!(deadlocks("locks c -o json").await, json!([]));
+    assert_eq!(deadlocks("locks c -o json").await, json!(null));
     let report = run(&cluster, "locks").await.stdout;
     for text in ["\ndeadlock:\n", "ann) waits for `b`", "bob) waits for `a`"] {
         assert!(report.contains(text), "{report}");

@@ -380,7 +380,7 @@ async fn shared_locks_and_barriers_wait_for_the_last_member() {
         let listed = run(&cluster, &line).await.json();
         (listed["locks"][0]["waiters_total"] == 1).then_some(listed)
     });
-    assert_eq!(listed.await["deadlocks"], serde_json::json!([]));
+    assert_eq!(listed.await.get("deadlocks"), None);
 
     // Only a new server rejects `allow_shared`. An old one ignores it, which is safe while no lock
     // can be shared.

@@ -37,7 +37,7 @@ async fn etcdctl_waits_for_all_shared_holders_and_excludes_later_ones() {
     reader.release().await.unwrap();
     etcdctl.printed("db/").await;
     let listed = cluster.lock("db").await;
-    assert_eq!(listed["holder"]["shared"], false);
+    assert_eq!(listed["holder"].get("shared"), None);
     assert_eq!(listed["waiters_total"], 1);
     assert!(!late.is_finished());
     etcdctl.signal(Signal::INT);

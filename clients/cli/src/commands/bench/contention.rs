@@ -300,11 +300,9 @@ fn report(
         Kind::Election => ("election", "elections won and resigned"),
     };
     let is_exclusive = matches!(load.kind, Kind::Lock | Kind::Election);
-    let of = json!({
+    let mut of = json!({
         "bench": bench,
         "hot": load.hot,
-        "shared": !is_exclusive,
-        "limit": if let Kind::Semaphore(limit) = load.kind { limit } else { 0 },
         "clients": load.clients,
         "owners": load.owners,
         "held": load.held,
@@ -313,6 +311,11 @@ fn report(
         "handoff_p50_us": handoff_p50_us,
         "handoff_p99_us": handoff_p99_us,
     });
+    match load.kind {
+        Kind::Shared => of["shared"] = true.into(),
+        Kind::Semaphore(limit) => of["limit"] = limit.into(),
+        Kind::Lock | Kind::Election => {}
+    }
     let code = tally.report(of, done, format)?;
     if load.hot && is_exclusive && format == Format::Table {
         output::text(&format!(
