@@ -227,7 +227,7 @@ async fn locks_reports_a_deadlock_until_it_is_broken() {
     run(&cluster, "unlock b --force --reason deadlock").await;
     let granted = tokio::time::timeout(TIMEOUT, ann).await;
     let _granted = granted.unwrap().unwrap().unwrap();
-    assert_eq!(deadlocks("locks -o json").await, json!([]));
+    assert_eq!(deadlocks("locks -o json").await, json!(null));
 }
 
 #[tokio::test]
