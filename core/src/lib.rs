@@ -77,5 +77,5 @@ pub const LOCK_SETS_SINCE: u32 = 5;
 /// - 4: membership changes and restores (checkpoint format 4).
 /// - 5: one permission rule for leases and sessions, short revisions after a restore, large
 ///   commands, queue policies and results, opening sessions at the quota, shared locks, sets of
-///   locks, and barriers.
+///   locks, barriers, and counter updates without a session.
 pub const APPLY_VERSION: u32 = 5;

@@ -44,6 +44,8 @@ use crate::{
 
 const COUNTERS: &[u8] = b"counter/";
 const WAITS: &[u8] = b"counter-wait/";
+/// The apply version from which an add or a set needs no session.
+const SESSIONLESS_SINCE: u32 = 5;
 
 /// The index of waits on counters.
 #[derive(Debug, PartialEq)]
@@ -192,6 +194,7 @@ impl Primitive for Counters {
 
     fn known_since(command: &CounterCommand) -> u32 {
         match command.command {
+            Some(Command::Add(_) | Command::Set(_)) if command.session_id == 0 => SESSIONLESS_SINCE,
             Some(Command::Add(_) | Command::Set(_) | Command::Wait(_) | Command::Delete(_))
             | None => 3,
         }
@@ -248,7 +251,7 @@ impl Primitive for Counters {
     ) -> Result<Executed<Self::Reply, Note>, Rejection> {
         validate_name(&command.name).map_err(Rejection::Invalid)?;
         let session = SessionId(command.session_id);
-        if session.0 != 0 || !matches!(command.command, Some(Command::Delete(_))) {
+        if session.0 != 0 || command.command.as_ref().is_none_or(needs_session) {
             context.session(session).map_err(Rejection::SessionEnded)?;
         }
         let key = key_of(command.name.as_bytes());
@@ -449,6 +452,15 @@ impl Rejection {
                 ),
             ),
         }
+    }
+}
+
+/// Whether the command binds something to a session.
+pub fn needs_session(command: &Command) -> bool {
+    match command {
+        Command::Add(CounterAdd { bound, .. }) | Command::Set(CounterSet { bound, .. }) => *bound,
+        Command::Wait(_) => true,
+        Command::Delete(_) => false,
     }
 }
 

@@ -1,4 +1,4 @@
-//! The client-facing APIs: `native`, `etcd`, `health` and `http`.
+//! The client-facing APIs: `native`, `etcd`, both of them in `json`, `health` and `http`.
 //!
 //! A request arrives on one of the `connections`; `routes` and `services` find its handler, and
 //! `deadline` enforces its timeout.
@@ -8,6 +8,7 @@ mod deadline;
 pub(crate) mod etcd;
 mod health;
 pub(crate) mod http;
+mod json;
 pub(crate) mod native;
 pub(crate) mod routes;
 mod schemas;

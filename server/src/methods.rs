@@ -75,7 +75,8 @@ pub(crate) fn is_logged(path: &str) -> bool {
             .collect()
     });
     let call = path.strip_prefix('/').unwrap_or(path);
-    call.starts_with("v3/")
+    call.starts_with("v1/")
+        || call.starts_with("v3/")
         || call.starts_with("v3beta/")
         || LOGGED.contains(call.strip_prefix("conclave.v1.").unwrap_or(call))
 }

@@ -19,7 +19,10 @@ use tonic::{
     codegen::http::{HeaderMap, Request, Response},
 };
 
-use crate::api::{etcd::json, http::is_grpc};
+use crate::api::{
+    http::is_grpc,
+    json::{self, Dialect},
+};
 
 const HEADER: &str = "grpc-timeout";
 /// The limit in gRPC's specification.
@@ -76,19 +79,20 @@ fn exceeded() -> Status {
 enum ResponseFormat {
     Grpc,
     /// A single HTTP response.
-    Http,
+    Http(Dialect),
     /// A stream of JSON messages, one per line.
-    JsonLines,
+    JsonLines(Dialect),
 }
 
 impl ResponseFormat {
     fn of<B>(request: &Request<B>) -> Self {
+        let path = request.uri().path();
         if is_grpc(request.headers()) {
             Self::Grpc
-        } else if json::is_stream(request.uri().path()) {
-            Self::JsonLines
+        } else if json::is_stream(path) {
+            Self::JsonLines(Dialect::of(path))
         } else {
-            Self::Http
+            Self::Http(Dialect::of(path))
         }
     }
 
@@ -96,8 +100,8 @@ impl ResponseFormat {
     fn refused(self) -> Response<Body> {
         match self {
             Self::Grpc => exceeded().into_http(),
-            Self::Http => json::refused(&exceeded(), false).map(Body::new),
-            Self::JsonLines => json::refused(&exceeded(), true).map(Body::new),
+            Self::Http(dialect) => dialect.refused(&exceeded(), false).map(Body::new),
+            Self::JsonLines(dialect) => dialect.refused(&exceeded(), true).map(Body::new),
         }
     }
 
@@ -105,10 +109,10 @@ impl ResponseFormat {
     fn bounded(self, answer: Response<Body>, timer: Pin<Box<Sleep>>) -> Response<Body> {
         let form = self;
         match self {
-            Self::Grpc | Self::JsonLines => {
+            Self::Grpc | Self::JsonLines(_) => {
                 answer.map(|body| Body::new(Bounded { body, timer, form }))
             }
-            Self::Http => answer,
+            Self::Http(_) => answer,
         }
     }
 
@@ -121,7 +125,9 @@ impl ResponseFormat {
                 exceeded().add_header(&mut trailers).ok();
                 Frame::trailers(trailers)
             }
-            Self::Http | Self::JsonLines => Frame::data(json::error_line(&exceeded())),
+            Self::Http(dialect) | Self::JsonLines(dialect) => {
+                Frame::data(dialect.error_line(&exceeded()))
+            }
         }
     }
 }

@@ -9,7 +9,6 @@
 //! - `watch`: key events;
 //! - `lease`: sessions as leases;
 //! - `cluster`, `maintenance` with `snapshot`, `auth`: administration;
-//! - `json`: all services over HTTP and JSON;
 //! - `status`: all errors, with etcd's codes and messages.
 //!
 //! A service validates a request with etcd's checks, in etcd's order. It then calls the replica
@@ -19,7 +18,6 @@ mod auth;
 mod cluster;
 mod contention;
 mod election;
-pub(crate) mod json;
 pub(crate) mod kv;
 mod lease;
 mod lock;

@@ -29,6 +29,7 @@ use crate::{
             self,
             browsers::{self, Policy},
         },
+        json,
         native::{
             barrier::BarrierService, channel::ChannelService, cluster::ClusterService,
             counter::CounterService, election::ElectionService, keys::KeysService,
@@ -70,7 +71,7 @@ impl Routes {
         let services = etcd::add_services(services, context, bytes_max);
         let json = match context.settings.extra.disable_grpc_gateway {
             true => Router::new(),
-            false => etcd::json::routes(&services, bytes_max),
+            false => json::routes(&services, bytes_max),
         };
         Self {
             services,

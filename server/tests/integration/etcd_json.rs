@@ -10,7 +10,12 @@ fn post(address: SocketAddr, path: &str, body: &str) -> (u16, String) {
     post_with(address, path, "", body)
 }
 
-fn post_with(address: SocketAddr, path: &str, headers: &str, body: &str) -> (u16, String) {
+pub(crate) fn post_with(
+    address: SocketAddr,
+    path: &str,
+    headers: &str,
+    body: &str,
+) -> (u16, String) {
     let length = body.len();
     let request = format!(
         "POST {path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: {length}\r\n{headers}\r\n{body}"

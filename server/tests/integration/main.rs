@@ -13,6 +13,7 @@ mod etcd_watch;
 mod etcdctl;
 mod harness;
 mod keys;
+mod native_json;
 mod one_node;
 mod oracle;
 mod permissions;

@@ -301,20 +301,13 @@ async fn invalid_jobs_are_rejected_and_nothing_is_added() {
         worker.put(many).await.unwrap_err().code(),
         Code::InvalidArgument
     );
-    let forever = v1::TakeJobsRequest {
+    let long = v1::TakeJobsRequest {
         queue: "mail".to_owned(),
-        wait_ms: Some(0),
+        wait_ms: Some(60_001),
         ..v1::TakeJobsRequest::default()
     };
-    let unnumbered = v1::TakeJobsRequest {
-        session_id: worker.session_id,
-        wait_ms: None,
-        ..forever.clone()
-    };
-    for wrong in [forever, unnumbered] {
-        let refused = timeout(Duration::from_secs(30), worker.queues.take(wrong)).await;
-        assert_eq!(refused.unwrap().unwrap_err().code(), Code::InvalidArgument);
-    }
+    let refused = timeout(Duration::from_secs(30), worker.queues.take(long)).await;
+    assert_eq!(refused.unwrap().unwrap_err().code(), Code::InvalidArgument);
     assert_eq!(list(&client).await, []);
 }
 

@@ -14,6 +14,7 @@ use std::{
 };
 
 use conclave_client::Client;
+use conclave_testkit::lacks;
 use tokio::time::timeout;
 
 use crate::support::{Cluster, Process, conclave_at};
@@ -27,26 +28,32 @@ fn guides() -> Vec<PathBuf> {
     guides
 }
 
-/// Returns a guide's code blocks in `language`. There must be at least one.
+/// Returns a guide's code blocks in `language`.
 fn blocks(guide: &Path, language: &str) -> Vec<String> {
     let text = fs::read_to_string(guide).unwrap();
     let fenced = text.split("```").skip(1).step_by(2);
-    let blocks: Vec<_> = fenced
+    fenced
         .filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n'))
         .map(str::to_owned)
-        .collect();
-    assert!(!blocks.is_empty(), "no {language} in {guide:?}");
-    blocks
+        .collect()
 }
 
 #[tokio::test]
 async fn the_shell_examples_of_each_guide_run_in_order() {
     const STOP_JOBS: &str = "trap 'kill $(jobs -p) 2>/dev/null || true' EXIT\n";
     for guide in guides() {
+        let script = blocks(&guide, "sh").concat();
+        assert!(!script.is_empty(), "no shell example in {guide:?}");
+        if ["curl", "jq"]
+            .iter()
+            .any(|tool| script.contains(tool) && lacks(tool))
+        {
+            continue;
+        }
         let cluster = Cluster::ready("guide", 1).await;
         let mut bash = conclave_at(Path::new("bash"));
         bash.arg("-exc")
-            .arg(STOP_JOBS.to_owned() + &blocks(&guide, "sh").concat())
+            .arg(STOP_JOBS.to_owned() + &script)
             .env("CONCLAVE_ENDPOINTS", cluster.endpoints().join(","))
             .current_dir(cluster.directory());
         let ended = Process::start(cluster.directory(), &mut bash).ended().await;

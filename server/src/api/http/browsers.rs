@@ -13,7 +13,7 @@ use axum::{
 use tonic::Status;
 
 use super::is_grpc;
-use crate::{api::etcd::json, config::options::Settings};
+use crate::{api::json::Dialect, config::options::Settings};
 
 const ANY: &str = "*";
 
@@ -62,7 +62,8 @@ impl Policy {
         let name = canonical(origin.to_str().unwrap_or_default());
         if !self.lists_origin(&name, is_tls) && !self.is_same_origin(&name, request, is_tls) {
             let text = "the Origin of this request is not allowed; list it in --cors";
-            return Some(json::refused(&Status::permission_denied(text), false));
+            let dialect = Dialect::of(request.uri().path());
+            return Some(dialect.refused(&Status::permission_denied(text), false));
         }
         (request.method() == Method::OPTIONS).then(|| share(preflight(), origin.clone()))
     }

@@ -2,7 +2,7 @@
 
 use conclave_primitives::{
     self as primitives, Guarded, Reply,
-    counter::{CounterInfo, Query, QueryResult},
+    counter::{CounterInfo, Query, QueryResult, needs_session},
 };
 use conclave_proto::{
     internal::{
@@ -160,7 +160,9 @@ async fn execute(
         guard,
     } = of;
     validate::lock_name(&name)?;
-    if session_id != 0 || !matches!(command, Command::Delete(_)) {
+    // Only a session makes a request ID effective. Deletions have always ignored it without one.
+    let is_numbered = number.as_ref().is_some_and(|number| number.request != 0);
+    if needs_session(&command) || (is_numbered && !matches!(command, Command::Delete(_))) {
         validate::session(session_id)?;
     }
     let command = CounterCommand {

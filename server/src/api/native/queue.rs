@@ -45,6 +45,8 @@ const UNEXPECTED_RESPONSE: Refusal = Refusal::Internal("queue");
 const TOO_MANY: Invalid = Invalid::Argument("jobs: at most 1,000 are allowed per call");
 /// Maximum wait for a call without a request ID. Bounds how long a vanished client stays queued.
 const UNNUMBERED_WAIT_MS_MAX: u64 = 60_000;
+/// The default timeout of claims that no request ID protects.
+const CLAIM_TIMEOUT_MS: u64 = 30_000;
 
 service! {
     QueueService: Queue {
@@ -119,17 +121,16 @@ pub(crate) async fn take(
 ) -> Result<v1::TakeJobsResponse, Refusal> {
     validate::lock_name(&request.queue)?;
     let number = request.number.as_ref().map_or(0, |number| number.request);
-    if number == 0 && request.timeout_ms == 0 {
-        let lasting = "timeout_ms: required for a call without a request number";
-        return Err(Invalid::Argument(lasting).into());
-    }
-    if number == 0
-        && request
-            .wait_ms
-            .is_none_or(|wait_ms| wait_ms > UNNUMBERED_WAIT_MS_MAX)
-    {
-        let long = "wait_ms: must be at most one minute without a request number";
-        return Err(Invalid::Argument(long).into());
+    let (mut wait_ms, mut timeout_ms) = (request.wait_ms, request.timeout_ms);
+    // The response may be lost, so neither the wait nor its claims may last forever.
+    if number == 0 {
+        if *wait_ms.get_or_insert(UNNUMBERED_WAIT_MS_MAX) > UNNUMBERED_WAIT_MS_MAX {
+            let long = "wait_ms: must be at most one minute without a request number";
+            return Err(Invalid::Argument(long).into());
+        }
+        if timeout_ms == 0 {
+            timeout_ms = CLAIM_TIMEOUT_MS;
+        }
     }
     let caller = Caller {
         session_id: request.session_id,
@@ -139,8 +140,8 @@ pub(crate) async fn take(
     let take = QueueTake {
         queue: request.queue,
         max: request.max,
-        wait_ms: request.wait_ms,
-        timeout_ms: request.timeout_ms,
+        wait_ms,
+        timeout_ms,
         tag: 0,
     };
     let (header, reply) = match number {

@@ -18,7 +18,7 @@ pub(crate) struct AccessArgs {
     /// client addresses.
     #[arg(long, value_delimiter = ',', value_name = "HOSTS")]
     host_whitelist: Vec<String>,
-    /// Serve the etcd API over HTTP and JSON.
+    /// Serve the native and the etcd API over HTTP and JSON.
     #[arg(long, action = ArgAction::Set, require_equals = true, default_value_t = true, value_name = "BOOL")]
     enable_grpc_gateway: bool,
     /// Accept only clients whose certificate has one of these common names.

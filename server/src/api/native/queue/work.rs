@@ -24,7 +24,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 use tonic_types::StatusExt as _;
 
-use super::{UNNUMBERED_WAIT_MS_MAX, abandoned, finish, take};
+use super::{CLAIM_TIMEOUT_MS, UNNUMBERED_WAIT_MS_MAX, abandoned, finish, take};
 use crate::{
     api::native::validate,
     node::{
@@ -34,8 +34,6 @@ use crate::{
     },
 };
 
-/// Default idle timeout of a worker.
-const TIMEOUT_MS: u64 = 30_000;
 /// Shorter claims would time out between two requests of an idle worker.
 const TIMEOUT_MS_MIN: u64 = 1_000;
 /// Claim extensions per timeout period, while the worker is active.
@@ -88,7 +86,7 @@ pub(super) async fn open(
         return Err(Invalid::Argument("credit: at most 1,000 jobs are allowed per worker").into());
     }
     start.timeout_ms = match start.timeout_ms {
-        0 => TIMEOUT_MS,
+        0 => CLAIM_TIMEOUT_MS,
         TIMEOUT_MS_MIN.. => start.timeout_ms,
         _ => return Err(Invalid::Argument("timeout_ms: must be at least 1,000").into()),
     };

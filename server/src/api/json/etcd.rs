@@ -1,4 +1,11 @@
-//! The HTTP path of each method of the etcd API.
+//! The paths and errors of the etcd API, as in grpc-gateway.
+
+use axum::http::StatusCode;
+use serde_json::{Value, json};
+use tonic::{Code, Status};
+
+/// Path prefixes. etcd 3.3 clients use `/v3beta/`.
+pub(super) const VERSIONS: [&str; 2] = ["v3", "v3beta"];
 
 /// Each method and its path under `/v3/`. Some methods have two paths.
 pub(super) const PATHS: [(&str, &str); 51] = [
@@ -66,3 +73,43 @@ pub(super) const PATHS: [(&str, &str); 51] = [
     ("v3electionpb.Election/Observe", "election/observe"),
     ("v3electionpb.Election/Resign", "election/resign"),
 ];
+
+/// The HTTP status and body of an error.
+pub(super) fn error(status: &Status, is_stream: bool) -> (StatusCode, Value) {
+    let (code, message) = (i32::from(status.code()), status.message());
+    let http = http_code(status.code());
+    let body = match is_stream {
+        // With the field names of both grpc-gateway versions.
+        true => json!({
+            "error": {
+                "code": code,
+                "message": message,
+                "grpc_code": code,
+                "http_code": http.as_u16(),
+                "http_status": http.canonical_reason(),
+            }
+        }),
+        // `error` is the old name of `message` in grpc-gateway. Clients still read it.
+        false => json!({ "error": message, "code": code, "message": message }),
+    };
+    (http, body)
+}
+
+pub(super) fn http_code(code: Code) -> StatusCode {
+    match code {
+        Code::Ok => StatusCode::OK,
+        Code::Cancelled => StatusCode::REQUEST_TIMEOUT,
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
+            StatusCode::BAD_REQUEST
+        }
+        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}

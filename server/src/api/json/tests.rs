@@ -12,7 +12,10 @@ use tokio::{
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{service::Routes, transport::Endpoint};
 
-use super::*;
+use super::{
+    etcd::{PATHS, VERSIONS},
+    *,
+};
 
 const LONG: Duration = Duration::from_secs(30);
 

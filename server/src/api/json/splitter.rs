@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 use tonic::Status;
 
-use super::forms;
+use super::dialect::too_large;
 
 #[derive(Debug)]
 pub(super) struct Splitter {
@@ -32,7 +32,7 @@ impl Splitter {
     /// Appends a chunk. [`Splitter::take`] all complete objects before the next call.
     pub(super) fn push(&mut self, chunk: &[u8]) -> Result<(), Status> {
         if self.buffer.len() + chunk.len() > self.bytes_max {
-            return Err(forms::too_large(self.bytes_max));
+            return Err(too_large(self.bytes_max));
         }
         self.buffer.extend_from_slice(chunk);
         Ok(())

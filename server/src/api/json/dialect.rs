@@ -1,0 +1,106 @@
+//! How each API is written in JSON. In both, fields have their schema names (camelCase is also
+//! accepted), 64-bit integers are strings, and bytes are base64.
+
+use axum::{
+    http::header,
+    response::{IntoResponse as _, Response},
+};
+use bytes::Bytes;
+use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions};
+use serde_json::json;
+use tonic::Status;
+
+use super::{etcd, native};
+
+pub(super) const JSON: &str = "application/json";
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Dialect {
+    /// As grpc-gateway: ignores unknown fields and trailing text, and omits zero values.
+    Etcd,
+    /// Rejects what it does not understand, since a misspelled guard must not write unguarded.
+    Native,
+}
+
+impl Dialect {
+    /// The dialect of errors at this path.
+    pub(crate) fn of(path: &str) -> Self {
+        match path.starts_with(native::PREFIX) {
+            true => Self::Native,
+            false => Self::Etcd,
+        }
+    }
+
+    /// Parses a message. Empty input yields an empty one.
+    pub(super) fn parse(
+        self,
+        of: &MessageDescriptor,
+        json: &[u8],
+    ) -> Result<DynamicMessage, Status> {
+        let is_native = self == Self::Native;
+        let unmarked = json.strip_prefix(BYTE_ORDER_MARK).filter(|_| is_native);
+        let json = unmarked.unwrap_or(json);
+        if json.trim_ascii().is_empty() {
+            return Ok(DynamicMessage::new(of.clone()));
+        }
+        let options = DeserializeOptions::new().deny_unknown_fields(is_native);
+        let mut input = serde_json::Deserializer::from_slice(json);
+        let parsed = DynamicMessage::deserialize_with_options(of.clone(), &mut input, &options);
+        match self {
+            Self::Etcd => parsed.map_err(|error| error.to_string()),
+            Self::Native => parsed
+                .and_then(|message| input.end().map(|()| message))
+                .map_err(|error| format!("invalid {}: {error}", of.name())),
+        }
+        .map_err(Status::invalid_argument)
+    }
+
+    /// The body of a unary response.
+    pub(super) fn print(self, message: &DynamicMessage) -> Result<Vec<u8>, Status> {
+        let mut json = Vec::new();
+        self.append(message, &mut json)?;
+        json.extend((self == Self::Native).then_some(b'\n'));
+        Ok(json)
+    }
+
+    /// One line of a streamed response.
+    pub(super) fn result_line(self, message: &DynamicMessage) -> Result<Bytes, Status> {
+        let mut line = b"{\"result\":".to_vec();
+        self.append(message, &mut line)?;
+        line.extend_from_slice(b"}\n");
+        Ok(line.into())
+    }
+
+    /// The last line of a failed stream.
+    pub(crate) fn error_line(self, status: &Status) -> Bytes {
+        let line = match self {
+            Self::Etcd => etcd::error(status, true).1,
+            Self::Native => json!({ "error": native::error(status).1 }),
+        };
+        format!("{line}\n").into()
+    }
+
+    /// The response to a request that fails before any output.
+    pub(crate) fn refused(self, status: &Status, is_stream: bool) -> Response {
+        let ((code, body), end) = match self {
+            Self::Etcd => (etcd::error(status, is_stream), ""),
+            Self::Native => (native::error(status), "\n"),
+        };
+        (code, [(header::CONTENT_TYPE, JSON)], format!("{body}{end}")).into_response()
+    }
+
+    fn append(self, message: &DynamicMessage, json: &mut Vec<u8>) -> Result<(), Status> {
+        let options = SerializeOptions::new()
+            .use_proto_field_name(true)
+            .skip_default_fields(self == Self::Etcd);
+        let mut serializer = serde_json::Serializer::new(json);
+        let printed = message.serialize_with_options(&mut serializer, &options);
+        printed.map_err(|error| Status::internal(error.to_string()))
+    }
+}
+
+/// The error for an oversized message, with the code that gRPC uses.
+pub(super) fn too_large(bytes_max: usize) -> Status {
+    Status::resource_exhausted(format!("JSON message is larger than {bytes_max} bytes"))
+}

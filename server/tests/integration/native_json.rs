@@ -1,0 +1,181 @@
+//! Tests of the native API over HTTP and JSON, against a real server.
+
+use std::net::SocketAddr;
+
+use conclave_testkit::Scratch;
+use serde_json::{Value, json};
+
+use crate::{
+    etcd_json::post_with,
+    harness::{Node, get},
+};
+
+struct Api {
+    address: SocketAddr,
+    headers: String,
+    _server: (Node, Scratch),
+}
+
+impl Api {
+    fn start() -> Api {
+        let directory = Scratch::new("native-json");
+        let node = Node::alone(&directory);
+        node.await_ready();
+        Api {
+            address: node.client(),
+            headers: String::new(),
+            _server: (node, directory),
+        }
+    }
+
+    /// The HTTP status, and the JSON lines of the body.
+    fn lines(&self, path: &str, body: &str) -> (u16, Vec<Value>) {
+        let (code, body) = post_with(self.address, path, &self.headers, body);
+        // The others are chunk sizes.
+        let lines = body.lines().filter(|line| line.starts_with('{'));
+        (code, lines.map(|line| line.parse().unwrap()).collect())
+    }
+
+    fn ok(&self, path: &str, body: &Value) -> Value {
+        let (code, mut lines) = self.lines(path, &body.to_string());
+        assert_eq!((code, lines.len()), (200, 1), "{path}: {lines:?}");
+        lines.remove(0)
+    }
+
+    /// The HTTP status, the reason and `may_have_applied`.
+    fn fails(&self, path: &str, body: &str) -> String {
+        let (code, lines) = self.lines(path, body);
+        let reason = lines[0]["reason"].as_str().unwrap_or_default();
+        format!("{code} {reason} {}", lines[0]["may_have_applied"])
+    }
+
+    fn session(&self) -> Value {
+        self.ok("/v1/session/open", &json!({"ttl_ms": 600_000}))["session_id"].take()
+    }
+}
+
+#[test]
+fn a_misspelled_or_stale_guard_writes_nothing() {
+    let api = Api::start();
+    let lock = json!({"name": "l", "sessionId": api.session()});
+    let token = api.ok("/v1/lock/acquire", &lock)["token"].take();
+    let guard = json!({"name": "l", "token": token});
+    let add = json!({"name": "c", "amount": 2, "guard": guard});
+    assert_eq!(api.ok("/v1/counter/add", &add)["value"], "2");
+    let invalid = "400 INVALID_ARGUMENT false";
+    for (rest, expected) in [
+        (r#""gaurd":{"name":"l","token":1}}"#, invalid),
+        (r#""guard":{"name":"l","tokn":1}}"#, invalid),
+        (r#""bound":false} {"guard":{}}"#, invalid),
+        (r#""bound":false"#, invalid),
+        (r#""guard":{"name":"l","token":1}}"#, "409 NOT_HOLDER false"),
+        (r#""bound":true}"#, "404 SESSION_NOT_FOUND false"),
+        (r#""number":{"request":1}}"#, "404 SESSION_NOT_FOUND false"),
+    ] {
+        let body = format!(r#"{{"name":"c","amount":1,{rest}"#);
+        assert_eq!(api.fails("/v1/counter/add", &body), expected, "{body}");
+    }
+    let (code, read) = api.lines("/v1/counter/get", "\u{feff}{\"name\":\"c\"}\r\n");
+    assert_eq!((code, &read[0]["value"]), (200, &json!("2")));
+    let check = json!({"name": "l", "token": 1});
+    assert_eq!(api.ok("/v1/lock/check", &check)["held"], false);
+}
+
+#[test]
+fn every_error_has_a_reason_and_says_whether_it_may_have_applied() {
+    let mut api = Api::start();
+    let acquire = |wait_ms| json!({"name": "l", "session_id": api.session(), "wait_ms": wait_ms});
+    let [first, now, soon, long] = [0, 0, 10, 600_000].map(acquire);
+    api.ok("/v1/lock/acquire", &first);
+    let huge = |bytes| json!({"jobs": [{"queue": "q", "body": "A".repeat(bytes)}]});
+    for (path, body, expected) in [
+        ("lock/acquire", now, "409 LOCK_HELD false"),
+        ("lock/acquire", soon, "409 WAIT_TIMED_OUT false"),
+        ("lock/aquire", json!({}), "404 UNKNOWN_METHOD false"),
+        ("channel/connect", json!({}), "404 UNKNOWN_METHOD false"),
+        ("queue/put", huge(3_000_000), "413 REQUEST_TOO_LARGE false"),
+    ] {
+        assert_eq!(
+            api.fails(&format!("/v1/{path}"), &body.to_string()),
+            expected
+        );
+    }
+    let (code, body) = get(api.address, "/v1/oracle/get");
+    assert!(code == 405 && body.contains("needs POST"), "{code} {body}");
+    api.headers = "Grpc-Timeout: 50m\r\n".to_owned();
+    let late = api.fails("/v1/lock/acquire", &long.to_string());
+    assert_eq!(late, "504 OUTCOME_UNKNOWN true");
+    api.headers = "Origin: https://other.example\r\n".to_owned();
+    assert_eq!(
+        api.fails("/v1/oracle/get", ""),
+        "403 PERMISSION_DENIED false"
+    );
+}
+
+#[test]
+fn a_job_is_put_and_taken_with_only_its_queue_given() {
+    let api = Api::start();
+    api.ok(
+        "/v1/queue/put",
+        &json!({"jobs": [{"queue": "q", "body": "aGk="}]}),
+    );
+    let taken = api.ok("/v1/queue/take", &json!({"queue": "q"}))["jobs"][0].take();
+    assert_eq!(taken["job"]["body"], "aGk=");
+    let ack = json!({"acks": [{"number": taken["number"], "token": taken["token"]}]});
+    assert_eq!(api.ok("/v1/queue/finish", &ack)["stale"], json!([]));
+}
+
+#[test]
+fn streams_are_json_lines_and_report_a_malformed_request() {
+    let api = Api::start();
+    let (code, lines) = api.lines("/v1/oracle/stream", "{}\n{\"count\": 2}");
+    assert_eq!((code, lines.len()), (200, 2));
+    assert!(lines[1]["result"]["first"].is_string());
+    // The session's stream would otherwise stay open.
+    let watch = json!({"session_id": api.session()});
+    for (path, first) in [("oracle/stream", json!({})), ("session/watch", watch)] {
+        let (_, lines) = api.lines(&format!("/v1/{path}"), &format!(r#"{first} {{"x": 1}}"#));
+        let last = lines.last().unwrap();
+        let error = last.get("error").unwrap_or(last);
+        assert_eq!(error["reason"], "INVALID_ARGUMENT", "{lines:?}");
+    }
+    let twice = api.fails("/v1/election/observe", r#"{"name":"a"} {"name":"b"}"#);
+    assert_eq!(twice, "400 INVALID_ARGUMENT false");
+}
+
+#[test]
+fn every_documented_path_exists_and_needs_a_login() {
+    let mut api = Api::start();
+    let (code, document) = get(api.address, "/v1/openapi.json");
+    let document: Value = document.parse().unwrap();
+    assert_eq!(code, 200);
+    let described = &document["paths"]["/v1/lock/check"]["post"]["description"];
+    assert!(described.as_str().unwrap().starts_with("Whether the grant"));
+    for name in ["root", "nobody"] {
+        api.ok("/v3/auth/user/add", &json!({"name": name, "password": "p"}));
+    }
+    api.ok(
+        "/v3/auth/user/grant",
+        &json!({"user": "root", "role": "root"}),
+    );
+    api.ok("/v3/auth/enable", &json!({}));
+    assert_eq!(api.fails("/v1/oracle/get", ""), "401 LOGIN_NEEDED false");
+
+    api.headers = "Authorization: Bearer wrong\r\n".to_owned();
+    let paths = document["paths"].as_object().unwrap();
+    assert!(paths.len() > 50);
+    for path in paths.keys() {
+        assert_eq!(api.fails(path, "{}"), "401 LOGIN_OVER false", "{path}");
+    }
+    let login = api.ok(
+        "/v3/auth/authenticate",
+        &json!({"name": "nobody", "password": "p"}),
+    );
+    api.headers = format!(
+        "Authorization: Bearer {}\r\n",
+        login["token"].as_str().unwrap()
+    );
+    api.ok("/v1/oracle/get", &json!({}));
+    let denied = api.fails("/v1/counter/add", r#"{"name":"c"}"#);
+    assert_eq!(denied, "403 PERMISSION_DENIED false");
+}
