@@ -225,7 +225,7 @@ impl Method {
         let mut answers = answers.into_inner();
         let first = streams::next(&mut answers, &mut malformed).await?;
         let lines = Body::from_stream(lines(self.dialect, first, answers, malformed));
-        Ok(([(header::CONTENT_TYPE, JSON)], lines).into_response())
+        Ok(([(header::CONTENT_TYPE, self.dialect.stream_type())], lines).into_response())
     }
 }
 

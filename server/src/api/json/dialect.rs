@@ -13,6 +13,7 @@ use tonic::Status;
 use super::{etcd, native};
 
 pub(super) const JSON: &str = "application/json";
+pub(super) const JSON_LINES: &str = "application/x-ndjson";
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +63,14 @@ impl Dialect {
         self.append(message, &mut json)?;
         json.extend((self == Self::Native).then_some(b'\n'));
         Ok(json)
+    }
+
+    /// The content type of a streamed response.
+    pub(super) fn stream_type(self) -> &'static str {
+        match self {
+            Self::Etcd => JSON,
+            Self::Native => JSON_LINES,
+        }
     }
 
     /// One line of a streamed response.

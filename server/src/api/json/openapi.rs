@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use prost_reflect::{FieldDescriptor, FileDescriptor, Kind, MessageDescriptor, MethodDescriptor};
 use serde_json::{Map, Value, json};
 
-use super::dialect::JSON;
+use super::dialect::{JSON, JSON_LINES};
 
 const DESCRIPTION: &str = "Every method is a POST with a JSON body. Unknown fields are rejected, \
     and omitted ones have their default. In responses, 64-bit integers are strings. With \
@@ -51,12 +51,12 @@ fn operation(method: &MethodDescriptor, schemas: &mut Schemas) -> Value {
     let (response, output) = match method.is_server_streaming() {
         true => (
             "One object per line. After a failure, the last one has `error`.",
-            json!({
+            json!({ JSON_LINES: { "schema": {
                 "type": "object",
                 "properties": { "result": output, "error": reference(ERROR) },
-            }),
+            } } }),
         ),
-        false => ("The response.", output),
+        false => ("The response.", content(output)),
     };
     let service = method.parent_service();
     json!({
@@ -65,7 +65,7 @@ fn operation(method: &MethodDescriptor, schemas: &mut Schemas) -> Value {
         "description": comment(&method.parent_file(), method.path()),
         "requestBody": { "description": request, "content": content(input) },
         "responses": {
-            "200": { "description": response, "content": content(output) },
+            "200": { "description": response, "content": output },
             "default": { "description": "An error.", "content": content(reference(ERROR)) },
         },
     })
