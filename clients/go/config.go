@@ -1,0 +1,122 @@
+package conclave
+
+import (
+	"cmp"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// Config describes how to reach a cluster.
+type Config struct {
+	// Endpoints are the members, as HOST:PORT or as http or https URLs. The client fails over only
+	// between these. If empty, they and any unset TLS settings and credentials come from the
+	// variables that the conclave command reads, such as CONCLAVE_ENDPOINTS.
+	Endpoints []string
+	// TLS enables TLS; see [LoadTLS]. Without it, https endpoints use the system's CAs.
+	TLS *tls.Config
+	// User and Password are used to log in, and again whenever the login ends.
+	User, Password string
+	// Token is a JWT to use instead of a user.
+	Token string
+	// Timeout is how long a call outside a session is retried; the default is 10 s. Calls in a
+	// session are retried until their context or the session ends.
+	Timeout time.Duration
+	// Session configures the session that the client's own methods share.
+	Session SessionOptions
+	// Logger receives failures that no call can return; the default is [slog.Default].
+	Logger *slog.Logger
+}
+
+// LoadTLS reads PEM files. An empty caFile means the system's CAs; an empty certFile and keyFile
+// mean no client certificate.
+func LoadTLS(caFile, certFile, keyFile string) (*tls.Config, error) {
+	config := &tls.Config{MinVersion: tls.VersionTLS12}
+	if caFile != "" {
+		pem, err := os.ReadFile(caFile)
+		if err != nil {
+			return nil, fmt.Errorf("conclave: cannot read the CA bundle: %w", err)
+		}
+		config.RootCAs = x509.NewCertPool()
+		if !config.RootCAs.AppendCertsFromPEM(pem) {
+			return nil, newError(ErrInvalid, "%s contains no certificate", caFile)
+		}
+	}
+	if certFile != "" || keyFile != "" {
+		pair, err := tls.LoadX509KeyPair(certFile, keyFile)
+		if err != nil {
+			return nil, fmt.Errorf("conclave: cannot load the client certificate and key: %w", err)
+		}
+		config.Certificates = []tls.Certificate{pair}
+	}
+	return config, nil
+}
+
+// complete validates the configuration and fills in defaults. Endpoints become HOST:PORT.
+func (c *Config) complete() error {
+	if len(c.Endpoints) == 0 {
+		if err := c.readEnvironment(); err != nil {
+			return err
+		}
+	}
+	switch {
+	case c.Timeout < 0:
+		return newError(ErrInvalid, "the timeout is negative")
+	case c.User != "" && c.Token != "":
+		return newError(ErrInvalid, "give either a user or a token")
+	case c.User == "" && c.Password != "":
+		return newError(ErrInvalid, "a password needs a user")
+	}
+	c.Timeout = cmp.Or(c.Timeout, 10*time.Second)
+	c.Logger = cmp.Or(c.Logger, slog.Default())
+	return c.parseEndpoints()
+}
+
+func (c *Config) readEnvironment() (err error) {
+	// Ignoring it would take other locks than the programs that honor it.
+	if os.Getenv("CONCLAVE_NAMESPACE") != "" {
+		return newError(ErrInvalid, "CONCLAVE_NAMESPACE is set, but the Go client has no namespaces")
+	}
+	c.Endpoints = strings.Split(cmp.Or(os.Getenv("CONCLAVE_ENDPOINTS"), "127.0.0.1:2379"), ",")
+	if c.User == "" && c.Token == "" {
+		user, password, _ := strings.Cut(os.Getenv("CONCLAVE_USER"), ":")
+		c.User, c.Token = user, os.Getenv("CONCLAVE_AUTH_JWT_TOKEN")
+		if user != "" {
+			c.Password = cmp.Or(c.Password, password, os.Getenv("CONCLAVE_PASSWORD"))
+		}
+	}
+	ca, cert, key := os.Getenv("CONCLAVE_CACERT"), os.Getenv("CONCLAVE_CERT"), os.Getenv("CONCLAVE_KEY")
+	if c.TLS == nil && ca+cert+key != "" {
+		c.TLS, err = LoadTLS(ca, cert, key)
+	}
+	return err
+}
+
+func (c *Config) parseEndpoints() error {
+	var addresses []string
+	var plain string
+	for _, endpoint := range c.Endpoints {
+		address := strings.TrimSuffix(strings.TrimSpace(endpoint), "/")
+		if rest, ok := strings.CutPrefix(address, "https://"); ok {
+			address, c.TLS = rest, cmp.Or(c.TLS, &tls.Config{MinVersion: tls.VersionTLS12})
+		} else if rest, ok := strings.CutPrefix(address, "http://"); ok {
+			address, plain = rest, endpoint
+		}
+		host, port, _ := net.SplitHostPort(address)
+		if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 || host == "" {
+			return newError(ErrInvalid, "the endpoint %q is not HOST:PORT or an http or https URL with a port", endpoint)
+		}
+		addresses = append(addresses, address)
+	}
+	if plain != "" && c.TLS != nil {
+		return newError(ErrInvalid, "TLS is configured, but the endpoint %q does not use it", plain)
+	}
+	c.Endpoints = addresses
+	return nil
+}

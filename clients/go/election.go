@@ -1,0 +1,134 @@
+package conclave
+
+import (
+	"context"
+	"errors"
+	"iter"
+
+	"google.golang.org/grpc"
+
+	pb "conclave.example/conclave/conclavepb"
+)
+
+// Election is a handle to a leader election.
+type Election struct {
+	scope scope
+	name  string
+}
+
+// Leadership is the grant of an election. Its token is the term.
+type Leadership struct{ *grant }
+
+// Leader describes the leader of an election.
+type Leader struct {
+	Term  uint64
+	Value []byte
+}
+
+// Election returns a handle to the election with this name.
+func (sc scope) Election(name string) Election { return Election{sc, name} }
+
+// Campaign waits until it is elected, and then proclaims value. If ctx ends first, the candidacy is
+// withdrawn; ctx has no effect on a leadership that was returned.
+func (e Election) Campaign(ctx context.Context, value []byte) (*Leadership, error) {
+	g, err := e.scope.contend(ctx, e.name, "", func(r request, g *grant) error {
+		response, err := pb.NewElectionClient(r.waiting()).Campaign(ctx, &pb.CampaignRequest{
+			Name: e.name, SessionId: r.session.id, Owner: g.owner, Number: r.number, Value: value,
+		})
+		g.token, g.revision = response.GetTerm(), response.GetHeader().GetRevision()
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &Leadership{g}, nil
+}
+
+// Lead runs an active/standby service. It calls serve whenever it is elected, with a context that
+// ends with ctx or the leadership. After a loss it waits for serve to return and campaigns again,
+// also through outages. If serve returns while it leads, Lead resigns and returns its error. It
+// returns nil when ctx ends.
+func (e Election) Lead(ctx context.Context, value []byte, serve func(context.Context, *Leadership) error) error {
+	for ctx.Err() == nil {
+		l, err := e.Campaign(ctx, value)
+		if err == nil {
+			err, _ = l.during(ctx, func(ctx context.Context) error { return serve(ctx, l) }, l.Resign)
+			cause := context.Cause(l.life)
+			if ctx.Err() != nil && errors.Is(err, ctx.Err()) {
+				return nil
+			} else if errors.Is(cause, ErrReleased) && !e.wasDeposed(ctx, l, err) {
+				return err
+			}
+			err = cause
+		} else if ctx.Err() != nil {
+			return nil
+		} else if !e.scope.outlasts(err) && !errors.Is(err, Reason("PLACE_LOST")) {
+			return err
+		}
+		e.scope.client.config.Logger.Warn("conclave: not leading; campaigning again", "election", e.name, "error", err)
+		sleep(ctx, backoff(20))
+	}
+	return nil
+}
+
+// wasDeposed detects a loss that serve noticed through a guard before its event arrived.
+func (e Election) wasDeposed(ctx context.Context, l *Leadership, served error) bool {
+	return errors.Is(served, ErrNotHolder) && errors.Is(l.Resign(ctx), ErrNotHolder)
+}
+
+// Leader returns the current leader, or nil if there is none. It is linearizable.
+func (e Election) Leader(ctx context.Context) (*Leader, error) {
+	response, err := pb.NewElectionClient(e.scope.client.reading()).Leader(ctx, &pb.LeaderRequest{Name: e.name})
+	return leaderOf(response.GetLeader()), err
+}
+
+// Observe yields the current leader and then every change, in order; nil means no leader. It
+// continues through outages, and skips changes only if they were compacted meanwhile. An error,
+// such as the end of ctx, is the last item.
+func (e Election) Observe(ctx context.Context) iter.Seq2[*Leader, error] {
+	return func(yield func(*Leader, error) bool) {
+		var seen uint64
+		open := func(ctx context.Context, conn *grpc.ClientConn) (receiver[*pb.ObserveResponse], error) {
+			return pb.NewElectionClient(conn).Observe(ctx, &pb.ObserveRequest{Name: e.name, AfterRevision: seen})
+		}
+		handle := func(change *pb.ObserveResponse) bool {
+			seen = change.Revision
+			return yield(leaderOf(change.Leader), nil)
+		}
+		err := follow(ctx, e.scope.client, open, handle)
+		for errors.Is(err, Reason("REVISION_COMPACTED")) {
+			seen = 0
+			err = follow(ctx, e.scope.client, open, handle)
+		}
+		if err != nil {
+			yield(nil, err)
+		}
+	}
+}
+
+func leaderOf(leader *pb.Leader) *Leader {
+	if leader == nil {
+		return nil
+	}
+	return &Leader{Term: leader.Term, Value: leader.Value}
+}
+
+// Proclaim publishes a new value to observers. It fails with [ErrNotHolder] after the term.
+func (l *Leadership) Proclaim(ctx context.Context, value []byte) error {
+	_, err := ask(ctx, l.session.scope, func(r request) (*pb.ProclaimResponse, error) {
+		return pb.NewElectionClient(r).Proclaim(ctx, &pb.ProclaimRequest{
+			Name: l.name, SessionId: l.session.id, Owner: l.owner, Term: l.token, Value: value, Number: r.number,
+		})
+	})
+	return err
+}
+
+// Resign gives up the leadership, with the guarantees of [Lock.Unlock].
+func (l *Leadership) Resign(ctx context.Context) error {
+	return l.release(ctx, func(r request) error {
+		_, err := pb.NewElectionClient(r).Resign(context.Background(), &pb.ResignRequest{
+			Name: l.name, SessionId: l.session.id, Owner: l.owner, Term: l.token, Number: r.number,
+		})
+		return err
+	})
+}

@@ -1,0 +1,174 @@
+package conclave
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// Reason is the stable name of an error, for use with [errors.Is]. Reasons without a constant
+// match too: errors.Is(err, conclave.Reason("INVALID_UPGRADE")).
+type Reason string
+
+func (r Reason) Error() string { return string(r) }
+
+// Reasons that the cluster reports.
+const (
+	ErrLockHeld         Reason = "LOCK_HELD"
+	ErrNotHolder        Reason = "NOT_HOLDER"
+	ErrQueueFull        Reason = "QUEUE_FULL"
+	ErrOutOfBounds      Reason = "OUT_OF_BOUNDS"
+	ErrNotExpected      Reason = "NOT_EXPECTED"
+	ErrPermissionDenied Reason = "PERMISSION_DENIED"
+	ErrLoginNeeded      Reason = "LOGIN_NEEDED"
+)
+
+// Reasons that match a family of errors.
+const (
+	// ErrInvalid matches every invalid request or configuration. Nothing was changed.
+	ErrInvalid Reason = "INVALID_ARGUMENT"
+	// ErrSessionLost matches every end of a session: expired, closed, revoked or superseded.
+	ErrSessionLost Reason = "SESSION_LOST"
+)
+
+// Reasons why a grant or a claim ended; see [context.Cause].
+const (
+	ErrSessionExpired Reason = "SESSION_EXPIRED"
+	ErrSessionClosed  Reason = "SESSION_CLOSED"
+	ErrSessionRevoked Reason = "SESSION_REVOKED"
+	// ErrForced has the operator's reason as its message.
+	ErrForced     Reason = "FORCED"
+	ErrKeyDeleted Reason = "KEY_DELETED"
+	// ErrReleased means that the holder itself gave the grant up.
+	ErrReleased        Reason = "RELEASED"
+	ErrClaimLost       Reason = "STALE_CLAIMS"
+	ErrAttemptTimedOut Reason = "ATTEMPT_TIMED_OUT"
+	ErrWorkerStopped   Reason = "WORKER_STOPPED"
+)
+
+// Reasons why a job has no result.
+const (
+	// ErrJobDead has the job's last error as its message.
+	ErrJobDead      Reason = "JOB_DEAD"
+	ErrJobCancelled Reason = "JOB_CANCELLED"
+	// ErrJobNotFound means that the job never existed, or has finished and is not retained.
+	ErrJobNotFound Reason = "JOB_NOT_FOUND"
+	// ErrResultDropped means that the job is done, but its result was too large or is gone.
+	ErrResultDropped Reason = "RESULT_DROPPED"
+)
+
+// Reasons that the client itself reports.
+const (
+	// ErrUnavailable means that no member served the request within [Config.Timeout].
+	ErrUnavailable Reason = "UNAVAILABLE"
+	// ErrInterrupted means that the call's context ended. The error also matches the context's.
+	ErrInterrupted  Reason = "INTERRUPTED"
+	ErrLoginFailed  Reason = "LOGIN_FAILED"
+	ErrClientClosed Reason = "CLIENT_CLOSED"
+)
+
+// Error is a failed call, or the end of a session, grant or claim.
+type Error struct {
+	Reason  Reason
+	Message string
+	// Metadata holds the details of some reasons, such as the "value" of OUT_OF_BOUNDS.
+	Metadata map[string]string
+	// MayHaveApplied is true if the request may have taken effect, or still may.
+	MayHaveApplied bool
+
+	code  codes.Code
+	cause error
+}
+
+func (e *Error) Error() string {
+	text := fmt.Sprintf("conclave: %s: %s", e.Reason, e.Message)
+	if e.MayHaveApplied {
+		text += " (the request may have been applied)"
+	}
+	return text
+}
+
+// Unwrap returns the context's error if the call was interrupted.
+func (e *Error) Unwrap() error { return e.cause }
+
+// Is reports whether target is the error's [Reason] or its family.
+func (e *Error) Is(target error) bool {
+	switch target {
+	case ErrSessionLost:
+		return strings.HasPrefix(string(e.Reason), "SESSION_")
+	case ErrInterrupted:
+		return e.cause != nil
+	case ErrInvalid:
+		return strings.HasPrefix(string(e.Reason), "INVALID_")
+	}
+	return target == e.Reason
+}
+
+// MayHaveApplied reports whether a call that failed with err may still have taken effect.
+func MayHaveApplied(err error) bool {
+	var failure *Error
+	return errors.As(err, &failure) && failure.MayHaveApplied
+}
+
+func newError(reason Reason, format string, args ...any) *Error {
+	return &Error{Reason: reason, Message: fmt.Sprintf(format, args...)}
+}
+
+// fromStatus converts a gRPC error. sent tells whether the request may have left the client.
+func fromStatus(err error, sent bool) *Error {
+	if known, ok := err.(*Error); ok {
+		return known
+	}
+	s := status.Convert(err)
+	failure := &Error{Message: s.Message(), code: s.Code()}
+	for _, detail := range s.Details() {
+		if info, ok := detail.(*errdetails.ErrorInfo); ok && info.Domain == "conclave.dev" {
+			failure.Reason, failure.Metadata = Reason(info.Reason), info.Metadata
+			failure.MayHaveApplied = info.Metadata["may_have_applied"] == "true"
+			return failure
+		}
+	}
+	switch s.Code() {
+	case codes.Unauthenticated:
+		failure.Reason = ErrLoginNeeded
+	case codes.PermissionDenied:
+		failure.Reason = ErrPermissionDenied
+	case codes.Unimplemented:
+		failure.Reason = "UNIMPLEMENTED"
+	case codes.InvalidArgument, codes.OutOfRange, codes.ResourceExhausted:
+		// The last two are how gRPC rejects a message that is too large.
+		failure.Reason = ErrInvalid
+	case codes.NotFound, codes.AlreadyExists, codes.FailedPrecondition:
+		failure.Reason = "REJECTED"
+	default:
+		failure.Reason, failure.MayHaveApplied = ErrUnavailable, sent
+		if strings.HasPrefix(s.Message(), "grpc: error while marshaling") {
+			failure.Reason, failure.MayHaveApplied = ErrInvalid, false
+		}
+	}
+	return failure
+}
+
+// blamesMember reports whether another member might serve the request.
+func (e *Error) blamesMember() bool {
+	switch e.Reason {
+	case ErrUnavailable, "NOT_LEADER", "NOT_AGREED", "SHUTTING_DOWN", "OUTCOME_UNKNOWN", "INTERNAL":
+		return true
+	}
+	return false
+}
+
+// isTemporary reports whether the same request may succeed when it is sent again.
+func (e *Error) isTemporary() bool {
+	return e.blamesMember() || e.Reason == "OVERLOADED" || e.Reason == "TOO_MANY_REQUESTS" ||
+		e.Reason == errLoginAgain
+}
+
+// isCertificate reports whether either side rejected the other's certificate. gRPC offers only text.
+func (e *Error) isCertificate() bool {
+	return e.Reason == ErrUnavailable && strings.Contains(e.Message, "tls: ")
+}

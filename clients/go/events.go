@@ -1,0 +1,144 @@
+package conclave
+
+import (
+	"context"
+	"io"
+	"maps"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc"
+
+	pb "conclave.example/conclave/conclavepb"
+)
+
+// grants tracks which of a session's grants are held. Responses and events travel separately, so
+// the loss of a grant can arrive before the response that grants it.
+type grants struct {
+	held   map[*grant]struct{}
+	losses map[uint64]loss // by token
+	// listed are the tokens that the session held at revision listedAt.
+	listed   []uint64
+	listedAt uint64
+}
+
+type loss struct {
+	cause *Error
+	// lastRequest is the latest request whose response could carry the lost grant.
+	lastRequest uint64
+}
+
+// add tracks a grant, which may be lost already.
+func (gs *grants) add(g *grant) {
+	if gs.held == nil {
+		gs.held = map[*grant]struct{}{}
+	}
+	gs.held[g] = struct{}{}
+	if early, ok := gs.losses[g.token]; ok {
+		g.end(early.cause)
+	}
+	gs.checkListed(g)
+}
+
+func (gs *grants) lose(token uint64, l loss) {
+	for g := range gs.held {
+		if g.token == token {
+			g.end(l.cause)
+		}
+	}
+	if gs.losses == nil {
+		gs.losses = map[uint64]loss{}
+	}
+	gs.losses[token] = l
+}
+
+// list reveals the losses that happened while no stream was open.
+func (gs *grants) list(revision uint64, listed []*pb.Grant) {
+	if revision < gs.listedAt {
+		return
+	}
+	gs.listedAt, gs.listed = revision, nil
+	for _, g := range listed {
+		gs.listed = append(gs.listed, g.Token)
+	}
+	slices.Sort(gs.listed)
+	for g := range gs.held {
+		gs.checkListed(g)
+	}
+}
+
+func (gs *grants) checkListed(g *grant) {
+	if _, ok := slices.BinarySearch(gs.listed, g.token); !ok && g.revision <= gs.listedAt {
+		g.end(lossCause(pb.LossReason_LOSS_REASON_KEY_DELETED, ""))
+	}
+}
+
+// forget drops the losses that no outstanding response can refer to.
+func (gs *grants) forget(finished uint64) {
+	maps.DeleteFunc(gs.losses, func(_ uint64, l loss) bool { return l.lastRequest <= finished })
+}
+
+// watch follows the session's events until it ends.
+func (s *Session) watch() {
+	open := func(ctx context.Context, conn *grpc.ClientConn) (receiver[*pb.SessionEvent], error) {
+		stream, err := pb.NewSessionClient(conn).Watch(ctx)
+		if err == nil {
+			err = stream.Send(&pb.WatchSessionsRequest{SessionId: s.id, Attachment: attachment})
+		}
+		if err == io.EOF {
+			err = nil // Recv returns the cause.
+		}
+		return stream, err
+	}
+	for {
+		err := follow(s.life, s.client, open, s.deliver)
+		s.heard(err)
+		if !sleep(s.life, time.Second) {
+			return
+		}
+		s.client.config.Logger.Warn("conclave: cannot watch the session for lost grants; retrying", "error", err)
+	}
+}
+
+// deliver applies an event, and reports whether more can follow.
+func (s *Session) deliver(event *pb.SessionEvent) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	lose := func(lost *pb.GrantLost) {
+		s.grants.lose(lost.GetGrant().GetToken(), loss{lossCause(lost.Reason, lost.Detail), s.requests.last})
+	}
+	switch e := event.Event.(type) {
+	case *pb.SessionEvent_Attached:
+		// These come first because they carry the reason, which the list lacks.
+		for _, lost := range e.Attached.Forced {
+			lose(lost)
+		}
+		s.grants.list(event.Revision, e.Attached.Grants)
+	case *pb.SessionEvent_GrantLost:
+		lose(e.GrantLost)
+	case *pb.SessionEvent_Ended:
+		cause := lossCause(e.Ended.Reason, "")
+		if !cause.Is(ErrSessionLost) {
+			cause = newError(ErrSessionLost, "the session has ended")
+		}
+		s.end(cause)
+		return false
+	}
+	return true
+}
+
+func lossCause(reason pb.LossReason, detail string) *Error {
+	switch reason {
+	case pb.LossReason_LOSS_REASON_SESSION_EXPIRED:
+		return newError(ErrSessionExpired, "the session was not renewed in time")
+	case pb.LossReason_LOSS_REASON_SESSION_CLOSED:
+		return newError(ErrSessionClosed, "the session was closed")
+	case pb.LossReason_LOSS_REASON_REVOKED:
+		return newError(ErrSessionRevoked, "the session's lease was revoked")
+	case pb.LossReason_LOSS_REASON_SUPERSEDED:
+		return newError("SESSION_SUPERSEDED", "another process took over the session")
+	case pb.LossReason_LOSS_REASON_FORCED:
+		return newError(ErrForced, "%s", detail)
+	}
+	return newError(ErrKeyDeleted, "the grant's key was deleted")
+}

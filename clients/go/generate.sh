@@ -1,0 +1,30 @@
+#!/usr/bin/env bash
+# Regenerates conclavepb from the schemas. Uses $PROTOC, or else the protoc that .ci/tools unpacks.
+set -euo pipefail
+cd "$(dirname "$0")"
+root=$(cd ../.. && pwd)
+tools=$root/target/tools
+module=$(go list -m)
+
+if [ -z "${PROTOC:-}" ]; then
+    PROTOC=$tools/protoc/usr/bin/protoc
+    LD_LIBRARY_PATH=$(echo "$tools"/protoc/usr/lib/*-linux-gnu)
+    export LD_LIBRARY_PATH
+fi
+export GOBIN=$tools/protoc-go
+[ -x "$GOBIN/protoc-gen-go" ] || go install google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.11
+[ -x "$GOBIN/protoc-gen-go-grpc" ] || go install google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.5.1
+
+# etcd's messages come from etcd's own module: a second copy would make a program that also links
+# etcd's client panic at start.
+etcd=go.etcd.io/etcd/api/v3
+options=module=$module,Metcd/rpc.proto=$etcd/etcdserverpb,Metcd/mvcc.proto=$etcd/mvccpb
+options+=,Metcd/auth.proto=$etcd/authpb
+schemas=()
+for name in barrier cluster counter election keys lock oracle queue session; do
+    schemas+=("conclave/v1/$name.proto")
+    options+=,Mconclave/v1/$name.proto=$module/conclavepb
+done
+
+rm -f conclavepb/*.pb.go
+PATH=$GOBIN:$PATH "$PROTOC" -I "$root/proto" --go_out="$options:." --go-grpc_out="$options:." "${schemas[@]}"

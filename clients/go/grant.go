@@ -1,0 +1,117 @@
+package conclave
+
+import (
+	"context"
+	"errors"
+	"strconv"
+	"sync"
+
+	pb "conclave.example/conclave/conclavepb"
+)
+
+// grant is what locks and leaderships have in common.
+type grant struct {
+	session     *Session
+	name, owner string
+	// entry is the ID of the request that was granted.
+	entry uint64
+	// The grant was made at or before revision.
+	token, revision uint64
+	life            context.Context
+	end             context.CancelCauseFunc
+
+	releasing sync.Once
+	released  func(context.Context) error
+}
+
+// Token returns the fencing token, which is higher than those of all earlier conflicting grants.
+// A protected resource should reject an exclusive holder's token once it has seen a higher one.
+func (g *grant) Token() uint64 { return g.token }
+
+// Context returns a context that ends when the grant is lost or given up; [context.Cause] tells
+// why. It does not depend on the context of the call that acquired the grant.
+func (g *grant) Context() context.Context { return g.life }
+
+// Guard returns a guard that passes only while this grant is held exclusively.
+func (g *grant) Guard() Guard { return Guard{Name: g.name, Token: g.token} }
+
+// contend makes a call that fills in the token and revision of g. If its outcome is unknown, it is
+// cancelled until the cluster confirms that, which also releases a grant that was just made.
+func (sc scope) contend(ctx context.Context, name, owner string, call func(request, *grant) error) (*grant, error) {
+	s, err := sc.session(ctx)
+	if err != nil {
+		return nil, err
+	}
+	r := s.begin()
+	if owner == "" {
+		// Distinct owners make the goroutines of one session exclude each other.
+		owner = "go-" + strconv.FormatUint(r.number.Request, 10)
+	}
+	g := &grant{session: s, name: name, owner: owner, entry: r.number.Request}
+	if err := call(r, g); MayHaveApplied(err) {
+		s.heard(err)
+		if background(func() error { return g.cancel(r) })(ctx) == nil {
+			err = withoutEffect(err)
+		}
+		return nil, err
+	} else if err != nil {
+		r.finish(err)
+		return nil, err
+	}
+	life, end := context.WithCancelCause(s.life)
+	g.life, g.end = &checked{life, s.checkDeadline}, end
+	s.mu.Lock()
+	s.grants.add(g)
+	s.mu.Unlock()
+	r.finish(nil)
+	return g, nil
+}
+
+func (g *grant) cancel(r request) error {
+	_, err := pb.NewLockClient(r).Cancel(context.Background(), &pb.CancelRequest{
+		Name: g.name, SessionId: g.session.id, Owner: g.owner, Request: g.entry, Attachment: attachment,
+	})
+	r.finish(err)
+	if err != nil && g.session.life.Err() == nil {
+		g.session.client.config.Logger.Warn("conclave: cannot cancel a wait; it stays until the session ends",
+			"name", g.name, "error", err)
+	}
+	return err
+}
+
+// release ends the grant's context and then makes the call, once. It reports an earlier loss.
+func (g *grant) release(ctx context.Context, call func(request) error) error {
+	g.releasing.Do(func() {
+		s := g.session
+		s.checkDeadline()
+		g.end(newError(ErrReleased, "%q was given up", g.name))
+		s.mu.Lock()
+		delete(s.grants.held, g)
+		s.mu.Unlock()
+		// A lost grant is released too: that ends its lock-delay and frees the rest of its set.
+		g.released = background(func() error {
+			r := s.begin()
+			err := call(r)
+			r.finish(err)
+			if cause := context.Cause(g.life); !errors.Is(cause, ErrReleased) {
+				return cause
+			}
+			return err
+		})
+	})
+	return g.released(ctx)
+}
+
+// during runs work with a context that also ends with the grant, and releases the grant afterwards,
+// even after a panic.
+func (g *grant) during(ctx context.Context, work func(context.Context) error, release func(context.Context) error) (worked, released error) {
+	held, cancel := within(ctx, g.life)
+	defer func() {
+		cancel(nil)
+		released = release(ctx)
+	}()
+	if g.life.Err() != nil {
+		return nil, nil // The release reports the loss.
+	}
+	return work(held), nil
+}

@@ -1,0 +1,171 @@
+package conclave
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	pb "conclave.example/conclave/conclavepb"
+)
+
+// The sizes that the cluster stores.
+const (
+	errorBytesMax  = 1024
+	resultBytesMax = 64 << 10
+)
+
+// Job is a claimed job. Only Heartbeat is safe for concurrent use.
+type Job struct {
+	// Number is never reused in the cluster.
+	Number uint64
+	// Token is the claim's fencing token, higher than those of the job's earlier claims.
+	Token uint64
+	// Attempt counts the job's claims, from 1.
+	Attempt    uint32
+	Body       []byte
+	Headers    map[string]string
+	Group, Key string
+	// ScheduledFor is the run time for which a schedule enqueued the job; otherwise zero.
+	ScheduledFor time.Time
+
+	queue       Queue // fixed to the session of the claim
+	claim       *pb.JobClaim
+	heartbeat   time.Duration
+	keepsResult bool
+	result      []byte
+	next        []NewJob
+}
+
+func newJob(q Queue, taken *pb.TakenJob, heartbeat time.Duration) *Job {
+	job := &Job{
+		Number: taken.Number, Token: taken.Token, Attempt: taken.Attempt,
+		Body: taken.Job.GetBody(), Headers: taken.Job.GetHeaders(), Group: taken.Job.GetGroup(), Key: taken.Job.GetKey(),
+		queue: q, claim: &pb.JobClaim{Number: taken.Number, Token: taken.Token},
+		heartbeat: heartbeat, keepsResult: taken.Job.GetResultKeptMs() > 0,
+	}
+	if ms := taken.Job.GetScheduledMs(); ms > 0 {
+		job.ScheduledFor = time.UnixMilli(int64(ms))
+	}
+	return job
+}
+
+// SetResult sets what [Queue.Result] returns if the handler succeeds. Above 64 KiB it is dropped.
+func (j *Job) SetResult(result []byte) { j.result = result }
+
+// Then adds jobs that are enqueued atomically with this job's completion, if the handler succeeds.
+func (j *Job) Then(jobs ...NewJob) { j.next = append(j.next, jobs...) }
+
+// Heartbeat extends the claim by the worker's [HeartbeatTimeout], and does nothing if it has none.
+// It fails with [ErrClaimLost] if the claim has ended.
+func (j *Job) Heartbeat(ctx context.Context) error {
+	if j.heartbeat == 0 {
+		return nil
+	}
+	extension := &pb.JobExtension{Claim: j.claim, TimeoutMs: millis(j.heartbeat)}
+	return j.report(ctx, &pb.FinishJobsRequest{Extensions: []*pb.JobExtension{extension}}, false)
+}
+
+// verdict is a handler's error that says what becomes of the job.
+type verdict struct {
+	error
+	delay             *uint64
+	isDead, isSnoozed bool
+}
+
+func (v *verdict) Unwrap() error { return v.error }
+
+// Permanent wraps a handler's error so that the job is dead at once, without retries.
+func Permanent(err error) error {
+	if err == nil {
+		return nil
+	}
+	return &verdict{error: err, isDead: true}
+}
+
+// RetryAfter wraps a handler's error so that the job is retried after delay instead of its backoff.
+func RetryAfter(delay time.Duration, err error) error {
+	if err == nil {
+		return nil
+	}
+	return &verdict{error: err, delay: new(millis(delay))}
+}
+
+// Snooze returns an error with which a handler has its job run again after delay, without using an
+// attempt.
+func Snooze(delay time.Duration) error {
+	return &verdict{error: fmt.Errorf("snoozed for %v", delay), delay: new(millis(delay)), isSnoozed: true}
+}
+
+// complete acknowledges the job, with its result and the jobs that follow it.
+func (j *Job) complete() error {
+	jobs, isNewer, err := j.queue.messages(j.next...)
+	if err != nil {
+		return err
+	}
+	finish := &pb.FinishJobsRequest{Jobs: jobs, Guard: j.queue.guard}
+	switch {
+	case len(j.result) == 0 || !j.keepsResult:
+		finish.Acks = []*pb.JobClaim{j.claim}
+	case len(j.result) > resultBytesMax:
+		finish.Results = []*pb.JobResult{{Claim: j.claim, Dropped: true}}
+	default:
+		finish.Results = []*pb.JobResult{{Claim: j.claim, Result: j.result}}
+	}
+	return j.report(context.Background(), finish, isNewer || finish.Results != nil)
+}
+
+func (j *Job) fail(failure error) error {
+	v := &verdict{}
+	errors.As(failure, &v)
+	if v.isSnoozed {
+		snooze := &pb.JobSnooze{Claim: j.claim, DelayMs: *v.delay}
+		return j.report(context.Background(), &pb.FinishJobsRequest{Snoozes: []*pb.JobSnooze{snooze}}, true)
+	}
+	// Invalid UTF-8 could not be sent, which would leave the job claimed.
+	text := failure.Error()
+	text = strings.ToValidUTF8(text[:min(len(text), errorBytesMax)], "?")
+	nack := &pb.JobNack{Claim: j.claim, Error: text, DelayMs: v.delay, Dead: v.isDead}
+	return j.report(context.Background(), &pb.FinishJobsRequest{Nacks: []*pb.JobNack{nack}}, false)
+}
+
+// release requeues the job as if it had never been claimed.
+func (j *Job) release() error {
+	return j.report(context.Background(), &pb.FinishJobsRequest{Releases: []*pb.JobClaim{j.claim}}, false)
+}
+
+// report sends an update of the claim. For isNewer, see [Queue.messages].
+func (j *Job) report(ctx context.Context, finish *pb.FinishJobsRequest, isNewer bool) error {
+	response, err := ask(ctx, j.queue.scope, func(r request) (*pb.FinishJobsResponse, error) {
+		finish.SessionId, finish.Number = r.session.id, r.number
+		if isNewer {
+			return pb.NewQueueClient(r).Complete(ctx, finish)
+		}
+		return pb.NewQueueClient(r).Finish(ctx, finish)
+	})
+	if len(response.GetStale()) > 0 {
+		return newError(ErrClaimLost, "the claim of job %d has ended", j.Number)
+	}
+	return err
+}
+
+// watch waits until the claim ends and returns why, or nil if ctx ends first.
+func (j *Job) watch(ctx context.Context) error {
+	stub := pb.NewQueueClient(j.queue.scope.client.polling())
+	for ctx.Err() == nil {
+		response, err := stub.WaitClaim(ctx, &pb.WaitClaimRequest{Claim: j.claim, WaitMs: pollMs})
+		switch {
+		case err != nil:
+			// An old member or a revoked permission; neither ends the claim.
+			sleep(ctx, pollMs*time.Millisecond)
+		case response.State == pb.WaitClaimResponse_CANCELLED:
+			return newError(ErrJobCancelled, "job %d was cancelled", j.Number)
+		case response.State == pb.WaitClaimResponse_TIMED_OUT:
+			return newError(ErrAttemptTimedOut, "attempt %d of job %d timed out", j.Attempt, j.Number)
+		case response.State != pb.WaitClaimResponse_LIVE:
+			return newError(ErrClaimLost, "the claim of job %d has ended", j.Number)
+		}
+	}
+	return nil
+}

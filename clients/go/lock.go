@@ -1,0 +1,148 @@
+package conclave
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	pb "conclave.example/conclave/conclavepb"
+)
+
+// Lock is the grant of one or more locks. It is held until Unlock, or until its context ends.
+type Lock struct{ *grant }
+
+// LockOption changes how a lock is requested.
+type LockOption func(*lockRequest)
+
+type lockRequest struct {
+	locks       []*pb.LockSpec
+	owner       string
+	delay       time.Duration
+	isReentrant bool
+}
+
+// last is the lock that an option for the mode applies to.
+func (r *lockRequest) last() *pb.LockSpec { return r.locks[len(r.locks)-1] }
+
+// Shared lets other shared holders hold the lock at the same time.
+func Shared() LockOption { return func(r *lockRequest) { r.last().Shared = true } }
+
+// Semaphore takes permits out of limit: it waits until those ahead of it leave enough.
+func Semaphore(permits, limit uint32) LockOption {
+	return func(r *lockRequest) { r.last().Permits, r.last().Limit = &permits, &limit }
+}
+
+// And adds another lock, which is exclusive unless [Shared] or [Semaphore] follows. All are granted
+// together with one token, so such requests cannot deadlock each other.
+func And(name string) LockOption {
+	return func(r *lockRequest) { r.locks = append(r.locks, &pb.LockSpec{Name: name}) }
+}
+
+// LockDelay keeps the lock from being granted again for this long after it is lost, so that work in
+// flight can finish. At most one minute.
+func LockDelay(delay time.Duration) LockOption { return func(r *lockRequest) { r.delay = delay } }
+
+// Reentrant lets the same owner in the same session acquire the lock again while it holds it. The
+// lock is free once all are unlocked. Without it, every request is a contender of its own.
+func Reentrant(owner string) LockOption {
+	return func(r *lockRequest) { r.owner, r.isReentrant = owner, true }
+}
+
+// Lock waits for a lock, in FIFO order. Goroutines exclude each other like processes do. If ctx ends
+// first, the request is withdrawn; ctx has no effect on a lock that was returned.
+func (sc scope) Lock(ctx context.Context, name string, options ...LockOption) (*Lock, error) {
+	return sc.lock(ctx, name, options, nil)
+}
+
+// TryLock is like Lock, but fails with [ErrLockHeld] instead of waiting.
+func (sc scope) TryLock(ctx context.Context, name string, options ...LockOption) (*Lock, error) {
+	return sc.lock(ctx, name, options, new(uint64))
+}
+
+// WithLock runs work while it holds a lock. The context of work ends with ctx, or when the lock is
+// lost. The error includes a loss even if work did not notice it.
+func (sc scope) WithLock(ctx context.Context, name string, work func(context.Context, *Lock) error, options ...LockOption) error {
+	lock, err := sc.Lock(ctx, name, options...)
+	if err != nil {
+		return err
+	}
+	worked, released := lock.during(ctx, func(ctx context.Context) error { return work(ctx, lock) }, lock.Unlock)
+	if released == nil {
+		return worked
+	}
+	return errors.Join(worked, released)
+}
+
+func (sc scope) lock(ctx context.Context, name string, options []LockOption, waitMs *uint64) (*Lock, error) {
+	wanted := lockRequest{locks: []*pb.LockSpec{{Name: name}}}
+	for _, option := range options {
+		option(&wanted)
+	}
+	if wanted.isReentrant && wanted.owner == "" {
+		return nil, newError("INVALID_OWNER", "a reentrant lock needs an owner")
+	} else if wanted.delay < 0 {
+		return nil, newError("INVALID_LOCK_DELAY", "the lock-delay is negative")
+	}
+	g, err := sc.contend(ctx, name, wanted.owner, func(r request, g *grant) error {
+		response, err := wanted.send(ctx, r, g.owner, waitMs)
+		g.token, g.revision = response.GetToken(), response.GetHeader().GetRevision()
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &Lock{g}, nil
+}
+
+func (w *lockRequest) send(ctx context.Context, r request, owner string, waitMs *uint64) (*pb.AcquireResponse, error) {
+	r.waits = waitMs == nil
+	// Members from before shared locks know only Acquire.
+	if only := w.locks[0]; len(w.locks) == 1 && !only.Shared && only.Limit == nil {
+		return pb.NewLockClient(r).Acquire(ctx, &pb.AcquireRequest{
+			Name: only.Name, SessionId: r.session.id, Owner: owner, Number: r.number,
+			WaitMs: waitMs, LockDelayMs: millis(w.delay), Reentrant: w.isReentrant,
+		})
+	}
+	return pb.NewLockClient(r).AcquireSet(ctx, &pb.AcquireSetRequest{
+		Locks: w.locks, SessionId: r.session.id, Owner: owner, Number: r.number,
+		WaitMs: waitMs, LockDelayMs: millis(w.delay), Reentrant: w.isReentrant,
+	})
+}
+
+// Unlock ends the lock's context and releases the lock. If it was lost, the error says why. The
+// release is completed even if ctx has ended, and further calls return the same result.
+func (l *Lock) Unlock(ctx context.Context) error {
+	return l.release(ctx, func(r request) error {
+		response, err := pb.NewLockClient(r).Release(context.Background(), &pb.ReleaseRequest{
+			Name: l.name, SessionId: l.session.id, Owner: l.owner, Token: l.token, Entry: l.entry, Number: r.number,
+		})
+		if response.GetLost() {
+			return newError(ErrNotHolder, "one of the locks was lost; the others are now released")
+		}
+		return err
+	})
+}
+
+// Downgrade makes an exclusive lock shared, with the same token. There is no upgrade.
+func (l *Lock) Downgrade(ctx context.Context) error {
+	_, err := ask(ctx, l.session.scope, func(r request) (*pb.DowngradeResponse, error) {
+		return pb.NewLockClient(r).Downgrade(ctx, &pb.DowngradeRequest{
+			Name: l.name, SessionId: l.session.id, Owner: l.owner, Token: l.token, Number: r.number,
+		})
+	})
+	return err
+}
+
+// IsHeld reports whether a token holds a lock or election, in any mode. It is linearizable.
+func (c *Client) IsHeld(ctx context.Context, name string, token uint64) (bool, error) {
+	response, err := pb.NewLockClient(c.reading()).Check(ctx, &pb.CheckRequest{Name: name, Token: token})
+	return response.GetHeld(), err
+}
+
+// ForceRelease takes a lock or leadership from its holder, which is told the reason. A token of 0
+// means the only holder, whichever it is.
+func (c *Client) ForceRelease(ctx context.Context, name string, token uint64, reason string) error {
+	request := &pb.ForceReleaseRequest{Name: name, Token: token, Reason: reason}
+	_, err := pb.NewLockClient(c.once()).ForceRelease(ctx, request)
+	return err
+}

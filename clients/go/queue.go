@@ -1,0 +1,155 @@
+package conclave
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	pb "conclave.example/conclave/conclavepb"
+)
+
+// pollMs is the duration of one long poll.
+const pollMs = 20_000
+
+// Queue is a handle to a job queue. Each job is delivered to one worker at a time until it is done.
+type Queue struct {
+	scope scope
+	name  string
+	guard *pb.Guard
+}
+
+// NewJob is a job to enqueue. All fields are optional.
+type NewJob struct {
+	// Queue overrides the queue of the handle.
+	Queue string
+	// Body is at most 1 MiB.
+	Body    []byte
+	Headers map[string]string
+	// Priority orders ready jobs, highest first.
+	Priority int32
+	// Delay or Due, but not both, postpones the job.
+	Delay time.Duration
+	Due   time.Time
+	// Group makes jobs run one at a time, in the order of their enqueuing.
+	Group string
+	// Key deduplicates: while a job with this key is unfinished, and for KeepKey after it is done,
+	// its number is returned and nothing is enqueued.
+	Key     string
+	KeepKey time.Duration
+	// AttemptTimeout fails an attempt that takes longer. The default is the queue's.
+	AttemptTimeout time.Duration
+	// KeepResult retains the finished job for [Queue.Result]. The default is the queue's.
+	KeepResult time.Duration
+}
+
+// Queue returns a handle to the queue with this name.
+func (sc scope) Queue(name string) Queue { return Queue{scope: sc, name: name} }
+
+// Guarded returns a handle that enqueues and completes jobs only while the guard passes.
+func (q Queue) Guarded(guard Guard) Queue {
+	q.guard = guard.message()
+	return q
+}
+
+// Put enqueues a job and returns its number. It enqueues it once, even if responses are lost.
+func (q Queue) Put(ctx context.Context, job NewJob) (uint64, error) {
+	numbers, err := q.PutAll(ctx, job)
+	if err != nil {
+		return 0, err
+	}
+	return numbers[0], nil
+}
+
+// PutAll atomically enqueues up to 1,000 jobs and returns their numbers.
+func (q Queue) PutAll(ctx context.Context, jobs ...NewJob) ([]uint64, error) {
+	if len(jobs) == 0 {
+		return nil, nil
+	}
+	messages, isNewer, err := q.messages(jobs...)
+	if err != nil {
+		return nil, err
+	}
+	response, err := ask(ctx, q.scope, func(r request) (*pb.PutJobsResponse, error) {
+		put := pb.NewQueueClient(r).Put
+		if isNewer {
+			put = pb.NewQueueClient(r).Submit
+		}
+		return put(ctx, &pb.PutJobsRequest{SessionId: r.session.id, Number: r.number, Jobs: messages, Guard: q.guard})
+	})
+	return response.GetNumbers(), err
+}
+
+// messages converts jobs. isNewer tells that they have fields which an old member would silently
+// drop, and so need a method that it rejects.
+func (q Queue) messages(jobs ...NewJob) (messages []*pb.NewJob, isNewer bool, err error) {
+	for _, job := range jobs {
+		if min(job.KeepKey, job.AttemptTimeout, job.KeepResult) < 0 {
+			return nil, false, newError(ErrInvalid, "KeepKey, AttemptTimeout or KeepResult is negative")
+		}
+		message := &pb.NewJob{
+			Queue: cmp.Or(job.Queue, q.name), Body: job.Body, Headers: job.Headers, Priority: job.Priority,
+			DelayMs: millis(job.Delay), Group: job.Group, Key: job.Key, KeyKeptMs: millis(job.KeepKey),
+			AttemptTimeoutMs: millis(job.AttemptTimeout), ResultKeptMs: millis(job.KeepResult),
+		}
+		if !job.Due.IsZero() {
+			message.DueMs = uint64(max(job.Due.UnixMilli(), 1))
+		}
+		messages = append(messages, message)
+		isNewer = isNewer || job.AttemptTimeout > 0 || job.KeepResult > 0
+	}
+	return messages, isNewer, nil
+}
+
+// Result waits until a job is done and returns its result, which needs [NewJob.KeepResult]. It fails
+// with [ErrJobDead], [ErrJobCancelled], [ErrJobNotFound] or [ErrResultDropped].
+func (q Queue) Result(ctx context.Context, number uint64) ([]byte, error) {
+	// The first call fails if the cluster is unreachable. Later ones outlast outages.
+	client := q.scope.client
+	response, err := pb.NewQueueClient(client.reading()).Wait(ctx, &pb.WaitJobRequest{Number: number})
+	for err == nil && response.Outcome == pb.WaitJobResponse_PENDING {
+		response, err = pb.NewQueueClient(client.polling()).Wait(ctx, &pb.WaitJobRequest{Number: number, WaitMs: pollMs})
+	}
+	switch {
+	case err != nil:
+		return nil, err
+	case response.ResultDropped:
+		return nil, newError(ErrResultDropped, "job %d is done, but its result was not kept", number)
+	case response.Outcome == pb.WaitJobResponse_DONE:
+		return response.Result, nil
+	case response.Outcome == pb.WaitJobResponse_DEAD:
+		return nil, newError(ErrJobDead, "%s", response.Error)
+	case response.Outcome == pb.WaitJobResponse_CANCELLED:
+		return nil, newError(ErrJobCancelled, "job %d was cancelled", number)
+	}
+	return nil, newError(ErrJobNotFound, "job %d does not exist, or has finished and is not retained", number)
+}
+
+// Cancel deletes a job, which ends the context of its handler. It reports whether the job was
+// unfinished.
+func (q Queue) Cancel(ctx context.Context, number uint64) (bool, error) {
+	request := &pb.DeleteJobsRequest{Numbers: []uint64{number}}
+	response, err := pb.NewQueueClient(q.scope.client.once()).Cancel(ctx, request)
+	return len(response.GetNumbers()) > 0, err
+}
+
+// Configure atomically changes the fields that are set; either argument may be nil.
+func (q Queue) Configure(ctx context.Context, settings *pb.QueueSettings, policy *pb.QueuePolicy) error {
+	request := &pb.SetQueuePolicyRequest{Queue: q.name, Settings: settings, Policy: policy}
+	_, err := pb.NewQueueClient(q.scope.client.once()).SetPolicy(ctx, request)
+	return err
+}
+
+// Info returns the queue's counts and settings. Those of an unused queue are zero.
+func (q Queue) Info(ctx context.Context) (*pb.QueueInfo, error) {
+	if q.name == "" { // The cluster would list all queues.
+		return nil, newError("INVALID_NAME", "the queue's name is empty")
+	}
+	request := &pb.ListQueuesRequest{Queue: q.name, WithIdle: true}
+	response, err := pb.NewQueueClient(q.scope.client.reading()).List(ctx, request)
+	if err != nil {
+		return nil, err
+	} else if len(response.Queues) == 0 {
+		return &pb.QueueInfo{Name: q.name}, nil
+	}
+	return response.Queues[0], nil
+}
