@@ -114,6 +114,14 @@ func MayHaveApplied(err error) bool {
 	return errors.As(err, &failure) && failure.MayHaveApplied
 }
 
+// withoutEffect clears MayHaveApplied in the error of a call.
+func withoutEffect(err error) error {
+	if failure, ok := err.(*Error); ok {
+		failure.MayHaveApplied = false
+	}
+	return err
+}
+
 func newError(reason Reason, format string, args ...any) *Error {
 	return &Error{Reason: reason, Message: fmt.Sprintf(format, args...)}
 }

@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
-# Regenerates conclavepb from the schemas. Uses $PROTOC, or else the protoc that .ci/tools unpacks.
+# Regenerates conclavepb from the schemas, here or in the directory given as an absolute path.
+# Uses $PROTOC, or else the protoc that .ci/tools unpacks.
 set -euo pipefail
 cd "$(dirname "$0")"
 root=$(cd ../.. && pwd)
 tools=$root/target/tools
 module=$(go list -m)
+out=${1:-.}
 
 if [ -z "${PROTOC:-}" ]; then
     PROTOC=$tools/protoc/usr/bin/protoc
@@ -26,5 +28,6 @@ for name in barrier cluster counter election keys lock oracle queue session; do
     options+=,Mconclave/v1/$name.proto=$module/conclavepb
 done
 
-rm -f conclavepb/*.pb.go
-PATH=$GOBIN:$PATH "$PROTOC" -I "$root/proto" --go_out="$options:." --go-grpc_out="$options:." "${schemas[@]}"
+rm -f "$out"/conclavepb/*.pb.go
+PATH=$GOBIN:$PATH "$PROTOC" -I "$root/proto" --go_out="$options:$out" \
+    --go-grpc_out="$options:$out" "${schemas[@]}"

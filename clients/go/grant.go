@@ -71,9 +71,13 @@ func (g *grant) cancel(r request) error {
 	_, err := pb.NewLockClient(r).Cancel(context.Background(), &pb.CancelRequest{
 		Name: g.name, SessionId: g.session.id, Owner: g.owner, Request: g.entry, Attachment: attachment,
 	})
+	if errors.Is(err, ErrPermissionDenied) {
+		// A withdrawal needs no permission for the lock, but does not release a grant.
+		_ = r.withdraw()
+	}
 	r.finish(err)
 	if err != nil && g.session.life.Err() == nil {
-		g.session.client.config.Logger.Warn("conclave: cannot cancel a wait; it stays until the session ends",
+		g.session.client.config.Logger.Warn("conclave: cannot cancel a wait; a grant would stay until the session ends",
 			"name", g.name, "error", err)
 	}
 	return err

@@ -2,6 +2,7 @@ package conclave
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -94,6 +95,13 @@ func (r request) finish(err error) {
 	s.grants.forget(s.requests.watermark())
 }
 
+// withdraw ends the request's wait, unless its outcome is decided.
+func (r request) withdraw() error {
+	withdrawal := &pb.WithdrawRequest{SessionId: r.session.id, Number: r.number}
+	_, err := pb.NewSessionClient(r).Withdraw(context.Background(), withdrawal)
+	return err
+}
+
 // ask makes a call that applies at most once, however often it is retried.
 func ask[T any](ctx context.Context, sc scope, call func(request) (T, error)) (response T, err error) {
 	s, err := sc.session(ctx)
@@ -106,12 +114,13 @@ func ask[T any](ctx context.Context, sc scope, call func(request) (T, error)) (r
 	return response, err
 }
 
-// await is like ask for a call that waits in the cluster. If ctx ends, the wait is withdrawn. An
-// outcome that was already decided is returned, or passed to undo if it arrives too late for that.
+// await is like ask for a call that waits in the cluster. If the call fails while it may still
+// wait, it is withdrawn. An outcome that was already decided is returned, or passed to undo if it
+// arrives too late for that.
 func await[T any](ctx context.Context, s *Session, call func(context.Context, request) (T, error), undo func(T)) (T, error) {
 	r := s.begin()
 	response, err := call(ctx, r.waiting())
-	if ctx.Err() == nil || !MayHaveApplied(err) {
+	if !MayHaveApplied(err) {
 		r.finish(err)
 		return response, err
 	}
@@ -123,8 +132,7 @@ func await[T any](ctx context.Context, s *Session, call func(context.Context, re
 	defer close(left)
 	go func() {
 		var o outcome
-		withdrawal := &pb.WithdrawRequest{SessionId: s.id, Number: r.number}
-		if _, o.err = pb.NewSessionClient(r).Withdraw(context.Background(), withdrawal); o.err == nil {
+		if o.err = r.withdraw(); o.err == nil {
 			o.response, o.err = call(context.Background(), r)
 		}
 		r.finish(o.err)
@@ -140,11 +148,12 @@ func await[T any](ctx context.Context, s *Session, call func(context.Context, re
 	case o := <-outcomes:
 		if o.err == nil {
 			return o.response, nil
+		} else if errors.Is(o.err, Reason("CANCELLED")) {
+			err = withoutEffect(err)
 		}
-		return response, interrupted(ctx, MayHaveApplied(o.err))
 	case <-time.After(cleanupWait):
-		return response, err
 	}
+	return response, err
 }
 
 // background runs a cleanup to its end. The returned function waits for it until ctx has been over

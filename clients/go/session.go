@@ -71,7 +71,7 @@ func (c *Client) open(ctx context.Context, options SessionOptions) (*Session, ti
 	sent := now()
 	opened, err := pb.NewSessionClient(c.idempotent()).Open(ctx, request)
 	if err != nil {
-		return nil, 0, withoutEffect(err)
+		return nil, 0, withoutEffect(err) // A session that nobody uses only expires.
 	}
 	s := &Session{id: opened.SessionId, ttl: time.Duration(opened.TtlMs) * time.Millisecond}
 	if now()-sent < s.ttl/3 {
@@ -85,14 +85,6 @@ func (c *Client) open(ctx context.Context, options SessionOptions) (*Session, ti
 		return c.open(ctx, options)
 	}
 	return s, sent, withoutEffect(err)
-}
-
-// withoutEffect clears MayHaveApplied: a session that nobody uses only expires.
-func withoutEffect(err error) error {
-	if failure, ok := err.(*Error); ok {
-		failure.MayHaveApplied = false
-	}
-	return err
 }
 
 // ID returns the session's ID, which is also an etcd lease ID.

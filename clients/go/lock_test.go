@@ -1,0 +1,192 @@
+package conclave_test
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"conclave.example/conclave"
+)
+
+func TestGoroutinesOfOneClientExcludeEachOther(t *testing.T) {
+	ctx, name := begin(t)
+	client := shared.Client(t)
+	var holders, lastToken atomic.Uint64
+	var group sync.WaitGroup
+	for range 8 {
+		group.Go(func() {
+			for range 25 {
+				if err := client.WithLock(ctx, name, func(_ context.Context, lock *conclave.Lock) error {
+					defer holders.Store(0)
+					if holders.Add(1) != 1 || lastToken.Swap(lock.Token()) >= lock.Token() {
+						return errors.New("two holders, or a token out of order")
+					}
+					time.Sleep(time.Millisecond)
+					return nil
+				}); err != nil {
+					t.Error(err)
+				}
+			}
+		})
+	}
+	group.Wait()
+}
+
+func TestUnlockWorksWithAnEndedContextAndTwice(t *testing.T) {
+	ctx, name := begin(t)
+	client := shared.Client(t)
+	acquiring, cancel := context.WithCancel(ctx)
+	lock := must(client.Lock(acquiring, name))(t)
+	cancel()
+	ok(t, lock.Context().Err())
+	is(t, errOf(client.TryLock(ctx, name)), conclave.ErrLockHeld)
+	_ = lock.Unlock(acquiring) // It may return before the cluster confirms.
+	is(t, context.Cause(lock.Context()), conclave.ErrReleased)
+	must(client.Lock(ctx, name))(t)
+	ok(t, lock.Unlock(ctx))
+}
+
+func TestWithLockReleasesAfterAPanic(t *testing.T) {
+	ctx, name := begin(t)
+	client := shared.Client(t)
+	defer func() {
+		equal(t, recover(), any("broken"))
+		must(client.TryLock(ctx, name))(t)
+	}()
+	ok(t, client.WithLock(ctx, name, func(context.Context, *conclave.Lock) error { panic("broken") }))
+}
+
+func TestSharedLocksAndDowngrade(t *testing.T) {
+	ctx, name := begin(t)
+	client := shared.Client(t)
+	writer := must(client.Lock(ctx, name))(t)
+	guard := writer.Guard()
+	is(t, errOf(client.TryLock(ctx, name, conclave.Shared())), conclave.ErrLockHeld)
+	ok(t, client.Guarded(guard).Put(ctx, name+"-key", []byte("a")))
+	ok(t, writer.Downgrade(ctx))
+	must(client.TryLock(ctx, name, conclave.Shared()))(t)
+	is(t, client.Guarded(guard).Put(ctx, name+"-key", []byte("b")), conclave.ErrNotHolder)
+	guard.AllowShared = true
+	equal(t, must(client.Guarded(guard).Delete(ctx, name+"-key"))(t), true)
+}
+
+func TestSemaphoresAndSeveralLocks(t *testing.T) {
+	ctx, name := begin(t)
+	client := shared.Client(t)
+	both := must(client.Lock(ctx, name, conclave.And(name+"-gpus"), conclave.Semaphore(2, 3)))(t)
+	is(t, errOf(client.TryLock(ctx, name, conclave.Shared())), conclave.ErrLockHeld)
+	is(t, errOf(client.TryLock(ctx, name+"-gpus", conclave.Semaphore(2, 3))), conclave.ErrLockHeld)
+	must(client.TryLock(ctx, name+"-gpus", conclave.Semaphore(1, 3)))(t)
+
+	ok(t, client.ForceRelease(ctx, name+"-gpus", both.Token(), "needed"))
+	is(t, causeOf(t, both.Context()), conclave.ErrForced)
+	is(t, both.Unlock(ctx), conclave.ErrForced)
+	must(client.TryLock(ctx, name))(t)
+}
+
+func TestReentrantLockIsFreeAfterTheLastUnlock(t *testing.T) {
+	ctx, name := begin(t)
+	client := shared.Client(t)
+	outer := must(client.Lock(ctx, name, conclave.Reentrant("me")))(t)
+	inner := must(client.Lock(ctx, name, conclave.Reentrant("me")))(t)
+	ok(t, outer.Unlock(ctx))
+	equal(t, must(client.IsHeld(ctx, name, outer.Token()))(t), true)
+	ok(t, inner.Unlock(ctx))
+	equal(t, must(client.IsHeld(ctx, name, outer.Token()))(t), false)
+}
+
+func TestForcedReleaseEndsTheContextAndFailsGuards(t *testing.T) {
+	ctx, name := begin(t)
+	client, operator := shared.Client(t), shared.Client(t)
+	err := client.WithLock(ctx, name, func(held context.Context, lock *conclave.Lock) error {
+		ok(t, operator.ForceRelease(ctx, name, 0, "maintenance"))
+		equal(t, causeOf(t, held).Error(), "conclave: FORCED: maintenance")
+		is(t, errOf(operator.TryLock(ctx, name)), conclave.ErrLockHeld)
+		guard := lock.Guard()
+		is(t, errOf(client.Counter(name).Guarded(guard).Add(ctx, 1)), conclave.ErrNotHolder)
+		is(t, errOf(client.Queue(name).Guarded(guard).Put(ctx, conclave.NewJob{})), conclave.ErrNotHolder)
+		is(t, errOf(client.Guarded(guard).Txn(ctx, &etcdserverpb.TxnRequest{})), conclave.ErrNotHolder)
+		_, _, err := client.Sequence(name+"-seq").Guarded(guard).Next(ctx, nil)
+		is(t, err, conclave.ErrNotHolder)
+		return nil
+	}, conclave.LockDelay(time.Minute))
+	is(t, err, conclave.ErrForced)
+	must(operator.TryLock(ctx, name))(t) // The release ended the delay.
+}
+
+func TestCancelledWaitLeavesTheQueue(t *testing.T) {
+	ctx, name := begin(t)
+	client := shared.Client(t)
+	must(client.Lock(ctx, name))(t)
+	waiting, cancel := context.WithCancel(ctx)
+	waited := spawn(func() error { return errOf(client.Lock(waiting, name)) })
+	awaitWaiters(t, ctx, client, name, 1)
+	cancel()
+	is(t, receive(t, waited), context.Canceled)
+	awaitWaiters(t, ctx, client, name, 0)
+}
+
+func TestDeadlinesThatRaceWithTheGrantLeaveNoLock(t *testing.T) {
+	ctx, name := begin(t)
+	client := shared.Client(t)
+	must(client.Session(ctx))(t)
+	for i := range 200 {
+		short, cancel := context.WithTimeout(ctx, time.Duration(i)*20*time.Microsecond)
+		if lock, err := client.Lock(short, name); err == nil {
+			ok(t, lock.Unlock(ctx))
+		} else {
+			is(t, err, context.DeadlineExceeded)
+		}
+		cancel()
+	}
+	must(client.Lock(ctx, name))(t)
+}
+
+func TestCloseReleasesEverythingAndEndsWaits(t *testing.T) {
+	ctx, name := begin(t)
+	client, other := shared.Client(t), shared.Client(t)
+	session := must(client.NewSession(ctx, conclave.SessionOptions{Name: name}))(t)
+	lock := must(session.Lock(ctx, name))(t)
+	waited := spawn(func() error { return errOf(session.Lock(ctx, name)) })
+	awaitWaiters(t, ctx, other, name, 1)
+	ok(t, client.Close())
+	is(t, context.Cause(lock.Context()), conclave.ErrSessionClosed)
+	err := receive(t, waited)
+	is(t, err, conclave.ErrSessionLost)
+	equal(t, errors.Is(err, context.Canceled), false)
+	must(other.TryLock(ctx, name))(t)
+	is(t, errOf(client.Lock(ctx, name)), conclave.ErrClientClosed)
+	is(t, errOf(client.Timestamp(ctx)), conclave.ErrClientClosed)
+}
+
+func TestBadInputIsRejected(t *testing.T) {
+	ctx, name := begin(t)
+	client := shared.Client(t)
+	for i, err := range []error{
+		errOf(client.Lock(ctx, "")),
+		errOf(client.Lock(ctx, "\xff")),
+		errOf(client.Lock(ctx, name, conclave.And(name))),
+		errOf(client.Lock(ctx, name, conclave.Semaphore(2, 1))),
+		errOf(client.Lock(ctx, name, conclave.Reentrant(""))),
+		errOf(client.Lock(ctx, name, conclave.LockDelay(-1))),
+		errOf(client.NewSession(ctx, conclave.SessionOptions{TTL: 30})),
+		errOf(client.Barrier(name, 0).Wait(ctx)),
+		errOf(client.Timestamps(ctx, 0)),
+		errOf(client.Queue(name).Put(ctx, conclave.NewJob{Body: make([]byte, 1<<20+1)})),
+		errOf(client.Queue(name).Put(ctx, conclave.NewJob{Body: make([]byte, 8<<20)})),
+		errOf(client.Queue(name).Schedule(ctx, conclave.Schedule{Name: name, Cron: "often"})),
+		client.Queue(name).Work(ctx, nil),
+		client.Queue("").Work(ctx, func(context.Context, *conclave.Job) error { return nil }),
+		errOf(conclave.Connect(conclave.Config{Endpoints: []string{"localhost"}})),
+		errOf(conclave.Connect(conclave.Config{Endpoints: []string{"http://127.0.0.1:1", "https://127.0.0.1:1"}})),
+	} {
+		if !errors.Is(err, conclave.ErrInvalid) || conclave.MayHaveApplied(err) {
+			t.Errorf("case %d: %v", i, err)
+		}
+	}
+}

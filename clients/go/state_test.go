@@ -1,0 +1,46 @@
+package conclave
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"testing"
+
+	pb "conclave.example/conclave/conclavepb"
+)
+
+func TestOneLongWaitDoesNotBlockAcknowledgements(t *testing.T) {
+	var r requests
+	var number pb.RequestNumber
+	r.finish(r.begin())
+	wait := r.begin()
+	if r.acknowledge(&number); number.Acknowledged != 1 || number.Unfinished != nil {
+		t.Fatal(&number)
+	}
+	for range 100 {
+		r.finish(r.begin())
+	}
+	if r.acknowledge(&number); number.Acknowledged != 102 || !slices.Equal(number.Unfinished, []uint64{wait}) {
+		t.Fatal(&number)
+	}
+}
+
+func TestLossesThatArriveBeforeTheGrant(t *testing.T) {
+	var gs grants
+	gs.lose(5, loss{newError(ErrForced, "early"), 2})
+	gs.forget(1)
+	gs.list(10, []*pb.Grant{{Token: 6}})
+	for _, c := range []struct {
+		token, revision uint64
+		want            error
+	}{{5, 11, ErrForced}, {6, 9, nil}, {7, 10, ErrKeyDeleted}, {8, 11, nil}} {
+		g := &grant{token: c.token, revision: c.revision}
+		g.life, g.end = context.WithCancelCause(t.Context())
+		if gs.add(g); !errors.Is(context.Cause(g.life), c.want) {
+			t.Errorf("token %d: got %v, want %v", c.token, context.Cause(g.life), c.want)
+		}
+	}
+	if gs.forget(2); len(gs.losses) != 0 {
+		t.Error("the loss is kept after its last possible response")
+	}
+}
