@@ -10,6 +10,7 @@ mod native;
 mod openapi;
 mod splitter;
 mod streams;
+mod strict;
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
@@ -98,7 +99,8 @@ impl<S> Services for S where
 pub(crate) fn routes(services: &impl Services, bytes_max: usize) -> Router {
     let document = async || ([(header::CONTENT_TYPE, JSON)], DOCUMENT.as_str());
     let mut router = Router::new()
-        .route(OPENAPI, get(document))
+        .route(OPENAPI, get(document).fallback(unknown))
+        .route(native::PREFIX, any(unknown))
         .route("/v1/{*unknown}", any(unknown));
     for (path, method) in METHODS.iter() {
         let (services, json_max) = (services.clone(), bytes_max * JSON_FACTOR);
@@ -161,6 +163,11 @@ impl Method {
     }
 
     async fn serve(&self, services: impl Services, request: Request, json_max: usize) -> Response {
+        if self.dialect == Dialect::Native && request.uri().query().is_some_and(|it| !it.is_empty())
+        {
+            let text = "arguments belong in the JSON body, not in the query string";
+            return self.dialect.refused(&Status::invalid_argument(text), false);
+        }
         let metadata = Metadata {
             pairs: metadata(request.headers()),
             user: request.extensions().get().cloned(),

@@ -68,6 +68,8 @@ fn a_misspelled_or_stale_guard_writes_nothing() {
         (r#""guard":{"name":"l","tokn":1}}"#, invalid),
         (r#""bound":false} {"guard":{}}"#, invalid),
         (r#""bound":false"#, invalid),
+        (r#""guard":{"name":"l","token":1},"guard":null}"#, invalid),
+        (r#""session_id":1,"sessionId":0}"#, invalid),
         (r#""guard":{"name":"l","token":1}}"#, "409 NOT_HOLDER false"),
         (r#""bound":true}"#, "404 SESSION_NOT_FOUND false"),
         (r#""number":{"request":1}}"#, "404 SESSION_NOT_FOUND false"),
@@ -75,6 +77,11 @@ fn a_misspelled_or_stale_guard_writes_nothing() {
         let body = format!(r#"{{"name":"c","amount":1,{rest}"#);
         assert_eq!(api.fails("/v1/counter/add", &body), expected, "{body}");
     }
+    let in_query = api.fails("/v1/counter/add?max=0", r#"{"name":"c","amount":1}"#);
+    assert_eq!(in_query, invalid);
+    let compare = json!({"key": "YQ==", "version": 7, "result": 9});
+    let write = json!({"guard": guard, "txn": {"compare": [compare]}});
+    assert_eq!(api.fails("/v1/keys/write", &write.to_string()), invalid);
     let (code, read) = api.lines("/v1/counter/get", "\u{feff}{\"name\":\"c\"}\r\n");
     assert_eq!((code, &read[0]["value"]), (200, &json!("2")));
     let check = json!({"name": "l", "token": 1});
@@ -117,7 +124,7 @@ fn a_job_is_put_and_taken_with_only_its_queue_given() {
     let api = Api::start();
     api.ok(
         "/v1/queue/put",
-        &json!({"jobs": [{"queue": "q", "body": "aGk="}]}),
+        &json!({"jobs": [{"queue": "q", "body": "aGk=", "headers": {"a_b": "1", "aB": "2"}}]}),
     );
     let taken = api.ok("/v1/queue/take", &json!({"queue": "q"}))["jobs"][0].take();
     assert_eq!(taken["job"]["body"], "aGk=");
@@ -138,6 +145,7 @@ fn streams_are_json_lines_and_report_a_malformed_request() {
         let last = lines.last().unwrap();
         let error = last.get("error").unwrap_or(last);
         assert_eq!(error["reason"], "INVALID_ARGUMENT", "{lines:?}");
+        assert_eq!(error["may_have_applied"], true);
     }
     let twice = api.fails("/v1/election/observe", r#"{"name":"a"} {"name":"b"}"#);
     assert_eq!(twice, "400 INVALID_ARGUMENT false");

@@ -10,7 +10,7 @@ use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, Seria
 use serde_json::json;
 use tonic::Status;
 
-use super::{etcd, native};
+use super::{etcd, native, strict};
 
 pub(super) const JSON: &str = "application/json";
 pub(super) const JSON_LINES: &str = "application/x-ndjson";
@@ -51,7 +51,7 @@ impl Dialect {
         match self {
             Self::Etcd => parsed.map_err(|error| error.to_string()),
             Self::Native => parsed
-                .and_then(|message| input.end().map(|()| message))
+                .and_then(|message| strict::check(of, json).map(|()| message))
                 .map_err(|error| format!("invalid {}: {error}", of.name())),
         }
         .map_err(Status::invalid_argument)

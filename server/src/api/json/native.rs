@@ -4,11 +4,13 @@ use axum::http::StatusCode;
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 use serde_json::{Value, json};
 use tonic::{Code, Status};
-use tonic_types::StatusExt as _;
+use tonic_types::{ErrorDetails, StatusExt as _};
 
 use super::etcd;
+use crate::node::status::DOMAIN;
 
 pub(super) const PREFIX: &str = "/v1/";
+const MAY_HAVE_APPLIED: &str = "may_have_applied";
 const PACKAGE: &str = "conclave.v1";
 /// It only multiplexes the other services, in binary.
 const CHANNEL: &str = "Channel";
@@ -57,7 +59,13 @@ pub(super) fn error(status: &Status) -> (StatusCode, Value) {
     (http, body)
 }
 
-const MAY_HAVE_APPLIED: &str = "may_have_applied";
+/// Marks an error in a later message of a request stream: earlier ones may have been applied.
+pub(super) fn after_earlier_requests(status: &Status) -> Status {
+    let (_, reason, _) = of_transport(status.code());
+    let metadata = [(MAY_HAVE_APPLIED.to_owned(), true.to_string())];
+    let details = ErrorDetails::with_error_info(reason, DOMAIN, metadata);
+    Status::with_error_details(status.code(), status.message(), details)
+}
 
 /// A rejection because of the cluster's state is a conflict. That includes a wait's own timeout,
 /// which proxies would retry if it were a 504.

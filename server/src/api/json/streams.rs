@@ -9,7 +9,7 @@ use prost_reflect::{DynamicMessage, MessageDescriptor};
 use tokio::sync::oneshot;
 use tonic::{Status, Streaming};
 
-use super::{Dialect, splitter::Splitter};
+use super::{Dialect, native, splitter::Splitter};
 
 /// Receives the error of a malformed message in the request stream.
 type Malformed = oneshot::Receiver<Status>;
@@ -68,7 +68,7 @@ impl Messages {
                 Err(error) => {
                     tracing::debug!(%error, "request stream failed");
                     if messages.dialect == Dialect::Native {
-                        report.send(error).ok();
+                        report.send(native::after_earlier_requests(&error)).ok();
                     }
                     None
                 }
