@@ -45,10 +45,20 @@ type NewJob struct {
 // Queue returns a handle to the queue with this name.
 func (sc scope) Queue(name string) Queue { return Queue{scope: sc, name: name} }
 
-// Guarded returns a handle that enqueues and completes jobs only while the guard passes.
+// Guarded returns a handle that enqueues and completes jobs only while the guard passes. Its
+// worker stops with [ErrNotHolder] once a completion fails the guard. The cluster cannot guard
+// Cancel, Configure, Schedule and Unschedule, so the handle rejects them.
 func (q Queue) Guarded(guard Guard) Queue {
 	q.guard = guard.message()
 	return q
+}
+
+// rejectGuard keeps a call that has no guard from ignoring that of the handle.
+func (q Queue) rejectGuard(method string) error {
+	if q.guard != nil {
+		return newError(ErrInvalid, "%s cannot be guarded; use a handle without a guard", method)
+	}
+	return nil
 }
 
 // Put enqueues a job and returns its number. It enqueues it once, even if responses are lost.
@@ -127,6 +137,9 @@ func (q Queue) Result(ctx context.Context, number uint64) ([]byte, error) {
 // Cancel deletes a job, which ends the context of its handler. It reports whether the job was
 // unfinished.
 func (q Queue) Cancel(ctx context.Context, number uint64) (bool, error) {
+	if err := q.rejectGuard("Cancel"); err != nil {
+		return false, err
+	}
 	request := &pb.DeleteJobsRequest{Numbers: []uint64{number}}
 	response, err := pb.NewQueueClient(q.scope.client.once()).Cancel(ctx, request)
 	return len(response.GetNumbers()) > 0, err
@@ -134,6 +147,9 @@ func (q Queue) Cancel(ctx context.Context, number uint64) (bool, error) {
 
 // Configure atomically changes the fields that are set; either argument may be nil.
 func (q Queue) Configure(ctx context.Context, settings *pb.QueueSettings, policy *pb.QueuePolicy) error {
+	if err := q.rejectGuard("Configure"); err != nil {
+		return err
+	}
 	request := &pb.SetQueuePolicyRequest{Queue: q.name, Settings: settings, Policy: policy}
 	_, err := pb.NewQueueClient(q.scope.client.once()).SetPolicy(ctx, request)
 	return err

@@ -172,3 +172,27 @@ func TestSchedule(t *testing.T) {
 	equal(t, receive(t, runs), next[0])
 	ok(t, q.Unschedule(ctx, name))
 }
+
+func TestGuardedWorkerStopsWhenItsGuardFails(t *testing.T) {
+	ctx, name := begin(t)
+	client := shared.Client(t)
+	q := client.Queue(name)
+	ok(t, q.Configure(ctx, &pb.QueueSettings{AttemptsMax: new(uint32(1))}, nil))
+	must(q.PutAll(ctx, make([]conclave.NewJob, 3)...))(t)
+	lock := must(client.Lock(ctx, name))(t)
+	err := q.Guarded(lock.Guard()).Work(ctx, func(ctx context.Context, _ *conclave.Job) error { return lock.Unlock(ctx) })
+	is(t, err, conclave.ErrNotHolder)
+	equal(t, must(q.Info(ctx))(t).Ready, 3)
+}
+
+func TestGuardedQueueMakesNoUnguardedChange(t *testing.T) {
+	ctx, name := begin(t)
+	q := shared.Client(t).Queue(name)
+	number := put(t, ctx, q, "")
+	guarded := q.Guarded(conclave.Guard{Name: name, Token: 1})
+	is(t, errOf(guarded.Cancel(ctx, number)), conclave.ErrInvalid)
+	is(t, guarded.Configure(ctx, &pb.QueueSettings{Paused: new(true)}, nil), conclave.ErrInvalid)
+	is(t, errOf(guarded.Schedule(ctx, conclave.Schedule{Name: name, Every: time.Hour})), conclave.ErrInvalid)
+	is(t, guarded.Unschedule(ctx, name), conclave.ErrInvalid)
+	equal(t, must(q.Info(ctx))(t).Ready, 1)
+}

@@ -23,6 +23,9 @@ type Schedule struct {
 // Schedule creates or replaces a schedule, and returns up to three of its next run times. An
 // unchanged rule keeps its run times, so every instance of a program may call it at start.
 func (q Queue) Schedule(ctx context.Context, schedule Schedule) ([]time.Time, error) {
+	if err := q.rejectGuard("Schedule"); err != nil {
+		return nil, err
+	}
 	jobs, isNewer, err := q.messages(schedule.Job)
 	if err != nil {
 		return nil, err
@@ -45,6 +48,9 @@ func (q Queue) Schedule(ctx context.Context, schedule Schedule) ([]time.Time, er
 
 // Unschedule deletes a schedule. The jobs that it enqueued remain.
 func (q Queue) Unschedule(ctx context.Context, name string) error {
+	if err := q.rejectGuard("Unschedule"); err != nil {
+		return err
+	}
 	_, err := pb.NewQueueClient(q.scope.client.idempotent()).Unschedule(ctx, &pb.UnscheduleJobRequest{Name: name})
 	return err
 }

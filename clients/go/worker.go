@@ -9,6 +9,7 @@ import (
 	"runtime/debug"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	pb "conclave.example/conclave/conclavepb"
@@ -56,8 +57,10 @@ type worker struct {
 	stopTimeout *time.Duration
 
 	stopped  context.Context // ends when no more jobs are taken
-	handlers context.Context // ends at the stop timeout
-	busy     chan struct{}   // one item for each job that runs or is asked for
+	stop     context.CancelFunc
+	fenced   atomic.Pointer[error] // the failure of the queue's guard
+	handlers context.Context       // ends at the stop timeout
+	busy     chan struct{}         // one item for each job that runs or is asked for
 	running  sync.WaitGroup
 }
 
@@ -72,18 +75,21 @@ func (q Queue) Work(ctx context.Context, handler Handler, options ...WorkOption)
 	if handler == nil || w.concurrency < 1 || w.heartbeat < 0 {
 		return newError(ErrInvalid, "a worker needs a handler, a concurrency of at least 1, and no negative timeout")
 	}
-	stopped, stop := context.WithCancel(ctx)
+	w.stopped, w.stop = context.WithCancel(ctx)
 	handlers, abort := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer abort(nil)
-	w.stopped, w.handlers, w.busy = stopped, handlers, make(chan struct{}, w.concurrency)
+	w.handlers, w.busy = handlers, make(chan struct{}, w.concurrency)
 
 	err := w.claimJobs()
-	stop()
+	w.stop()
 	if w.stopTimeout != nil {
 		cause := newError(ErrWorkerStopped, "the worker was stopped")
 		defer time.AfterFunc(*w.stopTimeout, func() { abort(cause) }).Stop()
 	}
 	w.running.Wait()
+	if fenced := w.fenced.Load(); fenced != nil {
+		return *fenced
+	}
 	return err
 }
 
@@ -184,6 +190,22 @@ func (w *worker) conclude(job *Job, failure, ended error) error {
 	case failure != nil:
 		return job.fail(failure)
 	}
+	err := w.complete(job)
+	switch {
+	case err == nil || errors.Is(err, ErrClaimLost) || errors.Is(err, ErrSessionLost):
+		return err
+	case errors.Is(err, ErrNotHolder):
+		// Every further job would run, fail the guard and lose an attempt.
+		w.fenced.Store(&err)
+		w.stop()
+		return job.release()
+	}
+	// A retry would be rejected in the same way, and the job must not stay claimed.
+	return job.fail(err)
+}
+
+// complete completes the job, and waits for room if the jobs that follow it do not fit.
+func (w *worker) complete(job *Job) error {
 	err := job.complete()
 	for errors.Is(err, ErrQueueFull) {
 		if !sleep(w.stopped, min(retryPause, cmp.Or(w.heartbeat/3, retryPause))) {
@@ -193,11 +215,7 @@ func (w *worker) conclude(job *Job, failure, ended error) error {
 			err = job.complete()
 		}
 	}
-	if err == nil || errors.Is(err, ErrClaimLost) || errors.Is(err, ErrSessionLost) {
-		return err
-	}
-	// A retry would be rejected in the same way, and the job must not stay claimed.
-	return job.fail(err)
+	return err
 }
 
 func (w *worker) note(job *Job, err error) {
