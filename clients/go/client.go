@@ -19,12 +19,28 @@ type Client struct {
 	login   *login
 	life    context.Context
 	end     context.CancelCauseFunc
-
-	sharedTurn chan struct{} // a mutex for shared that a context can interrupt
-	shared     *Session
+	close   func() error // runs once
 
 	mu       sync.Mutex
+	shared   *opening
 	sessions map[*Session]struct{} // nil once the client is closed
+}
+
+// opening is an attempt to open the shared session. Concurrent calls share its outcome.
+type opening struct {
+	done    chan struct{}
+	session *Session
+	err     error
+}
+
+// isSpent reports whether the attempt has failed or its session has ended.
+func (o *opening) isSpent() bool {
+	select {
+	case <-o.done:
+		return o.err != nil || o.session.life.Err() != nil
+	default:
+		return false
+	}
 }
 
 // scope offers the primitives, in a client's shared session or in one particular session.
@@ -43,20 +59,21 @@ func Connect(config Config) (*Client, error) {
 		return nil, err
 	}
 	c := &Client{
-		config:     config,
-		members:    members,
-		login:      &login{user: config.User, password: config.Password, token: config.Token},
-		sharedTurn: make(chan struct{}, 1),
-		sessions:   map[*Session]struct{}{},
+		config:   config,
+		members:  members,
+		login:    &login{user: config.User, password: config.Password, token: config.Token},
+		sessions: map[*Session]struct{}{},
 	}
-	c.scope = scope{client: c}
+	c.scope, c.close = scope{client: c}, sync.OnceValue(c.shutDown)
 	c.life, c.end = context.WithCancelCause(context.Background())
 	return c, nil
 }
 
 // Close closes all of the client's sessions, which releases what they hold, and then its
 // connections. If the cluster does not confirm within [Config.Timeout], the sessions expire.
-func (c *Client) Close() error {
+func (c *Client) Close() error { return c.close() }
+
+func (c *Client) shutDown() error {
 	c.mu.Lock()
 	sessions := slices.Collect(maps.Keys(c.sessions))
 	c.sessions = nil
@@ -76,20 +93,29 @@ func (c *Client) Close() error {
 // Session returns the session that the client's methods share, and opens one if there is none or
 // it was lost.
 func (c *Client) Session(ctx context.Context) (*Session, error) {
-	select {
-	case c.sharedTurn <- struct{}{}:
-		defer func() { <-c.sharedTurn }()
-	case <-ctx.Done():
-		return nil, interrupted(ctx, false)
-	}
-	if c.shared == nil || c.shared.life.Err() != nil {
-		s, err := c.NewSession(ctx, c.config.Session)
-		if err != nil {
-			return nil, err
+	if ctx.Err() == nil {
+		o := c.openShared()
+		select {
+		case <-o.done:
+			return o.session, o.err
+		case <-ctx.Done():
 		}
-		c.shared = s
 	}
-	return c.shared, nil
+	return nil, interrupted(ctx, false)
+}
+
+func (c *Client) openShared() *opening {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.shared == nil || c.shared.isSpent() {
+		o := &opening{done: make(chan struct{})}
+		c.shared = o
+		go func() {
+			defer close(o.done)
+			o.session, o.err = c.NewSession(context.Background(), c.config.Session)
+		}()
+	}
+	return c.shared
 }
 
 // Conn returns a connection for the unary calls of package conclavepb that have no method here,
@@ -105,6 +131,7 @@ func (c *Client) track(s *Session) bool {
 	}
 	c.sessions[s] = struct{}{}
 	context.AfterFunc(s.life, func() {
+		_ = s.Close(context.Background()) // Waits for a close in progress, which needs the connections.
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		delete(c.sessions, s)

@@ -23,11 +23,12 @@ func (c *checked) Done() <-chan struct{} {
 	return c.Context.Done()
 }
 
-// within returns a child of ctx that also ends with life, and with its cause.
-func within(ctx, life context.Context) (context.Context, context.CancelCauseFunc) {
-	ctx, cancel := context.WithCancelCause(ctx)
+// within returns a child of parent that also ends with life, and with its cause.
+func within(parent, life context.Context) (context.Context, context.CancelCauseFunc) {
+	ctx, cancel := context.WithCancelCause(parent)
 	check := func() {
-		if life.Err() != nil {
+		// The parent may be checked too. Its end reaches ctx by itself.
+		if parent.Err() == nil && life.Err() != nil {
 			cancel(context.Cause(life))
 		}
 	}

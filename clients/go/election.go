@@ -53,13 +53,12 @@ func (e Election) Lead(ctx context.Context, value []byte, serve func(context.Con
 		l, err := e.Campaign(ctx, value)
 		if err == nil {
 			err, _ = l.during(ctx, func(ctx context.Context) error { return serve(ctx, l) }, l.Resign)
-			cause := context.Cause(l.life)
 			if ctx.Err() != nil && errors.Is(err, ctx.Err()) {
 				return nil
-			} else if errors.Is(cause, ErrReleased) && !e.wasDeposed(ctx, l, err) {
+			} else if !l.isLost() && !e.wasDeposed(ctx, l, err) {
 				return err
 			}
-			err = cause
+			err = context.Cause(l.life)
 		} else if ctx.Err() != nil {
 			return nil
 		} else if !e.scope.outlasts(err) && !errors.Is(err, Reason("PLACE_LOST")) {

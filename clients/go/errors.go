@@ -132,6 +132,10 @@ func fromStatus(err error, sent bool) *Error {
 		return known
 	}
 	s := status.Convert(err)
+	if strings.HasPrefix(s.Message(), "stream terminated by RST_STREAM") {
+		// gRPC gives some resets the code of a rejection, although the request may have arrived.
+		s = status.New(codes.Unavailable, s.Message())
+	}
 	failure := &Error{Message: s.Message(), code: s.Code()}
 	for _, detail := range s.Details() {
 		if info, ok := detail.(*errdetails.ErrorInfo); ok && info.Domain == "conclave.dev" {

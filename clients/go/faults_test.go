@@ -200,3 +200,55 @@ func TestPausedClientKnowsAtOnceThatItsLockIsLost(t *testing.T) {
 	expect("NOT_HOLDER")
 	ok(t, holder.Wait())
 }
+
+func TestSecondCloseDoesNotAbortTheFirst(t *testing.T) {
+	ctx, name := begin(t)
+	p := startProxy(t)
+	p.config.Session.TTL, p.config.Timeout = 10*patience, patience
+	client := connect(t, p.config)
+	lock := must(client.Lock(ctx, name))(t)
+	p.disconnect()
+	first := spawn(client.Close)
+	receive(t, lock.Context().Done())
+	second := spawn(client.Close)
+	time.Sleep(100 * time.Millisecond)
+	p.isDown.Store(false)
+	ok(t, receive(t, second))
+	must(shared.Client(t).TryLock(ctx, name))(t)
+	ok(t, receive(t, first))
+}
+
+func TestCallsShareAFailureToOpenTheSession(t *testing.T) {
+	ctx, name := begin(t)
+	p := startProxy(t)
+	p.disconnect()
+	p.config.Timeout = time.Second
+	client := connect(t, p.config)
+	// One after another, they would outlast the test's context.
+	var calls []<-chan error
+	for range 2 * patience / p.config.Timeout {
+		calls = append(calls, spawn(func() error { return errOf(client.Lock(ctx, name)) }))
+	}
+	for _, call := range calls {
+		is(t, receive(t, call), conclave.ErrUnavailable)
+	}
+}
+
+func TestGrantThatEndedBeforeItsResponseWasRepeatedIsLost(t *testing.T) {
+	ctx, name := begin(t)
+	p, direct := startProxy(t), shared.Client(t)
+	p.config.Session.TTL = 10 * patience
+	client := connect(t, p.config)
+	must(client.Session(ctx))(t)
+	keys := direct.Guarded(must(direct.Lock(ctx, name+"-guard"))(t).Guard())
+	p.isMute.Store(true)
+	var lock *conclave.Lock
+	locked := spawn(func() (err error) { lock, err = client.Lock(ctx, name); return err })
+	awaitWaiters(t, ctx, direct, name, 0)
+	p.disconnect()
+	held := must(pb.NewLockClient(direct.Conn()).List(ctx, &pb.ListLocksRequest{Name: name}))(t).Locks[0]
+	must(keys.Delete(ctx, string(held.Holder.Key)))(t)
+	p.isDown.Store(false)
+	ok(t, receive(t, locked))
+	is(t, causeOf(t, lock.Context()), conclave.ErrKeyDeleted)
+}

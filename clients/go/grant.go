@@ -35,6 +35,12 @@ func (g *grant) Context() context.Context { return g.life }
 // Guard returns a guard that passes only while this grant is held exclusively.
 func (g *grant) Guard() Guard { return Guard{Name: g.name, Token: g.token} }
 
+// isLost reports whether the grant has ended other than by being given up.
+func (g *grant) isLost() bool {
+	cause := context.Cause(g.life)
+	return cause != nil && !errors.Is(cause, ErrReleased)
+}
+
 // contend makes a call that fills in the token and revision of g. If its outcome is unknown, it is
 // cancelled until the cluster confirms that, which also releases a grant that was just made.
 func (sc scope) contend(ctx context.Context, name, owner string, call func(request, *grant) error) (*grant, error) {
@@ -97,8 +103,8 @@ func (g *grant) release(ctx context.Context, call func(request) error) error {
 			r := s.begin()
 			err := call(r)
 			r.finish(err)
-			if cause := context.Cause(g.life); !errors.Is(cause, ErrReleased) {
-				return cause
+			if g.isLost() {
+				return context.Cause(g.life)
 			}
 			return err
 		})

@@ -8,7 +8,8 @@ import (
 	pb "conclave.example/conclave/conclavepb"
 )
 
-// Lock is the grant of one or more locks. It is held until Unlock, or until its context ends.
+// Lock is the grant of one or more locks. It is held until its context ends, which can happen
+// before it is returned. Call Unlock even after a loss: the rest of a set stays blocked until then.
 type Lock struct{ *grant }
 
 // LockOption changes how a lock is requested.
@@ -69,6 +70,8 @@ func (sc scope) WithLock(ctx context.Context, name string, work func(context.Con
 	worked, released := lock.during(ctx, func(ctx context.Context) error { return work(ctx, lock) }, lock.Unlock)
 	if released == nil {
 		return worked
+	} else if ctx.Err() == nil && lock.isLost() && errors.Is(worked, context.Canceled) {
+		return released // Programs take context.Canceled for an orderly stop.
 	}
 	return errors.Join(worked, released)
 }

@@ -190,3 +190,25 @@ func TestBadInputIsRejected(t *testing.T) {
 		}
 	}
 }
+
+func TestLostLockDoesNotLookLikeAnOrderlyStop(t *testing.T) {
+	ctx, name := begin(t)
+	client := shared.Client(t)
+	err := client.WithLock(ctx, name, func(held context.Context, _ *conclave.Lock) error {
+		ok(t, client.ForceRelease(ctx, name, 0, "maintenance"))
+		receive(t, held.Done())
+		return held.Err()
+	})
+	is(t, err, conclave.ErrForced)
+	equal(t, errors.Is(err, context.Canceled), false)
+}
+
+func TestSessionClosesWithAnEndedContext(t *testing.T) {
+	ctx, name := begin(t)
+	client := shared.Client(t)
+	session := must(client.NewSession(ctx, conclave.SessionOptions{TTL: 10 * patience}))(t)
+	lock := must(session.Lock(ctx, name))(t)
+	_ = session.Close(lock.Context()) // It may return before the cluster confirms.
+	ok(t, client.Close())
+	must(shared.Client(t).TryLock(ctx, name))(t)
+}

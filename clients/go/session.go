@@ -37,6 +37,9 @@ type Session struct {
 	mu       sync.Mutex
 	requests requests
 	grants   grants
+
+	closing sync.Once
+	closed  func(context.Context) error
 }
 
 // NewSession opens a session of its own. ctx bounds only the opening.
@@ -97,13 +100,21 @@ func (s *Session) Context() context.Context { return s.life }
 
 // Close ends the session's contexts, and then releases everything that it holds. If the cluster
 // does not confirm, the session expires after its TTL. Closing a lost session does nothing.
+// Like [Lock.Unlock], it is completed even if ctx has ended.
 func (s *Session) Close(ctx context.Context) error {
-	if s.life.Err() != nil {
-		return nil
-	}
-	s.end(newError(ErrSessionClosed, "the session was closed"))
+	s.closing.Do(func() {
+		s.closed = func(context.Context) error { return nil }
+		if s.life.Err() == nil {
+			s.end(newError(ErrSessionClosed, "the session was closed"))
+			s.closed = background(s.sendClose)
+		}
+	})
+	return s.closed(ctx)
+}
+
+func (s *Session) sendClose() error {
 	request := &pb.CloseSessionRequest{SessionId: s.id, Attachment: attachment}
-	_, err := pb.NewSessionClient(s.client.idempotent()).Close(ctx, request)
+	_, err := pb.NewSessionClient(s.client.idempotent()).Close(context.Background(), request)
 	if errors.Is(err, ErrSessionLost) {
 		return nil
 	}

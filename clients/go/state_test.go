@@ -3,8 +3,12 @@ package conclave
 import (
 	"context"
 	"errors"
+	"math"
 	"slices"
 	"testing"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	pb "conclave.example/conclave/conclavepb"
 )
@@ -42,5 +46,27 @@ func TestLossesThatArriveBeforeTheGrant(t *testing.T) {
 	}
 	if gs.forget(2); len(gs.losses) != 0 {
 		t.Error("the loss is kept after its last possible response")
+	}
+}
+
+func TestNestedContextChecksTheOuterDeadline(t *testing.T) {
+	s := &Session{}
+	s.deadline.Store(math.MaxInt64)
+	life, end := context.WithCancelCause(t.Context())
+	s.life, s.end = &checked{life, s.checkDeadline}, end
+	outer, cancelOuter := within(t.Context(), s.life)
+	defer cancelOuter(nil)
+	inner, cancelInner := within(outer, t.Context())
+	defer cancelInner(nil)
+	s.deadline.Store(0) // as after a pause
+	if cause := context.Cause(inner); !errors.Is(cause, ErrSessionExpired) {
+		t.Fatalf("got %v", cause)
+	}
+}
+
+func TestResetStreamHasAnUnknownOutcome(t *testing.T) {
+	reset := status.Error(codes.ResourceExhausted, "stream terminated by RST_STREAM with error code: ENHANCE_YOUR_CALM")
+	if failure := fromStatus(reset, true); !failure.MayHaveApplied || !failure.isTemporary() {
+		t.Fatal(failure)
 	}
 }
