@@ -1,0 +1,90 @@
+"""Client for Conclave. Start with `connect`, or with `aio.connect` under asyncio."""
+
+from . import aio
+from ._blocking import (
+    Barrier,
+    Client,
+    Contention,
+    Counter,
+    Election,
+    Grant,
+    Job,
+    Keys,
+    Leadership,
+    Queue,
+    Registration,
+    Sequence,
+    Service,
+    Session,
+    Stream,
+    connect,
+)
+from ._counting import Passage, SequenceKey
+from ._elections import Leader
+from ._jobs import JobOptions, NewJob
+from ._keys import Event, KeyValue
+from ._locks import LockSpec
+from ._queues import QueueStats
+from ._services import Instance
+from ._settings import Options
+from ._wire import Guard
+from .errors import (
+    ClaimLost,
+    Conflict,
+    Error,
+    InvalidArgument,
+    JobFailed,
+    LockLost,
+    Loss,
+    PermissionDenied,
+    QueueFull,
+    SessionLost,
+    Unauthenticated,
+    Unavailable,
+    WaitTimeout,
+)
+
+__all__ = [
+    "Barrier",
+    "ClaimLost",
+    "Client",
+    "Conflict",
+    "Contention",
+    "Counter",
+    "Election",
+    "Error",
+    "Event",
+    "Grant",
+    "Guard",
+    "Instance",
+    "InvalidArgument",
+    "Job",
+    "JobFailed",
+    "JobOptions",
+    "KeyValue",
+    "Keys",
+    "Leader",
+    "Leadership",
+    "LockLost",
+    "LockSpec",
+    "Loss",
+    "NewJob",
+    "Options",
+    "Passage",
+    "PermissionDenied",
+    "Queue",
+    "QueueFull",
+    "QueueStats",
+    "Registration",
+    "Sequence",
+    "SequenceKey",
+    "Service",
+    "Session",
+    "SessionLost",
+    "Stream",
+    "Unauthenticated",
+    "Unavailable",
+    "WaitTimeout",
+    "aio",
+    "connect",
+]

@@ -1,0 +1,372 @@
+"""The blocking API. Each class forwards to the asyncio class that has the logic."""
+
+import asyncio
+import functools
+import inspect
+import threading
+from collections.abc import Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
+
+from . import aio
+from ._engine import Remote
+from ._grants import Held as AsyncHeld
+from ._jobs import JobFields
+from ._settings import Endpoints, Options
+from ._wire import Data
+from ._worker import Stop, Worker
+from .errors import Error, Loss
+
+A = TypeVar("A", bound=Remote, covariant=True)
+R = TypeVar("R", bound=Remote)
+H = TypeVar("H", bound=AsyncHeld)
+P = ParamSpec("P")
+T = TypeVar("T")
+U = TypeVar("U")
+
+
+class Blocking(Generic[A]):
+    def __init__(self, inner: A) -> None:
+        self._inner = inner
+
+
+def wrapping(
+    method: Callable[Concatenate[R, P], Coroutine[Any, Any, T]], wrap: Callable[[T], U]
+) -> Callable[Concatenate[Blocking[R], P], U]:
+    """The blocking form of a method, with its parameters and documentation."""
+
+    def call(self: Blocking[R], /, *args: P.args, **kwargs: P.kwargs) -> U:
+        return wrap(self._inner._engine.block(method(self._inner, *args, **kwargs)))
+
+    functools.update_wrapper(call, method)
+    return call
+
+
+def blocking(
+    method: Callable[Concatenate[R, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[Blocking[R], P], T]:
+    return wrapping(method, lambda result: result)
+
+
+def handle(
+    method: Callable[Concatenate[R, P], T], wrap: Callable[[T], U]
+) -> Callable[Concatenate[Blocking[R], P], U]:
+    """Like `wrapping`, for a method that makes no call."""
+
+    def call(self: Blocking[R], /, *args: P.args, **kwargs: P.kwargs) -> U:
+        return wrap(method(self._inner, *args, **kwargs))
+
+    functools.update_wrapper(call, method)
+    return call
+
+
+class Stream(Blocking[aio.Stream[T]]):
+    """An iterator for one consumer that continues across failovers, until it is closed."""
+
+    def next(self, timeout: float | None = None) -> T:
+        """Returns the next item, or raises `WaitTimeout`."""
+        if not self._inner._items:
+            self._inner._engine.block(self._inner._fill(timeout))
+        return self._inner._items.popleft()
+
+    def close(self) -> None:
+        """Ends the stream, from any thread."""
+        self._inner._stop()
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> T:
+        try:
+            return self.next()
+        except Error as error:
+            if error.reason == "STREAM_CLOSED":
+                raise StopIteration from None
+            raise
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class Held(Blocking[H]):
+    """A granted lock or leadership. Pass `token` to the resource that it protects."""
+
+    def __init__(self, inner: H) -> None:
+        super().__init__(inner)
+        self.name, self.token = inner.name, inner.token
+
+    @property
+    def lost(self) -> Loss | None:
+        """Why it is no longer held, or None. Makes no call."""
+        return self._inner.lost
+
+    def check(self) -> None:
+        """Raises `LockLost` if `lost` is set."""
+        self._inner.check()
+
+    wait_lost = blocking(AsyncHeld.wait_lost)
+    release = blocking(AsyncHeld.release)
+
+
+class Grant(Held[aio.Grant]):
+    """A held lock, or several. `token` exceeds those of all earlier conflicting grants."""
+
+    downgrade = blocking(aio.Grant.downgrade)
+
+
+class Leadership(Held[aio.Leadership]):
+    """A won election. `token` is its term, and no term has two leaders."""
+
+    proclaim = blocking(aio.Leadership.proclaim)
+
+
+class Contention(Generic[T]):
+    """A request for a lock or leadership. Reusable, and safe to share between threads.
+
+    As a context manager it releases at the end of the block, and raises `LockLost` there if the
+    grant was lost meanwhile.
+    """
+
+    def __init__(self, inner: aio.Contention[H], wrap: Callable[[H], T]) -> None:
+        self._inner: aio.Contention[Any] = inner
+        self._wrap: Callable[[Any], T] = wrap
+
+    def acquire(self) -> T:
+        """Waits for the grant, in FIFO order. An interrupted call leaves nothing behind."""
+        return self._wrap(self._inner._engine.block(self._inner.acquire()))
+
+    def __enter__(self) -> T:
+        engine, held = self._inner._engine, None
+        try:
+            held = engine.block(self._inner.acquire())
+            self._inner._push(threading.get_ident(), held)
+            return self._wrap(held)
+        except BaseException:
+            if held:
+                engine.post(held._abandon)
+            raise
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        held = None
+        try:
+            if held := self._inner._pop(threading.get_ident()):
+                held._engine.block(held.release())
+        except Error:
+            # An exception from the block matters more than a loss.
+            if kind is None:
+                raise
+        except BaseException:
+            if held:
+                held._engine.post(held._abandon)
+            raise
+
+
+class Election(Blocking[aio.Election]):
+    """An election. It must not have the name of a lock."""
+
+    def campaign(self, value: Data = b"", *, wait: float | None = None) -> Contention[Leadership]:
+        """A candidacy that proclaims `value` once elected. Enter it, or call `acquire`."""
+        return Contention(self._inner.campaign(value, wait=wait), Leadership)
+
+    leader = blocking(aio.Election.leader)
+    observe = wrapping(aio.Election.observe, Stream[aio.Leader | None])
+
+
+class Job(Blocking[aio.Job], JobFields):
+    """A claimed job. Reports raise `ClaimLost` or `SessionLost` if the claim has ended."""
+
+    def __init__(self, inner: aio.Job) -> None:
+        Blocking.__init__(self, inner)
+        JobFields.__init__(self, inner._taken)
+
+    @property
+    def cancelled(self) -> bool:
+        """Whether the job was cancelled, timed out or lost its session. Makes no call."""
+        return self._inner.cancelled
+
+    wait_cancelled = blocking(aio.Job.wait_cancelled)
+    complete = blocking(aio.Job.complete)
+    fail = blocking(aio.Job.fail)
+    snooze = blocking(aio.Job.snooze)
+    extend = blocking(aio.Job.extend)
+
+
+def _jobs(jobs: list[aio.Job]) -> list[Job]:
+    return [Job(job) for job in jobs]
+
+
+def _run_handler(handler: Callable[[Job], object], job: aio.Job) -> object:
+    try:
+        result = handler(Job(job))
+    except (SystemExit, KeyboardInterrupt, StopIteration) as error:
+        # These would stop the engine's loop, or cannot pass through a future.
+        raise RuntimeError(f"the handler raised {error!r}") from error
+    if inspect.iscoroutine(result):
+        result.close()
+        raise TypeError("an async handler needs conclave.aio")
+    return result
+
+
+class Queue(Blocking[aio.Queue]):
+    """A queue. Each job is delivered to one worker at a time, until it is completed."""
+
+    put = blocking(aio.Queue.put)
+    take = wrapping(aio.Queue.take, _jobs)
+    result = blocking(aio.Queue.result)
+    cancel = blocking(aio.Queue.cancel)
+    schedule = blocking(aio.Queue.schedule)
+    unschedule = blocking(aio.Queue.unschedule)
+    configure = blocking(aio.Queue.configure)
+    stats = blocking(aio.Queue.stats)
+
+    def work(
+        self, handler: Callable[[Job], object], *, concurrency: int = 1, stop: Stop | None = None
+    ) -> None:
+        """Runs `handler` in threads until `stop` is set or Ctrl-C, then waits for running jobs.
+
+        Returning completes the job, with bytes or text as its result; an exception fails it.
+        Threads cannot be interrupted, so a long handler should check `job.cancelled`.
+        """
+        if not callable(handler) or inspect.iscoroutinefunction(handler):
+            raise TypeError("the handler must be a plain function; for async use conclave.aio")
+        engine, interrupted = self._inner._engine, threading.Event()
+
+        async def run(job: aio.Job) -> object:
+            return await asyncio.wrap_future(threads.submit(_run_handler, handler, job))
+
+        def should_stop() -> bool:
+            return interrupted.is_set() or (stop is not None and stop.is_set())
+
+        worker = Worker(self._inner.take, run, concurrency, interruptible=False)
+        threads = ThreadPoolExecutor(concurrency, "conclave-worker")
+        running = engine.start(worker.run(should_stop))
+        try:
+            running.result()
+        finally:
+            interrupted.set()
+            running.exception()
+            threads.shutdown(wait=False)
+            with suppress(Error):
+                engine.block(engine.settle())
+
+
+class Counter(Blocking[aio.Counter]):
+    """A 64-bit counter; a missing one reads as 0. Each change applies exactly once."""
+
+    get = blocking(aio.Counter.get)
+    add = blocking(aio.Counter.add)
+    set = blocking(aio.Counter.set)
+    wait = blocking(aio.Counter.wait)
+    delete = blocking(aio.Counter.delete)
+
+
+class Barrier(Blocking[aio.Barrier]):
+    """A reusable barrier."""
+
+    wait = blocking(aio.Barrier.wait)
+
+
+class Sequence(Blocking[aio.Sequence]):
+    """Keys under `NAME/` with increasing numbers that are never reused."""
+
+    next = blocking(aio.Sequence.next)
+    forget = blocking(aio.Sequence.forget)
+
+
+class Keys(Blocking[aio.Keys]):
+    """The key-value store. Reads are linearizable, and writes are never repeated."""
+
+    get = blocking(aio.Keys.get)
+    scan = blocking(aio.Keys.scan)
+    put = blocking(aio.Keys.put)
+    delete = blocking(aio.Keys.delete)
+    commit = blocking(aio.Keys.commit)
+    watch = wrapping(aio.Keys.watch, Stream[aio.Event])
+
+
+class Registration(Blocking[aio.Registration]):
+    """Keeps an instance registered, also after its key or lease is lost."""
+
+    deregister = blocking(aio.Registration.deregister)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if not self._inner._is_inherited:
+            self.deregister()
+
+
+class Service(Blocking[aio.Service]):
+    """The instances of a service, which are the keys `NAME/ADDRESS`."""
+
+    register = wrapping(aio.Service.register, Registration)
+    instances = blocking(aio.Service.instances)
+    watch = wrapping(aio.Service.watch, Stream[list[aio.Instance]])
+
+
+class Session(Blocking[aio.Session]):
+    """The lease to which a client's locks, claims and ephemeral keys are bound."""
+
+    @property
+    def id(self) -> int:
+        return self._inner.id
+
+    @property
+    def lost(self) -> Loss | None:
+        """Why the session has ended, or None. Makes no call."""
+        return self._inner.lost
+
+    @property
+    def remaining(self) -> float:
+        """The seconds for which the session cannot expire, even without another renewal."""
+        return self._inner.remaining
+
+    wait_lost = blocking(aio.Session.wait_lost)
+    close = blocking(aio.Session.close)
+
+
+def _lock(inner: aio.Contention[aio.Grant]) -> Contention[Grant]:
+    return Contention(inner, Grant)
+
+
+class Client(Blocking[aio.Client]):
+    """A connection to a cluster, for any number of threads and forked processes."""
+
+    def __init__(self, inner: aio.Client) -> None:
+        super().__init__(inner)
+        self.keys = Keys(inner.keys)
+
+    lock = handle(aio.Client.lock, _lock)
+    election = handle(aio.Client.election, Election)
+    queue = handle(aio.Client.queue, Queue)
+    counter = handle(aio.Client.counter, Counter)
+    barrier = handle(aio.Client.barrier, Barrier)
+    sequence = handle(aio.Client.sequence, Sequence)
+    service = handle(aio.Client.service, Service)
+    session = wrapping(aio.Client.session, Session)
+    timestamp = blocking(aio.Client.timestamp)
+    timestamps = blocking(aio.Client.timestamps)
+    put_jobs = blocking(aio.Client.put_jobs)
+    is_held = blocking(aio.Client.is_held)
+    force_release = blocking(aio.Client.force_release)
+
+    def close(self) -> None:
+        """Releases everything that this process holds through the client, and fails its calls."""
+        if thread := self._inner._link.close():
+            thread.join()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+def connect(endpoints: Endpoints = None, **options: Unpack[Options]) -> Client:
+    """Creates a client for `endpoints`, or else `CONCLAVE_ENDPOINTS`. It connects at first use."""
+    return Client(aio.connect(endpoints, **options))

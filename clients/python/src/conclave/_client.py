@@ -1,0 +1,156 @@
+"""The asyncio client, on which the blocking one is built."""
+
+import asyncio
+from collections.abc import Iterable
+from typing import Self, Unpack
+
+from ._counting import Barrier, Counter, Sequence
+from ._elections import Election
+from ._engine import Engine, Link, Remote, remote
+from ._grants import Contention
+from ._jobs import NewJob
+from ._keys import Keys
+from ._locks import Grant, LockSpec, encode_spec
+from ._queues import Queue, put_jobs
+from ._services import Service
+from ._session import Session as SessionState
+from ._settings import Endpoints, Options, resolve
+from ._tasks import wait_for
+from ._wire import Fence, invalid, millis
+from .errors import Loss
+
+
+class Session(Remote):
+    """The lease to which a client's locks, claims and ephemeral keys are bound."""
+
+    def __init__(self, engine: Engine, state: SessionState) -> None:
+        super().__init__(engine)
+        self.id, self._state = state.id, state
+
+    @property
+    def lost(self) -> Loss | None:
+        """Why the session has ended, or None. Makes no call."""
+        return self._state.loss
+
+    @property
+    def remaining(self) -> float:
+        """The seconds for which the session cannot expire, even without another renewal."""
+        return self._state.remaining
+
+    @remote
+    async def wait_lost(self, timeout: float | None = None) -> Loss | None:
+        """Waits until `lost` is set, and returns it; None after `timeout` seconds."""
+        await wait_for(self._state.ended, timeout)
+        return self.lost
+
+    @remote
+    async def close(self) -> None:
+        """Releases everything that is bound to the session. The client remains usable."""
+        await asyncio.shield(self._engine.cleanups.spawn(self._state.close()))
+
+
+class Client(Remote):
+    """A connection to a cluster, for any number of tasks, threads and forked processes."""
+
+    def __init__(self, link: Link) -> None:
+        super().__init__(link)
+        self._link = link
+        self.keys = Keys(link)
+
+    def lock(
+        self,
+        name: str | LockSpec,
+        *others: str | LockSpec,
+        shared: bool = False,
+        limit: int | None = None,
+        permits: int | None = None,
+        wait: float | None = None,
+        lock_delay: float = 0,
+        owner: str | None = None,
+        reentrant: bool = False,
+    ) -> Contention[Grant]:
+        """A lock, or several that are granted together. Enter it, or call `acquire`.
+
+        `shared`, or a semaphore's `limit` and `permits`, apply to the locks given by name. After
+        `wait` seconds, acquiring raises `WaitTimeout`. If the holder is lost, the lock stays
+        blocked for `lock_delay` seconds. A `reentrant` lock can be acquired again by its `owner`.
+        """
+        if reentrant and owner is None:
+            raise invalid("a reentrant lock needs an owner")
+        specs = [
+            it if isinstance(it, LockSpec) else LockSpec(it, shared, limit, permits)
+            for it in (name, *others)
+        ]
+        locks = [encode_spec(spec) for spec in specs]
+        body = {"locks": locks, "lock_delay_ms": millis(lock_delay), "reentrant": reentrant}
+        first = specs[0].name
+        return Contention(self._link, Grant, "acquire_set", first, body, owner=owner, wait=wait)
+
+    def election(self, name: str) -> Election:
+        return Election(self._link, name)
+
+    def queue(self, name: str) -> Queue:
+        return Queue(self._link, name)
+
+    def counter(self, name: str) -> Counter:
+        return Counter(self._link, name)
+
+    def barrier(self, name: str, parties: int) -> Barrier:
+        return Barrier(self._link, name, parties)
+
+    def sequence(self, name: str) -> Sequence:
+        return Sequence(self._link, name)
+
+    def service(self, name: str) -> Service:
+        return Service(self._link, name)
+
+    @remote
+    async def session(self) -> Session:
+        """The current session. One is opened at first use, and again after a loss."""
+        return Session(self._engine, await self._engine.session())
+
+    @remote
+    async def timestamp(self) -> int:
+        """A unique timestamp that exceeds all that any client received before this call."""
+        return (await self.timestamps(1))[0]
+
+    @remote
+    async def timestamps(self, count: int) -> range:
+        """Like `timestamp`, for up to 1,000,000 consecutive ones."""
+        if count < 1:
+            raise invalid("the number of timestamps must be positive")
+        response = await self._engine.transport.call("/v1/oracle/get", {"count": count})
+        return range(int(response["first"]), int(response["first"]) + count)
+
+    @remote
+    async def put_jobs(self, jobs: Iterable[NewJob], *, guard: Fence | None = None) -> list[int]:
+        """Enqueues up to 1,000 jobs in any queues atomically, and returns their numbers."""
+        return await put_jobs(self._engine, jobs, guard)
+
+    @remote
+    async def is_held(self, name: str, token: int) -> bool:
+        """Whether this token holds the lock or election, in any mode. Linearizable."""
+        body = {"name": name, "token": token}
+        return bool((await self._engine.transport.call("/v1/lock/check", body))["held"])
+
+    @remote
+    async def force_release(self, name: str, reason: str, *, token: int = 0) -> None:
+        """Takes a lock or leadership from its holder. With several holders, give a `token`."""
+        body = {"name": name, "reason": reason, "token": token}
+        await self._engine.transport.call("/v1/lock/force_release", body, idempotent=False)
+
+    async def close(self) -> None:
+        """Releases everything that this process holds through the client, and fails its calls."""
+        if thread := self._link.close():
+            await asyncio.to_thread(thread.join)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+
+def connect(endpoints: Endpoints = None, **options: Unpack[Options]) -> Client:
+    """Creates a client for `endpoints`, or else `CONCLAVE_ENDPOINTS`. It connects at first use."""
+    return Client(Link(resolve(endpoints, options)))

@@ -1,0 +1,178 @@
+"""Jobs: new ones, and those that a worker has claimed."""
+
+import asyncio
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from datetime import datetime
+from typing import TypedDict, Unpack
+
+from ._engine import Engine, Resource, remote
+from ._session import Session
+from ._tasks import wait_for
+from ._wire import (
+    Data,
+    Fence,
+    Json,
+    decode,
+    encode,
+    encode_guard,
+    millis,
+    present,
+    to_bytes,
+    unix_millis,
+)
+from .errors import ClaimLost, Error
+
+RESULT_BYTES_MAX = 64 * 1024
+# Most jobs end sooner, and need no call that waits for their cancellation.
+WATCH_CLAIM_AFTER = 0.5
+
+
+class JobOptions(TypedDict, total=False):
+    """The keyword arguments for a new job. Times are in seconds."""
+
+    headers: Mapping[str, str]
+    priority: int
+    """Highest first."""
+    delay: float
+    due: datetime
+    group: str
+    """Jobs in a group run one at a time, in order."""
+    key: str
+    """While a job with this key is unfinished, no other is enqueued."""
+    keep_key: float
+    attempt_timeout: float
+    keep_result: float
+    """How long `Queue.result` can read the result; by default the queue's setting."""
+
+
+class NewJob:
+    """A job to enqueue atomically with others, or with the completion of another."""
+
+    def __init__(self, queue: str, body: Data, **options: Unpack[JobOptions]) -> None:
+        if unknown := options.keys() - JobOptions.__annotations__.keys():
+            raise TypeError(f"unknown job options: {', '.join(sorted(unknown))}")
+        self._encoded = present(
+            queue=queue,
+            body=encode(body),
+            headers=dict(options.get("headers", {})),
+            priority=options.get("priority"),
+            delay_ms=millis(options.get("delay")),
+            due_ms=unix_millis(options.get("due")),
+            group=options.get("group"),
+            key=options.get("key"),
+            key_kept_ms=millis(options.get("keep_key")),
+            attempt_timeout_ms=millis(options.get("attempt_timeout")),
+            result_kept_ms=millis(options.get("keep_result")),
+        )
+
+
+class JobFields:
+    """The content of a claimed job. `attempt` counts from 1."""
+
+    def __init__(self, taken: Json) -> None:
+        job = taken["job"]
+        self._taken = taken
+        self.number = int(taken["number"])
+        self.attempt: int = taken["attempt"]
+        self.queue: str = job["queue"]
+        self.body = decode(job["body"])
+        self.headers: dict[str, str] = job["headers"]
+        self.priority: int = job["priority"]
+        self.group: str = job["group"]
+        self.key: str = job["key"]
+
+    def __repr__(self) -> str:
+        return f"<Job {self.number} of {self.queue!r}, attempt {self.attempt}>"
+
+
+class Job(Resource, JobFields):
+    """A claimed job. Reports raise `ClaimLost` or `SessionLost` if the claim has ended."""
+
+    def __init__(self, engine: Engine, session: Session, taken: Json) -> None:
+        Resource.__init__(self, engine)
+        JobFields.__init__(self, taken)
+        self._session = session
+        self._claim = claim_of(taken)
+        self._reports = 0
+        self._is_cancelled = False
+        self._ended = asyncio.Event()
+        self._watcher = engine.background.spawn(self._watch())
+
+    @property
+    def cancelled(self) -> bool:
+        """Whether the job was cancelled, timed out or lost its session. Makes no call."""
+        return self._is_cancelled or self._session.loss is not None
+
+    @remote
+    async def wait_cancelled(self, timeout: float | None = None) -> bool:
+        """Waits until `cancelled` is set or `timeout` seconds pass, and returns `cancelled`."""
+        await wait_for(self._ended, timeout)
+        return self.cancelled
+
+    @remote
+    async def complete(
+        self, result: Data = b"", *, then: Iterable[NewJob] = (), guard: Fence | None = None
+    ) -> None:
+        """Completes the job and atomically enqueues `then`. A result over 64 KiB is dropped."""
+        result = to_bytes(result)
+        fits = len(result) <= RESULT_BYTES_MAX
+        report = {"claim": self._claim, "result": encode(result if fits else b"")}
+        body = present(results=[report | {"dropped": not fits}], guard=encode_guard(guard))
+        await self._finish(body | {"jobs": [job._encoded for job in then]})
+
+    @remote
+    async def fail(self, error: str, *, delay: float | None = None, dead: bool = False) -> None:
+        """Retries the job after `delay` or the queue's backoff; never, if it is `dead`."""
+        error = error[:1024].encode(errors="replace").decode()
+        nack = present(claim=self._claim, error=error, delay_ms=millis(delay), dead=dead)
+        await self._finish({"nacks": [nack]})
+
+    @remote
+    async def snooze(self, delay: float = 0) -> None:
+        """Gives the job back to run after `delay` seconds, without using an attempt."""
+        await self._finish({"snoozes": [{"claim": self._claim, "delay_ms": millis(delay)}]})
+
+    @remote
+    async def extend(self, timeout: float) -> None:
+        """A heartbeat: the claim now expires in `timeout` seconds, unless it is extended again."""
+        await self._report({"extensions": [{"claim": self._claim, "timeout_ms": millis(timeout)}]})
+
+    def _abandon(self) -> None:
+        self._engine.cleanups.spawn(self.snooze())
+
+    @remote
+    async def _abandon_session(self, refusal: Error) -> None:
+        self._session.abandon(refusal)
+
+    async def _finish(self, body: Json) -> None:
+        # Shielded, since a report that is dropped halfway would leave the job claimed.
+        self._reports += 1
+        await asyncio.shield(self._engine.cleanups.spawn(self._report_last(body)))
+
+    async def _report_last(self, body: Json) -> None:
+        try:
+            await self._report(body)
+        except Error:
+            self._reports -= 1
+            raise
+        self._watcher.cancel()
+
+    async def _report(self, body: Json) -> None:
+        if (await self._session.ask("/v1/queue/complete", body))["stale"]:
+            raise ClaimLost(f"job {self.number} is no longer claimed", "STALE_CLAIMS")
+
+    async def _watch(self) -> None:
+        body = {"claim": self._claim, "wait_ms": 60_000}
+        while not await wait_for(self._session.ended, WATCH_CLAIM_AFTER):
+            with suppress(Error):
+                claim = await self._session.repeat("/v1/queue/wait_claim", lambda: body, True)
+                # The worker's own report also ends the claim.
+                if claim["state"] != "LIVE" and not self._reports:
+                    break
+        self._is_cancelled = True
+        self._ended.set()
+
+
+def claim_of(taken: Json) -> Json:
+    return {"number": taken["number"], "token": taken["token"]}

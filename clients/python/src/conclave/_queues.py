@@ -1,0 +1,192 @@
+"""Job queues."""
+
+import math
+import time
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Unpack
+
+from ._engine import Engine, Link, Remote, remote
+from ._jobs import Job, JobOptions, NewJob, claim_of
+from ._wire import Data, Fence, Json, decode, encode_guard, millis, present
+from ._worker import Stop, Worker
+from .errors import Error, JobFailed, WaitTimeout
+
+
+@dataclass(frozen=True)
+class QueueStats:
+    """The numbers of a queue's jobs in each state."""
+
+    ready: int
+    delayed: int
+    blocked: int
+    claimed: int
+    retrying: int
+    dead: int
+
+
+class Queue(Remote):
+    """A queue. Each job is delivered to one worker at a time, until it is completed."""
+
+    def __init__(self, link: Link, name: str) -> None:
+        super().__init__(link)
+        self.name = name
+
+    @remote
+    async def put(
+        self, body: Data, *, guard: Fence | None = None, **options: Unpack[JobOptions]
+    ) -> int:
+        """Enqueues a job exactly once, and returns its number."""
+        return (await put_jobs(self._engine, [NewJob(self.name, body, **options)], guard))[0]
+
+    @remote
+    async def take(
+        self, count: int = 1, *, wait: float | None = None, timeout: float | None = None
+    ) -> list[Job]:
+        """Claims up to `count` jobs; none if `wait` passes first.
+
+        The claims end with the session, or after `timeout` seconds without `Job.extend`.
+        """
+        body = present(queue=self.name, max=count, timeout_ms=millis(timeout))
+        session = await self._engine.session()
+
+        async def undo(request: int) -> None:
+            await session.withdraw(request)
+            # The request may have claimed jobs already, which only its response names.
+            again = body | {"wait_ms": 0}
+            try:
+                taken = await session.repeat(path, lambda: again | session.numbered(request))
+            except Error as error:
+                if error.reason == "CANCELLED":
+                    return
+                raise
+            if claims := [claim_of(job) for job in taken["jobs"]]:
+                await session.ask("/v1/queue/finish", {"releases": claims})
+
+        path = "/v1/queue/take"
+        response = await session.wait(path, body, wait, undo)
+        return [Job(self._engine, session, taken) for taken in response["jobs"]]
+
+    async def work(
+        self,
+        handler: Callable[[Job], Awaitable[object]],
+        *,
+        concurrency: int = 1,
+        stop: Stop | None = None,
+    ) -> None:
+        """Runs `handler` for each job until `stop` is set, and then waits for running jobs.
+
+        Returning completes the job, with bytes or text as its result; an exception fails it.
+        A handler is cancelled with its job. Cancelling this call gives the running jobs back.
+        """
+        worker = Worker(self.take, handler, concurrency, interruptible=True)
+        await worker.run(stop.is_set if stop else lambda: False)
+        with suppress(Error):
+            await self._engine.hand_over(self._engine.settle())
+
+    @remote
+    async def result(self, number: int, *, wait: float | None = None) -> bytes:
+        """Waits for the result of a job with `keep_result`. Raises `JobFailed` if it has none."""
+        millis(wait)
+        deadline = time.monotonic() + (math.inf if wait is None else wait)
+        transport = self._engine.transport
+
+        def request() -> Json:
+            left = min(max(deadline - time.monotonic(), 0), 60)
+            return {"number": number, "wait_ms": millis(left)}
+
+        while True:
+            patience = max(deadline - time.monotonic(), transport.settings.timeout)
+            job = await transport.call("/v1/queue/wait", request, waits=True, patience=patience)
+            if job["outcome"] != "PENDING":
+                return _result(number, job)
+            if time.monotonic() >= deadline:
+                raise WaitTimeout(f"job {number} is not finished", "WAIT_TIMED_OUT")
+
+    @remote
+    async def cancel(self, number: int) -> bool:
+        """Deletes a job, and tells its worker if it has one. Returns whether it was unfinished."""
+        body = {"numbers": [number]}
+        response = await self._engine.transport.call("/v1/queue/cancel", body, idempotent=False)
+        return bool(response["numbers"])
+
+    @remote
+    async def schedule(
+        self,
+        name: str,
+        body: Data,
+        *,
+        cron: str | None = None,
+        zone: str | None = None,
+        every: float | None = None,
+        run_missed: bool = False,
+        **options: Unpack[JobOptions],
+    ) -> list[datetime]:
+        """Enqueues a job by `cron` or `every` so many seconds, and returns the next run times.
+
+        Replaces the cluster's schedule of this name, so every process may call it at its start.
+        """
+        request = present(name=name, cron=cron, zone=zone, every_ms=millis(every))
+        request |= {"run_missed": run_missed, "job": NewJob(self.name, body, **options)._encoded}
+        response = await self._engine.transport.call("/v1/queue/declare", request)
+        return [datetime.fromtimestamp(int(ms) / 1000, UTC) for ms in response["next_ms"]]
+
+    @remote
+    async def unschedule(self, name: str) -> None:
+        """Deletes a schedule. The jobs that it has enqueued remain."""
+        await self._engine.transport.call("/v1/queue/unschedule", {"name": name})
+
+    @remote
+    async def configure(
+        self,
+        *,
+        attempts: int | None = None,
+        backoff: float | None = None,
+        max_jobs: int | None = None,
+        paused: bool | None = None,
+        attempt_timeout: float | None = None,
+        keep_result: float | None = None,
+        concurrency: int | None = None,
+        rate: int | None = None,
+        rate_period: float | None = None,
+    ) -> None:
+        """Changes the given settings for all workers. Zero restores a default."""
+        settings = present(
+            attempts_max=attempts, backoff_ms=millis(backoff), jobs_max=max_jobs, paused=paused
+        )
+        policy = present(
+            attempt_timeout_ms=millis(attempt_timeout),
+            result_kept_ms=millis(keep_result),
+            concurrency_max=concurrency,
+            rate_max=rate,
+            rate_period_ms=millis(rate_period),
+        )
+        body = {"queue": self.name, "settings": settings, "policy": policy}
+        await self._engine.transport.call("/v1/queue/set_policy", body)
+
+    @remote
+    async def stats(self) -> QueueStats:
+        """Counts the jobs. Linearizable."""
+        response = await self._engine.transport.call("/v1/queue/list", {"queue": self.name})
+        info: Json = next((it for it in response["queues"] if it["name"] == self.name), {})
+        return QueueStats(**{name: int(info.get(name, 0)) for name in QueueStats.__annotations__})
+
+
+async def put_jobs(engine: Engine, jobs: Iterable[NewJob], guard: Fence | None) -> list[int]:
+    body = present(jobs=[job._encoded for job in jobs], guard=encode_guard(guard))
+    response = await (await engine.session()).ask("/v1/queue/submit", body)
+    return [int(number) for number in response["numbers"]]
+
+
+def _result(number: int, job: Json) -> bytes:
+    if job["outcome"] == "DONE" and not job["result_dropped"]:
+        return decode(job["result"])
+    reason = "RESULT_DROPPED" if job["outcome"] == "DONE" else job["outcome"]
+    why = {
+        "DEAD": f"is dead: {job['error']}",
+        "CANCELLED": "was cancelled",
+        "RESULT_DROPPED": "is done, but its result was dropped",
+    }.get(reason, "does not exist, or is finished and was put without keep_result")
+    raise JobFailed(f"job {number} {why}", reason)

@@ -1,0 +1,300 @@
+"""A session: renewal, request IDs, and the loss of grants."""
+
+import asyncio
+import math
+import secrets
+import sys
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Self
+
+from ._tasks import Interrupted, Scopes, Tasks, log, wait_for
+from ._transport import Transport
+from ._wire import SESSION_ENDS, Json, encode, millis, present
+from .errors import Error, Loss, PermissionDenied, SessionLost, Unauthenticated, Unavailable
+
+# The part of the TTL for which a renewal is trusted; the rest allows for clock drift.
+TRUSTED = 0.85
+UNFINISHED_MAX = 4096
+
+
+def now() -> float:
+    """A monotonic clock that keeps running during suspend, where there is one."""
+    if sys.platform == "linux":
+        return time.clock_gettime(time.CLOCK_BOOTTIME)
+    elif sys.platform == "darwin":
+        return time.clock_gettime(time.CLOCK_MONOTONIC)
+    else:
+        return time.monotonic()
+
+
+class Holding:
+    """A grant as its session tracks it. It was made at or before `revision`."""
+
+    def __init__(self, token: int, revision: int) -> None:
+        self.token, self.revision = token, revision
+        self.loss: Loss | None = None
+        self.ended = asyncio.Event()
+
+    def lose(self, loss: Loss) -> None:
+        self.loss = self.loss or loss
+        self.ended.set()
+
+
+class Session:
+    """Lives on the engine's loop. Only `id`, `loss` and `remaining` are for other threads."""
+
+    def __init__(self, transport: Transport, cleanups: Tasks, opened: Json, sent: float) -> None:
+        self.id = int(opened["session_id"])
+        self.ended = asyncio.Event()
+        self.holdings: set[Holding] = set()
+        self._transport, self._cleanups = transport, cleanups
+        self._ttl = int(opened["ttl_ms"]) / 1000
+        self._confirmed = sent
+        self._loss: Loss | None = None
+        self._last_request = 0
+        self._unfinished: dict[int, None] = {}
+        self._early_losses: dict[int, Loss] = {}
+        self._listed: tuple[int, set[int]] = (0, set())
+        self._calls = Scopes()
+        self._tasks = Tasks()
+        self._tasks.spawn(self._keep_alive())
+        self._tasks.spawn(self._follow_events())
+
+    @classmethod
+    async def open(cls, transport: Transport, cleanups: Tasks, ttl: float) -> Self:
+        settings = transport.settings
+        body = {"ttl_ms": millis(ttl), "name": settings.name, "metadata": settings.metadata}
+        body["secret"] = encode(secrets.token_bytes(16))
+        sent = now()
+        opened = await transport.call("/v1/session/open", body)
+        if now() - sent > ttl / 3:
+            # A retry does not renew the session, so much of its TTL may be gone.
+            renewal = {"session_id": opened["session_id"]}
+
+            def stamped() -> Json:
+                nonlocal sent
+                sent = now()
+                return renewal
+
+            try:
+                await transport.call("/v1/session/renew", stamped)
+            except SessionLost as error:
+                raise Unavailable("the session expired while it was being opened") from error
+        return cls(transport, cleanups, opened, sent)
+
+    @property
+    def loss(self) -> Loss | None:
+        """Reads the clock, so it is correct right after a pause. A loss is final."""
+        if self._loss is None and now() >= self._confirmed + self._ttl * TRUSTED:
+            self._loss = Loss("session_expired")
+        return self._loss
+
+    @property
+    def remaining(self) -> float:
+        return 0.0 if self.loss else max(self._confirmed + self._ttl * TRUSTED - now(), 0.0)
+
+    def end(self, loss: Loss) -> None:
+        """Stops renewing, and fails the session's calls and grants. The first reason wins."""
+        self._loss = self.loss or loss
+        self.ended.set()
+        for holding in self.holdings:
+            holding.lose(self._loss)
+        self._calls.interrupt()
+        self._tasks.cancel()
+
+    def abandon(self, refusal: Error) -> None:
+        """Frees what the cluster refuses to take back, which renewals would hold forever.
+
+        The session is left to expire, so that its other holders have time to stop.
+        """
+        log.error("abandoning session %x, since it cannot give something up: %s", self.id, refusal)
+        self.end(Loss("abandoned", str(refusal)))
+
+    async def close(self) -> None:
+        was_lost = self.loss is not None
+        self.end(Loss("session_closed"))
+        if not was_lost:
+            with suppress(SessionLost):
+                await self._transport.call("/v1/session/close", {"session_id": self.id})
+
+    def hold(self, token: int, revision: int) -> Holding:
+        """Tracks a grant. The news of its loss may have arrived before its response."""
+        holding = Holding(token, revision)
+        self.holdings.add(holding)
+        if loss := self._early_losses.get(token) or self.loss:
+            holding.lose(loss)
+        self._check_listed(holding)
+        return holding
+
+    async def ask(self, path: str, body: Json) -> Json:
+        """Executes a request exactly once, retrying until the session ends."""
+        request = self._begin()
+        try:
+            return await self.repeat(path, lambda: body | self.numbered(request))
+        finally:
+            del self._unfinished[request]
+
+    async def wait(
+        self,
+        path: str,
+        body: Json,
+        wait: float | None,
+        undo: Callable[[int], Awaitable[object]] | None = None,
+    ) -> Json:
+        """Like `ask`, for a request that waits in the cluster.
+
+        If it is abandoned, `undo` (by default `withdraw`) runs in the background.
+        """
+        wait_ms, started = millis(wait), now()
+        request = self._begin()
+
+        def attempt() -> Json:
+            # Zero means "do not wait", but the last attempt of a wait still has to.
+            left = wait_ms and max(wait_ms - int((now() - started) * 1000), 1)
+            return body | self.numbered(request) | present(wait_ms=left)
+
+        is_abandoned = False
+        try:
+            return await self.repeat(path, attempt, waits=wait_ms != 0)
+        except asyncio.CancelledError:
+            is_abandoned = True
+            raise
+        except (PermissionDenied, Unauthenticated) as error:
+            # Refusing a retry does not end the wait that an earlier attempt began.
+            is_abandoned = error.may_have_applied
+            raise
+        finally:
+            if is_abandoned:
+                self._cleanups.spawn(self._undo(request, undo or self.withdraw))
+            else:
+                del self._unfinished[request]
+
+    async def withdraw(self, request: int) -> None:
+        await self.repeat("/v1/session/withdraw", lambda: self.numbered(request))
+
+    async def repeat(self, path: str, body: Callable[[], Json], waits: bool = False) -> Json:
+        """Sends an idempotent request until the cluster responds or the session ends."""
+        if self.loss:
+            raise self.error(may_have_applied=False)
+        try:
+            async with self._calls.enter():
+                return await self._transport.call(path, body, waits=waits, patience=math.inf)
+        except Interrupted:
+            raise self.error(may_have_applied=True) from None
+        except SessionLost as error:
+            self.end(Loss(SESSION_ENDS[error.reason]))
+            raise
+
+    def numbered(self, request: int) -> Json:
+        """The fields that identify a request and acknowledge the finished ones."""
+        unfinished, acknowledged = list(self._unfinished), self._last_request
+        if len(unfinished) > UNFINISHED_MAX:
+            acknowledged = unfinished[UNFINISHED_MAX] - 1
+            del unfinished[UNFINISHED_MAX:]
+        while unfinished and unfinished[-1] == acknowledged:
+            acknowledged = unfinished.pop() - 1
+        number = {"request": request, "acknowledged": acknowledged, "unfinished": unfinished}
+        return {"session_id": self.id, "number": number}
+
+    def error(self, may_have_applied: bool) -> SessionLost:
+        assert self.loss is not None
+        reason = "SESSION_" + self.loss.reason.removeprefix("session_").upper()
+        return SessionLost(f"the session was lost: {self.loss}", reason, may_have_applied)
+
+    def _begin(self) -> int:
+        if not self._unfinished:
+            self._early_losses.clear()
+        self._last_request += 1
+        self._unfinished[self._last_request] = None
+        return self._last_request
+
+    async def _undo(self, request: int, undo: Callable[[int], Awaitable[object]]) -> None:
+        try:
+            await undo(request)
+        except SessionLost:
+            pass
+        except Error as error:
+            self.abandon(error)
+        finally:
+            del self._unfinished[request]
+
+    async def _keep_alive(self) -> None:
+        # With a short TTL, renew earlier so that an election fits before the deadline.
+        interval = min(max(self._ttl * 0.55 - 1.25, self._ttl / 6), self._ttl / 3)
+        while not self.loss:
+            due = self._confirmed + interval - now()
+            if due > 0:
+                # The loop's timers stop during suspend.
+                await asyncio.sleep(min(due, 1))
+            else:
+                await self._renew()
+        log.warning("session %x was lost: %s", self.id, self.loss)
+        self.end(self.loss)
+
+    async def _renew(self) -> None:
+        """Asks one server after another, without giving up on those that are late."""
+        first, renewed = self._transport.current, asyncio.Event()
+        attempts, late = 0, min(max(self._ttl / 24, 0.02), 0.5)
+        while not self.loss and not renewed.is_set():
+            server = (first + attempts) % len(self._transport.settings.urls)
+            self._tasks.spawn(self._renew_at(server, first, renewed))
+            attempts += 1
+            await wait_for(renewed, min(late, self.remaining))
+            late = min(late * 1.5, self._ttl / 6, 1)
+
+    async def _renew_at(self, server: int, first: int, renewed: asyncio.Event) -> None:
+        sent, body = now(), {"session_id": self.id}
+        try:
+            await self._transport.attempt(server, "/v1/session/renew", body, self._ttl / 2)
+        except SessionLost as error:
+            self.end(Loss(SESSION_ENDS[error.reason]))
+            return
+        if not self.loss:
+            self._confirmed = max(self._confirmed, sent)
+        if not renewed.is_set() and server != first == self._transport.current:
+            # The first server was overtaken, so it is probably hung.
+            self._transport.move(server)
+        renewed.set()
+
+    async def _follow_events(self) -> None:
+        while True:
+            try:
+                body = {"session_id": self.id}
+                await self._transport.stream("/v1/session/watch", body, self._on_event)
+            except Error as error:
+                log.debug("the events of session %x are unavailable: %s", self.id, error)
+            await asyncio.sleep(1)
+
+    async def _on_event(self, event: Json) -> None:
+        if ended := event.get("ended"):
+            self.end(_loss_of(ended))
+        elif lost := event.get("grant_lost"):
+            self._on_loss(lost)
+        elif attached := event.get("attached"):
+            # These come first because they have the reason, which the list of grants lacks.
+            for lost in attached["forced"]:
+                self._on_loss(lost)
+            if (revision := int(event["revision"])) >= self._listed[0]:
+                self._listed = revision, {int(grant["token"]) for grant in attached["grants"]}
+                for holding in self.holdings:
+                    self._check_listed(holding)
+
+    def _on_loss(self, lost: Json) -> None:
+        token, loss = int(lost["grant"]["token"]), _loss_of(lost)
+        if self._unfinished:
+            self._early_losses.setdefault(token, loss)
+        for holding in self.holdings:
+            if holding.token == token:
+                holding.lose(loss)
+
+    def _check_listed(self, holding: Holding) -> None:
+        revision, tokens = self._listed
+        if holding.revision <= revision and holding.token not in tokens:
+            holding.lose(Loss("key_deleted"))
+
+
+def _loss_of(message: Json) -> Loss:
+    reason = str(message["reason"]).removeprefix("LOSS_REASON_").lower()
+    return Loss(reason, message.get("detail", ""))

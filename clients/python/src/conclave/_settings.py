@@ -1,0 +1,111 @@
+"""Connection settings, from arguments and from the variables that the CLI reads."""
+
+import os
+import ssl
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import TypedDict
+from urllib.parse import urlsplit
+
+from ._wire import invalid
+
+Endpoints = str | Sequence[str] | None
+
+
+class Options(TypedDict, total=False):
+    """The keyword arguments of `connect`. Times are in seconds."""
+
+    ttl: float
+    """How long locks and claims outlive this process if it dies; 30 by default."""
+    name: str
+    """The session's name in listings."""
+    metadata: Mapping[str, str]
+    """The session's metadata in listings."""
+    timeout: float
+    """How long a call without a session is retried; 15 by default."""
+    user: str
+    password: str
+    token: str
+    """A JWT, instead of a user."""
+    cacert: str
+    cert: str
+    key: str
+
+
+@dataclass(frozen=True)
+class Settings:
+    urls: list[str]
+    tls: ssl.SSLContext | None
+    ttl: float
+    name: str
+    metadata: dict[str, str]
+    timeout: float
+    user: str
+    password: str = field(repr=False)
+    token: str = field(repr=False)
+
+
+def resolve(endpoints: Endpoints, options: Options) -> Settings:
+    """Validates the settings without contacting a server."""
+    if unknown := options.keys() - Options.__annotations__.keys():
+        raise TypeError(f"unknown options: {', '.join(sorted(unknown))}")
+    if _variable("NAMESPACE"):
+        # Ignoring it would give this client other locks than the CLI next to it.
+        raise invalid("CONCLAVE_NAMESPACE is not supported; unset it and use full names")
+    ttl, timeout = options.get("ttl", 30.0), options.get("timeout", 15.0)
+    if not 0.5 <= ttl <= 86_400:
+        raise invalid("the TTL must be between 0.5 s and 24 h", "INVALID_TTL")
+    if not timeout > 0:
+        raise invalid("the timeout must be positive")
+    user, _, password = options.get("user", _variable("USER")).partition(":")
+    cacert = options.get("cacert", _variable("CACERT"))
+    cert, key = options.get("cert", _variable("CERT")), options.get("key", _variable("KEY"))
+    urls = [_url(it, "https" if cacert or cert else "http") for it in _split(endpoints)]
+    is_secure = any(url.startswith("https:") for url in urls)
+    return Settings(
+        urls=urls,
+        tls=_tls(cacert, cert, key) if is_secure else None,
+        ttl=ttl,
+        name=options.get("name", ""),
+        metadata=dict(options.get("metadata", {})),
+        timeout=timeout,
+        user=user,
+        password=options.get("password", password or _variable("PASSWORD")),
+        token=options.get("token", _variable("AUTH_JWT_TOKEN")),
+    )
+
+
+def _variable(name: str) -> str:
+    return os.environ.get(f"CONCLAVE_{name}", "")
+
+
+def _split(endpoints: Endpoints) -> Sequence[str]:
+    if endpoints is None:
+        endpoints = _variable("ENDPOINTS") or "127.0.0.1:2379"
+    if not endpoints:
+        raise invalid("at least one endpoint is needed")
+    return endpoints.split(",") if isinstance(endpoints, str) else endpoints
+
+
+def _url(endpoint: str, scheme: str) -> str:
+    endpoint = endpoint.strip().removesuffix("/")
+    url = endpoint if "://" in endpoint else f"{scheme}://{endpoint}"
+    try:
+        parts = urlsplit(url)
+        is_valid = parts.scheme in ("http", "https") and parts.hostname and parts.port
+        if is_valid and url == f"{parts.scheme}://{parts.netloc}" and "@" not in url:
+            return url
+    except ValueError:
+        pass
+    raise invalid(f"the endpoint {endpoint!r} is not HOST:PORT or http(s)://HOST:PORT")
+
+
+def _tls(cacert: str, cert: str, key: str) -> ssl.SSLContext:
+    try:
+        context = ssl.create_default_context(cafile=cacert or None)
+        if cert:
+            context.load_cert_chain(cert, key or None)
+    except OSError as error:
+        files = ", ".join(file for file in (cacert, cert, key) if file)
+        raise invalid(f"cannot load the TLS files {files}: {error}") from error
+    return context

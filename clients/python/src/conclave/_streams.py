@@ -1,0 +1,82 @@
+"""Streams of changes."""
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
+from typing import Any, Generic, Self, TypeVar
+
+from ._engine import Engine, Resource, remote
+from ._tasks import wait_for
+from .errors import Error, WaitTimeout
+
+T = TypeVar("T")
+Emit = Callable[[list[T]], Awaitable[None]]
+BUFFERED_MAX = 1000
+
+
+class Stream(Resource, Generic[T]):
+    """An iterator for one consumer that continues across failovers, until it is closed."""
+
+    def __init__(
+        self, engine: Engine, produce: Callable[[Emit[T]], Coroutine[Any, Any, None]]
+    ) -> None:
+        super().__init__(engine)
+        self._items: deque[T] = deque()
+        self._changed, self._drained = asyncio.Event(), asyncio.Event()
+        self._producer = engine.background.spawn(produce(self._emit))
+        self._producer.add_done_callback(lambda _: self._changed.set())
+
+    async def next(self, timeout: float | None = None) -> T:
+        """Returns the next item, or raises `WaitTimeout`. An interrupted call loses nothing."""
+        if not self._items:
+            await self._fill(timeout)
+        return self._items.popleft()
+
+    async def close(self) -> None:
+        """Ends the stream; iteration stops after the items that have already arrived."""
+        self._stop()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> T:
+        try:
+            return await self.next()
+        except Error as error:
+            if error.reason == "STREAM_CLOSED":
+                raise StopAsyncIteration from None
+            raise
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self._stop()
+
+    def _stop(self) -> None:
+        with suppress(Error):
+            self._engine.post(self._abandon)
+
+    def _abandon(self) -> None:
+        self._producer.cancel()
+
+    @remote
+    async def _fill(self, timeout: float | None) -> None:
+        self._drained.set()
+        if not self._items and not self._producer.done():
+            self._changed.clear()
+            if not await wait_for(self._changed, timeout):
+                raise WaitTimeout("nothing changed in time", "WAIT_TIMED_OUT")
+        if not self._items:
+            error = None if self._producer.cancelled() else self._producer.exception()
+            raise error or Error("the stream is closed", "STREAM_CLOSED")
+
+    async def _emit(self, items: list[T]) -> None:
+        """Adds all items, or none if it is interrupted."""
+        while len(self._items) >= BUFFERED_MAX:
+            self._drained.clear()
+            await self._drained.wait()
+        if items:
+            self._items.extend(items)
+            self._changed.set()

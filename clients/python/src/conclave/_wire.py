@@ -1,0 +1,130 @@
+"""Conversions between Python values and the JSON of the API."""
+
+import base64
+import math
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, Protocol
+
+from . import errors
+
+Json = dict[str, Any]
+Data = bytes | str
+
+SESSION_ENDS = {
+    "SESSION_NOT_FOUND": "session_expired",
+    "SESSION_EXPIRED": "session_expired",
+    "SESSION_CLOSED": "session_closed",
+    "SESSION_REVOKED": "revoked",
+    "SESSION_SUPERSEDED": "superseded",
+}
+_BY_REASON: dict[str, type[errors.Error]] = {
+    **dict.fromkeys(SESSION_ENDS, errors.SessionLost),
+    "LOCK_HELD": errors.WaitTimeout,
+    "WAIT_TIMED_OUT": errors.WaitTimeout,
+    "NOT_HOLDER": errors.LockLost,
+    "OUT_OF_BOUNDS": errors.Conflict,
+    "NOT_EXPECTED": errors.Conflict,
+    "QUEUE_FULL": errors.QueueFull,
+    "STALE_CLAIMS": errors.ClaimLost,
+    "OVERLOADED": errors.Unavailable,
+    "TOO_MANY_REQUESTS": errors.Unavailable,
+}
+_BY_CODE: dict[int, type[errors.Error]] = {
+    3: errors.InvalidArgument,
+    4: errors.Unavailable,
+    7: errors.PermissionDenied,
+    13: errors.Unavailable,
+    14: errors.Unavailable,
+    16: errors.Unauthenticated,
+}
+# The etcd API has no reasons, but its messages are stable.
+_BY_ETCD_MESSAGE: dict[str, tuple[type[errors.Error], str]] = {
+    "no leader": (errors.Unavailable, "NOT_LEADER"),
+    "too many requests": (errors.Unavailable, "OVERLOADED"),
+    "user name is empty": (errors.Unauthenticated, "LOGIN_NEEDED"),
+    "revision of auth store is old": (errors.Unauthenticated, "LOGIN_OVER"),
+    "authentication is not enabled": (errors.Error, "LOGIN_DISABLED"),
+    "authentication failed, invalid user ID or password": (errors.Unauthenticated, "LOGIN_FAILED"),
+    "mvcc: required revision has been compacted": (errors.Error, "REVISION_COMPACTED"),
+}
+
+
+class Fence(Protocol):
+    """Anything that can guard a write: a grant, a leadership or a `Guard`."""
+
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def token(self) -> int: ...
+
+
+@dataclass(frozen=True)
+class Guard:
+    """Makes a write fail with `LockLost` unless `token` holds the lock when the write applies.
+
+    The holder must be exclusive, unless `allow_shared` is set.
+    """
+
+    name: str
+    token: int
+    allow_shared: bool = False
+
+
+def encode_guard(guard: Fence | None) -> Json | None:
+    if guard is None:
+        return None
+    shared = isinstance(guard, Guard) and guard.allow_shared
+    return {"name": guard.name, "token": guard.token, "allow_shared": shared}
+
+
+def to_bytes(data: Data) -> bytes:
+    if isinstance(data, str):
+        return data.encode()
+    if not isinstance(data, bytes | bytearray | memoryview):
+        raise TypeError(f"expected bytes or str, not {type(data).__name__}")
+    return bytes(data)
+
+
+def encode(data: Data) -> str:
+    return base64.b64encode(to_bytes(data)).decode()
+
+
+def decode(text: str) -> bytes:
+    return base64.b64decode(text)
+
+
+def millis(seconds: float | None) -> int | None:
+    """Rounds up, since zero often means "none" or "do not wait"."""
+    if seconds is None:
+        return None
+    if not 0 <= seconds < math.inf:
+        raise invalid(f"a time must be finite and not negative, but is {seconds}")
+    return math.ceil(seconds * 1000)
+
+
+def unix_millis(time: datetime | None) -> int | None:
+    return None if time is None else millis(time.timestamp())
+
+
+def present(**fields: object) -> Json:
+    return {name: value for name, value in fields.items() if value is not None}
+
+
+def revision_of(response: Json) -> int:
+    return int(response["header"].get("revision", 0))
+
+
+def invalid(message: str, reason: str = "INVALID_ARGUMENT") -> errors.InvalidArgument:
+    return errors.InvalidArgument(message, reason)
+
+
+def decode_error(body: Json) -> errors.Error:
+    message, reason = str(body.get("message", "")), body.get("reason", "")
+    if known := _BY_ETCD_MESSAGE.get(message.removeprefix("etcdserver: ")):
+        return known[0](message, known[1])
+    code = body.get("code") or body.get("grpc_code") or 0
+    kind = _BY_REASON.get(reason) or _BY_CODE.get(code, errors.Error)
+    applied = body.get("may_have_applied", kind is errors.Unavailable)
+    return kind(message, reason, applied, body.get("metadata"))

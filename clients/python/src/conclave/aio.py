@@ -1,0 +1,45 @@
+"""The asyncio API: the same as the blocking one, with `await` and `async with`."""
+
+from ._client import Client, Session, connect
+from ._counting import Barrier, Counter, Passage, Sequence, SequenceKey
+from ._elections import Election, Leader, Leadership
+from ._grants import Contention
+from ._jobs import Job, JobOptions, NewJob
+from ._keys import Event, Keys, KeyValue
+from ._locks import Grant, LockSpec
+from ._queues import Queue, QueueStats
+from ._services import Instance, Registration, Service
+from ._settings import Options
+from ._streams import Stream
+from ._wire import Guard
+
+__all__ = [
+    "Barrier",
+    "Client",
+    "Contention",
+    "Counter",
+    "Election",
+    "Event",
+    "Grant",
+    "Guard",
+    "Instance",
+    "Job",
+    "JobOptions",
+    "KeyValue",
+    "Keys",
+    "Leader",
+    "Leadership",
+    "LockSpec",
+    "NewJob",
+    "Options",
+    "Passage",
+    "Queue",
+    "QueueStats",
+    "Registration",
+    "Sequence",
+    "SequenceKey",
+    "Service",
+    "Session",
+    "Stream",
+    "connect",
+]

@@ -1,0 +1,167 @@
+import os
+import signal
+import socket
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from harness import WAIT, Proxy, cli, contenders, leader, post, until
+
+import conclave
+from conclave import Client, Loss
+from conclave.testing import Cluster
+
+
+@pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "hung"])
+def test_locks_waits_and_streams_survive_the_leader(fault: signal.Signals) -> None:
+    with Cluster(3) as cluster, ThreadPoolExecutor() as threads:
+        first = leader(cluster)
+        endpoints = cluster.endpoints[first:] + cluster.endpoints[:first]
+        with conclave.connect(endpoints) as client, conclave.connect(endpoints) as observer:
+            grant, events = client.lock("a").acquire(), observer.keys.watch("k")
+            waiting = threads.submit(client.lock("a").acquire)
+            until(lambda: contenders(cluster, "a") == 2)
+            client.keys.put("k", "before")
+            assert events.next(WAIT).value == b"before"
+            os.kill(cluster.pids[first], fault)
+            assert [client.counter("c").add() for _ in range(3)] == [1, 2, 3]
+            client.keys.put("k", "after", guard=grant)
+            assert events.next(WAIT).value == b"after"
+            grant.release()
+            second = waiting.result(WAIT)
+            client.force_release("a", "test")
+            assert second.wait_lost(WAIT) == Loss("forced", "test")
+
+
+def test_a_late_renewal_is_sent_again(cluster: Cluster, name: str) -> None:
+    with (
+        Proxy(cluster.endpoints[0]) as proxy,
+        conclave.connect([proxy.endpoint, cluster.endpoints[0]], ttl=5) as client,
+    ):
+        proxy.hold.add(b"/v1/session/renew")
+        grant = client.lock(name).acquire()
+        assert grant.wait_lost(5.5) is None
+        assert proxy.holding.is_set()
+
+
+def test_requests_apply_once_when_responses_are_lost(cluster: Cluster, name: str) -> None:
+    with Proxy(cluster.endpoints[0]) as proxy, conclave.connect(proxy.endpoint) as client:
+        paths = "session/open counter/add lock/acquire_set lock/release queue/submit queue/take"
+        proxy.lose |= {b"/v1/" + it.encode() for it in [*paths.split(), "queue/complete"]}
+        with client.lock(name):
+            assert client.counter(name).add() == 1
+            client.queue(name).put("x")
+            (job,) = client.queue(name).take(10)
+            job.complete()
+        assert not proxy.lose and contenders(cluster, name) == 0
+        proxy.lose.add(b"/v3/kv/txn")
+        with pytest.raises(conclave.Unavailable) as raised:
+            client.keys.put(name, "x")
+        assert raised.value.may_have_applied
+        assert [it.version for it in client.keys.scan(name)] == [1]
+
+
+def test_a_loss_can_arrive_before_its_grant(other: Client, cluster: Cluster, name: str) -> None:
+    with (
+        Proxy(cluster.endpoints[0]) as proxy,
+        ThreadPoolExecutor() as threads,
+        conclave.connect(proxy.endpoint) as client,
+    ):
+        marker = client.lock(name + "m").acquire()
+        proxy.hold.add(b"/v1/lock/acquire_set")
+        waiting = threads.submit(client.lock(name).acquire)
+        assert proxy.holding.wait(WAIT)
+        other.force_release(name, "early")
+        # Events arrive in order.
+        other.force_release(name + "m", "marker")
+        assert marker.wait_lost(WAIT)
+        proxy.resume.set()
+        assert waiting.result(WAIT).lost == Loss("forced", "early")
+
+
+def test_a_revoked_session_is_replaced(client: Client, cluster: Cluster, name: str) -> None:
+    grant, session = client.lock(name).acquire(), client.session()
+    post(cluster.endpoints[0], "/v3/lease/revoke", ID=session.id)
+    assert grant.wait_lost(WAIT) == Loss("revoked")
+    assert client.lock(name).acquire().token > grant.token
+
+
+def test_a_session_expires_without_a_cluster() -> None:
+    with Cluster() as cluster, cluster.connect(ttl=4) as client:
+        grant = client.lock("a").acquire()
+        os.kill(cluster.pids[0], signal.SIGSTOP)
+        with pytest.raises(conclave.SessionLost) as raised:
+            client.counter("c").add()
+        assert raised.value.may_have_applied and grant.lost == Loss("session_expired")
+
+
+def test_an_unreachable_cluster_is_named() -> None:
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        endpoint = f"127.0.0.1:{unused.getsockname()[1]}"
+        with (
+            conclave.connect(endpoint, timeout=0.2) as client,
+            pytest.raises(conclave.Unavailable, match=endpoint),
+        ):
+            client.lock("a").acquire()
+
+
+def test_tls_verifies_both_sides() -> None:
+    with Cluster(tls=True) as cluster:
+        with cluster.connect() as client, client.lock("a") as grant:
+            assert client.is_held("a", grant.token)
+        with (
+            cluster.connect(cacert="", timeout=2) as client,
+            pytest.raises(conclave.Unavailable, match="CERTIFICATE_VERIFY_FAILED"),
+        ):
+            client.timestamp()
+        with cluster.connect(cert="", timeout=0.5) as client, pytest.raises(conclave.Unavailable):
+            client.timestamp()
+
+
+def enable_users(cluster: Cluster) -> None:
+    for user in ("root", "ann"):
+        post(cluster.endpoints[0], "/v3/auth/user/add", name=user, password="secret")
+    for command in (
+        "user grant root root",
+        "role add work",
+        "role grant work readwrite --lock a",
+        "role grant work readwrite --queue q",
+        "role grant work readwrite --prefix k",
+        "user grant ann work",
+        "auth enable",
+    ):
+        cli(cluster, *command.split())
+
+
+def test_a_client_logs_in_when_needed_and_again() -> None:
+    with Cluster() as cluster, cluster.connect(user="ann", password="secret") as client:
+        client.timestamp()
+        enable_users(cluster)
+        events, grant = client.keys.watch("k"), client.lock("a").acquire()
+        cli(cluster, "auth", "disable", "--user=root:secret")
+        cli(cluster, "auth", "enable")
+        client.keys.put("k", "x", guard=grant)
+        assert events.next(WAIT).value == b"x"
+        with cluster.connect(user="ann:wrong") as wrong, pytest.raises(conclave.Unauthenticated):
+            wrong.timestamp()
+
+
+def test_a_revoked_permission_leaves_no_lock_or_claim() -> None:
+    with (
+        Cluster() as cluster,
+        ThreadPoolExecutor() as threads,
+        cluster.connect(user="ann:secret", ttl=6) as holder,
+        cluster.connect(user="ann:secret", ttl=6) as worker,
+        cluster.connect(user="root:secret") as root,
+    ):
+        enable_users(cluster)
+        grant, session = holder.lock("a").acquire(), holder.session()
+        root.queue("q").put("x")
+        revoke = ["user", "revoke", "ann", "work", "--user=root:secret"]
+        working = threads.submit(worker.queue("q").work, lambda _: cli(cluster, *revoke))
+        assert isinstance(working.exception(WAIT), conclave.PermissionDenied)
+        with pytest.raises(conclave.PermissionDenied):
+            grant.release()
+        assert session.lost and session.lost.reason == "abandoned"
+        root.lock("a", wait=WAIT).acquire()
+        assert [job.attempt for job in root.queue("q").take(wait=WAIT)] == [2]
