@@ -1,5 +1,6 @@
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
 import pytest
 from harness import WAIT, contenders, until
@@ -60,6 +61,13 @@ def test_a_reentrant_lock_is_held_until_its_last_release(client: Client, name: s
             assert inner.token == outer.token
         assert client.is_held(name, outer.token) and not outer.lost
     assert not client.is_held(name, outer.token) and outer.lost == Loss("released")
+
+
+def test_an_exit_stack_holds_a_lock(client: Client, name: str) -> None:
+    with ExitStack() as stack:
+        grant = stack.enter_context(client.lock(name))
+        assert client.is_held(name, grant.token)
+    assert not client.is_held(name, grant.token)
 
 
 def test_a_forced_release_is_reported_and_fences_writes(client: Client, name: str) -> None:
@@ -153,6 +161,7 @@ def test_bad_input_is_rejected(client: Client, name: str) -> None:
         lambda: client.lock(name, limit=0).acquire(),
         lambda: client.counter(name).add(2**70),
         lambda: client.keys.delete("", prefix=True),
+        lambda: client.queue(name).take(0),
         lambda: client.queue("").work(print),
         lambda: client.queue(name).work(print, concurrency=0),
         lambda: client.service(name).register("0.0.0.0:80"),

@@ -70,6 +70,28 @@ def test_ctrl_c_leaves_neither_a_waiter_nor_a_holder(cluster: Cluster, name: str
                 assert contenders(cluster, name) == left
 
 
+LAST_OPERATION = """
+import _thread
+
+class Slow:
+    # Like an operator in C during which Ctrl-C arrives.
+    __neg__ = staticmethod(_thread.interrupt_main)
+
+client, slow = conclave.connect(), Slow()
+try:
+    with client.lock(name):
+        -slow
+except KeyboardInterrupt:
+    client.lock(name, wait=20).acquire()
+    print("free")
+"""
+
+
+def test_ctrl_c_at_the_end_of_a_block_releases(cluster: Cluster, name: str) -> None:
+    with python(cluster, "-c", PRELUDE + LAST_OPERATION, name) as process:
+        assert process.communicate(timeout=WAIT) == ("free\n", "")
+
+
 def test_exiting_closes_the_session(cluster: Cluster, name: str) -> None:
     program = PRELUDE + "conclave.connect(ttl=600).lock(name).acquire()"
     with python(cluster, "-c", program, name) as process:

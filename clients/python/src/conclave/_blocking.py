@@ -12,6 +12,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
 from . import aio
 from ._engine import Remote
 from ._grants import Held as AsyncHeld
+from ._interrupts import tracked, when_left
 from ._jobs import JobFields
 from ._settings import Endpoints, Options
 from ._wire import Data
@@ -134,6 +135,7 @@ class Contention(Generic[T]):
     def __init__(self, inner: aio.Contention[H], wrap: Callable[[H], T]) -> None:
         self._inner: aio.Contention[Any] = inner
         self._wrap: Callable[[Any], T] = wrap
+        self._blocks: dict[AsyncHeld, object] = {}
 
     def acquire(self) -> T:
         """Waits for the grant, in FIFO order. An interrupted call leaves nothing behind."""
@@ -141,28 +143,37 @@ class Contention(Generic[T]):
 
     def __enter__(self) -> T:
         engine, held = self._inner._engine, None
+
+        def abandon() -> None:
+            if held:
+                self._blocks.pop(held, None)
+                self._inner._forget(thread, held)
+                if not held._is_inherited:
+                    engine.post(held._abandon)
+
+        thread, block = threading.get_ident(), when_left(self, abandon)
         try:
             held = engine.block(self._inner.acquire())
-            self._inner._push(threading.get_ident(), held)
+            self._blocks[held] = block
+            self._inner._push(thread, held)
             return self._wrap(held)
         except BaseException:
-            if held:
-                engine.post(held._abandon)
+            abandon()
             raise
 
+    @tracked
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        held = None
-        try:
-            if held := self._inner._pop(threading.get_ident()):
+        if held := self._inner._pop(threading.get_ident()):
+            try:
                 held._engine.block(held.release())
-        except Error:
-            # An exception from the block matters more than a loss.
-            if kind is None:
-                raise
-        except BaseException:
-            if held:
-                held._engine.post(held._abandon)
-            raise
+            except Error:
+                # An exception from the block matters more than a loss.
+                if kind is None:
+                    raise
+            finally:
+                if held._releasing is None:
+                    held._engine.post(held._abandon)
+                self._blocks.pop(held, None)
 
 
 class Election(Blocking[aio.Election]):
@@ -245,10 +256,11 @@ class Queue(Blocking[aio.Queue]):
         threads = ThreadPoolExecutor(concurrency, "conclave-worker")
         running = engine.start(worker.run(should_stop))
         try:
+            running.wait()
             running.result()
         finally:
             interrupted.set()
-            running.exception()
+            running.wait()
             threads.shutdown(wait=False)
             with suppress(Error):
                 engine.block(engine.settle())

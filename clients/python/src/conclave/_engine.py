@@ -6,7 +6,6 @@ wait for it, so neither a busy caller nor an interrupt can stop renewals or clea
 
 import asyncio
 import atexit
-import concurrent.futures
 import functools
 import os
 import selectors
@@ -80,16 +79,18 @@ class Engine:
                 self.loop.call_soon_threadsafe(callback)
             return not self.is_closed
 
-    def start(self, work: Coroutine[Any, Any, T]) -> concurrent.futures.Future[T]:
+    def start(self, work: Coroutine[Any, Any, T]) -> "_Call[T]":
+        """Starts work that continues if its caller is interrupted."""
         call = _Call(self, work)
         call.start()
-        return call.outcome
+        return call
 
     def block(self, work: Coroutine[Any, Any, T]) -> T:
         call = _Call(self, work)
         try:
             call.start()
-            return call.outcome.result()
+            call.wait()
+            return call.result()
         except BaseException as error:
             if error is not call.error:
                 call.abandon()
@@ -99,10 +100,18 @@ class Engine:
             raise
 
     async def hand_over(self, work: Coroutine[Any, Any, T]) -> T:
-        call = _Call(self, work)
+        loop, done = asyncio.get_running_loop(), asyncio.Event()
+
+        def wake() -> None:
+            # The caller may have left, and closed its loop.
+            with suppress(RuntimeError):
+                loop.call_soon_threadsafe(done.set)
+
+        call = _Call(self, work, wake)
         try:
             call.start()
-            return await asyncio.wrap_future(call.outcome)
+            await done.wait()
+            return call.result()
         except asyncio.CancelledError:
             call.abandon()
             raise
@@ -151,18 +160,34 @@ class Engine:
 class _Call(Generic[T]):
     """A call from another thread. If the caller leaves, its result is given back."""
 
-    def __init__(self, engine: Engine, work: Coroutine[Any, Any, T]) -> None:
-        self.outcome: concurrent.futures.Future[T] = concurrent.futures.Future()
-        self.outcome.set_running_or_notify_cancel()
+    _value: T
+
+    def __init__(
+        self, engine: Engine, work: Coroutine[Any, Any, T], wake: Callable[[], None] | None = None
+    ) -> None:
         self.error: BaseException | None = None
         self.task: asyncio.Task[T] | None = None
-        self._engine, self._work = engine, work
+        self._engine, self._work, self._wake = engine, work, wake
+        self._is_done = self._is_abandoned = False
+        # Ctrl-C can corrupt a Future or an Event, whose locking is written in Python.
+        self._pending = threading.Lock()
+        self._pending.acquire()
 
     def start(self) -> None:
         if not self._engine.post(self._begin):
             self._work.close()
             self.error = Error("the client is closed", "CLIENT_CLOSED")
             raise self.error
+
+    def wait(self) -> None:
+        # The timeout lets a signal that went to another thread take effect.
+        while not self._is_done:
+            self._pending.acquire(timeout=0.2)
+
+    def result(self) -> T:
+        if self.error:
+            raise self.error
+        return self._value
 
     def abandon(self) -> None:
         # The second hop lets the task take its first step, so that a release always starts.
@@ -175,27 +200,35 @@ class _Call(Generic[T]):
 
     def _finish(self, task: asyncio.Task[T]) -> None:
         self._engine.calls.discard(task)
+        # Freeing a task runs a weakref callback, which would swallow the caller's Ctrl-C.
+        self.task = None
         if task.cancelled():
             self.error = Error("the client is closed", "CLIENT_CLOSED", may_have_applied=True)
+        elif error := task.exception():
+            self.error = error
         else:
-            self.error = task.exception()
-        if self.error:
-            self.outcome.set_exception(self.error)
-        else:
-            self.outcome.set_result(task.result())
+            self._value = task.result()
+        self._is_done = True
+        self._pending.release()
+        if self._is_abandoned:
+            self._give_back()
+        elif self._wake:
+            self._wake()
 
     def _cancel(self) -> None:
+        self._is_abandoned = True
         if self.task:
             self.task.cancel()
-            self.task.add_done_callback(_give_back)
+        elif self._is_done:
+            self._give_back()
+        else:
+            self._work.close()
 
-
-def _give_back(task: asyncio.Task[Any]) -> None:
-    if not task.cancelled() and not task.exception():
-        result = task.result()
-        for item in result if isinstance(result, list) else [result]:
-            if isinstance(item, Resource):
-                item._abandon()
+    def _give_back(self) -> None:
+        if not self.error:
+            for item in self._value if isinstance(self._value, list) else [self._value]:
+                if isinstance(item, Resource):
+                    item._abandon()
 
 
 class Link:

@@ -153,8 +153,12 @@ class Contention(Remote, Generic[H]):
         if caller not in self._entered and len(self._entered) == 1:
             # Frameworks may end a block in another thread or task than the one that began it.
             (caller,) = self._entered
-        stack = self._entered[caller]
-        held = stack.pop()
-        if not stack:
-            del self._entered[caller]
+        held = self._entered[caller][-1]
+        self._forget(caller, held)
         return None if held._is_inherited else held
+
+    def _forget(self, caller: Hashable, held: H) -> None:
+        if held in (stack := self._entered.get(caller, [])):
+            stack.remove(held)
+            if not stack:
+                del self._entered[caller]

@@ -10,7 +10,7 @@ from typing import Unpack
 
 from ._engine import Engine, Link, Remote, remote
 from ._jobs import Job, JobOptions, NewJob, claim_of
-from ._wire import Data, Fence, Json, decode, encode_guard, millis, present
+from ._wire import Data, Fence, Json, decode, encode_guard, invalid, millis, present
 from ._worker import Stop, Worker
 from .errors import Error, JobFailed, WaitTimeout
 
@@ -49,6 +49,8 @@ class Queue(Remote):
 
         The claims end with the session, or after `timeout` seconds without `Job.extend`.
         """
+        if count < 1:
+            raise invalid("the number of jobs must be positive")
         body = present(queue=self.name, max=count, timeout_ms=millis(timeout))
         session = await self._engine.session()
 
