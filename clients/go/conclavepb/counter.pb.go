@@ -24,8 +24,9 @@ const (
 type AddCounterRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 1 to 1,024 bytes.
-	Name      string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	SessionId int64  `protobuf:"varint,2,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// 0: no session, so the call has no request ID and is not safe to retry. Needs an upgraded cluster.
+	SessionId int64 `protobuf:"varint,2,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
 	// Makes the call idempotent.
 	Number *RequestNumber `protobuf:"bytes,3,opt,name=number,proto3" json:"number,omitempty"`
 	Amount int64          `protobuf:"zigzag64,4,opt,name=amount,proto3" json:"amount,omitempty"`
@@ -179,11 +180,12 @@ func (x *AddCounterResponse) GetValue() int64 {
 }
 
 type SetCounterRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Name      string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	SessionId int64                  `protobuf:"varint,2,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	Number    *RequestNumber         `protobuf:"bytes,3,opt,name=number,proto3" json:"number,omitempty"`
-	Value     int64                  `protobuf:"zigzag64,4,opt,name=value,proto3" json:"value,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// As in AddCounterRequest.
+	SessionId int64          `protobuf:"varint,2,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
+	Number    *RequestNumber `protobuf:"bytes,3,opt,name=number,proto3" json:"number,omitempty"`
+	Value     int64          `protobuf:"zigzag64,4,opt,name=value,proto3" json:"value,omitempty"`
 	// Absent: set unconditionally.
 	Expected *int64 `protobuf:"zigzag64,5,opt,name=expected,proto3,oneof" json:"expected,omitempty"`
 	// As in AddCounterRequest.

@@ -642,14 +642,16 @@ type TakeJobsRequest struct {
 	Queue string                 `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
 	// The claims end with this session; 0: none.
 	SessionId int64 `protobuf:"varint,2,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	// Makes the call idempotent. Without it, timeout_ms is required.
+	// Makes the call idempotent.
 	Number *RequestNumber `protobuf:"bytes,3,opt,name=number,proto3" json:"number,omitempty"`
 	// Maximum number of jobs, up to 1 MiB; 0: one.
 	Max uint32 `protobuf:"varint,4,opt,name=max,proto3" json:"max,omitempty"`
 	// Wait timeout, enforced by the server: may fire late while the cluster has no leader, never
-	// early. Absent: no limit. 0: do not wait. At most one minute without a request ID.
+	// early. Absent: no limit. 0: do not wait. Without a request ID, the default and the maximum are
+	// one minute.
 	WaitMs *uint64 `protobuf:"varint,5,opt,name=wait_ms,json=waitMs,proto3,oneof" json:"wait_ms,omitempty"`
-	// The claims expire after this time unless extended; 0: only with the session.
+	// The claims expire after this time unless extended; 0: only with the session, or after 30 s
+	// without a request ID.
 	TimeoutMs     uint64 `protobuf:"varint,6,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
