@@ -66,7 +66,10 @@ def line(process: subprocess.Popen[str]) -> str:
 
 
 class Proxy(socketserver.ThreadingTCPServer):
-    """Forwards to a server, but loses or holds the next response to a path."""
+    """Forwards to a server, but loses or holds the next response to a path.
+
+    With `cut`, a held response is lost. Requests to the paths in `refuse` are not forwarded.
+    """
 
     daemon_threads = True
 
@@ -75,6 +78,8 @@ class Proxy(socketserver.ThreadingTCPServer):
         self.endpoint = f"127.0.0.1:{self.server_address[1]}"
         self.lose: set[bytes] = set()
         self.hold: set[bytes] = set()
+        self.refuse: set[bytes] = set()
+        self.cut = False
         self.holding, self.resume = threading.Event(), threading.Event()
         self._port = int(target.split(":")[1])
         threading.Thread(target=self.serve_forever, args=[0.02], daemon=True).start()
@@ -87,6 +92,8 @@ class Proxy(socketserver.ThreadingTCPServer):
                     return
                 if ready[0] is request:
                     path = data.split()[1] if data.startswith(b"POST ") else path
+                    if data.startswith(b"POST ") and path in self.refuse:
+                        return
                     server.sendall(data)
                     continue
                 if path in self.lose:
@@ -96,6 +103,8 @@ class Proxy(socketserver.ThreadingTCPServer):
                     self.hold.remove(path)
                     self.holding.set()
                     self.resume.wait(WAIT)
+                    if self.cut:
+                        return
                 request.sendall(data)
 
     def server_close(self) -> None:

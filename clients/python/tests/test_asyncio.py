@@ -5,7 +5,7 @@ import time
 import pytest
 from harness import WAIT, Proxy, contenders, until
 
-from conclave import Client, aio
+from conclave import Client, Error, aio
 from conclave.testing import Cluster
 
 
@@ -94,5 +94,37 @@ def test_a_blocked_loop_keeps_its_lock_and_events(cluster: Cluster, name: str) -
                 time.sleep(5.5)
                 assert (await anext(events)).value == b"x"
             assert await client.is_held(name, grant.token)
+
+    asyncio.run(main())
+
+
+def test_a_reentrant_release_undoes_its_own_acquire(cluster: Cluster, name: str) -> None:
+    async def main(proxy: Proxy) -> None:
+        async with aio.connect(proxy.endpoint) as client:
+            lock = client.lock(name, owner="me", reentrant=True)
+            first = await lock.acquire()
+            proxy.hold.add(b"/v1/lock/acquire_set")
+            second = asyncio.create_task(lock.acquire())
+            assert await asyncio.to_thread(proxy.holding.wait, WAIT)
+            await first.release()
+            second.cancel()
+            await asyncio.wait([second])
+            until(lambda: contenders(cluster, name) == 0)
+
+    with Proxy(cluster.endpoints[0]) as proxy:
+        asyncio.run(main(proxy))
+
+
+def test_closing_the_client_cancels_a_new_handler(cluster: Cluster, name: str) -> None:
+    async def main() -> None:
+        async with aio.connect(cluster.endpoints) as client, asyncio.timeout(WAIT):
+
+            async def handle(_: aio.Job) -> None:
+                await client.close()
+                await asyncio.Event().wait()
+
+            await client.queue(name).put("x")
+            with pytest.raises(Error, match="closed"):
+                await client.queue(name).work(handle)
 
     asyncio.run(main())

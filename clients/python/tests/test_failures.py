@@ -165,3 +165,36 @@ def test_a_revoked_permission_leaves_no_lock_or_claim() -> None:
         assert session.lost and session.lost.reason == "abandoned"
         root.lock("a", wait=WAIT).acquire()
         assert [job.attempt for job in root.queue("q").take(wait=WAIT)] == [2]
+
+
+def test_a_grant_deleted_while_disconnected_is_lost(
+    other: Client, cluster: Cluster, name: str
+) -> None:
+    with (
+        Proxy(cluster.endpoints[0]) as proxy,
+        ThreadPoolExecutor() as threads,
+        conclave.connect(proxy.endpoint) as client,
+    ):
+        marker = client.lock(name + "m").acquire()
+        proxy.refuse.add(b"/v1/session/watch")
+        proxy.lose.add(b"/v1/session/watch")
+        other.force_release(name + "m", "marker")
+        until(lambda: not proxy.lose)
+        proxy.hold.add(b"/v1/lock/acquire_set")
+        waiting = threads.submit(client.lock(name).acquire)
+        assert proxy.holding.wait(WAIT)
+        assert other.keys.delete(name + "/", prefix=True) == 1
+        proxy.refuse.clear()
+        assert marker.wait_lost(WAIT)
+        # The retry gets a response from a later revision than the new stream's list of grants.
+        other.keys.put("k" + name, "x")
+        proxy.cut = True
+        proxy.resume.set()
+        assert waiting.result(WAIT).lost == Loss("key_deleted")
+
+
+def test_silent_connections_are_probed(client: Client) -> None:
+    client.timestamp()
+    sockets = [it for it in client._inner._engine.transport.sockets if it.fileno() >= 0]
+    assert sockets
+    assert all(it.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE) for it in sockets)

@@ -147,3 +147,27 @@ def test_examples(cluster: Cluster, example: str, output: str) -> None:
         assert line(process).startswith(output)
         if output == "deploying":
             assert process.wait(WAIT) == 0
+
+
+OUTLIVING = """
+import concurrent.futures.thread, threading
+
+def work():
+    threading.main_thread().join()
+    # Unlike an address, a host name is resolved in a thread.
+    with conclave.connect(os.environ["CONCLAVE_ENDPOINTS"].replace("127.0.0.1", sys.argv[2])) as it:
+        stop = threading.Event()
+        it.queue(name).work(lambda job: stop.set() or "done", stop=stop)
+
+threading.Thread(target=work).start()
+"""
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
+def test_a_worker_outlives_the_main_thread(
+    client: Client, cluster: Cluster, name: str, host: str
+) -> None:
+    client.queue(name).configure(attempts=1)
+    number = client.queue(name).put("x", keep_result=600)
+    with python(cluster, "-c", PRELUDE + OUTLIVING, name, host):
+        assert client.queue(name).result(number, wait=WAIT) == b"done"

@@ -5,7 +5,6 @@ import functools
 import inspect
 import threading
 from collections.abc import Callable, Coroutine
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
 
@@ -15,6 +14,7 @@ from ._grants import Held as AsyncHeld
 from ._interrupts import tracked, when_left
 from ._jobs import JobFields
 from ._settings import Endpoints, Options
+from ._threads import Threads
 from ._wire import Data
 from ._worker import Stop, Worker
 from .errors import Error, Loss
@@ -253,7 +253,7 @@ class Queue(Blocking[aio.Queue]):
             return interrupted.is_set() or (stop is not None and stop.is_set())
 
         worker = Worker(self._inner.take, run, concurrency, interruptible=False)
-        threads = ThreadPoolExecutor(concurrency, "conclave-worker")
+        threads = Threads("conclave-worker")
         running = engine.start(worker.run(should_stop))
         try:
             running.wait()
@@ -261,7 +261,7 @@ class Queue(Blocking[aio.Queue]):
         finally:
             interrupted.set()
             running.wait()
-            threads.shutdown(wait=False)
+            threads.shutdown()
             with suppress(Error):
                 engine.block(engine.settle())
 

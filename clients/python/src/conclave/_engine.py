@@ -17,6 +17,7 @@ from typing import Any, Generic, TypeVar, cast
 from ._session import Session
 from ._settings import Settings
 from ._tasks import Tasks, log
+from ._threads import Threads
 from ._transport import Transport
 from .errors import Error
 
@@ -51,6 +52,7 @@ class Engine:
         # An epoll or kqueue object would be shared with forked children.
         selector = getattr(selectors, "PollSelector", selectors.SelectSelector)()
         self.loop = asyncio.SelectorEventLoop(selector)
+        self.loop.set_default_executor(Threads("conclave-resolver"))
         # Queued first, so that the transport exists before any call starts.
         self._main = self.loop.create_task(self._serve())
         self.thread = threading.Thread(target=self._run, name="conclave", daemon=True)

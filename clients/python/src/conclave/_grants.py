@@ -25,6 +25,7 @@ class Held(Resource):
         self.token = int(response[self._TOKEN_FIELD])
         self._session = session
         self._identity = contender | {self._TOKEN_FIELD: self.token}
+        self._request: int = response["request"]
         self._holding = session.hold(self.token, revision_of(response))
         self._releasing: asyncio.Task[None] | None = None
 
@@ -69,7 +70,7 @@ class Held(Resource):
         # A lost grant is released too: that ends its lock-delay and frees the rest of a set.
         try:
             path = f"/v1/{self._SERVICE}/{self._RELEASE}"
-            if (await self._session.ask(path, self._identity)).get("lost"):
+            if (await self._session.ask(path, self._release_body())).get("lost"):
                 loss = loss or Loss("key_deleted")
         except LockLost as error:
             forced = error.metadata.get("forced")
@@ -82,6 +83,9 @@ class Held(Resource):
         if loss:
             self._holding.loss = loss
             raise self._error(loss)
+
+    def _release_body(self) -> Json:
+        return self._identity
 
     def _error(self, loss: Loss) -> LockLost:
         metadata = {"loss": loss.reason, "detail": loss.detail}

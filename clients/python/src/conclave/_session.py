@@ -143,7 +143,7 @@ class Session:
         wait: float | None,
         undo: Callable[[int], Awaitable[object]] | None = None,
     ) -> Json:
-        """Like `ask`, for a request that waits in the cluster.
+        """Like `ask`, for a request that waits in the cluster. Adds its ID as `request`.
 
         If it is abandoned, `undo` (by default `withdraw`) runs in the background.
         """
@@ -157,7 +157,7 @@ class Session:
 
         is_abandoned = False
         try:
-            return await self.repeat(path, attempt, waits=wait_ms != 0)
+            return await self.repeat(path, attempt, waits=wait_ms != 0) | {"request": request}
         except asyncio.CancelledError:
             is_abandoned = True
             raise

@@ -23,6 +23,9 @@ LOGIN_TIMEOUT = 20.0
 # How long a waiting call stays on a server that the client has left, in case it responds.
 LINGER = 0.5
 PROBE_AFTER = 2.0
+# Waits and streams are silent, so only TCP can notice that a firewall has dropped one of them.
+# macOS calls the idle time TCP_KEEPALIVE.
+KEEPALIVE = {"TCP_KEEPIDLE": 10, "TCP_KEEPALIVE": 10, "TCP_KEEPINTVL": 3, "TCP_KEEPCNT": 3}
 
 Body = Json | Callable[[], Json]
 
@@ -224,6 +227,10 @@ class Transport:
 
     def _socket(self, address: tuple[Any, ...]) -> socket.socket:
         opened = socket.socket(*address[:3])
+        opened.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for option, value in KEEPALIVE.items():
+            with suppress(AttributeError, OSError):
+                opened.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
         self.sockets.add(opened)
         return opened
 

@@ -117,5 +117,7 @@ class Worker:
 async def _interrupt(job: Job, handling: asyncio.Task[None]) -> None:
     # The pause spares short jobs a call to the engine.
     await asyncio.sleep(STOP_POLL)
-    await job.wait_cancelled()
+    # The call fails if the client is closed, which also ends the claim.
+    with suppress(Error):
+        await job.wait_cancelled()
     handling.cancel()
