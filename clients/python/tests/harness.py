@@ -68,7 +68,8 @@ def line(process: subprocess.Popen[str]) -> str:
 class Proxy(socketserver.ThreadingTCPServer):
     """Forwards to a server, but loses or holds the next response to a path.
 
-    With `cut`, a held response is lost. Requests to the paths in `refuse` are not forwarded.
+    With `cut`, a held response is lost. Requests to the paths in `refuse` are not forwarded,
+    and get `refusal` as their response.
     """
 
     daemon_threads = True
@@ -79,6 +80,7 @@ class Proxy(socketserver.ThreadingTCPServer):
         self.lose: set[bytes] = set()
         self.hold: set[bytes] = set()
         self.refuse: set[bytes] = set()
+        self.refusal = b""
         self.cut = False
         self.holding, self.resume = threading.Event(), threading.Event()
         self._port = int(target.split(":")[1])
@@ -93,6 +95,10 @@ class Proxy(socketserver.ThreadingTCPServer):
                 if ready[0] is request:
                     path = data.split()[1] if data.startswith(b"POST ") else path
                     if data.startswith(b"POST ") and path in self.refuse:
+                        request.sendall(self.refusal)
+                        # Closing with unread data would reset the connection.
+                        while self.refusal and request.recv(1 << 16):
+                            pass
                         return
                     server.sendall(data)
                     continue

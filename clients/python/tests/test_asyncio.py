@@ -128,3 +128,32 @@ def test_closing_the_client_cancels_a_new_handler(cluster: Cluster, name: str) -
                 await client.queue(name).work(handle)
 
     asyncio.run(main())
+
+
+def test_a_cancelled_worker_keeps_the_outcome_of_a_job(
+    client: Client, cluster: Cluster, name: str
+) -> None:
+    async def main(proxy: Proxy) -> None:
+        reporting = asyncio.Event()
+
+        async def handle(job: aio.Job) -> None:
+            report = asyncio.create_task(job.complete("done"))
+            while not job._reports:
+                await asyncio.sleep(0.01)
+            # By now the pause between retries is long enough for another call to overtake them.
+            await asyncio.sleep(1)
+            reporting.set()
+            await report
+
+        async with aio.connect(proxy.endpoint) as taker, asyncio.timeout(WAIT):
+            worker = asyncio.create_task(taker.queue(name).work(handle))
+            await reporting.wait()
+            proxy.refuse.clear()
+            worker.cancel()
+            await asyncio.wait([worker])
+
+    number = client.queue(name).put("x", keep_result=600)
+    with Proxy(cluster.endpoints[0]) as proxy:
+        proxy.refuse.add(b"/v1/queue/complete")
+        asyncio.run(main(proxy))
+    assert client.queue(name).result(number, wait=0) == b"done"

@@ -198,3 +198,31 @@ def test_silent_connections_are_probed(client: Client) -> None:
     sockets = [it for it in client._inner._engine.transport.sockets if it.fileno() >= 0]
     assert sockets
     assert all(it.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE) for it in sockets)
+
+
+def test_a_refused_retry_leaves_no_lock(cluster: Cluster, name: str) -> None:
+    with (
+        Proxy(cluster.endpoints[0]) as proxy,
+        ThreadPoolExecutor() as threads,
+        conclave.connect(proxy.endpoint) as client,
+    ):
+        proxy.hold.add(b"/v1/lock/acquire_set")
+        waiting = threads.submit(client.lock(name).acquire)
+        assert proxy.holding.wait(WAIT)
+        proxy.refuse.add(b"/v1/lock/acquire_set")
+        proxy.refusal = b"HTTP/1.1 400 Bad\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+        proxy.cut = True
+        proxy.resume.set()
+        assert "HTTP 400" in str(waiting.exception(WAIT))
+        until(lambda: contenders(cluster, name) == 0)
+
+
+def test_a_rate_limiting_proxy_does_not_cost_the_session(cluster: Cluster, name: str) -> None:
+    with (
+        Proxy(cluster.endpoints[0]) as proxy,
+        conclave.connect([proxy.endpoint, cluster.endpoints[0]]) as client,
+    ):
+        proxy.refuse.add(b"/v1/lock/release")
+        proxy.refusal = b"HTTP/1.1 429 Busy\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+        client.lock(name).acquire().release()
+        assert contenders(cluster, name) == 0

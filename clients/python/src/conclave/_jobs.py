@@ -95,6 +95,7 @@ class Job(Resource, JobFields):
         self._session = session
         self._claim = claim_of(taken)
         self._reports = 0
+        self._reporting: set[asyncio.Task[None]] = set()
         self._is_cancelled = False
         self._ended = asyncio.Event()
         self._watcher = engine.background.spawn(self._watch())
@@ -145,10 +146,19 @@ class Job(Resource, JobFields):
     async def _abandon_session(self, refusal: Error) -> None:
         self._session.abandon(refusal)
 
+    @remote
+    async def _is_reported(self) -> bool:
+        """Waits for the reports in flight, which a later one could overtake."""
+        if self._reporting:
+            await asyncio.wait(self._reporting)
+        return self._reports > 0
+
     async def _finish(self, body: Json) -> None:
         # Shielded, since a report that is dropped halfway would leave the job claimed.
         self._reports += 1
-        await asyncio.shield(self._engine.cleanups.spawn(self._report_last(body)))
+        report = self._engine.cleanups.spawn(self._report_last(body))
+        self._reporting.add(report)
+        await asyncio.shield(report)
 
     async def _report_last(self, body: Json) -> None:
         try:

@@ -161,9 +161,11 @@ class Session:
         except asyncio.CancelledError:
             is_abandoned = True
             raise
-        except (PermissionDenied, Unauthenticated) as error:
-            # Refusing a retry does not end the wait that an earlier attempt began.
-            is_abandoned = error.may_have_applied
+        except Error as error:
+            # Refusing a retry does not end the wait that an earlier attempt began. An error
+            # without a reason comes from a proxy or an old server.
+            is_refusal = isinstance(error, PermissionDenied | Unauthenticated) or not error.reason
+            is_abandoned = is_refusal and error.may_have_applied
             raise
         finally:
             if is_abandoned:

@@ -252,7 +252,8 @@ async def _refusal(response: aiohttp.ClientResponse) -> Error:
     message = f"{response.url}: HTTP {response.status} {text[:200].decode(errors='replace')}"
     if response.status == 404:
         message += " (the server may be too old for the HTTP API)"
-    return Unavailable(message, "", True) if response.status >= 500 else Error(message)
+    is_transient = response.status >= 500 or response.status in (408, 429)
+    return Unavailable(message, "", True) if is_transient else Error(message)
 
 
 async def _lines(response: aiohttp.ClientResponse) -> AsyncIterator[bytes]:

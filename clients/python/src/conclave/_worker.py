@@ -90,6 +90,8 @@ class Worker:
             # A thread cannot be stopped, so its job must not be given to another worker.
             if self._interruptible and not job.cancelled:
                 with suppress(Error):
+                    if await job._is_reported():
+                        return
                     await (job.snooze() if is_stopping else job.fail("the handler was cancelled"))
         except (ClaimLost, SessionLost) as error:
             log.warning("the outcome of job %d was discarded: %s", job.number, error)
