@@ -62,6 +62,10 @@ pub struct CacheSnapshot {
     revision: i64,
     keys: Arc<BTreeMap<Bytes, KeyValue>>,
     /// How often the keys were read again. Changes between two reads were not observed.
+    #[cfg_attr(
+        not(feature = "discovery"),
+        allow(dead_code, reason = "only service watches read it")
+    )]
     pub(crate) reloads: u64,
     stale: Option<Error>,
 }
