@@ -57,14 +57,14 @@ impl Contenders {
 
     /// The admitted contenders for a lock, in order.
     pub(crate) fn admitted(&self, lock: &Bytes) -> impl Iterator<Item = &Ticket> {
-        let last = self.last_sharing(lock).or_else(|| self.first(lock));
+        let last = self.last_admitted(lock);
         self.queue(lock)
             .take_while(move |ticket| Some(*ticket) <= last)
     }
 
     /// The contenders behind the admitted ones, in order.
     pub(crate) fn waiters(&self, lock: &Bytes) -> impl Iterator<Item = &Ticket> {
-        let last = self.last_sharing(lock).or_else(|| self.first(lock));
+        let last = self.last_admitted(lock);
         last.into_iter().flat_map(|last| self.behind(last))
     }
 
@@ -78,6 +78,10 @@ impl Contenders {
         let later = (Bound::Excluded(ticket), Bound::Unbounded);
         let later = self.tickets.range(later).map(|(later, _)| later);
         later.take_while(|later| later.name() == ticket.name())
+    }
+
+    fn last_admitted(&self, lock: &Bytes) -> Option<&Ticket> {
+        self.last_sharing(lock).or_else(|| self.first(lock))
     }
 
     fn last_sharing(&self, lock: &Bytes) -> Option<&Ticket> {
