@@ -2,7 +2,6 @@ package conclave
 
 import (
 	"context"
-	"io"
 	"time"
 
 	"google.golang.org/grpc"
@@ -45,18 +44,43 @@ func (c *Client) polling() caller {
 	return caller{client: c, life: c.life, isRead: true, waits: true}
 }
 
+// retries decides how long each attempt of a call may take, and when the call gives up.
+type retries struct {
+	started time.Time
+	// patience limits the retries; 0: no limit.
+	patience time.Duration
+	// limit is the wait for the next attempt's response.
+	limit                    time.Duration
+	members, badCertificates int
+}
+
+func (c *Client) retries(patience time.Duration) retries {
+	return retries{started: time.Now(), patience: patience, limit: attemptTimeout, members: len(c.members.all)}
+}
+
+// giveUp records the temporary failure of an attempt, and reports whether it was the last one.
+func (r *retries) giveUp(sent time.Time, failure *Error) bool {
+	if time.Since(sent) >= r.limit {
+		r.limit = min(2*r.limit, 8*attemptTimeout)
+	}
+	if failure.isCertificate() {
+		r.badCertificates++
+	}
+	return r.patience > 0 && (time.Since(r.started) >= r.patience || r.badCertificates >= 2*r.members)
+}
+
 // Invoke sends a request until a member responds to it.
 func (c caller) Invoke(outer context.Context, method string, request, response any, _ ...grpc.CallOption) error {
 	ctx, cancel := within(outer, c.life)
 	defer cancel(nil)
-	started, limit := time.Now(), attemptTimeout
+	retries := c.client.retries(c.patience)
 	if c.isOnce {
-		limit = c.patience // Abandoning the attempt would leave its outcome unknown.
+		retries.limit = c.patience // Abandoning the attempt would leave its outcome unknown.
 	}
-	mayHaveApplied, badCertificates := false, 0
+	mayHaveApplied := false
 	for failures := 1; ctx.Err() == nil; failures++ {
 		sent := time.Now()
-		failure := c.attempt(ctx, limit, method, request, response)
+		failure := c.attempt(ctx, retries.limit, method, request, response)
 		if failure == nil {
 			return nil
 		}
@@ -66,16 +90,9 @@ func (c caller) Invoke(outer context.Context, method string, request, response a
 		if !failure.isTemporary() {
 			return &final
 		}
-		if failure.isCertificate() {
-			badCertificates++
-		}
-		isHopeless := time.Since(started) >= c.patience || badCertificates >= 2*len(c.client.members.all)
-		if ctx.Err() == nil && (c.isOnce && mayHaveApplied || c.patience > 0 && isHopeless) {
+		if ctx.Err() == nil && (c.isOnce && mayHaveApplied || retries.giveUp(sent, failure)) {
 			final.Reason = ErrUnavailable
 			return &final
-		}
-		if time.Since(sent) >= limit {
-			limit = min(2*limit, 8*attemptTimeout)
 		}
 		sleep(ctx, backoff(failures))
 	}
@@ -128,53 +145,4 @@ func (c *Client) send(ctx context.Context, m *member, method string, request, re
 		return c.login.review(token, fromStatus(err, reached.Addr != nil))
 	}
 	return nil
-}
-
-// receiver is the receiving side of a stream.
-type receiver[T any] interface{ Recv() (T, error) }
-
-// opener opens a stream on one member's connection.
-type opener[T any] func(context.Context, *grpc.ClientConn) (receiver[T], error)
-
-// follow passes a stream's messages to handle, and reopens it after temporary failures and when
-// the client switches members. It returns nil once handle returns false.
-func follow[T any](outer context.Context, c *Client, open opener[T], handle func(T) bool) error {
-	ctx, cancel := within(outer, c.life)
-	defer cancel(nil)
-	for failures := 0; sleep(ctx, backoff(failures)); failures++ {
-		m, tenure := c.members.pick()
-		attempt, stop := within(ctx, tenure)
-		failure := readStream(attempt, c, m, open, func(message T) bool {
-			failures = 0
-			return handle(message)
-		})
-		if failure != nil && failure.blamesMember() && !isOver(attempt) {
-			c.members.move(m, c.members.after(m, 1))
-		}
-		stop(nil)
-		if failure == nil {
-			return nil
-		} else if !failure.isTemporary() {
-			return failure
-		}
-	}
-	return endedBy(outer, c.life, false)
-}
-
-func readStream[T any](ctx context.Context, c *Client, m *member, open opener[T], handle func(T) bool) *Error {
-	token, failure := c.login.tokenFor(ctx, m)
-	if failure != nil {
-		return failure
-	}
-	stream, err := open(withToken(ctx, token), m.conn)
-	for err == nil {
-		var message T
-		if message, err = stream.Recv(); err == nil && !handle(message) {
-			return nil
-		}
-	}
-	if err == io.EOF {
-		return newError(ErrUnavailable, "the member ended the stream")
-	}
-	return c.login.review(token, fromStatus(err, false))
 }

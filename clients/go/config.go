@@ -26,7 +26,8 @@ type Config struct {
 	// Token is a JWT to use instead of a user.
 	Token string
 	// Timeout is how long a call outside a session is retried; the default is 10 s. Calls in a
-	// session are retried until their context or the session ends.
+	// session are retried until their context or the session ends. A stream's outage is logged
+	// after this time.
 	Timeout time.Duration
 	// Session configures the session that the client's own methods share.
 	Session SessionOptions

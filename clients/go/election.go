@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"log/slog"
 
 	"google.golang.org/grpc"
 
@@ -82,8 +83,9 @@ func (e Election) Leader(ctx context.Context) (*Leader, error) {
 }
 
 // Observe yields the current leader and then every change, in order; nil means no leader. It
-// continues through outages, and skips changes only if they were compacted meanwhile. An error,
-// such as the end of ctx, is the last item.
+// fails with [ErrUnavailable] if the first item does not arrive within [Config.Timeout]. After that
+// it continues through outages, logs those that last as long, and skips changes only if they were
+// compacted meanwhile. An error, such as the end of ctx, is the last item.
 func (e Election) Observe(ctx context.Context) iter.Seq2[*Leader, error] {
 	return func(yield func(*Leader, error) bool) {
 		var seen uint64
@@ -94,10 +96,12 @@ func (e Election) Observe(ctx context.Context) iter.Seq2[*Leader, error] {
 			seen = change.Revision
 			return yield(leaderOf(change.Leader), nil)
 		}
-		err := follow(ctx, e.scope.client, open, handle)
+		client := e.scope.client
+		changes := source[*pb.ObserveResponse]{open: open, subject: slog.String("election", e.name), patience: client.config.Timeout}
+		err := follow(ctx, client, changes, handle)
 		for errors.Is(err, Reason("REVISION_COMPACTED")) {
-			seen = 0
-			err = follow(ctx, e.scope.client, open, handle)
+			seen, changes.patience = 0, 0
+			err = follow(ctx, client, changes, handle)
 		}
 		if err != nil {
 			yield(nil, err)

@@ -2,7 +2,9 @@ package conclave
 
 import (
 	"context"
+	"fmt"
 	"io"
+	"log/slog"
 	"maps"
 	"slices"
 	"time"
@@ -90,8 +92,9 @@ func (s *Session) watch() {
 		}
 		return stream, err
 	}
+	events := source[*pb.SessionEvent]{open: open, subject: slog.String("session", fmt.Sprintf("%x", s.id))}
 	for {
-		err := follow(s.life, s.client, open, s.deliver)
+		err := follow(s.life, s.client, events, s.deliver)
 		s.heard(err)
 		if !sleep(s.life, time.Second) {
 			return

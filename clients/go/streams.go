@@ -1,0 +1,105 @@
+package conclave
+
+import (
+	"context"
+	"io"
+	"log/slog"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+)
+
+// receiver is the receiving side of a stream.
+type receiver[T any] interface {
+	Header() (metadata.MD, error)
+	Recv() (T, error)
+}
+
+// source describes a stream that can be reopened on any member.
+type source[T any] struct {
+	open func(context.Context, *grpc.ClientConn) (receiver[T], error)
+	// subject names the stream in the log.
+	subject slog.Attr
+	// patience limits the retries before the first message; 0: no limit.
+	patience time.Duration
+}
+
+// follow passes a stream's messages to handle, and reopens it after temporary failures and when
+// the client switches members. It warns once about each outage that lasts [Config.Timeout], and
+// returns nil once handle returns false.
+func follow[T any](outer context.Context, c *Client, from source[T], handle func(T) bool) error {
+	ctx, cancel := within(outer, c.life)
+	defer cancel(nil)
+	retries := c.retries(from.patience)
+	var downSince time.Time
+	hasWarned := false
+	for failures := 0; sleep(ctx, backoff(failures)); failures++ {
+		m, tenure := c.members.pick()
+		attempt, stop := within(ctx, tenure)
+		sent, disarm := time.Now(), func() bool { return false }
+		if retries.patience > 0 {
+			// A hung member must not use up the time in which another one could respond.
+			disarm = time.AfterFunc(retries.limit, func() { stop(context.DeadlineExceeded) }).Stop
+		}
+		// A resumed stream may have nothing to deliver, so its acceptance ends the outage.
+		accepted := func() { downSince, hasWarned = time.Time{}, false }
+		failure := readStream(attempt, c, m, from, accepted, func(message T) bool {
+			disarm()
+			failures, retries.patience = 0, 0
+			return handle(message)
+		})
+		disarm()
+		stop(nil)
+		if failure == nil {
+			return nil
+		} else if !failure.isTemporary() {
+			return failure
+		} else if isOver(ctx) {
+			continue
+		}
+		if context.Cause(attempt) == context.DeadlineExceeded {
+			failure = newError(ErrUnavailable, "the member did not respond")
+		}
+		if failure.blamesMember() && tenure.Err() == nil {
+			c.members.move(m, c.members.after(m, 1))
+		}
+		if retries.giveUp(sent, failure) {
+			final := *failure // Concurrent calls share the failure of a login.
+			final.Reason, final.MayHaveApplied = ErrUnavailable, false
+			return &final
+		}
+		if downSince.IsZero() {
+			downSince = time.Now()
+		} else if !hasWarned && time.Since(downSince) >= c.config.Timeout {
+			hasWarned = true
+			c.config.Logger.Warn("conclave: no member serves the stream; retrying", from.subject, "error", failure)
+		}
+	}
+	return endedBy(outer, c.life, false)
+}
+
+// readStream makes one attempt at one member.
+func readStream[T any](ctx context.Context, c *Client, m *member, from source[T], accepted func(), handle func(T) bool) *Error {
+	token, failure := c.login.tokenFor(ctx, m)
+	if failure != nil {
+		return failure
+	}
+	stream, err := from.open(withToken(ctx, token), m.conn)
+	if err == nil {
+		// A stream that is refused has no header, and Recv returns the cause.
+		if header, _ := stream.Header(); header != nil {
+			accepted()
+		}
+	}
+	for err == nil {
+		var message T
+		if message, err = stream.Recv(); err == nil && !handle(message) {
+			return nil
+		}
+	}
+	if err == io.EOF {
+		return newError(ErrUnavailable, "the member ended the stream")
+	}
+	return c.login.review(token, fromStatus(err, false))
+}

@@ -1,0 +1,89 @@
+package conclave_test
+
+import (
+	"context"
+	"iter"
+	"log/slog"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"conclave.example/conclave"
+	"conclave.example/conclave/conclavetest"
+)
+
+// warnings counts the logged outages of streams.
+type warnings struct{ atomic.Int64 }
+
+func (w *warnings) Write(line []byte) (int, error) {
+	if strings.Contains(string(line), "no member serves the stream") {
+		w.Add(1)
+	}
+	return len(line), nil
+}
+
+// observeOnce returns the error of an observer's first item.
+func observeOnce(t *testing.T, ctx context.Context, config conclave.Config, name string) error {
+	next, stop := iter.Pull2(connect(t, config).Election(name).Observe(ctx))
+	defer stop()
+	_, err, _ := next()
+	return err
+}
+
+func TestObserverFailsIfNoMemberEverResponds(t *testing.T) {
+	ctx, name := begin(t)
+	down, hung := startProxy(t), startProxy(t)
+	down.disconnect()
+	hung.isMute.Store(true)
+	for _, config := range []conclave.Config{down.config, hung.config} {
+		config.Timeout = 100 * time.Millisecond
+		is(t, observeOnce(t, ctx, config, name), conclave.ErrUnavailable)
+	}
+}
+
+func TestObserverFailsEarlyWithABadCertificate(t *testing.T) {
+	ctx, name := begin(t)
+	config := conclavetest.Start(t, conclavetest.Options{TLS: true}).Config
+	config.TLS.RootCAs, config.Timeout = nil, 10*patience
+	err := observeOnce(t, ctx, config, name)
+	is(t, err, conclave.ErrUnavailable)
+	equal(t, strings.Contains(err.Error(), "certificate"), true)
+}
+
+func TestObserverLeavesAHungMemberInTime(t *testing.T) {
+	ctx, name := begin(t)
+	hung := startProxy(t)
+	hung.isMute.Store(true)
+	hung.config.Endpoints = append(hung.config.Endpoints, shared.Config.Endpoints...)
+	hung.config.Timeout = 4500 * time.Millisecond // gRPC alone would wait longer for the connection.
+	ok(t, observeOnce(t, ctx, hung.config, name))
+}
+
+func TestObserverWarnsOncePerOutageAndContinues(t *testing.T) {
+	ctx, name := begin(t)
+	p, logged := startProxy(t), &warnings{}
+	p.config.Timeout, p.config.Logger = time.Second, slog.New(slog.NewTextHandler(logged, nil))
+	election, leaders := connect(t, p.config).Election(name), make(chan *conclave.Leader, 8)
+	go func() {
+		defer close(leaders)
+		for leader := range election.Observe(ctx) {
+			leaders <- leader
+		}
+	}()
+	receive(t, leaders)
+
+	// No message arrives between the outages.
+	for outage := range int64(2) {
+		p.disconnect()
+		eventually(t, func() bool { return logged.Load() > outage })
+		time.Sleep(p.config.Timeout * 3 / 2)
+		equal(t, logged.Load(), outage+1)
+		p.isDown.Store(false)
+		eventually(t, func() bool { return errOf(election.Leader(ctx)) == nil })
+		time.Sleep(time.Second) // The observer retries within half of this.
+	}
+	term := must(shared.Client(t).Election(name).Campaign(ctx, nil))(t).Token()
+	leader := receive(t, leaders)
+	equal(t, leader != nil && leader.Term == term, true)
+}
