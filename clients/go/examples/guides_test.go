@@ -1,0 +1,120 @@
+package examples
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"conclave.example/conclave/conclavetest"
+)
+
+// program runs the example that its argument names, with what the examples take for granted.
+const program = `package main
+
+import (
+	"context"
+	"fmt"
+	"log"
+	"os"
+
+	"conclave.example/conclave"
+)
+
+var ctx, stop = context.WithCancel(context.Background())
+var examples = map[string]func(*conclave.Client) error{}
+
+func deploy(ctx context.Context, token uint64) error {
+	fmt.Println("deploying with token", token)
+	return ctx.Err()
+}
+
+// send stops the worker after its first job.
+func send(context.Context, []byte) error {
+	stop()
+	return nil
+}
+
+func main() {
+	client, err := conclave.Connect(conclave.Config{})
+	if err == nil {
+		defer client.Close()
+		err = examples[os.Args[1]](client)
+	}
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+`
+
+// example wraps a code block, which must declare err. The inner scope lets it declare client, too.
+const example = `
+func init() {
+	examples[%q] = func(client *conclave.Client) error {
+		{
+			%s
+			return err
+		}
+	}
+}
+`
+
+// codeBlocks returns the Go blocks of the repository's README and guides, by a name for each.
+func codeBlocks(t *testing.T) map[string]string {
+	pages, _ := filepath.Glob("../../../docs/guides/*.md") // Fails only for a bad pattern.
+	fenced, blocks := regexp.MustCompile("(?ms)^```go\n(.*?)^```"), map[string]string{}
+	for _, page := range append(pages, "../../../README.md") {
+		text, err := os.ReadFile(page)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for i, match := range fenced.FindAllStringSubmatch(string(text), -1) {
+			blocks[fmt.Sprintf("%s#%d", filepath.Base(page), i+1)] = match[1]
+		}
+	}
+	if blocks["README.md#1"] == "" || blocks["locks.md#1"] == "" {
+		t.Fatal("the examples were not found")
+	}
+	return blocks
+}
+
+func TestGuidesRun(t *testing.T) {
+	blocks, code := codeBlocks(t), program
+	for name, block := range blocks {
+		code += fmt.Sprintf(example, name, block)
+	}
+	binary := filepath.Join(t.TempDir(), "guides")
+	if err := os.WriteFile(binary+".go", []byte(code), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if output, err := exec.CommandContext(t.Context(), "go", "build", "-o", binary, binary+".go").CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, output)
+	}
+
+	cluster := conclavetest.Start(t, conclavetest.Options{})
+	for name, block := range blocks {
+		t.Run(name, func(t *testing.T) {
+			ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+			defer cancel()
+			run := func() {
+				command := exec.CommandContext(ctx, binary, name)
+				command.Env = cluster.Env
+				if output, err := command.CombinedOutput(); err != nil {
+					t.Errorf("%v: %s", err, output)
+				}
+			}
+			var other sync.WaitGroup
+			if strings.Contains(block, "In each of two processes") {
+				other.Go(run)
+			}
+			run()
+			other.Wait()
+		})
+	}
+}
