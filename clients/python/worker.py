@@ -22,11 +22,18 @@ messages, services = grpc.protos_and_services("conclave/v1/queue.proto")
 
 # The cluster reassigns the job after 30 s without a message.
 SIGN_OF_LIFE_S = 10
+# A new stream would fail in the same way.
+PERMANENT = ("INVALID_ARGUMENT", "PERMISSION_DENIED", "UNAUTHENTICATED", "UNIMPLEMENTED")
 
 
 def work(body: bytes) -> bytes:
     """Computes a job's result. The job is not reassigned while this process is alive."""
     return str(len(body.decode())).encode()
+
+
+def failure(claim: messages.JobClaim, error: str) -> messages.FinishJobsRequest:
+    """The request that fails a job, which is retried later or becomes dead."""
+    return messages.FinishJobsRequest(nacks=[messages.JobNack(claim=claim, error=error[:200])])
 
 
 def outcome(taken: messages.TakenJob, target: str) -> messages.FinishJobsRequest:
@@ -35,10 +42,20 @@ def outcome(taken: messages.TakenJob, target: str) -> messages.FinishJobsRequest
     try:
         result = messages.NewJob(queue=target, body=work(taken.job.body))
     except Exception as error:  # noqa: BLE001 - any exception fails the job
-        nack = messages.JobNack(claim=claim, error=str(error)[:200])
-        return messages.FinishJobsRequest(nacks=[nack])
+        return failure(claim, str(error))
     # Acknowledging this job and enqueuing the next one are atomic.
     return messages.FinishJobsRequest(acks=[claim], jobs=[result])
+
+
+def after_refusal(
+    finish: messages.FinishJobsRequest, refusal: messages.WorkRefusal
+) -> messages.FinishJobsRequest:
+    """What to send instead. The stream delivers no further job until this one's claim has ended."""
+    print(f"refused: {refusal.message}", file=sys.stderr)
+    if finish.acks and refusal.reason != "QUEUE_FULL":
+        return failure(finish.acks[0], refusal.message)
+    time.sleep(1)
+    return finish
 
 
 def said(finishes: SimpleQueue[messages.FinishJobsRequest]) -> Iterator[messages.WorkRequest]:
@@ -65,27 +82,32 @@ def work_off(
         finishes.put(finish)
     requests = chain([messages.WorkRequest(start=start)], said(finishes))
     for response in jobs.Work(requests):
-        if response.refused.reason == "QUEUE_FULL":
-            time.sleep(1)
-            finishes.put(unanswered[0])
-        elif response.WhichOneof("response") in ("finished", "refused"):
-            unanswered.clear()
+        # Each finish gets one response, in order.
+        if response.HasField("finished"):
+            del unanswered[0]
+        elif response.HasField("refused"):
+            unanswered.append(after_refusal(unanswered.pop(0), response.refused))
+            finishes.put(unanswered[-1])
         for taken in response.jobs.jobs:
             unanswered.append(outcome(taken, target))
-            finishes.put(unanswered[0])
+            finishes.put(unanswered[-1])
 
 
 def main(address: str, source: str, target: str) -> None:
-    """Runs forever, reconnecting after errors."""
+    """Runs forever, reconnecting after transient errors."""
     unanswered: list[messages.FinishJobsRequest] = []
     while True:
         with grpc.insecure_channel(address) as channel:
             try:
                 work_off(services.QueueStub(channel), source, target, unanswered)
             except grpc.RpcError as error:
+                if error.code().name in PERMANENT:
+                    sys.exit(f"cannot work on the queue {source!r}: {error.details()}")
                 print(f"again in a second: {error.details()}", file=sys.stderr)
         time.sleep(1)
 
 
 if __name__ == "__main__":
+    if len(sys.argv) != 4:
+        sys.exit(f"usage: {sys.argv[0]} HOST:PORT SOURCE_QUEUE TARGET_QUEUE")
     main(*sys.argv[1:])
