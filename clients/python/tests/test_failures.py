@@ -1,13 +1,16 @@
+import asyncio
+import json
 import os
 import signal
 import socket
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from harness import WAIT, Proxy, cli, contenders, leader, post, until
 
 import conclave
-from conclave import Client, Loss
+from conclave import Client, Loss, aio
 from conclave.testing import Cluster
 
 
@@ -125,7 +128,6 @@ def enable_users(cluster: Cluster) -> None:
         "user grant root root",
         "role add work",
         "role grant work readwrite --lock a",
-        "role grant work readwrite --queue q",
         "role grant work readwrite --prefix k",
         "user grant ann work",
         "auth enable",
@@ -144,27 +146,6 @@ def test_a_client_logs_in_when_needed_and_again() -> None:
         assert events.next(WAIT).value == b"x"
         with cluster.connect(user="ann:wrong") as wrong, pytest.raises(conclave.Unauthenticated):
             wrong.timestamp()
-
-
-def test_a_revoked_permission_leaves_no_lock_or_claim() -> None:
-    with (
-        Cluster() as cluster,
-        ThreadPoolExecutor() as threads,
-        cluster.connect(user="ann:secret", ttl=6) as holder,
-        cluster.connect(user="ann:secret", ttl=6) as worker,
-        cluster.connect(user="root:secret") as root,
-    ):
-        enable_users(cluster)
-        grant, session = holder.lock("a").acquire(), holder.session()
-        root.queue("q").put("x")
-        revoke = ["user", "revoke", "ann", "work", "--user=root:secret"]
-        working = threads.submit(worker.queue("q").work, lambda _: cli(cluster, *revoke))
-        assert isinstance(working.exception(WAIT), conclave.PermissionDenied)
-        with pytest.raises(conclave.PermissionDenied):
-            grant.release()
-        assert session.lost and session.lost.reason == "abandoned"
-        root.lock("a", wait=WAIT).acquire()
-        assert [job.attempt for job in root.queue("q").take(wait=WAIT)] == [2]
 
 
 def test_a_grant_deleted_while_disconnected_is_lost(
@@ -226,3 +207,39 @@ def test_a_rate_limiting_proxy_does_not_cost_the_session(cluster: Cluster, name:
         proxy.refusal = b"HTTP/1.1 429 Busy\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
         client.lock(name).acquire().release()
         assert contenders(cluster, name) == 0
+
+
+def refusal(status: int, code: int, reason: str) -> bytes:
+    body = json.dumps({"code": code, "reason": reason, "message": "refused"})
+    head = f"HTTP/1.1 {status} Refused\r\nContent-Length: {len(body)}\r\nConnection: close"
+    return f"{head}\r\n\r\n{body}".encode()
+
+
+def test_a_denied_release_cancel_or_report_keeps_the_session(
+    cluster: Cluster, name: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def cancel_a_wait(client: aio.Client) -> None:
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(client.lock(name).acquire(), 0.2)
+        await client._engine.hand_over(client._engine.settle())
+
+    with Proxy(cluster.endpoints[0]) as proxy, conclave.connect(proxy.endpoint) as client:
+        session, queue, stop = client.session(), client.queue(name), threading.Event()
+        proxy.refuse |= {b"/v1/lock/release", b"/v1/lock/cancel", b"/v1/queue/complete"}
+        proxy.refusal = refusal(403, 7, "PERMISSION_DENIED")
+        with pytest.raises(conclave.LockLost):
+            client.lock(name).acquire().release()
+        asyncio.run(cancel_a_wait(client._inner))
+        queue.put("x")
+        queue.work(lambda _: stop.set(), stop=stop)
+        assert "was discarded" in caplog.text and not session.lost
+
+
+def test_a_release_that_cannot_be_sent_ends_the_session(cluster: Cluster, name: str) -> None:
+    with Proxy(cluster.endpoints[0]) as proxy, conclave.connect(proxy.endpoint) as client:
+        grant, session = client.lock(name).acquire(), client.session()
+        proxy.refuse.add(b"/v1/lock/release")
+        proxy.refusal = refusal(401, 16, "LOGIN_OVER")
+        with pytest.raises(conclave.Unauthenticated):
+            grant.release()
+        assert session.lost and session.lost.reason == "abandoned"

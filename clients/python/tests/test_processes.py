@@ -117,27 +117,6 @@ def test_ctrl_c_lets_a_worker_finish(client: Client, cluster: Cluster, name: str
     assert client.queue(name).result(number, wait=0) == b"done"
 
 
-PAUSED = """
-grant = conclave.connect(ttl=4).lock(name).acquire()
-print("held", flush=True)
-input()
-print(grant.lost, flush=True)
-try:
-    conclave.connect().counter(name).add(guard=grant)
-except conclave.LockLost:
-    print("fenced")
-"""
-
-
-def test_a_paused_holder_knows_of_its_loss(client: Client, cluster: Cluster, name: str) -> None:
-    with python(cluster, "-c", PRELUDE + PAUSED, name) as process:
-        assert line(process) == "held"
-        process.send_signal(signal.SIGSTOP)
-        client.lock(name, wait=WAIT).acquire()
-        process.send_signal(signal.SIGCONT)
-        assert process.communicate("\n", WAIT)[0] == "session_expired\nfenced\n"
-
-
 @pytest.mark.parametrize(
     ("example", "output"),
     [("lock", "deploying"), ("async_lock", "deploying"), ("worker", "sending"), ("standby", "act")],

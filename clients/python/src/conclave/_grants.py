@@ -3,13 +3,14 @@
 import asyncio
 import secrets
 from collections.abc import Hashable
+from contextlib import suppress
 from typing import ClassVar, Generic, TypeVar
 
 from ._engine import Engine, Link, Remote, Resource, remote
 from ._session import Session
 from ._tasks import wait_for
 from ._wire import Json, millis, revision_of
-from .errors import Error, LockLost, Loss, SessionLost
+from .errors import Error, LockLost, Loss, PermissionDenied, SessionLost
 
 
 class Held(Resource):
@@ -72,7 +73,8 @@ class Held(Resource):
             path = f"/v1/{self._SERVICE}/{self._RELEASE}"
             if (await self._session.ask(path, self._release_body())).get("lost"):
                 loss = loss or Loss("key_deleted")
-        except LockLost as error:
+        except (LockLost, PermissionDenied) as error:
+            # A session needs no permission to release what it holds.
             forced = error.metadata.get("forced")
             loss = loss or (Loss("forced", forced) if forced else Loss("key_deleted"))
         except SessionLost:
@@ -129,7 +131,9 @@ class Contention(Remote, Generic[H]):
 
         async def cancel(request: int) -> None:
             body = contender | {"session_id": session.id, "request": request}
-            await session.repeat(f"/v1/{service}/cancel", lambda: body)
+            # Denied only if the session has nothing to cancel.
+            with suppress(PermissionDenied):
+                await session.repeat(f"/v1/{service}/cancel", lambda: body)
 
         path, body = f"/v1/{service}/{self._method}", self._body | {"owner": owner}
         response = await session.wait(path, body, self._wait, cancel)

@@ -21,7 +21,7 @@ from ._wire import (
     to_bytes,
     unix_millis,
 )
-from .errors import ClaimLost, Error
+from .errors import ClaimLost, Error, PermissionDenied
 
 RESULT_BYTES_MAX = 64 * 1024
 # Most jobs end sooner, and need no call that waits for their cancellation.
@@ -163,14 +163,20 @@ class Job(Resource, JobFields):
     async def _report_last(self, body: Json) -> None:
         try:
             await self._report(body)
-        except Error:
+        except Error as error:
             self._reports -= 1
+            # Only follow-up jobs and guards need a permission while the session holds the claim.
+            if isinstance(error, PermissionDenied) and not (body.get("jobs") or "guard" in body):
+                raise self._lost() from error
             raise
         self._watcher.cancel()
 
     async def _report(self, body: Json) -> None:
         if (await self._session.ask("/v1/queue/complete", body))["stale"]:
-            raise ClaimLost(f"job {self.number} is no longer claimed", "STALE_CLAIMS")
+            raise self._lost()
+
+    def _lost(self) -> ClaimLost:
+        return ClaimLost(f"job {self.number} is no longer claimed", "STALE_CLAIMS")
 
     async def _watch(self) -> None:
         body = {"claim": self._claim, "wait_ms": 60_000}

@@ -12,7 +12,7 @@ from ._engine import Engine, Link, Remote, remote
 from ._jobs import Job, JobOptions, NewJob, claim_of
 from ._wire import Data, Fence, Json, decode, encode_guard, invalid, millis, present
 from ._worker import Stop, Worker
-from .errors import Error, JobFailed, WaitTimeout
+from .errors import Error, JobFailed, PermissionDenied, WaitTimeout
 
 
 @dataclass(frozen=True)
@@ -65,7 +65,8 @@ class Queue(Remote):
                     return
                 raise
             if claims := [claim_of(job) for job in taken["jobs"]]:
-                await session.ask("/v1/queue/finish", {"releases": claims})
+                with suppress(PermissionDenied):
+                    await session.ask("/v1/queue/finish", {"releases": claims})
 
         path = "/v1/queue/take"
         response = await session.wait(path, body, wait, undo)

@@ -10,7 +10,8 @@ class Loss:
 
     `reason` is `session_expired`, `session_closed`, `revoked`, `superseded`, `forced`,
     `key_deleted` or `abandoned`. For `forced`, `detail` is the operator's reason. The client
-    abandons a session if the cluster refuses a release, since only its expiry frees the lock.
+    abandons a session if it cannot give up a lock or claim, for example because it can no longer
+    log in, since only the session's expiry frees them then.
     """
 
     reason: str
