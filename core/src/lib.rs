@@ -68,6 +68,10 @@ pub(crate) const STAMPED_QUOTA_SINCE: u32 = 5;
 /// The apply version that added shared locks, sets of locks, and barriers.
 pub const LOCK_SETS_SINCE: u32 = 5;
 
+/// From this apply version on, a session needs no permission to give up what it holds. Otherwise
+/// its renewals would keep a lock or job that its user can no longer release.
+pub const GIVING_UP_SINCE: u32 = 5;
+
 /// The highest apply version that this binary supports. The version determines command semantics:
 /// code branches on the one that the cluster has agreed on in the log.
 ///

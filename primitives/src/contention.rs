@@ -10,9 +10,11 @@
 //! - [`shared`]: the rules of shared locks, semaphores and several locks at once;
 //! - [`election`]: the rules of the election, on the same queues;
 //! - [`observer`]: derives the leader from the keys of an election;
+//! - `access`: the permissions that commands need;
 //! - `listing`, `deadlock`: reports for operators;
 //! - `kept`: the stored form of responses, for request deduplication.
 
+mod access;
 mod contenders;
 mod counts;
 mod deadlock;
@@ -260,30 +262,13 @@ impl Primitive for Contenders {
         Self::rebuild(keyspace, records)
     }
 
-    fn permits(&self, permit: &Permit<'_>, _: View<'_>, command: &Command) -> Result<(), Denied> {
-        let name = match command {
-            Command::LockAcquire(command) => &command.name,
-            Command::LockAcquireSet(command) => {
-                let mut locks = command.locks.iter();
-                return locks.try_for_each(|lock| permissions::write_keys(permit, &lock.name));
-            }
-            Command::LockDowngrade(command) => &command.name,
-            Command::LockRelease(command) => {
-                // It releases the entire set, and needs no live session to end its lock-delays.
-                let set = self.sets.get(command.token).into_iter();
-                let set = set.filter(|set| set.session.0 == command.session_id);
-                for ticket in set.flat_map(sets::Set::tickets) {
-                    permissions::write_keys(permit, &ticket.lock_name())?;
-                }
-                &command.name
-            }
-            Command::LockCancel(command) => &command.name,
-            Command::LockForceRelease(_) => return permit.administer(),
-            Command::ElectCampaign(command) => &command.name,
-            Command::ElectProclaim(command) => &command.name,
-            Command::ElectResign(command) => &command.name,
-        };
-        permissions::write_keys(permit, name)
+    fn permits(
+        &self,
+        permit: &Permit<'_>,
+        view: View<'_>,
+        command: &Command,
+    ) -> Result<(), Denied> {
+        self.permits_command(permit, view, command)
     }
 
     fn sessions(command: &Command) -> NamedSessions {

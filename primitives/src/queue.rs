@@ -184,10 +184,10 @@ impl Primitive for Queues {
     fn permits(
         &self,
         permit: &Permit<'_>,
-        _: View<'_>,
+        view: View<'_>,
         command: &QueueCommand,
     ) -> Result<(), Denied> {
-        self.permits_command(permit, command)
+        self.permits_command(permit, view, command)
     }
 
     fn sessions(command: &QueueCommand) -> NamedSessions {

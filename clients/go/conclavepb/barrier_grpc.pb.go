@@ -33,8 +33,8 @@ const (
 // Until all members of a cluster are upgraded, Wait fails with UPGRADE_UNFINISHED.
 type BarrierClient interface {
 	// Waits until `parties` requests wait, including this one. A request that times out, is withdrawn
-	// or loses its session leaves, and the others continue to wait. Dropping the call does not end
-	// the wait; use Session.Withdraw.
+	// or loses its session leaves, and the others continue to wait. In a session, dropping the call
+	// does not end the wait; use Session.Withdraw.
 	Wait(ctx context.Context, in *WaitBarrierRequest, opts ...grpc.CallOption) (*WaitBarrierResponse, error)
 	// Lists the barriers at which parties wait. Linearizable.
 	List(ctx context.Context, in *ListBarriersRequest, opts ...grpc.CallOption) (*ListBarriersResponse, error)
@@ -78,8 +78,8 @@ func (c *barrierClient) List(ctx context.Context, in *ListBarriersRequest, opts 
 // Until all members of a cluster are upgraded, Wait fails with UPGRADE_UNFINISHED.
 type BarrierServer interface {
 	// Waits until `parties` requests wait, including this one. A request that times out, is withdrawn
-	// or loses its session leaves, and the others continue to wait. Dropping the call does not end
-	// the wait; use Session.Withdraw.
+	// or loses its session leaves, and the others continue to wait. In a session, dropping the call
+	// does not end the wait; use Session.Withdraw.
 	Wait(context.Context, *WaitBarrierRequest) (*WaitBarrierResponse, error)
 	// Lists the barriers at which parties wait. Linearizable.
 	List(context.Context, *ListBarriersRequest) (*ListBarriersResponse, error)

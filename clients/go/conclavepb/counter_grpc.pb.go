@@ -42,8 +42,8 @@ type CounterClient interface {
 	// Sets the value if the current value matches the expected one; otherwise fails with
 	// NOT_EXPECTED, which reports the value.
 	Set(ctx context.Context, in *SetCounterRequest, opts ...grpc.CallOption) (*SetCounterResponse, error)
-	// Waits until the value is at least a threshold, however briefly. Dropping the call does not end
-	// the wait; use Session.Withdraw.
+	// Waits until the value is at least a threshold, however briefly. In a session, dropping the call
+	// does not end the wait; use Session.Withdraw.
 	Wait(ctx context.Context, in *WaitCounterRequest, opts ...grpc.CallOption) (*WaitCounterResponse, error)
 	// Deletes a counter, which then reads as 0.
 	Delete(ctx context.Context, in *DeleteCounterRequest, opts ...grpc.CallOption) (*DeleteCounterResponse, error)
@@ -136,8 +136,8 @@ type CounterServer interface {
 	// Sets the value if the current value matches the expected one; otherwise fails with
 	// NOT_EXPECTED, which reports the value.
 	Set(context.Context, *SetCounterRequest) (*SetCounterResponse, error)
-	// Waits until the value is at least a threshold, however briefly. Dropping the call does not end
-	// the wait; use Session.Withdraw.
+	// Waits until the value is at least a threshold, however briefly. In a session, dropping the call
+	// does not end the wait; use Session.Withdraw.
 	Wait(context.Context, *WaitCounterRequest) (*WaitCounterResponse, error)
 	// Deletes a counter, which then reads as 0.
 	Delete(context.Context, *DeleteCounterRequest) (*DeleteCounterResponse, error)

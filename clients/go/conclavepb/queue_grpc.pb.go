@@ -96,8 +96,13 @@ type QueueClient interface {
 	Wait(ctx context.Context, in *WaitJobRequest, opts ...grpc.CallOption) (*WaitJobResponse, error)
 	// Waits until a claim ends, so that a worker can detect cancellation or timeout.
 	WaitClaim(ctx context.Context, in *WaitClaimRequest, opts ...grpc.CallOption) (*WaitClaimResponse, error)
+	// Like Put, but old members reject it. They would silently drop `attempt_timeout_ms` and
+	// `result_kept_ms` during an upgrade.
 	Submit(ctx context.Context, in *PutJobsRequest, opts ...grpc.CallOption) (*PutJobsResponse, error)
+	// Like Finish, but old members reject it. Use it with `results`, `snoozes`, and the jobs that
+	// need Submit.
 	Complete(ctx context.Context, in *FinishJobsRequest, opts ...grpc.CallOption) (*FinishJobsResponse, error)
+	// Like Schedule, but old members reject it. Use it for the jobs that need Submit.
 	Declare(ctx context.Context, in *ScheduleJobRequest, opts ...grpc.CallOption) (*ScheduleJobResponse, error)
 }
 
@@ -376,8 +381,13 @@ type QueueServer interface {
 	Wait(context.Context, *WaitJobRequest) (*WaitJobResponse, error)
 	// Waits until a claim ends, so that a worker can detect cancellation or timeout.
 	WaitClaim(context.Context, *WaitClaimRequest) (*WaitClaimResponse, error)
+	// Like Put, but old members reject it. They would silently drop `attempt_timeout_ms` and
+	// `result_kept_ms` during an upgrade.
 	Submit(context.Context, *PutJobsRequest) (*PutJobsResponse, error)
+	// Like Finish, but old members reject it. Use it with `results`, `snoozes`, and the jobs that
+	// need Submit.
 	Complete(context.Context, *FinishJobsRequest) (*FinishJobsResponse, error)
+	// Like Schedule, but old members reject it. Use it for the jobs that need Submit.
 	Declare(context.Context, *ScheduleJobRequest) (*ScheduleJobResponse, error)
 	mustEmbedUnimplementedQueueServer()
 }

@@ -2,11 +2,13 @@
 //! also allows reading the claimed job.
 
 use conclave_core::{
+    GIVING_UP_SINCE,
     auth::{Denied, Permit},
+    ids::SessionId,
     keyspace::Record,
     machine::View,
 };
-use conclave_proto::internal::{NewJob, QueueCommand, queue_command::Command};
+use conclave_proto::internal::{JobClaim, NewJob, QueueCommand, queue_command::Command};
 
 use super::{JobNumber, Queues, queries::Query, reports::reported, stored};
 use crate::permissions::Kind;
@@ -15,6 +17,7 @@ impl Queues {
     pub(super) fn permits_command(
         &self,
         permit: &Permit<'_>,
+        view: View<'_>,
         command: &QueueCommand,
     ) -> Result<(), Denied> {
         let may_use = |queue: &str| Kind::Queue.write(permit, queue);
@@ -28,8 +31,14 @@ impl Queues {
             Some(Command::Delete(jobs)) => self.may_use_jobs(permit, &jobs.numbers),
             Some(Command::Finish(finish)) => {
                 may_put(permit, &finish.jobs)?;
-                let numbers = reported(finish).map(|claim| claim.number);
-                self.may_use_jobs(permit, &numbers.collect::<Vec<_>>())
+                let session = SessionId(command.session_id);
+                let gives_up = |claim| finish.extensions.is_empty() && holds(view, session, claim);
+                reported(finish).try_for_each(|claim| {
+                    match self.may_use_jobs(permit, &[claim.number]) {
+                        Err(_) if gives_up(claim) => Ok(()),
+                        permitted => permitted,
+                    }
+                })
             }
             Some(Command::Schedule(schedule)) => {
                 Kind::Schedule.write(permit, &schedule.name)?;
@@ -88,6 +97,13 @@ impl Queues {
     fn queue_of(&self, number: JobNumber) -> Option<&str> {
         self.0.find(number).map(|(queue, _)| queue)
     }
+}
+
+/// Whether the job is claimed in this session, which may then end the claim without a permission.
+fn holds(view: View<'_>, session: SessionId, claim: &JobClaim) -> bool {
+    let state = view.records.get(&stored::state_key(claim.number));
+    view.system.apply_version() >= GIVING_UP_SINCE
+        && state.is_some_and(|state| state.lease == Some(session))
 }
 
 fn may_put(permit: &Permit<'_>, jobs: &[NewJob]) -> Result<(), Denied> {

@@ -15,3 +15,4 @@ pub(crate) mod oracle;
 pub(crate) mod queue;
 pub(crate) mod session;
 mod validate;
+mod waiter;

@@ -37,6 +37,9 @@ pub(crate) enum Refusal {
     /// The session is not alive.
     #[error("{}", session_ended(*.0).text)]
     SessionEnded(EndReason),
+    /// The request needs a session, and names none.
+    #[error("session not found: session_id is missing; open a session first")]
+    NoSession,
     /// The request was not run because of its session's request state.
     #[error("{}", not_run(*.0))]
     NotRun(NotRun),
@@ -93,6 +96,7 @@ impl Refusal {
                 let described = session_ended(*end);
                 (code_of(described.kind), described.reason)
             }
+            Self::NoSession => Self::SessionEnded(EndReason::Unknown).code_and_reason(),
             Self::Rejected(rejection) | Self::WaitEnded(rejection) => {
                 let described = rejection.describe();
                 (code_of(described.kind), described.reason)
@@ -126,6 +130,7 @@ impl Refusal {
             Self::Invalid(_)
             | Self::Wrong(_)
             | Self::SessionEnded(_)
+            | Self::NoSession
             | Self::Denied(_)
             | Self::Revision(_)
             | Self::NoSpace => vec![],

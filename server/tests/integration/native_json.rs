@@ -1,13 +1,13 @@
 //! Tests of the native API over HTTP and JSON, against a real server.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, thread, time::Instant};
 
 use conclave_testkit::Scratch;
 use serde_json::{Value, json};
 
 use crate::{
     etcd_json::post_with,
-    harness::{Node, get},
+    harness::{Node, TIMEOUT, get},
 };
 
 struct Api {
@@ -186,4 +186,39 @@ fn every_documented_path_exists_and_needs_a_login() {
     api.ok("/v1/oracle/get", &json!({}));
     let denied = api.fails("/v1/counter/add", r#"{"name":"c"}"#);
     assert_eq!(denied, "403 PERMISSION_DENIED false");
+}
+
+#[test]
+fn a_wait_without_a_session_ends_with_its_call() {
+    let mut api = Api::start();
+    let party = json!({"name": "b", "parties": 2});
+    let passed = thread::scope(|scope| {
+        let first = scope.spawn(|| api.ok("/v1/barrier/wait", &party));
+        [api.ok("/v1/barrier/wait", &party), first.join().unwrap()]
+    });
+    assert_eq!(passed[0]["generation"], passed[1]["generation"]);
+    let reached = json!({"name": "c", "at_least": 3});
+    api.ok("/v1/counter/add", &json!({"name": "c", "amount": 3}));
+    assert_eq!(api.ok("/v1/counter/wait", &reached)["value"], "3");
+    for (rest, expected) in [
+        (r#""wait_ms":20"#, "409 WAIT_TIMED_OUT false"),
+        (r#""wait_ms":60001"#, "400 INVALID_ARGUMENT false"),
+        (r#""session_id":1"#, "400 INVALID_ARGUMENT false"),
+        (r#""number":{"request":1}"#, "404 SESSION_NOT_FOUND false"),
+    ] {
+        let wait = format!(r#"{{"name":"c","at_least":4,{rest}}}"#);
+        assert_eq!(api.fails("/v1/counter/wait", &wait), expected);
+    }
+
+    api.headers = "Grpc-Timeout: 1S\r\n".to_owned();
+    api.fails("/v1/barrier/wait", &party.to_string());
+    api.headers.clear();
+    let deadline = Instant::now() + TIMEOUT;
+    while api.ok("/v1/session/list", &json!({}))["sessions"] != json!([]) {
+        assert!(Instant::now() < deadline, "a temporary session was left");
+    }
+    assert_eq!(
+        api.ok("/v1/barrier/list", &json!({}))["barriers"],
+        json!([])
+    );
 }

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod fields;
+mod giving_up;
 mod lists;
 mod logins;
 

@@ -130,6 +130,7 @@ impl From<Refusal> for Error {
             refusal @ (Refusal::Invalid(_)
             | Refusal::Wrong(_)
             | Refusal::SessionEnded(_)
+            | Refusal::NoSession
             | Refusal::NotRun(_)
             | Refusal::Denied(_)
             | Refusal::LoginEnded
@@ -363,7 +364,7 @@ const UPGRADE_UNFINISHED: (Code, &str) = (
 
 fn refused(refusal: &Refusal) -> (Code, &'static str) {
     match refusal {
-        Refusal::SessionEnded(_) => LEASE_NOT_FOUND,
+        Refusal::SessionEnded(_) | Refusal::NoSession => LEASE_NOT_FOUND,
         Refusal::Denied(why) => denied(*why),
         // With this code, etcd's Go client logs in again and resumes its watches.
         Refusal::LoginEnded => (Code::Unavailable, denied(Denied::LoginOver).1),

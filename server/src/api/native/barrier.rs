@@ -1,5 +1,7 @@
 //! `conclave.v1.Barrier`.
 
+use std::sync::Arc;
+
 use conclave_primitives::{
     self as primitives, QueryResult, Reply,
     barrier::{BarrierInfo, Opened, Query, validate_parties},
@@ -10,7 +12,7 @@ use conclave_proto::{
 };
 
 use crate::{
-    api::native::{dispatch::service, validate},
+    api::native::{dispatch::service, validate, waiter::Waiter},
     node::{
         context::ServiceContext,
         replicated::{REQUEST_ID_REUSED, filled_page, query, run},
@@ -26,18 +28,18 @@ service! {
 }
 
 pub(crate) async fn wait(
-    context: &ServiceContext,
+    context: &Arc<ServiceContext>,
     request: v1::WaitBarrierRequest,
 ) -> Result<v1::WaitBarrierResponse, Refusal> {
     validate::lock_name(&request.name)?;
     validate_parties(request.parties).map_err(Invalid::from)?;
-    validate::session(request.session_id)?;
+    let waiter = Waiter::new(context, request.session_id, request.number, request.wait_ms).await?;
     let command = BarrierCommand {
         name: request.name,
-        session_id: request.session_id,
-        request: Some(validate::number_of_wait(request.number)?),
+        session_id: waiter.session_id,
+        request: Some(validate::number(waiter.number.clone())?),
         parties: request.parties,
-        wait_ms: request.wait_ms,
+        wait_ms: waiter.wait_ms,
     };
     let (header, Reply::Barrier(Opened { generation, index })) = run(context, command).await?
     else {

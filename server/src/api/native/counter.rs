@@ -1,5 +1,7 @@
 //! `conclave.v1.Counter`.
 
+use std::sync::Arc;
+
 use conclave_primitives::{
     self as primitives, Guarded, Reply,
     counter::{CounterInfo, Query, QueryResult, needs_session},
@@ -13,7 +15,7 @@ use conclave_proto::{
 };
 
 use crate::{
-    api::native::{dispatch::service, validate},
+    api::native::{dispatch::service, validate, waiter::Waiter},
     node::{
         context::ServiceContext,
         replicated::{Header, REQUEST_ID_REUSED, filled_page, query, run},
@@ -74,19 +76,20 @@ pub(crate) async fn set(
 }
 
 pub(crate) async fn wait(
-    context: &ServiceContext,
+    context: &Arc<ServiceContext>,
     request: v1::WaitCounterRequest,
 ) -> Result<v1::WaitCounterResponse, Refusal> {
-    validate::number_of_wait(request.number.clone())?;
+    validate::lock_name(&request.name)?;
+    let waiter = Waiter::new(context, request.session_id, request.number, request.wait_ms).await?;
     let of = CommonFields {
         name: request.name,
-        session_id: request.session_id,
-        number: request.number,
+        session_id: waiter.session_id,
+        number: waiter.number.clone(),
         guard: None,
     };
     let command = Command::Wait(CounterWait {
         at_least: request.at_least,
-        wait_ms: request.wait_ms,
+        wait_ms: waiter.wait_ms,
     });
     let (header, value) = execute(context, of, command).await?;
     Ok(v1::WaitCounterResponse { header, value })

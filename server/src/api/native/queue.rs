@@ -31,7 +31,10 @@ pub(crate) use self::{
     waits::{wait, wait_claim},
 };
 use crate::{
-    api::native::{dispatch::service, validate},
+    api::native::{
+        dispatch::service,
+        validate::{self, UNNUMBERED_WAIT_MS_MAX},
+    },
     methods::Method,
     metrics::Counted,
     node::{
@@ -43,8 +46,6 @@ use crate::{
 
 const UNEXPECTED_RESPONSE: Refusal = Refusal::Internal("queue");
 const TOO_MANY: Invalid = Invalid::Argument("jobs: at most 1,000 are allowed per call");
-/// Maximum wait for a call without a request ID. Bounds how long a vanished client stays queued.
-const UNNUMBERED_WAIT_MS_MAX: u64 = 60_000;
 /// The default timeout of claims that no request ID protects.
 const CLAIM_TIMEOUT_MS: u64 = 30_000;
 
@@ -124,10 +125,7 @@ pub(crate) async fn take(
     let (mut wait_ms, mut timeout_ms) = (request.wait_ms, request.timeout_ms);
     // The response may be lost, so neither the wait nor its claims may last forever.
     if number == 0 {
-        if *wait_ms.get_or_insert(UNNUMBERED_WAIT_MS_MAX) > UNNUMBERED_WAIT_MS_MAX {
-            let long = "wait_ms: must be at most one minute without a request number";
-            return Err(Invalid::Argument(long).into());
-        }
+        wait_ms = Some(validate::unnumbered_wait(wait_ms)?);
         if timeout_ms == 0 {
             timeout_ms = CLAIM_TIMEOUT_MS;
         }

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use conclave_core::{ids::SessionId, limits, session::EndReason};
+use conclave_core::{ids::SessionId, limits};
 use conclave_primitives::{contention::validate_locks, name};
 use conclave_proto::{
     internal::{Guard, LockSpec, Request},
@@ -10,6 +10,9 @@ use conclave_proto::{
 };
 
 use crate::node::status::{Invalid, Refusal};
+
+/// Maximum wait for a call without a request ID. Bounds how long a vanished client stays queued.
+pub(crate) const UNNUMBERED_WAIT_MS_MAX: u64 = 60_000;
 
 pub(crate) fn contender(name: &str, session_id: i64, owner: &str) -> Result<(), Refusal> {
     name::validate_name(name).map_err(Invalid::from)?;
@@ -149,18 +152,20 @@ pub(crate) fn number(number: Option<v1::RequestNumber>) -> Result<Request, Inval
     })
 }
 
-/// Validates the request ID of a wait that can only be withdrawn by it.
-pub(crate) fn number_of_wait(wait: Option<v1::RequestNumber>) -> Result<Request, Invalid> {
-    let missing = Invalid::Argument("number: required, so that the wait can be cancelled");
-    Some(number(wait)?)
-        .filter(|it| it.number != 0)
-        .ok_or(missing)
+/// Validates the wait of a call without a request ID, and fills in the default.
+pub(crate) fn unnumbered_wait(wait_ms: Option<u64>) -> Result<u64, Invalid> {
+    match wait_ms.unwrap_or(UNNUMBERED_WAIT_MS_MAX) {
+        wait_ms @ ..=UNNUMBERED_WAIT_MS_MAX => Ok(wait_ms),
+        _ => Err(Invalid::Argument(
+            "wait_ms: must be at most one minute without a request number",
+        )),
+    }
 }
 
 /// Validates a session ID. No session has ID 0.
 pub(crate) fn session(id: i64) -> Result<SessionId, Refusal> {
     if id == 0 {
-        return Err(Refusal::SessionEnded(EndReason::Unknown));
+        return Err(Refusal::NoSession);
     }
     Ok(SessionId(id))
 }
@@ -244,6 +249,6 @@ mod tests {
         for good in [1, -1, i64::MIN] {
             assert_eq!(session(good), Ok(SessionId(good)));
         }
-        assert_eq!(session(0), Err(Refusal::SessionEnded(EndReason::Unknown)));
+        assert_eq!(session(0), Err(Refusal::NoSession));
     }
 }

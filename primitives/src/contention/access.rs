@@ -1,0 +1,79 @@
+//! Permission checks for the commands of locks and elections.
+
+use conclave_core::{
+    GIVING_UP_SINCE,
+    auth::{Denied, Permit},
+    ids::SessionId,
+    machine::View,
+};
+
+use super::{Command, Contenders, sets::Set};
+use crate::{name::contender_key, permissions::write_keys};
+
+impl Contenders {
+    pub(super) fn permits_command(
+        &self,
+        permit: &Permit<'_>,
+        view: View<'_>,
+        command: &Command,
+    ) -> Result<(), Denied> {
+        match self.permits_names(permit, command) {
+            Err(_) if self.gives_up_own_place(view, command) => Ok(()),
+            permitted => permitted,
+        }
+    }
+
+    fn permits_names(&self, permit: &Permit<'_>, command: &Command) -> Result<(), Denied> {
+        let name = match command {
+            Command::LockAcquire(command) => &command.name,
+            Command::LockAcquireSet(command) => {
+                let mut locks = command.locks.iter();
+                return locks.try_for_each(|lock| write_keys(permit, &lock.name));
+            }
+            Command::LockDowngrade(command) => &command.name,
+            Command::LockRelease(command) => {
+                // It releases the entire set, and needs no live session to end its lock-delays.
+                let set = self.sets.get(command.token).into_iter();
+                let set = set.filter(|set| set.session.0 == command.session_id);
+                for ticket in set.flat_map(Set::tickets) {
+                    write_keys(permit, &ticket.lock_name())?;
+                }
+                &command.name
+            }
+            Command::LockCancel(command) => &command.name,
+            Command::LockForceRelease(_) => return permit.administer(),
+            Command::ElectCampaign(command) => &command.name,
+            Command::ElectProclaim(command) => &command.name,
+            Command::ElectResign(command) => &command.name,
+        };
+        write_keys(permit, name)
+    }
+
+    /// Whether the command only leaves a place of its session, which the caller may use. The token
+    /// must match, since a rejection would reveal why another holder was removed.
+    fn gives_up_own_place(&self, view: View<'_>, command: &Command) -> bool {
+        let (name, session, owner, token, request) = match command {
+            Command::LockRelease(it) => (&it.name, it.session_id, &it.owner, Some(it.token), 0),
+            Command::ElectResign(it) => (&it.name, it.session_id, &it.owner, Some(it.token), 0),
+            Command::LockCancel(it) => (&it.name, it.session_id, &it.owner, None, it.hold),
+            _ => return false,
+        };
+        let session = SessionId(session);
+        // Anyone may name a session that has ended.
+        if view.system.apply_version() < GIVING_UP_SINCE || view.sessions.get(session).is_none() {
+            return false;
+        }
+        let Ok(key) = contender_key(name, session, owner) else {
+            return false;
+        };
+        // A set may have lost this key, and still block its other locks.
+        let set = match token {
+            Some(token) => self.sets.of(&key, token),
+            None => self.sets.of_request(&key, session, request),
+        };
+        set.is_some()
+            || view.keyspace.get(&key).is_some_and(|place| {
+                place.lease == Some(session) && token.is_none_or(|it| it == place.create_revision)
+            })
+    }
+}
