@@ -2,7 +2,6 @@ package conclave_test
 
 import (
 	"cmp"
-	"context"
 	"os"
 	"os/exec"
 	"strings"
@@ -47,7 +46,7 @@ func TestUsers(t *testing.T) {
 	admin("role add mail")
 	admin("role grant mail readwrite --lock mail")
 	admin("user grant ann mail")
-	ann, root := as("ann", "pw"), as("root", "pw")
+	ann := as("ann", "pw")
 	must(ann.Timestamp(ctx))(t)
 
 	admin("auth enable")
@@ -59,17 +58,4 @@ func TestUsers(t *testing.T) {
 	// Setting a password ends the user's logins.
 	admin("user passwd ann")
 	ok(t, ann.Guarded(lock.Guard()).Put(ctx, "mail/x/y", nil))
-
-	waiting, cancel := context.WithCancel(ctx)
-	defer cancel()
-	waited := spawn(func() error { return errOf(ann.Lock(waiting, "mail")) })
-	awaitWaiters(t, ctx, root, "mail", 1)
-	admin("user revoke ann mail")
-	is(t, errOf(ann.TryLock(ctx, "mail")), conclave.ErrPermissionDenied)
-	cancel()
-	is(t, receive(t, waited), context.Canceled)
-	awaitWaiters(t, ctx, root, "mail", 0)
-	is(t, lock.Unlock(ctx), conclave.ErrPermissionDenied)
-	ok(t, ann.Close())
-	must(root.Lock(ctx, "mail"))(t)
 }

@@ -22,10 +22,6 @@ const patience = 60 * time.Second
 var shared *conclavetest.Cluster
 
 func TestMain(m *testing.M) {
-	if name := os.Getenv(holderVariable); name != "" {
-		holdUntilResumed(name)
-		return
-	}
 	var err error
 	if shared, err = conclavetest.Launch(conclavetest.Options{}); err != nil {
 		fmt.Fprintln(os.Stderr, err)

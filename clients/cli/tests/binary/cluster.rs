@@ -13,10 +13,10 @@ use std::{
 };
 
 use conclave_client::{Client, Error, LockGuard, LossReason, SessionOptions, Status};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use tokio::{task::JoinSet, time::sleep};
 
-use crate::support::{Cluster, Process, eventually, running};
+use crate::support::{Cluster, Process, eventually};
 
 const LOCKS: [&str; 2] = ["left", "right"];
 const CLIENTS: usize = 6;
@@ -169,15 +169,6 @@ async fn killing_servers_loses_no_acknowledged_operation_and_tokens_keep_growing
     load.stop_and_check(&cluster).await;
 }
 
-/// Suspends or resumes a server. While it is suspended, its connections stay open but silent.
-fn signal(cluster: &Cluster, node: usize, signal: Signal) {
-    let [server] = running(&cluster.data_dir(node).to_string_lossy())[..] else {
-        panic!("one process has this directory");
-    };
-    let server = Pid::from_raw(server.try_into().unwrap()).unwrap();
-    kill_process(server, signal).unwrap();
-}
-
 #[tokio::test]
 async fn no_lock_or_lease_is_lost_while_one_server_of_three_hangs() {
     const TTL: Duration = Duration::from_secs(8);
@@ -202,7 +193,7 @@ async fn no_lock_or_lease_is_lost_while_one_server_of_three_hangs() {
         }
         let leader = cluster.leader().await;
         let hangs = if is_leader { leader } else { (leader + 1) % 3 };
-        signal(&cluster, hangs, Signal::STOP);
+        cluster.signal(hangs, Signal::STOP);
         // Long enough for anything that is not renewed to expire.
         sleep(TTL + TTL / 4).await;
         for (lock, lease, command) in &held {
@@ -210,7 +201,7 @@ async fn no_lock_or_lease_is_lost_while_one_server_of_three_hangs() {
             assert_eq!(command.stderr(), "", "{lock}");
             assert!(client.lock_info(lock).await.unwrap().is_some());
         }
-        signal(&cluster, hangs, Signal::CONT);
+        cluster.signal(hangs, Signal::CONT);
         for (_, _, command) in held {
             command.signal(Signal::TERM);
             command.ended().await;

@@ -13,6 +13,7 @@ mod clocks;
 mod cluster;
 mod commands;
 mod configuration;
+mod conformance;
 mod counter_command;
 mod damage;
 mod dev_command;

@@ -435,6 +435,12 @@ impl Cluster {
         server.wait().unwrap();
     }
 
+    /// Signals a server. While it is stopped, its connections stay open but silent.
+    pub fn signal(&self, node: usize, signal: Signal) {
+        let server = self.servers[node].as_ref().expect("it runs");
+        kill_process(pid(server), signal).unwrap();
+    }
+
     /// Kills and restarts the leader, and then the next one.
     pub async fn crash_leader_twice(&mut self) {
         for _ in 0..2 {
@@ -448,8 +454,7 @@ impl Cluster {
 
     /// Stops a server with SIGTERM and returns its exit code.
     pub async fn stop(&mut self, node: usize) -> i32 {
-        let server = self.servers[node].as_ref().expect("it runs");
-        kill_process(pid(server), Signal::TERM).unwrap();
+        self.signal(node, Signal::TERM);
         self.ended(node).await
     }
 

@@ -1,0 +1,212 @@
+//! Starts a client's driver, and sends it commands.
+
+use std::{
+    collections::HashMap,
+    env,
+    ffi::OsString,
+    io::{BufRead as _, BufReader, Write as _},
+    path::{Path, PathBuf},
+    process::{Child, Stdio},
+    sync::{Arc, Mutex},
+    thread,
+    time::Duration,
+};
+
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::{sync::oneshot, time::timeout};
+
+use crate::support::{TIMEOUT, conclave_at};
+
+/// The value after `ok`, or the reason after `error`.
+pub type Reply = Result<String, String>;
+
+/// A driver's command line.
+pub struct Program {
+    pub language: &'static str,
+    path: PathBuf,
+    arguments: Vec<OsString>,
+}
+
+fn in_repository(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../..")
+        .join(path)
+}
+
+impl Program {
+    /// `CONCLAVE_DRIVER` replaces it with the driver of a client from outside this repository.
+    pub fn rust() -> Option<Self> {
+        if let Some(path) = env::var_os("CONCLAVE_DRIVER").map(PathBuf::from) {
+            assert!(
+                path.is_absolute() && path.is_file(),
+                "CONCLAVE_DRIVER must be the absolute path of a file"
+            );
+            return Self::new("yours", path, []);
+        }
+        let arguments = [
+            "conformance::rust_driver::process",
+            "--exact",
+            "--ignored",
+            "--nocapture",
+        ];
+        Self::new(
+            "rust",
+            env::current_exe().unwrap(),
+            arguments.map(Into::into),
+        )
+    }
+
+    pub fn python() -> Option<Self> {
+        let driver = in_repository("clients/python/tests/driver.py").into();
+        Self::new(
+            "python",
+            in_repository("target/tools/aiohttp/bin/python3"),
+            [driver],
+        )
+    }
+
+    pub fn go() -> Option<Self> {
+        Self::new("go", in_repository("target/tools/go-driver"), [])
+    }
+
+    fn new(
+        language: &'static str,
+        path: PathBuf,
+        arguments: impl Into<Vec<OsString>>,
+    ) -> Option<Self> {
+        if !path.exists() {
+            conclave_testkit::skip(&format!("{} (.ci/tools)", path.display()));
+            return None;
+        }
+        let arguments = arguments.into();
+        Some(Self {
+            language,
+            path,
+            arguments,
+        })
+    }
+
+    pub fn start(&self, endpoints: &[String], ttl: Duration) -> Driver {
+        self.start_as("", endpoints, ttl)
+    }
+
+    /// `user` is `NAME:PASSWORD`.
+    pub fn start_as(&self, user: &str, endpoints: &[String], ttl: Duration) -> Driver {
+        let mut child = conclave_at(&self.path)
+            .args(&self.arguments)
+            .env("CONCLAVE_ENDPOINTS", endpoints.join(","))
+            .envs((!user.is_empty()).then_some(("CONCLAVE_USER", user)))
+            .env("DRIVER_TTL_MS", ttl.as_millis().to_string())
+            .env("PYTHONPATH", in_repository("clients/python/src"))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let pending = Arc::<Mutex<HashMap<u64, oneshot::Sender<Reply>>>>::default();
+        let (replies, waiting) = (child.stdout.take().unwrap(), Arc::clone(&pending));
+        thread::spawn(move || {
+            let lines = BufReader::new(replies).lines().map_while(Result::ok);
+            for (id, reply) in lines.filter_map(|line| parse(&line)) {
+                let caller = waiting.lock().unwrap().remove(&id);
+                caller.expect("one reply per command").send(reply).ok();
+            }
+        });
+        let (log, language) = (child.stderr.take().unwrap(), self.language);
+        #[expect(clippy::print_stderr, reason = "shown if the test fails")]
+        thread::spawn(move || {
+            for line in BufReader::new(log).lines().map_while(Result::ok) {
+                eprintln!("{language}: {line}");
+            }
+        });
+        Driver {
+            child,
+            pending,
+            last_id: 0,
+        }
+    }
+}
+
+/// `None` for a line that is not a reply.
+fn parse(line: &str) -> Option<(u64, Reply)> {
+    let mut words = line.splitn(3, ' ');
+    let (id, outcome) = (words.next()?.parse().ok()?, words.next()?);
+    let text = words.next().unwrap_or_default().to_owned();
+    Some((id, if outcome == "ok" { Ok(text) } else { Err(text) }))
+}
+
+/// A running driver, which is killed on drop.
+pub struct Driver {
+    child: Child,
+    pending: Arc<Mutex<HashMap<u64, oneshot::Sender<Reply>>>>,
+    last_id: u64,
+}
+
+/// A command in progress.
+pub struct Call {
+    pub id: u64,
+    command: String,
+    reply: oneshot::Receiver<Reply>,
+}
+
+/// A lock or leadership that a driver has acquired.
+pub struct Grant {
+    pub id: u64,
+    pub token: u64,
+}
+
+impl Driver {
+    pub fn send(&mut self, command: impl Into<String>) -> Call {
+        self.last_id += 1;
+        let (id, command, (sender, reply)) = (self.last_id, command.into(), oneshot::channel());
+        self.pending.lock().unwrap().insert(id, sender);
+        let input = self.child.stdin.as_mut().unwrap();
+        input
+            .write_all(format!("{id} {command}\n").as_bytes())
+            .unwrap();
+        Call { id, command, reply }
+    }
+
+    pub async fn ok(&mut self, command: impl Into<String>) -> String {
+        self.send(command).ok().await
+    }
+
+    /// Returns the reason.
+    pub async fn fails(&mut self, command: impl Into<String>) -> String {
+        self.send(command).reply().await.unwrap_err()
+    }
+
+    pub fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).unwrap();
+    }
+}
+
+impl Drop for Driver {
+    fn drop(&mut self) {
+        self.child.kill().ok();
+        self.child.wait().ok();
+    }
+}
+
+impl Call {
+    pub async fn reply(self) -> Reply {
+        let reply = timeout(2 * TIMEOUT, self.reply).await;
+        reply
+            .unwrap_or_else(|_| panic!("no reply to `{}`", self.command))
+            .unwrap()
+    }
+
+    pub async fn ok(self) -> String {
+        let command = self.command.clone();
+        self.reply()
+            .await
+            .unwrap_or_else(|reason| panic!("`{command}` failed: {reason}"))
+    }
+
+    pub async fn granted(self) -> Grant {
+        Grant {
+            id: self.id,
+            token: self.ok().await.parse().unwrap(),
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! The driver of the Rust client.
+
+use std::{
+    collections::HashMap,
+    convert::Infallible,
+    env,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use conclave_client::{
+    Client, Error, Job, Leadership, LockGuard, LossReason, NewJob, Session, SessionOptions,
+};
+use tokio::{
+    io::{AsyncBufReadExt as _, BufReader, stdin},
+    task::AbortHandle,
+    time::sleep,
+};
+
+enum Grant {
+    Lock(LockGuard),
+    Leadership(Leadership),
+}
+
+struct Driver {
+    client: Client,
+    ttl: Duration,
+    session: tokio::sync::Mutex<Option<Session>>,
+    grants: Mutex<HashMap<String, Arc<Grant>>>,
+    commands: Mutex<HashMap<String, AbortHandle>>,
+}
+
+#[tokio::test]
+#[ignore = "the scenarios run it as a process"]
+#[expect(clippy::print_stdout, reason = "the driver protocol")]
+async fn process() {
+    let Ok(ttl_ms) = env::var("DRIVER_TTL_MS") else {
+        return;
+    };
+    let mut client = Client::builder(env::var("CONCLAVE_ENDPOINTS").unwrap().split(','));
+    if let Some((user, password)) = env::var("CONCLAVE_USER")
+        .unwrap_or_default()
+        .split_once(':')
+    {
+        client = client.user(user, password);
+    }
+    let driver = Arc::new(Driver {
+        client: client.connect().unwrap(),
+        ttl: Duration::from_millis(ttl_ms.parse().unwrap()),
+        session: tokio::sync::Mutex::default(),
+        grants: Mutex::default(),
+        commands: Mutex::default(),
+    });
+    // Ends the test runner's line.
+    println!();
+    let mut lines = BufReader::new(stdin()).lines();
+    while let Some(line) = lines.next_line().await.unwrap() {
+        let (id, own) = (
+            line.split(' ').next().unwrap().to_owned(),
+            Arc::clone(&driver),
+        );
+        let command = tokio::spawn(async move { own.run(&Vec::from_iter(line.split(' '))).await });
+        driver
+            .commands
+            .lock()
+            .unwrap()
+            .insert(id.clone(), command.abort_handle());
+        tokio::spawn(async move {
+            match command.await {
+                Ok(Ok(value)) => println!("{id} ok {value}"),
+                Ok(Err(error)) => println!("{id} error {}", reason(error)),
+                Err(error) if error.is_cancelled() => println!("{id} error ABORTED"),
+                Err(error) => println!("{id} error {error}"),
+            }
+        });
+    }
+}
+
+impl Driver {
+    async fn run(&self, words: &[&str]) -> Result<String, Error> {
+        Ok(match *words {
+            [id, "lock", name] => {
+                let lock = self.session().await?.lock(name).owner(id).await?;
+                self.keep(id, lock.token(), Grant::Lock(lock))
+            }
+            [id, "campaign", name] => {
+                let leadership = self.session().await?.campaign(name).owner(id).await?;
+                self.keep(id, leadership.term(), Grant::Leadership(leadership))
+            }
+            [_, "release", id] => {
+                let grant = self.grants.lock().unwrap().remove(id).unwrap();
+                match Arc::into_inner(grant).unwrap() {
+                    Grant::Lock(lock) => lock.release().await?,
+                    Grant::Leadership(leadership) => leadership.resign().await?,
+                }
+                String::new()
+            }
+            [_, verb @ ("status" | "lost"), id] => {
+                let grant = Arc::clone(&self.grants.lock().unwrap()[id]);
+                match &*grant {
+                    grant if verb == "status" && !grant.remaining().is_zero() => "HELD".to_owned(),
+                    Grant::Lock(lock) => loss(lock.lost().await),
+                    Grant::Leadership(leadership) => loss(leadership.lost().await),
+                }
+            }
+            [_, "add", name] => self
+                .session()
+                .await?
+                .counter(name)
+                .add(1)
+                .await?
+                .to_string(),
+            [_, "put", name, body, ref guard @ ..] => {
+                let mut queue = self.session().await?.queue(name);
+                if let [lock, token] = guard {
+                    queue = queue.guarded(*lock, token.parse().unwrap());
+                }
+                queue.put(body.to_owned()).await?.number.to_string()
+            }
+            [_, "work", from, to, millis] => return Err(self.work(from, to, millis).await),
+            [_, "abort", id] => {
+                self.commands.lock().unwrap()[id].abort();
+                String::new()
+            }
+            _ => panic!("unknown command {words:?}"),
+        })
+    }
+
+    /// Unlike the other clients, the Rust client leaves it to the program to replace a session.
+    async fn session(&self) -> Result<Session, Error> {
+        let mut session = self.session.lock().await;
+        if session.as_ref().is_none_or(|it| it.remaining().is_zero()) {
+            let options = SessionOptions {
+                ttl: self.ttl,
+                ..SessionOptions::default()
+            };
+            *session = Some(self.client.session(options).await?);
+        }
+        Ok(session.clone().unwrap())
+    }
+
+    fn keep(&self, id: &str, token: u64, grant: Grant) -> String {
+        self.grants
+            .lock()
+            .unwrap()
+            .insert(id.to_owned(), Arc::new(grant));
+        token.to_string()
+    }
+
+    async fn work(&self, from: &str, to: &str, millis: &str) -> Error {
+        let duration = Duration::from_millis(millis.parse().unwrap());
+        let handle = |job: Job| {
+            let next = NewJob::new([job.body(), &b" rust"[..]].concat()).queue(to);
+            async move {
+                sleep(duration).await;
+                Ok::<_, Infallible>(next)
+            }
+        };
+        loop {
+            let Ok(session) = self.session().await else {
+                continue;
+            };
+            match session
+                .queue(from)
+                .worker()
+                .concurrency(8)
+                .run(handle)
+                .await
+            {
+                Ok(()) | Err(Error::SessionLost(_)) => {}
+                Err(error) => return error,
+            }
+        }
+    }
+}
+
+impl Grant {
+    fn remaining(&self) -> Duration {
+        match self {
+            Self::Lock(lock) => lock.remaining(),
+            Self::Leadership(leadership) => leadership.remaining(),
+        }
+    }
+}
+
+fn loss(reason: LossReason) -> String {
+    match reason {
+        LossReason::Forced { reason } => format!("FORCED {reason}"),
+        LossReason::SessionExpired => "SESSION_EXPIRED".to_owned(),
+        LossReason::KeyDeleted => "KEY_DELETED".to_owned(),
+        other => other.to_string(),
+    }
+}
+
+fn reason(error: Error) -> String {
+    match error {
+        Error::NotHolder { .. } => "NOT_HOLDER".to_owned(),
+        Error::SessionLost(reason) => loss(reason),
+        Error::Server { reason, .. } => reason,
+        other => other.to_string(),
+    }
+}
