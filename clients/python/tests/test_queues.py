@@ -1,12 +1,16 @@
+import asyncio
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from typing import Any, cast
 
 import pytest
-from harness import WAIT, until
+from harness import WAIT, Proxy, until
 
+import conclave
 from conclave import ClaimLost, Client, Job, JobFailed, NewJob, Queue, QueueFull, WaitTimeout
+from conclave.testing import Cluster
 
 
 @contextmanager
@@ -128,3 +132,101 @@ def test_a_schedule_enqueues_jobs(client: Client, name: str) -> None:
     assert len(queue.schedule(name, "tick", every=1)) == 3
     assert queue.take(wait=WAIT)[0].body == b"tick"
     queue.unschedule(name)
+
+
+def together(client: Client, calls: Iterable[Awaitable[object]]) -> list[Any]:
+    """Starts the calls in one turn of the client's loop, and returns their results or errors."""
+
+    async def gather() -> list[Any]:
+        return await asyncio.gather(*calls, return_exceptions=True)
+
+    return client._inner._engine.block(gather())
+
+
+def requests(client: Client) -> int:
+    return client.session()._inner._state._last_request
+
+
+def test_concurrent_calls_share_requests_and_apply_once(cluster: Cluster, name: str) -> None:
+    with Proxy(cluster.endpoints[0]) as proxy, conclave.connect(proxy.endpoint) as client:
+        queue, before = client.queue(name), requests(client)
+        proxy.lose |= {b"/v1/queue/submit", b"/v1/queue/complete"}
+        numbers = together(client, (queue._inner.put(str(n), keep_result=600) for n in range(50)))
+        jobs = queue.take(100)
+        assert together(client, (job._inner.complete(job.body) for job in jobs)) == [None] * 50
+        assert requests(client) == before + 3 and not proxy.lose
+        assert [int(queue.result(number)) for number in numbers] == list(range(50))
+
+
+def test_a_refused_put_does_not_fail_its_batch(client: Client, name: str) -> None:
+    queue = client.queue(name)._inner
+    client.queue(name).configure(max_jobs=3)
+    client.session()
+    first, again = together(client, [queue.put("x", key="k"), queue.put("y", key="k")])
+    assert isinstance(first, int) and first == again
+    good, bad = together(client, [queue.put("x"), queue.put("x", group="g" * 2000)])
+    assert isinstance(good, int) and isinstance(bad, conclave.InvalidArgument)
+    ends = together(client, [queue.put("x"), queue.put("x")])
+    assert {type(end) for end in ends} == {int, QueueFull}
+
+
+def test_a_batch_of_puts_that_may_have_applied_is_not_repeated(cluster: Cluster, name: str) -> None:
+    with (
+        Proxy(cluster.endpoints[0]) as proxy,
+        ThreadPoolExecutor() as threads,
+        conclave.connect(proxy.endpoint) as client,
+    ):
+        queue, before = client.queue(name), requests(client)
+        proxy.hold.add(b"/v1/queue/submit")
+        putting = threads.submit(together, client, [queue._inner.put("x") for _ in range(2)])
+        assert proxy.holding.wait(WAIT)
+        proxy.refuse.add(b"/v1/queue/submit")
+        proxy.refusal = b"HTTP/1.1 400 Bad\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+        proxy.cut = True
+        proxy.resume.set()
+        assert all(error.may_have_applied for error in putting.result(WAIT))
+        assert requests(client) == before + 1
+
+
+def test_a_failed_completion_does_not_fail_others(client: Client, name: str) -> None:
+    queue = client.queue(name)
+    client.put_jobs([NewJob(name, "x")] * 4)
+    stale, chained, guarded, innocent = (job._inner for job in queue.take(4))
+    queue.cancel(stale.number)
+    calls = [
+        stale.complete(),
+        chained.complete(then=[NewJob("", "x")]),
+        guarded.complete(guard=conclave.Guard(name, 1)),
+        innocent.complete(),
+    ]
+    kinds = [type(end) for end in together(client, calls)]
+    assert kinds == [ClaimLost, conclave.InvalidArgument, conclave.LockLost, type(None)]
+    assert queue.stats().claimed == 2
+
+
+@pytest.mark.parametrize(("count", "size"), [(30, 65_536), (300, 6000)])
+def test_batches_drop_no_result(client: Client, name: str, count: int, size: int) -> None:
+    queue = client.queue(name)
+    numbers = client.put_jobs([NewJob(name, "x", keep_result=600)] * count)
+    together(client, [job._inner.complete(bytes(size)) for job in queue.take(count)])
+    assert {len(queue.result(number, wait=0)) for number in numbers} == {size}
+
+
+def test_a_cancelled_put_does_not_disturb_its_batch(client: Client, name: str) -> None:
+    async def cancel_the_first() -> int:
+        first, second = (asyncio.create_task(queue._inner.put(it)) for it in "ab")
+        await asyncio.sleep(0)
+        first.cancel()
+        return await second
+
+    queue = client.queue(name)
+    client.session()
+    (number,) = together(client, [cancel_the_first()])
+    assert {job.body: job.number for job in queue.take(2)}[b"b"] == number
+
+
+def test_an_item_that_cannot_be_encoded_fails_alone(client: Client, name: str) -> None:
+    queue, headers = client.queue(name)._inner, cast(Any, {"a": b"not text"})
+    client.session()
+    ends = together(client, [queue.put("x", headers=headers), queue.put("x")])
+    assert [type(end) for end in ends] == [TypeError, int]

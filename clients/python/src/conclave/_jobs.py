@@ -120,7 +120,7 @@ class Job(Resource, JobFields):
         fits = len(result) <= RESULT_BYTES_MAX
         report = {"claim": self._claim, "result": encode(result if fits else b"")}
         body = present(results=[report | {"dropped": not fits}], guard=encode_guard(guard))
-        await self._finish(body | {"jobs": [job._encoded for job in then]})
+        await self._finish(body | present(jobs=[job._encoded for job in then] or None))
 
     @remote
     async def fail(self, error: str, *, delay: float | None = None, dead: bool = False) -> None:
@@ -166,13 +166,18 @@ class Job(Resource, JobFields):
         except Error as error:
             self._reports -= 1
             # Only follow-up jobs and guards need a permission while the session holds the claim.
-            if isinstance(error, PermissionDenied) and not (body.get("jobs") or "guard" in body):
+            if isinstance(error, PermissionDenied) and not body.keys() & {"jobs", "guard"}:
                 raise self._lost() from error
             raise
         self._watcher.cancel()
 
     async def _report(self, body: Json) -> None:
-        if (await self._session.ask("/v1/queue/complete", body))["stale"]:
+        # Follow-up jobs and guards make a request all-or-nothing, so they are never batched.
+        if body.keys() == {"results"}:
+            response, _ = await self._session.results.ask(self.queue, body["results"][0])
+        else:
+            response = await self._session.ask("/v1/queue/complete", body)
+        if self._claim in map(claim_of, response["stale"]):
             raise self._lost()
 
     def _lost(self) -> ClaimLost:

@@ -39,7 +39,11 @@ class Queue(Remote):
         self, body: Data, *, guard: Fence | None = None, **options: Unpack[JobOptions]
     ) -> int:
         """Enqueues a job exactly once, and returns its number."""
-        return (await put_jobs(self._engine, [NewJob(self.name, body, **options)], guard))[0]
+        job = NewJob(self.name, body, **options)
+        if guard is not None:
+            return (await put_jobs(self._engine, [job], guard))[0]
+        response, index = await (await self._engine.session()).puts.ask(self.name, job._encoded)
+        return int(response["numbers"][index])
 
     @remote
     async def take(

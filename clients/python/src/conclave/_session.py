@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Self
 
+from ._batches import Batches
 from ._tasks import Interrupted, Scopes, Tasks, log, wait_for
 from ._transport import Transport
 from ._wire import SESSION_ENDS, Json, encode, millis, present
@@ -49,6 +50,10 @@ class Session:
         self.id = int(opened["session_id"])
         self.ended = asyncio.Event()
         self.holdings: set[Holding] = set()
+        self.puts = Batches(lambda it: self.ask("/v1/queue/submit", {"jobs": it}), idempotent=False)
+        self.results = Batches(
+            lambda it: self.ask("/v1/queue/complete", {"results": it}), idempotent=True
+        )
         self._transport, self._cleanups = transport, cleanups
         self._ttl = int(opened["ttl_ms"]) / 1000
         self._confirmed = sent
