@@ -1,6 +1,6 @@
 """Prints the jobs per second of Conclave or Celery, for .ci/bench-clients.
 
-Producers first fill a queue, which workers then drain; at last both run together.
+Producers first fill a queue, which workers then drain. Finally, both run together.
 """
 
 import argparse
