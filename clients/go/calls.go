@@ -23,6 +23,8 @@ type caller struct {
 	isRead, isOnce bool
 	// waits: the response may take any time, so the call follows the client to another member.
 	waits bool
+	// isNumbered: the request has a request ID.
+	isNumbered bool
 	// prepare runs before each attempt.
 	prepare func()
 }
@@ -114,7 +116,7 @@ func (c caller) attempt(ctx context.Context, limit time.Duration, method string,
 	if c.prepare != nil {
 		c.prepare()
 	}
-	failure := c.client.send(attempt, m, method, request, response)
+	failure := c.send(attempt, m, method, request, response)
 	if failure == nil {
 		c.client.followLeader(m, response)
 	} else if failure.blamesMember() && !isOver(ctx) && tenure.Err() == nil {
@@ -135,14 +137,19 @@ func (caller) NewStream(context.Context, *grpc.StreamDesc, string, ...grpc.CallO
 }
 
 // send makes one attempt at one member.
-func (c *Client) send(ctx context.Context, m *member, method string, request, response any) *Error {
-	token, failure := c.login.tokenFor(ctx, m)
+func (c caller) send(ctx context.Context, m *member, method string, request, response any) *Error {
+	token, failure := c.client.login.tokenFor(ctx, m)
 	if failure != nil {
 		return failure
 	}
+	if c.isNumbered {
+		if failure, ok := c.client.multiplex(ctx, m, token, method, request, response); ok {
+			return c.client.login.review(token, failure)
+		}
+	}
 	var reached peer.Peer
 	if err := m.conn.Invoke(withToken(ctx, token), method, request, response, grpc.Peer(&reached)); err != nil {
-		return c.login.review(token, fromStatus(err, reached.Addr != nil))
+		return c.client.login.review(token, fromStatus(err, reached.Addr != nil))
 	}
 	return nil
 }

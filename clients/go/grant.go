@@ -78,8 +78,9 @@ func (g *grant) cancel(r request) error {
 		Name: g.name, SessionId: g.session.id, Owner: g.owner, Request: g.entry, Attachment: attachment,
 	})
 	if errors.Is(err, ErrPermissionDenied) {
-		// A withdrawal needs no permission for the lock, but does not release a grant.
-		_ = r.withdraw()
+		// The session has no place there, or else the cluster is too old to let it leave one. A
+		// withdrawal needs no permission, but does not release a grant.
+		err = r.withdraw()
 	}
 	r.finish(err)
 	if err != nil && g.session.life.Err() == nil {

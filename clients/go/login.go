@@ -80,7 +80,7 @@ func (l *login) logIn(m *member, attempt *loginAttempt) {
 
 // review forgets a token that a member rejected, and then makes the failure temporary.
 func (l *login) review(token string, failure *Error) *Error {
-	if failure.code != codes.Unauthenticated || l.user == "" {
+	if failure == nil || failure.code != codes.Unauthenticated || l.user == "" {
 		return failure
 	}
 	l.mu.Lock()
@@ -88,7 +88,7 @@ func (l *login) review(token string, failure *Error) *Error {
 	if l.token == token {
 		l.isKnown = false
 	}
-	return newError(errLoginAgain, "%s", failure.Message)
+	return &Error{Reason: errLoginAgain, Message: failure.Message, MayHaveApplied: failure.MayHaveApplied}
 }
 
 // withToken replaces the outgoing metadata, which may be meant for the application's own servers.

@@ -25,6 +25,9 @@ type member struct {
 	index int
 	conn  *grpc.ClientConn
 	login *loginAttempt // in progress; guarded by login.mu
+
+	mu      sync.Mutex
+	channel *channel
 }
 
 // members chooses the member that serves a client's calls.
@@ -117,7 +120,7 @@ func (c *Client) followLeader(from *member, response any) {
 			ctx, cancel := context.WithTimeout(c.life, searchPause)
 			defer cancel()
 			m, status := c.members.after(from, step), &pb.StatusResponse{}
-			failure := c.send(ctx, m, pb.Cluster_Status_FullMethodName, &pb.StatusRequest{}, status)
+			failure := c.reading().send(ctx, m, pb.Cluster_Status_FullMethodName, &pb.StatusRequest{}, status)
 			if failure == nil && status.GetHeader().GetMemberId() == leader {
 				c.members.move(from, m)
 			}

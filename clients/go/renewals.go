@@ -76,7 +76,7 @@ func (s *Session) renew(m *member, limit time.Duration, ended chan<- renewal) {
 	defer cancel()
 	r := renewal{member: m, sent: now()}
 	request := &pb.RenewSessionRequest{SessionId: s.id, Attachment: attachment}
-	r.failure = s.client.send(ctx, m, pb.Session_Renew_FullMethodName, request, &pb.RenewSessionResponse{})
+	r.failure = s.client.idempotent().send(ctx, m, pb.Session_Renew_FullMethodName, request, &pb.RenewSessionResponse{})
 	if r.failure != nil {
 		s.heard(r.failure)
 	}

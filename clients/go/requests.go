@@ -76,7 +76,7 @@ func (s *Session) begin() request {
 		defer s.mu.Unlock()
 		s.requests.acknowledge(number)
 	}
-	return request{caller{client: s.client, life: s.life, prepare: prepare}, s, number}
+	return request{caller{client: s.client, life: s.life, isNumbered: true, prepare: prepare}, s, number}
 }
 
 // waiting returns the request for a call that waits in the cluster.

@@ -40,7 +40,7 @@ func follow[T any](outer context.Context, c *Client, from source[T], handle func
 		sent, disarm := time.Now(), func() bool { return false }
 		if retries.patience > 0 {
 			// A hung member must not use up the time in which another one could respond.
-			disarm = time.AfterFunc(retries.limit, func() { stop(context.DeadlineExceeded) }).Stop
+			disarm = time.AfterFunc(min(retries.limit, retries.patience-time.Since(retries.started)), func() { stop(context.DeadlineExceeded) }).Stop
 		}
 		// A resumed stream may have nothing to deliver, so its acceptance ends the outage.
 		accepted := func() { downSince, hasWarned = time.Time{}, false }
