@@ -43,17 +43,19 @@ class Driver:
                 return await self.client.queue(name).put(body)
             case ["put", name, body, lock, token]:
                 return await self.client.queue(name).put(body, guard=aio.Guard(lock, int(token)))
-            case ["work", source, target, millis]:
-                await self.work(source, target, int(millis) / 1000)
+            case ["work", source, target, millis, *gates]:
+                await self.work(source, target, int(millis) / 1000, gates)
             case ["abort", other]:
                 self.commands[other].cancel()
             case _:
                 raise ValueError(f"unknown command {words}")
         return ""
 
-    async def work(self, source: str, target: str, duration: float) -> None:
+    async def work(self, source: str, target: str, duration: float, gates: list[str]) -> None:
         async def handle(job: aio.Job) -> None:
             await asyncio.sleep(duration)
+            for gate in gates:
+                await self.client.counter(gate).wait(1)
             await job.complete(then=[aio.NewJob(target, job.body + b" python")])
 
         await self.client.queue(source).work(handle, concurrency=8)

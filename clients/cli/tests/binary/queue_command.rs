@@ -326,4 +326,17 @@ async fn the_python_example_works_with_code_generated_from_the_schemas() {
         .await
         .json();
     assert_eq!(taken["body"], "5", "{}", worker.stderr());
+
+    // The cluster rejects follow-up jobs without a queue, which must not stall the worker.
+    let mut command = std::process::Command::new(PYTHON);
+    command.args([WORKER, &cluster.endpoints()[0], "rejected", ""]);
+    let _worker = crate::support::Process::start(cluster.directory(), &mut command);
+    for line in [
+        "queue create rejected --attempts 1",
+        "queue put rejected a",
+        "queue put rejected b",
+    ] {
+        assert_eq!(cluster.run(line.split(' ')).await.code, 0);
+    }
+    until(&cluster, "rejected", "dead", 2).await;
 }

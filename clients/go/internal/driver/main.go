@@ -92,8 +92,13 @@ func (d *driver) run(ctx context.Context, id, verb string, arguments []string) (
 		}
 		return queue.Put(ctx, conclave.NewJob{Body: []byte(arguments[1])})
 	case "work":
-		return "", d.client.Queue(name).Work(ctx, func(_ context.Context, job *conclave.Job) error {
+		return "", d.client.Queue(name).Work(ctx, func(ctx context.Context, job *conclave.Job) error {
 			time.Sleep(time.Duration(number(arguments[2])) * time.Millisecond)
+			for _, gate := range arguments[3:] {
+				if _, err := d.client.Counter(gate).Wait(ctx, 1); err != nil {
+					return err
+				}
+			}
 			job.Then(conclave.NewJob{Queue: arguments[1], Body: append(job.Body, " go"...)})
 			return nil
 		}, conclave.Concurrency(8))

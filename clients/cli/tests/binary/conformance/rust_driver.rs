@@ -2,7 +2,6 @@
 
 use std::{
     collections::HashMap,
-    convert::Infallible,
     env,
     sync::{Arc, Mutex},
     time::Duration,
@@ -117,7 +116,9 @@ impl Driver {
                 }
                 queue.put(body.to_owned()).await?.number.to_string()
             }
-            [_, "work", from, to, millis] => return Err(self.work(from, to, millis).await),
+            [_, "work", from, to, millis, ref gate @ ..] => {
+                return Err(self.work(from, to, millis, gate.first().copied()).await);
+            }
             [_, "abort", id] => {
                 self.commands.lock().unwrap()[id].abort();
                 String::new()
@@ -147,18 +148,22 @@ impl Driver {
         token.to_string()
     }
 
-    async fn work(&self, from: &str, to: &str, millis: &str) -> Error {
+    async fn work(&self, from: &str, to: &str, millis: &str, gate: Option<&str>) -> Error {
         let duration = Duration::from_millis(millis.parse().unwrap());
-        let handle = |job: Job| {
-            let next = NewJob::new([job.body(), &b" rust"[..]].concat()).queue(to);
-            async move {
-                sleep(duration).await;
-                Ok::<_, Infallible>(next)
-            }
-        };
         loop {
             let Ok(session) = self.session().await else {
                 continue;
+            };
+            let handle = |job: Job| {
+                let next = NewJob::new([job.body(), &b" rust"[..]].concat()).queue(to);
+                let gate = gate.map(|name| session.counter(name));
+                async move {
+                    sleep(duration).await;
+                    if let Some(gate) = gate {
+                        gate.wait(1).await?;
+                    }
+                    Ok::<_, Error>(next)
+                }
             };
             match session
                 .queue(from)

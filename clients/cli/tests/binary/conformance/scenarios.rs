@@ -15,7 +15,7 @@ use crate::support::{Cluster, eventually};
 /// A TTL for sessions that are meant to expire.
 const SHORT: Duration = Duration::from_secs(4);
 /// A TTL that outlasts a failover, and that a scenario can wait for.
-const MEDIUM: Duration = Duration::from_secs(9);
+const MEDIUM: Duration = Duration::from_secs(12);
 /// A TTL that outlasts the scenario, so that no expiry can hide a leaked lock or job.
 const LONG: Duration = Duration::from_secs(600);
 const CONTESTS: [&str; 2] = ["lock", "campaign"];
@@ -80,10 +80,8 @@ pub async fn leader_killed(program: &Program) {
 }
 
 pub async fn member_hung(program: &Program) {
-    tokio::join!(
-        survive(program, true, Signal::STOP),
-        survive(program, false, Signal::STOP)
-    );
+    survive(program, true, Signal::STOP).await;
+    survive(program, false, Signal::STOP).await;
 }
 
 /// Signals the first member of a holder, a waiter, an idle worker and a client with calls in flight.
@@ -101,9 +99,9 @@ async fn survive(program: &Program, is_leader: bool, signal: Signal) {
     contenders(&client, "a", 2).await;
 
     busy.ok("add started").await;
-    let additions = Vec::from_iter((0..ADDITIONS).map(|_| busy.send("add c")));
+    let mut additions = Vec::from_iter((0..ADDITIONS).map(|_| busy.send("add c")));
+    let mut values = vec![additions.remove(0).ok().await.parse().unwrap()];
     cluster.signal(victim, signal);
-    let mut values = Vec::new();
     for addition in additions {
         values.push(addition.ok().await.parse::<u64>().unwrap());
     }
@@ -233,11 +231,12 @@ pub async fn client_paused(program: &Program) {
     let (client, mut driver) = (&scene.client, scene.driver(program, SHORT).await);
     let held = driver.send("lock a").granted().await;
     scene.session.queue("in").put("job").await.unwrap();
-    let _working = driver.send("work in out 2000");
+    let _working = driver.send("work in out 0 gate");
     jobs(client, "in", (0, 1)).await;
 
     driver.signal(Signal::STOP);
     let _next = scene.session.lock("a").await.unwrap();
+    scene.session.counter("gate").add(1).await.unwrap();
     // The command is there when it wakes up, and no server can tell it first.
     let status = driver.send(format!("status {}", held.id));
     scene.proxy.set(Link::Down);
@@ -266,12 +265,17 @@ pub async fn permission_revoked(program: &Program) {
     // This ends the login.
     root.users().change_password("ann", "pw").await.unwrap();
     ann.ok("put in job").await;
-    let working = ann.send("work in out 2000");
+    let working = ann.send("work in out 0 gate");
     jobs(&root, "in", (0, 1)).await;
 
-    ann.signal(Signal::STOP);
     root.users().revoke("ann", "work").await.unwrap();
-    ann.signal(Signal::CONT);
+    cluster
+        .session(&root, LONG)
+        .await
+        .counter("gate")
+        .add(1)
+        .await
+        .unwrap();
     assert_eq!(ann.fails("lock b").await, "PERMISSION_DENIED");
     ann.ok(format!("abort {}", waiting.id)).await;
     waiting.reply().await.unwrap_err();
@@ -296,9 +300,15 @@ async fn add_users(client: &Client) {
             .await
             .unwrap();
     }
+    users.add_role("gate").await.unwrap();
+    users
+        .permit("gate", Access::Read, &Resource::counter("gate"))
+        .await
+        .unwrap();
     for (user, role) in [("root", "root"), ("ann", "work")] {
         users.add(user, Some("pw")).await.unwrap();
         users.grant(user, role).await.unwrap();
     }
+    users.grant("ann", "gate").await.unwrap();
     users.enable().await.unwrap();
 }

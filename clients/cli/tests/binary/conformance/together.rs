@@ -47,6 +47,10 @@ impl Run {
             }
             driver.send("lock a").reply().await.ok();
             writes.kills += 1;
+            assert!(
+                writes.fenced > 0 || writes.kills < 5,
+                "no stale write was rejected"
+            );
         }
         writes
     }
