@@ -18,7 +18,7 @@ impl Contenders {
         command: &Command,
     ) -> Result<(), Denied> {
         match self.permits_names(permit, command) {
-            Err(_) if self.gives_up_own_place(view, command) => Ok(()),
+            Err(_) if self.gives_up_own_place(permit, view, command) => Ok(()),
             permitted => permitted,
         }
     }
@@ -49,9 +49,9 @@ impl Contenders {
         write_keys(permit, name)
     }
 
-    /// Whether the command only leaves a place of its session, which the caller may use. The token
+    /// Whether the command only leaves a place of the caller's own session. The token
     /// must match, since a rejection would reveal why another holder was removed.
-    fn gives_up_own_place(&self, view: View<'_>, command: &Command) -> bool {
+    fn gives_up_own_place(&self, permit: &Permit<'_>, view: View<'_>, command: &Command) -> bool {
         let (name, session, owner, token, request) = match command {
             Command::LockRelease(it) => (&it.name, it.session_id, &it.owner, Some(it.token), 0),
             Command::ElectResign(it) => (&it.name, it.session_id, &it.owner, Some(it.token), 0),
@@ -59,8 +59,9 @@ impl Contenders {
             _ => return false,
         };
         let session = SessionId(session);
-        // Anyone may name a session that has ended.
-        if view.system.apply_version() < GIVING_UP_SINCE || view.sessions.get(session).is_none() {
+        // Anyone may name a session that has ended or has no owner, and it may have left lock-delays.
+        let is_own = view.sessions.get(session).is_some_and(|it| permit.owns(it));
+        if view.system.apply_version() < GIVING_UP_SINCE || !is_own {
             return false;
         }
         let Ok(key) = contender_key(name, session, owner) else {

@@ -5,12 +5,12 @@ use bytes::Bytes;
 use conclave_core::{machine::Outcome, replica::AnswerBody};
 use conclave_primitives::{Guarded, command, contention};
 use conclave_proto::internal::{
-    AddUser, AttachSession, Caller, ChangeAuth, CloseSession, CounterCommand, CounterWait, Guard,
-    GuardedWrite, LockAcquire, LockAcquireSet, LockRelease, LockSpec, OpenSession, Permission, Put,
-    QueueCommand, QueueTake, RaiseApplyVersion, Request, RevokeLease, RolePermission,
-    SequenceCommand, SequenceNext, UserRole, WithdrawRequest, change_auth::Change, command::Body,
-    counter_command, guarded_write::Write, permission::Kind, primitive_command::Contention,
-    queue_command, sequence_command,
+    AddUser, AttachSession, Caller, ChangeAuth, CloseSession, CounterCommand, CounterWait,
+    GrantLease, Guard, GuardedWrite, LockAcquire, LockAcquireSet, LockRelease, LockSpec,
+    OpenSession, Permission, Put, QueueCommand, QueueTake, RaiseApplyVersion, Request, RevokeLease,
+    RolePermission, SequenceCommand, SequenceNext, UserRole, WithdrawRequest, change_auth::Change,
+    command::Body, counter_command, guarded_write::Write, permission::Kind,
+    primitive_command::Contention, queue_command, sequence_command,
 };
 
 use crate::harness::Driver;
@@ -239,6 +239,13 @@ fn releasing_a_set_needs_permission_for_all_its_locks() {
         // Leaves lock-delays, which are protected by no session.
         driver.expire(session);
         enable_auth(&mut driver);
+        // A lease with the same ID does not inherit them.
+        driver.run(Body::GrantLease(GrantLease {
+            session_id: session.0,
+            ttl_ms: 60_000,
+            ..GrantLease::default()
+        }));
+        assert!(driver.state.sessions().get(session).is_some());
         let release = command(contention::Command::LockRelease(LockRelease {
             name: "a".into(),
             session_id: session.0,
@@ -246,6 +253,34 @@ fn releasing_a_set_needs_permission_for_all_its_locks() {
             ..LockRelease::default()
         }));
         assert_eq!(is_denied(&mut driver, "a", release), is_refused);
+    }
+}
+
+#[test]
+fn a_session_releases_its_lock_without_permission_from_version_5() {
+    for version in [4, 5] {
+        let mut driver = Driver::at_version(version);
+        enable_auth(&mut driver);
+        let open = Body::OpenSession(OpenSession {
+            ttl_ms: 60_000,
+            secret: SECRET,
+            ..OpenSession::default()
+        });
+        assert!(!is_denied(&mut driver, "other", open));
+        let (session, _) = driver.state.sessions().iter().next().unwrap();
+        let acquire = command(contention::Command::LockAcquire(LockAcquire {
+            name: "a".into(),
+            session_id: session.0,
+            ..LockAcquire::default()
+        }));
+        assert!(!is_denied(&mut driver, "root", acquire));
+        let release = command(contention::Command::LockRelease(LockRelease {
+            name: "a".into(),
+            session_id: session.0,
+            token: driver.state.keyspace().revision(),
+            ..LockRelease::default()
+        }));
+        assert_eq!(is_denied(&mut driver, "other", release), version == 4);
     }
 }
 
