@@ -10,6 +10,7 @@ use conclave_core::{
 };
 use conclave_primitives::{self as primitives, Guarded, Reply};
 use conclave_proto::{
+    internal::command::Body,
     internal::{LockCancel, primitive_command::Contention},
     v1,
 };
@@ -101,17 +102,24 @@ impl Drop for Abandoned {
     }
 }
 
-/// Retries a cancellation until it gets a response. It must not overtake the call, so it avoids the
-/// priority queue; this member forwards both to the leader in order.
-async fn withdraw(context: Arc<ServiceContext>, cancel: LockCancel) {
+/// Retries a command that undoes an abandoned call. Returns false if it gives up. The command must
+/// not overtake the call, so it avoids the priority queue; this member forwards both in order.
+pub(crate) async fn clean_up(context: &ServiceContext, body: Body) -> bool {
     let until = Instant::now() + WITHDRAW_FOR;
     while Instant::now() < until {
-        let body = primitives::command(Contention::LockCancel(cancel.clone()));
-        match context.command(body).await {
-            Err(Refusal::Failed(Failure::ShuttingDown)) => return,
+        match context.command(body.clone()).await {
+            Err(Refusal::Failed(Failure::ShuttingDown)) => return true,
             Err(Refusal::Failed(_)) => time::sleep(WITHDRAW_PAUSE).await,
-            Ok(_) | Err(_) => return,
+            Ok(_) | Err(_) => return true,
         }
+    }
+    false
+}
+
+async fn withdraw(context: Arc<ServiceContext>, cancel: LockCancel) {
+    let body = primitives::command(Contention::LockCancel(cancel.clone()));
+    if clean_up(&context, body).await {
+        return;
     }
     tracing::warn!(lock = cancel.name, session = %format_args!("{:x}", cancel.session_id),
         "cannot cancel an abandoned call");

@@ -1,5 +1,7 @@
 //! Tests `conclave barrier` and `conclave barriers`.
 
+use std::{io::Write as _, net::TcpStream};
+
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -67,4 +69,21 @@ async fn a_barrier_opens_only_for_enough_parties_and_survives_a_restart() {
     }
     let again = run(&cluster, "barrier start --parties 1").await;
     assert!(again.stdout.trim().parse::<u64>().unwrap() > generation);
+}
+
+#[tokio::test]
+async fn a_party_without_a_session_leaves_when_its_member_stops() {
+    let mut cluster = Cluster::ready("barrier-stop", 3).await;
+    let body = r#"{"name":"b","parties":2}"#;
+    let mut call = TcpStream::connect(&cluster.endpoints()[0]).unwrap();
+    let head = format!(
+        "POST /v1/barrier/wait HTTP/1.0\r\nContent-Length: {}",
+        body.len()
+    );
+    write!(call, "{head}\r\n\r\n{body}").unwrap();
+    waiting(&cluster, 1).await;
+    assert_eq!(cluster.stop(0).await, 0);
+    let client = cluster.client();
+    let is_gone = || async { client.barriers().await.ok()?.is_empty().then_some(()) };
+    eventually("the party to leave", is_gone).await;
 }

@@ -41,7 +41,8 @@ pub(crate) async fn wait(
         parties: request.parties,
         wait_ms: waiter.wait_ms,
     };
-    let (header, Reply::Barrier(Opened { generation, index })) = run(context, command).await?
+    let (header, Reply::Barrier(Opened { generation, index })) =
+        waiter.wait(run(context, command)).await?
     else {
         return Err(REQUEST_ID_REUSED.into());
     };

@@ -91,7 +91,7 @@ pub(crate) async fn wait(
         at_least: request.at_least,
         wait_ms: waiter.wait_ms,
     });
-    let (header, value) = execute(context, of, command).await?;
+    let (header, value) = waiter.wait(execute(context, of, command)).await?;
     Ok(v1::WaitCounterResponse { header, value })
 }
 

@@ -2,12 +2,17 @@
 
 use std::sync::Arc;
 
-use conclave_proto::v1;
+use conclave_core::replica::Failure;
+use conclave_proto::{
+    internal::{CloseSession, command::Body},
+    v1,
+};
 
 use super::{session, validate};
 use crate::node::{
     caller,
     context::ServiceContext,
+    replicated::clean_up,
     status::{Invalid, Refusal},
 };
 
@@ -50,6 +55,7 @@ impl Waiter {
             name: "temporary".to_owned(),
             ..v1::OpenSessionRequest::default()
         };
+        // If the call is dropped here, the session expires without having held anything.
         Ok(Self {
             session_id: session::open(context, open).await?.session_id,
             number: Some(v1::RequestNumber {
@@ -60,6 +66,20 @@ impl Waiter {
             context: Some(Arc::clone(context)),
         })
     }
+
+    /// Runs the wait. A temporary one ends when a shutdown begins, while it can still be closed.
+    pub(super) async fn wait<T>(
+        &self,
+        wait: impl Future<Output = Result<T, Refusal>>,
+    ) -> Result<T, Refusal> {
+        let Some(context) = &self.context else {
+            return wait.await;
+        };
+        tokio::select! {
+            outcome = wait => outcome,
+            () = context.hub.closed() => Err(Failure::OutcomeUnknown.into()),
+        }
+    }
 }
 
 impl Drop for Waiter {
@@ -67,14 +87,14 @@ impl Drop for Waiter {
         let Some(context) = self.context.take() else {
             return;
         };
-        let close = v1::CloseSessionRequest {
+        let close = Body::CloseSession(CloseSession {
             session_id: self.session_id,
             attachment: 0,
-        };
+        });
         // If this fails, the session expires.
         let cleanups = context.pending_cleanup.clone();
-        cleanups.spawn(caller::as_member(async move {
-            session::close(&context, close).await.ok();
-        }));
+        cleanups.spawn(caller::as_member(
+            async move { clean_up(&context, close).await },
+        ));
     }
 }
