@@ -44,6 +44,9 @@ pub struct Contenders {
     sharing: BTreeMap<Ticket, u32>,
     /// The sum of those permits per lock.
     permits: BTreeMap<Bytes, u64>,
+    /// The number of contenders and lock-delays per name. Any key with a `/` has a ticket, but only
+    /// these names are listed.
+    lock_keys: BTreeMap<Bytes, usize>,
     /// The number of candidates per election, counted by their companion keys.
     elections: BTreeMap<Bytes, usize>,
     /// The number of plain contenders per lock that had to wait and so have a companion key.
@@ -88,7 +91,7 @@ impl Contenders {
             contenders.insert_companion(record);
             contenders.insert_plain_wait(&record.key);
             if let Some(lock) = name::lock_of(&record.key) {
-                contenders.count(record);
+                contenders.count(record, &lock);
                 tickets.push((Ticket::of(record, &lock), ContenderKind::of(record)));
             }
         }
@@ -233,15 +236,12 @@ impl Contenders {
         behind.take_while(move |(ticket, _)| ticket.name() == lock)
     }
 
-    /// The first contender of every later name, in order. Each step costs O(log n).
+    /// The head of the queue of every later lock or election, sorted by name.
     pub(crate) fn firsts_after(&self, lock: Bytes) -> impl Iterator<Item = &Ticket> {
-        let mut behind = Ticket::behind(&lock);
-        std::iter::from_fn(move || {
-            let range = (Bound::Excluded(&behind), Bound::Unbounded);
-            let (first, _) = self.tickets.range(range).next()?;
-            behind = Ticket::behind(&first.lock());
-            Some(first)
-        })
+        let behind = self
+            .lock_keys
+            .range((Bound::Excluded(lock), Bound::Unbounded));
+        behind.filter_map(|(lock, _)| self.first(lock))
     }
 
     /// The elections after this name that have native candidates, sorted by name.
@@ -321,7 +321,7 @@ impl Contenders {
         if let Some(end) = kind.end() {
             self.timers.insert((end, ticket.clone()));
         }
-        self.count(record);
+        self.count(record, lock);
         self.tickets.insert(ticket.clone(), kind);
         matches!(kind, ContenderKind::Contends(_)).then_some(ticket)
     }
@@ -333,13 +333,19 @@ impl Contenders {
         if let Some(session) = contends_as(record) {
             decrement(&mut self.of_sessions, &session);
         }
+        if is_lock_key(record) {
+            decrement(&mut self.lock_keys, lock);
+        }
         if let Some(end) = kind.end() {
             self.timers.remove(&(end, ticket.clone()));
         }
         matches!(kind, ContenderKind::Contends(_)).then_some(ticket)
     }
 
-    fn count(&mut self, record: &Record) {
+    fn count(&mut self, record: &Record, lock: &Bytes) {
+        if is_lock_key(record) {
+            *self.lock_keys.entry(lock.clone()).or_default() += 1;
+        }
         if let Some(session) = contends_as(record) {
             *self.of_sessions.entry(session).or_default() += 1;
         }

@@ -10,7 +10,7 @@ use conclave_core::{
 
 use super::{
     QueryResult,
-    contenders::{Contenders, is_lock_key},
+    contenders::Contenders,
     mode::Mode,
     places::{companion_of, is_candidate, live},
     sets::Standing,
@@ -158,23 +158,13 @@ pub(crate) fn locks(
         limit => limit.min(limits::LIST_LOCKS_MAX),
     };
     let page = Page::read(contenders.firsts_after(after.into()), limit, |first| {
-        is_lock(contenders, view, &first.lock())
-            && read_keys(&view.reader, &first.lock_name()).is_ok()
+        read_keys(&view.reader, &first.lock_name()).is_ok()
     });
     QueryResult::Locks {
         locks: page.shown.into_iter().map(info).collect(),
         next: page.next.map(Ticket::lock_name),
         skipped: page.skipped,
     }
-}
-
-/// Whether this name is really a lock or election. Any plain key with a `/` looks like a contender,
-/// and there may be many, so only the first `limits::LIST_QUEUE_LOOKED_AT` are checked. A contender
-/// behind those is missing from lists, but can still be found by name or session.
-fn is_lock(contenders: &Contenders, view: View<'_>, name: &Bytes) -> bool {
-    let queue = contenders.queue(name).take(limits::LIST_QUEUE_LOOKED_AT);
-    let mut records = queue.map(|ticket| live(view.keyspace.get(&ticket.waiter.key)));
-    records.any(is_lock_key)
 }
 
 fn lock_info(
