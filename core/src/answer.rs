@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::{
     auth::{self, Auth, Denied},
+    browse::Listing,
     ids::{Index, NodeId, Revision, SessionId, Term},
     keyspace::{
         Hashed, Piece, RevisionError,
@@ -67,6 +68,8 @@ pub enum AnswerBody<M: Machine> {
         /// The time until it expires, unless renewed.
         left_ms: u64,
     },
+    /// Response to `Query::Browse`.
+    Listing(Listing),
     /// Response to `Input::Timestamps`.
     Timestamps {
         /// The first of the consecutive timestamps.

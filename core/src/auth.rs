@@ -202,6 +202,14 @@ impl Permit<'_> {
         self.check(|rights| rights.writes.cover(key, end))
     }
 
+    /// The first readable range `[start, end)` from `key` on. An end of `None` is unbounded.
+    pub(crate) fn readable_from(&self, key: &Bytes) -> Option<(Bytes, Option<Bytes>)> {
+        match self.user {
+            Some((_, rights)) if !rights.is_root => rights.reads.first_from(key),
+            _ => Some((key.clone(), None)),
+        }
+    }
+
     /// Checks read access to all keys with this prefix.
     pub fn read_all(&self, prefix: &[u8]) -> Result<(), Denied> {
         let (key, end) = KeyRange::prefix(prefix).into_wire();

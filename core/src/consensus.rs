@@ -277,6 +277,12 @@ impl Consensus {
         matched.min().unwrap_or(0)
     }
 
+    /// The last entry that each member is known to have stored; none on non-leaders.
+    pub(crate) fn stored(&self) -> impl Iterator<Item = (NodeId, Index)> {
+        let members = self.raw.raft.prs().iter().filter(|_| self.leads());
+        members.map(|(id, progress)| (NodeId(*id), progress.matched))
+    }
+
     /// Drops applied entries up to an index.
     pub(crate) fn compact_log(&mut self, upto: Index) {
         let upto = upto.min(self.raw.raft.raft_log.applied);

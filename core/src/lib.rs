@@ -8,7 +8,8 @@
 //!   [`records`] (without history), [`session`] and its [`requests`] (deduplication), [`system`]
 //!   (the rest), [`machine`] (the interface to the primitives) and `frozen` (point-in-time views);
 //! - [`auth`]: users, roles and permissions; [`roster`]: the cluster configuration;
-//! - [`answer`]: responses; [`watch`]: events for watchers; `oracle`: timestamps;
+//! - [`answer`]: responses; [`watch`]: events for watchers; [`browse`]: keys as a tree;
+//!   `oracle`: timestamps;
 //! - [`log`], [`disk`] and [`checkpoint`]: durable storage;
 //! - [`node`]: a replica with a clock and an inbox, for a thread to run;
 //! - [`plant`]: planted bugs, only in simulator builds.
@@ -21,6 +22,7 @@
 
 pub mod answer;
 pub mod auth;
+pub mod browse;
 pub mod checkpoint;
 mod clock;
 mod consensus;

@@ -245,9 +245,11 @@ pub const SESSION_JOBS_MAX: usize = 16_384;
 pub const JOBS_TAKEN_BYTES_MAX: usize = 1 << 20;
 /// Queues per list response.
 pub const LIST_QUEUES_MAX: usize = 1_000;
+/// Keys and folders per list response.
+pub const LIST_KEYS_MAX: usize = 1_000;
 /// Locks per list response.
 pub const LIST_LOCKS_MAX: usize = 1_000;
-/// Names scanned per list response, since not all names are locks.
+/// Names scanned per list response, since the caller may not read all of them.
 pub const LIST_NAMES_MAX: usize = 2_000;
 /// Keys scanned under a name to determine whether it is a lock.
 pub const LIST_QUEUE_LOOKED_AT: usize = 16;

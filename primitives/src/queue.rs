@@ -59,7 +59,7 @@ pub use self::{
     queries::{JobInfo, Query, QueryResult, QueueInfo, Which},
     retries::TIMED_OUT,
     schedules::{cron_as_written, has_same_rule},
-    status::{Counts, Status},
+    status::{Counts, Stage, Status},
     totals::Totals,
 };
 use self::{

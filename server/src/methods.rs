@@ -46,6 +46,11 @@ macro_rules! define_methods {
 }
 
 impl Method {
+    /// Whether the call only serves to look at the cluster, and so is not part of its load.
+    pub(crate) fn inspects(self) -> bool {
+        self.label().starts_with("Inspect/")
+    }
+
     /// Whether this is a unary call that can block for a long time.
     pub(crate) fn may_wait(self) -> bool {
         matches!(
@@ -164,6 +169,10 @@ macro_rules! with_methods {
                 ClusterCompact "Cluster/Compact" needs Root,
                 ClusterDisarm "Cluster/Disarm" needs Root,
                 ClusterAcceptClocks "Cluster/AcceptClocks" needs Root,
+                InspectMember "Inspect/Member" needs User,
+                InspectKeys "Inspect/Keys" needs Permissions,
+                InspectSession "Inspect/Session" needs Permissions,
+                InspectJobs "Inspect/Jobs" needs Permissions,
                 OracleStream "Oracle/Stream" needs Permissions,
                 ChannelConnect "Channel/Connect" needs Nobody,
                 KvRange "etcdserverpb.KV/Range" needs Permissions,

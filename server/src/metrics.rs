@@ -49,6 +49,8 @@ pub(crate) struct Metrics {
     pub(crate) sent_bytes: AtomicU64,
     /// Durations of log writes, including the sync.
     pub(crate) syncs: Histogram,
+    /// Durations of unary calls that cannot wait.
+    pub(crate) latencies: Histogram,
     /// In Unix seconds.
     pub(crate) backup_saved: AtomicU64,
     pub(crate) backups_failed: AtomicU64,
@@ -74,6 +76,7 @@ impl Metrics {
             received_bytes: AtomicU64::new(0),
             sent_bytes: AtomicU64::new(0),
             syncs: Histogram::default(),
+            latencies: Histogram::default(),
             backup_saved: AtomicU64::new(0),
             backups_failed: AtomicU64::new(0),
             times_calls: false,
@@ -86,6 +89,14 @@ impl Metrics {
             times_calls,
             ..self
         }
+    }
+
+    /// The requests received so far, except those that inspect the cluster.
+    pub(crate) fn requests(&self) -> u64 {
+        let methods = Method::ALL.iter().filter(|method| !method.inspects());
+        methods
+            .map(|method| load(&self.methods[*method as usize].started))
+            .sum()
     }
 
     /// Counts a connection without TLS until the returned value is dropped.

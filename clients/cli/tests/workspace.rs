@@ -55,7 +55,7 @@ const NOT_BELOW_CORE: [&str; 5] = ["tokio", "tonic", "hyper", "async-trait", "fu
 const LAYERS: [(&str, &str); 6] = [
     (
         "core/src",
-        "node > replica > checkpoint > state > answer > machine > system watch > auth records \
+        "node > replica > checkpoint > state > answer > machine > browse system watch > auth records \
          > keyspace liveness > consensus plant session wall_clock \
          > clock log page requests roster > disk frozen ids limits oracle",
     ),

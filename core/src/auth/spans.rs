@@ -42,6 +42,13 @@ impl Spans {
             (Some(last), Some(end)) => end <= *last,
         }
     }
+
+    /// The first range that has keys from `key` on, without those before it.
+    pub(super) fn first_from(&self, key: &Bytes) -> Option<(Bytes, Option<Bytes>)> {
+        let is_before = |(_, end): &(_, Option<Bytes>)| end.as_ref().is_some_and(|end| end <= key);
+        let (start, end) = self.0.get(self.0.partition_point(is_before))?;
+        Some((start.max(key).clone(), end.clone()))
+    }
 }
 
 /// Converts a range in wire format to `[start, end)`.

@@ -170,6 +170,11 @@ impl<M: Machine> Replica<M> {
                 None => (self.session_ended(id), 0),
             },
             Query::Sessions { after, limit } => self.list_sessions(reader, after, limit),
+            Query::Browse(browse) => {
+                let listing = browse.read(keyspace, &reader);
+                let steps = listing.steps;
+                (AnswerBody::Listing(listing), steps)
+            }
             Query::SessionIds => {
                 let ids = self.state.visible_leases(&reader);
                 (AnswerBody::SessionIds(ids), sessions.len())

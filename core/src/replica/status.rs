@@ -27,6 +27,8 @@ pub struct Status {
     pub committed: Index,
     /// The last entry of the log.
     pub last: Index,
+    /// The last entry that each member has stored, sorted by member. Only on the leader.
+    pub stored: Vec<(NodeId, Index)>,
     /// The current revision.
     pub revision: Revision,
     /// The lowest readable revision; 0 if nothing was compacted.
@@ -111,6 +113,9 @@ impl<M: Machine> Replica<M> {
         self.status.applied = self.state.applied();
         self.status.committed = self.consensus.committed();
         self.status.last = self.consensus.last_index();
+        self.status.stored.clear();
+        self.status.stored.extend(self.consensus.stored());
+        self.status.stored.sort_unstable();
         self.status.revision = self.state.keyspace().revision();
         self.status.compacted = self.state.keyspace().compacted();
         self.status.sessions = self.state.sessions().len();

@@ -113,7 +113,7 @@ impl<M: Machine> State<M> {
         match query {
             Query::Barrier | Query::Auth | Query::Swept(_) | Query::Alarms => Ok(()),
             // Lists omit what the caller may not see.
-            Query::Sessions { .. } | Query::SessionIds => Ok(()),
+            Query::Sessions { .. } | Query::SessionIds | Query::Browse(_) => Ok(()),
             Query::Session(id) => self.permits_session(permit, *id),
             Query::KeysOf(id) => self.permits_keys_of(permit, *id),
             Query::Range { range, .. } => {

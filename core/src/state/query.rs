@@ -3,6 +3,7 @@
 use conclave_proto::internal::Compare;
 
 use crate::{
+    browse::Browse,
     ids::{Revision, SessionId},
     keyspace::{Filter, KeyRange},
     machine::Machine,
@@ -41,6 +42,8 @@ pub enum Query<M: Machine> {
         /// The maximum number to return.
         limit: usize,
     },
+    /// A page of keys and folders.
+    Browse(Browse),
     /// Whether all these comparisons hold, as in a transaction.
     Compare(Vec<Compare>),
     /// Waits, with a timeout, until compactions up to this revision have freed their memory.

@@ -8,7 +8,9 @@ use conclave_core::{
     keyspace::Record,
     machine::View,
 };
-use conclave_proto::internal::{JobClaim, NewJob, QueueCommand, queue_command::Command};
+use conclave_proto::internal::{
+    JobClaim, NewJob, QueueCommand, job_state::State, queue_command::Command,
+};
 
 use super::{JobNumber, Queues, queries::Query, reports::reported, stored};
 use crate::permissions::Kind;
@@ -32,13 +34,19 @@ impl Queues {
             Some(Command::Finish(finish)) => {
                 may_put(permit, &finish.jobs)?;
                 let session = SessionId(command.session_id);
-                let gives_up = |claim| finish.extensions.is_empty() && holds(view, session, claim);
-                reported(finish).try_for_each(|claim| {
-                    match self.may_use_jobs(permit, &[claim.number]) {
-                        Err(_) if gives_up(claim) => Ok(()),
-                        permitted => permitted,
-                    }
-                })
+                let is_held = |claim: &JobClaim| is_claimed_in(view, session, claim);
+                let gives_up = || {
+                    view.system.apply_version() >= GIVING_UP_SINCE
+                        && finish.extensions.is_empty()
+                        && reported(finish).any(is_held)
+                };
+                // A claim that has just ended must not keep the session from ending the others.
+                let mut others = reported(finish).filter(|it| !is_held(it) && is_live(view, it));
+                let may_report = |claim: &JobClaim| self.may_use_jobs(permit, &[claim.number]);
+                match reported(finish).try_for_each(may_report) {
+                    Err(_) if gives_up() => others.try_for_each(may_report),
+                    permitted => permitted,
+                }
             }
             Some(Command::Schedule(schedule)) => {
                 Kind::Schedule.write(permit, &schedule.name)?;
@@ -60,15 +68,12 @@ impl Queues {
         match query {
             Query::Queue(queue) | Query::Jobs { queue, .. } => Kind::Queue.read(permit, queue),
             // Lists omit what the caller may not read.
-            Query::Queues { .. } | Query::Schedules { .. } => Ok(()),
+            Query::Queues { .. } | Query::Schedules { .. } | Query::ClaimedBy { .. } => Ok(()),
             Query::Numbers(numbers) => numbers.iter().try_for_each(|number| {
                 let kept = view.records.get(&stored::result_key(*number));
                 let kept = kept.map(|record| stored::finished(record).queue);
                 let queue = kept.as_deref().or_else(|| self.queue_of(*number));
-                queue.map_or(Ok(()), |queue| {
-                    let may_take = Kind::Queue.write(permit, queue);
-                    may_take.or_else(|_| Kind::Queue.read(permit, queue))
-                })
+                queue.map_or(Ok(()), |queue| see_jobs(permit, queue))
             }),
             Query::Schedule(name) => Kind::Schedule.read(permit, name),
             Query::ShortSchedules { .. } | Query::SchedulesAhead => permit.administer(),
@@ -99,11 +104,21 @@ impl Queues {
     }
 }
 
-/// Whether the job is claimed in this session, which may then end the claim without a permission.
-fn holds(view: View<'_>, session: SessionId, claim: &JobClaim) -> bool {
+fn is_claimed_in(view: View<'_>, session: SessionId, claim: &JobClaim) -> bool {
     let state = view.records.get(&stored::state_key(claim.number));
-    view.system.apply_version() >= GIVING_UP_SINCE
-        && state.is_some_and(|state| state.lease == Some(session))
+    state.is_some_and(|state| state.lease == Some(session))
+}
+
+fn is_live(view: View<'_>, claim: &JobClaim) -> bool {
+    let state = view.records.get(&stored::state_key(claim.number));
+    let state = state.and_then(|state| stored::state(state).state);
+    matches!(state, Some(State::Claimed(claimed)) if claimed.token == claim.token)
+}
+
+/// Checks that the caller may see a single job of this queue.
+pub(super) fn see_jobs(permit: &Permit<'_>, queue: &str) -> Result<(), Denied> {
+    let may_take = Kind::Queue.write(permit, queue);
+    may_take.or_else(|_| Kind::Queue.read(permit, queue))
 }
 
 fn may_put(permit: &Permit<'_>, jobs: &[NewJob]) -> Result<(), Denied> {

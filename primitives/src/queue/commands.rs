@@ -22,6 +22,7 @@ use super::{
     results::ResultChanges,
     retries::{Retries, TIMED_OUT},
     settings::{JOBS_MAX, with_defaults},
+    status::Stage,
     status::Status,
     stored,
     totals::TotalsDeltas,
@@ -380,7 +381,8 @@ impl<'a, 'b> Commands<'a, 'b> {
             false => limits::JOBS_PURGED_MAX,
         };
         let index = self.index.queue(queue).into_iter();
-        let jobs = index.flat_map(|index| index.jobs_after(after, dead_only));
+        let jobs =
+            index.flat_map(|index| index.jobs_after(after, dead_only.then_some(Stage::Dead)));
         let mut jobs = jobs.take_while(|number| *number <= up_to);
         let (mut changed, mut after) = (0, after);
         for number in jobs.by_ref().take(max) {

@@ -15,7 +15,7 @@ use conclave_proto::internal::{Queue, QueuePolicy};
 
 use super::{
     index::JobNumber,
-    status::{Counts, Status},
+    status::{Counts, Stage, Status},
 };
 
 /// How many priorities are examined to find a queue's oldest ready job.
@@ -80,8 +80,8 @@ pub(super) struct QueueIndex {
     groups: BTreeMap<String, Group>,
     /// Jobs by key, excluding dead jobs.
     keys: BTreeMap<String, JobNumber>,
-    dead: BTreeSet<JobNumber>,
-    retrying: BTreeSet<JobNumber>,
+    /// The jobs of each [`Stage`].
+    stages: [BTreeSet<JobNumber>; 4],
     pub(super) waits: BTreeSet<Revision>,
     counts: Counts,
     /// The total size of the job records.
@@ -120,11 +120,10 @@ impl QueueIndex {
         let (failures, deaths) = entry.failures_and_deaths();
         self.failures += failures;
         self.deaths += deaths;
-        if entry.status.is_retrying() {
-            self.retrying.insert(number);
+        if let Some(stage) = entry.status.stage() {
+            self.stages[stage as usize].insert(number);
         }
         if entry.status.is_dead() {
-            self.dead.insert(number);
             return;
         }
         let forgets_keys = planted!(ForgetTheKeysOfJobs);
@@ -154,11 +153,10 @@ impl QueueIndex {
         let (failures, deaths) = entry.failures_and_deaths();
         self.failures -= failures;
         self.deaths -= deaths;
-        if entry.status.is_retrying() {
-            self.retrying.remove(&number);
+        if let Some(stage) = entry.status.stage() {
+            self.stages[stage as usize].remove(&number);
         }
         if entry.status.is_dead() {
-            self.dead.remove(&number);
             return;
         }
         if self.keys.get(entry.key()) == Some(&number) {
@@ -239,11 +237,6 @@ impl QueueIndex {
         self.ready.iter().map(|(_, number)| *number)
     }
 
-    /// The jobs awaiting a retry, sorted by number.
-    pub(super) fn retrying(&self) -> impl Iterator<Item = JobNumber> {
-        self.retrying.iter().copied()
-    }
-
     pub(super) fn with_key(&self, key: &str) -> Option<JobNumber> {
         self.keys.get(key).copied()
     }
@@ -272,13 +265,13 @@ impl QueueIndex {
         self.waits.len() >= limits::QUEUE_WAITS_MAX
     }
 
-    /// All jobs, or only the dead ones, after a number and in order.
+    /// All jobs, or only those of one stage, after a number and in order.
     pub(super) fn jobs_after(
         &self,
         number: JobNumber,
-        dead_only: bool,
+        stage: Option<Stage>,
     ) -> impl Iterator<Item = JobNumber> {
-        let jobs = if dead_only { &self.dead } else { &self.jobs };
+        let jobs = stage.map_or(&self.jobs, |stage| &self.stages[stage as usize]);
         let behind = (Bound::Excluded(number), Bound::Unbounded);
         jobs.range(behind).copied()
     }

@@ -12,11 +12,12 @@ use conclave_proto::internal::{FinishedJob, Job, JobSchedule, Queue, job_state::
 use prost::Message as _;
 
 use super::{
+    access::see_jobs,
     index::{Index, JobNumber},
     one::QueueIndex,
     rate::Bucket,
     settings::{effective_settings, with_defaults},
-    status::{Counts, Status},
+    status::{Counts, Stage, Status},
     stored,
     totals::Totals,
 };
@@ -47,6 +48,13 @@ pub enum Query {
         /// Truncates bodies to this length; 0 means no limit.
         body_bytes_max: usize,
     },
+    /// Some of the jobs that a session has claimed, without their bodies. Omits unreadable ones.
+    ClaimedBy {
+        /// The session.
+        session: SessionId,
+        /// How many of its records to examine.
+        limit: usize,
+    },
     /// A page of schedules, sorted by name.
     Schedules {
         /// List the schedules after this name.
@@ -74,8 +82,8 @@ pub enum Which {
     NextAndRetrying,
     /// All jobs after this number, in order.
     All(JobNumber),
-    /// The dead jobs after this number, in order.
-    Dead(JobNumber),
+    /// The jobs of a stage after this number, in order.
+    Of(Stage, JobNumber),
 }
 
 /// The response to a [`Query`]. `more` marks a partial list; see [`Page`] for `next` and `skipped`.
@@ -195,6 +203,7 @@ pub(super) fn answer(index: &Index, view: View<'_>, query: Query) -> QueryResult
             limit,
             body_bytes_max,
         } => jobs(index, view, &queue, which, (limit, body_bytes_max)),
+        Query::ClaimedBy { session, limit } => claimed_by(index, view, session, limit),
         Query::Schedules { after, limit } => {
             let limit = at_most(limit, limits::LIST_QUEUES_MAX);
             let behind = [&stored::schedule_key(&after)[..], b"\0"].concat();
@@ -247,9 +256,13 @@ fn jobs(
     let numbers: Box<dyn Iterator<Item = JobNumber>> = match (index.queue(queue), which) {
         (None, _) => Box::new(std::iter::empty()),
         (Some(queue), Which::Next) => Box::new(queue.ready()),
-        (Some(queue), Which::NextAndRetrying) => Box::new(queue.ready().chain(queue.retrying())),
-        (Some(queue), Which::All(after)) => Box::new(queue.jobs_after(after, false)),
-        (Some(queue), Which::Dead(after)) => Box::new(queue.jobs_after(after, true)),
+        (Some(queue), Which::NextAndRetrying) => Box::new(
+            queue
+                .ready()
+                .chain(queue.jobs_after(0, Some(Stage::Retrying))),
+        ),
+        (Some(queue), Which::All(after)) => Box::new(queue.jobs_after(after, None)),
+        (Some(queue), Which::Of(stage, after)) => Box::new(queue.jobs_after(after, Some(stage))),
     };
     let mut bytes = 0;
     for mut info in numbers.filter_map(|number| job_info(index, view, number)) {
@@ -263,6 +276,17 @@ fn jobs(
         }
         jobs.push(info);
     }
+    QueryResult::Jobs { jobs, more }
+}
+
+fn claimed_by(index: &Index, view: View<'_>, session: SessionId, limit: usize) -> QueryResult {
+    let records = view.records.of_session(session).take(limit);
+    let claims = records.filter(|record| record.key.starts_with(stored::STATES));
+    let claimed = claims.filter_map(|claim| job_info(index, view, stored::number(&claim.key)));
+    let mut jobs =
+        Vec::from_iter(claimed.filter(|it| see_jobs(&view.reader, &it.job.queue).is_ok()));
+    jobs.iter_mut().for_each(|info| info.job.body.clear());
+    let more = view.records.bound_to(session) > limit;
     QueryResult::Jobs { jobs, more }
 }
 

@@ -22,6 +22,16 @@ pub enum Status {
     Done(LogTime),
 }
 
+/// A status by which a queue's jobs can be listed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "as in `Status`")]
+pub enum Stage {
+    Delayed,
+    Retrying,
+    Claimed,
+    Dead,
+}
+
 /// A queue's job counts per status. Blocked jobs are ready but wait for others in their group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[expect(missing_docs, reason = "one field per status")]
@@ -115,8 +125,14 @@ impl Status {
         matches!(self, Self::Claimed(_))
     }
 
-    pub(super) fn is_retrying(self) -> bool {
-        matches!(self, Self::Retrying(_))
+    pub(super) fn stage(self) -> Option<Stage> {
+        match self {
+            Self::Delayed(_) | Self::Due(_) => Some(Stage::Delayed),
+            Self::Retrying(_) => Some(Stage::Retrying),
+            Self::Claimed(_) => Some(Stage::Claimed),
+            Self::Dead(_) => Some(Stage::Dead),
+            Self::Ready | Self::Done(_) => None,
+        }
     }
 
     pub(super) fn is_dead(self) -> bool {

@@ -5,9 +5,9 @@ use std::{convert::Infallible, future::Future, sync::Arc, time::Duration};
 use axum::Router;
 use conclave_proto::v1::{
     barrier_server::BarrierServer, channel_server::ChannelServer, cluster_server::ClusterServer,
-    counter_server::CounterServer, election_server::ElectionServer, keys_server::KeysServer,
-    lock_server::LockServer, oracle_server::OracleServer, queue_server::QueueServer,
-    session_server::SessionServer,
+    counter_server::CounterServer, election_server::ElectionServer, inspect_server::InspectServer,
+    keys_server::KeysServer, lock_server::LockServer, oracle_server::OracleServer,
+    queue_server::QueueServer, session_server::SessionServer,
 };
 use futures_util::{TryFutureExt as _, future::Either};
 use tokio::{sync::watch, time};
@@ -23,7 +23,7 @@ use tonic_reflection::server::Builder;
 
 use crate::{
     api::{
-        deadline, etcd,
+        console, deadline, etcd,
         health::HealthService,
         http::{
             self,
@@ -32,8 +32,9 @@ use crate::{
         json,
         native::{
             barrier::BarrierService, channel::ChannelService, cluster::ClusterService,
-            counter::CounterService, election::ElectionService, keys::KeysService,
-            lock::LockService, oracle::OracleService, queue::QueueService, session::SessionService,
+            counter::CounterService, election::ElectionService, inspect::InspectService,
+            keys::KeysService, lock::LockService, oracle::OracleService, queue::QueueService,
+            session::SessionService,
         },
         schemas,
         services::{Services, with_all},
@@ -69,9 +70,11 @@ impl Routes {
         let bytes_max = context.settings.max_request_bytes + REQUEST_OVERHEAD_BYTES;
         let services = native_services(context, health, bytes_max);
         let services = etcd::add_services(services, context, bytes_max);
-        let json = match context.settings.extra.disable_grpc_gateway {
-            true => Router::new(),
-            false => json::routes(&services, bytes_max),
+        let extra = &context.settings.extra;
+        let json = match (extra.disable_grpc_gateway, extra.disable_console) {
+            (true, _) => Router::new(),
+            (false, true) => json::routes(&services, bytes_max),
+            (false, false) => json::routes(&services, bytes_max).merge(console::routes()),
         };
         Self {
             services,
@@ -162,6 +165,7 @@ fn native_services(
             KeysServer::new(KeysService(Arc::clone(context))),
             OracleServer::new(OracleService(Arc::clone(context))),
             ClusterServer::new(ClusterService(Arc::clone(context))),
+            InspectServer::new(InspectService(Arc::clone(context))),
             ChannelServer::new(ChannelService(Arc::clone(context))),
             HealthServer::new(health),
             reflection_v1.expect("the embedded descriptors are valid"),

@@ -34,15 +34,18 @@ impl Histogram {
         self.sum_us.fetch_add(us, Ordering::Relaxed);
     }
 
+    /// Each bucket's upper bound in microseconds, if it has one, and its own count.
+    pub(crate) fn buckets(&self) -> impl Iterator<Item = (Option<u64>, u64)> {
+        let bounds = (0..BOUNDS).map(|bucket| Some(FIRST_US << bucket));
+        bounds.chain([None]).zip(self.buckets.iter().map(load))
+    }
+
     pub(super) fn render(&self, page: &mut Page, metric: Metric, labels: &[(&str, &str)]) {
         let (name, seconds) = (metric.name, |us| us as f64 / 1e6);
         let mut count = 0;
-        for (bucket, counted) in self.buckets.iter().enumerate() {
-            count += load(counted);
-            let bound = match bucket {
-                BOUNDS => "+Inf".to_owned(),
-                _ => seconds(FIRST_US << bucket).to_string(),
-            };
+        for (bound_us, counted) in self.buckets() {
+            count += counted;
+            let bound = bound_us.map_or("+Inf".to_owned(), |us| seconds(us).to_string());
             let labels = [labels, &[("le", &bound)]].concat();
             page.sample(&format!("{name}_bucket"), &labels, count);
         }

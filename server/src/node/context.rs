@@ -348,7 +348,13 @@ impl ServiceContext {
             Ok(()) if method.may_wait() => {
                 caller::while_logged_in(self, pin!(work)).await.flatten()
             }
-            Ok(()) => work.await,
+            Ok(()) => {
+                let (began, outcome) = (std::time::Instant::now(), work.await);
+                if !method.inspects() {
+                    self.metrics.latencies.observe(began.elapsed());
+                }
+                outcome
+            }
             Err(refusal) => Err(refusal),
         };
         match outcome {

@@ -279,6 +279,18 @@ const CALLS: &[(&str, &str, Outcomes)] = &[
     ("conclave.v1.Oracle/Get", r#"{"count":1}"#, ANY_USER),
     ("conclave.v1.Oracle/Stream", r#"{"count":1}"#, ANY_USER),
     ("conclave.v1.Cluster/Status", "{}", ANY_USER),
+    ("conclave.v1.Inspect/Member", "{}", ANY_USER),
+    ("conclave.v1.Inspect/Keys", "{}", ANY_USER),
+    (
+        "conclave.v1.Inspect/Session",
+        r#"{"session_id":"OWN"}"#,
+        ANY_USER,
+    ),
+    (
+        "conclave.v1.Inspect/Jobs",
+        r#"{"queue":"NAME","status":"DEAD"}"#,
+        BY_NAME,
+    ),
     ("conclave.v1.Cluster/Compact", r#"{"revision":"1"}"#, ROOT),
     ("conclave.v1.Cluster/Disarm", "{}", ROOT),
     ("conclave.v1.Cluster/AcceptClocks", "{}", ROOT),

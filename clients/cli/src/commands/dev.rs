@@ -3,6 +3,8 @@
 //! Each server is a child process of this binary and stops when its stdin pipe closes, so the
 //! servers exit with this process, however it terminates.
 
+mod demo;
+
 use clap::Args;
 use std::{
     collections::BTreeSet,
@@ -17,6 +19,7 @@ use std::{
     time::Duration,
 };
 
+use conclave_client::Client;
 use conclave_tls::{Connector, Protocol, Servers, Stream, Trust};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
@@ -44,6 +47,7 @@ Without --data-dir, all data is removed on exit.
 
 Examples:
   conclave dev
+  conclave dev --demo                       (then open the console)
   conclave dev --nodes 1 --data-dir ./data
   conclave dev --tls
   conclave dev -- ./integration-tests.sh    (CONCLAVE_ENDPOINTS is set for it)";
@@ -62,6 +66,9 @@ pub(crate) struct DevArgs {
     /// Enable TLS with generated certificates, and require client certificates.
     #[arg(long)]
     pub(crate) tls: bool,
+    /// Run sample workers and lock contenders, to have something to see in the console.
+    #[arg(long, conflicts_with = "data_dir")]
+    pub(crate) demo: bool,
     /// Command to run against the cluster; then stop and exit with its code.
     #[arg(last = true, value_name = "COMMAND")]
     pub(crate) command: Vec<OsString>,
@@ -173,7 +180,7 @@ pub(crate) async fn run(args: DevArgs) -> Result<u8, Failure> {
     let mut servers = Vec::new();
     let tls = args.tls.then(|| Tls::new(&directory.path)).transpose()?;
     let outcome = match start_all(&plans, tls.as_ref(), &mut servers) {
-        Ok(()) => use_cluster(&mut servers, tls.as_ref(), &args.command, &mut signals).await,
+        Ok(()) => use_cluster(&mut servers, tls.as_ref(), &args, &mut signals).await,
         Err(failure) => Err(failure),
     };
     stop_all(servers).await;
@@ -183,7 +190,7 @@ pub(crate) async fn run(args: DevArgs) -> Result<u8, Failure> {
 async fn use_cluster(
     servers: &mut [Server],
     tls: Option<&Tls>,
-    command: &[OsString],
+    args: &DevArgs,
     signals: &mut Signals,
 ) -> Result<u8, Failure> {
     tokio::select! {
@@ -197,15 +204,33 @@ async fn use_cluster(
         .collect();
     let endpoints = endpoints.join(",");
     let environment = environment(&endpoints, tls);
+    let _demo = match args.demo {
+        true => Some(demo::start(&client(&endpoints, tls)?).await?),
+        false => None,
+    };
     output::text(&format!("ready endpoints={endpoints}\n"))?;
-    if !command.is_empty() {
-        return run_command(command, &environment, signals).await;
+    if !args.command.is_empty() {
+        return run_command(&args.command, &environment, signals).await;
     }
+    output::text(&format!(
+        "\nConsole: {}/ui/\n",
+        url(&servers[0].plan.client, tls)
+    ))?;
     output::text(&hints(servers, &environment))?;
     tokio::select! {
         () = watch(servers) => Err(Failure::new(GENERAL, "all servers have exited")),
         _ = signals.end() => Ok(0),
     }
+}
+
+fn client(endpoints: &str, tls: Option<&Tls>) -> Result<Client, Failure> {
+    let mut builder = Client::builder(endpoints.split(','));
+    if let Some(Tls { files, .. }) = tls {
+        builder = builder
+            .ca_file(&files.authority)
+            .certificate(&files.client.cert, &files.client.key);
+    }
+    Ok(builder.connect()?)
 }
 
 /// The client ports. Each server's peer port is one higher.

@@ -98,7 +98,7 @@ async fn accept_clocks(context: &ServiceContext) -> Result<v1::AcceptClocksRespo
     Ok(v1::AcceptClocksResponse { header, date_ms })
 }
 
-fn status(context: &ServiceContext) -> v1::StatusResponse {
+pub(super) fn status(context: &ServiceContext) -> v1::StatusResponse {
     let settings = &context.settings;
     let status = context.handle.status();
     v1::StatusResponse {

@@ -25,7 +25,10 @@ use self::convert::{as_job, new_jobs, reports, stale};
 pub(crate) use self::{
     finish as complete,
     largest::largest,
-    operate::{cancel, configure, delete, list, purge, redrive, reschedule, set_policy, show},
+    operate::{
+        cancel, claimed_by, configure, delete, in_stage, list, purge, redrive, reschedule,
+        set_policy, show,
+    },
     put as submit,
     schedule::{list_schedules, schedule, schedule as declare, unschedule},
     waits::{wait, wait_claim},

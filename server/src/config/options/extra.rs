@@ -12,8 +12,10 @@ pub struct ExtraOptions {
     pub cors: Vec<String>,
     /// Allowed `Host` headers of plaintext HTTP requests. Empty or `*` allows all.
     pub host_whitelist: Vec<String>,
-    /// Do not serve the etcd API over HTTP and JSON.
+    /// Do not serve the APIs over HTTP and JSON, nor the web console, which needs them.
     pub disable_grpc_gateway: bool,
+    /// Do not serve the web console.
+    pub disable_console: bool,
     /// Reject a simple token that has not been used at this member for this long.
     pub auth_token_ttl: Option<Duration>,
     /// Whether `/metrics`, which is unauthenticated, shows queue names.

@@ -193,6 +193,8 @@ const EXEMPT: &[&str] = &[
     "etcdserverpb.Compare.lease",
     "etcdserverpb.LeaseGrantRequest.ID",
     "etcdserverpb.LeaseTimeToLiveRequest.ID",
+    // It shows only what the list of sessions does; see `inspect.rs`.
+    "conclave.v1.InspectSessionRequest.session_id",
 ];
 
 fn needs_row(field: &FieldDescriptor) -> bool {

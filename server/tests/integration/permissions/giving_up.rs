@@ -102,17 +102,19 @@ async fn a_session_ends_its_own_claims_but_does_not_extend_them_or_enqueue() {
     let foreign = json!({"session_id": contender(&b, "b").await["session_id"]});
     a.ok(
         "Queue/Put",
-        json!({"jobs": [{"queue": "a"}, {"queue": "a"}]}),
+        json!({"jobs": [{"queue": "a"}, {"queue": "a"}, {"queue": "a"}]}),
     )
     .await;
     let taken = a
-        .ok("Queue/Take", with(&own, &json!({"queue": "a", "max": 2})))
+        .ok("Queue/Take", with(&own, &json!({"queue": "a", "max": 3})))
         .await;
     let [first, second] = [0, 1].map(
         |at| json!({"number": taken["jobs"][at]["number"], "token": taken["jobs"][at]["token"]}),
     );
     revoke(&root).await;
 
+    let stale = json!({"number": taken["jobs"][2]["number"], "token": taken["jobs"][2]["token"]});
+    root.ok("Queue/Finish", json!({"releases": [stale]})).await;
     let ack = json!({"acks": [first]});
     assert_denied(&b, "Queue/Finish", with(&ack, &foreign)).await;
     assert_denied(&a, "Queue/Finish", ack.clone()).await;
@@ -125,9 +127,9 @@ async fn a_session_ends_its_own_claims_but_does_not_extend_them_or_enqueue() {
 
     a.ok(
         "Queue/Finish",
-        with(&own, &json!({"acks": [first], "releases": [second]})),
+        with(&own, &json!({"acks": [first], "releases": [stale, second]})),
     )
     .await;
     let queue = &root.ok("Queue/List", json!({"queue": "a"})).await["queues"][0];
-    assert_eq!([&queue["ready"], &queue["claimed"]], [1, 0]);
+    assert_eq!([&queue["ready"], &queue["claimed"]], [2, 0]);
 }

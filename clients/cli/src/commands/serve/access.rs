@@ -21,6 +21,9 @@ pub(crate) struct AccessArgs {
     /// Serve the native and the etcd API over HTTP and JSON.
     #[arg(long, action = ArgAction::Set, require_equals = true, default_value_t = true, value_name = "BOOL")]
     enable_grpc_gateway: bool,
+    /// Serve the web console at /ui/ on the client addresses. It needs HTTP and JSON.
+    #[arg(long, action = ArgAction::Set, require_equals = true, default_value_t = true, value_name = "BOOL")]
+    enable_console: bool,
     /// Accept only clients whose certificate has one of these common names.
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     client_cert_allowed_cn: Vec<String>,
@@ -40,6 +43,7 @@ impl AccessArgs {
         extra.cors = self.cors.clone();
         extra.host_whitelist = self.host_whitelist.clone();
         extra.disable_grpc_gateway = !self.enable_grpc_gateway;
+        extra.disable_console = !self.enable_console;
         extra.auth_token_ttl = self.auth_token_ttl.map(|seconds| match seconds {
             0 => TOKEN_TTL_OF_ETCD,
             _ => Duration::from_secs(seconds),

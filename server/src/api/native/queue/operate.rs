@@ -1,9 +1,9 @@
 //! Administrative queue calls.
 
-use conclave_core::limits;
+use conclave_core::{ids::SessionId, limits};
 use conclave_primitives::{
     Reply,
-    queue::{Query, QueryResult, Reply as QueueReply, Which},
+    queue::{Query, QueryResult, Reply as QueueReply, Stage, Which},
 };
 use conclave_proto::{
     internal::{
@@ -223,7 +223,7 @@ pub(crate) async fn show(
         v1::show_jobs_request::Which::Next if request.with_retrying => Which::NextAndRetrying,
         v1::show_jobs_request::Which::Next => Which::Next,
         v1::show_jobs_request::Which::All => Which::All(request.after),
-        v1::show_jobs_request::Which::Dead => Which::Dead(request.after),
+        v1::show_jobs_request::Which::Dead => Which::Of(Stage::Dead, request.after),
     };
     let query = if request.number == 0 {
         validate::lock_name(&request.queue)?;
@@ -236,6 +236,43 @@ pub(crate) async fn show(
     } else {
         Query::Numbers(vec![request.number])
     };
+    shown(context, query).await
+}
+
+pub(crate) async fn in_stage(
+    context: &ServiceContext,
+    request: v1::InspectJobsRequest,
+) -> Result<v1::ShowJobsResponse, Refusal> {
+    use v1::job_info::Status;
+    validate::lock_name(&request.queue)?;
+    let stage = match request.status() {
+        Status::Delayed => Stage::Delayed,
+        Status::Retrying => Stage::Retrying,
+        Status::Claimed => Stage::Claimed,
+        Status::Dead => Stage::Dead,
+        Status::Unknown | Status::Ready | Status::Done | Status::Blocked => {
+            let other = "status: must be DELAYED, RETRYING, CLAIMED or DEAD";
+            return Err(Invalid::Argument(other).into());
+        }
+    };
+    let query = Query::Jobs {
+        queue: request.queue,
+        which: Which::Of(stage, request.after),
+        limit: request.limit as usize,
+        body_bytes_max: request.body_bytes_max as usize,
+    };
+    shown(context, query).await
+}
+
+pub(crate) async fn claimed_by(
+    context: &ServiceContext,
+    session: SessionId,
+    limit: usize,
+) -> Result<v1::ShowJobsResponse, Refusal> {
+    shown(context, Query::ClaimedBy { session, limit }).await
+}
+
+async fn shown(context: &ServiceContext, query: Query) -> Result<v1::ShowJobsResponse, Refusal> {
     let (header, jobs, more) = jobs(context, query).await?;
     Ok(v1::ShowJobsResponse {
         header,

@@ -1,0 +1,207 @@
+//! `conclave dev --demo`: programs that use the cluster, so that the console has something to show.
+//! Some are in trouble on purpose: a deadlock, a queue without a worker, and jobs that keep failing.
+
+use std::{
+    convert::Infallible,
+    hash::{BuildHasher as _, RandomState},
+    time::Duration,
+};
+
+use conclave_client::{
+    Client, Error, Job, LockRequest, NewInstance, NewJob, Next, Put, QueueSettings, Rule, Session,
+    SessionOptions,
+};
+use serde_json::json;
+use tokio::{task::JoinSet, time::sleep};
+
+const RESULTS_KEPT: Duration = Duration::from_secs(300);
+/// How long a resolved deadlock stays resolved.
+const TRUCE: Duration = Duration::from_secs(30);
+
+/// What a program does in its session.
+#[derive(Clone, Copy)]
+enum Role {
+    Shop,
+    Mailer,
+    Resizer,
+    Deployer,
+    Trainer,
+    Scheduler,
+    Transfer,
+}
+
+const PROGRAMS: [(&str, Role, usize); 7] = [
+    ("shop", Role::Shop, 3),
+    ("mailer", Role::Mailer, 2),
+    ("resizer", Role::Resizer, 1),
+    ("deployer", Role::Deployer, 3),
+    ("trainer", Role::Trainer, 3),
+    ("scheduler", Role::Scheduler, 3),
+    ("transfer", Role::Transfer, 2),
+];
+
+/// Stores some data, and starts programs that run until the result is dropped.
+pub(super) async fn start(client: &Client) -> Result<JoinSet<Infallible>, Error> {
+    store(client).await?;
+    let mut programs = JoinSet::new();
+    for (name, role, count) in PROGRAMS {
+        for n in 1..=count {
+            programs.spawn(keep_running(client.clone(), format!("{name}-{n}"), role, n));
+        }
+    }
+    Ok(programs)
+}
+
+async fn store(client: &Client) -> Result<(), Error> {
+    let kv = client.kv();
+    for (pool, timeout) in [(10, 30), (25, 30), (25, 5)] {
+        let value = format!("host: db.internal\nport: 5432\npool: {pool}\ntimeout: {timeout}s\n");
+        kv.put(Put::new("config/shop/database.yaml", value)).await?;
+    }
+    for (key, value) in [
+        ("config/shop/currency", "EUR"),
+        ("config/mailer/sender", "shop@example.com"),
+        (
+            "features/new-checkout",
+            r#"{"enabled": true, "percent": 25}"#,
+        ),
+        ("maintenance", "false"),
+    ] {
+        kv.put(Put::new(key, value)).await?;
+    }
+    let settings = QueueSettings {
+        attempts_max: Some(3),
+        ..QueueSettings::default()
+    };
+    client.queues().configure("thumbnails", settings).await?;
+    let report = NewJob::new("sales by hour").queue("reports");
+    client
+        .queues()
+        .schedule("sales-report", Rule::every(Duration::from_secs(20)), report)
+        .await?;
+    let digest = NewJob::new("daily digest").queue("mail");
+    client
+        .queues()
+        .schedule("digest", Rule::cron("0 8 * * *"), digest)
+        .await?;
+    Ok(())
+}
+
+/// Starts the program again after an error, such as a killed server or a closed session.
+async fn keep_running(client: Client, name: String, role: Role, n: usize) -> Infallible {
+    loop {
+        let options = SessionOptions {
+            name: name.clone(),
+            ..SessionOptions::default()
+        };
+        let run = async {
+            let session = client.session(options).await?;
+            match role {
+                Role::Shop => shop(&client, &session, n).await,
+                Role::Mailer => {
+                    session
+                        .queue("mail")
+                        .worker()
+                        .concurrency(4)
+                        .run(send)
+                        .await
+                }
+                Role::Resizer => {
+                    session
+                        .queue("thumbnails")
+                        .worker()
+                        .concurrency(4)
+                        .run(resize)
+                        .await
+                }
+                Role::Deployer => hold(|| session.lock("deploy")).await,
+                Role::Trainer => hold(|| session.lock("gpus").limit(4).permits(2)).await,
+                Role::Scheduler => lead(&session, n).await,
+                Role::Transfer => transfer(&session, n).await,
+            }
+        };
+        if let Err(error) = run.await {
+            tracing::debug!(name, %error, "a demo program failed");
+        }
+        pause(1_000).await;
+    }
+}
+
+async fn shop(client: &Client, session: &Session, n: usize) -> Result<(), Error> {
+    let instance =
+        NewInstance::new(format!("10.0.0.{n}:8080"))?.metadata(json!({"zone": format!("eu-{n}")}));
+    let _registered = client.service("services/shop")?.register(instance).await?;
+    let _reading = session.lock("schema").shared().await?;
+    loop {
+        let order = session.counter("orders").add(1).await?;
+        let mail = NewJob::new(format!(r#"{{"template": "receipt", "order": {order}}}"#));
+        session
+            .queue("mail")
+            .put(mail.keep_result(RESULTS_KEPT))
+            .await?;
+        if order % 4 == 0 {
+            let kind = if order % 400 == 4 { "heic" } else { "jpg" };
+            session
+                .queue("thumbnails")
+                .put(format!("uploads/{order}.{kind}"))
+                .await?;
+        }
+        pause(250).await;
+    }
+}
+
+async fn send(_: Job) -> Result<Next, Infallible> {
+    pause(400).await;
+    Ok(Next::result("250 queued for delivery"))
+}
+
+async fn resize(job: Job) -> Result<(), &'static str> {
+    pause(800).await;
+    match job.body().ends_with(b".heic") {
+        true => Err("unsupported image format: HEIC"),
+        false => Ok(()),
+    }
+}
+
+async fn hold(request: impl Fn() -> LockRequest) -> Result<(), Error> {
+    loop {
+        let guard = request().await?;
+        tokio::select! {
+            () = pause(12_000) => guard.release().await?,
+            _ = guard.lost() => {}
+        }
+    }
+}
+
+async fn lead(session: &Session, n: usize) -> Result<(), Error> {
+    loop {
+        session
+            .campaign("scheduler")
+            .value(format!("10.0.1.{n}:9000"))
+            .await?
+            .lost()
+            .await;
+    }
+}
+
+/// Two of these take the same two locks in opposite order.
+async fn transfer(session: &Session, n: usize) -> Result<(), Error> {
+    let accounts = ["accounts/checking", "accounts/savings"];
+    loop {
+        session.barrier("transfers", 2).wait().await?;
+        let from = session.lock(accounts[n % 2]).await?;
+        sleep(Duration::from_secs(1)).await;
+        tokio::select! {
+            to = session.lock(accounts[(n + 1) % 2]) => drop(to?),
+            _ = from.lost() => {}
+        }
+        drop(from);
+        sleep(TRUCE).await;
+    }
+}
+
+/// Sleeps for half to one and a half times this long.
+async fn pause(millis: u64) {
+    let random = RandomState::new().hash_one(0) % millis;
+    sleep(Duration::from_millis(millis / 2 + random)).await;
+}

@@ -1,0 +1,48 @@
+// The pages, by their names in URLs.
+
+import { counters } from "./pages/counters.js";
+import { election, elections } from "./pages/elections.js";
+import { job } from "./pages/job.js";
+import { key } from "./pages/key.js";
+import { keys } from "./pages/keys.js";
+import { lock, locks } from "./pages/locks.js";
+import { overview } from "./pages/overview.js";
+import { queue } from "./pages/queue.js";
+import { queues } from "./pages/queues.js";
+import { schedules } from "./pages/schedules.js";
+import { services } from "./pages/services.js";
+import { session, sessions } from "./pages/sessions.js";
+import { users } from "./pages/users.js";
+
+/** @type {Map<string, Page<unknown>>} */
+const PAGES = new Map(
+  Object.entries({
+    overview,
+    locks,
+    lock,
+    elections,
+    election,
+    sessions,
+    session,
+    queues,
+    queue,
+    job,
+    schedules,
+    keys,
+    key,
+    services,
+    counters,
+    users,
+  }),
+);
+
+/** @type {Page<never>} */
+const unknown = {
+  section: "",
+  title: () => "Not found",
+  load: () => Promise.reject(new Error("the console has no such page")),
+  view: () => undefined,
+};
+
+/** @type {(name: string) => Page<unknown>} */
+export const pageNamed = (name) => PAGES.get(name) ?? unknown;

@@ -1,0 +1,107 @@
+// What is wrong with the cluster, as the member that serves the console sees it.
+
+import { call } from "../api.js";
+import { html } from "../html.js";
+import { isLeaderless, member } from "../member.js";
+import { count, duration, size } from "../text/format.js";
+import { button, name } from "../widgets/basics.js";
+import { ask } from "../widgets/dialog.js";
+
+/** Under load, a healthy member trails by some hundred entries. */
+const LAG_MAX = 5000;
+const QUOTA_WARNING = 0.8;
+const CLOCK_WRONG_MS = 1000;
+
+/** @type {(other: Api<"Member">) => Api<"PeerStatus"> | undefined} */
+export const peerOf = (other) => member().peers.find((peer) => peer.member_id === other.id);
+
+/** The committed entries that a member lacks, if this one knows. @type {(other: Api<"Member">) => number | undefined} */
+export const lagOf = (other) => {
+  const { status } = member();
+  const index = other.id === status.header.member_id ? status.applied_index : peerOf(other)?.stored_index;
+  return index === undefined ? undefined : Math.max(0, Number(status.committed_index) - Number(index));
+};
+
+/** The worst comes first. @type {() => Finding[]} */
+export const clusterFindings = () => [...availability(), ...storage(), ...lagging(), ...clocks()];
+
+/** @type {() => Finding[]} */
+const availability = () => {
+  const { members } = member().status;
+  const down = members.filter((it) => peerOf(it)?.connected === false);
+  const names = down.map((it, at) => [at ? ", " : "", name(it.name || it.peer_urls[0])]);
+  if (isLeaderless()) {
+    const cause = down.length
+      ? html`This member cannot reach ${names}. Restart them, or repair the network. If most members are lost for good, restart a survivor with <code>--force-new-cluster</code>.`
+      : "An election normally takes a second. If this persists, other members are hung or their disks are: check their logs.";
+    return [{ tone: "danger", title: "No leader: reads and writes fail at this member", detail: cause }];
+  }
+  if (down.length === 0) return [];
+  const title = html`${names} ${down.length > 1 ? "are" : "is"} unreachable`;
+  return [
+    {
+      tone: "warning",
+      title,
+      detail: "The cluster still works, but tolerates fewer failures. Restart or replace what has failed.",
+    },
+  ];
+};
+
+/** @type {() => Finding[]} */
+const storage = () => {
+  const { status, quota_bytes, is_root } = member();
+  const isFull = status.alarms.includes("NOSPACE");
+  if (!isFull && Number(status.state_bytes) < QUOTA_WARNING * Number(quota_bytes)) return [];
+  const used = `${size(status.state_bytes)} of ${size(quota_bytes)} are used.`;
+  return [
+    {
+      tone: isFull ? "danger" : "warning",
+      title: isFull ? "NOSPACE alarm: writes that need space are rejected" : "Storage is nearly full",
+      detail: `${used} Compact the history, or delete keys and jobs${isFull ? ", and then clear the alarm" : ""}.`,
+      fix: is_root && [
+        button("Compact", () => compact(status.header.revision)),
+        isFull && button("Clear alarm", disarm),
+      ],
+    },
+  ];
+};
+
+/** @type {() => Finding[]} */
+const lagging = () =>
+  member()
+    .status.members.filter((it) => peerOf(it)?.connected !== false && (lagOf(it) ?? 0) > LAG_MAX)
+    .map((it) => ({
+      tone: "warning",
+      title: html`${name(it.name)} is ${count(lagOf(it) ?? 0)} log entries behind`,
+      detail: "That is normal after a restart. If it does not shrink, check the member's disk and network.",
+    }));
+
+/** @type {() => Finding[]} */
+const clocks = () => {
+  const { clocks, members } = member().status;
+  return clocks
+    .filter((clock) => Math.abs(Number(clock.ahead_ms)) >= CLOCK_WRONG_MS)
+    .map(({ member_id, ahead_ms }) => ({
+      tone: "warning",
+      title: html`CLOCK alarm: the clock of ${name(members.find((it) => it.id === member_id)?.name ?? "a member")} is ${duration(Math.abs(Number(ahead_ms)))} ${Number(ahead_ms) > 0 ? "ahead" : "behind"}`,
+      detail: "Schedules and due times follow the majority of the clocks. Check the time synchronization.",
+    }));
+};
+
+/** @type {(revision: string) => void} */
+const compact = (revision) =>
+  ask({
+    title: `Discard the history before revision ${revision}?`,
+    body: html`<p>Current values stay. Older versions can no longer be read, watched or restored.</p>`,
+    confirm: "Compact",
+    isRisky: true,
+    run: () => call("cluster/compact", { revision }).then(() => "Compacted the history."),
+  });
+
+const disarm = () =>
+  ask({
+    title: "Clear the NOSPACE alarm?",
+    body: html`<p>It is raised again if storage is still full.</p>`,
+    confirm: "Clear alarm",
+    run: () => call("cluster/disarm").then(() => "Cleared the alarm."),
+  });

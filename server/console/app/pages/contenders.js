@@ -1,0 +1,106 @@
+// What locks and elections share: holders, waiters, and taking a grant away.
+
+import { call } from "../api.js";
+import { html } from "../html.js";
+import { member } from "../member.js";
+import { count, duration, hexId } from "../text/format.js";
+import { badge, button, mono, muted, name, named, sessionLink } from "../widgets/basics.js";
+import { ask, field } from "../widgets/dialog.js";
+import { table } from "../widgets/layout.js";
+
+/** @typedef {Api<"Contender">} Contender */
+
+/** Rows per table of contenders. */
+const SHOWN = 100;
+
+/** @type {(it: Contender) => string} */
+export const labelOf = (it) => it.session_name || (it.session_id === "0" ? "no session" : hexId(it.session_id));
+
+/** @type {(it: Contender) => View} */
+export const party = (it) => [
+  sessionLink(it.session_id, it.session_name),
+  it.owner && [" ", muted(name(it.owner, 24))],
+];
+
+/** @type {(it: Contender) => View} */
+export const mode = (it) => {
+  if (it.delay_left_ms !== undefined) return badge("warning", `delay ${duration(it.delay_left_ms)}`);
+  if (it.lost) return badge("warning", "lost");
+  if (it.reserved) return badge("warning", "reserved");
+  if (it.limit) return badge("info", `${it.permits} of ${it.limit} permits`);
+  if (it.shared) return badge("info", "shared");
+  return badge("neutral", it.candidate ? "election" : "exclusive");
+};
+
+/** The age of an etcd client's key is unknown. @type {(it: Contender) => View} */
+export const age = (it) => (it.since_ms === "0" ? muted("–") : duration(it.since_ms));
+
+/** @type {(lock: string, holders: Contender[], total: number) => View} */
+export const holdersTable = (lock, holders, total) => [
+  table(holders.slice(0, SHOWN), [
+    ["Holder", party],
+    ["Mode", mode, "medium"],
+    ["Token", (it) => mono(it.token), "medium"],
+    ["Requested", (it) => [age(it), it.since_ms !== "0" && " ago"], "medium"],
+    ["Actions", (it) => releaseButton(lock, it), "buttons"],
+  ]),
+  omitted(Math.min(holders.length, SHOWN), total),
+];
+
+/** @type {(waiters: Contender[], total: number) => View} */
+export const waitersTable = (waiters, total) => [
+  table(waiters.slice(0, SHOWN), [
+    ["Waiter", (it) => [html`<span class="place">${String(it.place)}</span>`, party(it)]],
+    ["Mode", mode, "medium"],
+    ["Future token", (it) => mono(it.token), "medium"],
+    ["Waiting for", age, "medium"],
+  ]),
+  omitted(Math.min(waiters.length, SHOWN), total),
+];
+
+/** @type {(shown: number, total: number) => View} */
+const omitted = (shown, total) => total > shown && html`<p class="caption">And ${count(total - shown)} more.</p>`;
+
+/** @type {(lock: string, holder: Contender) => View} */
+export const releaseButton = (lock, holder) =>
+  member().is_root && button("Force release", () => forceRelease(lock, holder), { kind: "risky", about: lock });
+
+/** The token ensures that a later holder is not hit instead. @type {(lock: string, holder: Contender) => void} */
+const forceRelease = (lock, holder) => {
+  const isDelay = holder.delay_left_ms !== undefined;
+  const effect = isDelay
+    ? "Its holder is gone, and this ends the lock-delay. Work that the holder had begun may still be running."
+    : "It is told the reason, and the next waiter takes over. It may not stop at once: only resources that check fencing tokens are safe from it.";
+  ask({
+    title: html`Take ${name(lock)} from ${name(labelOf(holder))}?`,
+    body: [
+      html`<p>Token ${mono(holder.token)}. ${effect}</p>`,
+      field("Reason", "reason", { hint: "stuck since the last deployment" }),
+    ],
+    confirm: "Force release",
+    isRisky: true,
+    async run(field) {
+      await call("lock/force_release", {
+        name: lock,
+        token: holder.token,
+        reason: field("reason"),
+        skip_delay: isDelay,
+      });
+      return `Released ${lock}.`;
+    },
+  });
+};
+
+/** By default, it offers to release one of the locks. @type {(deadlock: Api<"Deadlock">, fix?: View) => Finding} */
+export const deadlockFinding = ({ waits }, fix) => {
+  const steps = waits
+    .slice(0, 4)
+    .map(({ lock, waiter, blocker }) => html`${party(waiter)} waits for ${party(blocker)} at ${named("lock", lock)}. `);
+  const held = waits.find(({ blocker }) => blocker.place === "0");
+  return {
+    tone: "danger",
+    title: `Deadlock among ${waits.length} contenders`,
+    detail: [steps, waits.length > steps.length && "And so on."],
+    fix: fix ?? (held && releaseButton(held.lock, held.blocker)),
+  };
+};

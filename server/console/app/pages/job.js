@@ -1,0 +1,79 @@
+import { call } from "../api.js";
+import { html } from "../html.js";
+import { count, dateTime, duration } from "../text/format.js";
+import { badge, link, name, named, prose, sessionLink } from "../widgets/basics.js";
+import { card, empty, facts, header, panel } from "../widgets/layout.js";
+import { valueView } from "../widgets/value.js";
+import { jobButtons } from "./queue-actions.js";
+
+/** Each status's tone and label, and what `left_ms` means for it. @type {Record<Api<"JobInfo">["status"], [Tone, string, string]>} */
+const STATES = {
+  READY: ["info", "ready", ""],
+  BLOCKED: ["neutral", "blocked", ""],
+  DELAYED: ["neutral", "delayed", "Runs in"],
+  RETRYING: ["warning", "retrying", "Next attempt in"],
+  CLAIMED: ["good", "running", "Times out in"],
+  DEAD: ["danger", "dead", "Deleted in"],
+  DONE: ["good", "done", "Kept for"],
+  UNKNOWN: ["neutral", "cancelled", "Kept for"],
+};
+
+/** @type {(job: Api<"JobInfo">) => View} */
+export const jobState = ({ status }) => badge(STATES[status][0], STATES[status][1]);
+
+/** @type {Page<{info?: Api<"JobInfo">}>} */
+export const job = {
+  section: "queues",
+  title: ({ number }) => `Job ${number ?? ""}`,
+  async load({ number = "" }) {
+    if (!/^[1-9]\d*$/.test(number)) throw new Error("a job's number is a positive integer");
+    return { info: (await call("queue/show", { number })).jobs[0] };
+  },
+  view: ({ info }, { number }) => [
+    header({
+      title: `Job ${number}`,
+      trail: [link("queues", {}, "Queues"), ...(info ? [named("queue", info.job.queue)] : [])],
+      actions: info && jobButtons(info),
+    }),
+    info
+      ? details(info)
+      : panel(
+          empty(
+            "No such job",
+            html`It is done or cancelled, or never existed. To keep finished jobs, use <code>--keep-result</code>.`,
+          ),
+        ),
+  ],
+};
+
+/** @type {(info: Api<"JobInfo">) => View} */
+const details = (info) => {
+  const { job } = info;
+  const isFinished = info.status === "DONE" || info.cancelled;
+  const headers = Object.entries(job.headers).sort();
+  return [
+    panel(
+      facts([
+        ["State", jobState(info)],
+        ["Worker", info.status === "CLAIMED" && sessionLink(info.session_id)],
+        ["Attempts", count(info.attempts)],
+        ["Age", duration(info.age_ms)],
+        [STATES[info.status][2], info.left_ms && duration(info.left_ms)],
+        ["Priority", job.priority !== 0 && count(job.priority)],
+        ["Group", job.group && name(job.group)],
+        ["Key", job.key && name(job.key)],
+        ["Scheduled for", job.scheduled_ms !== "0" && dateTime(job.scheduled_ms)],
+      ]),
+    ),
+    info.error && card("Last error", html`<p class="value">${prose(info.error)}</p>`),
+    info.status === "DONE" &&
+      card(
+        "Result",
+        info.result_dropped
+          ? empty("The result was dropped", "It was too large, or has expired.")
+          : valueView(info.result, "Result"),
+      ),
+    !isFinished && card("Body", valueView(job.body, "Body")),
+    headers.length > 0 && card("Headers", facts(headers.map(([label, value]) => [name(label), name(value)]))),
+  ];
+};

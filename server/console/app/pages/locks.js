@@ -1,0 +1,88 @@
+import { call } from "../api.js";
+import { loadNames } from "../paging.js";
+import { count, quoted } from "../text/format.js";
+import { link, mono, muted, name, named } from "../widgets/basics.js";
+import { card, empty, emptyList, findings, header, pager, panel, search, table } from "../widgets/layout.js";
+import { age, deadlockFinding, holdersTable, mode, party, waitersTable } from "./contenders.js";
+import { waitGraph } from "./wait-graph.js";
+
+const DEADLOCKS_SHOWN = 3;
+
+/** @type {Page<{rows: Api<"LockInfo">[], next?: string, report: Api<"DeadlocksResponse">}>} */
+export const locks = {
+  section: "locks",
+  title: () => "Locks",
+  async load(params) {
+    const list = loadNames(
+      params,
+      (/** @type {Api<"LockInfo">} */ it) => it.name,
+      (request) => call("lock/list", request).then((it) => [it.locks, it.more]),
+    );
+    const [page, report] = await Promise.all([list, call("lock/deadlocks")]);
+    return { ...page, report };
+  },
+  view: ({ rows, next, report: { deadlocks, truncated } }) => [
+    header({
+      title: "Locks",
+      note: truncated && "There are too many contenders to find every deadlock.",
+      actions: search("Name prefix", "prefix"),
+    }),
+    findings(deadlocks.slice(0, DEADLOCKS_SHOWN).map((it) => deadlockFinding(it))),
+    deadlocks.length > 0 && waitGraph(rows, deadlocks),
+    panel(
+      rows.length > 0
+        ? lockTable(rows)
+        : emptyList("locks", "A lock exists while someone holds it:", "conclave lock deploy -- sleep 60"),
+    ),
+    pager(next),
+    deadlocks.length === 0 && waitGraph(rows, []),
+  ],
+};
+
+/** @type {(rows: Api<"LockInfo">[]) => View} */
+const lockTable = (rows) =>
+  table(rows, [
+    ["Name", (it) => named(it.holder.candidate ? "election" : "lock", it.name)],
+    [
+      "Holder",
+      (it) => [party(it.holder), it.other_holders_total !== "0" && muted(` and ${count(it.other_holders_total)} more`)],
+    ],
+    ["Mode", (it) => mode(it.holder), "medium"],
+    ["Token", (it) => mono(it.holder.token), "medium"],
+    ["Age", (it) => age(it.holder), "number"],
+    ["Waiters", (it) => (it.waiters_total === "0" ? muted("0") : count(it.waiters_total)), "number"],
+  ]);
+
+/** @type {Page<{info?: Api<"LockInfo">, deadlocks: Api<"Deadlock">[]}>} */
+export const lock = {
+  section: "locks",
+  title: (params) => params.name ?? "Lock",
+  async load(params) {
+    if (!params.name) throw new Error("the URL names no lock");
+    const [{ locks }, { deadlocks }] = await Promise.all([
+      call("lock/list", { name: params.name }),
+      call("lock/deadlocks"),
+    ]);
+    return {
+      info: locks[0],
+      deadlocks: deadlocks.filter(({ waits }) => waits.some((wait) => wait.lock === params.name)),
+    };
+  },
+  view: ({ info, deadlocks }, { name: id = "" }) => [
+    header({ title: name(id), trail: [link("locks", {}, "Locks")] }),
+    findings(deadlocks.slice(0, DEADLOCKS_SHOWN).map((it) => deadlockFinding(it))),
+    info
+      ? contended(info, deadlocks)
+      : panel(empty("This lock is free", "To hold it for a minute:", `conclave lock ${quoted(id)} -- sleep 60`)),
+  ],
+};
+
+/** @type {(info: Api<"LockInfo">, deadlocks: Api<"Deadlock">[]) => View} */
+const contended = (info, deadlocks) => [
+  card("Holders", holdersTable(info.name, [info.holder, ...info.other_holders], 1 + Number(info.other_holders_total))),
+  card(
+    "Waiters, in order",
+    info.waiters_total === "0" ? empty("Nobody is waiting") : waitersTable(info.waiters, Number(info.waiters_total)),
+  ),
+  waitGraph([info], deadlocks),
+];

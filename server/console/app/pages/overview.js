@@ -1,0 +1,155 @@
+import { call } from "../api.js";
+import { html } from "../html.js";
+import { consoleOf, isLeaderless, member, memberSamples } from "../member.js";
+import { count, counted, duration, rounded, size } from "../text/format.js";
+import { badge, link, muted, name } from "../widgets/basics.js";
+import { chart } from "../widgets/chart.js";
+import { card, columns, findings, header, table, tiles } from "../widgets/layout.js";
+import { clusterFindings, lagOf, peerOf } from "./cluster-findings.js";
+import { deadlockFinding } from "./contenders.js";
+import { queueFindings } from "./queue-findings.js";
+import { remember } from "./queues.js";
+
+const QUEUES_CHECKED = 200;
+const FINDINGS_SHOWN = 8;
+
+/** @typedef {{deadlocks: Api<"Deadlock">[], queues: Api<"QueueInfo">[], more: boolean, isChecked: boolean}} Checks */
+
+/** @type {Checks} */
+const UNCHECKED = { deadlocks: [], queues: [], more: false, isChecked: false };
+
+/** @type {Page<Checks>} */
+export const overview = {
+  section: "overview",
+  title: () => "Overview",
+  initial: UNCHECKED,
+  async load() {
+    if (isLeaderless()) return UNCHECKED;
+    const [{ deadlocks }, { queues, more }] = await Promise.all([
+      call("lock/deadlocks"),
+      call("queue/list", { limit: QUEUES_CHECKED }),
+    ]);
+    remember(queues);
+    return { deadlocks, queues, more, isChecked: true };
+  },
+  view(checks) {
+    const { status } = member();
+    return [
+      header({
+        title: "Overview",
+        note: [html`Conclave ${status.version}, as ${name(status.member_name)} sees it. `, leaderHint()],
+      }),
+      findings(attention(checks)),
+      figures(),
+      columns([card("Throughput", throughput()), card("Latency at this member", latency())]),
+      card("Members", members()),
+    ];
+  },
+};
+
+/** @type {(checks: Checks) => Finding[]} */
+const attention = ({ deadlocks, queues, more, isChecked }) => {
+  const all = [
+    ...clusterFindings(),
+    ...deadlocks.map((it) => deadlockFinding(it, html`<a class="button" href="#/locks">Show the wait graph</a>`)),
+    ...queues.flatMap((it) => queueFindings(it).filter(({ tone }) => tone !== "info")),
+  ];
+  const note = more ? `Only the first ${QUEUES_CHECKED} queues are checked.` : undefined;
+  if (all.length === 0 && isChecked) return [{ tone: "good", title: "Nothing needs attention", detail: note }];
+  if (all.length <= FINDINGS_SHOWN) return all;
+  const rest = counted(all.length - FINDINGS_SHOWN, "more problem");
+  return [
+    ...all.slice(0, FINDINGS_SHOWN),
+    {
+      tone: "neutral",
+      title: rest,
+      detail: ["See ", link("locks", {}, "locks"), " and ", link("queues", {}, "queues"), "."],
+    },
+  ];
+};
+
+/** Clients prefer the leader, and only it knows how far the others are. */
+function leaderHint() {
+  const { members, header } = member().status;
+  const leader = members.find((it) => it.id === header.leader_id && it.id !== header.member_id);
+  const url = leader && consoleOf(leader);
+  return url && html`<a href=${url}>The leader's console</a> shows most requests, and each member's lag.`;
+}
+
+function figures() {
+  const { status, quota_bytes, peers } = member();
+  const leader = status.members.find((it) => it.id === status.header.leader_id);
+  const reachable = 1 + peers.filter((it) => it.connected).length;
+  const quota = html`<meter aria-label="Storage quota" value=${status.state_bytes} max=${quota_bytes}></meter>`;
+  return tiles([
+    ["Members", `${reachable} of ${status.members.length}`, "reachable"],
+    ["Leader", leader ? name(leader.name) : "none", `term ${status.header.term}`],
+    ["Sessions", link("sessions", {}, count(status.sessions)), "and leases"],
+    ["Keys", link("keys", {}, count(status.keys)), `revision ${status.header.revision}`],
+    ["Storage", size(status.state_bytes), [`of ${size(quota_bytes)}`, quota]],
+  ]);
+}
+
+const throughput = () =>
+  chart(
+    [
+      { label: "Requests at this member", tone: "info", points: memberSamples.rates((it) => it.requests) },
+      { label: "Log entries", tone: "good", points: memberSamples.rates((it) => it.status.applied_index) },
+    ],
+    (value) => `${rounded(value)}/s`,
+  );
+
+const latency = () =>
+  chart(
+    [
+      { label: "Median", tone: "info", points: memberSamples.changes(quantile(0.5)) },
+      { label: "99th percentile", tone: "warning", points: memberSamples.changes(quantile(0.99)) },
+    ],
+    duration,
+  );
+
+/**
+ * Estimates a quantile of the requests between two samples, in milliseconds.
+ * @type {(part: number) => (before: Api<"InspectMemberResponse">, after: Api<"InspectMemberResponse">) => number}
+ */
+const quantile = (part) => (before, after) => {
+  const counts = after.latencies.map((bucket, at) => Number(bucket.count) - Number(before.latencies[at].count));
+  let rank = part * counts.reduce((sum, it) => sum + it);
+  if (rank <= 0 || counts.some((it) => it < 0)) return Number.NaN;
+  let low = 0;
+  for (const [at, inBucket] of counts.entries()) {
+    const high = Number(after.latencies[at].up_to_us ?? low);
+    if (rank <= inBucket) return (low + ((high - low) * rank) / inBucket) / 1000;
+    [rank, low] = [rank - inBucket, high];
+  }
+  return low / 1000;
+};
+
+function members() {
+  const { status } = member();
+  const { member_id, leader_id } = status.header;
+  /** @type {(it: Api<"Member">) => View} */
+  const state = (it) => {
+    if (it.id !== member_id && !peerOf(it)?.connected) return badge("danger", "unreachable");
+    if (it.id === leader_id) return badge("info", "leader");
+    return it.id === member_id ? badge("neutral", status.role) : badge("good", "connected");
+  };
+  /** @type {(it: Api<"Member">) => View} */
+  const title = (it) => {
+    if (it.id === member_id) return [name(it.name), muted(" (this one)")];
+    return consoleOf(it) ? html`<a href=${consoleOf(it)}>${name(it.name)}</a>` : name(it.name || "not started");
+  };
+  /** @type {(it: Api<"Member">) => View} */
+  const lag = (it) => {
+    const entries = lagOf(it);
+    if (entries !== undefined) return entries > 0 ? `${count(entries)} behind` : "up to date";
+    return muted(it.id === leader_id ? "–" : "known to the leader");
+  };
+  const sorted = status.members.toSorted((a, b) => a.name.localeCompare(b.name));
+  return table(sorted, [
+    ["Name", title],
+    ["State", state, "medium"],
+    ["Log entries", lag, "medium"],
+    ["Client address", (it) => name(it.client_urls.join(", "))],
+  ]);
+}

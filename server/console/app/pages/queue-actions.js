@@ -1,0 +1,134 @@
+// What an operator can do with a queue or a job.
+
+import { call } from "../api.js";
+import { html } from "../html.js";
+import { count, counted } from "../text/format.js";
+import { button, name } from "../widgets/basics.js";
+import { act, ask, choice, field, integer } from "../widgets/dialog.js";
+import { valueFields, valueOfFields } from "../widgets/value.js";
+
+/** @type {(queue?: string) => void} */
+export const putJob = (queue) =>
+  ask({
+    title: "Put a job",
+    body: [
+      // An input would drop the line breaks of an existing name.
+      queue === undefined ? field("Queue", "queue") : html`<p>In the queue ${name(queue)}.</p>`,
+      valueFields("Body"),
+      field("Priority", "priority", { hint: "0; higher runs first", isOptional: true }),
+      field("Delay in seconds", "delay", { hint: "0", isOptional: true }),
+    ],
+    confirm: "Put job",
+    async run(field) {
+      const [priority, delay] = [integer("the priority", field("priority")), integer("the delay", field("delay"))];
+      if (delay < 0n) throw new Error("the delay must not be negative");
+      const job = {
+        queue: queue ?? field("queue"),
+        body: valueOfFields(field),
+        priority: Number(priority),
+        delay_ms: String(delay * 1000n),
+      };
+      return `Put job ${(await call("queue/put", { jobs: [job] })).numbers[0]}.`;
+    },
+  });
+
+/** @type {(queue: string) => void} */
+export const pause = (queue) =>
+  ask({
+    title: html`Pause ${name(queue)}?`,
+    body: html`<p>Workers get no more jobs until you resume it. Running jobs finish, and new ones are accepted.</p>`,
+    confirm: "Pause",
+    run: () => call("queue/configure", { queue, settings: { paused: true } }).then(() => `Paused ${queue}.`),
+  });
+
+/** @type {(queue: string) => Promise<void>} */
+export const resume = (queue) =>
+  act(() => call("queue/configure", { queue, settings: { paused: false } }).then(() => `Resumed ${queue}.`));
+
+/**
+ * Repeats a call that handles one batch of jobs, and returns their total.
+ * @type {(step: (cursor: {after: string, up_to: string}) => Promise<[number, {after: string, up_to: string}]>, progress: (text: string) => void) => Promise<number>}
+ */
+const inBatches = async (step, progress) => {
+  let [total, cursor] = [0, { after: "0", up_to: "0" }];
+  for (;;) {
+    const [jobs, { after, up_to }] = await step(cursor);
+    [total, cursor] = [total + jobs, { after, up_to }];
+    if (after === up_to) return total;
+    progress(`${count(total)} so far`);
+  }
+};
+
+/** @type {(queue: Api<"QueueInfo">) => void} */
+export const redrive = ({ name: queue, dead }) =>
+  ask({
+    title: html`Retry the dead jobs of ${name(queue)}?`,
+    body: html`<p>${counted(dead, "job")} will run again, with all their attempts.</p>`,
+    confirm: "Retry all",
+    async run(_, progress) {
+      const jobs = await inBatches(
+        (cursor) => call("queue/redrive", { queue, ...cursor }).then((it) => [Number(it.redriven), it]),
+        progress,
+      );
+      return `Requeued ${counted(jobs, "job")}.`;
+    },
+  });
+
+/** @type {(queue: string) => void} */
+export const purge = (queue) =>
+  ask({
+    title: html`Purge ${name(queue)}?`,
+    body: [
+      html`<p>The jobs are deleted for good. Running jobs are not affected.</p>`,
+      choice("Delete", "which", [
+        ["dead", "Only dead jobs"],
+        ["all", "All jobs that are not running"],
+      ]),
+    ],
+    confirm: "Purge",
+    isRisky: true,
+    async run(field, progress) {
+      const request = { queue, dead_only: field("which") === "dead" };
+      const jobs = await inBatches(
+        (cursor) => call("queue/purge", { ...request, ...cursor }).then((it) => [Number(it.deleted), it]),
+        progress,
+      );
+      return `Deleted ${counted(jobs, "job")}.`;
+    },
+  });
+
+/** @type {(job: Api<"JobInfo">) => View} */
+export const jobButtons = (job) => {
+  const about = `job ${job.number}`;
+  return [
+    ["DEAD", "RETRYING", "DELAYED"].includes(job.status) &&
+      button(job.status === "DELAYED" ? "Run now" : "Retry", () => retry(job), { about }),
+    job.status !== "DONE" && !job.cancelled && button("Cancel", () => cancel(job), { kind: "risky", about }),
+  ];
+};
+
+/** It asks, since rows move while the list is updated. @type {(job: Api<"JobInfo">) => void} */
+const retry = ({ number, job }) =>
+  ask({
+    title: html`Run job ${number} of ${name(job.queue)} now?`,
+    confirm: "Run now",
+    async run() {
+      const { numbers } = await call("queue/reschedule", { numbers: [number] });
+      if (numbers.length === 0) throw new Error("the job is already running or gone, or another job has its key");
+      return `Job ${number} is ready to run.`;
+    },
+  });
+
+/** @type {(job: Api<"JobInfo">) => void} */
+const cancel = ({ number, job }) =>
+  ask({
+    title: html`Cancel job ${number} of ${name(job.queue)}?`,
+    body: html`<p>It is deleted for good. If it is running, its worker is told to stop.</p>`,
+    confirm: "Cancel job",
+    isRisky: true,
+    async run() {
+      const { numbers } = await call("queue/cancel", { numbers: [number] });
+      if (numbers.length === 0) throw new Error("the job has already finished");
+      return `Cancelled job ${number}.`;
+    },
+  });

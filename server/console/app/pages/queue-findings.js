@@ -1,0 +1,130 @@
+// Why a queue is stuck.
+
+import { html } from "../html.js";
+import { href } from "../route.js";
+import { visible } from "../text/bytes.js";
+import { counted, duration, quoted } from "../text/format.js";
+import { button, named } from "../widgets/basics.js";
+import { redrive, resume } from "./queue-actions.js";
+
+/** A worker is briefly absent between two jobs. */
+const UNATTENDED_MS = 5000;
+const BACKLOG_MS = 60_000;
+
+/** @typedef {Finding & {label: string}} QueueFinding */
+
+/** The jobs that count against the queue's limit. @type {(queue: Api<"QueueInfo">) => number} */
+const sizeOf = (it) =>
+  [it.ready, it.blocked, it.delayed, it.retrying, it.claimed, it.dead, it.done].reduce(
+    (sum, jobs) => sum + Number(jobs),
+    0,
+  );
+
+/** The worst comes first. @type {(queue: Api<"QueueInfo">) => QueueFinding[]} */
+export const queueFindings = (queue) =>
+  [fullness(queue), delivery(queue), deaths(queue), failures(queue)].filter((it) => it !== undefined);
+
+/** @type {(queue: Api<"QueueInfo">, label: string, tone: Tone, title: string, detail: View, fix?: View) => QueueFinding} */
+const finding = (queue, label, tone, title, detail, fix) => ({
+  label,
+  tone,
+  title: html`${named("queue", queue.name)} ${title}`,
+  detail,
+  fix,
+});
+
+/** @type {(queue: Api<"QueueInfo">, state: string) => View} */
+const showJobs = ({ name }, state) => html`<a class="button" href=${href("queue", { name, state })}>Show jobs</a>`;
+
+/** @type {(queue: Api<"QueueInfo">) => QueueFinding | undefined} */
+const fullness = (queue) => {
+  const { jobs_max, bytes_max } = queue.settings;
+  const isNearBytes = Number(bytes_max) > 0 && Number(queue.bytes) > 0.95 * Number(bytes_max);
+  if (sizeOf(queue) < Number(jobs_max) && !isNearBytes) return undefined;
+  const detail = html`New jobs are rejected at its limit. Add workers, purge jobs, or raise the limit with <code>conclave queue configure</code>.`;
+  return finding(queue, "full", "danger", isNearBytes ? "is nearly out of space" : "is full", detail);
+};
+
+/** Why ready jobs do not run. @type {(queue: Api<"QueueInfo">) => QueueFinding | undefined} */
+const delivery = (queue) => {
+  const waited = Number(queue.oldest_ready_ms ?? 0);
+  const backlog = `${counted(queue.ready, "job")} ready${waited ? `, the oldest for ${duration(waited)}` : ""}.`;
+  const { concurrency_max, rate_max, rate_period_ms } = queue.policy;
+  if (queue.settings.paused) {
+    return finding(
+      queue,
+      "paused",
+      "warning",
+      "is paused",
+      backlog,
+      button("Resume", () => resume(queue.name), { about: queue.name }),
+    );
+  }
+  if (queue.at_concurrency_limit) {
+    return finding(queue, "at its limit", "info", `may run only ${counted(concurrency_max, "job")} at a time`, backlog);
+  }
+  if (queue.at_rate_limit) {
+    return finding(
+      queue,
+      "rate-limited",
+      "info",
+      `may start only ${counted(rate_max, "job")} per ${duration(rate_period_ms)}`,
+      backlog,
+    );
+  }
+  if (waited > UNATTENDED_MS && queue.claimed === "0" && queue.waiting === "0") {
+    const start = html`${backlog} Start one: <code>conclave queue work ${quoted(queue.name.length > 60 ? "NAME" : visible(queue.name))} -- COMMAND</code>`;
+    return finding(queue, "no worker", "warning", "has no worker", start);
+  }
+  if (waited > BACKLOG_MS) {
+    return finding(
+      queue,
+      "behind",
+      "warning",
+      "has more work than its workers finish",
+      `${backlog} Add workers, or look for stuck jobs.`,
+      showJobs(queue, "running"),
+    );
+  }
+  if (queue.blocked !== "0" && queue.ready === "0") {
+    const detail = "A group's jobs run in order, so one that runs or awaits a retry holds up the rest.";
+    return finding(
+      queue,
+      "blocked",
+      "info",
+      `has ${counted(queue.blocked, "job")} waiting for others in their group`,
+      detail,
+    );
+  }
+  return undefined;
+};
+
+/** @type {(queue: Api<"QueueInfo">) => QueueFinding | undefined} */
+const deaths = (queue) => {
+  if (queue.dead === "0") return undefined;
+  const fix = [
+    showJobs(queue, "dead"),
+    button("Retry all", () => redrive(queue), { about: `dead jobs of ${queue.name}` }),
+  ];
+  return finding(
+    queue,
+    "dead jobs",
+    "warning",
+    `has ${counted(queue.dead, "dead job")}`,
+    "Dead jobs failed too often or waited too long, and run only if you retry them.",
+    fix,
+  );
+};
+
+/** @type {(queue: Api<"QueueInfo">) => QueueFinding | undefined} */
+const failures = (queue) =>
+  queue.retrying === "0"
+    ? undefined
+    : finding(
+        queue,
+        "retrying",
+        "info",
+        `has ${counted(queue.retrying, "job")} awaiting a retry`,
+        "Each shows its last error.",
+        showJobs(queue, "retrying"),
+      );

@@ -1,0 +1,137 @@
+import { call } from "../api.js";
+import { html, nothing } from "../html.js";
+import { PAGE_SIZE } from "../paging.js";
+import { changed } from "../route.js";
+import { count, counted, duration, quoted, rounded, size } from "../text/format.js";
+import { button, link, mono, name, sessionLink } from "../widgets/basics.js";
+import { chart } from "../widgets/chart.js";
+import { card, columns, empty, facts, findings, header, pager, panel, table } from "../widgets/layout.js";
+import { preview } from "../widgets/value.js";
+import { jobState } from "./job.js";
+import { jobButtons, pause, purge, putJob } from "./queue-actions.js";
+import { queueFindings } from "./queue-findings.js";
+import { remember, samplesOf } from "./queues.js";
+
+/** Each tab's name in URLs, its label, and its field of the queue's counts. */
+const TABS = /** @type {const} */ ([
+  ["all", "All", undefined],
+  ["ready", "Ready", "ready"],
+  ["running", "Running", "claimed"],
+  ["delayed", "Delayed", "delayed"],
+  ["retrying", "Retrying", "retrying"],
+  ["dead", "Dead", "dead"],
+]);
+
+/** @type {Page<{info?: Api<"QueueInfo">, list: Api<"ShowJobsResponse">}>} */
+export const queue = {
+  section: "queues",
+  title: (params) => params.name ?? "Queue",
+  async load({ name: queue, state = "all", after }) {
+    if (!queue) throw new Error("the URL names no queue");
+    const [{ queues }, list] = await Promise.all([
+      call("queue/list", { queue, with_idle: true }),
+      loadJobs(queue, state, after),
+    ]);
+    remember(queues);
+    return { info: queues[0], list };
+  },
+  view({ info, list }, { name: id = "", state = "all" }) {
+    const controls = info && [
+      info.settings.paused ? undefined : button("Pause", () => pause(id)),
+      button("Purge", () => purge(id), { kind: "risky" }),
+    ];
+    const heading = header({
+      title: name(id),
+      trail: [link("queues", {}, "Queues")],
+      actions: [controls, button("Put job", () => putJob(id), { kind: "primary" })],
+    });
+    if (!info)
+      return [heading, panel(empty("This queue has no jobs", "To put one:", `conclave queue put ${quoted(id)} hello`))];
+    const next = list.more && state !== "ready" ? changed({ after: list.jobs.at(-1)?.number }) : undefined;
+    return [
+      heading,
+      findings(queueFindings(info)),
+      charts(id),
+      panel([tabs(info, state), jobList(list, state)]),
+      pager(next),
+      card("Settings", settings(info)),
+    ];
+  },
+};
+
+/** @type {(queue: string, state: string, after?: string) => Promise<Api<"ShowJobsResponse">>} */
+const loadJobs = (queue, state, after) => {
+  const request = { queue, after, limit: PAGE_SIZE, body_bytes_max: 200 };
+  if (state === "all" || state === "ready")
+    return call("queue/show", { ...request, which: state === "all" ? "ALL" : "NEXT" });
+  const status = /** @type {const} */ ({ running: "CLAIMED", delayed: "DELAYED", retrying: "RETRYING", dead: "DEAD" })[
+    state
+  ];
+  return call("inspect/jobs", { ...request, status });
+};
+
+/** @type {(id: string) => View} */
+const charts = (id) => {
+  const samples = samplesOf(id);
+  const depth = chart(
+    [
+      { label: "Ready", tone: "info", points: samples.levels((it) => it.ready) },
+      { label: "Running", tone: "good", points: samples.levels((it) => it.claimed) },
+      { label: "Retrying", tone: "warning", points: samples.levels((it) => it.retrying) },
+    ],
+    rounded,
+  );
+  const rates = chart(
+    [
+      { label: "Put", tone: "info", points: samples.rates((it) => it.totals.put) },
+      { label: "Done", tone: "good", points: samples.rates((it) => it.totals.done) },
+      { label: "Failed", tone: "danger", points: samples.rates((it) => it.totals.failed) },
+    ],
+    (value) => `${rounded(value)}/s`,
+  );
+  return columns([card("Depth", depth), card("Rates", rates)]);
+};
+
+/** @type {(info: Api<"QueueInfo">, current: string) => View} */
+const tabs = (info, current) => html`
+  <nav class="tabs" aria-label="Jobs by state">
+    ${TABS.map(([state, label, field]) => html`<a href=${changed({ state, after: undefined })} aria-current=${state === current ? "page" : nothing}>${label} ${field && html`<span>${count(info[field])}</span>`}</a>`)}
+  </nav>`;
+
+/** @type {(list: Api<"ShowJobsResponse">, state: string) => View} */
+const jobList = ({ jobs, more }, state) => {
+  if (jobs.length === 0)
+    return empty(state === "all" ? "No jobs" : `No ${state} jobs`, "A job is listed until it is done.");
+  return [
+    table(jobs, [
+      ["Job", (it) => [link("job", { number: it.number }, mono(it.number)), " ", jobState(it)], "medium"],
+      ["Body", (it) => preview(it.job.body)],
+      [
+        state === "running" ? "Worker" : "Last error",
+        (it) => (state === "running" ? sessionLink(it.session_id) : it.error && name(it.error)),
+      ],
+      ["Attempts", (it) => count(it.attempts), "number"],
+      ["Age", (it) => duration(it.age_ms), "number"],
+      ["Actions", jobButtons, "buttons"],
+    ]),
+    more && state === "ready" && html`<p class="caption">These run next. The rest are under “All”.</p>`,
+  ];
+};
+
+/** @type {(info: Api<"QueueInfo">) => View} */
+const settings = ({ settings, policy, totals, bytes, waiting }) => {
+  /** @type {(millis: string) => View} */
+  const time = (millis) => Number(millis) > 0 && duration(millis);
+  return facts([
+    ["Attempts", count(settings.attempts_max)],
+    ["Backoff", `${duration(settings.backoff_ms)} to ${duration(policy.backoff_ms_max)}`],
+    ["Attempt timeout", time(policy.attempt_timeout_ms)],
+    ["Results kept for", time(policy.result_kept_ms)],
+    ["Concurrency limit", policy.concurrency_max > 0 && count(policy.concurrency_max)],
+    ["Rate limit", policy.rate_max > 0 && `${count(policy.rate_max)} per ${duration(policy.rate_period_ms)}`],
+    ["Capacity", counted(settings.jobs_max, "job")],
+    ["Size", size(bytes) + (Number(settings.bytes_max) ? ` of ${size(settings.bytes_max)}` : "")],
+    ["Idle workers", count(waiting)],
+    ["Done so far", count(totals.done)],
+  ]);
+};

@@ -1,0 +1,95 @@
+import { call } from "../api.js";
+import { loadNames } from "../paging.js";
+import { href } from "../route.js";
+import { HISTORY_MS, Samples } from "../samples.js";
+import { count, rounded } from "../text/format.js";
+import { badge, button, muted, named } from "../widgets/basics.js";
+import { emptyList, header, pager, panel, search, table } from "../widgets/layout.js";
+import { putJob } from "./queue-actions.js";
+import { queueFindings } from "./queue-findings.js";
+
+/** @type {Map<string, {samples: Samples<Api<"QueueInfo">>, seen: number}>} */
+const histories = new Map();
+
+/** Records what a page has loaded, and forgets queues that none has shown for a while. @type {(queues: Api<"QueueInfo">[]) => void} */
+export const remember = (queues) => {
+  const seen = Date.now();
+  for (const queue of queues) {
+    const samples = samplesOf(queue.name);
+    samples.add(queue);
+    histories.set(queue.name, { samples, seen });
+  }
+  for (const [name, history] of histories) {
+    if (history.seen < seen - HISTORY_MS) histories.delete(name);
+  }
+};
+
+/** @type {(name: string) => Samples<Api<"QueueInfo">>} */
+export const samplesOf = (name) => histories.get(name)?.samples ?? new Samples();
+
+/** @type {Page<{rows: Api<"QueueInfo">[], next?: string}>} */
+export const queues = {
+  section: "queues",
+  title: () => "Queues",
+  async load(params) {
+    const page = await loadNames(
+      params,
+      (/** @type {Api<"QueueInfo">} */ it) => it.name,
+      (request) => call("queue/list", { ...request, with_idle: true }).then((it) => [it.queues, it.more]),
+    );
+    remember(page.rows);
+    return page;
+  },
+  view: ({ rows, next }) => [
+    header({
+      title: "Queues",
+      actions: [
+        search("Name prefix", "prefix"),
+        search("Job number", "number", (text) => href("job", { number: text.trim() })),
+        button("Put job", () => putJob(), { kind: "primary" }),
+      ],
+    }),
+    panel(
+      rows.length > 0
+        ? queueTable(rows)
+        : emptyList(
+            "queues",
+            "A queue exists as soon as it has a job:",
+            "conclave queue put mail 'to ann'",
+            "conclave queue work mail -- cat",
+          ),
+    ),
+    pager(next),
+  ],
+};
+
+/** @type {(jobs: string) => View} */
+const jobs = (jobs) => (jobs === "0" ? muted("0") : count(jobs));
+
+/** @type {(rows: Api<"QueueInfo">[]) => View} */
+const queueTable = (rows) =>
+  table(rows, [
+    ["Name", (it) => named("queue", it.name)],
+    ["State", state, "medium"],
+    ["Ready", (it) => jobs(it.ready), "number"],
+    ["Running", (it) => jobs(it.claimed), "number"],
+    ["Delayed", (it) => jobs(it.delayed), "number"],
+    ["Retrying", (it) => jobs(it.retrying), "number"],
+    ["Dead", (it) => jobs(it.dead), "number"],
+    ["Done/s", doneRate, "number"],
+  ]);
+
+/** @type {(queue: Api<"QueueInfo">) => View} */
+const state = (queue) => {
+  const [worst] = queueFindings(queue);
+  if (worst) return badge(worst.tone, worst.label);
+  return queue.claimed === "0" ? badge("neutral", queue.ready === "0" ? "idle" : "waiting") : badge("good", "working");
+};
+
+/** @type {(queue: Api<"QueueInfo">) => View} */
+const doneRate = ({ name }) => {
+  const rate = samplesOf(name)
+    .rates((it) => it.totals.done)
+    .at(-1)?.value;
+  return rate ? rounded(rate) : muted(rate === 0 ? "0" : "–");
+};

@@ -1,0 +1,121 @@
+import { call, etcd, hasReason } from "../api.js";
+import { html } from "../html.js";
+import { PAGE_SIZE } from "../paging.js";
+import { changed } from "../route.js";
+import { keyText } from "../text/bytes.js";
+import { count, duration, hexId, parseId } from "../text/format.js";
+import { badge, button, link, mono, muted, name, named, sessionLink } from "../widgets/basics.js";
+import { ask } from "../widgets/dialog.js";
+import { card, empty, emptyList, facts, header, pager, panel, table } from "../widgets/layout.js";
+
+/** @type {Page<Api<"ListSessionsResponse">>} */
+export const sessions = {
+  section: "sessions",
+  title: () => "Sessions",
+  load: ({ after }) => call("session/list", { after: parseId(after ?? "0"), limit: PAGE_SIZE }),
+  view: ({ sessions: rows, more }) => [
+    header({ title: "Sessions", note: "Locks, claimed jobs and leased keys end with their session." }),
+    panel(
+      rows.length > 0
+        ? sessionTable(rows)
+        : emptyList("sessions", "Every program that holds something has one:", "conclave lock deploy -- sleep 60"),
+    ),
+    pager(more ? changed({ after: hexId(rows[rows.length - 1].session_id) }) : undefined),
+  ],
+};
+
+/** @type {(rows: Api<"SessionInfo">[]) => View} */
+const sessionTable = (rows) =>
+  table(
+    rows.toSorted((a, b) => (a.name || "\uffff").localeCompare(b.name || "\uffff")),
+    [
+      ["Name", (it) => sessionLink(it.session_id, it.name || "(unnamed)")],
+      ["ID", (it) => mono(hexId(it.session_id))],
+      ["Age", (it) => duration(it.age_ms), "number"],
+      ["TTL", (it) => duration(it.ttl_ms), "number"],
+      ["Bound to it", (it) => (it.keys === "0" ? muted("0") : count(it.keys)), "number"],
+    ],
+  );
+
+/** @type {Page<{found?: Api<"InspectSessionResponse">}>} */
+export const session = {
+  section: "sessions",
+  title: ({ id }) => `Session ${id ?? ""}`,
+  async load({ id }) {
+    try {
+      return { found: await call("inspect/session", { session_id: parseId(id) }) };
+    } catch (error) {
+      if (hasReason(error, "SESSION_NOT_FOUND")) return {};
+      throw error;
+    }
+  },
+  view: ({ found }, { id = "" }) => [
+    header({
+      title: name(found?.session.name || `Session ${id}`),
+      trail: [link("sessions", {}, "Sessions")],
+      actions: found && button("End session", () => end(found.session), { kind: "risky" }),
+    }),
+    found ? details(found) : panel(empty("No such session", "It has ended, or belongs to another user.")),
+  ],
+};
+
+/** @type {(found: Api<"InspectSessionResponse">) => View} */
+const details = ({ session: info, grants, places, jobs, keys, truncated }) => {
+  const contended = [
+    ...grants.map((grant) => ({ grant, holds: true })),
+    ...places.map((it) => ({ grant: it.contends, holds: false })),
+  ];
+  const locks = contended.flatMap(({ grant, holds }) =>
+    [grant.lock, ...grant.other_locks].map((lock) => ({ ...grant, lock, holds })),
+  );
+  const metadata = Object.entries(info.metadata).sort();
+  return [
+    panel(
+      facts([
+        ["ID", mono(hexId(info.session_id))],
+        ["Age", duration(info.age_ms)],
+        ["TTL", duration(info.ttl_ms)],
+        ...metadata.map(([label, value]) => /** @type {[View, View]} */ ([name(label), name(value)])),
+      ]),
+    ),
+    locks.length > 0 && card("Locks and elections", lockTable(locks)),
+    jobs.length > 0 && card("Claimed jobs", jobTable(jobs)),
+    keys.length > 0 && card("Keys", table(keys.map(keyText), [["Key", (key) => link("key", { key }, name(key))]])),
+    truncated
+      ? html`<p class="muted">Not everything is listed: ${count(info.keys)} items are bound to this session.</p>`
+      : locks.length + jobs.length + keys.length === 0 && panel(empty("It holds no lock, job or key")),
+  ];
+};
+
+/** @type {(rows: (Api<"Grant"> & {holds: boolean})[]) => View} */
+const lockTable = (rows) =>
+  table(rows, [
+    ["Name", (it) => named(it.candidate ? "election" : "lock", it.lock)],
+    [
+      "State",
+      (it) => (it.holds ? badge("good", it.candidate ? "leads" : "holds") : badge("warning", "waits")),
+      "medium",
+    ],
+    ["Token", (it) => mono(it.token), "medium"],
+    ["Owner", (it) => it.owner && name(it.owner)],
+  ]);
+
+/** @type {(rows: Api<"JobInfo">[]) => View} */
+const jobTable = (rows) =>
+  table(rows, [
+    ["Job", (it) => link("job", { number: it.number }, mono(it.number))],
+    ["Queue", (it) => named("queue", it.job.queue)],
+    ["Attempt", (it) => count(it.attempts), "number"],
+    ["Age", (it) => duration(it.age_ms), "number"],
+  ]);
+
+/** @type {(info: Api<"SessionInfo">) => void} */
+const end = ({ session_id, name: label }) =>
+  ask({
+    title: html`End the session ${name(label || hexId(session_id))}?`,
+    body: html`<p>Its locks are released, its jobs run again, and its keys are deleted. Its program may not stop at once.</p>`,
+    confirm: "End session",
+    isRisky: true,
+    // Unlike a close, a revocation honors lock-delays.
+    run: () => etcd("lease/revoke", { ID: session_id }).then(() => "Ended the session."),
+  });

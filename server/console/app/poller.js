@@ -1,0 +1,55 @@
+// Keeps data up to date.
+
+const INTERVAL_MS = 2000;
+
+/** The event that makes all pollers load at once. */
+const REFRESH = "conclave-refresh";
+
+export const refresh = () => dispatchEvent(new Event(REFRESH));
+
+/**
+ * Loads something again and again while the tab is visible. After a failure it keeps the last data.
+ * @template Data
+ */
+export class Poller {
+  /** @type {Data | undefined} */
+  data;
+  /** @type {unknown} */
+  error;
+  #load;
+  #onChange;
+  #timer = 0;
+  /** Identifies the latest load, so that an earlier one cannot overwrite it. */
+  #round = 0;
+  #listening = new AbortController();
+
+  /**
+   * @param {(previous: Data | undefined) => Promise<Data>} load
+   * @param {() => void} onChange
+   */
+  constructor(load, onChange) {
+    this.#load = load;
+    this.#onChange = onChange;
+    const { signal } = this.#listening;
+    addEventListener(REFRESH, () => this.#poll(), { signal });
+    document.addEventListener("visibilitychange", () => document.hidden || this.#poll(), { signal });
+    this.#poll();
+  }
+
+  stop() {
+    this.#round++;
+    this.#listening.abort();
+    clearTimeout(this.#timer);
+  }
+
+  async #poll() {
+    clearTimeout(this.#timer);
+    const round = ++this.#round;
+    const [outcome] = await Promise.allSettled([this.#load(this.data)]);
+    if (round !== this.#round) return;
+    if (outcome.status === "fulfilled") this.data = outcome.value;
+    this.error = outcome.status === "rejected" ? outcome.reason : undefined;
+    this.#timer = setTimeout(() => document.hidden || this.#poll(), INTERVAL_MS);
+    this.#onChange();
+  }
+}

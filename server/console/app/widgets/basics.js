@@ -1,0 +1,41 @@
+import { html } from "../html.js";
+import { href } from "../route.js";
+import { visible } from "../text/bytes.js";
+import { clipped, hexId } from "../text/format.js";
+
+/** Users' text on one line. It cannot reorder what surrounds it. @type {(text: string, length?: number) => View} */
+export const name = (text, length = 160) => html`<bdi class="name">${visible(clipped(text, length))}</bdi>`;
+
+/** Users' text on several lines. @type {(text: string) => View} */
+export const prose = (text) => html`<bdi class="prose">${visible(clipped(text, 4096), "\n\t")}</bdi>`;
+
+/** @type {(page: string, params: Params, label: View) => View} */
+export const link = (page, params, label) => html`<a href=${href(page, params)}>${label}</a>`;
+
+/** A link to the page of a lock, queue or election. @type {(page: string, text: string) => View} */
+export const named = (page, text) => link(page, { name: text }, name(text));
+
+/** @type {(id: string, label?: string) => View} */
+export const sessionLink = (id, label) =>
+  id === "0" ? muted("no session") : link("session", { id: hexId(id) }, label ? name(label) : mono(hexId(id)));
+
+/** @type {(text: View) => View} */
+export const mono = (text) => html`<span class="mono">${text}</span>`;
+
+/** @type {(text: View) => View} */
+export const muted = (text) => html`<span class="muted">${text}</span>`;
+
+/** @type {(tone: Tone, label: View) => View} */
+export const badge = (tone, label) => html`<span class="badge ${tone}">${label}</span>`;
+
+/**
+ * `about` completes the label for screen readers, where a table has many such buttons.
+ * @type {(label: string, click: () => unknown, options?: {kind?: "primary" | "risky", about?: string}) => View}
+ */
+export const button = (label, click, { kind = "", about } = {}) => {
+  const full = about ? `${label} ${visible(clipped(about, 80))}` : label;
+  return html`<button type="button" class=${kind} aria-label=${full} @click=${click}>${label}</button>`;
+};
+
+/** @type {(line: string) => View} */
+export const command = (line) => html`<code class="command">${visible(clipped(line, 1200))}</code>`;

@@ -1,0 +1,116 @@
+import { ApiError, messageOf } from "../api.js";
+import { html, render } from "../html.js";
+import { refresh } from "../poller.js";
+import { visible } from "../text/bytes.js";
+import { clipped } from "../text/format.js";
+import { prose } from "./basics.js";
+
+const TOAST_MS = 5000;
+
+/** Thrown by an action to keep its dialog open, with this explanation. */
+export class Objection extends Error {
+  /** @param {View} view @param {string} confirm The new label of the dialog's button. */
+  constructor(view, confirm) {
+    super(confirm);
+    this.view = view;
+  }
+}
+
+/**
+ * @typedef {object} Question
+ * @property {View} title Names the target.
+ * @property {View} [body] An explanation and fields.
+ * @property {string} confirm The label of the button.
+ * @property {boolean} [isRisky]
+ * @property {(field: (name: string) => string, progress: (text: string) => void) => Promise<string>} run
+ *   Acts, and says what it has done. `progress` throws once the dialog is closed.
+ */
+
+/** Opens a dialog, which stays open if the action fails. @type {(question: Question) => void} */
+export const ask = ({ title, body, confirm, isRisky, run }) => {
+  const dialog = document.body.appendChild(document.createElement("dialog"));
+  let isBusy = false;
+  /** @param {View} [problem] @param {string} [progress] */
+  const draw = (problem, progress) => {
+    const view = html`
+      <form @submit=${submit}>
+        <h2 id="question">${title}</h2>
+        ${body}
+        <div class="problem" role="alert">${problem}</div>
+        <footer>
+          <span class="muted" role="status">${progress}</span>
+          <button type="button" @click=${() => dialog.close()}>Close</button>
+          <button class=${isRisky ? "primary risky" : "primary"} aria-disabled=${String(isBusy)}>${confirm}</button>
+        </footer>
+      </form>`;
+    render(view, dialog);
+  };
+  /** @param {string} text */
+  const progress = (text) => {
+    if (!dialog.open) throw new Error(`stopped: ${text}`);
+    draw(undefined, text);
+  };
+  /** @param {SubmitEvent & {target: HTMLFormElement}} event */
+  const submit = async (event) => {
+    event.preventDefault();
+    if (isBusy) return;
+    isBusy = true;
+    draw();
+    const form = new FormData(event.target);
+    try {
+      toast(await run((name) => String(form.get(name) ?? ""), progress));
+      dialog.close();
+    } catch (error) {
+      isBusy = false;
+      if (error instanceof Objection) confirm = error.message;
+      if (dialog.open) draw(error instanceof Objection ? error.view : prose(explain(error)));
+      else toast(explain(error));
+    }
+    refresh();
+  };
+  dialog.setAttribute("aria-labelledby", "question");
+  dialog.addEventListener("close", () => dialog.remove());
+  draw();
+  dialog.showModal();
+};
+
+/** Runs an action that needs no question. @type {(run: () => Promise<string>) => Promise<void>} */
+export const act = async (run) => {
+  toast(await run().catch(explain));
+  refresh();
+};
+
+/** @type {(error: unknown) => string} */
+const explain = (error) => {
+  const isUnknown = error instanceof ApiError && error.mayHaveApplied;
+  return messageOf(error) + (isUnknown ? " The change may have been made: check before you retry." : "");
+};
+
+/** @type {(text: string) => void} */
+const toast = (text) => {
+  const note = document.createElement("p");
+  note.textContent = visible(clipped(text, 300));
+  document.getElementById("toasts")?.append(note);
+  setTimeout(() => note.remove(), TOAST_MS);
+};
+
+/** @type {(label: string, name: string, options?: {value?: string, hint?: string, type?: string, isOptional?: boolean}) => View} */
+export const field = (label, name, { value = "", hint, type = "text", isOptional } = {}) => html`
+  <label>${label}
+    <input name=${name} type=${type} .value=${value} ?required=${!isOptional} placeholder=${hint ?? ""}
+      autocomplete=${type === "password" ? "new-password" : "off"} autocapitalize="off" spellcheck="false">
+  </label>`;
+
+/** Each option is a value and its label. @type {(label: string, name: string, options: [string, string][], selected?: string) => View} */
+export const choice = (label, name, options, selected) => html`
+  <label>${label}
+    <select name=${name} required>
+      ${options.map(([value, text]) => html`<option value=${value} ?selected=${value === selected}>${text}</option>`)}
+    </select>
+  </label>`;
+
+/** Validates a field's integer, which may exceed 2^53. @type {(label: string, text: string) => bigint} */
+export const integer = (label, text) => {
+  if (!/^\s*[-+]?\d*\s*$/.test(text) || /^\s*[-+]\s*$/.test(text)) throw new Error(`${label} must be an integer`);
+  return BigInt(text);
+};

@@ -1,0 +1,109 @@
+import { html } from "../html.js";
+import { decode, escaped, fromBase64, hexDump, toBase64, unescaped, utf8, visible } from "../text/bytes.js";
+import { diffLines } from "../text/diff.js";
+import { clipped, counted, size } from "../text/format.js";
+import { button, mono, muted, name } from "./basics.js";
+import { choice } from "./dialog.js";
+
+/** More text would slow the page down; the download has all of it. */
+const TEXT_SHOWN = 32_768;
+const BYTES_SHOWN = 2048;
+const DIFF_LINES_SHOWN = 400;
+/** Unchanged lines around a change. */
+const CONTEXT = 3;
+const LINES = "\n\t";
+
+/** The beginning of a value, on one line. @type {(base64: string) => View} */
+export const preview = (base64) => {
+  if (!base64) return muted("empty");
+  const bytes = fromBase64(base64.slice(0, 400));
+  return mono(name((decode(bytes) ?? escaped(bytes, LINES)).replace(/[\n\t]+/g, " ")));
+};
+
+/** A value as text, or else as a hex dump. @type {(base64: string | undefined, label: string) => View} */
+export const valueView = (base64, label) => {
+  const bytes = fromBase64(base64);
+  const text = decode(bytes);
+  const isCut = text === undefined ? bytes.length > BYTES_SHOWN : text.length > TEXT_SHOWN;
+  const shown =
+    text === undefined ? hexDump(bytes.subarray(0, BYTES_SHOWN)) : visible(clipped(text, TEXT_SHOWN), LINES);
+  return html`
+    ${bytes.length > 0 ? html`<pre class=${text === undefined ? "value hex" : "value"} tabindex="0" role="region" aria-label=${label}>${shown}</pre>` : undefined}
+    <div class="caption">
+      <span>${bytes.length ? `${size(bytes.length)}, ${text === undefined ? "binary" : "text"}` : "Empty"}${isCut ? "; only the beginning is shown" : ""}</span>
+      ${bytes.length > 0 ? button("Download", () => download(bytes), { about: label }) : undefined}
+    </div>`;
+};
+
+/** @type {(bytes: Uint8Array<ArrayBuffer>) => void} */
+const download = (bytes) => {
+  const link = document.createElement("a");
+  link.href = URL.createObjectURL(new Blob([bytes], { type: "application/octet-stream" }));
+  link.download = "value.bin";
+  link.click();
+  setTimeout(() => URL.revokeObjectURL(link.href), 60_000);
+};
+
+/** What changed between two values. @type {(before?: string, after?: string) => View} */
+export const diffView = (before, after) => {
+  const values = [fromBase64(before), fromBase64(after)];
+  const isText = values.every((bytes) => decode(bytes) !== undefined);
+  const [a, b] = values.map((bytes) => (isText ? (decode(bytes) ?? "") : hexDump(bytes)));
+  if (a === b) return html`<p class="caption">The value is the same.</p>`;
+  const lines = diffLines(a, b);
+  /** @type {(at: number) => boolean} */
+  const isNearChange = (at) => lines.slice(Math.max(at - CONTEXT, 0), at + CONTEXT + 1).some((it) => it.sign !== " ");
+  const rows = lines.flatMap((line, at) => {
+    if (isNearChange(at)) return [line];
+    return at === 0 || isNearChange(at - 1) ? [{ sign: " ", text: "⋯" }] : [];
+  });
+  const omitted = rows.length - DIFF_LINES_SHOWN;
+  return html`
+    <div class="value diff" tabindex="0" role="group" aria-label="Changes">${rows.slice(0, DIFF_LINES_SHOWN).map(diffLine)}</div>
+    ${omitted > 0 ? html`<p class="caption">${counted(omitted, "more line")} not shown.</p>` : undefined}`;
+};
+
+/** @type {(line: {sign: string, text: string}) => View} */
+const diffLine = ({ sign, text }) =>
+  html`<div class=${{ "+": "added", "-": "removed" }[sign] ?? ""}>${sign} ${visible(clipped(text, 1000), "\t")}</div>`;
+
+/** @type {Record<string, {label: string, write: (bytes: Uint8Array) => string | undefined, read: (text: string) => Uint8Array}>} */
+const ENCODINGS = {
+  // A text area would change carriage returns, and hide other control characters.
+  text: {
+    label: "Text",
+    write: (bytes) => [decode(bytes)].find((text) => text !== undefined && visible(text, LINES) === text),
+    read: utf8,
+  },
+  escaped: { label: "Text with \\xNN escapes", write: (bytes) => escaped(bytes, LINES), read: unescaped },
+  base64: { label: "Base64", write: toBase64, read: (text) => readBase64(text) },
+};
+
+/** @type {(text: string) => Uint8Array} */
+const readBase64 = (text) => {
+  try {
+    return fromBase64(text);
+  } catch {
+    throw new Error("the value is not valid Base64");
+  }
+};
+
+/** Fields for a value, in an encoding that preserves it. @type {(label: string, base64?: string) => View} */
+export const valueFields = (label, base64) => {
+  const bytes = fromBase64(base64);
+  const isText = ENCODINGS.text.write(bytes) !== undefined;
+  const encoding = isText ? "text" : decode(bytes) === undefined ? "base64" : "escaped";
+  return html`
+    <label>${label}
+      <textarea name="value" rows="9" spellcheck="false" autocapitalize="off" .value=${ENCODINGS[encoding].write(bytes)}></textarea>
+    </label>
+    ${choice(
+      "Written as",
+      "encoding",
+      Object.entries(ENCODINGS).map(([id, it]) => [id, it.label]),
+      encoding,
+    )}`;
+};
+
+/** The value in those fields, for the API. @type {(field: (name: string) => string) => string} */
+export const valueOfFields = (field) => toBase64(ENCODINGS[field("encoding")].read(field("value")));

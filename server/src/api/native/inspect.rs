@@ -1,0 +1,226 @@
+//! `conclave.v1.Inspect`.
+
+use bytes::Bytes;
+use conclave_core::{
+    browse::{Browse, Entry},
+    ids::SessionId,
+    keyspace::RESERVED_PREFIX,
+    limits,
+    replica::{AnswerBody, Query},
+    session::EndReason,
+};
+use conclave_primitives::{self as primitives, contention, name};
+use conclave_proto::v1::{self, inspect_server::Inspect};
+
+use super::{
+    cluster, convert,
+    dispatch::service,
+    queue::{claimed_by, in_stage as jobs},
+    validate,
+};
+use crate::node::{
+    caller,
+    context::ServiceContext,
+    replicated::query,
+    status::{Invalid, Refusal},
+};
+
+const UNEXPECTED_RESPONSE: Refusal = Refusal::Internal("inspect");
+const SEARCHED_BYTES_MAX: usize = 256;
+const VALUE_BYTES_MAX: usize = 1_024;
+/// How many reads one call may spend on a search that finds nothing.
+const READS_MAX: usize = 16;
+/// Entries per list of a session.
+const HOLDINGS_MAX: usize = 100;
+/// Listing a session's grants or keys visits all its keys.
+const SESSION_KEYS_MAX: u64 = 10_000;
+
+service! {
+    InspectService: Inspect {
+        member(InspectMemberRequest) -> InspectMemberResponse: InspectMember,
+        keys(InspectKeysRequest) -> InspectKeysResponse: InspectKeys,
+        session(InspectSessionRequest) -> InspectSessionResponse: InspectSession,
+        jobs(InspectJobsRequest) -> ShowJobsResponse: InspectJobs,
+    }
+}
+
+async fn member(
+    context: &ServiceContext,
+    _: v1::InspectMemberRequest,
+) -> Result<v1::InspectMemberResponse, Refusal> {
+    let (status, caller) = (context.handle.status(), caller::current());
+    let peers = context
+        .peers
+        .reports()
+        .into_iter()
+        .map(|link| v1::PeerStatus {
+            member_id: link.id.0,
+            connected: link.is_connected,
+            stored_index: (status.stored.iter())
+                .find_map(|(id, index)| (*id == link.id).then_some(*index)),
+        });
+    let latencies = context.metrics.latencies.buckets();
+    let user = caller.user().filter(|_| status.auth.is_enabled());
+    Ok(v1::InspectMemberResponse {
+        status: Some(cluster::status(context)),
+        user: user.unwrap_or_default().to_owned(),
+        is_root: status.auth.permit(&caller)?.administer().is_ok(),
+        quota_bytes: context.settings.quota_bytes,
+        peers: peers.collect(),
+        requests: context.metrics.requests(),
+        latencies: latencies
+            .map(|(up_to_us, count)| v1::LatencyBucket { up_to_us, count })
+            .collect(),
+    })
+}
+
+async fn keys(
+    context: &ServiceContext,
+    request: v1::InspectKeysRequest,
+) -> Result<v1::InspectKeysResponse, Refusal> {
+    let value_bytes_max = request.value_bytes_max as usize;
+    if request.contains.len() > SEARCHED_BYTES_MAX {
+        return Err(Invalid::Argument("contains: must be at most 256 bytes").into());
+    } else if value_bytes_max > VALUE_BYTES_MAX {
+        return Err(Invalid::Argument("value_bytes_max: must be at most 1,024").into());
+    }
+    let mut browse = Browse {
+        has_folders: !request.flat && !request.leased && request.contains.is_empty(),
+        prefix: request.prefix,
+        from: request.from,
+        contains: request.contains,
+        is_leased: request.leased,
+        limit: match request.limit as usize {
+            0 => limits::LIST_KEYS_MAX,
+            limit => limit.min(limits::LIST_KEYS_MAX),
+        },
+    };
+    let mut response = v1::InspectKeysResponse::default();
+    for _ in 0..READS_MAX {
+        let answer = context.read(Query::Browse(browse.clone())).await?;
+        let AnswerBody::Listing(listing) = answer.body else {
+            return Err(UNEXPECTED_RESPONSE);
+        };
+        let entries = listing.entries.into_iter();
+        response = v1::InspectKeysResponse {
+            header: context.header(answer.revision, answer.term),
+            entries: entries
+                .map(|entry| key_entry(entry, value_bytes_max))
+                .collect(),
+            next: listing.next.unwrap_or_default(),
+        };
+        if !response.entries.is_empty() || response.next.is_empty() {
+            break;
+        }
+        browse.from = response.next.clone();
+    }
+    Ok(response)
+}
+
+fn key_entry(entry: Entry, value_bytes_max: usize) -> v1::KeyEntry {
+    match entry {
+        Entry::Folder(key) => v1::KeyEntry {
+            key,
+            folder: true,
+            ..v1::KeyEntry::default()
+        },
+        Entry::Key(record) => v1::KeyEntry {
+            key: record.key,
+            folder: false,
+            value: record
+                .value
+                .slice(..record.value.len().min(value_bytes_max)),
+            value_bytes: record.value.len() as u64,
+            mod_revision: record.mod_revision,
+            lease: record.lease.map_or(0, |lease| lease.0),
+        },
+    }
+}
+
+async fn session(
+    context: &ServiceContext,
+    request: v1::InspectSessionRequest,
+) -> Result<v1::InspectSessionResponse, Refusal> {
+    let id = validate::session(request.session_id)?;
+    let info = session_info(context, id).await?;
+    let claimed = claimed_by(context, id, HOLDINGS_MAX).await?;
+    let is_huge = info.keys > SESSION_KEYS_MAX;
+    let mut response = v1::InspectSessionResponse {
+        header: claimed.header,
+        session: Some(info),
+        jobs: claimed.jobs,
+        truncated: claimed.more || is_huge,
+        ..v1::InspectSessionResponse::default()
+    };
+    if !is_huge {
+        add_holdings(context, id, &mut response).await?;
+    }
+    Ok(response)
+}
+
+/// Reads it from the list, which hides the sessions of other users.
+async fn session_info(context: &ServiceContext, id: SessionId) -> Result<v1::SessionInfo, Refusal> {
+    let after = id.0.checked_sub(1).map(SessionId);
+    let AnswerBody::Sessions {
+        log_time_ms,
+        mut sessions,
+        ..
+    } = context
+        .read(Query::Sessions { after, limit: 1 })
+        .await?
+        .body
+    else {
+        return Err(UNEXPECTED_RESPONSE);
+    };
+    let found = sessions.pop().filter(|(found, _)| *found == id);
+    let (_, session) = found.ok_or(Refusal::SessionEnded(EndReason::Unknown))?;
+    Ok(convert::session_info(id, session, log_time_ms))
+}
+
+async fn add_holdings(
+    context: &ServiceContext,
+    id: SessionId,
+    response: &mut v1::InspectSessionResponse,
+) -> Result<(), Refusal> {
+    let grants = primitives::Query::Contention(contention::Query::GrantsOf(id));
+    let (
+        _,
+        primitives::QueryResult::Contention(contention::QueryResult::Grants {
+            mut grants,
+            mut waiting,
+            ..
+        }),
+    ) = query(context, grants).await?
+    else {
+        return Err(UNEXPECTED_RESPONSE);
+    };
+    let mut keys = match context
+        .read(Query::KeysOf(id))
+        .await
+        .map(|answer| answer.body)
+    {
+        Ok(AnswerBody::Keys(keys)) => keys,
+        Ok(_) => return Err(UNEXPECTED_RESPONSE),
+        // Its owner may be allowed to write the keys, but not to read them.
+        Err(Refusal::Denied(_)) => Vec::new(),
+        Err(refusal) => return Err(refusal),
+    };
+    // Any key with a `/` contends for a lock, but only one that is named after its session means to.
+    let is_place = |key: &Bytes| name::is_of(key, id);
+    grants.retain(|held| is_place(&held.grant.key));
+    waiting.retain(|waiting| is_place(&waiting.contends.key));
+    keys.retain(|key| !is_place(key) && !key.starts_with(RESERVED_PREFIX));
+    response.truncated |= grants.len().max(waiting.len()).max(keys.len()) > HOLDINGS_MAX;
+    response.keys = keys.into_iter().take(HOLDINGS_MAX).collect();
+    response.grants = grants
+        .into_iter()
+        .take(HOLDINGS_MAX)
+        .map(convert::held)
+        .collect();
+    response.places = waiting
+        .into_iter()
+        .take(HOLDINGS_MAX)
+        .map(convert::place)
+        .collect();
+    Ok(())
+}
