@@ -26,8 +26,6 @@ pub struct Browse {
     pub has_folders: bool,
     /// Text that the keys must contain, ignoring ASCII case.
     pub contains: Bytes,
-    /// Whether the keys must be bound to a lease.
-    pub is_leased: bool,
     /// The maximum number of entries.
     pub limit: usize,
 }
@@ -97,7 +95,7 @@ impl Browse {
                 listing.entries.push(Entry::Folder(folder));
                 return behind;
             }
-            if self.matches(record) {
+            if self.matches(key) {
                 listing.entries.push(Entry::Key(record.clone()));
             }
         }
@@ -110,10 +108,9 @@ impl Browse {
         Some(key.slice(..=self.prefix.len() + slash))
     }
 
-    fn matches(&self, record: &Record) -> bool {
+    fn matches(&self, key: &[u8]) -> bool {
         let is_wanted = |part: &[u8]| part.eq_ignore_ascii_case(&self.contains);
-        (!self.is_leased || record.lease.is_some())
-            && (self.contains.is_empty() || record.key.windows(self.contains.len()).any(is_wanted))
+        self.contains.is_empty() || key.windows(self.contains.len()).any(is_wanted)
     }
 }
 

@@ -280,12 +280,10 @@ type InspectKeysRequest struct {
 	Flat bool `protobuf:"varint,3,opt,name=flat,proto3" json:"flat,omitempty"`
 	// Only keys that contain this, ignoring ASCII case; at most 256 bytes. Implies `flat`.
 	Contains []byte `protobuf:"bytes,4,opt,name=contains,proto3" json:"contains,omitempty"`
-	// Only keys that are bound to a lease. Implies `flat`.
-	Leased bool `protobuf:"varint,5,opt,name=leased,proto3" json:"leased,omitempty"`
 	// Maximum number of entries; 0: 1,000, which is also the cap.
-	Limit uint32 `protobuf:"varint,6,opt,name=limit,proto3" json:"limit,omitempty"`
+	Limit uint32 `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"`
 	// Truncate values to this many bytes, at most 1,024; 0: omit them.
-	ValueBytesMax uint32 `protobuf:"varint,7,opt,name=value_bytes_max,json=valueBytesMax,proto3" json:"value_bytes_max,omitempty"`
+	ValueBytesMax uint32 `protobuf:"varint,6,opt,name=value_bytes_max,json=valueBytesMax,proto3" json:"value_bytes_max,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -346,13 +344,6 @@ func (x *InspectKeysRequest) GetContains() []byte {
 		return x.Contains
 	}
 	return nil
-}
-
-func (x *InspectKeysRequest) GetLeased() bool {
-	if x != nil {
-		return x.Leased
-	}
-	return false
 }
 
 func (x *InspectKeysRequest) GetLimit() uint32 {
@@ -564,11 +555,12 @@ func (x *InspectSessionRequest) GetSessionId() int64 {
 
 // Each list has at most 100 entries. The lists are read one after another.
 type InspectSessionResponse struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Header  *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Session *SessionInfo           `protobuf:"bytes,2,opt,name=session,proto3" json:"session,omitempty"`
-	Grants  []*Grant               `protobuf:"bytes,3,rep,name=grants,proto3" json:"grants,omitempty"`
-	Places  []*Place               `protobuf:"bytes,4,rep,name=places,proto3" json:"places,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// Absent, like all other fields, if the session has ended or belongs to another user.
+	Session *SessionInfo `protobuf:"bytes,2,opt,name=session,proto3" json:"session,omitempty"`
+	Grants  []*Grant     `protobuf:"bytes,3,rep,name=grants,proto3" json:"grants,omitempty"`
+	Places  []*Place     `protobuf:"bytes,4,rep,name=places,proto3" json:"places,omitempty"`
 	// Claimed jobs, without their bodies.
 	Jobs []*JobInfo `protobuf:"bytes,5,rep,name=jobs,proto3" json:"jobs,omitempty"`
 	// Keys other than grants and places.
@@ -760,15 +752,14 @@ const file_conclave_v1_inspect_proto_rawDesc = "" +
 	"\rLatencyBucket\x12\x1d\n" +
 	"\bup_to_us\x18\x01 \x01(\x04H\x00R\x06upToUs\x88\x01\x01\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x04R\x05countB\v\n" +
-	"\t_up_to_us\"\xc6\x01\n" +
+	"\t_up_to_us\"\xae\x01\n" +
 	"\x12InspectKeysRequest\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\fR\x04from\x12\x12\n" +
 	"\x04flat\x18\x03 \x01(\bR\x04flat\x12\x1a\n" +
-	"\bcontains\x18\x04 \x01(\fR\bcontains\x12\x16\n" +
-	"\x06leased\x18\x05 \x01(\bR\x06leased\x12\x14\n" +
-	"\x05limit\x18\x06 \x01(\rR\x05limit\x12&\n" +
-	"\x0fvalue_bytes_max\x18\a \x01(\rR\rvalueBytesMax\"\x8f\x01\n" +
+	"\bcontains\x18\x04 \x01(\fR\bcontains\x12\x14\n" +
+	"\x05limit\x18\x05 \x01(\rR\x05limit\x12&\n" +
+	"\x0fvalue_bytes_max\x18\x06 \x01(\rR\rvalueBytesMax\"\x8f\x01\n" +
 	"\x13InspectKeysResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12/\n" +
 	"\aentries\x18\x02 \x03(\v2\x15.conclave.v1.KeyEntryR\aentries\x12\x12\n" +

@@ -7,12 +7,11 @@ export class ApiError extends Error {
   /**
    * @param {string} message
    * @param {number} status The HTTP status; 0 if there was no response.
-   * @param {{reason?: string, may_have_applied?: boolean}} details
+   * @param {{may_have_applied?: boolean}} details
    */
   constructor(message, status, details = {}) {
     super(message);
     this.status = status;
-    this.reason = details.reason ?? "";
     this.mayHaveApplied = details.may_have_applied ?? (status === 0 || status >= 500);
   }
 }
@@ -80,9 +79,6 @@ export const logIn = async (name, password) => {
 export const logOut = () => sessionStorage.removeItem(TOKEN);
 
 export const isLoggedIn = () => sessionStorage.getItem(TOKEN) !== null;
-
-/** @type {(error: unknown, reason: string) => boolean} */
-export const hasReason = (error, reason) => error instanceof ApiError && error.reason === reason;
 
 /** A sentence about any error. @type {(error: unknown) => string} */
 export const messageOf = (error) => {

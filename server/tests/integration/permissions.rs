@@ -3,6 +3,7 @@
 mod cluster;
 mod fields;
 mod giving_up;
+mod inspect;
 mod lists;
 mod logins;
 

@@ -59,7 +59,8 @@ const storage = () => {
       title: isFull ? "NOSPACE alarm: writes that need space are rejected" : "Storage is nearly full",
       detail: `${used} Compact the history, or delete keys and jobs${isFull ? ", and then clear the alarm" : ""}.`,
       fix: is_root && [
-        button("Compact", () => compact(status.header.revision)),
+        status.compacted_revision !== status.header.revision &&
+          button("Compact", () => compact(status.header.revision)),
         isFull && button("Clear alarm", disarm),
       ],
     },

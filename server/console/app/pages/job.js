@@ -65,7 +65,7 @@ const details = (info) => {
         ["Scheduled for", job.scheduled_ms !== "0" && dateTime(job.scheduled_ms)],
       ]),
     ),
-    info.error && card("Last error", html`<p class="value">${prose(info.error)}</p>`),
+    info.error && card("Last error", html`<p class="value" tabindex="0">${prose(info.error)}</p>`),
     info.status === "DONE" &&
       card(
         "Result",

@@ -1,5 +1,6 @@
 import { ApiError, etcd } from "../api.js";
 import { html, nothing } from "../html.js";
+import { member } from "../member.js";
 import { changed } from "../route.js";
 import { fromBase64, keyBase64 } from "../text/bytes.js";
 import { count, quoted, size } from "../text/format.js";
@@ -59,6 +60,7 @@ const loadVersions = async (key, revision) => {
   const versions = [];
   try {
     while (revision && versions.length <= VERSIONS_SHOWN) {
+      if (BigInt(revision) < BigInt(member().status.compacted_revision)) return { versions, isCompacted: true };
       /** @type {KeyValue[]} */
       const [found] = (await etcd("kv/range", { key, revision })).kvs ?? [];
       if (!found) break;

@@ -1,4 +1,4 @@
-import { call, etcd, hasReason } from "../api.js";
+import { call, etcd } from "../api.js";
 import { html } from "../html.js";
 import { PAGE_SIZE } from "../paging.js";
 import { changed } from "../route.js";
@@ -42,12 +42,8 @@ export const session = {
   section: "sessions",
   title: ({ id }) => `Session ${id ?? ""}`,
   async load({ id }) {
-    try {
-      return { found: await call("inspect/session", { session_id: parseId(id) }) };
-    } catch (error) {
-      if (hasReason(error, "SESSION_NOT_FOUND")) return {};
-      throw error;
-    }
+    const found = await call("inspect/session", { session_id: parseId(id) });
+    return found.session ? { found } : {};
   },
   view: ({ found }, { id = "" }) => [
     header({

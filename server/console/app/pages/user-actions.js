@@ -106,7 +106,7 @@ export const grantPermission = (role) =>
         ["WRITE", "Write"],
         ["READWRITE", "Read and write"],
       ]),
-      choice("To", "resource", RESOURCES),
+      choice("Resource", "resource", RESOURCES),
       field("Name, key or prefix", "name"),
     ],
     confirm: "Grant",

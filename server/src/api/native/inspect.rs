@@ -7,7 +7,6 @@ use conclave_core::{
     keyspace::RESERVED_PREFIX,
     limits,
     replica::{AnswerBody, Query},
-    session::EndReason,
 };
 use conclave_primitives::{self as primitives, contention, name};
 use conclave_proto::v1::{self, inspect_server::Inspect};
@@ -85,11 +84,10 @@ async fn keys(
         return Err(Invalid::Argument("value_bytes_max: must be at most 1,024").into());
     }
     let mut browse = Browse {
-        has_folders: !request.flat && !request.leased && request.contains.is_empty(),
+        has_folders: !request.flat && request.contains.is_empty(),
         prefix: request.prefix,
         from: request.from,
         contains: request.contains,
-        is_leased: request.leased,
         limit: match request.limit as usize {
             0 => limits::LIST_KEYS_MAX,
             limit => limit.min(limits::LIST_KEYS_MAX),
@@ -142,7 +140,9 @@ async fn session(
     request: v1::InspectSessionRequest,
 ) -> Result<v1::InspectSessionResponse, Refusal> {
     let id = validate::session(request.session_id)?;
-    let info = session_info(context, id).await?;
+    let Some(info) = session_info(context, id).await? else {
+        return Ok(v1::InspectSessionResponse::default());
+    };
     let claimed = claimed_by(context, id, HOLDINGS_MAX).await?;
     let is_huge = info.keys > SESSION_KEYS_MAX;
     let mut response = v1::InspectSessionResponse {
@@ -159,7 +159,10 @@ async fn session(
 }
 
 /// Reads it from the list, which hides the sessions of other users.
-async fn session_info(context: &ServiceContext, id: SessionId) -> Result<v1::SessionInfo, Refusal> {
+async fn session_info(
+    context: &ServiceContext,
+    id: SessionId,
+) -> Result<Option<v1::SessionInfo>, Refusal> {
     let after = id.0.checked_sub(1).map(SessionId);
     let AnswerBody::Sessions {
         log_time_ms,
@@ -173,8 +176,7 @@ async fn session_info(context: &ServiceContext, id: SessionId) -> Result<v1::Ses
         return Err(UNEXPECTED_RESPONSE);
     };
     let found = sessions.pop().filter(|(found, _)| *found == id);
-    let (_, session) = found.ok_or(Refusal::SessionEnded(EndReason::Unknown))?;
-    Ok(convert::session_info(id, session, log_time_ms))
+    Ok(found.map(|(id, session)| convert::session_info(id, session, log_time_ms)))
 }
 
 async fn add_holdings(
@@ -201,8 +203,8 @@ async fn add_holdings(
     {
         Ok(AnswerBody::Keys(keys)) => keys,
         Ok(_) => return Err(UNEXPECTED_RESPONSE),
-        // Its owner may be allowed to write the keys, but not to read them.
-        Err(Refusal::Denied(_)) => Vec::new(),
+        // Its owner may be allowed to write the keys, but not to read them; or it has just ended.
+        Err(Refusal::Denied(_) | Refusal::SessionEnded(_)) => Vec::new(),
         Err(refusal) => return Err(refusal),
     };
     // Any key with a `/` contends for a lock, but only one that is named after its session means to.

@@ -1,0 +1,150 @@
+// Real servers on free ports. The program is CONCLAVE_BINARY, or else the debug build.
+
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { mkdtempSync, rmSync } from "node:fs";
+import { createServer } from "node:net";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+
+export const BINARY = process.env.CONCLAVE_BINARY ?? join(import.meta.dirname, "../../../target/debug/conclave");
+
+export const base64 = (data) => Buffer.from(data).toString("base64");
+
+/** Below the range from which outgoing connections take theirs, so that it stays free during a restart. */
+export async function freePort() {
+  for (;;) {
+    const server = createServer().listen(10_000 + Math.floor(Math.random() * 10_000), "127.0.0.1");
+    const port = await once(server, "listening").then(
+      () => server.address().port,
+      () => undefined,
+    );
+    await new Promise((closed) => server.close(closed));
+    if (port) return port;
+  }
+}
+
+export class Cluster {
+  directory = mkdtempSync(join(tmpdir(), "conclave-console-"));
+  members = [];
+  /** For this object's own calls. */
+  token = "";
+
+  static async start(size = 1, flags = []) {
+    const cluster = new Cluster();
+    cluster.flags = flags;
+    for (let n = 0; n < size; n++) {
+      const [url, peer] = [await freePort(), await freePort()].map((port) => `http://127.0.0.1:${port}`);
+      cluster.members.push({ name: `node${n}`, url, peer });
+    }
+    for (let n = 0; n < size; n++) cluster.spawn(n);
+    await cluster.ready();
+    return cluster;
+  }
+
+  get url() {
+    return this.members[0].url;
+  }
+
+  spawn(n) {
+    const { name, url, peer } = this.members[n];
+    const settings = {
+      name,
+      "data-dir": join(this.directory, name),
+      "listen-client-urls": url,
+      "advertise-client-urls": url,
+      "listen-peer-urls": peer,
+      "initial-advertise-peer-urls": peer,
+      "initial-cluster": this.members.map((it) => `${it.name}=${it.peer}`).join(),
+      "bcrypt-cost": 4,
+    };
+    const flags = Object.entries(settings).map(([flag, value]) => `--${flag}=${value}`);
+    // It stops with this process, however that ends.
+    this.members[n].process = spawn(BINARY, ["serve", "--stop-on-stdin-eof", ...flags, ...this.flags], {
+      stdio: ["pipe", "ignore", "ignore"],
+    });
+  }
+
+  async kill(n) {
+    const { process } = this.members[n];
+    if (process.exitCode !== null || process.signalCode !== null) return;
+    process.kill("SIGKILL");
+    await once(process, "exit");
+  }
+
+  async ready() {
+    const deadline = Date.now() + 60_000;
+    for (const { url } of this.members) {
+      while (
+        !(await fetch(`${url}/readyz`).then(
+          (it) => it.ok,
+          () => false,
+        ))
+      ) {
+        if (Date.now() > deadline) throw new Error(`${url} did not become ready`);
+        await sleep(50);
+      }
+    }
+  }
+
+  async stop() {
+    await Promise.all(this.members.map((_, n) => this.kill(n)));
+    rmSync(this.directory, { recursive: true });
+  }
+
+  /** Calls a JSON API, such as `v1/lock/list`. */
+  async call(path, request = {}) {
+    const headers = this.token ? { Authorization: this.token } : {};
+    const response = await fetch(`${this.url}/${path}`, { method: "POST", headers, body: JSON.stringify(request) });
+    const body = await response.json();
+    if (!response.ok) throw new Error(`${path}: ${body.message}`);
+    return body;
+  }
+
+  async session(name, more) {
+    return (await this.call("v1/session/open", { name, ttl_ms: 3_600_000, ...more })).session_id;
+  }
+
+  async lock(name, session_id, more) {
+    return (await this.call("v1/lock/acquire", { name, session_id, ...more })).token;
+  }
+
+  /** Returns once the session waits. */
+  async waitFor(name, session_id, method = "lock/acquire") {
+    const waiters = async () => (await this.call("v1/lock/list", { name })).locks[0].waiters_total;
+    const before = await waiters();
+    this.call(`v1/${method}`, { name, session_id }).catch(() => {});
+    while ((await waiters()) === before) await sleep(10);
+  }
+
+  put(key, value, more) {
+    return this.call("v3/kv/put", { key: base64(key), value: base64(value), ...more });
+  }
+
+  async get(key) {
+    const found = (await this.call("v3/kv/range", { key: base64(key) })).kvs?.[0];
+    return found && Buffer.from(found.value ?? "", "base64");
+  }
+
+  async putJob(queue, body, more) {
+    return (await this.call("v1/queue/submit", { jobs: [{ queue, body: base64(body), ...more }] })).numbers[0];
+  }
+
+  async claim(queue, session_id) {
+    const [{ number, token }] = (await this.call("v1/queue/take", { queue, session_id, timeout_ms: 3_600_000 })).jobs;
+    return { number, token };
+  }
+
+  async queue(queue) {
+    return (await this.call("v1/queue/list", { queue, with_idle: true })).queues[0];
+  }
+
+  /** The password of every user is its name. */
+  async enableAuth() {
+    await this.call("v3/auth/user/add", { name: "root", password: "root" });
+    await this.call("v3/auth/user/grant", { user: "root", role: "root" });
+    await this.call("v3/auth/enable");
+    this.token = (await this.call("v3/auth/authenticate", { name: "root", password: "root" })).token;
+  }
+}

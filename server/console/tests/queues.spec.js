@@ -1,0 +1,121 @@
+import { base64 } from "./cluster.js";
+import { expect, test } from "./fixtures.js";
+
+test("a job is put, held back by a pause, and cancelled", async ({ ui, cluster }) => {
+  await ui.open("queues");
+  await expect(ui.main).toContainText("conclave queue put");
+  await ui.click("Put job");
+  await ui.submit({ Queue: "mail", Body: "to ann", Priority: "high" });
+  await expect(ui.dialog.getByRole("alert")).toContainText("must be an integer");
+  await ui.submit({ Priority: "7" });
+  await ui.follow("mail");
+  await expect(ui.main).toContainText("mail has no worker");
+  await ui.audit();
+
+  await ui.act("Pause", "Pause mail");
+  await expect(ui.main).toContainText("mail is paused");
+  expect((await cluster.queue("mail")).settings.paused).toBe(true);
+  await ui.click("Resume mail");
+  await expect(ui.main).not.toContainText("is paused");
+
+  const [{ number, job }] = (await cluster.call("v1/queue/show", { queue: "mail" })).jobs;
+  expect(job).toMatchObject({ body: base64("to ann"), priority: 7 });
+  await ui.act(`Cancel job ${number}`, `job ${number} of mail`);
+  await expect(ui.row("to ann")).toHaveCount(0);
+  expect((await cluster.queue("mail")).totals.cancelled).toBe("1");
+});
+
+test("jobs are listed by state, with their error and result, and are retried", async ({ ui, cluster }) => {
+  const worker = await cluster.session("worker");
+  const numbers = {};
+  for (const [body, report] of Object.entries({
+    dead: (claim) => ({ nacks: [{ claim, error: "no such mailbox", dead: true }] }),
+    retrying: (claim) => ({ nacks: [{ claim, error: "timeout", delay_ms: 600_000 }] }),
+    done: (claim) => ({ results: [{ claim, result: base64("sent at noon") }] }),
+    running: undefined,
+  })) {
+    numbers[body] = await cluster.putJob("mail", `body-${body}`, { result_kept_ms: 600_000 });
+    const claim = await cluster.claim("mail", worker);
+    if (report) await cluster.call("v1/queue/complete", report(claim));
+  }
+  await cluster.putJob("mail", "body-delayed", { delay_ms: 600_000 });
+  await cluster.putJob("mail", "body-ready");
+
+  await ui.open("queue", { name: "mail" });
+  for (const state of ["Ready", "Running", "Delayed", "Retrying", "Dead"]) {
+    await ui.follow(`${state} 1`);
+    await expect(ui.row("body-")).toHaveText([new RegExp(`body-${state.toLowerCase()}`)]);
+  }
+  await ui.row("body-dead").getByRole("link").click();
+  await expect(ui.main).toContainText(/Attempts\s*1.*no such mailbox/s);
+  await ui.audit();
+  await ui.act(`Retry job ${numbers.dead}`, `job ${numbers.dead} of mail`);
+  await expect(ui.main).toContainText(/State\s*ready/);
+
+  await ui.open("queues");
+  await ui.main.getByRole("searchbox", { name: "Job number" }).fill(numbers.done);
+  await ui.page.keyboard.press("Enter");
+  await expect(ui.main.getByRole("region", { name: "Result" })).toHaveText("sent at noon");
+});
+
+test("all dead jobs are retried, and a queue is purged, in several batches", async ({ ui, cluster }) => {
+  await cluster.call("v1/queue/configure", { queue: "mail", settings: { waiting_ms_max: 1 } });
+  for (let n = 0; n < 5; n++) await cluster.call("v1/queue/put", { jobs: Array(1000).fill({ queue: "mail" }) });
+  await ui.open("overview");
+  await expect(ui.main).toContainText("mail has 5,000 dead jobs");
+  await cluster.call("v1/queue/configure", { queue: "mail", settings: { waiting_ms_max: 0 } });
+  await ui.act("Retry all dead jobs of mail", "mail");
+  expect(await cluster.queue("mail")).toMatchObject({ ready: "5000", dead: "0" });
+
+  await ui.open("queue", { name: "mail" });
+  await ui.act("Purge", "Purge mail");
+  expect((await cluster.queue("mail")).ready).toBe("5000");
+  await ui.act("Purge", "Purge mail", { Delete: "All jobs that are not running" });
+  await expect(ui.page.getByText("Deleted 5,000 jobs.")).toBeVisible();
+  expect((await cluster.queue("mail")).ready).toBe("0");
+});
+
+test("a queue says which limit holds it back, and charts its depth and rates", async ({ ui, cluster }) => {
+  await cluster.call("v1/queue/set_policy", {
+    queue: "mail",
+    policy: { concurrency_max: 1 },
+    settings: { jobs_max: 3 },
+  });
+  await cluster.putJob("mail", "");
+  await cluster.claim("mail");
+  await ui.open("queue", { name: "mail" });
+  await cluster.putJob("mail", "");
+  await cluster.putJob("mail", "");
+  await expect(ui.main.getByRole("listitem")).toHaveText([/mail is full/, /only 1 job at a time/]);
+  await expect(ui.main.locator("figcaption").first()).toContainText("Ready 2");
+  // A curve that rises above its baseline.
+  await expect(ui.main.locator(".chart").last().locator(".info .line")).toHaveAttribute("d", /,(?!100)\d/);
+});
+
+test.describe("in another time zone", () => {
+  test.use({ timezoneId: "Asia/Tokyo", locale: "en-GB" });
+
+  test("a schedule shows its next run, and can be deleted", async ({ ui, cluster }) => {
+    await cluster.call("v1/queue/schedule", { name: "new-year", cron: "0 3 1 1 *", job: { queue: "reports" } });
+    await ui.open("schedules");
+    await expect(ui.row("new-year")).toContainText(/1 Jan \d+, 12:00:00 GMT\+9/);
+    await ui.act("Delete new-year", "new-year");
+    await expect(ui.main).toContainText("conclave queue schedule");
+  });
+});
+
+test("counters are set and deleted, and services are listed", async ({ ui, cluster }) => {
+  await cluster.call("v1/counter/add", { name: "visits", amount: 1 });
+  await ui.open("counters");
+  await ui.act("Set visits", "visits", { "New value": "-5" });
+  await expect(ui.row("visits")).toContainText("-5");
+  await ui.act("Delete visits", "visits");
+  await expect(ui.main).toContainText("No counters");
+
+  const instance = JSON.stringify({ Op: 0, Addr: "10.0.0.7:80", Metadata: { zone: "a" } });
+  await cluster.put("services/web/10.0.0.7:80", instance, { lease: await cluster.session("web") });
+  await cluster.put("services/notes", "not an instance");
+  await ui.open("services");
+  await expect(ui.main.getByRole("heading", { level: 2 })).toHaveText("services/web");
+  await expect(ui.row("10.0.0.7:80")).toContainText('{"zone":"a"}');
+});
