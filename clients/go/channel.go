@@ -2,6 +2,7 @@ package conclave
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"sync"
 
@@ -19,6 +20,8 @@ const (
 	channelCallBytesMax = 4 << 10
 	frameCallsMax       = 256
 )
+
+var errRetired = errors.New("the channel takes no more calls")
 
 // channel multiplexes calls to one member on a stream, which costs both sides far less than an RPC
 // for each. A call continues there when its caller leaves, so it must have a request ID.
@@ -49,7 +52,9 @@ func (c *Client) multiplex(ctx context.Context, m *member, token, method string,
 	}
 	ch := m.channelFor(c.life, token)
 	call := ch.call(ctx, &pb.MethodCall{Name: strings.TrimPrefix(method, "/conclave.v1."), Request: encoded})
-	if call.err == nil {
+	if call.err == errRetired {
+		return nil, false
+	} else if call.err == nil {
 		call.err = proto.Unmarshal(call.response, response.(proto.Message))
 	}
 	if call.err == nil {
@@ -60,7 +65,7 @@ func (c *Client) multiplex(ctx context.Context, m *member, token, method string,
 		ch.retire()
 	}
 	// An old member may not know the method by name.
-	return failure, failure.Reason != ErrInvalid
+	return failure, !strings.HasSuffix(failure.Message, "there is none that this server knows")
 }
 
 // channelFor returns the member's channel, or a new one if that has ended or has another token.
@@ -84,7 +89,7 @@ func (ch *channel) call(ctx context.Context, request *pb.MethodCall) channelCall
 	ch.mu.Lock()
 	if ch.isRetired {
 		ch.mu.Unlock()
-		return channelCall{err: status.Error(codes.Unavailable, "the stream has ended")}
+		return channelCall{err: errRetired}
 	}
 	ch.lastTag++
 	tag := ch.lastTag

@@ -80,11 +80,11 @@ func (g *grant) cancel(r request) error {
 	if errors.Is(err, ErrPermissionDenied) {
 		// The session has no place there, or else the cluster is too old to let it leave one. A
 		// withdrawal needs no permission, but does not release a grant.
-		err = r.withdraw()
+		_ = r.withdraw()
 	}
 	r.finish(err)
 	if err != nil && g.session.life.Err() == nil {
-		g.session.client.config.Logger.Warn("conclave: cannot cancel a wait; a grant would stay until the session ends",
+		g.session.client.config.Logger.Warn("conclave: cannot cancel a wait; if it was granted, it stays until the session ends",
 			"name", g.name, "error", err)
 	}
 	return err

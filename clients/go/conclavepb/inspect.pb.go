@@ -158,8 +158,8 @@ func (x *InspectMemberResponse) GetLatencies() []*LatencyBucket {
 type PeerStatus struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	MemberId uint64                 `protobuf:"varint,1,opt,name=member_id,json=memberId,proto3" json:"member_id,omitempty"`
-	// Whether the responding member is connected to it.
-	Connected bool `protobuf:"varint,2,opt,name=connected,proto3" json:"connected,omitempty"`
+	// Whether it is connected, and has responded to a ping in the last four seconds.
+	Reachable bool `protobuf:"varint,2,opt,name=reachable,proto3" json:"reachable,omitempty"`
 	// The last log entry that it has stored. Reported by the leader only.
 	StoredIndex   *uint64 `protobuf:"varint,3,opt,name=stored_index,json=storedIndex,proto3,oneof" json:"stored_index,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -203,9 +203,9 @@ func (x *PeerStatus) GetMemberId() uint64 {
 	return 0
 }
 
-func (x *PeerStatus) GetConnected() bool {
+func (x *PeerStatus) GetReachable() bool {
 	if x != nil {
-		return x.Connected
+		return x.Reachable
 	}
 	return false
 }
@@ -563,7 +563,7 @@ type InspectSessionResponse struct {
 	Places  []*Place     `protobuf:"bytes,4,rep,name=places,proto3" json:"places,omitempty"`
 	// Claimed jobs, without their bodies.
 	Jobs []*JobInfo `protobuf:"bytes,5,rep,name=jobs,proto3" json:"jobs,omitempty"`
-	// Keys other than grants and places.
+	// Keys other than grants and places, up to 256 KiB; none if the caller may not read them all.
 	Keys [][]byte `protobuf:"bytes,6,rep,name=keys,proto3" json:"keys,omitempty"`
 	// A list is incomplete. A session with more than 10,000 keys lists only its jobs.
 	Truncated     bool `protobuf:"varint,7,opt,name=truncated,proto3" json:"truncated,omitempty"`
@@ -746,7 +746,7 @@ const file_conclave_v1_inspect_proto_rawDesc = "" +
 	"\n" +
 	"PeerStatus\x12\x1b\n" +
 	"\tmember_id\x18\x01 \x01(\x04R\bmemberId\x12\x1c\n" +
-	"\tconnected\x18\x02 \x01(\bR\tconnected\x12&\n" +
+	"\treachable\x18\x02 \x01(\bR\treachable\x12&\n" +
 	"\fstored_index\x18\x03 \x01(\x04H\x00R\vstoredIndex\x88\x01\x01B\x0f\n" +
 	"\r_stored_index\"Q\n" +
 	"\rLatencyBucket\x12\x1d\n" +

@@ -188,6 +188,43 @@ def test_a_batch_of_puts_that_may_have_applied_is_not_repeated(cluster: Cluster,
         assert requests(client) == before + 1
 
 
+def test_a_refused_retry_does_not_fail_its_batch(cluster: Cluster, name: str) -> None:
+    with Proxy(cluster.endpoints[0]) as proxy, conclave.connect(proxy.endpoint) as client:
+        queue = client.queue(name)._inner
+        client.session()
+        proxy.lose.add(b"/v1/queue/submit")
+        good, bad = together(client, [queue.put("x"), queue.put("x", group="g" * 2000)])
+        assert isinstance(good, int) and isinstance(bad, conclave.InvalidArgument)
+
+
+def test_a_put_that_is_cancelled_before_it_is_sent_is_dropped(cluster: Cluster, name: str) -> None:
+    async def time_out() -> None:
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(queue._inner.put("dropped"), 0.05)
+
+    with (
+        Proxy(cluster.endpoints[0]) as proxy,
+        ThreadPoolExecutor() as threads,
+        conclave.connect(proxy.endpoint) as client,
+    ):
+        queue = client.queue(name)
+        proxy.hold.add(b"/v1/queue/submit")
+        first = threads.submit(queue.put, "first")
+        assert proxy.holding.wait(WAIT)
+        assert together(client, [time_out()]) == [None]
+        proxy.resume.set()
+        first.result(WAIT)
+        queue.put("last")
+        assert [job.body for job in queue.take(3)] == [b"first", b"last"]
+
+
+def test_one_of_two_completions_of_a_job_succeeds(client: Client, name: str) -> None:
+    client.queue(name).put("x")
+    job = client.queue(name).take()[0]._inner
+    ends = together(client, [job.complete(), job.complete()])
+    assert {type(end) for end in ends} == {ClaimLost, type(None)}
+
+
 def test_a_failed_completion_does_not_fail_others(client: Client, name: str) -> None:
     queue = client.queue(name)
     client.put_jobs([NewJob(name, "x")] * 4)

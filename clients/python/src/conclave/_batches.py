@@ -6,7 +6,7 @@ from weakref import WeakValueDictionary
 
 from ._tasks import Tasks
 from ._wire import Json
-from .errors import Error, SessionLost
+from .errors import Error, InvalidArgument, QueueFull, SessionLost
 
 # Together below 1.25 MiB, beyond which the server refuses jobs and silently drops results.
 ITEMS_MAX, ITEM_BYTES_MAX = 128, 8192
@@ -15,32 +15,50 @@ ITEMS_MAX, ITEM_BYTES_MAX = 128, 8192
 class Batches:
     """Sends an item at once, or else with those that gather during its queue's previous request."""
 
-    def __init__(self, ask: Callable[[list[Json]], Awaitable[Json]], *, idempotent: bool) -> None:
-        self._ask, self._idempotent, self._tasks = ask, idempotent, Tasks()
+    def __init__(self, ask: Callable[[list[Json]], Awaitable[Json]]) -> None:
+        self._ask, self._tasks = ask, Tasks()
         self._open: dict[str, tuple[list[Json], asyncio.Task[Json]]] = {}
+        self._unsent: set[asyncio.Task[Json] | None] = set()
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def ask(self, queue: str, item: Json) -> tuple[Json, int]:
-        """Returns the response and the index of the item, which is sent even if cancelled."""
+        """Returns the response and the index of the item. Cancelling drops an unsent item."""
         if len(repr(item)) <= ITEM_BYTES_MAX:
             if queue not in self._open or len(self._open[queue][0]) == ITEMS_MAX:
                 items: list[Json] = []
                 self._open[queue] = items, self._tasks.spawn(self._send(queue, items))
+                self._unsent.add(self._open[queue][1])
             items, sending = self._open[queue]
             items.append(item)
-            index = len(items) - 1
             try:
-                return await asyncio.shield(sending), index
+                return await asyncio.shield(sending), _index(items, item)
+            except asyncio.CancelledError:
+                if sending in self._unsent:
+                    del items[_index(items, item)]
+                raise
             except Exception as error:
-                applied = isinstance(error, Error) and error.may_have_applied
-                is_unsafe = applied and not self._idempotent
-                if len(items) == 1 or is_unsafe or isinstance(error, SessionLost):
+                if len(items) == 1 or not _may_split(error):
                     raise
         # The item is large, or its batch failed, perhaps because of another item.
         return await self._ask([item]), 0
 
     async def _send(self, queue: str, items: list[Json]) -> Json:
         async with self._turns.setdefault(queue, asyncio.Lock()):
-            if self._open[queue][0] is items:
+            self._unsent.remove(asyncio.current_task())
+            if queue in self._open and self._open[queue][0] is items:
                 del self._open[queue]
-            return await self._ask(items)
+            return await self._ask(items) if items else {}
+
+
+def _index(items: list[Json], item: Json) -> int:
+    """By identity, since jobs may be equal."""
+    return list(map(id, items)).index(id(item))
+
+
+def _may_split(error: Exception) -> bool:
+    """Whether the items of a failed batch can be sent again, each under a new request ID."""
+    if not isinstance(error, Error):
+        return True
+    # A retry that is rejected for its content shows that no earlier attempt was applied.
+    is_final = isinstance(error, InvalidArgument | QueueFull)
+    return not isinstance(error, SessionLost) and (is_final or not error.may_have_applied)

@@ -172,8 +172,9 @@ class Job(Resource, JobFields):
         self._watcher.cancel()
 
     async def _report(self, body: Json) -> None:
-        # Follow-up jobs and guards make a request all-or-nothing, so they are never batched.
-        if body.keys() == {"results"}:
+        # Follow-up jobs and guards make a request all-or-nothing, so they are never batched. Nor
+        # is a second report, whose staleness would look like the first one's.
+        if body.keys() == {"results"} and self._reports == 1:
             response, _ = await self._session.results.ask(self.queue, body["results"][0])
         else:
             response = await self._session.ask("/v1/queue/complete", body)

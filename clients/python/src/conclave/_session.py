@@ -50,10 +50,8 @@ class Session:
         self.id = int(opened["session_id"])
         self.ended = asyncio.Event()
         self.holdings: set[Holding] = set()
-        self.puts = Batches(lambda it: self.ask("/v1/queue/submit", {"jobs": it}), idempotent=False)
-        self.results = Batches(
-            lambda it: self.ask("/v1/queue/complete", {"results": it}), idempotent=True
-        )
+        self.puts = Batches(lambda jobs: self.ask("/v1/queue/submit", {"jobs": jobs}))
+        self.results = Batches(lambda it: self.ask("/v1/queue/complete", {"results": it}))
         self._transport, self._cleanups = transport, cleanups
         self._ttl = int(opened["ttl_ms"]) / 1000
         self._confirmed = sent

@@ -216,6 +216,7 @@ fn run(context: &Arc<ServiceContext>, call: v1::Call) -> Running {
 }
 
 fn unknown(tag: u64, context: &ServiceContext) -> Running {
+    // The Go client matches on this text.
     let unknown = Invalid::Argument("request: there is none that this server knows");
     let reply = failed(tag, &context.status_of(Refusal::from(unknown)));
     Box::pin(async move { reply })
