@@ -251,7 +251,7 @@ pub const LIST_KEYS_MAX: usize = 1_000;
 pub const LIST_LOCKS_MAX: usize = 1_000;
 /// Names scanned per list response, since the caller may not read all of them.
 pub const LIST_NAMES_MAX: usize = 2_000;
-/// Keys scanned under a name to determine whether it is a lock.
+/// Keys scanned under the name of a sequence to determine whether it is a lock.
 pub const LIST_QUEUE_LOOKED_AT: usize = 16;
 /// Total waiters listed per response: a few ms of work, and within clients' message size limit.
 pub const LIST_WAITERS_MAX: usize = 1_000;

@@ -54,8 +54,12 @@ interface Permission {
 
 /** The responses of the etcd API, as far as the console reads them. */
 interface EtcdResponses extends Record<AuthChange, object> {
-  "kv/range": { kvs?: KeyValue[] };
-  "kv/txn": { succeeded?: boolean; responses: { response_range?: { kvs?: KeyValue[] } }[] };
+  "kv/range": { header: { revision: string }; kvs?: KeyValue[] };
+  "kv/txn": {
+    header: { revision: string };
+    succeeded?: boolean;
+    responses: { response_range?: { kvs?: KeyValue[] } }[];
+  };
   "lease/revoke": object;
   "auth/authenticate": { token: string };
   "auth/status": { enabled?: boolean; authRevision: string };

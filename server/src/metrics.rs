@@ -10,7 +10,7 @@ mod text;
 use std::{
     pin::Pin,
     sync::{
-        Arc,
+        Arc, Mutex, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
     task::{Context, Poll, ready},
@@ -195,6 +195,25 @@ pub(crate) struct LinkCounters {
     pub(crate) sent_bytes: AtomicU64,
     pub(crate) received_bytes: AtomicU64,
     pub(crate) round_trips: Histogram,
+    /// When the member last responded to a greeting or ping.
+    responded: Mutex<Option<Instant>>,
+}
+
+impl LinkCounters {
+    pub(crate) fn note_response(&self) {
+        *self
+            .responded
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
+
+    pub(crate) fn has_responded_within(&self, time: Duration) -> bool {
+        let responded = self
+            .responded
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        responded.is_some_and(|responded| responded.elapsed() < time)
+    }
 }
 
 /// The link to one member.

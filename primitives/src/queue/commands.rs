@@ -22,8 +22,7 @@ use super::{
     results::ResultChanges,
     retries::{Retries, TIMED_OUT},
     settings::{JOBS_MAX, with_defaults},
-    status::Stage,
-    status::Status,
+    status::{Stage, Status},
     stored,
     totals::TotalsDeltas,
 };

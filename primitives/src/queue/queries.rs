@@ -52,7 +52,7 @@ pub enum Query {
     ClaimedBy {
         /// The session.
         session: SessionId,
-        /// How many of its records to examine.
+        /// The maximum number of claims.
         limit: usize,
     },
     /// A page of schedules, sorted by name.
@@ -82,6 +82,8 @@ pub enum Which {
     NextAndRetrying,
     /// All jobs after this number, in order.
     All(JobNumber),
+    /// The dead jobs after this number, in order.
+    Dead(JobNumber),
     /// The jobs of a stage after this number, in order.
     Of(Stage, JobNumber),
 }
@@ -262,6 +264,7 @@ fn jobs(
                 .chain(queue.jobs_after(0, Some(Stage::Retrying))),
         ),
         (Some(queue), Which::All(after)) => Box::new(queue.jobs_after(after, None)),
+        (Some(queue), Which::Dead(after)) => Box::new(queue.jobs_after(after, Some(Stage::Dead))),
         (Some(queue), Which::Of(stage, after)) => Box::new(queue.jobs_after(after, Some(stage))),
     };
     let mut bytes = 0;
@@ -280,13 +283,19 @@ fn jobs(
 }
 
 fn claimed_by(index: &Index, view: View<'_>, session: SessionId, limit: usize) -> QueryResult {
-    let records = view.records.of_session(session).take(limit);
-    let claims = records.filter(|record| record.key.starts_with(stored::STATES));
-    let claimed = claims.filter_map(|claim| job_info(index, view, stored::number(&claim.key)));
+    let records = view
+        .records
+        .of_session(session)
+        .take(limits::READ_STEPS_MAX);
+    let mut claims = records.filter(|record| record.key.starts_with(stored::STATES));
+    let claimed = claims
+        .by_ref()
+        .take(limit)
+        .filter_map(|claim| job_info(index, view, stored::number(&claim.key)));
     let mut jobs =
         Vec::from_iter(claimed.filter(|it| see_jobs(&view.reader, &it.job.queue).is_ok()));
     jobs.iter_mut().for_each(|info| info.job.body.clear());
-    let more = view.records.bound_to(session) > limit;
+    let more = claims.next().is_some() || view.records.bound_to(session) > limits::READ_STEPS_MAX;
     QueryResult::Jobs { jobs, more }
 }
 

@@ -31,6 +31,7 @@ async function submit(event) {
     // Nothing of an earlier user's remains.
     location.reload();
   } catch (error) {
+    if (messageOf(error).includes("is not enabled")) location.reload();
     form.problem.value = messageOf(error);
   }
 }

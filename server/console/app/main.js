@@ -11,6 +11,7 @@ import { otherMembers, shell } from "./shell.js";
 import { visible } from "./text/bytes.js";
 import { clipped } from "./text/format.js";
 import { name, prose } from "./widgets/basics.js";
+import { closeDialogs } from "./widgets/dialog.js";
 import { empty, findings, header, panel } from "./widgets/layout.js";
 
 const root = document.getElementById("app") ?? document.body;
@@ -42,6 +43,7 @@ function openPage() {
 }
 
 function closePage() {
+  closeDialogs();
   shown?.poller.stop();
   shown = undefined;
 }
@@ -89,7 +91,6 @@ const cannotStart = (error) => {
 
 addEventListener("hashchange", () => {
   const focused = document.activeElement;
-  for (const dialog of document.querySelectorAll("dialog")) dialog.close();
   closePage();
   draw();
   scrollTo(0, 0);

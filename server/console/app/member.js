@@ -8,9 +8,16 @@ export const memberSamples = new Samples();
 
 /** @type {Api<"InspectMemberResponse"> | undefined} */
 let latest;
+let hasFailed = false;
 
 export async function loadMember() {
-  latest = await call("inspect/member");
+  try {
+    latest = await call("inspect/member");
+    hasFailed = false;
+  } catch (error) {
+    hasFailed = true;
+    throw error;
+  }
   memberSamples.add(latest);
   return latest;
 }
@@ -20,6 +27,9 @@ export function member() {
   if (!latest) throw new Error("the member has not responded yet");
   return latest;
 }
+
+/** Whether the last poll succeeded. */
+export const isFresh = () => !hasFailed;
 
 export const isLeaderless = () => member().status.header.leader_id === "0";
 

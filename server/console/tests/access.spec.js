@@ -116,3 +116,11 @@ test.describe("with --enable-console=false", () => {
     await cluster.call("v1/oracle/get");
   });
 });
+
+test("at a host name that the member does not know, the console says what to do", async ({ ui, cluster }) => {
+  // Browsers resolve this to the loopback address.
+  const origin = cluster.url.replace("127.0.0.1", "conclave.localhost");
+  ui.expectsFailedRequests = true;
+  await ui.page.goto(`${origin}/ui/`);
+  await expect(ui.main).toContainText(`--cors ${origin}`);
+});

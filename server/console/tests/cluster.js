@@ -58,11 +58,13 @@ export class Cluster {
       "initial-advertise-peer-urls": peer,
       "initial-cluster": this.members.map((it) => `${it.name}=${it.peer}`).join(),
       "bcrypt-cost": 4,
+      "log-level": "error",
     };
     const flags = Object.entries(settings).map(([flag, value]) => `--${flag}=${value}`);
     // It stops with this process, however that ends.
     this.members[n].process = spawn(BINARY, ["serve", "--stop-on-stdin-eof", ...flags, ...this.flags], {
-      stdio: ["pipe", "ignore", "ignore"],
+      stdio: ["pipe", "ignore", "inherit"],
+      env: {},
     });
   }
 

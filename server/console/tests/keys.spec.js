@@ -74,7 +74,10 @@ test("saving, downloading and naming preserve every byte", async ({ ui, cluster 
     expect(readFileSync(await download.path())).toEqual(Buffer.from(value));
   }
   await ui.click("Edit");
-  await ui.submit({ Value: "not base64!", "Written as": "Base64" });
+  await ui.dialog.getByLabel("Value").fill("test");
+  await ui.dialog.getByLabel("Written as").selectOption("Base64");
+  await expect(ui.dialog.getByLabel("Value")).toHaveValue(base64("test"));
+  await ui.submit({ Value: "not base64!" });
   await expect(ui.dialog.getByRole("alert")).toContainText("not valid Base64");
 });
 
@@ -87,4 +90,13 @@ test("a long history is paged, and ends where it was compacted", async ({ ui, cl
   await ui.follow("Older");
   await expect(ui.row(/value \d/)).toHaveText([/value 5/, /value 4/, /value 3/]);
   await expect(ui.main).toContainText("have been compacted");
+});
+
+test("a key from before a compaction can be deleted and rolled back", async ({ ui, cluster }) => {
+  await cluster.put("old", "value");
+  await cluster.call("v1/cluster/compact", { revision: (await cluster.put("other", "")).header.revision });
+  await ui.open("key", { key: "old" });
+  await ui.act("Delete", "Delete old");
+  await ui.act("Roll back to version 1", "old");
+  expect(String(await cluster.get("old"))).toBe("value");
 });

@@ -109,3 +109,23 @@ test("lists are paged and filtered by their URL", async ({ ui, cluster }) => {
   await ui.page.goBack();
   await expect(ui.main.getByRole("searchbox")).toHaveValue("lock-159");
 });
+
+test("semaphores, sets and lock-delays are explained and released", async ({ ui, cluster }) => {
+  const session_id = await cluster.session("ann");
+  const locks = [{ name: "gpus", limit: 4, permits: 2 }, { name: "data" }];
+  await cluster.call("v1/lock/acquire_set", { locks, session_id });
+  await cluster.lock("delayed", session_id, { lock_delay_ms: 60_000 });
+  await ui.open("lock", { name: "gpus" });
+  await expect(ui.row("ann")).toContainText("2 of 4 permits");
+  await ui.act("Force release gpus", "gpus", { Reason: "test" });
+  await ui.open("lock", { name: "data" });
+  await expect(ui.main).toContainText("lost another lock of its set");
+  await ui.act("Force release data", "data", { Reason: "test" });
+  await expect(ui.main).toContainText("This lock is free");
+
+  await ui.open("lock", { name: "delayed" });
+  await ui.act("Force release delayed", "delayed", { Reason: "test" });
+  await expect(ui.main.locator(".badge")).toContainText("delay");
+  await ui.act("Force release delayed", "delayed", { Reason: "test" });
+  await expect(ui.main).toContainText("This lock is free");
+});

@@ -18,7 +18,8 @@ const SECTIONS = [
 ];
 
 test.describe("with three members", () => {
-  test.use({ size: 3 });
+  // A loaded machine must not change the leader.
+  test.use({ size: 3, flags: "--election-timeout=1500" });
 
   test("it says what is wrong while members go away, and recovers with them", async ({ ui, cluster }) => {
     await ui.page.goto(cluster.url);
@@ -52,7 +53,7 @@ test.describe("with three members", () => {
     await expect(ui.main).not.toContainText(/does not respond|no leader/);
   });
 
-  test("the leader's console shows how far a hung member is behind", async ({ ui, cluster }) => {
+  test("the leader's console shows a hung member, and how far it is behind", async ({ ui, cluster }) => {
     const { header, members } = await cluster.call("v1/cluster/status");
     const leader = cluster.members.find((it) => it.name === members.find(({ id }) => id === header.leader_id).name);
     const hung = cluster.members.slice(1).find((it) => it !== leader);
@@ -61,7 +62,8 @@ test.describe("with three members", () => {
     await expect(ui.row(hung.name)).toContainText("up to date");
     hung.process.kill("SIGSTOP");
     for (let n = 0; n < 20; n++) await cluster.put("k", "v");
-    await expect(ui.row(hung.name)).toContainText(/2\d behind/);
+    await expect(ui.row(hung.name)).toContainText(/unreachable\s*[\d,]+ behind/);
+    await expect(ui.main).toContainText("2 of 3");
   });
 
   test("without a majority, the login says so", async ({ ui, cluster }) => {
@@ -163,7 +165,6 @@ test("conclave dev --demo fills every page, from its own files alone", async ({ 
     }
     expect(ui.errors).toEqual([]);
   } finally {
-    dev.kill();
-    await once(dev, "exit");
+    if (dev.kill()) await once(dev, "exit");
   }
 });

@@ -15,7 +15,7 @@ test("a job is put, held back by a pause, and cancelled", async ({ ui, cluster }
   await ui.act("Pause", "Pause mail");
   await expect(ui.main).toContainText("mail is paused");
   expect((await cluster.queue("mail")).settings.paused).toBe(true);
-  await ui.click("Resume mail");
+  await ui.act("Resume mail", "Resume mail");
   await expect(ui.main).not.toContainText("is paused");
 
   const [{ number, job }] = (await cluster.call("v1/queue/show", { queue: "mail" })).jobs;
@@ -89,7 +89,7 @@ test("a queue says which limit holds it back, and charts its depth and rates", a
   await expect(ui.main.getByRole("listitem")).toHaveText([/mail is full/, /only 1 job at a time/]);
   await expect(ui.main.locator("figcaption").first()).toContainText("Ready 2");
   // A curve that rises above its baseline.
-  await expect(ui.main.locator(".chart").last().locator(".info .line")).toHaveAttribute("d", /,(?!100)\d/);
+  await expect(ui.main.locator(".chart").last().locator(".info .line").first()).toHaveAttribute("d", /,(?!100)\d/);
 });
 
 test.describe("in another time zone", () => {

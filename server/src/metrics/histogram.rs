@@ -45,7 +45,7 @@ impl Histogram {
         let mut count = 0;
         for (bound_us, counted) in self.buckets() {
             count += counted;
-            let bound = bound_us.map_or("+Inf".to_owned(), |us| seconds(us).to_string());
+            let bound = bound_us.map_or_else(|| "+Inf".to_owned(), |us| seconds(us).to_string());
             let labels = [labels, &[("le", &bound)]].concat();
             page.sample(&format!("{name}_bucket"), &labels, count);
         }

@@ -28,7 +28,7 @@ export const clusterFindings = () => [...availability(), ...storage(), ...laggin
 /** @type {() => Finding[]} */
 const availability = () => {
   const { members } = member().status;
-  const down = members.filter((it) => peerOf(it)?.connected === false);
+  const down = members.filter((it) => peerOf(it)?.reachable === false);
   const names = down.map((it, at) => [at ? ", " : "", name(it.name || it.peer_urls[0])]);
   if (isLeaderless()) {
     const cause = down.length
@@ -70,7 +70,7 @@ const storage = () => {
 /** @type {() => Finding[]} */
 const lagging = () =>
   member()
-    .status.members.filter((it) => peerOf(it)?.connected !== false && (lagOf(it) ?? 0) > LAG_MAX)
+    .status.members.filter((it) => peerOf(it)?.reachable !== false && (lagOf(it) ?? 0) > LAG_MAX)
     .map((it) => ({
       tone: "warning",
       title: html`${name(it.name)} is ${count(lagOf(it) ?? 0)} log entries behind`,

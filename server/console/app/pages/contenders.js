@@ -3,7 +3,7 @@
 import { call } from "../api.js";
 import { html } from "../html.js";
 import { member } from "../member.js";
-import { count, duration, hexId } from "../text/format.js";
+import { count, counted, duration, hexId } from "../text/format.js";
 import { badge, button, mono, muted, name, named, sessionLink } from "../widgets/basics.js";
 import { ask, field } from "../widgets/dialog.js";
 import { table } from "../widgets/layout.js";
@@ -12,9 +12,10 @@ import { table } from "../widgets/layout.js";
 
 /** Rows per table of contenders. */
 const SHOWN = 100;
+const DEADLOCKS_SHOWN = 3;
 
 /** @type {(it: Contender) => string} */
-export const labelOf = (it) => it.session_name || (it.session_id === "0" ? "no session" : hexId(it.session_id));
+const labelOf = (it) => it.session_name || (it.session_id === "0" ? "no session" : hexId(it.session_id));
 
 /** @type {(it: Contender) => View} */
 export const party = (it) => [
@@ -45,6 +46,10 @@ export const holdersTable = (lock, holders, total) => [
     ["Actions", (it) => releaseButton(lock, it), "buttons"],
   ]),
   omitted(Math.min(holders.length, SHOWN), total),
+  holders.some((it) => it.lost) &&
+    html`<p class="caption">Lost: it has lost another lock of its set, and blocks this one until it is released.</p>`,
+  holders.some((it) => it.reserved) &&
+    html`<p class="caption">Reserved: it blocks this lock while it waits for another of its set.</p>`,
 ];
 
 /** @type {(waiters: Contender[], total: number) => View} */
@@ -70,25 +75,32 @@ const forceRelease = (lock, holder) => {
   const isDelay = holder.delay_left_ms !== undefined;
   const effect = isDelay
     ? "Its holder is gone, and this ends the lock-delay. Work that the holder had begun may still be running."
-    : "It is told the reason, and the next waiter takes over. It may not stop at once: only resources that check fencing tokens are safe from it.";
+    : "It is told the reason, but may not stop at once: only resources that check fencing tokens are safe from it. The next waiter takes over, after the lock-delay if there is one. Locks that it acquired together with this one stay blocked until it releases them, or you do.";
   ask({
-    title: html`Take ${name(lock)} from ${name(labelOf(holder))}?`,
+    title: html`Take ${name(lock)} from ${name(labelOf(holder))}${holder.owner && [" (", name(holder.owner, 40), ")"]}?`,
     body: [
       html`<p>Token ${mono(holder.token)}. ${effect}</p>`,
       field("Reason", "reason", { hint: "stuck since the last deployment" }),
     ],
     confirm: "Force release",
     isRisky: true,
-    async run(field) {
+    async run(entered) {
       await call("lock/force_release", {
         name: lock,
         token: holder.token,
-        reason: field("reason"),
+        reason: entered("reason"),
         skip_delay: isDelay,
       });
-      return `Released ${lock}.`;
+      return `Took ${lock} from its holder.`;
     },
   });
+};
+
+/** The first few, and how many more there are. @type {(deadlocks: Api<"Deadlock">[]) => Finding[]} */
+export const deadlockFindings = (deadlocks) => {
+  const shown = deadlocks.slice(0, DEADLOCKS_SHOWN).map((it) => deadlockFinding(it));
+  const rest = deadlocks.length - shown.length;
+  return rest > 0 ? [...shown, { tone: "danger", title: `And ${counted(rest, "more deadlock")}` }] : shown;
 };
 
 /** By default, it offers to release one of the locks. @type {(deadlock: Api<"Deadlock">, fix?: View) => Finding} */

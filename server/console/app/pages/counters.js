@@ -66,8 +66,8 @@ const set = ({ name: id, value }) =>
     ],
     confirm: "Set",
     isRisky: true,
-    run: (field) =>
-      call("counter/set", { name: id, value: String(integer("the value", field("value"))) }).then(() => `Set ${id}.`),
+    run: (entered) =>
+      call("counter/set", { name: id, value: String(integer("the value", entered("value"))) }).then(() => `Set ${id}.`),
   });
 
 /** @type {(id: string) => void} */

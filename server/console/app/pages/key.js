@@ -26,8 +26,8 @@ export const key = {
     const key = keyBase64(text);
     const [latest] = (await etcd("kv/range", { key, keys_only: true })).kvs ?? [];
     if (previous && latest?.mod_revision === previous.current?.mod_revision) return previous;
-    const [current] = (await etcd("kv/range", { key })).kvs ?? [];
-    return { current, ...(await loadVersions(key, at ?? current?.mod_revision)) };
+    const { header, kvs: [current] = [] } = await etcd("kv/range", { key });
+    return { current, ...(await loadVersions(key, at ?? (current && header.revision))) };
   },
   view: (history, { key: text = "", version }) => {
     const { current, versions } = history;
@@ -120,7 +120,8 @@ const historyView = ({ current, versions, isCompacted }, selected) => {
     !isCurrent(versions[0]) &&
       current &&
       html`<a class="button" href=${changed({ at: undefined, version: undefined })}>Newest</a>`,
-    older && html`<a class="button" href=${changed({ at: older.mod_revision, version: undefined })}>Older</a>`,
+    older &&
+      html`<a class="button" href=${changed({ at: String(BigInt(versions[VERSIONS_SHOWN - 1].mod_revision) - 1n), version: undefined })}>Older</a>`,
   ];
   const isComparable = before || version.version === "1";
   return [

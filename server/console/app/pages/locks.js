@@ -3,10 +3,8 @@ import { loadNames } from "../paging.js";
 import { count, quoted } from "../text/format.js";
 import { link, mono, muted, name, named } from "../widgets/basics.js";
 import { card, empty, emptyList, findings, header, pager, panel, search, table } from "../widgets/layout.js";
-import { age, deadlockFinding, holdersTable, mode, party, waitersTable } from "./contenders.js";
+import { age, deadlockFindings, holdersTable, mode, party, waitersTable } from "./contenders.js";
 import { waitGraph } from "./wait-graph.js";
-
-const DEADLOCKS_SHOWN = 3;
 
 /** @type {Page<{rows: Api<"LockInfo">[], next?: string, report: Api<"DeadlocksResponse">}>} */
 export const locks = {
@@ -27,7 +25,7 @@ export const locks = {
       note: truncated && "There are too many contenders to find every deadlock.",
       actions: search("Name prefix", "prefix"),
     }),
-    findings(deadlocks.slice(0, DEADLOCKS_SHOWN).map((it) => deadlockFinding(it))),
+    findings(deadlockFindings(deadlocks)),
     deadlocks.length > 0 && waitGraph(rows, deadlocks),
     panel(
       rows.length > 0
@@ -70,7 +68,7 @@ export const lock = {
   },
   view: ({ info, deadlocks }, { name: id = "" }) => [
     header({ title: name(id), trail: [link("locks", {}, "Locks")] }),
-    findings(deadlocks.slice(0, DEADLOCKS_SHOWN).map((it) => deadlockFinding(it))),
+    findings(deadlockFindings(deadlocks)),
     info
       ? contended(info, deadlocks)
       : panel(empty("This lock is free", "To hold it for a minute:", `conclave lock ${quoted(id)} -- sleep 60`)),

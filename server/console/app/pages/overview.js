@@ -1,6 +1,6 @@
 import { call } from "../api.js";
 import { html } from "../html.js";
-import { consoleOf, isLeaderless, member, memberSamples } from "../member.js";
+import { consoleOf, isFresh, isLeaderless, member, memberSamples } from "../member.js";
 import { count, counted, duration, rounded, size } from "../text/format.js";
 import { badge, link, muted, name } from "../widgets/basics.js";
 import { chart } from "../widgets/chart.js";
@@ -55,7 +55,8 @@ const attention = ({ deadlocks, queues, more, isChecked }) => {
     ...queues.flatMap((it) => queueFindings(it).filter(({ tone }) => tone !== "info")),
   ];
   const note = more ? `Only the first ${QUEUES_CHECKED} queues are checked.` : undefined;
-  if (all.length === 0 && isChecked) return [{ tone: "good", title: "Nothing needs attention", detail: note }];
+  if (all.length === 0 && isChecked && isFresh())
+    return [{ tone: "good", title: "Nothing needs attention", detail: note }];
   if (all.length <= FINDINGS_SHOWN) return all;
   const rest = counted(all.length - FINDINGS_SHOWN, "more problem");
   return [
@@ -79,7 +80,7 @@ function leaderHint() {
 function figures() {
   const { status, quota_bytes, peers } = member();
   const leader = status.members.find((it) => it.id === status.header.leader_id);
-  const reachable = 1 + peers.filter((it) => it.connected).length;
+  const reachable = 1 + peers.filter((it) => it.reachable).length;
   const quota = html`<meter aria-label="Storage quota" value=${status.state_bytes} max=${quota_bytes}></meter>`;
   return tiles([
     ["Members", `${reachable} of ${status.members.length}`, "reachable"],
@@ -130,9 +131,9 @@ function members() {
   const { member_id, leader_id } = status.header;
   /** @type {(it: Api<"Member">) => View} */
   const state = (it) => {
-    if (it.id !== member_id && !peerOf(it)?.connected) return badge("danger", "unreachable");
+    if (it.id !== member_id && !peerOf(it)?.reachable) return badge("danger", "unreachable");
     if (it.id === leader_id) return badge("info", "leader");
-    return it.id === member_id ? badge("neutral", status.role) : badge("good", "connected");
+    return it.id === member_id ? badge("neutral", status.role) : badge("good", "reachable");
   };
   /** @type {(it: Api<"Member">) => View} */
   const title = (it) => {

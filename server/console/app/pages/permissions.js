@@ -1,6 +1,6 @@
 // A permission is a range of keys. The name of each primitive maps to a prefix.
 
-import { fromBase64, keyText, prefixEnd, toBase64, unescaped, utf8 } from "../text/bytes.js";
+import { escaped, fromBase64, keyText, prefixEnd, toBase64, unescaped, utf8 } from "../text/bytes.js";
 
 const KEYLESS = ["queue", "schedule", "counter", "barrier"];
 
@@ -34,5 +34,7 @@ export const permissionText = ({ permType, key, range_end }) => {
   if (end === "\\x00") return `${access} all keys${start === end || !start ? "" : ` from ${start}`}`;
   if (range_end !== toBase64(prefixEnd(fromBase64(key)))) return `${access} keys from ${start} to ${end}`;
   const [, kind, name] = /^_conclave\/(\w+)\/([^/]+)\/$/.exec(start) ?? [];
-  return KEYLESS.includes(kind) ? `${access} the ${kind} ${name}` : `${access} the prefix ${start}`;
+  return KEYLESS.includes(kind)
+    ? `${access} the ${kind} ${escaped(unescaped(name.replaceAll("%", "\\x")))}`
+    : `${access} the prefix ${start}`;
 };

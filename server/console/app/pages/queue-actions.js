@@ -4,7 +4,7 @@ import { call } from "../api.js";
 import { html } from "../html.js";
 import { count, counted } from "../text/format.js";
 import { button, name } from "../widgets/basics.js";
-import { act, ask, choice, field, integer } from "../widgets/dialog.js";
+import { ask, choice, field, integer } from "../widgets/dialog.js";
 import { valueFields, valueOfFields } from "../widgets/value.js";
 
 /** @type {(queue?: string) => void} */
@@ -19,12 +19,12 @@ export const putJob = (queue) =>
       field("Delay in seconds", "delay", { hint: "0", isOptional: true }),
     ],
     confirm: "Put job",
-    async run(field) {
-      const [priority, delay] = [integer("the priority", field("priority")), integer("the delay", field("delay"))];
+    async run(entered) {
+      const [priority, delay] = [integer("the priority", entered("priority")), integer("the delay", entered("delay"))];
       if (delay < 0n) throw new Error("the delay must not be negative");
       const job = {
-        queue: queue ?? field("queue"),
-        body: valueOfFields(field),
+        queue: queue ?? entered("queue"),
+        body: valueOfFields(entered),
         priority: Number(priority),
         delay_ms: String(delay * 1000n),
       };
@@ -41,9 +41,13 @@ export const pause = (queue) =>
     run: () => call("queue/configure", { queue, settings: { paused: true } }).then(() => `Paused ${queue}.`),
   });
 
-/** @type {(queue: string) => Promise<void>} */
+/** @type {(queue: string) => void} */
 export const resume = (queue) =>
-  act(() => call("queue/configure", { queue, settings: { paused: false } }).then(() => `Resumed ${queue}.`));
+  ask({
+    title: html`Resume ${name(queue)}?`,
+    confirm: "Resume",
+    run: () => call("queue/configure", { queue, settings: { paused: false } }).then(() => `Resumed ${queue}.`),
+  });
 
 /**
  * Repeats a call that handles one batch of jobs, and returns their total.
@@ -87,8 +91,8 @@ export const purge = (queue) =>
     ],
     confirm: "Purge",
     isRisky: true,
-    async run(field, progress) {
-      const request = { queue, dead_only: field("which") === "dead" };
+    async run(entered, progress) {
+      const request = { queue, dead_only: entered("which") === "dead" };
       const jobs = await inBatches(
         (cursor) => call("queue/purge", { ...request, ...cursor }).then((it) => [Number(it.deleted), it]),
         progress,

@@ -41,7 +41,7 @@ const fullness = (queue) => {
   const { jobs_max, bytes_max } = queue.settings;
   const isNearBytes = Number(bytes_max) > 0 && Number(queue.bytes) > 0.95 * Number(bytes_max);
   if (sizeOf(queue) < Number(jobs_max) && !isNearBytes) return undefined;
-  const detail = html`New jobs are rejected at its limit. Add workers, purge jobs, or raise the limit with <code>conclave queue configure</code>.`;
+  const detail = html`New jobs are rejected at its limit. Add workers, purge jobs, or raise the limit with <code>conclave queue create</code>.`;
   return finding(queue, "full", "danger", isNearBytes ? "is nearly out of space" : "is full", detail);
 };
 

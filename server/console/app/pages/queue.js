@@ -108,7 +108,10 @@ const jobList = ({ jobs, more }, state) => {
       ["Body", (it) => preview(it.job.body)],
       [
         state === "running" ? "Worker" : "Last error",
-        (it) => (state === "running" ? sessionLink(it.session_id) : it.error && name(it.error)),
+        (it) =>
+          state === "running"
+            ? sessionLink(it.session_id)
+            : it.error && html`<span class="error">${name(it.error)}</span>`,
       ],
       ["Attempts", (it) => count(it.attempts), "number"],
       ["Age", (it) => duration(it.age_ms), "number"],
@@ -119,7 +122,7 @@ const jobList = ({ jobs, more }, state) => {
 };
 
 /** @type {(info: Api<"QueueInfo">) => View} */
-const settings = ({ settings, policy, totals, bytes, waiting }) => {
+const settings = ({ settings, policy, totals, bytes, waiting, blocked }) => {
   /** @type {(millis: string) => View} */
   const time = (millis) => Number(millis) > 0 && duration(millis);
   return facts([
@@ -129,6 +132,8 @@ const settings = ({ settings, policy, totals, bytes, waiting }) => {
     ["Results kept for", time(policy.result_kept_ms)],
     ["Concurrency limit", policy.concurrency_max > 0 && count(policy.concurrency_max)],
     ["Rate limit", policy.rate_max > 0 && `${count(policy.rate_max)} per ${duration(policy.rate_period_ms)}`],
+    ["Jobs die after waiting", time(settings.waiting_ms_max)],
+    ["Blocked by their group", blocked !== "0" && counted(blocked, "job")],
     ["Capacity", counted(settings.jobs_max, "job")],
     ["Size", size(bytes) + (Number(settings.bytes_max) ? ` of ${size(settings.bytes_max)}` : "")],
     ["Idle workers", count(waiting)],

@@ -1,5 +1,5 @@
 import { changed } from "../route.js";
-import { decode, fromBase64, keyBase64, keyText } from "../text/bytes.js";
+import { fromBase64, keyBase64, keyText } from "../text/bytes.js";
 import { counted } from "../text/format.js";
 import { link, mono, muted, name, sessionLink } from "../widgets/basics.js";
 import { card, empty, header, pager, panel, search, table } from "../widgets/layout.js";
@@ -44,15 +44,25 @@ export const services = {
   ],
 };
 
-/** Reads the format of etcd's resolver. The value may be truncated, so it is not parsed as JSON. @type {(entry: Api<"KeyEntry">) => Instance[]} */
+/** Reads the format of etcd's resolver. @type {(entry: Api<"KeyEntry">) => Instance[]} */
 const instanceOf = (entry) => {
-  const bytes = fromBase64(entry.value);
-  const [key, value] = [keyText(entry.key), decode(bytes) ?? new TextDecoder().decode(bytes)];
-  const address = /"addr"\s*:\s*"((?:[^"\\]|\\.)+)"/i.exec(value)?.[1];
-  if (!address) return [];
+  const [key, value] = [keyText(entry.key), new TextDecoder().decode(fromBase64(entry.value))];
+  const address = addressOf(value);
+  if (typeof address !== "string" || !address) return [];
   const service = key.slice(0, key.endsWith(`/${address}`) ? -address.length - 1 : Math.max(key.lastIndexOf("/"), 0));
+  // As it is written, since parsing would round large numbers.
   const metadata = /"metadata"\s*:\s*(.*?)\}?\s*$/is.exec(value)?.[1] ?? "null";
   return [{ key, service, address, metadata, lease: entry.lease }];
+};
+
+/** @type {(value: string) => unknown} */
+const addressOf = (value) => {
+  try {
+    return Object.entries(JSON.parse(value)).find(([name]) => name.toLowerCase() === "addr")?.[1];
+  } catch {
+    // The value may be truncated.
+    return /"addr"\s*:\s*"((?:[^"\\]|\\.)+)"/i.exec(value)?.[1];
+  }
 };
 
 /** @type {(rows: Instance[]) => View} */

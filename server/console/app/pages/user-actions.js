@@ -12,10 +12,10 @@ const passwordFields = () => [
   field("Repeat the password", "repeated", { type: "password" }),
 ];
 
-/** @type {(field: (name: string) => string) => string} */
-const passwordOf = (field) => {
-  if (field("password") !== field("repeated")) throw new Error("the passwords differ");
-  return field("password");
+/** @type {(entered: (name: string) => string) => string} */
+const passwordOf = (entered) => {
+  if (entered("password") !== entered("repeated")) throw new Error("the passwords differ");
+  return entered("password");
 };
 
 /** @type {(title: View, effect: string, confirm: string, method: AuthChange, request: object) => void} */
@@ -33,8 +33,8 @@ export const addUser = () =>
     title: "Add a user",
     body: [field("Name", "name"), passwordFields()],
     confirm: "Add user",
-    run: async (field) =>
-      etcd("auth/user/add", { name: field("name"), password: passwordOf(field) }).then(() => "Added the user."),
+    run: async (entered) =>
+      etcd("auth/user/add", { name: entered("name"), password: passwordOf(entered) }).then(() => "Added the user."),
   });
 
 /** @type {(user: string) => void} */
@@ -44,8 +44,8 @@ export const changePassword = (user) =>
     body: [html`<p>Its logins end, and programs with the old password lose their sessions.</p>`, passwordFields()],
     confirm: "Change password",
     isRisky: true,
-    run: async (field) =>
-      etcd("auth/user/changepw", { name: user, password: passwordOf(field) }).then(() => "Changed the password."),
+    run: async (entered) =>
+      etcd("auth/user/changepw", { name: user, password: passwordOf(entered) }).then(() => "Changed the password."),
   });
 
 /** @type {(user: string) => void} */
@@ -68,8 +68,8 @@ export const grantRole = (user, roles) =>
       roles.map((role, at) => [String(at), visible(role.slice(0, 100))]),
     ),
     confirm: "Grant",
-    run: (field) =>
-      etcd("auth/user/grant", { user, role: roles[Number(field("role"))] }).then(() => "Granted the role."),
+    run: (entered) =>
+      etcd("auth/user/grant", { user, role: roles[Number(entered("role"))] }).then(() => "Granted the role."),
   });
 
 /** @type {(user: string, role: string) => void} */
@@ -87,7 +87,7 @@ export const addRole = () =>
     title: "Add a role",
     body: field("Name", "name"),
     confirm: "Add role",
-    run: (field) => etcd("auth/role/add", { name: field("name") }).then(() => "Added the role."),
+    run: (entered) => etcd("auth/role/add", { name: entered("name") }).then(() => "Added the role."),
   });
 
 /** @type {(role: string) => void} */
@@ -110,10 +110,10 @@ export const grantPermission = (role) =>
       field("Name, key or prefix", "name"),
     ],
     confirm: "Grant",
-    async run(field) {
+    async run(entered) {
       await etcd("auth/role/grant", {
         name: role,
-        perm: { permType: field("access"), ...rangeOf(field("resource"), field("name")) },
+        perm: { permType: entered("access"), ...rangeOf(entered("resource"), entered("name")) },
       });
       return "Granted the permission.";
     },

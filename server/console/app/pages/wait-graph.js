@@ -32,7 +32,7 @@ export const waitGraph = (locks, deadlocks) => {
       ${column("Locks", right, (edge) => named("lock", edge.lock))}
     </div>
     <p class="caption legend">
-      <span class="holds">holds</span><span class="waits">waits for</span>
+      <span class="holds">holds or blocks</span><span class="waits">waits for</span>
       ${deadlocks.length > 0 ? html`<span class="holds danger">deadlock</span>` : undefined}
       ${all.length > edges.length || locks.some(isCrowded) ? html`<span>Not all contenders are drawn.</span>` : undefined}
     </p>`;

@@ -4,7 +4,7 @@
 const encoder = new TextEncoder();
 const strict = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 /** Control characters, and those that are invisible or reorder the text around them. */
-const UNPRINTABLE = /[\p{Cc}\p{Bidi_Control}\u2028\u2029\u200b\ufeff]/gu;
+const UNPRINTABLE = /[\p{Cc}\p{Bidi_Control}\u00a0\u2028\u2029\u200b\ufeff]/gu;
 
 /** @type {(base64?: string) => Uint8Array<ArrayBuffer>} */
 export const fromBase64 = (base64 = "") => {

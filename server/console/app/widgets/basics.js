@@ -4,7 +4,11 @@ import { visible } from "../text/bytes.js";
 import { clipped, hexId } from "../text/format.js";
 
 /** Users' text on one line. It cannot reorder what surrounds it. @type {(text: string, length?: number) => View} */
-export const name = (text, length = 160) => html`<bdi class="name">${visible(clipped(text, length))}</bdi>`;
+export const name = (text, length = 160) =>
+  html`<bdi class="name">${visibleSpaces(visible(clipped(text, length)))}</bdi>`;
+
+/** Names that differ only by a space at either end must not look the same. @type {(text: string) => string} */
+const visibleSpaces = (text) => text.replace(/^ | $/g, "␣");
 
 /** Users' text on several lines. @type {(text: string) => View} */
 export const prose = (text) => html`<bdi class="prose">${visible(clipped(text, 4096), "\n\t")}</bdi>`;

@@ -22,12 +22,13 @@ export class Objection extends Error {
  * @property {View} [body] An explanation and fields.
  * @property {string} confirm The label of the button.
  * @property {boolean} [isRisky]
- * @property {(field: (name: string) => string, progress: (text: string) => void) => Promise<string>} run
+ * @property {() => string} [next] The URL to open after success, unless the user has closed the dialog.
+ * @property {(entered: (name: string) => string, progress: (text: string) => void) => Promise<string>} run
  *   Acts, and says what it has done. `progress` throws once the dialog is closed.
  */
 
 /** Opens a dialog, which stays open if the action fails. @type {(question: Question) => void} */
-export const ask = ({ title, body, confirm, isRisky, run }) => {
+export const ask = ({ title, body, confirm, isRisky, run, next }) => {
   const dialog = document.body.appendChild(document.createElement("dialog"));
   let isBusy = false;
   /** @param {View} [problem] @param {string} [progress] */
@@ -59,6 +60,7 @@ export const ask = ({ title, body, confirm, isRisky, run }) => {
     const form = new FormData(event.target);
     try {
       toast(await run((name) => String(form.get(name) ?? ""), progress));
+      if (dialog.open && next) location.hash = next();
       dialog.close();
     } catch (error) {
       isBusy = false;
@@ -74,12 +76,6 @@ export const ask = ({ title, body, confirm, isRisky, run }) => {
   dialog.showModal();
 };
 
-/** Runs an action that needs no question. @type {(run: () => Promise<string>) => Promise<void>} */
-export const act = async (run) => {
-  toast(await run().catch(explain));
-  refresh();
-};
-
 /** @type {(error: unknown) => string} */
 const explain = (error) => {
   const isUnknown = error instanceof ApiError && error.mayHaveApplied;
@@ -87,7 +83,7 @@ const explain = (error) => {
 };
 
 /** @type {(text: string) => void} */
-const toast = (text) => {
+export const toast = (text) => {
   const note = document.createElement("p");
   note.textContent = visible(clipped(text, 300));
   document.getElementById("toasts")?.append(note);
@@ -113,4 +109,8 @@ export const choice = (label, name, options, selected) => html`
 export const integer = (label, text) => {
   if (!/^\s*[-+]?\d*\s*$/.test(text) || /^\s*[-+]\s*$/.test(text)) throw new Error(`${label} must be an integer`);
   return BigInt(text);
+};
+
+export const closeDialogs = () => {
+  for (const dialog of document.querySelectorAll("dialog")) dialog.close();
 };

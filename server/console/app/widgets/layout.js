@@ -1,4 +1,5 @@
 import { html, nothing } from "../html.js";
+import { member } from "../member.js";
 import { changed, current } from "../route.js";
 import { command, link, name } from "./basics.js";
 
@@ -58,7 +59,7 @@ export const emptyList = (what, hint, ...lines) => {
   const { page, params } = current();
   if (params.after) return empty(`No more ${what}`);
   if (params.prefix) return empty(html`No ${what} begin with ${name(params.prefix)}`, link(page, {}, "Show all"));
-  return empty(`No ${what}`, hint, ...lines);
+  return empty(`No ${what}${member().is_root ? "" : " that you may read"}`, hint, ...lines);
 };
 
 /**

@@ -1,9 +1,10 @@
+import { messageOf } from "../api.js";
 import { html } from "../html.js";
 import { decode, escaped, fromBase64, hexDump, toBase64, unescaped, utf8, visible } from "../text/bytes.js";
 import { diffLines } from "../text/diff.js";
 import { clipped, counted, size } from "../text/format.js";
 import { button, mono, muted, name } from "./basics.js";
-import { choice } from "./dialog.js";
+import { choice, toast } from "./dialog.js";
 
 /** More text would slow the page down; the download has all of it. */
 const TEXT_SHOWN = 32_768;
@@ -17,7 +18,7 @@ const LINES = "\n\t";
 export const preview = (base64) => {
   if (!base64) return muted("empty");
   const bytes = fromBase64(base64.slice(0, 400));
-  return mono(name((decode(bytes) ?? escaped(bytes, LINES)).replace(/[\n\t]+/g, " ")));
+  return mono(name((decode(bytes) ?? escaped(bytes, LINES)).replace(/[\n\t]+/g, " ").trim()));
 };
 
 /** A value as text, or else as a hex dump. @type {(base64: string | undefined, label: string) => View} */
@@ -93,17 +94,29 @@ export const valueFields = (label, base64) => {
   const bytes = fromBase64(base64);
   const isText = ENCODINGS.text.write(bytes) !== undefined;
   const encoding = isText ? "text" : decode(bytes) === undefined ? "base64" : "escaped";
+  const options = Object.entries(ENCODINGS).map(([id, it]) => /** @type {[string, string]} */ ([id, it.label]));
   return html`
     <label>${label}
       <textarea name="value" rows="9" spellcheck="false" autocapitalize="off" .value=${ENCODINGS[encoding].write(bytes)}></textarea>
     </label>
-    ${choice(
-      "Written as",
-      "encoding",
-      Object.entries(ENCODINGS).map(([id, it]) => [id, it.label]),
-      encoding,
-    )}`;
+    <div @change=${converter(encoding)}>${choice("Written as", "encoding", options, encoding)}</div>`;
 };
 
-/** The value in those fields, for the API. @type {(field: (name: string) => string) => string} */
-export const valueOfFields = (field) => toBase64(ENCODINGS[field("encoding")].read(field("value")));
+/** Rewrites the text in another encoding, or explains why not. @type {(from: string) => (event: {target: HTMLSelectElement}) => void} */
+const converter =
+  (from) =>
+  ({ target: select }) => {
+    const area = select.form?.querySelector("textarea");
+    if (!area) return;
+    try {
+      const text = ENCODINGS[select.value].write(ENCODINGS[from].read(area.value));
+      if (text === undefined) throw new Error("the value is not plain text");
+      [area.value, from] = [text, select.value];
+    } catch (error) {
+      select.value = from;
+      toast(messageOf(error));
+    }
+  };
+
+/** The value in those fields, for the API. @type {(entered: (name: string) => string) => string} */
+export const valueOfFields = (entered) => toBase64(ENCODINGS[entered("encoding")].read(entered("value")));

@@ -59,6 +59,10 @@ impl Policy {
             return Some((StatusCode::MISDIRECTED_REQUEST, text).into_response());
         }
         let origin = request.headers().get(header::ORIGIN)?;
+        // Browsers send an origin for scripts too. These hold no data, and explain the rejections.
+        if request.method() == Method::GET && request.uri().path().starts_with("/ui/") {
+            return None;
+        }
         let name = canonical(origin.to_str().unwrap_or_default());
         if !self.lists_origin(&name, is_tls) && !self.is_same_origin(&name, request, is_tls) {
             let text = "the Origin of this request is not allowed; list it in --cors";

@@ -1,5 +1,7 @@
 //! `conclave.v1.Inspect`.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use conclave_core::{
     browse::{Browse, Entry},
@@ -25,12 +27,15 @@ use crate::node::{
 };
 
 const UNEXPECTED_RESPONSE: Refusal = Refusal::Internal("inspect");
+/// Members ping each other every second. A hung one keeps its connections open.
+const SILENCE_MAX: Duration = Duration::from_secs(4);
 const SEARCHED_BYTES_MAX: usize = 256;
 const VALUE_BYTES_MAX: usize = 1_024;
 /// How many reads one call may spend on a search that finds nothing.
 const READS_MAX: usize = 16;
 /// Entries per list of a session.
 const HOLDINGS_MAX: usize = 100;
+const KEYS_BYTES_MAX: usize = 256 << 10;
 /// Listing a session's grants or keys visits all its keys.
 const SESSION_KEYS_MAX: u64 = 10_000;
 
@@ -54,7 +59,7 @@ async fn member(
         .into_iter()
         .map(|link| v1::PeerStatus {
             member_id: link.id.0,
-            connected: link.is_connected,
+            reachable: link.is_connected && link.counters.has_responded_within(SILENCE_MAX),
             stored_index: (status.stored.iter())
                 .find_map(|(id, index)| (*id == link.id).then_some(*index)),
         });
@@ -204,7 +209,10 @@ async fn add_holdings(
         Ok(AnswerBody::Keys(keys)) => keys,
         Ok(_) => return Err(UNEXPECTED_RESPONSE),
         // Its owner may be allowed to write the keys, but not to read them; or it has just ended.
-        Err(Refusal::Denied(_) | Refusal::SessionEnded(_)) => Vec::new(),
+        Err(Refusal::Denied(_) | Refusal::SessionEnded(_)) => {
+            response.truncated = true;
+            Vec::new()
+        }
         Err(refusal) => return Err(refusal),
     };
     // Any key with a `/` contends for a lock, but only one that is named after its session means to.
@@ -213,6 +221,12 @@ async fn add_holdings(
     waiting.retain(|waiting| is_place(&waiting.contends.key));
     keys.retain(|key| !is_place(key) && !key.starts_with(RESERVED_PREFIX));
     response.truncated |= grants.len().max(waiting.len()).max(keys.len()) > HOLDINGS_MAX;
+    let (count, mut bytes) = (keys.len(), 0);
+    keys.retain(|key| {
+        bytes += key.len();
+        bytes <= KEYS_BYTES_MAX
+    });
+    response.truncated |= keys.len() < count;
     response.keys = keys.into_iter().take(HOLDINGS_MAX).collect();
     response.grants = grants
         .into_iter()

@@ -223,7 +223,7 @@ pub(crate) async fn show(
         v1::show_jobs_request::Which::Next if request.with_retrying => Which::NextAndRetrying,
         v1::show_jobs_request::Which::Next => Which::Next,
         v1::show_jobs_request::Which::All => Which::All(request.after),
-        v1::show_jobs_request::Which::Dead => Which::Of(Stage::Dead, request.after),
+        v1::show_jobs_request::Which::Dead => Which::Dead(request.after),
     };
     let query = if request.number == 0 {
         validate::lock_name(&request.queue)?;
