@@ -74,7 +74,12 @@ test("saving, downloading and naming preserve every byte", async ({ ui, cluster 
     expect(readFileSync(await download.path())).toEqual(Buffer.from(value));
   }
   await ui.click("Edit");
-  await ui.dialog.getByLabel("Value").fill("test");
+  await ui.dialog.getByLabel("Value").fill(base64("test"));
+  await ui.dialog.getByLabel("Written as").selectOption("Base64");
+  await ui.submit({});
+  await expect.poll(() => cluster.get(key)).toEqual(Buffer.from("test"));
+  await expect(ui.page.getByText("test", { exact: true }).first()).toBeVisible();
+  await ui.click("Edit");
   await ui.dialog.getByLabel("Written as").selectOption("Base64");
   await expect(ui.dialog.getByLabel("Value")).toHaveValue(base64("test"));
   await ui.submit({ Value: "not base64!" });

@@ -35,6 +35,6 @@ export const permissionText = ({ permType, key, range_end }) => {
   if (range_end !== toBase64(prefixEnd(fromBase64(key)))) return `${access} keys from ${start} to ${end}`;
   const [, kind, name] = /^_conclave\/(\w+)\/([^/]+)\/$/.exec(start) ?? [];
   return KEYLESS.includes(kind)
-    ? `${access} the ${kind} ${escaped(unescaped(name.replaceAll("%", "\\x")))}`
+    ? `${access} the ${kind} ${escaped(unescaped(name.replace(/%([0-9a-f]{2})/gi, "\\x$1")))}`
     : `${access} the prefix ${start}`;
 };

@@ -1,10 +1,9 @@
-import { messageOf } from "../api.js";
 import { html } from "../html.js";
 import { decode, escaped, fromBase64, hexDump, toBase64, unescaped, utf8, visible } from "../text/bytes.js";
 import { diffLines } from "../text/diff.js";
 import { clipped, counted, size } from "../text/format.js";
 import { button, mono, muted, name } from "./basics.js";
-import { choice, toast } from "./dialog.js";
+import { choice } from "./dialog.js";
 
 /** More text would slow the page down; the download has all of it. */
 const TEXT_SHOWN = 32_768;
@@ -96,26 +95,26 @@ export const valueFields = (label, base64) => {
   const encoding = isText ? "text" : decode(bytes) === undefined ? "base64" : "escaped";
   const options = Object.entries(ENCODINGS).map(([id, it]) => /** @type {[string, string]} */ ([id, it.label]));
   return html`
+    <div @change=${converter(bytes, encoding)}>${choice("Written as", "encoding", options, encoding)}<small role="status"></small></div>
     <label>${label}
       <textarea name="value" rows="9" spellcheck="false" autocapitalize="off" .value=${ENCODINGS[encoding].write(bytes)}></textarea>
-    </label>
-    <div @change=${converter(encoding)}>${choice("Written as", "encoding", options, encoding)}</div>`;
+    </label>`;
 };
 
-/** Rewrites the text in another encoding, or explains why not. @type {(from: string) => (event: {target: HTMLSelectElement}) => void} */
+/**
+ * Shows the stored value in another encoding. Edited text stays as it is, since it may already be in that encoding.
+ * @type {(bytes: Uint8Array, from: string) => (event: {target: HTMLSelectElement, currentTarget: Element}) => void}
+ */
 const converter =
-  (from) =>
-  ({ target: select }) => {
-    const area = select.form?.querySelector("textarea");
-    if (!area) return;
-    try {
-      const text = ENCODINGS[select.value].write(ENCODINGS[from].read(area.value));
-      if (text === undefined) throw new Error("the value is not plain text");
-      [area.value, from] = [text, select.value];
-    } catch (error) {
-      select.value = from;
-      toast(messageOf(error));
-    }
+  (bytes, from) =>
+  ({ target: select, currentTarget }) => {
+    const [area, note] = [select.form?.querySelector("textarea"), currentTarget.querySelector("[role=status]")];
+    if (!area || !note) return;
+    const isEdited = area.value !== ENCODINGS[from].write(bytes);
+    const text = isEdited ? area.value : ENCODINGS[select.value].write(bytes);
+    note.textContent = text === undefined ? "The value is not plain text." : "";
+    if (text !== undefined) [area.value, from] = [text, select.value];
+    select.value = from;
   };
 
 /** The value in those fields, for the API. @type {(entered: (name: string) => string) => string} */
