@@ -2,6 +2,7 @@
 //!
 //! Additions to `RawNode`:
 //! - election timeouts are a deterministic function of seed, node, term and role;
+//! - a leader whose process has died is replaced before the election timeout (`failover`);
 //! - peer messages are validated first, since raft-rs panics on some invalid ones (`checks`);
 //! - appends to followers outside the fastest quorum are deferred (`deferral`);
 //! - followers apply committed entries before persisting them (`prepare`);
@@ -13,6 +14,7 @@
 mod checks;
 mod confirmations;
 mod deferral;
+mod failover;
 mod members;
 mod memory;
 mod offers;
@@ -30,6 +32,7 @@ use slog::{Discard, Logger, o};
 
 use self::{
     deferral::Deferral,
+    failover::Failover,
     memory::{MemoryLog, log_entry},
     outgoing::encode,
 };
@@ -93,6 +96,8 @@ pub(crate) struct Consensus {
     /// The commit index sent to each follower, while leading.
     sent_commits: BTreeMap<u64, Index>,
     deferral: Deferral,
+    /// Set after a hint that the leader has died.
+    failover: Option<Failover>,
     /// Ticks until checkpoint offers are resent.
     ticks_to_offers: usize,
     /// The leader has sent an append that must be synced immediately.
@@ -181,6 +186,7 @@ impl Consensus {
             saved: hard_state,
             sent_commits: BTreeMap::new(),
             deferral: Deferral::default(),
+            failover: None,
             ticks_to_offers: election_tick,
             is_urgent: false,
             unsaved_term: None,
@@ -321,6 +327,7 @@ impl Consensus {
         let mut message =
             Message::parse_from_carllerche_bytes(bytes).map_err(|_| "not a valid Raft message")?;
         self.check(from, &message)?;
+        self.yield_to(&message, now_us);
         let offered = self.take_offer(&mut message);
         if message.msg_type == MessageType::MsgReadIndex {
             self.serves(from, now_us);
@@ -391,9 +398,14 @@ impl Consensus {
         }
     }
 
-    /// When a deferred append is due or a commit becomes late.
+    /// When a deferred append or an early pre-vote is due, or a commit becomes late.
     pub(crate) fn next_due_us(&self) -> Option<u64> {
-        self.deferral.next_due_us()
+        let pre_vote_us = self.failover.map(|failover| failover.due_us);
+        self.deferral
+            .next_due_us()
+            .into_iter()
+            .chain(pre_vote_us)
+            .min()
     }
 
     /// Whether [`Consensus::prepare`] has anything to return.

@@ -109,6 +109,7 @@ plants! {
     GiveOutAWindowAgain "give-out-a-window-again" 5,
     GiveTimestampsUnconfirmed "give-timestamps-unconfirmed" 2,
     KeepTimestampsOverTerms "keep-timestamps-over-terms" 8,
+    RejectACommandTooEarly "reject-a-command-too-early" 1,
     CountARemovedVoter "count-a-removed-voter" 1,
     CountALearner "count-a-learner" 1,
     ChangeMembersBeforeTheCommit "change-members-before-the-commit" 20,

@@ -9,7 +9,8 @@
 //! Request handling:
 //! - The leader puts a command into an entry, immediately or soon after (see `batching.rs`); a
 //!   follower forwards it, once. The receiving node responds when it applies the entry, or with
-//!   [`Failure::OutcomeUnknown`] if the leader or term is lost first.
+//!   [`Failure::NotLeader`] when it applies a later leader's entry first. If neither happens in
+//!   time, it responds with [`Failure::OutcomeUnknown`].
 //! - A read waits until a quorum has confirmed the leader in a round that began after the read
 //!   arrived, and until this node has applied everything committed at that time.
 //! - A renewal does the same, always on the leader, and never enters the log.
@@ -350,6 +351,7 @@ impl<M: Machine> Replica<M> {
             self.take(input)?;
         }
         self.tick();
+        self.consensus.continue_failover(now.boot_us);
         self.follow_role();
         self.dispatch();
         self.send_awaited_commits();
@@ -381,6 +383,7 @@ impl<M: Machine> Replica<M> {
         self.follow_role();
         self.schedule_commit_broadcast();
         self.fail_on_leader_change();
+        self.reject_lost_commands();
         self.answer_reads();
         self.continue_hashing();
         self.answer_ended_renewals();
@@ -407,6 +410,11 @@ impl<M: Machine> Replica<M> {
         match input {
             Input::Peer { from, message } => return self.receive(from, message),
             Input::PeerLost { peer } => self.lose_peer(peer),
+            Input::PeerDied { peer } => {
+                let election_us = self.election_us();
+                self.consensus
+                    .peer_died(peer, self.now.boot_us, election_us);
+            }
             Input::Fetched(state) => self.fetched(state.map(|state| *state)),
             Input::Command {
                 number,

@@ -347,8 +347,8 @@ impl Server {
         time::timeout(DRAIN_WITHIN, self.drained()).await.ok();
     }
 
-    /// Lets a leader finish forwarded commands before it steps down. Otherwise they would fail with
-    /// an unknown outcome.
+    /// Lets a leader finish forwarded commands before it steps down. Otherwise they would have to
+    /// be retried.
     async fn finish_for_others(&self) {
         let ServiceContext {
             handle,

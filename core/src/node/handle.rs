@@ -89,6 +89,11 @@ impl<M: Machine> Handle<M> {
         self.shared.peer([Input::PeerLost { peer }]);
     }
 
+    /// Reports that a peer's address refuses connections, after its connection broke.
+    pub fn peer_died(&self, peer: NodeId) {
+        self.shared.peer([Input::PeerDied { peer }]);
+    }
+
     /// The node's status as of its last event loop iteration.
     pub fn status(&self) -> Arc<Status> {
         Arc::clone(&*unpoisoned(self.shared.status.lock()))

@@ -69,6 +69,12 @@ pub enum Input<M: Machine> {
         /// The member.
         peer: NodeId,
     },
+    /// A member's connection broke and its address refuses new ones, so its process has probably
+    /// died. A false hint is harmless.
+    PeerDied {
+        /// The member.
+        peer: NodeId,
+    },
     /// A command from a client of this node.
     Command {
         /// Identifies the response.
@@ -142,7 +148,8 @@ pub enum Input<M: Machine> {
 /// Why a request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// This node is not the leader and could not forward the request. Definitely not applied.
+    /// This node could not forward the request, or its leader was replaced before committing it.
+    /// Definitely not applied.
     #[error("no leader to serve the request")]
     NotLeader {
         /// The leader, if known.
@@ -154,8 +161,8 @@ pub enum Failure {
     /// A queue is full. Definitely not applied.
     #[error("too many requests")]
     Overloaded,
-    /// The leader, its connection or its term was lost before the response arrived. The request may
-    /// have been applied, or may be applied later.
+    /// No response arrived in time, for example without a majority. The request may have been
+    /// applied, or may be applied later.
     #[error("the outcome is unknown")]
     OutcomeUnknown,
     /// The node is stopping. Definitely not applied.

@@ -121,7 +121,7 @@ impl<M: Machine> Replica<M> {
             renewed,
         } = forward;
         if term != self.taken.term() {
-            // From another term. The sender fails the requests once it learns of the new term.
+            // From another term. The sender rejects the requests once it applies a later one.
             return;
         }
         let before = accepted.len();

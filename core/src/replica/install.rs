@@ -133,6 +133,7 @@ impl<M: Machine> Replica<M> {
         self.wall_clock
             .follow(self.state.system().date_ms(), self.now);
         self.fail_pending(|_| true);
+        self.fail_commands();
         self.resume_waiters(waiting);
         self.output.installed = Some(at.0);
     }

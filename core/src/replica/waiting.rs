@@ -1,7 +1,10 @@
 //! Tracks pending client requests. Each gets exactly one response: its result, an unknown outcome
 //! or a timeout. Queued waits, such as for a lock, have no timeout.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+};
 
 use super::{
     Answer, AnswerBody, Failure, Replica, reads::PendingReadBody, timestamps::TimestampRequests,
@@ -11,6 +14,7 @@ use crate::{
     ids::{Index, NodeId, RequestNumber, SessionId, Term},
     limits,
     machine::{Machine, WaiterId},
+    planted,
     state::Resolved,
 };
 
@@ -29,6 +33,8 @@ pub(super) struct Clients {
     pub(super) in_queues: BTreeMap<WaiterId, Vec<RequestNumber>>,
     /// The leader and term at the end of the last iteration.
     served_under: Option<(NodeId, Term)>,
+    /// No command from before this term is pending.
+    settled_term: Term,
 }
 
 impl Clients {
@@ -37,26 +43,13 @@ impl Clients {
         !self.commands.is_empty() || !self.renewals.is_empty() || !self.timestamps.is_empty()
     }
 
-    /// Removes the commands and renewals in flight under the matching leaders and terms.
-    fn take_lost(&mut self, lost: impl Fn((NodeId, Term)) -> bool) -> Vec<RequestNumber> {
-        let commands = self
-            .commands
-            .extract_if(.., |_, command| lost(command.under));
-        let mut numbers: Vec<_> = commands.map(|(number, _)| number).collect();
-        let renewals = self
-            .renewals
-            .extract_if(.., |_, renewal| lost(renewal.under));
-        numbers.extend(renewals.map(|(number, _)| number));
-        numbers
-    }
-
     /// Removes timed-out commands and renewals. Numbers increase over time, so the oldest is first.
-    fn take_late(&mut self, now_us: u64, own: NodeId) -> Vec<RequestNumber> {
+    fn take_late(&mut self, now_us: u64, leading: Option<(NodeId, Term)>) -> Vec<RequestNumber> {
         let mut late = Vec::new();
-        // A local proposal needs no deadline: it fails when a leader without a quorum steps down.
+        // A local proposal needs no deadline while this node leads: without a quorum it steps down.
         while let Some(command) = self.commands.first_entry()
             && command.get().deadline_us <= now_us
-            && command.get().under.0 != own
+            && Some(command.get().under) != leading
         {
             late.push(command.remove_entry().0);
         }
@@ -133,7 +126,7 @@ impl<M: Machine> Replica<M> {
         self.output.answers.push((number, Err(failure)));
     }
 
-    /// Fails commands sent under another leader or term. They may still be applied unnoticed.
+    /// Fails the renewals and timestamp requests that were sent under another leader or term.
     pub(super) fn fail_on_leader_change(&mut self) {
         let now_under = self.leader_and_term();
         if now_under == self.clients.served_under {
@@ -143,10 +136,41 @@ impl<M: Machine> Replica<M> {
         self.fail_pending(|under| Some(under) != now_under);
     }
 
-    /// Fails the requests pending under the matching leaders and terms.
+    /// Fails the renewals and timestamp requests pending under the matching leaders and terms. They
+    /// are safe to retry, whereas commands wait until their outcome is known.
     pub(super) fn fail_pending(&mut self, lost: impl Fn((NodeId, Term)) -> bool) {
         self.fail_timestamp_requests(|pending| lost(pending.under()));
-        for number in self.clients.take_lost(lost) {
+        let renewals = self.clients.renewals.extract_if(.., |_, it| lost(it.under));
+        for (number, _) in Vec::from_iter(renewals) {
+            self.fail(number, Failure::OutcomeUnknown);
+        }
+    }
+
+    /// Rejects the commands that an earlier leader did not commit, so that they can be retried.
+    /// Only the leader of a command's term can append it, in that term. So once an entry of a later
+    /// term is applied, it has been applied too, or never will be.
+    pub(super) fn reject_lost_commands(&mut self) {
+        let term = planted!(
+            RejectACommandTooEarly,
+            self.consensus.term(),
+            self.state.term()
+        );
+        if mem::replace(&mut self.clients.settled_term, term) == term {
+            return;
+        }
+        let lost = self
+            .clients
+            .commands
+            .extract_if(.., |_, it| it.under.1 < term);
+        for (number, _) in Vec::from_iter(lost) {
+            let leader = self.consensus.leader();
+            self.fail(number, Failure::NotLeader { leader });
+        }
+    }
+
+    /// Fails all pending commands, since an installed checkpoint may or may not include them.
+    pub(super) fn fail_commands(&mut self) {
+        for (number, _) in mem::take(&mut self.clients.commands) {
             self.fail(number, Failure::OutcomeUnknown);
         }
     }
@@ -181,7 +205,10 @@ impl<M: Machine> Replica<M> {
             self.queries.readable.pop_front();
             self.fail(number, Failure::Overloaded);
         }
-        for number in self.clients.take_late(now_us, self.config.node) {
+        let leading = self
+            .leader_and_term()
+            .filter(|(leader, _)| *leader == self.config.node);
+        for number in self.clients.take_late(now_us, leading) {
             self.fail(number, Failure::OutcomeUnknown);
         }
     }

@@ -2,6 +2,7 @@
 //! iteration (turn) at a time. The state machine is a register whose only command appends a letter.
 
 mod driver;
+mod failover;
 mod install;
 mod leases;
 mod maintenance;
@@ -252,6 +253,10 @@ struct Cluster {
     mute: Vec<(NodeId, NodeId)>,
     /// Message count and largest message size, by sender and receiver.
     traffic: BTreeMap<(NodeId, NodeId), (usize, usize)>,
+    /// How long a message takes.
+    delay_us: u64,
+    /// Delayed messages, with their arrival times and receivers.
+    in_flight: Vec<(u64, NodeId, Input<Register>)>,
     last_number: RequestNumber,
 }
 
@@ -329,6 +334,8 @@ impl Cluster {
             cut: Vec::new(),
             mute: Vec::new(),
             traffic: BTreeMap::new(),
+            delay_us: 0,
+            in_flight: Vec::new(),
             last_number: 0,
         }
     }
@@ -360,6 +367,11 @@ impl Cluster {
     fn run_ms(&mut self, ms: u64) {
         for _ in 0..ms / 10 {
             self.boot_us += 10_000;
+            let now_us = self.boot_us;
+            let arrived = self.in_flight.extract_if(.., |it| it.0 <= now_us);
+            for (_, to, input) in Vec::from_iter(arrived) {
+                self.input(to, input);
+            }
             self.settle();
         }
     }
@@ -402,8 +414,13 @@ impl Cluster {
             *count += 1;
             *longest = message.encoded_len().max(*longest);
             let is_cut = self.cut.contains(&from) || self.cut.contains(&to);
-            if !is_cut && !self.mute.contains(&(from, to)) {
-                self.input(to, Input::Peer { from, message });
+            if is_cut || self.mute.contains(&(from, to)) {
+                continue;
+            }
+            let input = Input::Peer { from, message };
+            match self.delay_us {
+                0 => self.input(to, input),
+                delay => self.in_flight.push((self.boot_us + delay, to, input)),
             }
         }
     }

@@ -41,6 +41,11 @@ pub(crate) enum Event {
         to: usize,
         message: PeerMessage,
     },
+    /// The hint that a peer has died, which may be false.
+    PeerDied {
+        node: usize,
+        peer: usize,
+    },
     /// A node notices that its connection to a peer broke.
     PeerLost {
         node: usize,

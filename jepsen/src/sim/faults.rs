@@ -220,6 +220,13 @@ fn lose_peer(nodes: &mut [Node], context: &mut SimContext) {
     if context.rng.chance(700_000) {
         nodes[other].peer_lost(one, context);
     }
+    // Some nodes, even a majority, believe that it has died.
+    for node in nodes.iter_mut().filter(|node| node.index() != other) {
+        if context.rng.chance(500_000) {
+            context.tally.fault(Fault::FalseHint);
+            node.peer_died(other, context);
+        }
+    }
 }
 
 fn victims(kind: Kind, nodes: &[Node], context: &mut SimContext) -> Vec<usize> {

@@ -31,6 +31,8 @@ counted! {
         LeaderIsolated = "partition_leader",
         OneWay = "partition_one_way",
         PeerLost = "peer_lost",
+        TrueHint = "peer_died",
+        FalseHint = "peer_died_falsely",
         Storm = "network_storm",
         Crash = "crash",
         CrashOfLeader = "crash_leader",

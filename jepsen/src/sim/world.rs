@@ -253,6 +253,7 @@ impl World {
                 context.trace(format_args!("{from} -> {to}: {message:?}"));
                 nodes[to].peer(from, message, context);
             }
+            Event::PeerDied { node, peer } => nodes[node].peer_died(peer, context),
             Event::PeerLost { node, peer } => nodes[node].peer_lost(peer, context),
             Event::Alarm {
                 owner: Owner::Node(node),

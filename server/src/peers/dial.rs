@@ -20,8 +20,8 @@ use crate::config::{
     tls::FRAMES,
 };
 
-/// Initial reconnect backoff. Short, because a restarted member is back soon.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
+/// Initial reconnect backoff. Short, because a refused redial shows that a leader has died.
+const PAUSE_MIN: Duration = Duration::from_millis(5);
 /// Maximum reconnect backoff.
 pub(super) const PAUSE_MAX: Duration = Duration::from_millis(500);
 
@@ -57,17 +57,21 @@ async fn keep_link(peers: Arc<Peers>, peer: NodeId, handle: Handle<Primitives>) 
             log.connected();
             carry(&link, wire, frames).await.map_err(LinkError::Broken)
         };
-        tokio::select! {
-            ended = connection => log.failed(&ended.err().unwrap_or(LinkError::Closed)),
-            () = peers.until(|known| known.links.get(&peer).is_none_or(is_elsewhere)) => {}
-        }
+        let failure = tokio::select! {
+            ended = connection => Some(ended.err().unwrap_or(LinkError::Closed)),
+            () = peers.until(|known| known.links.get(&peer).is_none_or(is_elsewhere)) => None,
+        };
+        failure.iter().for_each(|failure| log.failed(failure));
         reported = log.reported;
         link.outbox.close();
         handle.peer_lost(peer);
-        pause = if began.elapsed() > PAUSE_MAX {
-            PAUSE_MIN
-        } else {
-            (pause * 2).min(PAUSE_MAX)
+        // Repeated for a while, since a late message from the dead leader cancels the hint.
+        if pause < PAUSE_MAX && failure.is_some_and(|it| it.finds_no_process()) {
+            handle.peer_died(peer);
+        }
+        pause = match began.elapsed() > PAUSE_MAX {
+            true => PAUSE_MIN,
+            false => (pause * 2).clamp(PAUSE_MIN, PAUSE_MAX),
         };
         time::sleep(pause).await;
     }
@@ -76,6 +80,7 @@ async fn keep_link(peers: Arc<Peers>, peer: NodeId, handle: Handle<Primitives>) 
 /// Sends frames and pings until the connection ends.
 async fn carry(link: &Link, wire: Wire, frames: Frames) -> io::Result<()> {
     let began = Instant::now();
+    link.outbox.counters().note_response();
     let mut every = time::interval(PING_EVERY);
     every.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let pings = IntervalStream::new(every).map(|_| PeerFrame {
@@ -88,6 +93,7 @@ async fn carry(link: &Link, wire: Wire, frames: Frames) -> io::Result<()> {
                 .elapsed()
                 .saturating_sub(Duration::from_micros(frame.ping_us));
             link.outbox.counters().round_trips.observe(took);
+            link.outbox.counters().note_response();
         }
     };
     wire.carry(frames.merge(pings), answered).await
@@ -174,6 +180,11 @@ pub(crate) enum LinkError {
 }
 
 impl LinkError {
+    /// Whether the peer's host responded that nothing listens at its address.
+    fn finds_no_process(&self) -> bool {
+        matches!(self, Self::Unreachable(error) if error.kind() == io::ErrorKind::ConnectionRefused)
+    }
+
     /// A rejected certificate stays rejected until it is replaced.
     fn in_dialling(error: io::Error) -> Self {
         match explain(&error) {

@@ -13,10 +13,12 @@ use std::{
 };
 
 use conclave_client::{Client, Error, LockGuard, LossReason, SessionOptions, Status};
+use conclave_proto::etcd::etcdserverpb::{PutRequest, kv_client::KvClient};
 use rustix::process::Signal;
 use tokio::{task::JoinSet, time::sleep};
+use tonic::transport::Endpoint;
 
-use crate::support::{Cluster, Process, eventually};
+use crate::support::{Cluster, Process, eventually, ready};
 
 const LOCKS: [&str; 2] = ["left", "right"];
 const CLIENTS: usize = 6;
@@ -363,4 +365,50 @@ async fn a_restarted_client_can_resume_its_session() {
     );
     resumed.session.close().await.unwrap();
     other.close().await.unwrap();
+}
+
+/// etcd clients do not retry writes, so the member must find out what became of them.
+#[tokio::test]
+async fn writes_at_a_surviving_member_neither_fail_nor_repeat_when_the_leader_is_killed() {
+    // A loaded machine needs time for an election, within which the writes must not time out.
+    const FLAGS: &[&str] = &["--election-timeout=2000"];
+    let mut cluster = Cluster::start_with("survivor", 3, FLAGS);
+    for round in 0..3 {
+        let leader = cluster.leader().await;
+        let port = cluster.ports((leader + 1) % 3).0;
+        ready(port).await;
+        let stop = Arc::new(AtomicBool::new(false));
+        let writers = (0..CLIENTS).map(|writer| {
+            let (key, stop) = (format!("{round}-{writer}"), Arc::clone(&stop));
+            tokio::spawn(put_until(port, key, stop))
+        });
+        let writers = Vec::from_iter(writers);
+        sleep(Duration::from_millis(300)).await;
+        cluster.kill(leader);
+        cluster.leader().await;
+        stop.store(true, Ordering::Relaxed);
+        for writer in writers {
+            writer.await.unwrap();
+        }
+        cluster.spawn(leader);
+    }
+}
+
+/// Puts a key through etcd's plain API, and checks that each put makes one version.
+async fn put_until(port: u16, key: String, stop: Arc<AtomicBool>) {
+    let channel = Endpoint::from_shared(format!("http://127.0.0.1:{port}")).unwrap();
+    let mut kv = KvClient::new(channel.connect().await.unwrap());
+    let put = PutRequest {
+        key: key.into(),
+        prev_kv: true,
+        ..PutRequest::default()
+    };
+    for puts in 0.. {
+        let is_last = stop.load(Ordering::Relaxed);
+        let before = kv.put(put.clone()).await.unwrap().into_inner().prev_kv;
+        assert_eq!(before.map_or(0, |it| it.version), puts);
+        if is_last {
+            return;
+        }
+    }
 }

@@ -174,7 +174,10 @@ fn a_proposed_command_is_not_rejected_when_a_late_copy_arrives() {
     cluster.turn(leader);
     cluster.run_ms(3_000);
     assert_eq!(cluster.register(follower), "a");
-    assert_eq!(cluster.outcome(follower, number), "Err(OutcomeUnknown)");
+    assert_eq!(
+        cluster.outcome(follower, number),
+        r#"Ok(Machine(Ok(b"a")))"#
+    );
 }
 
 #[test]

@@ -47,6 +47,11 @@ impl Node {
             if context.rng.chance(800_000) {
                 let at_us = context.now_us + context.rng.below(5_000);
                 context.schedule(at_us, Event::PeerLost { node, peer });
+                if context.rng.chance(700_000) {
+                    context.tally.fault(Fault::TrueHint);
+                    let at_us = at_us + context.rng.between(1_000, 60_000);
+                    context.schedule(at_us, Event::PeerDied { node, peer });
+                }
             }
         }
     }

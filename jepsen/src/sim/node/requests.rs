@@ -25,6 +25,10 @@ impl Node {
         self.enqueue_input(Input::PeerLost { peer: id(peer) }, context);
     }
 
+    pub(crate) fn peer_died(&mut self, peer: usize, context: &mut SimContext) {
+        self.enqueue_input(Input::PeerDied { peer: id(peer) }, context);
+    }
+
     pub(super) fn enqueue_input(&mut self, input: Input<Primitives>, context: &mut SimContext) {
         if let Some(running) = &mut self.running {
             running.inbox.push(input);
@@ -127,6 +131,7 @@ impl Node {
             | Input::Hash { number: other, .. } => *other != number,
             Input::Peer { .. }
             | Input::PeerLost { .. }
+            | Input::PeerDied { .. }
             | Input::Watch(_)
             | Input::Fetched(_)
             | Input::Resign

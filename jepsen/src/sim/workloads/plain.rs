@@ -1,6 +1,8 @@
 //! The workload for etcd's lock service. Its calls have no request IDs: without a response, the
 //! client retries with the same lease. The server eventually withdraws calls whose client is gone.
 
+use std::mem;
+
 use bytes::Bytes;
 use conclave_client::requests::Outcome;
 use conclave_core::{
@@ -75,6 +77,8 @@ struct Lease {
     locks_left: u64,
     /// The lock that was requested without a response.
     wants: Option<usize>,
+    /// The server may yet withdraw an earlier call for that lock.
+    has_retried: bool,
     holds: Option<Held>,
     /// An unlock had no response. It has no token, so it may still delete the key of a later grant.
     may_unlock_late: bool,
@@ -163,6 +167,7 @@ impl PlainClient {
                     until_us: 0,
                     locks_left: context.rng.between(1, LOCKS_MAX),
                     wants: None,
+                    has_retried: false,
                     holds: None,
                     may_unlock_late: false,
                 };
@@ -227,9 +232,10 @@ impl PlainClient {
                 let at_us = context.now_us + context.rng.below(NOTICED_US);
                 let (node, actor, id) = (pending.node, self.pace.link.actor, pending.id);
                 context.schedule(at_us, Event::Abandoned { node, actor, id });
-                match context.rng.chance(700_000) {
-                    true => context.did(Operation::PlainAskedAgain),
-                    false => self.lease = None,
+                self.lease.take_if(|_| context.rng.chance(300_000));
+                if let Some(lease) = &mut self.lease {
+                    lease.has_retried = true;
+                    context.did(Operation::PlainAskedAgain);
                 }
             }
             InFlight::Unlock => {
@@ -297,7 +303,12 @@ impl Paced for PlainClient {
                 return self.pace.failed(hint, context);
             }
         }
-        let rest_us = context.rng.skewed(10_000);
+        // A lock that a retry acquired is held until the earlier call's withdrawal may arrive.
+        let holder = self.lease.as_mut().filter(|lease| lease.holds.is_some());
+        let rest_us = match holder.is_some_and(|lease| mem::take(&mut lease.has_retried)) {
+            true => context.rng.below(NOTICED_US),
+            false => context.rng.skewed(10_000),
+        };
         self.pace.rest(rest_us, context);
     }
 }
