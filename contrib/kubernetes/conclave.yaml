@@ -1,0 +1,203 @@
+# A three-member cluster for Kubernetes 1.30 or later. Set `image`, then follow
+# docs/operating/install.md#kubernetes, which also covers upgrades, replacing a member and scaling.
+
+# For clients: routes to the members that are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: conclave
+  labels:
+    app.kubernetes.io/name: conclave
+spec:
+  selector:
+    app.kubernetes.io/name: conclave
+  ports:
+    - name: client
+      port: 2379
+      targetPort: client
+---
+# Gives each member a DNS name that outlives its pod's IP address.
+apiVersion: v1
+kind: Service
+metadata:
+  name: conclave-peers
+  labels:
+    app.kubernetes.io/name: conclave
+spec:
+  clusterIP: None
+  # No member is ready until it has found the others.
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: conclave
+  ports:
+    - name: client
+      port: 2379
+      targetPort: client
+    - name: peer
+      port: 2380
+      targetPort: peer
+    - name: metrics
+      port: 2381
+      targetPort: metrics
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: conclave
+  labels:
+    app.kubernetes.io/name: conclave
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: conclave
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: conclave
+  labels:
+    app.kubernetes.io/name: conclave
+spec:
+  # Install with 3. Changing it later also takes a membership change.
+  replicas: 3
+  serviceName: conclave-peers
+  # The default waits for the first pod to be ready, which it cannot be alone.
+  podManagementPolicy: Parallel
+  # Cluster DNS can serve a pod's old address for 30 s. Let it expire before the next restart.
+  minReadySeconds: 30
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: conclave
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: conclave
+    spec:
+      automountServiceAccountToken: false
+      # Service links, such as CONCLAVE_PORT, share their prefix with the server's settings.
+      enableServiceLinks: false
+      # Covers the preStop delay and the shutdown, which takes up to about 6 s.
+      terminationGracePeriodSeconds: 30
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        fsGroup: 65532
+        # The default makes every file group-writable on each mount.
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile:
+          type: RuntimeDefault
+      # Members that share a node fail together. Remove this for a trial on fewer than three nodes.
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/name: conclave
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: conclave
+      containers:
+        - name: conclave
+          # No image is published. Build the Dockerfile, and put your image's name and tag here.
+          image: conclave
+          imagePullPolicy: IfNotPresent
+          args:
+            - serve
+            - --name=$(POD_NAME)
+            - --listen-client-urls=http://0.0.0.0:2379
+            - --listen-peer-urls=http://0.0.0.0:2380
+            # The probes use this port, so that they keep working if clients need certificates.
+            - --listen-metrics-urls=http://0.0.0.0:2381
+            - --advertise-client-urls=http://$(POD_NAME).$(DOMAIN):2379
+            - --initial-advertise-peer-urls=http://$(POD_NAME).$(DOMAIN):2380
+            # Used only to bootstrap. Do not change it when scaling.
+            - --initial-cluster=conclave-0=http://conclave-0.$(DOMAIN):2380,conclave-1=http://conclave-1.$(DOMAIN):2380,conclave-2=http://conclave-2.$(DOMAIN):2380
+          env:
+            - name: POD_NAME
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.name
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.namespace
+            # The pod's search path adds the cluster domain.
+            - name: DOMAIN
+              value: conclave-peers.$(POD_NAMESPACE).svc
+            # A private subdirectory: the volume's root belongs to root, and may hold lost+found.
+            - name: CONCLAVE_DATA_DIR
+              value: /var/lib/conclave/default
+          # CONCLAVE_JOIN and any other settings. The ConfigMap is created after the first start,
+          # and is not in this file so that applying the file again leaves it alone.
+          envFrom:
+            - configMapRef:
+                name: conclave
+                optional: true
+          ports:
+            - name: client
+              containerPort: 2379
+            - name: peer
+              containerPort: 2380
+            - name: metrics
+              containerPort: 2381
+          # The ports open once the log has been read. Allow 10 minutes.
+          startupProbe:
+            httpGet:
+              path: /livez
+              port: metrics
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 300
+          # Independent of the majority, which a restart cannot restore.
+          livenessProbe:
+            httpGet:
+              path: /livez
+              port: metrics
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          # Requires a majority. The threshold outlasts an election.
+          readinessProbe:
+            httpGet:
+              path: /readyz
+              port: metrics
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 3
+          lifecycle:
+            # Keep serving until the Service has stopped routing new connections here.
+            preStop:
+              sleep:
+                seconds: 5
+          # Raise the requests as the state grows. There are no limits: CPU throttling delays
+          # heartbeats, and all members would reach a memory limit together. The quota bounds the state.
+          resources:
+            requests:
+              cpu: 250m
+              memory: 1Gi
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          terminationMessagePolicy: FallbackToLogsOnError
+          volumeMounts:
+            - name: data
+              mountPath: /var/lib/conclave
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        # Set storageClassName if the default class is not backed by SSDs.
+        resources:
+          requests:
+            # Three checkpoints at the default quota, and the log kept for an offline member.
+            storage: 10Gi
