@@ -23,7 +23,7 @@ mod writer;
 
 pub use self::fjall::{FjallCheckpoints, OpenCheckpoint};
 pub use first::FirstCheckpoint;
-pub use records::{Invalid, Reader, Verifier, decode, encode, keyspace_record, records};
+pub use records::{Invalid, Reader, Verifier, bodies, decode, encode, keyspace_record, records};
 pub use schedule::Schedule;
 pub use sim::SimCheckpoints;
 pub use start::{ReadError, RestoreError, choose, read, restore, verify};

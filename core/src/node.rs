@@ -14,12 +14,13 @@ mod handle;
 mod inbox;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, VecDeque},
     error::Error as _,
     fmt, io, mem,
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicU64, Ordering},
+        mpsc::Sender,
     },
     time::{Duration, SystemTime},
 };
@@ -33,7 +34,7 @@ pub use self::{
     inbox::{ClientCommand, Request},
 };
 use crate::{
-    checkpoint::{Schedule, Sink, Writer},
+    checkpoint::{Part, Schedule, Sink, Writer},
     disk::Disk,
     ids::{Index, NodeId, RequestNumber},
     log::{Batch, Log, LogError, Recovered},
@@ -158,6 +159,8 @@ pub fn open<M: Machine + Send + 'static, D: Disk>(
         handed: 0,
         received: None,
         checkpoints,
+        copy: None,
+        wanted_copies: VecDeque::new(),
         is_warned: false,
         answered,
         send,
@@ -206,6 +209,10 @@ pub struct Node<M: Machine, D: Disk> {
     written_bytes: u64,
     checkpoints: Writer<M>,
     schedule: Schedule,
+    /// Receives the frozen view in progress, unless that is for a checkpoint.
+    copy: Option<Sender<Part>>,
+    /// See [`Handle::copy_state`].
+    wanted_copies: VecDeque<Sender<Part>>,
     /// Whether compacting entries that a member still needs has been logged.
     is_warned: bool,
     answered: Box<dyn FnMut() + Send>,
@@ -251,7 +258,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     /// The time until the next iteration is due, if nothing arrives.
     pub fn wait(&self) -> Duration {
         let can_read_frozen = self.replica.can_read_frozen();
-        if self.is_more_left || can_read_frozen && self.checkpoints.has_room() {
+        if self.is_more_left || can_read_frozen && self.has_room_for_part() {
             return Duration::ZERO;
         }
         let save_us = self.save_by_us().unwrap_or(u64::MAX);
@@ -397,6 +404,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         let watches = inbox.watches.into_iter();
         inputs.extend(watches.map(|(request, ())| Input::Watch(request)));
         inputs.extend(inbox.hand_over.map(Input::HandOver));
+        self.wanted_copies.extend(inbox.copies);
         inputs
     }
 

@@ -15,7 +15,6 @@ pub(crate) mod observe;
 pub(crate) mod replicated;
 pub(crate) mod schedules;
 pub(crate) mod session_hub;
-pub(crate) mod snapshot_source;
 pub(crate) mod status;
 pub(crate) mod wal_writer;
 pub(crate) mod watch_streams;

@@ -31,17 +31,13 @@ use std::{
 };
 
 use conclave_core::{
-    checkpoint::{FjallCheckpoints, Sink},
-    ids::NodeId,
-    node::Handle,
-    replica::Fetch,
-    roster::Roster,
-    state::State,
+    checkpoint::Sink, ids::NodeId, node::Handle, replica::Fetch, roster::Roster, state::State,
 };
 use conclave_primitives::Primitives;
 use conclave_proto::internal::{PeerGreeting, PeerMessage};
 use tokio::sync::{SetOnce, watch};
 
+pub(crate) use self::fetch::Sender as CheckpointSender;
 use crate::{
     config::options::{Member, Settings, Topology},
     metrics::LinkReport,
@@ -200,16 +196,15 @@ impl Peers {
     pub(crate) async fn run(
         self: Arc<Self>,
         handle: Handle<Primitives>,
-        checkpoints: FjallCheckpoints,
+        sender: Arc<CheckpointSender>,
         listeners: Vec<(StdListener, Arc<Acceptor>)>,
     ) {
         tokio::spawn(dial::keep_links(Arc::clone(&self), handle.clone()));
-        let (sender, connections) = net::connections();
+        let (accepted, connections) = net::connections();
         for (listener, acceptor) in listeners {
-            let accept = net::accept(listener, acceptor, vec![sender.clone()], None, || ());
+            let accept = net::accept(listener, acceptor, vec![accepted.clone()], None, || ());
             tokio::spawn(accept);
         }
-        let sender = fetch::Sender::new(checkpoints, handle.clone());
         accept::serve(self, handle, sender, connections).await;
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! Threads: `conclave-loop` runs the node and the peer links; `conclave-log` writes the log
 //! concurrently; `conclave-io-N` serve clients (`conclave-loop` does on machines with few cores);
-//! `conclave-checkpoint` writes checkpoints. The control thread, which calls [`Server::wait`],
-//! accepts connections and supervises the others.
+//! `conclave-checkpoint` writes checkpoints, and `conclave-export` snapshots. The control thread,
+//! which calls [`Server::wait`], accepts connections and supervises the others.
 
 mod backups;
 mod error;
@@ -50,6 +50,7 @@ use crate::{
     metrics::Metrics,
     net::{self, ConnectionReceiver, ConnectionSender},
     node::{caller, context::ServiceContext, mailbox::Mailbox, schedules},
+    peers::CheckpointSender,
     storage::{
         self, Storage,
         restore::{self},
@@ -151,7 +152,9 @@ impl Server {
         let (context, turns) = open_node(settings, storage, &log_is_closed, metered, logins)?;
         let context = Arc::new(context);
         let peers = Arc::clone(&context.peers);
-        let links = peers.run(context.handle.clone(), checkpoints, peer_listeners);
+        let rate = context.settings.transfer_bytes_per_second;
+        let sender = CheckpointSender::new(checkpoints, context.handle.clone(), rate);
+        let links = peers.run(context.handle.clone(), sender, peer_listeners);
         let clients_served = TaskTracker::new();
         let (client_threads, mut services): (Vec<_>, Vec<_>) = context
             .client_mailboxes()

@@ -1,42 +1,67 @@
-//! Throttles checkpoint transfers to members and clients. A blocking thread reads at a limited rate
-//! and aborts if the receiver stalls, since a transfer pins its checkpoint on disk and holds up
-//! other receivers.
+//! Keeps snapshots and checkpoint transfers from slowing clients down. A blocking thread produces
+//! the data, and aborts if the receiver stalls, since a transfer holds up other receivers.
 
 use std::{
-    thread,
+    io, panic, thread,
     time::{Duration, Instant},
 };
 
 use tokio::sync::mpsc::{self, error::TrySendError};
 
-/// Maximum transfer rate. Leaves a third of one CPU, and of a typical disk, for lock clients.
-const BYTES_PER_S: u64 = 48 << 20;
+/// Against busy threads, background work gets about a tenth of a CPU: it yields, but still ends.
+#[cfg(target_os = "linux")]
+const NICENESS: i32 = 10;
 /// Polling interval while the queue is full.
 const FULL_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How long a receiver may stall before the transfer is aborted.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Limits the rate at which a blocking thread reads a checkpoint.
+/// Limits the rate at which a blocking thread sends data.
 #[derive(Debug)]
 pub(crate) struct RateLimiter {
-    read_bytes: u64,
-    began: Instant,
+    /// 0 for no limit.
+    bytes_per_second: u64,
+    /// When the bytes sent so far are paid for.
+    due: Instant,
 }
 
 impl RateLimiter {
-    pub(crate) fn new() -> Self {
+    /// Time spent elsewhere permits a burst, up to this long at the limit.
+    const BURST: Duration = Duration::from_millis(100);
+
+    pub(crate) fn new(bytes_per_second: u64) -> Self {
         Self {
-            read_bytes: 0,
-            began: Instant::now(),
+            bytes_per_second,
+            due: Instant::now(),
         }
     }
 
     /// Blocks until this many more bytes may be sent.
-    pub(crate) fn wait_for(&mut self, bytes: u64) {
-        self.read_bytes += bytes;
-        let due = Duration::from_micros(self.read_bytes * 1_000_000 / BYTES_PER_S);
-        thread::sleep(due.saturating_sub(self.began.elapsed()));
+    pub(crate) fn wait_for(&mut self, bytes: usize) {
+        let Some(nanos) = (bytes as u64 * 1_000_000_000).checked_div(self.bytes_per_second) else {
+            return;
+        };
+        let now = Instant::now();
+        let earliest = now.checked_sub(Self::BURST).unwrap_or(now);
+        self.due = self.due.max(earliest) + Duration::from_nanos(nanos);
+        thread::sleep(self.due.saturating_duration_since(now));
     }
+}
+
+/// Runs `work` at a low CPU priority, and waits for it. It gets a thread of its own, since a
+/// priority cannot be raised again. Only Linux has priorities per thread.
+pub(crate) fn in_background<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    let lowered = || {
+        // If a sandbox forbids this, the work is still worth doing.
+        #[cfg(target_os = "linux")]
+        rustix::process::nice(NICENESS).ok();
+        work()
+    };
+    thread::scope(|scope| {
+        let builder = thread::Builder::new().name("conclave-export".to_owned());
+        let result = builder.spawn_scoped(scope, lowered)?.join();
+        result.unwrap_or_else(|panic| panic::resume_unwind(panic))
+    })
 }
 
 /// Why a transfer ended early.
@@ -86,6 +111,18 @@ mod tests {
         }
         assert_eq!(puts.join().unwrap(), Ok(()));
         assert_eq!(taken, (0..20).collect::<Vec<_>>());
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn only_the_background_work_loses_priority() {
+        let niceness = || rustix::process::getpriority_process(None).map_err(io::Error::from);
+        let before = niceness().unwrap();
+        assert_eq!(
+            in_background(niceness).unwrap(),
+            (before + NICENESS).min(19)
+        );
+        assert_eq!(niceness().unwrap(), before);
     }
 
     #[test]

@@ -11,5 +11,6 @@ pub(crate) mod namespace;
 pub(crate) mod output;
 pub(crate) mod password;
 pub(crate) mod process;
+pub(crate) mod progress;
 pub(crate) mod runtime;
 pub(crate) mod session;

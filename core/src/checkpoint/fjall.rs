@@ -15,7 +15,8 @@ use std::{
 };
 
 use ::fjall::{
-    Database, Keyspace, KeyspaceCreateOptions, LsmError, PersistMode, config::PinningPolicy,
+    Database, Keyspace, KeyspaceCreateOptions, LsmError, PersistMode,
+    config::{BlockSizePolicy, PinningPolicy},
 };
 use bytes::Bytes;
 
@@ -28,6 +29,7 @@ const RECORDS: &str = "records";
 const UNFINISHED: &str = "unfinished";
 /// A small cache suffices, since a scan reads each record once.
 const CACHE_BYTES: u64 = 1 << 20;
+const BLOCK_BYTES: u32 = 64 << 10;
 /// The directory of [`Slot::Incoming`].
 const INCOMING: &str = "incoming";
 
@@ -223,10 +225,10 @@ fn open(directory: &Path) -> ::fjall::Result<(Database, Keyspace)> {
         .cache_size(CACHE_BYTES)
         .worker_threads(1)
         .open()?;
-    // A table's index or filter would not fit in the cache and would be reread for each lookup, so
-    // pin the index and build no filter.
+    // Checkpoints are scanned, so large blocks save system calls and filters are useless.
     let options = || {
         KeyspaceCreateOptions::default()
+            .data_block_size_policy(BlockSizePolicy::all(BLOCK_BYTES))
             .index_block_pinning_policy(PinningPolicy::all(true))
             .expect_point_read_hits(true)
     };
@@ -518,7 +520,7 @@ mod tests {
 
     #[test]
     #[cfg(target_os = "linux")]
-    fn a_lookup_reads_little_more_than_its_record() {
+    fn a_lookup_reads_little_more_than_its_block() {
         let bytes_read = || -> Option<u64> {
             let counts = fs::read_to_string("/proc/thread-self/io").ok()?;
             counts.split_whitespace().nth(1)?.parse().ok()
@@ -534,6 +536,9 @@ mod tests {
             assert_eq!(checkpoint.record(position).unwrap().as_ref(), [7; 1_000]);
         }
         let each = (bytes_read().unwrap() - before) / 100;
-        assert!(each < 16 << 10, "{each} bytes for each lookup");
+        assert!(
+            each < 2 * u64::from(BLOCK_BYTES),
+            "{each} bytes for each lookup"
+        );
     }
 }

@@ -30,6 +30,9 @@ use crate::{
 /// The latest format version. All earlier versions can still be read.
 pub(super) const FORMAT: u32 = 4;
 
+/// The first byte of an encoded [`Body::Version`].
+const VERSION_TAG: u8 = 1 << 3 | 2;
+
 /// Why a sequence of records is not a valid checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Invalid {
@@ -61,27 +64,27 @@ pub enum Invalid {
 
 /// Lazily encodes the parts of a frozen state as records. The manifest follows the last part, and
 /// is omitted if that part never arrives.
-pub fn records(mut parts: impl Iterator<Item = Part>) -> impl Iterator<Item = Bytes> {
+pub fn records(parts: impl Iterator<Item = Part>) -> impl Iterator<Item = Bytes> {
     let mut sum = Sum::default();
-    let mut bodies: Box<dyn Iterator<Item = Body>> = Box::new(iter::empty());
-    let mut manifest = None;
-    iter::from_fn(move || {
-        loop {
-            if let Some(body) = bodies.next() {
-                let bytes = encode(body);
-                sum.add(&bytes);
-                return Some(bytes);
-            }
-            if let Some(manifest) = manifest.take() {
-                return Some(encode(Body::Manifest(sum.seal(manifest))));
-            }
-            match parts.next()? {
-                Part::Versions(some) => bodies = Box::new(versions(some)),
-                Part::Rest(frozen) => {
-                    let (rest, last) = frozen.into_bodies();
-                    bodies = Box::new(rest);
-                    manifest = Some(last);
-                }
+    bodies(parts).map(move |body| match body {
+        Body::Manifest(manifest) => encode(Body::Manifest(sum.seal(manifest))),
+        body => {
+            let bytes = encode(body);
+            sum.add(&bytes);
+            bytes
+        }
+    })
+}
+
+/// Like [`records`], but not encoded: keys and values share the state's memory, and the manifest
+/// has no count or hash.
+pub fn bodies(parts: impl Iterator<Item = Part>) -> impl Iterator<Item = Body> {
+    parts.flat_map(|part| -> Box<dyn Iterator<Item = Body>> {
+        match part {
+            Part::Versions(some) => Box::new(versions(some)),
+            Part::Rest(frozen) => {
+                let (rest, manifest) = frozen.into_bodies();
+                Box::new(rest.chain([Body::Manifest(manifest)]))
             }
         }
     })
@@ -185,7 +188,12 @@ pub struct Verifier {
 
 impl Verifier {
     pub(super) fn take(&mut self, bytes: &[u8]) -> Result<(), Invalid> {
-        self.decode(bytes).map(|_| ())
+        match bytes.first() {
+            // Most records are key versions. Their hash suffices, and decoding would copy them.
+            Some(&VERSION_TAG) if self.manifest.is_none() => self.sum.add(bytes),
+            _ => drop(self.decode(bytes)?),
+        }
+        Ok(())
     }
 
     /// Returns the manifest if the records are complete and intact.

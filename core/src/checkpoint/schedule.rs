@@ -110,15 +110,22 @@ impl Schedule {
     /// Never exceeds the older checkpoint, so corruption of the newer one is recoverable. Entries
     /// after `min_matched` are retained for other members unless the log grows too large; those
     /// members then get a checkpoint. Entries after a checkpoint in transfer (`sent`) are retained
-    /// until the log reaches twice that size.
+    /// until its receiver has them, or [`Self::abandons`] it.
     pub fn compact_log(&self, min_matched: Index, sent: Option<Index>, log_bytes: u64) -> Index {
-        if log_bytes > self.log_bytes_max.saturating_mul(2) {
-            self.older
-        } else if log_bytes > self.log_bytes_max {
-            self.older.min(sent.unwrap_or(Index::MAX))
-        } else {
-            self.older.min(min_matched)
-        }
+        let needed = match log_bytes > self.log_bytes_max {
+            true => sent.unwrap_or(Index::MAX).max(min_matched),
+            false => min_matched,
+        };
+        self.older.min(needed)
+    }
+
+    /// Whether the log is too large to retain for the checkpoint in transfer at `sent`.
+    ///
+    /// A member can catch up only if it receives data faster than clients write it. The log then
+    /// grows by less than the state's size during the transfer, and again while it is loaded.
+    pub fn abandons(&self, sent: Index, log_bytes: u64, state_bytes: u64) -> bool {
+        let allowed = self.log_bytes_max.saturating_add(state_bytes);
+        sent < self.older && log_bytes > allowed.saturating_mul(2).max(limits::LOG_BYTES_MAX)
     }
 }
 
@@ -163,7 +170,20 @@ mod tests {
         let many = limits::LOG_BYTES_MAX + 1;
         assert_eq!(schedule.compact_log(30, None, many), 50);
         assert_eq!(schedule.compact_log(30, Some(40), many), 40);
-        assert_eq!(schedule.compact_log(30, Some(40), 2 * many), 50);
+        assert_eq!(schedule.compact_log(45, Some(40), many), 45);
+    }
+
+    #[test]
+    fn the_log_for_a_transfer_may_grow_with_the_state() {
+        const GIB: u64 = 1 << 30;
+        let mut schedule = Schedule::new(100, 1_000, 50);
+        schedule.complete(150);
+        assert!(!schedule.abandons(40, GIB, 0));
+        assert!(schedule.abandons(40, GIB + 1, 0));
+        assert!(!schedule.abandons(40, 8 * GIB, 4 * GIB));
+        assert!(schedule.abandons(40, 9 * GIB, 4 * GIB));
+        // It does not hold up compaction.
+        assert!(!schedule.abandons(50, 9 * GIB, 0));
     }
 
     #[test]

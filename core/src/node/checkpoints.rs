@@ -4,7 +4,7 @@ use std::{mem, sync::atomic::Ordering};
 
 use super::{Node, storage, unpoisoned};
 use crate::{
-    checkpoint::Done,
+    checkpoint::{Done, Part},
     disk::Disk,
     ids::Index,
     limits,
@@ -55,24 +55,47 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         self.shared.installs.fetch_add(1, Ordering::Relaxed);
         self.schedule.install(at);
         self.checkpoints.adopt(at);
+        // The rest of that state is gone.
+        self.copy = None;
     }
 
-    /// Starts a checkpoint if one is due, and copies the next part of the state.
+    /// Starts a copy or a checkpoint if one is due, and passes on the next part of the state.
     pub(super) fn keep_checkpoints(&mut self) {
+        // The state has one frozen view at a time.
+        if !self.replica.can_read_frozen() {
+            self.freeze_if_due();
+        }
+        if self.has_room_for_part()
+            && let Some(part) = self.replica.read_frozen_part(limits::DRAWN_PER_TURN_MAX)
+        {
+            let is_last = matches!(part, Part::Rest(_));
+            match &self.copy {
+                // The receiver may have lost interest.
+                Some(copy) => drop(copy.send(part)),
+                None => self.checkpoints.take(part),
+            }
+            self.copy.take_if(|_| is_last);
+        }
+    }
+
+    pub(super) fn has_room_for_part(&self) -> bool {
+        self.copy.is_some() || self.checkpoints.has_room()
+    }
+
+    fn freeze_if_due(&mut self) {
         self.schedule
             .want(self.shared.wanted.load(Ordering::Relaxed));
         let written_bytes = self.written_bytes;
         let state = self.replica.state();
         let (applied, state_bytes) = (state.applied(), state.bytes());
+        // A checkpoint goes first. Writing it takes longer than reading, which leaves copies a turn.
         if self.schedule.is_due(applied, written_bytes, state_bytes) {
             self.schedule.begin(applied, written_bytes);
             self.replica.freeze();
             self.checkpoints.begin(applied, self.schedule.newest());
-        }
-        if self.checkpoints.has_room()
-            && let Some(part) = self.replica.read_frozen_part(limits::DRAWN_PER_TURN_MAX)
-        {
-            self.checkpoints.take(part);
+        } else if let Some(copy) = self.wanted_copies.pop_front() {
+            self.replica.freeze();
+            self.copy = Some(copy);
         }
     }
 
@@ -82,7 +105,16 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             return Ok(());
         };
         let held = self.replica.min_matched();
-        let sent = unpoisoned(self.shared.sent.lock()).iter().min().copied();
+        let sent = {
+            let mut all = unpoisoned(self.shared.sent.lock());
+            // One at a time: compacting up to the next may free enough.
+            if let Some(oldest) = all.iter().min().copied()
+                && (self.schedule).abandons(oldest, log.bytes(), self.replica.state().bytes())
+            {
+                all.retain(|at| *at != oldest);
+            }
+            all.iter().min().copied()
+        };
         let upto = self.schedule.compact_log(held, sent, log.bytes());
         if upto > held && !self.is_warned {
             let reason = "the log is too large to retain for a lagging member";

@@ -3,7 +3,7 @@
 
 use std::{
     fmt,
-    sync::{Arc, Mutex, atomic::Ordering},
+    sync::{Arc, Mutex, atomic::Ordering, mpsc},
 };
 
 use conclave_proto::internal::PeerMessage;
@@ -11,6 +11,7 @@ use conclave_proto::internal::PeerMessage;
 use super::{Responder, Shared, inbox::Request, unpoisoned};
 use crate::{
     auth::Caller,
+    checkpoint::Part,
     ids::{Index, NodeId},
     machine::Machine,
     replica::{Failure, Input, Status},
@@ -117,6 +118,19 @@ impl<M: Machine> Handle<M> {
     /// Requests a checkpoint that includes this entry, as soon as possible.
     pub fn want_checkpoint(&self, at_least: Index) {
         self.shared.wanted.fetch_max(at_least, Ordering::Relaxed);
+    }
+
+    /// Requests a consistent copy of the state, with everything applied so far. It shares keys and
+    /// values with the state. [`Part::Rest`] is missing if the node stops or installs a checkpoint.
+    pub fn copy_state(&self) -> mpsc::Receiver<Part> {
+        let (sender, parts) = mpsc::channel();
+        let mut inbox = unpoisoned(self.shared.inbox.lock());
+        if !inbox.stopping {
+            inbox.copies.push(sender);
+        }
+        drop(inbox);
+        (self.shared.wake)();
+        parts
     }
 
     /// Retains the log after the checkpoint at `at` until the guard is dropped, for the member that

@@ -1,6 +1,6 @@
 //! The node's bounded input queues. On overflow, requests are rejected and peer messages dropped.
 
-use std::mem;
+use std::{mem, sync::mpsc::Sender};
 
 use conclave_proto::internal::command;
 use prost::Message as _;
@@ -8,6 +8,7 @@ use prost::Message as _;
 use super::{Responder, Shared, unpoisoned};
 use crate::{
     auth::Caller,
+    checkpoint::Part,
     ids::{Attachment, NodeId, RequestNumber, Revision, SessionId},
     limits,
     machine::Machine,
@@ -24,6 +25,7 @@ pub(super) struct Inbox<M: Machine> {
     work: Queue<CallerRequest<M>, Responder<M>>,
     pub(super) watches: Queue<watch::Request, ()>,
     pub(super) hand_over: Option<NodeId>,
+    pub(super) copies: Vec<Sender<Part>>,
     pub(super) stopping: bool,
 }
 
@@ -118,6 +120,7 @@ impl<M: Machine> Default for Inbox<M> {
             work: Queue::default(),
             watches: Queue::default(),
             hand_over: None,
+            copies: Vec::new(),
             stopping: false,
         }
     }
@@ -277,6 +280,7 @@ impl<M: Machine> Shared<M> {
             work: inbox.work.take(limits::REQUESTS_PER_TURN_MAX),
             watches: inbox.watches.take(limits::REQUESTS_PER_TURN_MAX),
             hand_over: inbox.hand_over.take(),
+            copies: mem::take(&mut inbox.copies),
             stopping,
         };
         Taken {

@@ -48,7 +48,7 @@ use conclave_proto::etcd::{
 use tokio::time::{self, Instant};
 use tonic::{Code, Request, Response, Status, metadata::MetadataMap};
 
-pub(crate) use self::maintenance::checkpoint;
+pub(crate) use self::snapshot::catch_up;
 use self::{
     auth::AuthService, cluster::ClusterService, election::ElectionService, kv::KvService,
     lease::LeaseService, lock::LockService, maintenance::MaintenanceService, status::Error,

@@ -18,6 +18,7 @@ use conclave_core::{
 };
 use conclave_primitives::Primitives;
 use conclave_proto::v1;
+use tokio::sync::Semaphore;
 use tokio::{sync::oneshot, time};
 use tokio_util::task::TaskTracker;
 use tonic::{Code, Response};
@@ -31,7 +32,6 @@ use crate::{
         caller,
         mailbox::Mailbox,
         session_hub::SessionHub,
-        snapshot_source::SnapshotSource,
         status::Refusal,
         watch_streams::{WatchStream, WatchStreams},
     },
@@ -56,7 +56,8 @@ pub(crate) struct ServiceContext {
     readers: Arc<WatchStreams>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) snapshots: Arc<SnapshotSource>,
+    /// Allows one snapshot download at a time.
+    pub(crate) snapshot_turn: Arc<Semaphore>,
     pub(crate) logins: Arc<Logins>,
     /// Receives this thread's responses. Its `deliver` must run on this thread.
     pub(crate) mailbox: Arc<Mailbox>,
@@ -76,7 +77,6 @@ pub(crate) struct Parts {
     pub(crate) readers: Arc<WatchStreams>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) snapshots: SnapshotSource,
     pub(crate) logins: Logins,
     pub(crate) mailboxes: Vec<Arc<Mailbox>>,
 }
@@ -91,7 +91,7 @@ impl ServiceContext {
             readers: parts.readers,
             peers: parts.peers,
             metrics: parts.metrics,
-            snapshots: Arc::new(parts.snapshots),
+            snapshot_turn: Arc::new(Semaphore::new(1)),
             logins: Arc::new(parts.logins),
             mailbox: Arc::clone(&parts.mailboxes[0]),
             mailboxes: parts.mailboxes.into(),
@@ -115,7 +115,7 @@ impl ServiceContext {
             readers: Arc::clone(&self.readers),
             peers: Arc::clone(&self.peers),
             metrics: Arc::clone(&self.metrics),
-            snapshots: Arc::clone(&self.snapshots),
+            snapshot_turn: Arc::clone(&self.snapshot_turn),
             logins: Arc::clone(&self.logins),
             mailbox,
             mailboxes: Arc::clone(&self.mailboxes),

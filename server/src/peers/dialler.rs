@@ -13,8 +13,10 @@ use crate::config::{
     tls::Tls,
 };
 
-/// Timeout for each step: DNS lookup, connect, handshake and greeting.
+/// Timeout for each step: connect, handshake and greeting.
 pub(super) const CONNECT_WITHIN: Duration = Duration::from_secs(1);
+/// A resolver waits 5 s for each of up to three name servers.
+const RESOLVE_WITHIN: Duration = Duration::from_secs(15);
 
 #[derive(Debug)]
 pub(crate) struct Dialler {
@@ -57,7 +59,7 @@ async fn connect(url: &Url) -> io::Result<TcpStream> {
         let stream = UnixStream::connect(path).await?.into_std()?;
         return TcpStream::from_std(OwnedFd::from(stream).into());
     }
-    let resolved = time::timeout(CONNECT_WITHIN, lookup_host((url.host(), url.port())));
+    let resolved = time::timeout(RESOLVE_WITHIN, lookup_host((url.host(), url.port())));
     let mut addresses: Vec<_> = resolved.await??.collect();
     addresses.sort_by_key(SocketAddr::is_ipv6);
     let mut failure = io::ErrorKind::TimedOut.into();

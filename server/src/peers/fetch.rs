@@ -1,7 +1,7 @@
 //! Transfers checkpoints between members on separate connections.
 //!
 //! The receiver uses its own thread and runtime, so neither the node nor its links are blocked. The
-//! sender also reads on a separate thread, rate-limited to protect clients. Backpressure bounds
+//! sender also reads on a separate thread, at the configured rate. Backpressure bounds
 //! memory on both sides: the sender waits for the network, and the receiver for its disk.
 
 use std::{error::Error, io, sync::Arc, thread, time::Duration};
@@ -50,9 +50,11 @@ const CHUNK_WITHIN: Duration = Duration::from_secs(10);
 const FULL_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Chunks buffered for the network.
 const QUEUED_MAX: usize = 8;
-/// Minimum time to retain the log after a sent checkpoint. The receiver verifies the checkpoint,
-/// which is faster than sending it, and then needs the following entries.
+/// Minimum time to retain the log after a sent checkpoint. The receiver loads the checkpoint, and
+/// then needs the following entries.
 const LOG_RETENTION_MIN: Duration = Duration::from_secs(60);
+/// For a large state, that takes up to this many times as long as the transfer.
+const LOG_RETENTION_TRANSFERS: u32 = 10;
 
 /// Fetches a checkpoint on a new thread. The sink is always dropped at the end; the records
 /// themselves show whether they are complete.
@@ -175,20 +177,26 @@ async fn put(sink: &Sink, mut records: Vec<Bytes>) -> Result<(), FetchError> {
 
 /// Sends checkpoints, one at a time.
 #[derive(Debug)]
-pub(super) struct Sender {
+pub(crate) struct Sender {
     store: FjallCheckpoints,
     handle: Handle<Primitives>,
     turn: Arc<Semaphore>,
+    bytes_per_second: u64,
 }
 
 pub(super) type Chunks = ReceiverStream<Result<CheckpointChunk, Status>>;
 
 impl Sender {
-    pub(super) fn new(store: FjallCheckpoints, handle: Handle<Primitives>) -> Arc<Self> {
+    pub(crate) fn new(
+        store: FjallCheckpoints,
+        handle: Handle<Primitives>,
+        bytes_per_second: u64,
+    ) -> Arc<Self> {
         Arc::new(Self {
             store,
             handle,
             turn: Arc::new(Semaphore::new(1)),
+            bytes_per_second,
         })
     }
 
@@ -220,34 +228,28 @@ impl Sender {
     ) {
         tracing::info!(peer, checkpoint = at, "sending a checkpoint");
         let began = time::Instant::now();
-        let is_sent = read(self.store.clone(), at, &peer, chunks, STALL_TIMEOUT).await;
+        let writer = ChunkWriter::new(chunks, STALL_TIMEOUT, self.bytes_per_second);
+        let is_sent = read(self.store.clone(), at, &peer, writer).await;
         drop(turn);
         if is_sent {
             tracing::info!(peer, checkpoint = at, "sent a checkpoint");
-            time::sleep(LOG_RETENTION_MIN.max(began.elapsed())).await;
+            time::sleep(LOG_RETENTION_MIN.max(LOG_RETENTION_TRANSFERS * began.elapsed())).await;
         }
         drop(sent);
     }
 }
 
-/// Reads a checkpoint on a blocking thread and sends it, aborting if the receiver stalls for
-/// `patience`. Returns whether all of it was sent. No checkpoint file stays open afterwards.
-async fn read(
-    store: FjallCheckpoints,
-    at: Index,
-    peer: &str,
-    chunks: mpsc::Sender<Result<CheckpointChunk, Status>>,
-    patience: Duration,
-) -> bool {
-    let failures = chunks.clone();
+/// Reads a checkpoint on a blocking thread and sends it, aborting if the receiver stalls.
+/// Returns whether all of it was sent. No checkpoint file stays open afterwards.
+async fn read(store: FjallCheckpoints, at: Index, peer: &str, mut writer: ChunkWriter) -> bool {
+    let failures = writer.chunks.clone();
     let read = task::spawn_blocking(move || {
-        let mut row = ChunkWriter::new(chunks, patience);
         let mut put = Ok(());
         store.read(at.into(), &mut |record| {
-            put = row.put(record);
+            put = writer.put(record);
             put.is_ok()
         })?;
-        Ok::<_, io::Error>(put.and_then(|()| row.flush()))
+        Ok::<_, io::Error>(put.and_then(|()| writer.flush()))
     });
     match read.await {
         Ok(Ok(Ok(()))) => true,
@@ -281,13 +283,17 @@ struct ChunkWriter {
 }
 
 impl ChunkWriter {
-    fn new(chunks: mpsc::Sender<Result<CheckpointChunk, Status>>, patience: Duration) -> Self {
+    fn new(
+        chunks: mpsc::Sender<Result<CheckpointChunk, Status>>,
+        patience: Duration,
+        bytes_per_second: u64,
+    ) -> Self {
         Self {
             chunks,
             patience,
             packed: CheckpointChunk::default(),
             packed_bytes: 0,
-            pace: RateLimiter::new(),
+            pace: RateLimiter::new(bytes_per_second),
         }
     }
 
@@ -302,8 +308,7 @@ impl ChunkWriter {
 
     fn flush(&mut self) -> Result<(), TransferError> {
         let chunk = std::mem::take(&mut self.packed);
-        self.pace
-            .wait_for(std::mem::take(&mut self.packed_bytes) as u64);
+        self.pace.wait_for(std::mem::take(&mut self.packed_bytes));
         throttle::put(&self.chunks, Ok(chunk), self.patience)
     }
 }
@@ -340,7 +345,12 @@ mod tests {
             }
             all
         };
-        let read = read(store(&scratch), AT, "b", chunks, STALL_TIMEOUT);
+        let read = read(
+            store(&scratch),
+            AT,
+            "b",
+            ChunkWriter::new(chunks, STALL_TIMEOUT, 0),
+        );
         let (is_sent, taken) = tokio::join!(read, take);
         assert!(is_sent);
         assert_eq!(taken, records().collect::<Vec<_>>());
@@ -352,7 +362,12 @@ mod tests {
         let mut store = store(&scratch);
         let (chunks, stalled) = mpsc::channel(QUEUED_MAX);
         let patience = Duration::from_millis(50);
-        let read = read(store.clone(), AT, "b", chunks, patience);
+        let read = read(
+            store.clone(),
+            AT,
+            "b",
+            ChunkWriter::new(chunks, patience, 0),
+        );
         let read = time::timeout(STALL_TIMEOUT, read).await;
         assert_eq!(read, Ok(false), "it is given up");
         assert_eq!(stalled.len(), QUEUED_MAX);

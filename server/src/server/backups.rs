@@ -9,7 +9,6 @@ use std::{
     time::Duration,
 };
 
-use conclave_core::ids::Index;
 use jiff::{Timestamp, civil::DateTime, tz::Offset};
 use rustix::fs::{Access, access};
 use tokio::{task, time};
@@ -22,6 +21,7 @@ use crate::{
         self,
         snapshot::{Export, PartFile},
     },
+    throttle::in_background,
 };
 
 const DATE: &str = "%Y%m%dT%H%M%SZ";
@@ -54,7 +54,7 @@ impl Backups {
     }
 
     /// Saves a snapshot, blocking. Old files are deleted only once the new one is durable.
-    fn save(&self, context: &ServiceContext, at: Index) -> io::Result<PathBuf> {
+    fn save(&self, context: &ServiceContext) -> io::Result<PathBuf> {
         let (prefix, now) = (prefix(context), Timestamp::now());
         for (_, unfinished) in self.files(&prefix, UNFINISHED)? {
             fs::remove_file(unfinished)?;
@@ -63,12 +63,14 @@ impl Backups {
             .directory
             .join(format!("{prefix}{}{WHOLE}", now.strftime(DATE)));
         let mut part = PartFile::create(&path)?;
-        let hash = Export::prepare(&context.snapshots.store, at, false)?.write(|pages| {
-            match context.pending_cleanup.is_closed() {
+        let export = Export::prepare(context.handle.copy_state(), false)?;
+        let hash = export.write(
+            context.settings.transfer_bytes_per_second,
+            |pages| match context.pending_cleanup.is_closed() {
                 true => Err(io::Error::other("the server is stopping")),
-                false => part.file.write_all(pages),
-            }
-        })?;
+                false => part.file.write_all(&pages),
+            },
+        )?;
         part.file.write_all(&hash)?;
         part.finish()?;
         note_saved(context, now);
@@ -116,9 +118,9 @@ pub(crate) async fn keep_saving(context: Arc<ServiceContext>) {
 }
 
 async fn save(etcd: Etcd, backups: Backups) -> io::Result<PathBuf> {
-    let at = etcd::checkpoint(&etcd).await;
-    let at = at.map_err(|error| io::Error::other(error.into_status().message()))?;
-    task::spawn_blocking(move || backups.save(&etcd, at)).await?
+    let caught_up = etcd::catch_up(&etcd, false).await;
+    caught_up.map_err(|error| io::Error::other(error.into_status().message()))?;
+    task::spawn_blocking(move || in_background(|| backups.save(&etcd))).await?
 }
 
 fn prefix(context: &ServiceContext) -> String {

@@ -9,7 +9,6 @@ use crate::{
         event_loop,
         mailbox::Mailbox,
         session_hub::SessionHub,
-        snapshot_source::SnapshotSource,
         watch_streams::WatchStreams,
     },
     peers::{Dialler, Peers},
@@ -75,7 +74,6 @@ pub(crate) fn open_node(
     let arrived = Arc::new(Notify::new());
     let roster = follow_roster(&settings, &peers);
     let outlets = outlets(roster, &arrived, &peers, &hub, &readers, &mailboxes);
-    let snapshots = SnapshotSource::new(storage.checkpoints.clone());
     let stores = Stores {
         log: storage.log,
         recovered: storage.recovered,
@@ -92,7 +90,6 @@ pub(crate) fn open_node(
         readers,
         peers,
         metrics,
-        snapshots,
         logins,
         mailboxes,
     });

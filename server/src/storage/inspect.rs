@@ -175,10 +175,8 @@ pub fn save_snapshot(data_dir: &Path, to: &mut PartFile) -> Result<(), restore::
     let state = chosen.map_or_else(|| State::new(log.identity.cluster), State::restore);
     let mut state = restore::replay(data_dir, state, &log.entries)?;
     let mut export = || {
-        let (scratch, at) = (scratch()?, state.applied());
-        let mut store = FjallCheckpoints::open(scratch.path().to_owned())?;
-        store.write(at.into(), &mut restore::records(&mut state))?;
-        let hash = Export::prepare(&store, at, true)?.write(|pages| to.file.write_all(pages))?;
+        let export = Export::prepare(restore::parts(&mut state), true)?;
+        let hash = export.write(0, |pages| to.file.write_all(&pages))?;
         to.file.write_all(&hash)
     };
     let not_written = |error| io::Error::other(format!("cannot write its snapshot: {error}"));

@@ -8,7 +8,7 @@
 
 use std::{
     fs::{self, File},
-    io, iter, panic,
+    io, iter, mem, panic,
     path::{Path, PathBuf},
     sync::mpsc,
     thread,
@@ -17,7 +17,7 @@ use std::{
 use bytes::Bytes;
 use conclave_core::{
     APPLY_VERSION,
-    checkpoint::{self, CheckpointStore as _, FirstCheckpoint},
+    checkpoint::{self, CheckpointStore as _, FirstCheckpoint, Part},
     ids::Revision,
     limits,
     log::{Batch, HardState, Log, LogEntry},
@@ -46,8 +46,10 @@ const BEFORE: &str = "before-force";
 pub(crate) const FORCED: &str = "forced";
 /// Exists from a restore until the first start.
 pub(crate) const UNSTARTED: &str = "restore.unstarted";
-/// Records buffered for the disk.
-const QUEUED_MAX: usize = 128;
+/// Records go to the writing thread in batches of this size, which saves context switches.
+const BATCH_BYTES: usize = 256 << 10;
+/// Batches buffered for the disk.
+const QUEUED_MAX: usize = 16;
 
 /// Where the revisions of a restored cluster continue. Must be the same on all its members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -186,18 +188,14 @@ pub(crate) fn replay(
     }
 }
 
-/// Encodes the state as checkpoint records.
-pub(crate) fn records(state: &mut State<Primitives>) -> impl Iterator<Item = Bytes> {
+/// Copies the state.
+pub(crate) fn parts(state: &mut State<Primitives>) -> impl Iterator<Item = Part> {
     state.freeze();
-    checkpoint::records(iter::from_fn(|| {
-        state.read_frozen_part(limits::DRAWN_PER_TURN_MAX)
-    }))
+    iter::from_fn(|| state.read_frozen_part(limits::DRAWN_PER_TURN_MAX))
 }
 
 fn read_state(state: &mut State<Primitives>, sink: Sink<'_>) -> io::Result<Revision> {
-    for record in records(state) {
-        sink(checkpoint::decode(&record).expect("it was just encoded"))?;
-    }
+    checkpoint::bodies(parts(state)).try_for_each(sink)?;
     Ok(state.keyspace().revision())
 }
 
@@ -230,16 +228,22 @@ fn write_checkpoint<T>(
     let (sender, records) = mpsc::sync_channel(QUEUED_MAX);
     let convert = move || {
         let mut first = FirstCheckpoint::default();
-        let send = |record| sender.send(record).map_err(io::Error::other);
-        let (revision, result) = read(&mut |old| first.record(old).map_or(Ok(()), send))?;
-        first
-            .finish(cluster, revision)
-            .into_iter()
-            .try_for_each(send)?;
+        let send = |batch| sender.send(batch).map_err(io::Error::other);
+        let (mut batch, mut bytes) = (Vec::<Bytes>::new(), 0);
+        let (revision, result) = read(&mut |old| {
+            batch.extend(first.record(old).inspect(|record| bytes += record.len()));
+            if bytes < BATCH_BYTES {
+                return Ok(());
+            }
+            bytes = 0;
+            send(mem::take(&mut batch))
+        })?;
+        batch.extend(first.finish(cluster, revision));
+        send(batch)?;
         Ok(result)
     };
     let (converted, written) = thread::scope(|scope| {
-        let writer = scope.spawn(|| store.write(at.into(), &mut records.into_iter()));
+        let writer = scope.spawn(|| store.write(at.into(), &mut records.into_iter().flatten()));
         (convert(), writer.join())
     });
     // Check the writer first: a disk failure also makes the reader fail.

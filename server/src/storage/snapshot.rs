@@ -1,6 +1,6 @@
 //! Snapshot files, interchangeable with etcd's: an etcd database followed by its SHA-256.
 //!
-//! `bolt` implements the database format, and `schema` its contents. `export` turns a checkpoint
+//! `bolt` implements the database format, and `schema` its contents. `export` turns the state
 //! into a file, and `import` a file into checkpoint records; `first_format` imports the files of
 //! version 0.1.0. `audit` checks files without a valid hash.
 
@@ -15,7 +15,13 @@ use std::{
     fs::{self, File},
     io::{self, BufRead as _, BufReader, Read as _},
     os::unix::fs::{FileExt as _, OpenOptionsExt as _},
+    panic,
     path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    thread,
 };
 
 use aws_lc_rs::digest::{Context, SHA256};
@@ -37,6 +43,7 @@ pub(crate) type Sink<'a> = &'a mut dyn FnMut(Record) -> io::Result<()>;
 #[derive(Debug)]
 pub struct Snapshot {
     file: File,
+    read_bytes: Arc<AtomicU64>,
     /// The size of the file.
     pub bytes: u64,
     /// The hex SHA-256 of the file, excluding its trailing hash.
@@ -79,6 +86,11 @@ pub struct Contents {
 impl Snapshot {
     /// Opens a file and reads it once to compute its hash.
     pub fn open(path: &Path) -> io::Result<Self> {
+        Self::open_with_progress(path, Arc::default())
+    }
+
+    /// Like [`Self::open`]. This call and later reads of the records add to `read_bytes`.
+    pub fn open_with_progress(path: &Path, read_bytes: Arc<AtomicU64>) -> io::Result<Self> {
         if !fs::metadata(path)?.is_file() {
             return Err(invalid("it is not a regular file"));
         }
@@ -95,6 +107,7 @@ impl Snapshot {
             sum.update(chunk);
             let length = chunk.len();
             reader.consume(length);
+            read_bytes.fetch_add(length as u64, Ordering::Relaxed);
         }
         let (sum, mut given) = (sum.finish(), [0; HASH_BYTES as usize]);
         if has_hash {
@@ -102,6 +115,7 @@ impl Snapshot {
         }
         Ok(Self {
             file,
+            read_bytes,
             bytes,
             hash: sum
                 .as_ref()
@@ -151,7 +165,11 @@ impl Snapshot {
                 Origin::Conclave,
                 first_format::read(&self.file, &mut counting)?,
             ),
-            false => import::read(&bolt::Reader::open(&self.file)?, &mut counting)?,
+            false => {
+                let mut reader = bolt::Reader::open(&self.file)?;
+                reader.read_bytes = Arc::clone(&self.read_bytes);
+                import::read(&reader, &mut counting)?
+            }
         };
         Ok(Contents {
             origin,
@@ -212,8 +230,12 @@ impl PartFile {
     /// Syncs and verifies the file, then renames it to its final name.
     pub fn finish(mut self) -> io::Result<Snapshot> {
         let part = self.part.as_ref().expect("finish is called only once");
-        self.file.sync_all()?;
-        let snapshot = Snapshot::open(part)?;
+        let (snapshot, synced) = thread::scope(|scope| {
+            let syncing = scope.spawn(|| self.file.sync_all());
+            (Snapshot::open(part), syncing.join())
+        });
+        synced.unwrap_or_else(|panic| panic::resume_unwind(panic))?;
+        let snapshot = snapshot?;
         if !snapshot.is_verified() {
             return Err(invalid("it does not end with its hash"));
         }

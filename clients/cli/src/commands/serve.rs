@@ -159,6 +159,9 @@ pub(crate) struct ServeArgs {
     /// Bytes of log kept for members that are down; a member that needs more gets a checkpoint.
     #[arg(long, default_value_t = 1 << 30, value_name = "BYTES")]
     pub(crate) log_retention_bytes: u64,
+    /// Rate limit for snapshots and for checkpoints sent to members; 0 for none, or at least 1 MiB.
+    #[arg(long, default_value_t = 0, value_name = "BYTES")]
+    pub(crate) transfer_bytes_per_second: u64,
     /// Progress notification interval for idle etcd API watchers that request it.
     #[arg(long, default_value = "10m", value_parser = duration::parse, value_name = "TIME")]
     pub(crate) watch_progress_notify_interval: Duration,
@@ -310,6 +313,7 @@ impl From<ServeArgs> for Options {
             quota_backend_bytes: args.quota_backend_bytes,
             snapshot_count: args.snapshot_count,
             log_retention_bytes: args.log_retention_bytes,
+            transfer_bytes_per_second: args.transfer_bytes_per_second,
             watch_progress_notify_interval_ms: u64::try_from(
                 args.watch_progress_notify_interval.as_millis(),
             )

@@ -5,7 +5,10 @@ use std::{
     error::Error,
     io::Write as _,
     path::{Path, PathBuf},
-    time::{Duration, Instant},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use clap::{Args, Subcommand};
@@ -22,6 +25,7 @@ use crate::common::{
     flags::entries,
     global::Global,
     output::{self, Format, hex, plain},
+    progress::Progress,
 };
 
 pub(crate) const HELP: &str = "\
@@ -47,10 +51,6 @@ are higher than any the old cluster issued. Leases are preserved; other sessions
 Example, one of three members:
   conclave snapshot restore backup.db --name a --data-dir /var/lib/conclave/default \\
     --initial-cluster a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380";
-
-const PROGRESS_EVERY: Duration = Duration::from_secs(2);
-/// Files of at least this size get a progress message for each step.
-const LARGE_BYTES: u64 = 128 << 20;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SnapshotArgs {
@@ -143,10 +143,15 @@ async fn save(args: &SaveArgs, global: &Global) -> Result<(), Failure> {
     let path = &args.file;
     let mut part = PartFile::create(path).map_err(about(path))?;
     match &args.data_dir {
-        Some(data_dir) => inspect::save_snapshot(data_dir, &mut part).map_err(failed)?,
+        Some(data_dir) => {
+            let _progress = Progress::show(|| "reading the data directory".to_owned());
+            inspect::save_snapshot(data_dir, &mut part).map_err(failed)?;
+        }
         None => download(args, global, &mut part).await?,
     }
+    let progress = Progress::show(|| "syncing and checking the file".to_owned());
     let snapshot = part.finish().map_err(about(path))?;
+    drop(progress);
     warn_if_stale(&snapshot);
     let bytes = snapshot.bytes;
     Ok(match global.output {
@@ -176,22 +181,21 @@ async fn download(args: &SaveArgs, global: &Global, part: &mut PartFile) -> Resu
         failure
     };
     let mut download = download.map_err(with_hint)?;
-    let (mut bytes, mut shown) = (0, Instant::now());
+    let (received, mut progress) = (Arc::new(AtomicU64::new(0)), None);
     while let Some(piece) = download.next().await.map_err(with_hint)? {
         part.file.write_all(&piece).map_err(about(&args.file))?;
-        bytes += piece.len() as u64;
-        if shown.elapsed() >= PROGRESS_EVERY {
-            shown = Instant::now();
-            let all = bytes + download.remaining();
-            output::report_line(&format!("received {} of {} MiB", bytes >> 20, all >> 20));
-        }
+        let bytes = piece.len() as u64;
+        received.fetch_add(bytes, Ordering::Relaxed);
+        let total = bytes + download.remaining();
+        progress.get_or_insert_with(|| show_bytes("received", &received, total));
     }
     Ok(())
 }
 
 fn status(source: &Source, format: Format) -> Result<(), Failure> {
-    let snapshot = source.open()?;
+    let (snapshot, progress) = source.open()?;
     let contents = snapshot.contents().map_err(about(&source.file))?;
+    drop(progress);
     warn_of_losses(&snapshot, &contents);
     let described = described(&snapshot, &contents);
     let header = [
@@ -228,9 +232,10 @@ fn restore(args: RestoreArgs, format: Format) -> Result<(), Failure> {
         false => Revisions::Short,
     };
     restore::check(&options).map_err(failed)?;
-    let snapshot = args.source.open()?;
+    let (snapshot, progress) = args.source.open()?;
     let (topology, contents) =
         restore::from_snapshot_with(&snapshot, &options, revisions).map_err(failed)?;
+    drop(progress);
     warn_of_losses(&snapshot, &contents);
     let mut described = described(&snapshot, &contents);
     described["cluster_id"] = hex(topology.cluster).into();
@@ -265,31 +270,39 @@ fn failed(error: RestoreError) -> Failure {
 }
 
 impl Source {
-    fn open(&self) -> Result<Snapshot, Failure> {
-        let bytes = self.file.metadata().map_err(about(&self.file))?.len();
-        let step = |what| {
-            if bytes >= LARGE_BYTES {
-                output::report_line(&format!("{what} of {} MiB", bytes >> 20));
-            }
+    /// Checks the hash. Also returns the progress report for reading the records.
+    fn open(&self) -> Result<(Snapshot, Progress), Failure> {
+        let total = self.file.metadata().map_err(about(&self.file))?.len();
+        let read_bytes = Arc::new(AtomicU64::new(0));
+        let step = |what: &'static str| {
+            read_bytes.store(0, Ordering::Relaxed);
+            show_bytes(what, &read_bytes, total)
         };
-        step("checking the hash");
-        let snapshot = Snapshot::open(&self.file).map_err(about(&self.file))?;
+        let progress = step("checking the hash:");
+        let snapshot = Snapshot::open_with_progress(&self.file, Arc::clone(&read_bytes));
+        let snapshot = snapshot.map_err(about(&self.file))?;
+        drop(progress);
         let problem = match snapshot.is_intact {
             Some(false) if !self.skip_hash_check => "the file is corrupt: hash mismatch",
             None if !self.skip_hash_check => {
                 "the file has no trailing hash: it is truncated, or it is etcd's member/snap/db, \
                  which needs --skip-hash-check"
             }
-            _ => {
-                step("reading the records");
-                return Ok(snapshot);
-            }
+            _ => return Ok((snapshot, step("reading the records:"))),
         };
         Err(Failure::new(
             GENERAL,
             format!("{}: {problem}", named(&self.file)),
         ))
     }
+}
+
+fn show_bytes(what: &'static str, done: &Arc<AtomicU64>, total: u64) -> Progress {
+    let done = Arc::clone(done);
+    Progress::show(move || {
+        let done = done.load(Ordering::Relaxed).min(total);
+        format!("{what} {} of {} MiB", done >> 20, total >> 20)
+    })
 }
 
 fn warn_if_stale(snapshot: &Snapshot) {

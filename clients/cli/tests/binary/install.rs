@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use conclave_client::{Client, SessionOptions};
-use tokio::{sync::Notify, task::JoinSet};
+use conclave_client::{Client, Compare, Put, SessionOptions, Txn};
+use tokio::{sync::Notify, task::JoinSet, time};
 
 use crate::support::{Cluster, eventually};
 
@@ -93,4 +93,51 @@ async fn a_server_behind_the_compacted_log_installs_a_checkpoint_and_rejoins() {
     cluster.kill(other);
     serves(&cluster, "any").await;
     held.release().await.expect("the holder holds it still");
+}
+
+#[tokio::test]
+async fn one_checkpoint_suffices_although_the_log_outgrows_its_retention_during_the_transfer() {
+    const SLOW: &[&str] = &[
+        "--snapshot-count=20",
+        "--log-retention-bytes=1000000",
+        "--transfer-bytes-per-second=1048576",
+    ];
+    let mut cluster = Cluster::start_with("converge", 3, SLOW);
+    let leader = cluster.leader().await;
+    let away = (leader + 1) % 3;
+    cluster.kill(away);
+    let kv = cluster.client().kv();
+    for number in 0..16 {
+        let put = Put::new(format!("{number}"), vec![1; 256 << 10]);
+        kv.put(put).await.unwrap();
+    }
+    // These transactions fill the log, but not the state.
+    let writer = tokio::spawn(async move {
+        loop {
+            let txn = Txn::when([Compare::value("none").equals(vec![2; 256 << 10])]);
+            drop(kv.txn(txn.then([Put::new("never", "")])).await);
+            time::sleep(Duration::from_millis(5)).await;
+        }
+    });
+    let has_logged = async |cluster: &Cluster, node, text| {
+        eventually(text, || async {
+            cluster.log(node).contains(text).then_some(())
+        })
+        .await;
+    };
+    has_logged(&cluster, leader, "compacted the log").await;
+    cluster.spawn(away);
+    has_logged(&cluster, away, "installing a checkpoint").await;
+    // It writes a checkpoint of its own only once it receives entries again.
+    eventually("a checkpoint after the installed one", || async {
+        let log = cluster.log(away);
+        let (_, after) = log.split_once("installing a checkpoint")?;
+        after.contains("wrote a checkpoint").then_some(())
+    })
+    .await;
+    writer.abort();
+    assert_eq!(
+        cluster.log(away).matches("installing a checkpoint").count(),
+        1
+    );
 }

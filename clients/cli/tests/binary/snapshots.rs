@@ -414,3 +414,21 @@ async fn a_client_certificate_needs_no_majority() {
         .await;
     assert_eq!(saved.code, 0, "{saved:?}");
 }
+
+#[tokio::test]
+async fn a_slow_save_reports_progress_and_excludes_later_writes() {
+    let cluster = Cluster::start_with("slow", 1, &["--transfer-bytes-per-second=1048576"]);
+    let kv = cluster.client().kv();
+    for number in 0..20 {
+        let put = Put::new(format!("{number}"), vec![1; 256 << 10]);
+        kv.put(put).await.unwrap();
+    }
+    let line = format!("snapshot save saved --endpoints {}", cluster.endpoints()[0]);
+    let save = cluster.own_directory().begin(&line);
+    let has_progress = || async { save.stderr().contains(" of 5 MiB\n").then_some(()) };
+    eventually("a line of progress", has_progress).await;
+    kv.delete("7").await.unwrap();
+    assert_eq!(save.ended().await.code, 0);
+    let status = cluster.own_directory().run("snapshot status saved -o json");
+    assert_eq!(status.await.json()["keys"], 20);
+}

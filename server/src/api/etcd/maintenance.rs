@@ -202,13 +202,8 @@ async fn defragment(etcd: &Etcd) -> Result<DefragmentResponse, Error> {
 }
 
 /// Waits for a checkpoint that covers every write acknowledged before this call.
-pub(crate) async fn checkpoint(etcd: &Etcd) -> Result<u64, Error> {
+async fn checkpoint(etcd: &Etcd) -> Result<u64, Error> {
     etcd.read(|| Query::Barrier).await?;
-    local_checkpoint(etcd).await
-}
-
-/// Waits for a checkpoint that covers everything this member has applied.
-pub(super) async fn local_checkpoint(etcd: &Etcd) -> Result<u64, Error> {
     let at_least = etcd.handle.status().applied;
     etcd.handle.want_checkpoint(at_least);
     let written = async {

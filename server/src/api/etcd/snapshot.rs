@@ -2,29 +2,25 @@
 
 use std::{io, sync::Arc};
 
-use bytes::{Bytes, BytesMut};
-use conclave_core::{auth::Caller, checkpoint::FjallCheckpoints, ids::Index, replica::Query};
+use bytes::Bytes;
+use conclave_core::{auth::Caller, replica::Query};
 use conclave_proto::etcd::etcdserverpb::SnapshotResponse;
 use tokio::{sync::mpsc, task};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, metadata::MetadataMap};
 
-use super::{
-    Etcd,
-    maintenance::{checkpoint, local_checkpoint},
-    status::Error,
-};
+use super::{Etcd, status::Error};
 use crate::{
     etcd_format::VERSION,
     node::{caller, status::Refusal},
     storage::snapshot::Export,
-    throttle::{STALL_TIMEOUT, put},
+    throttle::{STALL_TIMEOUT, in_background, put},
 };
 
 /// The size of one message, as in etcd.
 const BLOB_BYTES: usize = 32 << 10;
 /// Messages buffered for the network.
-const QUEUED_MAX: usize = 8;
+const QUEUED_MAX: usize = 64;
 
 pub(super) type Blobs = ReceiverStream<Result<SnapshotResponse, Status>>;
 type Sender = mpsc::Sender<Result<SnapshotResponse, Status>>;
@@ -60,56 +56,58 @@ async fn prepare(
     allows_stale: bool,
     blobs: &Sender,
 ) -> Result<(), Error> {
-    let source = &etcd.snapshots;
-    let turn = Arc::clone(&source.turn).acquire_owned().await;
+    let turn = Arc::clone(&etcd.snapshot_turn).acquire_owned().await;
     let turn = turn.map_err(|_| Error::Stopped)?;
-    let (at, is_stale) = choose_checkpoint(etcd, allows_stale).await?;
+    let is_stale = catch_up(etcd, allows_stale).await?;
+    tracing::info!(possibly_stale = is_stale, "sending a snapshot");
+    let parts = etcd.handle.copy_state();
+    // Hold the permit while the copy exists, even if the call is dropped.
+    let (turn, export) = run(move || Ok((turn, Export::prepare(parts, is_stale)?))).await?;
     // Check again: this member's users may have changed since the call was admitted.
     let auth = Arc::clone(&etcd.handle.status().auth);
     auth.permit(caller)
         .and_then(|it| it.administer())
         .map_err(Refusal::Denied)?;
-    tracing::info!(
-        checkpoint = at,
-        possibly_stale = is_stale,
-        "sending a snapshot"
-    );
-    let (store, to) = (source.store.clone(), blobs.clone());
-    // Hold the permit while the checkpoint is being read, even if the call is dropped.
-    let work = move || {
+    let (rate, to) = (etcd.settings.transfer_bytes_per_second, blobs.clone());
+    let bytes = run(move || {
         let _turn = turn;
-        write(&store, at, is_stale, &to)
-    };
-    let sent = task::spawn_blocking(work).await;
-    match sent {
-        Ok(Ok(bytes)) => tracing::info!(checkpoint = at, bytes, "sent a snapshot"),
-        Ok(Err(error)) => {
-            tracing::warn!(checkpoint = at, %error, "cannot send a snapshot");
-            return Err(Error::SnapshotFailed);
-        }
-        // A panic ends the process in release builds.
-        Err(_) => return Err(Error::SnapshotFailed),
-    }
+        write(export, rate, &to)
+    })
+    .await?;
+    tracing::info!(bytes, "sent a snapshot");
     Ok(())
 }
 
-/// The checkpoint to send, and whether it is possibly stale.
-async fn choose_checkpoint(etcd: &Etcd, allows_stale: bool) -> Result<(Index, bool), Error> {
+/// Runs a blocking step of the export, and logs its failure.
+async fn run<T: Send + 'static>(
+    step: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, Error> {
+    let result = task::spawn_blocking(move || in_background(step)).await;
+    let result = result.unwrap_or_else(|panic| Err(panic.into()));
+    result.map_err(|error| {
+        tracing::warn!(%error, "cannot send a snapshot");
+        Error::SnapshotFailed
+    })
+}
+
+/// Waits until this member has all acknowledged writes. Returns whether it may still lack some.
+pub(crate) async fn catch_up(etcd: &Etcd, allows_stale: bool) -> Result<bool, Error> {
     // One attempt lasts long enough for an election.
     if allows_stale && etcd.0.read(Query::Barrier).await.is_err() {
         let has_state = etcd.read_local(Query::Barrier).await.is_ok();
         if has_state && etcd.handle.status().applied > 0 {
             tracing::warn!("no quorum, so the snapshot may lack acknowledged writes");
-            return Ok((local_checkpoint(etcd).await?, true));
+            return Ok(true);
         }
     }
-    Ok((checkpoint(etcd).await?, false))
+    etcd.read(|| Query::Barrier).await?;
+    Ok(false)
 }
 
 /// Sends the file and returns its size.
-fn write(store: &FjallCheckpoints, at: Index, is_stale: bool, blobs: &Sender) -> io::Result<u64> {
-    let export = Export::prepare(store, at, is_stale)?;
-    let mut left = export.bytes();
+fn write(export: Export, bytes_per_second: u64, blobs: &Sender) -> io::Result<u64> {
+    let bytes = export.bytes();
+    let mut left = bytes;
     let mut send = |blob: Bytes| {
         // The remaining size excludes the hash.
         left = left.saturating_sub(blob.len() as u64);
@@ -121,15 +119,11 @@ fn write(store: &FjallCheckpoints, at: Index, is_stale: bool, blobs: &Sender) ->
         };
         put(blobs, Ok(response), STALL_TIMEOUT).map_err(io::Error::other)
     };
-    let mut unsent = BytesMut::new();
-    let hash = export.write(|pages| {
-        unsent.extend_from_slice(pages);
-        while unsent.len() > BLOB_BYTES {
-            send(unsent.split_to(BLOB_BYTES).freeze())?;
-        }
-        Ok(())
+    let hash = export.write(bytes_per_second, |pages| {
+        let pages = Bytes::from(pages);
+        let mut parts = pages.chunks(BLOB_BYTES);
+        parts.try_for_each(|blob| send(pages.slice_ref(blob)))
     })?;
-    send(unsent.freeze())?;
     send(hash.into())?;
-    Ok(export.bytes())
+    Ok(bytes)
 }

@@ -97,6 +97,10 @@ impl Options {
             quota_bytes,
             snapshot_count: given_or(self.snapshot_count, limits::CHECKPOINT_ENTRIES),
             log_retention_bytes: given_or(self.log_retention_bytes, limits::LOG_BYTES_MAX),
+            transfer_bytes_per_second: match self.transfer_bytes_per_second {
+                rate @ (0 | TRANSFER_BYTES_PER_SECOND_MIN..) => rate,
+                rate => return Err(OptionsError::TransferRate { rate }),
+            },
             watch_progress_ms: match self.watch_progress_notify_interval_ms {
                 0 => WATCH_PROGRESS_MS_DEFAULT,
                 ms => ms.max(WATCH_PROGRESS_MS_MIN),

@@ -62,10 +62,14 @@ mod tests {
         });
         let layout = Layout::new(BTreeMap::from([("b", items.collect()), ("a", Vec::new())]));
         let mut file = tempfile::tempfile().unwrap();
+        let bytes = layout.bytes();
         layout
-            .write(|value| Ok(value.to_vec()), |page| file.write_all(page))
+            .write(
+                |value, to| to.extend_from_slice(value),
+                |pages| file.write_all(&pages),
+            )
             .unwrap();
-        assert_eq!(file.metadata().unwrap().len(), layout.bytes());
+        assert_eq!(file.metadata().unwrap().len(), bytes);
         file
     }
 

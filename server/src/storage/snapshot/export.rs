@@ -1,95 +1,100 @@
-//! Exports a checkpoint as a snapshot file with the current keys and no history.
+//! Exports a copy of the state as a snapshot file with the current keys and no history.
 //!
-//! etcd orders keys by revision, and a checkpoint by name. A first pass therefore records each
-//! key's position, and a second fetches the keys. No values are kept in memory.
+//! etcd orders keys by revision, and the state by name. So all records are collected and laid out
+//! first. They share their keys and values with the state, and are encoded only when written.
 
 use std::{collections::BTreeMap, io};
 
 use aws_lc_rs::digest::{Context, SHA256};
 use conclave_core::{
-    checkpoint::{self, FjallCheckpoints, OpenCheckpoint, Verifier},
-    ids::{Index, Revision},
+    checkpoint::{self, Part},
+    ids::Revision,
     keyspace::{RESERVED_PREFIX, REVISION_FRESH},
 };
 use conclave_primitives::contention::is_lock_delay;
-use conclave_proto::internal::{CheckpointVersion, checkpoint_record::Record};
+use conclave_proto::{
+    etcd::mvccpb::KeyValue,
+    internal::{CheckpointRecord, CheckpointVersion, checkpoint_record::Record},
+};
 use prost::Message as _;
 
 use super::{
     bolt::{Item, Layout},
-    invalid,
     schema::{self, Lease, Seal, revision_key},
 };
 use crate::{etcd_format::signed, throttle::RateLimiter};
 
 /// A snapshot that is ready to be written.
 #[derive(Debug)]
-pub(crate) struct Export<'a> {
-    checkpoint: OpenCheckpoint<'a>,
-    layout: Layout<Value>,
-}
+pub(crate) struct Export(Layout<Value>);
 
 #[derive(Debug)]
 enum Value {
-    Here(Vec<u8>),
-    /// The key at this checkpoint position, in etcd's encoding.
-    Key(u64),
-    /// The record at this position, verbatim.
-    Record(u64),
+    Encoded(Vec<u8>),
+    Key(Box<KeyValue>),
+    Own(Box<CheckpointRecord>),
 }
 
-impl<'a> Export<'a> {
-    /// Reads and verifies the checkpoint at `at`. `is_stale` marks the file as possibly lacking
-    /// acknowledged writes.
+impl Export {
+    /// Lays out a copy of the state. `is_stale` marks the file as possibly lacking acknowledged
+    /// writes.
     pub(crate) fn prepare(
-        store: &'a FjallCheckpoints,
-        at: Index,
+        parts: impl IntoIterator<Item = Part>,
         is_stale: bool,
     ) -> io::Result<Self> {
-        let checkpoint = store.reading(at.into())?;
-        let (mut verifier, mut buckets) = (Verifier::default(), Buckets::default());
-        for (position, stored) in (0..).zip(checkpoint.records()) {
-            let stored = stored?;
-            if let Some(record) = verifier.decode(stored.as_ref()).map_err(invalid)? {
-                buckets.take(record, position, stored.as_ref().len());
-            }
-        }
+        let mut buckets = Buckets::default();
         if is_stale {
             buckets.put(schema::OWN_META, schema::STALE, [1]);
         }
-        let layout = buckets.finish(verifier.finish().map_err(invalid)?.revision);
-        Ok(Self { checkpoint, layout })
+        for (position, record) in (0..).zip(checkpoint::bodies(parts.into_iter())) {
+            match record {
+                Record::Manifest(manifest) => return Ok(Self(buckets.finish(manifest.revision))),
+                record => buckets.take(record, position),
+            }
+        }
+        Err(io::Error::other(
+            "the member stopped, or installed a checkpoint",
+        ))
     }
 
     /// The size of the file without its hash.
     pub(crate) fn bytes(&self) -> u64 {
-        self.layout.bytes()
+        self.0.bytes()
     }
 
-    /// Passes the database to `put` in rate-limited chunks. Returns the hash to append.
+    /// Passes the database to `put` in chunks, at up to `bytes_per_second` unless that is 0.
+    /// Returns the hash to append.
     pub(crate) fn write(
-        &self,
-        mut put: impl FnMut(&[u8]) -> io::Result<()>,
+        self,
+        bytes_per_second: u64,
+        mut put: impl FnMut(Vec<u8>) -> io::Result<()>,
     ) -> io::Result<Vec<u8>> {
-        let (mut sum, mut pace) = (Context::new(&SHA256), RateLimiter::new());
-        let hashing = |pages: &[u8]| {
-            sum.update(pages);
-            pace.wait_for(pages.len() as u64);
+        let (mut sum, mut pace) = (Context::new(&SHA256), RateLimiter::new(bytes_per_second));
+        self.0.write(Value::append_to, |pages| {
+            sum.update(&pages);
+            pace.wait_for(pages.len());
             put(pages)
-        };
-        self.layout.write(|value| self.fetch(value), hashing)?;
+        })?;
         Ok(sum.finish().as_ref().to_vec())
     }
+}
 
-    fn fetch(&self, value: &Value) -> io::Result<Vec<u8>> {
-        match value {
-            Value::Here(value) => Ok(value.clone()),
-            Value::Record(at) => Ok(self.checkpoint.record(*at)?.as_ref().to_vec()),
-            Value::Key(at) => match checkpoint::decode(self.checkpoint.record(*at)?.as_ref()) {
-                Some(Record::Version(version)) => Ok(schema::stored_key(version)),
-                _ => Err(schema::corrupt()),
-            },
+impl Value {
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Encoded(value) => value.len(),
+            Self::Key(key) => key.encoded_len(),
+            Self::Own(record) => record.encoded_len(),
         }
+    }
+
+    fn append_to(&self, buffer: &mut Vec<u8>) {
+        let encoded = match self {
+            Self::Encoded(value) => return buffer.extend_from_slice(value),
+            Self::Key(key) => key.encode(buffer),
+            Self::Own(record) => record.encode(buffer),
+        };
+        encoded.expect("a vector grows as needed");
     }
 }
 
@@ -99,15 +104,16 @@ struct Buckets {
     items: BTreeMap<&'static str, Vec<Item<Value>>>,
     /// Its revision is that of the newest key so far.
     seal: Seal,
+    buffer: Vec<u8>,
 }
 
 impl Buckets {
-    fn take(&mut self, record: Record, position: u64, bytes: usize) {
+    fn take(&mut self, record: Record, position: u64) {
         match record {
             Record::Version(version) if version.ended_revision != 0 => {}
             Record::Order(_) | Record::Member(_) | Record::Roster(_) | Record::Manifest(_) => {}
             Record::Version(version) if is_for_etcd(&version) => self.key(version, position),
-            Record::Session(session) => {
+            Record::Session(ref session) => {
                 // Without a lease, etcd would keep a session's keys forever.
                 let lease = Lease {
                     id: session.id,
@@ -118,7 +124,7 @@ impl Buckets {
                     lease.id.to_be_bytes(),
                     lease.encode_to_vec(),
                 );
-                self.own(position, bytes);
+                self.own(record, position);
             }
             // The token signing key is not exported.
             Record::Auth(auth) => {
@@ -139,37 +145,33 @@ impl Buckets {
             | Record::Unversioned(_)
             | Record::System(_)
             | Record::Ended(_)
-            | Record::Forced(_) => self.own(position, bytes),
+            | Record::Forced(_) => self.own(record, position),
         }
     }
 
     fn key(&mut self, version: CheckpointVersion, position: u64) {
         self.seal.revision = self.seal.revision.max(version.mod_revision);
         let key = revision_key(version.mod_revision, position);
-        let stored = schema::stored_key(version);
-        self.seal.add(&stored);
-        self.add(schema::KEYS, key, stored.len(), Value::Key(position));
+        let value = Value::Key(Box::new(schema::stored_key(version)));
+        self.buffer.clear();
+        value.append_to(&mut self.buffer);
+        self.seal.add(&self.buffer);
+        self.add(schema::KEYS, key, value);
     }
 
-    fn own(&mut self, position: u64, bytes: usize) {
-        self.add(
-            schema::OWN,
-            position.to_be_bytes().into(),
-            bytes,
-            Value::Record(position),
-        );
+    fn own(&mut self, record: Record, position: u64) {
+        let record = Some(record);
+        let value = Value::Own(Box::new(CheckpointRecord { record }));
+        self.add(schema::OWN, position.to_be_bytes().into(), value);
     }
 
     fn put(&mut self, bucket: &'static str, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) {
-        let value = value.into();
-        self.add(bucket, key.into(), value.len(), Value::Here(value));
+        self.add(bucket, key.into(), Value::Encoded(value.into()));
     }
 
-    fn add(&mut self, bucket: &'static str, key: Vec<u8>, bytes: usize, value: Value) {
-        self.items
-            .entry(bucket)
-            .or_default()
-            .push(Item { key, bytes, value });
+    fn add(&mut self, bucket: &'static str, key: Vec<u8>, value: Value) {
+        let (items, bytes) = (self.items.entry(bucket).or_default(), value.bytes());
+        items.push(Item { key, bytes, value });
     }
 
     fn finish(mut self, revision: Revision) -> Layout<Value> {

@@ -100,16 +100,15 @@ pub(super) fn decode<T: Message + Default>(stored: &[u8]) -> io::Result<T> {
     T::decode(stored).map_err(|_| corrupt())
 }
 
-pub(super) fn stored_key(version: CheckpointVersion) -> Vec<u8> {
-    let stored = KeyValue {
+pub(super) fn stored_key(version: CheckpointVersion) -> KeyValue {
+    KeyValue {
         key: version.key,
         create_revision: signed(version.create_revision),
         mod_revision: signed(version.mod_revision),
         version: signed(version.version),
         value: version.value,
         lease: version.lease.unwrap_or_default(),
-    };
-    stored.encode_to_vec()
+    }
 }
 
 pub(super) fn key_of(stored: KeyValue) -> io::Result<CheckpointVersion> {

@@ -8,6 +8,10 @@ use std::{
     fs::File,
     io,
     os::unix::fs::FileExt as _,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use bytes::Buf as _;
@@ -54,6 +58,8 @@ pub(crate) struct Reader<'a> {
     meta: Meta,
     /// If false, the missing meta page may have named a newer transaction.
     pub(crate) has_both_metas: bool,
+    /// Counts the pages read, in bytes.
+    pub(crate) read_bytes: Arc<AtomicU64>,
     buckets: BTreeMap<Vec<u8>, Vec<u8>>,
     root_pages: Visited,
 }
@@ -86,6 +92,7 @@ impl<'a> Reader<'a> {
             file,
             meta,
             has_both_metas,
+            read_bytes: Arc::default(),
             buckets: BTreeMap::new(),
             root_pages: Visited::new(),
         };
@@ -217,6 +224,8 @@ impl<'a> Reader<'a> {
         page.resize(((1 + further) * page_bytes) as usize, 0);
         let rest = &mut page[page_bytes as usize..];
         self.file.read_exact_at(rest, (id + 1) * page_bytes)?;
+        self.read_bytes
+            .fetch_add(page.len() as u64, Ordering::Relaxed);
         Ok(page)
     }
 }

@@ -10,10 +10,12 @@ use super::{BRANCH, ELEMENT_BYTES, HEADER_BYTES, LEAF, MAGIC, META, VERSION, che
 const PAGE_BYTES: usize = 4 << 10;
 /// Multi-page leaves waste less space in their last page.
 const LEAF_BYTES: usize = 4 * PAGE_BYTES;
+/// Pages are passed on in chunks of about this size.
+const CHUNK_BYTES: usize = 256 << 10;
 /// The number of revision keys that fit in a branch page.
 const CHILDREN_MAX: usize = 120;
 /// The flag of a leaf element whose value is a bucket.
-const BUCKET: u32 = 1;
+const BUCKET: usize = 1;
 const NO_FREE_LIST: u64 = u64::MAX;
 
 /// A key and a reference to its value.
@@ -96,16 +98,22 @@ impl<V> Layout<V> {
         (first.unwrap_or_default(), id)
     }
 
-    /// Passes the file to `put`, a few pages at a time. `fetch` loads each value on demand.
+    /// Passes the file to `put` in chunks of whole pages. `append` encodes a value. Each value is
+    /// dropped once it is written.
     pub(crate) fn write(
-        &self,
-        mut fetch: impl FnMut(&V) -> io::Result<Vec<u8>>,
-        mut put: impl FnMut(&[u8]) -> io::Result<()>,
+        self,
+        append: impl Fn(&V, &mut Vec<u8>),
+        mut put: impl FnMut(Vec<u8>) -> io::Result<()>,
     ) -> io::Result<()> {
-        put(&self.meta(0))?;
-        put(&self.meta(1))?;
-        let mut nodes = self.nodes.iter();
-        nodes.try_for_each(|(id, node)| put(&node.encode(*id, &mut fetch)?))
+        let mut chunk = [self.meta(0), self.meta(1)].concat();
+        for (id, node) in self.nodes {
+            if chunk.len() >= CHUNK_BYTES {
+                let next = Vec::with_capacity(CHUNK_BYTES + LEAF_BYTES);
+                put(mem::replace(&mut chunk, next))?;
+            }
+            node.encode(id, &append, &mut chunk);
+        }
+        put(chunk)
     }
 
     fn meta(&self, id: u64) -> Vec<u8> {
@@ -133,42 +141,44 @@ impl<V> Node<V> {
         }
     }
 
-    fn encode(
-        &self,
-        id: u64,
-        fetch: &mut impl FnMut(&V) -> io::Result<Vec<u8>>,
-    ) -> io::Result<Vec<u8>> {
+    fn encode(&self, id: u64, append: impl Fn(&V, &mut Vec<u8>), to: &mut Vec<u8>) {
         let elements = self.elements();
-        let kind = if matches!(self, Self::Branch(_)) {
-            BRANCH
-        } else {
-            LEAF
+        let kind = match self {
+            Self::Branch(_) => BRANCH,
+            Self::Leaf(_) | Self::Root(_) => LEAF,
         };
-        let mut page = header(id, kind, elements.len(), pages(&elements));
-        let mut data = Vec::new();
+        let end = to.len() + pages(&elements) * PAGE_BYTES;
+        to.extend(header(id, kind, elements.len(), pages(&elements)));
+        // An element's offset is relative to the element itself.
+        let mut offset = elements.len() * ELEMENT_BYTES;
         for (n, (key, bytes)) in elements.iter().enumerate() {
-            let offset = ((elements.len() - n) * ELEMENT_BYTES + data.len()) as u32;
-            let leaf = |flags| [flags, offset, key.len() as u32, *bytes as u32];
-            let (fields, value) = match self {
-                Self::Leaf(items) => (leaf(0), fetch(&items[n].value)?),
-                Self::Root(buckets) => {
-                    (leaf(BUCKET), [buckets[n].1.to_le_bytes(), [0; 8]].concat())
-                }
+            let fields = match self {
+                Self::Leaf(_) => [0, offset, key.len(), *bytes],
+                Self::Root(_) => [BUCKET, offset, key.len(), *bytes],
                 Self::Branch(children) => {
-                    let (low, high) = (children[n].1 as u32, (children[n].1 >> 32) as u32);
-                    ([offset, key.len() as u32, low, high], Vec::new())
+                    let child = children[n].1;
+                    [
+                        offset,
+                        key.len(),
+                        child as u32 as usize,
+                        (child >> 32) as usize,
+                    ]
                 }
             };
-            if value.len() != *bytes {
-                return Err(io::Error::other("a value changed during the export"));
-            }
-            page.extend_from_slice(fields.map(u32::to_le_bytes).as_flattened());
-            data.extend_from_slice(key);
-            data.extend_from_slice(&value);
+            to.extend(fields.map(|it| (it as u32).to_le_bytes()).as_flattened());
+            offset = offset + key.len() + bytes - ELEMENT_BYTES;
         }
-        page.extend_from_slice(&data);
-        page.resize(page.len().next_multiple_of(PAGE_BYTES), 0);
-        Ok(page)
+        for (n, (key, _)) in elements.iter().enumerate() {
+            to.extend_from_slice(key);
+            match self {
+                Self::Leaf(items) => append(&items[n].value, to),
+                Self::Root(buckets) => {
+                    to.extend([buckets[n].1.to_le_bytes(), [0; 8]].as_flattened())
+                }
+                Self::Branch(_) => {}
+            }
+        }
+        to.resize(end, 0);
     }
 }
 
@@ -180,7 +190,7 @@ fn pages(elements: &[(&[u8], usize)]) -> usize {
 }
 
 fn header(id: u64, kind: u16, elements: usize, pages: usize) -> Vec<u8> {
-    let mut page = Vec::with_capacity(pages * PAGE_BYTES);
+    let mut page = Vec::with_capacity(HEADER_BYTES);
     page.put_u64_le(id);
     page.put_u16_le(kind);
     page.put_u16_le(elements as u16);
