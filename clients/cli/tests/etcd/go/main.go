@@ -29,6 +29,12 @@ func main() {
 	if os.Args[1] == "bench-queue" {
 		benchQueue(os.Args[2:])
 	}
+	if os.Args[1] == "bench-fill" {
+		benchFill(os.Args[2:])
+	}
+	if os.Args[1] == "bench-latency" {
+		benchLatency(os.Args[2:])
+	}
 	if os.Args[1] == "bench-shared" {
 		benchShared(os.Args[2:])
 	}
