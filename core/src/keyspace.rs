@@ -18,7 +18,6 @@ mod events;
 mod frozen;
 mod hash;
 mod history;
-mod live;
 mod order;
 mod overlay;
 mod range;
@@ -26,11 +25,7 @@ pub(crate) mod reach;
 mod select;
 pub mod txn;
 
-use std::{
-    cmp::Ordering,
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-};
+use std::{cmp::Ordering, collections::BTreeMap, fmt};
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
@@ -40,9 +35,9 @@ use self::{
     changes::{Changes, Kind},
     frozen::KeysCursor,
     history::{History, Past},
-    live::Live,
 };
 use crate::{
+    dense::{DenseMap, Keyed},
     frozen::InProgress,
     ids::{Revision, SessionId, WaiterId},
     limits,
@@ -88,6 +83,14 @@ impl Record {
     /// Its contribution to the state size: key, value and a fixed index overhead.
     pub fn bytes(&self) -> u64 {
         (self.key.len() + self.value.len()) as u64 + limits::RECORD_OVERHEAD_BYTES
+    }
+}
+
+impl Keyed for Record {
+    type Key = Bytes;
+
+    fn key(&self) -> &Bytes {
+        &self.key
     }
 }
 
@@ -144,7 +147,7 @@ pub struct Keyspace {
     /// See [`Self::reset_to_revision`]; 0 if the cluster was never restored.
     restored_at: Revision,
     /// The latest version of every existing key.
-    live: BTreeSet<Live>,
+    live: DenseMap<Record>,
     live_bytes: u64,
     /// Replaced and deleted versions, except those created and ended in the same revision.
     past: History,
@@ -162,7 +165,7 @@ impl Keyspace {
         Self {
             revision: REVISION_FRESH,
             restored_at: 0,
-            live: BTreeSet::new(),
+            live: DenseMap::default(),
             live_bytes: 0,
             past: History::default(),
             changes: Changes::default(),
@@ -190,7 +193,7 @@ impl Keyspace {
 
     /// A key's latest version, if the key exists.
     pub fn get(&self, key: &[u8]) -> Option<&Record> {
-        self.live.get(key).map(|Live(record)| record)
+        self.live.get(key)
     }
 
     /// The compacted revision, which is the lowest readable one; 0 before the first compaction.
@@ -315,10 +318,11 @@ impl Keyspace {
         range: &KeyRange,
         at: Revision,
     ) -> impl Iterator<Item = (&Bytes, Option<&Record>)> {
+        let (from, to) = range.bounds();
         let live = self
             .live
-            .range::<[u8], _>(range.bounds())
-            .map(move |Live(live)| (&live.key, Some(live).filter(|live| live.mod_revision <= at)));
+            .range(from, to)
+            .map(move |live| (&live.key, Some(live).filter(|live| live.mod_revision <= at)));
         let ended = (at < self.revision).then(|| self.past.ended_after(range, at));
         // A key has at most one version at a time, so at most one side has a record.
         let versions = merge_by(
@@ -444,13 +448,12 @@ impl Keyspace {
             orders,
         } = frozen;
         let live_bytes = live.iter().map(Record::bytes).sum();
-        // Sorted input builds the tree in one pass.
-        let live: BTreeSet<_> = live.into_iter().map(Live).collect();
+        let live = DenseMap::from(live);
         let past = History::restore(compacted, past);
         Self {
             revision,
             restored_at,
-            bound: Bound::restore(live.iter().map(|Live(record)| record)),
+            bound: Bound::restore(live.iter()),
             changes: Changes::restore(compacted, versions(&live, &past), &orders),
             live,
             live_bytes,
@@ -466,10 +469,9 @@ impl Keyspace {
         self.digest = chain(self.digest, change);
         self.bind(change);
         let replaced = match &change.after {
-            Some(after) => self.live.replace(Live(after.clone())),
-            None => self.live.take(&change.key[..]),
+            Some(after) => self.live.insert(after.clone()),
+            None => self.live.remove(&change.key[..]),
         };
-        let replaced = replaced.map(|Live(record)| record);
         let size = |record: &Option<Record>| record.as_ref().map_or(0, Record::bytes);
         self.live_bytes = self.live_bytes + size(&change.after) - size(&replaced);
         debug_assert_eq!(
@@ -552,7 +554,6 @@ impl PartialEq for Keyspace {
             hashing: _,
         } = self;
         let counts = (*revision, *restored_at, *live_bytes, *digest);
-        let records = live.iter().map(|Live(record)| record);
         counts
             == (
                 other.revision,
@@ -560,7 +561,7 @@ impl PartialEq for Keyspace {
                 other.live_bytes,
                 other.digest,
             )
-            && records.eq(other.live.iter().map(|Live(record)| record))
+            && *live == other.live
             && *past == other.past
             && *bound == other.bound
     }
@@ -580,10 +581,10 @@ impl fmt::Debug for Keyspace {
 
 /// All versions by key, then oldest first. Past versions include their end revision.
 fn versions<'a>(
-    live: &'a BTreeSet<Live>,
+    live: &'a DenseMap<Record>,
     past: &'a History,
 ) -> impl Iterator<Item = (Option<Revision>, &'a Record)> {
-    let mut live = live.iter().map(|Live(record)| record).peekable();
+    let mut live = live.iter().peekable();
     let mut past = past.all().peekable();
     std::iter::from_fn(move || {
         let is_past = match (past.peek(), live.peek()) {

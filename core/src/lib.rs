@@ -2,6 +2,7 @@
 //!
 //! In reading order:
 //! - [`ids`], [`limits`]: basic types and limits; [`page`]: pagination with bounded work;
+//!   [`dense`]: a compact ordered collection;
 //! - [`replica`]: one member as a step function with effects, built on `consensus` (raft-rs),
 //!   `clock` (elapsed time), `wall_clock` (wall-clock time) and `liveness` (session deadlines);
 //! - [`state`]: the replicated state and how entries change it: [`keyspace`] (keys with history),
@@ -26,6 +27,7 @@ pub mod browse;
 pub mod checkpoint;
 mod clock;
 mod consensus;
+pub mod dense;
 pub mod disk;
 mod frozen;
 pub mod ids;

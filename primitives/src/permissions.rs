@@ -41,13 +41,16 @@ impl Kind {
 
     /// Checks write permission for the named primitive.
     pub(crate) fn write(self, permit: &Permit<'_>, name: &str) -> Result<(), Denied> {
-        permit.write_all(self.prefix_of(name).as_bytes())
+        // Every member checks every command, so build the prefix only if it matters.
+        let by_prefix = |_| permit.write_all(self.prefix_of(name).as_bytes());
+        permit.administer().or_else(by_prefix)
     }
 }
 
 /// Checks write permission for a lock, election or sequence.
 pub(crate) fn write_keys(permit: &Permit<'_>, name: &str) -> Result<(), Denied> {
-    permit.write_all(format!("{name}/").as_bytes())
+    let by_prefix = |_| permit.write_all(format!("{name}/").as_bytes());
+    permit.administer().or_else(by_prefix)
 }
 
 /// Checks read permission for a lock or election.

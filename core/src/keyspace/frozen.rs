@@ -5,7 +5,7 @@
 //! version, so it stays ahead of the walk if it was. The walk therefore visits each version exactly
 //! once. Versions that a compaction drops ahead of the walk are copied as they are dropped.
 
-use std::{collections::BTreeSet, mem, ops::Bound};
+use std::{mem, ops::Bound};
 
 use bytes::Bytes;
 
@@ -13,10 +13,9 @@ use super::{
     Keyspace, Record,
     changes::Changes,
     history::{History, Past},
-    live::Live,
     order::WriteOrder,
 };
-use crate::ids::Revision;
+use crate::{dense::DenseMap, ids::Revision};
 
 /// All versions of all keys at one point in time.
 #[derive(Clone, Debug, Default)]
@@ -59,7 +58,7 @@ impl Walk {
     /// with its end revision or `STILL_LIVE`. Returns whether the walk has finished.
     pub(super) fn advance(
         &mut self,
-        live: &BTreeSet<Live>,
+        live: &DenseMap<Record>,
         past: &History,
         max: usize,
         mut meet: impl FnMut(Revision, &Record) -> bool,
@@ -69,19 +68,19 @@ impl Walk {
             (key, STILL_LIVE) => Bound::Excluded(&key[..]),
             (key, _) => Bound::Included(&key[..]),
         };
-        let mut live = live.range::<[u8], _>((from, Bound::Unbounded)).peekable();
+        let mut live = live.range(from, Bound::Unbounded).peekable();
         let mut past = past.after(&at.0, at.1).peekable();
         let mut walked = None;
         for _ in 0..max {
             let is_past = match (past.peek(), live.peek()) {
-                (Some(past), Some(Live(live))) => past.record.key <= live.key,
+                (Some(past), Some(live)) => past.record.key <= live.key,
                 (Some(_), None) => true,
                 (None, Some(_)) => false,
                 (None, None) => return true,
             };
             let (ended, record) = match is_past {
                 true => past.next().map(|Past { ended, record }| (*ended, record)),
-                false => live.next().map(|Live(record)| (STILL_LIVE, record)),
+                false => live.next().map(|record| (STILL_LIVE, record)),
             }
             .expect("the item was just peeked");
             walked = Some((&record.key, ended));
@@ -137,7 +136,7 @@ impl KeysCursor {
     }
 
     /// Visits up to `max` versions. Returns whether it has finished.
-    pub(super) fn walk(&mut self, live: &BTreeSet<Live>, past: &History, max: usize) -> bool {
+    pub(super) fn walk(&mut self, live: &DenseMap<Record>, past: &History, max: usize) -> bool {
         let frozen = &mut self.frozen;
         self.walk.advance(live, past, max, |ended, record| {
             frozen.take(ended, record);

@@ -31,8 +31,7 @@ impl<'a> Overlay<'a> {
         Self {
             base,
             revision,
-            // Most commands write one key, and a change is large.
-            changes: Vec::with_capacity(1),
+            changes: Vec::new(),
             newest: BTreeMap::new(),
         }
     }
@@ -142,6 +141,8 @@ impl<'a> Overlay<'a> {
     fn write(&mut self, key: Bytes, before: Option<Record>, after: Option<Record>) {
         let change = self.change(key.clone(), before, after);
         self.newest.insert(key, self.changes.len());
+        // Most commands write one key or none, and a change is large.
+        (self.changes).reserve_exact(usize::from(self.changes.is_empty()));
         self.changes.push(change);
     }
 

@@ -2,7 +2,10 @@
 //!
 //! A follower sends one request per iteration for all its clients, and divides the result.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    mem,
+};
 
 use conclave_proto::internal::{
     ReserveTimestamps, TimestampReply, TimestampRequest, command, peer_message::Message,
@@ -41,6 +44,9 @@ pub(super) struct Timestamps {
     oracle: Option<Oracle>,
     /// Confirmed requests that wait until more timestamps are reserved.
     waiting: VecDeque<TimestampDemand>,
+    /// The number requested in this iteration. Reserving them during the confirmation saves a
+    /// round trip.
+    arriving: u64,
     /// Whether any were issued since the reservation was last checked.
     is_used: bool,
     /// The newest entry that reserves more.
@@ -107,6 +113,9 @@ impl<M: Machine> Replica<M> {
     /// Queues this iteration's requests for a leadership confirmation.
     pub(super) fn confirm_timestamps(&mut self, asks: Vec<TimestampDemand>) {
         let deadline_us = self.request_deadline_us();
+        if let Some(leadership) = &mut self.leadership {
+            leadership.timestamps.arriving = asks.iter().map(|ask| ask.count).sum();
+        }
         for ask in asks {
             if planted!(GiveTimestampsUnconfirmed) {
                 self.give_timestamps(ask);
@@ -157,7 +166,8 @@ impl<M: Machine> Replica<M> {
     /// Proposes a new reservation if the current one is running low.
     pub(super) fn reserve_timestamps(&mut self) {
         let may_be_short = |leadership: &Leadership| {
-            leadership.timestamps.is_used || !leadership.timestamps.waiting.is_empty()
+            let timestamps = &leadership.timestamps;
+            timestamps.is_used || timestamps.arriving > 0 || !timestamps.waiting.is_empty()
         };
         if !self.leadership.as_ref().is_some_and(may_be_short) {
             return;
@@ -169,6 +179,7 @@ impl<M: Machine> Replica<M> {
         let Timestamps {
             oracle: Some(oracle),
             waiting,
+            arriving,
             is_used,
             ..
         } = &mut leadership.timestamps
@@ -177,7 +188,7 @@ impl<M: Machine> Replica<M> {
         };
         *is_used = false;
         oracle.reserved(end);
-        let count = waiting.iter().map(|ask| ask.count).sum();
+        let count = mem::take(arriving) + waiting.iter().map(|ask| ask.count).sum::<u64>();
         if let Some(end) = oracle.wants(count, date_ms) {
             let body = Some(command::Body::ReserveTimestamps(ReserveTimestamps { end }));
             let command = own(body);

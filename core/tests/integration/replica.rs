@@ -10,6 +10,7 @@ mod members;
 mod peers;
 mod replication;
 mod sessions;
+mod timestamps;
 mod watch;
 
 use std::{

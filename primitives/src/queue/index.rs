@@ -10,6 +10,7 @@ use std::{
 };
 
 use conclave_core::{
+    dense::DenseMap,
     ids::{LogTime, Revision},
     keyspace::{Change, KeyRange, Record},
     limits,
@@ -33,7 +34,7 @@ pub(super) const DATES_MIN: usize = 8;
 
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Index {
-    jobs: BTreeMap<JobNumber, Entry>,
+    jobs: DenseMap<(JobNumber, Entry)>,
     queues: BTreeMap<Arc<str>, QueueIndex>,
     timers: BTreeSet<(LogTime, Timer)>,
     dates: BTreeSet<(u64, WallClockTimer)>,
@@ -207,7 +208,7 @@ impl Index {
             queue.bytes += record.value.len() as u64;
             queue.insert(number, &entry);
         });
-        self.jobs.insert(number, entry);
+        self.jobs.insert((number, entry));
     }
 
     /// Accounts for a completed job that was stripped down to retain its key.
@@ -221,7 +222,7 @@ impl Index {
 
     fn remove_job(&mut self, record: &Record) -> Option<Effect> {
         let number = stored::number(&record.key);
-        let entry = self.jobs.remove(&number)?;
+        let (_, entry) = self.jobs.remove(&number)?;
         self.end_timers(number, &entry);
         self.change_queue(&entry.queue, |queue| {
             queue.bytes -= record.value.len() as u64;
@@ -231,7 +232,7 @@ impl Index {
     }
 
     fn set_state(&mut self, number: JobNumber, state: &JobState) -> Option<Effect> {
-        let mut entry = self.jobs.remove(&number)?;
+        let (_, mut entry) = self.jobs.remove(&number)?;
         let (before, status) = (entry.status, Status::of(state));
         self.end_timers(number, &entry);
         let name = Arc::clone(&entry.queue);
@@ -248,7 +249,7 @@ impl Index {
             queue.insert(number, &entry);
         });
         self.set_timers(number, &entry);
-        self.jobs.insert(number, entry);
+        self.jobs.insert((number, entry));
         let has_ended = before.is_claimed() && !status.is_claimed() || !status.is_live();
         has_ended.then_some(Effect::Changed(number))
     }
@@ -399,32 +400,35 @@ impl Index {
             .unwrap_or_default()
     }
 
+    fn entry(&self, number: JobNumber) -> Option<&Entry> {
+        self.jobs.get(&number).map(|(_, entry)| entry)
+    }
+
     pub(super) fn failures_and_deaths(&self, number: JobNumber) -> (u64, u64) {
-        self.jobs
-            .get(&number)
+        self.entry(number)
             .map_or((0, 0), Entry::failures_and_deaths)
     }
 
     pub(super) fn find(&self, number: JobNumber) -> Option<(&str, Status)> {
-        let entry = self.jobs.get(&number)?;
+        let entry = self.entry(number)?;
         Some((&entry.queue, entry.status))
     }
 
     /// Whether a job is ready but blocked by other jobs of its group.
     pub(super) fn is_blocked(&self, number: JobNumber) -> bool {
-        let entry = self.jobs.get(&number);
+        let entry = self.entry(number);
         let entry = entry.filter(|entry| entry.status == Status::Ready);
         entry.is_some_and(|entry| !self.queues[&entry.queue].is_next(number, entry.priority))
     }
 
     /// The key of a job; empty if it has none.
     pub(super) fn key_of(&self, number: JobNumber) -> &str {
-        self.jobs.get(&number).map_or("", Entry::key)
+        self.entry(number).map_or("", Entry::key)
     }
 
     /// Whether a job that is still waiting at `now` has expired.
     pub(super) fn is_expired(&self, number: JobNumber, now: LogTime) -> bool {
-        let expires = self.jobs.get(&number).map_or(0, Entry::expires);
+        let expires = self.entry(number).map_or(0, Entry::expires);
         expires != 0 && expires <= now
     }
 }

@@ -14,7 +14,6 @@ use std::{
     thread,
 };
 
-use bytes::Bytes;
 use conclave_core::{
     APPLY_VERSION,
     checkpoint::{self, CheckpointStore as _, FirstCheckpoint, Part},
@@ -25,6 +24,7 @@ use conclave_core::{
     state::{LARGE_REVISIONS_FROM, State},
 };
 use conclave_primitives::Primitives;
+use conclave_proto::internal::checkpoint_record::Record;
 
 use crate::{
     config::{
@@ -50,6 +50,9 @@ pub(crate) const UNSTARTED: &str = "restore.unstarted";
 const BATCH_BYTES: usize = 256 << 10;
 /// Batches buffered for the disk.
 const QUEUED_MAX: usize = 16;
+
+/// Records for the writing thread. The last batch also has their newest revision.
+type RecordBatch = (Vec<Record>, Option<Revision>);
 
 /// Where the revisions of a restored cluster continue. Must be the same on all its members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -225,26 +228,19 @@ fn write_checkpoint<T>(
 ) -> Result<T, RestoreError> {
     let (at, _) = FirstCheckpoint::AT;
     let mut store = storage::open_checkpoints(path)?;
-    let (sender, records) = mpsc::sync_channel(QUEUED_MAX);
-    let convert = move || {
-        let mut first = FirstCheckpoint::default();
-        let send = |batch| sender.send(batch).map_err(io::Error::other);
-        let (mut batch, mut bytes) = (Vec::<Bytes>::new(), 0);
-        let (revision, result) = read(&mut |old| {
-            batch.extend(first.record(old).inspect(|record| bytes += record.len()));
-            if bytes < BATCH_BYTES {
-                return Ok(());
-            }
-            bytes = 0;
-            send(mem::take(&mut batch))
-        })?;
-        batch.extend(first.finish(cluster, revision));
-        send(batch)?;
-        Ok(result)
+    let (sender, batches) = mpsc::sync_channel(QUEUED_MAX);
+    let mut first = FirstCheckpoint::default();
+    let mut encode = move |(batch, last_revision): RecordBatch| {
+        let mut encoded = Vec::from_iter(batch.into_iter().filter_map(|old| first.record(old)));
+        if let Some(revision) = last_revision {
+            encoded.extend(mem::take(&mut first).finish(cluster, revision));
+        }
+        encoded
     };
     let (converted, written) = thread::scope(|scope| {
-        let writer = scope.spawn(|| store.write(at.into(), &mut records.into_iter().flatten()));
-        (convert(), writer.join())
+        let write = || store.write(at.into(), &mut batches.into_iter().flat_map(&mut encode));
+        let writer = scope.spawn(write);
+        (send_batches(read, sender), writer.join())
     });
     // Check the writer first: a disk failure also makes the reader fail.
     let written = written.unwrap_or_else(|panic| panic::resume_unwind(panic));
@@ -252,6 +248,25 @@ fn write_checkpoint<T>(
     let result = converted.map_err(RestoreError::Snapshot)?;
     let verified = checkpoint::verify(&store, at).map_err(io::Error::other);
     verified.map_err(failed(path))?;
+    Ok(result)
+}
+
+fn send_batches<T>(
+    read: impl FnOnce(Sink<'_>) -> io::Result<(Revision, T)>,
+    sender: mpsc::SyncSender<RecordBatch>,
+) -> io::Result<T> {
+    let send = |batch| sender.send(batch).map_err(io::Error::other);
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let (revision, result) = read(&mut |record| {
+        bytes += size_of::<Record>() + record.encoded_len();
+        batch.push(record);
+        if bytes < BATCH_BYTES {
+            return Ok(());
+        }
+        bytes = 0;
+        send((mem::take(&mut batch), None))
+    })?;
+    send((batch, Some(revision)))?;
     Ok(result)
 }
 

@@ -2,13 +2,15 @@
 //! share the next one.
 
 use std::{
-    mem,
+    convert::Infallible,
+    future, mem,
     ops::Range,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
 use conclave_proto::v1::{self, GetTimestampsRequest};
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time};
 
 use crate::{
     client::Client,
@@ -25,7 +27,12 @@ answers! {
 }
 
 /// The maximum number of batches in flight.
-const IN_FLIGHT_MAX: usize = 4;
+const IN_FLIGHT_MAX: usize = 32;
+/// How long tasks wait for a batch in flight before they get their own. Otherwise a distant
+/// cluster would cost them two round trips.
+const WAIT_MAX: Duration = Duration::from_millis(2);
+/// The number of batches in flight from which [`BATCH_THRESHOLD`] no longer starts another.
+const FULL_BATCHES_MAX: usize = 4;
 /// The number of waiting tasks that starts another batch while one is in flight.
 const BATCH_THRESHOLD: usize = 256;
 
@@ -71,14 +78,9 @@ impl Client {
         let mut state = self.timestamps.state();
         state.waiting.push(answer);
         let is_next = state.under_way == 0
-            || (state.under_way < IN_FLIGHT_MAX && state.waiting.len() >= BATCH_THRESHOLD);
+            || (state.under_way < FULL_BATCHES_MAX && state.waiting.len() >= BATCH_THRESHOLD);
         if is_next {
-            state.under_way += 1;
-            let asks = state.next();
-            let (timestamps, transport) =
-                (Arc::clone(&self.timestamps), Arc::clone(&self.transport));
-            let runtime = self.transport.runtime();
-            runtime.spawn(async move { timestamps.serve(&transport, asks).await });
+            self.timestamps.start(&mut state, &self.transport);
         }
         answered
     }
@@ -94,11 +96,37 @@ impl Client {
 }
 
 impl Timestamps {
+    /// Sends a batch for the waiting tasks.
+    fn start(self: &Arc<Self>, state: &mut State, transport: &Arc<Transport>) {
+        state.under_way += 1;
+        let (timestamps, shared, asks) = (Arc::clone(self), Arc::clone(transport), state.next());
+        (transport.runtime()).spawn(async move { timestamps.serve(&shared, asks).await });
+    }
+
+    /// Sends further batches for tasks that have waited too long. Never returns.
+    async fn overtake(self: &Arc<Self>, transport: &Arc<Transport>) -> Infallible {
+        loop {
+            time::sleep(WAIT_MAX).await;
+            let mut state = self.state();
+            if state.under_way >= IN_FLIGHT_MAX {
+                break;
+            } else if !state.waiting.is_empty() {
+                self.start(&mut state, transport);
+            }
+        }
+        future::pending().await
+    }
+
     /// Serves this batch, and then any tasks queued meanwhile, until none are left.
-    async fn serve(&self, transport: &Arc<Transport>, mut asks: Vec<Waiter>) {
+    async fn serve(self: &Arc<Self>, transport: &Arc<Transport>, mut asks: Vec<Waiter>) {
         while !asks.is_empty() {
             let count = u32::try_from(asks.len()).unwrap_or(u32::MAX);
-            match self.get(transport, count).await {
+            let result = tokio::select! {
+                biased;
+                result = self.get(transport, count) => result,
+                never = self.overtake(transport) => match never {},
+            };
+            match result {
                 Ok(got) => {
                     for (ask, timestamp) in asks.into_iter().zip(got) {
                         // Sending fails only if the task has stopped waiting.
