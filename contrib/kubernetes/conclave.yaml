@@ -177,7 +177,7 @@ spec:
               sleep:
                 seconds: 5
           # Raise the requests as the state grows. There are no limits: CPU throttling delays
-          # heartbeats, and all members would reach a memory limit together. The quota bounds the state.
+          # heartbeats, and all members would reach a memory limit together. See "Sizing" in the manual.
           resources:
             requests:
               cpu: 250m
@@ -199,5 +199,5 @@ spec:
         # Set storageClassName if the default class is not backed by SSDs.
         resources:
           requests:
-            # Three checkpoints at the default quota, and the log kept for an offline member.
-            storage: 10Gi
+            # Four checkpoints at the default quota, and the log kept while a member catches up.
+            storage: 20Gi

@@ -21,7 +21,7 @@ mod start;
 mod store;
 mod writer;
 
-pub use self::fjall::{FjallCheckpoints, OpenCheckpoint};
+pub use self::fjall::FjallCheckpoints;
 pub use first::FirstCheckpoint;
 pub use records::{Invalid, Reader, Verifier, bodies, decode, encode, keyspace_record, records};
 pub use schedule::Schedule;

@@ -190,8 +190,8 @@ struct Shared<M: Machine> {
     /// Another member needs a checkpoint that includes this entry.
     wanted: AtomicU64,
     installs: AtomicU64,
-    /// The checkpoints that are being sent to other members.
-    sent: Arc<Mutex<Vec<Index>>>,
+    /// The checkpoints that are being sent, with their receivers.
+    sent: Arc<Mutex<Vec<(NodeId, Index)>>>,
 }
 
 /// A cluster member with its log. Dropping it fails all pending requests.

@@ -269,6 +269,12 @@ impl<M: Machine> Replica<M> {
         self.min_matched
     }
 
+    /// The last entry that a member is known to have stored; 0 unless this member leads.
+    pub fn stored_by(&self, member: NodeId) -> Index {
+        let found = self.consensus.stored().find(|(id, _)| *id == member);
+        found.map_or(0, |(_, index)| index)
+    }
+
     /// Drops applied entries up to an index from memory. A durable checkpoint must include them,
     /// since a follower that still needs them gets that checkpoint instead.
     pub fn compact_log(&mut self, upto: Index) {

@@ -59,6 +59,8 @@ use crate::{
 
 /// How often the control thread checks the node thread and the leader.
 const WATCH_EVERY: Duration = Duration::from_millis(100);
+/// How long shutdown waits for an interrupted backup to remove its file.
+const BACKUP_ENDS_WITHIN: Duration = Duration::from_secs(1);
 /// How often the health status is refreshed.
 const HEALTH_EVERY: Duration = Duration::from_secs(1);
 /// Grace period on shutdown for clients to move to another member and for leases of waiting calls
@@ -220,6 +222,9 @@ impl Server {
             // Ignore a timeout: the code below checks which threads have exited.
             control.block_on(async { time::timeout(END_WITHIN, self.drained()).await.ok() });
         }
+        // Tell a backup to stop, but do not wait for one that hangs.
+        self.context.pending_cleanup.close();
+        control.shutdown_timeout(BACKUP_ENDS_WITHIN);
         served?;
         if !self.replica.is_finished() {
             self.log_unfinished();

@@ -1,5 +1,5 @@
-//! Keeps snapshots and checkpoint transfers from slowing clients down. A blocking thread produces
-//! the data, and aborts if the receiver stalls, since a transfer holds up other receivers.
+//! Rate limits, priority and backpressure for the blocking threads that produce snapshots and
+//! checkpoint transfers. They abort if the receiver stalls, since they hold up other receivers.
 
 use std::{
     io, panic, thread,
@@ -28,6 +28,8 @@ pub(crate) struct RateLimiter {
 impl RateLimiter {
     /// Time spent elsewhere permits a burst, up to this long at the limit.
     const BURST: Duration = Duration::from_millis(100);
+    /// A longer pause, for a huge record, would make the receiver time out. Later calls make up for it.
+    const PAUSE_MAX: Duration = Duration::from_secs(3);
 
     pub(crate) fn new(bytes_per_second: u64) -> Self {
         Self {
@@ -44,13 +46,15 @@ impl RateLimiter {
         let now = Instant::now();
         let earliest = now.checked_sub(Self::BURST).unwrap_or(now);
         self.due = self.due.max(earliest) + Duration::from_nanos(nanos);
-        thread::sleep(self.due.saturating_duration_since(now));
+        thread::sleep(self.due.saturating_duration_since(now).min(Self::PAUSE_MAX));
     }
 }
 
 /// Runs `work` at a low CPU priority, and waits for it. It gets a thread of its own, since a
 /// priority cannot be raised again. Only Linux has priorities per thread.
-pub(crate) fn in_background<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+pub(crate) fn at_low_priority<T: Send>(
+    work: impl FnOnce() -> io::Result<T> + Send,
+) -> io::Result<T> {
     let lowered = || {
         // If a sandbox forbids this, the work is still worth doing.
         #[cfg(target_os = "linux")]
@@ -119,7 +123,7 @@ mod tests {
         let niceness = || rustix::process::getpriority_process(None).map_err(io::Error::from);
         let before = niceness().unwrap();
         assert_eq!(
-            in_background(niceness).unwrap(),
+            at_low_priority(niceness).unwrap(),
             (before + NICENESS).min(19)
         );
         assert_eq!(niceness().unwrap(), before);

@@ -15,8 +15,7 @@ use std::{
 };
 
 use ::fjall::{
-    Database, Keyspace, KeyspaceCreateOptions, LsmError, PersistMode,
-    config::{BlockSizePolicy, PinningPolicy},
+    Database, Keyspace, KeyspaceCreateOptions, LsmError, PersistMode, config::BlockSizePolicy,
 };
 use bytes::Bytes;
 
@@ -75,31 +74,17 @@ impl Drop for ReadGuard<'_> {
     }
 }
 
-/// A checkpoint opened for random access. It is not removed while open.
-pub struct OpenCheckpoint<'a> {
+/// A checkpoint opened for reading. It is not removed while open.
+struct OpenCheckpoint<'a> {
     // Dropped before the reader that may close the database.
     records: Keyspace,
-    reading: ReadGuard<'a>,
-}
-
-impl fmt::Debug for OpenCheckpoint<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("OpenCheckpoint")
-            .field(&self.reading.slot)
-            .finish()
-    }
+    _reading: ReadGuard<'a>,
 }
 
 impl OpenCheckpoint<'_> {
     /// All records, in order.
-    pub fn records(&self) -> impl Iterator<Item = io::Result<impl AsRef<[u8]>>> {
+    fn records(&self) -> impl Iterator<Item = io::Result<impl AsRef<[u8]>>> {
         self.records.iter().map(|it| it.value().map_err(plain))
-    }
-
-    /// The record at a zero-based position.
-    pub fn record(&self, position: u64) -> io::Result<impl AsRef<[u8]>> {
-        let record = self.records.get(position.to_be_bytes()).map_err(plain)?;
-        record.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
 }
 
@@ -125,7 +110,7 @@ impl FjallCheckpoints {
     }
 
     /// Opens a checkpoint for reading.
-    pub fn reading(&self, slot: Slot) -> io::Result<OpenCheckpoint<'_>> {
+    fn reading(&self, slot: Slot) -> io::Result<OpenCheckpoint<'_>> {
         let mut read = self.being_read();
         let shared = match read.entry(slot) {
             Entry::Occupied(shared) => shared.into_mut(),
@@ -144,7 +129,10 @@ impl FjallCheckpoints {
         shared.readings += 1;
         let records = shared.records.clone();
         let reading = ReadGuard { store: self, slot };
-        Ok(OpenCheckpoint { records, reading })
+        Ok(OpenCheckpoint {
+            records,
+            _reading: reading,
+        })
     }
 
     fn being_read(&self) -> MutexGuard<'_, BTreeMap<Slot, Shared>> {
@@ -229,7 +217,6 @@ fn open(directory: &Path) -> ::fjall::Result<(Database, Keyspace)> {
     let options = || {
         KeyspaceCreateOptions::default()
             .data_block_size_policy(BlockSizePolicy::all(BLOCK_BYTES))
-            .index_block_pinning_policy(PinningPolicy::all(true))
             .expect_point_read_hits(true)
     };
     let records = database.keyspace(RECORDS, options)?;
@@ -516,29 +503,5 @@ mod tests {
         let cut = bytes[..bytes.len() / 2].to_vec();
         let zeroed = vec![0; bytes.len()];
         flipped.chain([Some(cut), Some(zeroed), None])
-    }
-
-    #[test]
-    #[cfg(target_os = "linux")]
-    fn a_lookup_reads_little_more_than_its_block() {
-        let bytes_read = || -> Option<u64> {
-            let counts = fs::read_to_string("/proc/thread-self/io").ok()?;
-            counts.split_whitespace().nth(1)?.parse().ok()
-        };
-        let mut scratch = Store::new("lookups");
-        let mut rows = std::iter::repeat_n(Bytes::from(vec![7; 1_000]), 150_000);
-        scratch.checkpoints.write(Slot::At(1), &mut rows).unwrap();
-        let checkpoint = scratch.checkpoints.reading(Slot::At(1)).unwrap();
-        let Some(before) = bytes_read() else {
-            return conclave_testkit::skip("a kernel with I/O accounting");
-        };
-        for position in (0..150_000).step_by(1_500) {
-            assert_eq!(checkpoint.record(position).unwrap().as_ref(), [7; 1_000]);
-        }
-        let each = (bytes_read().unwrap() - before) / 100;
-        assert!(
-            each < 2 * u64::from(BLOCK_BYTES),
-            "{each} bytes for each lookup"
-        );
     }
 }

@@ -18,6 +18,8 @@ pub struct Schedule {
     is_writing: bool,
     /// Another member needs a checkpoint that includes this entry.
     wanted: Index,
+    /// The log is no longer retained for receivers below this index.
+    abandoned_below: Index,
 }
 
 impl Schedule {
@@ -32,6 +34,7 @@ impl Schedule {
             begun_bytes: 0,
             is_writing: false,
             wanted: 0,
+            abandoned_below: 0,
         }
     }
 
@@ -109,28 +112,42 @@ impl Schedule {
     ///
     /// Never exceeds the older checkpoint, so corruption of the newer one is recoverable. Entries
     /// after `min_matched` are retained for other members unless the log grows too large; those
-    /// members then get a checkpoint. Entries after a checkpoint in transfer (`sent`) are retained
-    /// until its receiver has them, or [`Self::abandons`] it.
-    pub fn compact_log(&self, min_matched: Index, sent: Option<Index>, log_bytes: u64) -> Index {
-        let needed = match log_bytes > self.log_bytes_max {
-            true => sent.unwrap_or(Index::MAX).max(min_matched),
-            false => min_matched,
-        };
-        self.older.min(needed)
+    /// members then get a checkpoint. `receivers` has an index for each member that is being sent
+    /// one: the entries after it are retained up to a higher limit.
+    pub fn compact_log(
+        &mut self,
+        min_matched: Index,
+        receivers: impl Iterator<Item = Index> + Clone,
+        log_bytes: u64,
+        state_bytes: u64,
+    ) -> Index {
+        let slowest_from = |from| receivers.clone().filter(|index| *index >= from).min();
+        if let Some(slowest) = slowest_from(self.abandoned_below)
+            && slowest < self.older
+            && log_bytes > self.transfer_log_bytes_max(state_bytes)
+        {
+            // One at a time: compacting up to the next may free enough.
+            self.abandoned_below = slowest + 1;
+        }
+        let lagging = (log_bytes <= self.log_bytes_max).then_some(min_matched);
+        let needed = lagging
+            .into_iter()
+            .chain(slowest_from(self.abandoned_below));
+        needed.fold(self.older, Index::min)
     }
 
-    /// Whether the log is too large to retain for the checkpoint in transfer at `sent`.
-    ///
     /// A member can catch up only if it receives data faster than clients write it. The log then
     /// grows by less than the state's size during the transfer, and again while it is loaded.
-    pub fn abandons(&self, sent: Index, log_bytes: u64, state_bytes: u64) -> bool {
-        let allowed = self.log_bytes_max.saturating_add(state_bytes);
-        sent < self.older && log_bytes > allowed.saturating_mul(2).max(limits::LOG_BYTES_MAX)
+    fn transfer_log_bytes_max(&self, state_bytes: u64) -> u64 {
+        let sum = self.log_bytes_max.saturating_add(state_bytes);
+        sum.saturating_mul(2).max(limits::LOG_BYTES_MAX)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::iter;
+
     use super::*;
 
     #[test]
@@ -160,17 +177,15 @@ mod tests {
     #[test]
     fn the_log_is_compacted_only_up_to_the_older_of_two_checkpoints() {
         let mut schedule = Schedule::new(100, limits::LOG_BYTES_MAX, 50);
-        assert_eq!(schedule.compact_log(500, None, 0), 0);
+        assert_eq!(schedule.compact_log(500, iter::empty(), 0, 0), 0);
         schedule.begin(150, 0);
-        assert_eq!(schedule.compact_log(500, None, 0), 0);
+        assert_eq!(schedule.compact_log(500, iter::empty(), 0, 0), 0);
         schedule.complete(150);
         assert_eq!(schedule.newest(), 150);
-        assert_eq!(schedule.compact_log(500, None, 0), 50);
-        assert_eq!(schedule.compact_log(30, None, 0), 30);
+        assert_eq!(schedule.compact_log(500, iter::empty(), 0, 0), 50);
+        assert_eq!(schedule.compact_log(30, iter::empty(), 0, 0), 30);
         let many = limits::LOG_BYTES_MAX + 1;
-        assert_eq!(schedule.compact_log(30, None, many), 50);
-        assert_eq!(schedule.compact_log(30, Some(40), many), 40);
-        assert_eq!(schedule.compact_log(45, Some(40), many), 45);
+        assert_eq!(schedule.compact_log(30, iter::empty(), many, 0), 50);
     }
 
     #[test]
@@ -178,12 +193,14 @@ mod tests {
         const GIB: u64 = 1 << 30;
         let mut schedule = Schedule::new(100, 1_000, 50);
         schedule.complete(150);
-        assert!(!schedule.abandons(40, GIB, 0));
-        assert!(schedule.abandons(40, GIB + 1, 0));
-        assert!(!schedule.abandons(40, 8 * GIB, 4 * GIB));
-        assert!(schedule.abandons(40, 9 * GIB, 4 * GIB));
-        // It does not hold up compaction.
-        assert!(!schedule.abandons(50, 9 * GIB, 0));
+        let mut upto = |log, state| schedule.compact_log(45, [30, 40].into_iter(), log, state);
+        // The receivers are new members, which `min_matched` does not cover.
+        assert_eq!(upto(0, 0), 30);
+        assert_eq!(upto(GIB, 0), 30);
+        assert_eq!(upto(8 * GIB, 4 * GIB), 30);
+        assert_eq!(upto(9 * GIB, 4 * GIB), 40);
+        assert_eq!(upto(GIB, 0), 40);
+        assert_eq!(upto(GIB + 1, 0), 50);
     }
 
     #[test]
@@ -198,7 +215,7 @@ mod tests {
         schedule.install(700);
         assert_eq!((schedule.newest(), schedule.is_busy()), (700, false));
         assert_eq!(
-            schedule.compact_log(700, None, limits::LOG_BYTES_MAX + 1),
+            schedule.compact_log(700, iter::empty(), limits::LOG_BYTES_MAX + 1, 0),
             0
         );
         assert!(!schedule.is_due(700, 0, 0));

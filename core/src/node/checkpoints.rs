@@ -62,7 +62,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     /// Starts a copy or a checkpoint if one is due, and passes on the next part of the state.
     pub(super) fn keep_checkpoints(&mut self) {
         // The state has one frozen view at a time.
-        if !self.replica.can_read_frozen() {
+        if self.replica.state().frozen_at().is_none() {
             self.freeze_if_due();
         }
         if self.has_room_for_part()
@@ -74,7 +74,9 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
                 Some(copy) => drop(copy.send(part)),
                 None => self.checkpoints.take(part),
             }
-            self.copy.take_if(|_| is_last);
+            if is_last {
+                self.copy = None;
+            }
         }
     }
 
@@ -105,17 +107,12 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             return Ok(());
         };
         let held = self.replica.min_matched();
-        let sent = {
-            let mut all = unpoisoned(self.shared.sent.lock());
-            // One at a time: compacting up to the next may free enough.
-            if let Some(oldest) = all.iter().min().copied()
-                && (self.schedule).abandons(oldest, log.bytes(), self.replica.state().bytes())
-            {
-                all.retain(|at| *at != oldest);
-            }
-            all.iter().min().copied()
-        };
-        let upto = self.schedule.compact_log(held, sent, log.bytes());
+        let stored = |receiver| self.replica.stored_by(receiver);
+        let sent = unpoisoned(self.shared.sent.lock());
+        let needed = sent.iter().map(|(receiver, at)| stored(*receiver).max(*at));
+        let state_bytes = self.replica.state().bytes();
+        let upto = (self.schedule).compact_log(held, needed, log.bytes(), state_bytes);
+        drop(sent);
         if upto > held && !self.is_warned {
             let reason = "the log is too large to retain for a lagging member";
             tracing::info!(upto, held, reason, "a member will need a checkpoint");

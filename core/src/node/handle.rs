@@ -133,12 +133,12 @@ impl<M: Machine> Handle<M> {
         parts
     }
 
-    /// Retains the log after the checkpoint at `at` until the guard is dropped, for the member that
-    /// is receiving that checkpoint.
-    pub fn keep_log_behind(&self, at: Index) -> Sent {
-        let all = Arc::clone(&self.shared.sent);
-        unpoisoned(all.lock()).push(at);
-        Sent { all, at }
+    /// Until the guard is dropped, retains the entries that a member needs after it has received
+    /// the checkpoint at `at`.
+    pub fn keep_log_for(&self, receiver: NodeId, at: Index) -> Sent {
+        let (all, transfer) = (Arc::clone(&self.shared.sent), (receiver, at));
+        unpoisoned(all.lock()).push(transfer);
+        Sent { all, transfer }
     }
 
     /// Shuts down gracefully, within one election timeout: rejects new requests, transfers
@@ -149,17 +149,17 @@ impl<M: Machine> Handle<M> {
     }
 }
 
-/// A guard for a checkpoint in transfer; see [`Handle::keep_log_behind`].
+/// A guard for a checkpoint in transfer; see [`Handle::keep_log_for`].
 #[derive(Debug)]
 pub struct Sent {
-    all: Arc<Mutex<Vec<Index>>>,
-    at: Index,
+    all: Arc<Mutex<Vec<(NodeId, Index)>>>,
+    transfer: (NodeId, Index),
 }
 
 impl Drop for Sent {
     fn drop(&mut self) {
         let mut sent = unpoisoned(self.all.lock());
-        if let Some(place) = sent.iter().position(|at| *at == self.at) {
+        if let Some(place) = sent.iter().position(|it| *it == self.transfer) {
             sent.swap_remove(place);
         }
     }

@@ -77,7 +77,7 @@ impl Peer for PeerService {
         let from = self.check(greeting).map_err(Status::failed_precondition)?;
         let link = self.peers.link(from);
         let name = link.as_ref().map_or("", |link| link.member.name.as_str());
-        Ok(Response::new(self.sender.send(at_least, name)?))
+        Ok(Response::new(self.sender.send(at_least, from, name)?))
     }
 }
 

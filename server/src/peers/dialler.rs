@@ -59,18 +59,24 @@ async fn connect(url: &Url) -> io::Result<TcpStream> {
         let stream = UnixStream::connect(path).await?.into_std()?;
         return TcpStream::from_std(OwnedFd::from(stream).into());
     }
-    let resolved = time::timeout(RESOLVE_WITHIN, lookup_host((url.host(), url.port())));
-    let mut addresses: Vec<_> = resolved.await??.collect();
+    let resolve = |within| time::timeout(within, lookup_host((url.host(), url.port())));
+    // Retry quickly after a lost packet, but then wait for a resolver that is always slow.
+    let resolved = match resolve(CONNECT_WITHIN).await {
+        Ok(resolved) => resolved,
+        Err(_) => resolve(RESOLVE_WITHIN).await?,
+    };
+    let mut addresses: Vec<_> = resolved?.collect();
     addresses.sort_by_key(SocketAddr::is_ipv6);
-    let mut failure = io::ErrorKind::TimedOut.into();
+    let mut failure = io::Error::from(io::ErrorKind::TimedOut);
     for address in addresses {
         match time::timeout(CONNECT_WITHIN, TcpStream::connect(address)).await {
             Ok(Ok(stream)) => {
                 stream.set_nodelay(true)?;
                 return Ok(stream);
             }
-            Ok(Err(error)) => failure = error,
-            Err(_) => {}
+            // A refusal says most: it starts a failover.
+            Ok(Err(error)) if failure.kind() != io::ErrorKind::ConnectionRefused => failure = error,
+            _ => {}
         }
     }
     Err(failure)

@@ -9,7 +9,7 @@ use std::{error::Error, io, sync::Arc, thread, time::Duration};
 use bytes::Bytes;
 use conclave_core::{
     checkpoint::{CheckpointStore as _, FjallCheckpoints, Sink},
-    ids::Index,
+    ids::{Index, NodeId},
     limits,
     node::{Handle, Sent},
     replica::Fetch,
@@ -202,7 +202,12 @@ impl Sender {
 
     /// Starts sending the latest checkpoint if it includes entry `at_least`. Otherwise requests a
     /// new one and fails.
-    pub(super) fn send(self: &Arc<Self>, at_least: Index, peer: &str) -> Result<Chunks, Status> {
+    pub(super) fn send(
+        self: &Arc<Self>,
+        at_least: Index,
+        receiver: NodeId,
+        peer: &str,
+    ) -> Result<Chunks, Status> {
         let busy = |_| Status::unavailable("already sending a checkpoint to another member");
         let turn = Arc::clone(&self.turn).try_acquire_owned().map_err(busy)?;
         let at = self.handle.checkpoint();
@@ -212,7 +217,7 @@ impl Sender {
             return Err(Status::unavailable(reason));
         }
         let (chunks, stream) = mpsc::channel(QUEUED_MAX);
-        let sent = self.handle.keep_log_behind(at);
+        let sent = self.handle.keep_log_for(receiver, at);
         let run = Arc::clone(self).run(at, peer.to_owned(), turn, sent, chunks);
         tokio::spawn(run);
         Ok(ReceiverStream::new(stream))

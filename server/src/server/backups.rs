@@ -21,7 +21,7 @@ use crate::{
         self,
         snapshot::{Export, PartFile},
     },
-    throttle::in_background,
+    throttle::at_low_priority,
 };
 
 const DATE: &str = "%Y%m%dT%H%M%SZ";
@@ -120,7 +120,7 @@ pub(crate) async fn keep_saving(context: Arc<ServiceContext>) {
 async fn save(etcd: Etcd, backups: Backups) -> io::Result<PathBuf> {
     let caught_up = etcd::catch_up(&etcd, false).await;
     caught_up.map_err(|error| io::Error::other(error.into_status().message()))?;
-    task::spawn_blocking(move || in_background(|| backups.save(&etcd))).await?
+    task::spawn_blocking(move || at_low_priority(|| backups.save(&etcd))).await?
 }
 
 fn prefix(context: &ServiceContext) -> String {

@@ -230,12 +230,12 @@ impl PartFile {
     /// Syncs and verifies the file, then renames it to its final name.
     pub fn finish(mut self) -> io::Result<Snapshot> {
         let part = self.part.as_ref().expect("finish is called only once");
-        let (snapshot, synced) = thread::scope(|scope| {
-            let syncing = scope.spawn(|| self.file.sync_all());
-            (Snapshot::open(part), syncing.join())
-        });
-        synced.unwrap_or_else(|panic| panic::resume_unwind(panic))?;
-        let snapshot = snapshot?;
+        let snapshot = thread::scope(|scope| {
+            let syncing = thread::Builder::new().spawn_scoped(scope, || self.file.sync_all())?;
+            let (snapshot, synced) = (Snapshot::open(part), syncing.join());
+            synced.unwrap_or_else(|panic| panic::resume_unwind(panic))?;
+            snapshot
+        })?;
         if !snapshot.is_verified() {
             return Err(invalid("it does not end with its hash"));
         }

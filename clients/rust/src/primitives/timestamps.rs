@@ -1,5 +1,5 @@
 //! Batches timestamp requests across a client's tasks: tasks that call while a request is in flight
-//! share the next one.
+//! share the next one, which is sent when that returns or has taken too long.
 
 use std::{
     convert::Infallible,
@@ -27,7 +27,7 @@ answers! {
 }
 
 /// The maximum number of batches in flight.
-const IN_FLIGHT_MAX: usize = 32;
+const IN_FLIGHT_MAX: usize = 16;
 /// How long tasks wait for a batch in flight before they get their own. Otherwise a distant
 /// cluster would cost them two round trips.
 const WAIT_MAX: Duration = Duration::from_millis(2);

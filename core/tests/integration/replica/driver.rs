@@ -529,3 +529,53 @@ fn the_leader_applies_an_expensive_command_only_once_followers_can_apply_it_too(
     assert!(cluster.outcome(leader, number).contains("deleted: 4097"));
     assert_eq!(cluster.outcome(leader, next), r#"Ok(Machine(Ok(b"a")))"#);
 }
+
+/// Repeats a step until it returns true.
+fn until(what: &str, mut step: impl FnMut() -> bool) {
+    let pause = || thread::sleep(std::time::Duration::from_millis(1));
+    assert!((0..20_000).inspect(|_| pause()).any(|_| step()), "{what}");
+}
+
+#[test]
+fn copies_and_a_checkpoint_take_turns_while_the_log_is_being_saved() {
+    let (mut members, follower) = three_members();
+    let leads = |member: &&Member| member.handle.status().role == Role::Leader;
+    let leader = members.iter().find(leads).unwrap().handle.clone();
+    let handle = members[follower].handle.clone();
+    until("all members acknowledge", || {
+        turn(&mut members);
+        let status = leader.status();
+        status.stored.iter().all(|(_, at)| *at == status.last)
+    });
+    let (before, (respond, _answers)) = (handle.status().applied, responders());
+    let command = node::Request::Command(letter(b"a").into());
+    leader.ask(command, respond()).unwrap();
+
+    // The follower applies the entry, but its save does not finish.
+    let mut save = None;
+    members[follower].is_stopped = true;
+    let mut turn_unsaved = || {
+        turn(&mut members);
+        let node = &mut members[follower].node;
+        save = node.begin_turn().unwrap().or(save.take());
+        node.finish_turn().unwrap();
+        handle.status().applied > before
+    };
+    until("the follower applies", &mut turn_unsaved);
+    handle.want_checkpoint(before + 1);
+    let copies = [handle.copy_state(), handle.copy_state()];
+    for _ in 0..5 {
+        turn_unsaved();
+    }
+    if let Some(save) = save {
+        members[follower].node.saved(save.run()).unwrap();
+    }
+    members[follower].is_stopped = false;
+    let mut complete = 0;
+    until("both copies and the checkpoint are complete", || {
+        turn(&mut members);
+        let parts = copies.iter().flat_map(mpsc::Receiver::try_iter);
+        complete += parts.filter(|part| matches!(part, Part::Rest(_))).count();
+        complete == 2 && handle.checkpoint() > before
+    });
+}

@@ -66,10 +66,9 @@ impl Node {
         running
             .sent
             .retain(|(_, until_us)| *until_us > context.now_us);
-        let sent = running.sent.iter().map(|(at, _)| *at).min();
-        let upto = running
-            .schedule
-            .compact_log(held, sent, running.log.bytes());
+        let receivers = running.sent.iter().map(|(at, _)| held.max(*at));
+        let (log_bytes, state_bytes) = (running.log.bytes(), running.replica.state().bytes());
+        let upto = (running.schedule).compact_log(held, receivers, log_bytes, state_bytes);
         running.replica.compact_log(upto);
         if let Err(error) = running.log.compact(upto.max(running.log.last_included())) {
             self.disk_failed(&error, context);

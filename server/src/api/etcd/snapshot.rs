@@ -14,7 +14,7 @@ use crate::{
     etcd_format::VERSION,
     node::{caller, status::Refusal},
     storage::snapshot::Export,
-    throttle::{STALL_TIMEOUT, in_background, put},
+    throttle::{STALL_TIMEOUT, at_low_priority, put},
 };
 
 /// The size of one message, as in etcd.
@@ -43,14 +43,14 @@ pub(super) fn begin(etcd: &Etcd, allows_stale: bool) -> Blobs {
 async fn send(etcd: Etcd, caller: Caller, allows_stale: bool, blobs: Sender) {
     let sent = tokio::select! {
         () = blobs.closed() => return,
-        sent = prepare(&etcd, &caller, allows_stale, &blobs) => sent,
+        sent = export(&etcd, &caller, allows_stale, &blobs) => sent,
     };
     if let Err(error) = sent {
         blobs.send(Err(error.into_status())).await.ok();
     }
 }
 
-async fn prepare(
+async fn export(
     etcd: &Etcd,
     caller: &Caller,
     allows_stale: bool,
@@ -82,7 +82,7 @@ async fn prepare(
 async fn run<T: Send + 'static>(
     step: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, Error> {
-    let result = task::spawn_blocking(move || in_background(step)).await;
+    let result = task::spawn_blocking(move || at_low_priority(step)).await;
     let result = result.unwrap_or_else(|panic| Err(panic.into()));
     result.map_err(|error| {
         tracing::warn!(%error, "cannot send a snapshot");

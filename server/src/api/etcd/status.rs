@@ -56,7 +56,7 @@ pub(crate) enum Error {
     TransferTimedOut,
     /// CORRUPT cannot be raised manually: a diverged member stops instead. Not an etcd error.
     NoSuchAlarm,
-    /// The checkpoint was removed or is corrupt. Not an etcd error.
+    /// The member stopped, or installed a checkpoint. Not an etcd error.
     SnapshotFailed,
     /// A downgrade to the previous version, which is not supported.
     NotCapable,
