@@ -243,7 +243,6 @@ fn releasing_a_set_needs_permission_for_all_its_locks() {
         driver.run(Body::GrantLease(GrantLease {
             session_id: session.0,
             ttl_ms: 60_000,
-            ..GrantLease::default()
         }));
         assert!(driver.state.sessions().get(session).is_some());
         let release = command(contention::Command::LockRelease(LockRelease {

@@ -531,6 +531,7 @@ fn the_leader_applies_an_expensive_command_only_once_followers_can_apply_it_too(
 }
 
 /// Repeats a step until it returns true.
+#[expect(clippy::disallowed_methods, reason = "the node reads a real clock")]
 fn until(what: &str, mut step: impl FnMut() -> bool) {
     let pause = || thread::sleep(std::time::Duration::from_millis(1));
     assert!((0..20_000).inspect(|_| pause()).any(|_| step()), "{what}");
@@ -557,7 +558,7 @@ fn copies_and_a_checkpoint_take_turns_while_the_log_is_being_saved() {
     let mut turn_unsaved = || {
         turn(&mut members);
         let node = &mut members[follower].node;
-        save = node.begin_turn().unwrap().or(save.take());
+        save = node.begin_turn().unwrap().or_else(|| save.take());
         node.finish_turn().unwrap();
         handle.status().applied > before
     };
