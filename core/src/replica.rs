@@ -269,10 +269,11 @@ impl<M: Machine> Replica<M> {
         self.min_matched
     }
 
-    /// The last entry that a member is known to have stored; 0 unless this member leads.
-    pub fn stored_by(&self, member: NodeId) -> Index {
-        let found = self.consensus.stored().find(|(id, _)| *id == member);
-        found.map_or(0, |(_, index)| index)
+    /// The index after which a member needs this log, once it has the checkpoint at `at`. `None`
+    /// unless this member leads and the receiver is still a member.
+    pub fn log_needed_after(&self, receiver: NodeId, at: Index) -> Option<Index> {
+        let (_, stored) = self.consensus.stored().find(|(id, _)| *id == receiver)?;
+        Some(stored.max(at))
     }
 
     /// Drops applied entries up to an index from memory. A durable checkpoint must include them,

@@ -113,7 +113,8 @@ impl Schedule {
     /// Never exceeds the older checkpoint, so corruption of the newer one is recoverable. Entries
     /// after `min_matched` are retained for other members unless the log grows too large; those
     /// members then get a checkpoint. `receivers` has an index for each member that is being sent
-    /// one: the entries after it are retained up to a higher limit.
+    /// one: the entries after it are retained up to a higher limit. Beyond that, each call gives up
+    /// on the slowest receiver for good.
     pub fn compact_log(
         &mut self,
         min_matched: Index,

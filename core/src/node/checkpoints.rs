@@ -107,9 +107,8 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             return Ok(());
         };
         let held = self.replica.min_matched();
-        let stored = |receiver| self.replica.stored_by(receiver);
         let sent = unpoisoned(self.shared.sent.lock());
-        let needed = sent.iter().map(|(receiver, at)| stored(*receiver).max(*at));
+        let needed = (sent.iter()).filter_map(|(to, at)| self.replica.log_needed_after(*to, *at));
         let state_bytes = self.replica.state().bytes();
         let upto = (self.schedule).compact_log(held, needed, log.bytes(), state_bytes);
         drop(sent);

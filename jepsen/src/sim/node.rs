@@ -92,8 +92,9 @@ struct Running {
     has_received: bool,
     /// A fetched checkpoint that the log already continues from, but that is not renamed yet.
     adopts: Option<Index>,
-    /// Checkpoints sent to other nodes, and until when the log after each is retained.
-    sent: Vec<(Index, u64)>,
+    /// Checkpoints sent to other nodes: the receiver, the index, and until when the log after it is
+    /// retained.
+    sent: Vec<(NodeId, Index, u64)>,
     inbox: Vec<Input<Primitives>>,
     sync: Option<Sync>,
     /// Batches that are not written to the log yet.

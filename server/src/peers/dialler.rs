@@ -59,13 +59,7 @@ async fn connect(url: &Url) -> io::Result<TcpStream> {
         let stream = UnixStream::connect(path).await?.into_std()?;
         return TcpStream::from_std(OwnedFd::from(stream).into());
     }
-    let resolve = |within| time::timeout(within, lookup_host((url.host(), url.port())));
-    // Retry quickly after a lost packet, but then wait for a resolver that is always slow.
-    let resolved = match resolve(CONNECT_WITHIN).await {
-        Ok(resolved) => resolved,
-        Err(_) => resolve(RESOLVE_WITHIN).await?,
-    };
-    let mut addresses: Vec<_> = resolved?.collect();
+    let mut addresses = time::timeout(RESOLVE_WITHIN, resolve(url)).await??;
     addresses.sort_by_key(SocketAddr::is_ipv6);
     let mut failure = io::Error::from(io::ErrorKind::TimedOut);
     for address in addresses {
@@ -80,4 +74,18 @@ async fn connect(url: &Url) -> io::Result<TcpStream> {
         }
     }
     Err(failure)
+}
+
+/// Starts a second lookup if the first is slow, since a resolver takes 5 s to notice a lost packet.
+async fn resolve(url: &Url) -> io::Result<Vec<SocketAddr>> {
+    let lookup = || lookup_host((url.host(), url.port()));
+    let second = async {
+        time::sleep(CONNECT_WITHIN).await;
+        lookup().await
+    };
+    let addresses = tokio::select! {
+        first = lookup() => first,
+        second = second => second,
+    };
+    Ok(addresses?.collect())
 }

@@ -74,6 +74,32 @@ impl Cluster {
 }
 
 #[test]
+fn only_the_leader_retains_the_log_for_a_receiver_and_only_until_it_has_the_entries() {
+    let (mut cluster, leader, away) = Cluster::with_synced_follower();
+    cluster.leave(away);
+    cluster.append_some(leader, 10);
+    cluster.compact_logs();
+    cluster.heal();
+    let at = cluster.applied(leader);
+    let needed_after = |cluster: &Cluster, receiver| {
+        let replica = &cluster.nodes[&leader].replica;
+        replica.log_needed_after(receiver, at)
+    };
+    cluster.append_some(leader, 2);
+    assert_eq!(needed_after(&cluster, away), Some(at));
+    assert_eq!(needed_after(&cluster, NodeId(99)), None);
+
+    cluster.fetched(away);
+    cluster.run_ms(1_500);
+    assert!(cluster.applied(away) > at);
+    assert_eq!(needed_after(&cluster, away), Some(cluster.applied(away)));
+
+    cluster.cut.push(leader);
+    cluster.run_ms(5_000);
+    assert_eq!(needed_after(&cluster, away), None);
+}
+
+#[test]
 fn a_follower_behind_the_compacted_log_installs_a_checkpoint_and_rejoins() {
     let (mut cluster, leader, away) = Cluster::with_synced_follower();
     cluster.leave(away);

@@ -65,8 +65,9 @@ impl Node {
         let held = running.replica.min_matched();
         running
             .sent
-            .retain(|(_, until_us)| *until_us > context.now_us);
-        let receivers = running.sent.iter().map(|(at, _)| held.max(*at));
+            .retain(|(.., until_us)| *until_us > context.now_us);
+        let receivers = (running.sent.iter())
+            .filter_map(|(to, at, _)| running.replica.log_needed_after(*to, *at));
         let (log_bytes, state_bytes) = (running.log.bytes(), running.replica.state().bytes());
         let upto = (running.schedule).compact_log(held, receivers, log_bytes, state_bytes);
         running.replica.compact_log(upto);

@@ -210,7 +210,7 @@ impl Node {
             false => context.rng.skewed(300_000).min(takes_us_max),
         };
         let until_us = context.now_us + whole_us + KEEPS_LOG_US;
-        running.sent.push((at, until_us));
+        running.sent.push((super::id(to), at, until_us));
         let pace_us = whole_us / (last as u64 + 1);
         let mut at_us = context.arrival();
         for (number, records) in records.chunks(length).enumerate() {

@@ -56,7 +56,8 @@ pub(crate) enum Error {
     TransferTimedOut,
     /// CORRUPT cannot be raised manually: a diverged member stops instead. Not an etcd error.
     NoSuchAlarm,
-    /// The member stopped, or installed a checkpoint. Not an etcd error.
+    /// The export ended early: for example, the member stopped or installed a checkpoint, or the
+    /// client stalled. Not an etcd error.
     SnapshotFailed,
     /// A downgrade to the previous version, which is not supported.
     NotCapable,
