@@ -240,10 +240,11 @@ fn releasing_a_set_needs_permission_for_all_its_locks() {
         driver.expire(session);
         enable_auth(&mut driver);
         // A lease with the same ID does not inherit them.
-        driver.run(Body::GrantLease(GrantLease {
+        let grant = Body::GrantLease(GrantLease {
             session_id: session.0,
             ttl_ms: 60_000,
-        }));
+        });
+        assert!(!is_denied(&mut driver, "a", grant));
         assert!(driver.state.sessions().get(session).is_some());
         let release = command(contention::Command::LockRelease(LockRelease {
             name: "a".into(),
