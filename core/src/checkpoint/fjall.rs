@@ -74,20 +74,6 @@ impl Drop for ReadGuard<'_> {
     }
 }
 
-/// A checkpoint opened for reading. It is not removed while open.
-struct OpenCheckpoint<'a> {
-    // Dropped before the reader that may close the database.
-    records: Keyspace,
-    _reading: ReadGuard<'a>,
-}
-
-impl OpenCheckpoint<'_> {
-    /// All records, in order.
-    fn records(&self) -> impl Iterator<Item = io::Result<impl AsRef<[u8]>>> {
-        self.records.iter().map(|it| it.value().map_err(plain))
-    }
-}
-
 impl FjallCheckpoints {
     /// Opens the directory, creating it if needed. The caller must ensure exclusive access.
     pub fn open(path: PathBuf) -> io::Result<Self> {
@@ -109,8 +95,8 @@ impl FjallCheckpoints {
         }
     }
 
-    /// Opens a checkpoint for reading.
-    fn reading(&self, slot: Slot) -> io::Result<OpenCheckpoint<'_>> {
+    /// Opens a checkpoint's records. Drop them before the guard, which may close the database.
+    fn reading(&self, slot: Slot) -> io::Result<(ReadGuard<'_>, Keyspace)> {
         let mut read = self.being_read();
         let shared = match read.entry(slot) {
             Entry::Occupied(shared) => shared.into_mut(),
@@ -127,12 +113,7 @@ impl FjallCheckpoints {
             }
         };
         shared.readings += 1;
-        let records = shared.records.clone();
-        let reading = ReadGuard { store: self, slot };
-        Ok(OpenCheckpoint {
-            records,
-            _reading: reading,
-        })
+        Ok((ReadGuard { store: self, slot }, shared.records.clone()))
     }
 
     fn being_read(&self) -> MutexGuard<'_, BTreeMap<Slot, Shared>> {
@@ -158,8 +139,9 @@ impl CheckpointStore for FjallCheckpoints {
     }
 
     fn read(&self, slot: Slot, take: &mut dyn FnMut(&[u8]) -> bool) -> io::Result<()> {
-        for record in self.reading(slot)?.records() {
-            if !take(record?.as_ref()) {
+        let (_guard, records) = self.reading(slot)?;
+        for record in records.iter() {
+            if !take(record.value().map_err(plain)?.as_ref()) {
                 break;
             }
         }

@@ -18,8 +18,10 @@ use conclave_core::{
 };
 use conclave_primitives::Primitives;
 use conclave_proto::v1;
-use tokio::sync::Semaphore;
-use tokio::{sync::oneshot, time};
+use tokio::{
+    sync::{Semaphore, oneshot},
+    time,
+};
 use tokio_util::task::TaskTracker;
 use tonic::{Code, Response};
 
