@@ -15,6 +15,17 @@ impl Cluster {
         (cluster, leader, away)
     }
 
+    /// Like [`Self::with_synced_follower`], after the follower has missed entries that were then
+    /// compacted.
+    fn with_fetching_follower() -> (Self, NodeId, NodeId) {
+        let (mut cluster, leader, away) = Self::with_synced_follower();
+        cluster.leave(away);
+        cluster.append_some(leader, 10);
+        cluster.compact_logs();
+        cluster.heal();
+        (cluster, leader, away)
+    }
+
     fn leave(&mut self, away: NodeId) {
         self.cut.push(away);
         self.run_ms(100);
@@ -75,11 +86,7 @@ impl Cluster {
 
 #[test]
 fn only_the_leader_retains_the_log_for_a_receiver_and_only_until_it_has_the_entries() {
-    let (mut cluster, leader, away) = Cluster::with_synced_follower();
-    cluster.leave(away);
-    cluster.append_some(leader, 10);
-    cluster.compact_logs();
-    cluster.heal();
+    let (mut cluster, leader, away) = Cluster::with_fetching_follower();
     let at = cluster.applied(leader);
     let needed_after = |cluster: &Cluster, receiver| {
         let replica = &cluster.nodes[&leader].replica;
@@ -101,11 +108,7 @@ fn only_the_leader_retains_the_log_for_a_receiver_and_only_until_it_has_the_entr
 
 #[test]
 fn a_follower_behind_the_compacted_log_installs_a_checkpoint_and_rejoins() {
-    let (mut cluster, leader, away) = Cluster::with_synced_follower();
-    cluster.leave(away);
-    cluster.append_some(leader, 10);
-    cluster.compact_logs();
-    cluster.heal();
+    let (mut cluster, leader, away) = Cluster::with_fetching_follower();
     let fetch = cluster.pending_fetch(away).unwrap();
     assert_eq!(
         (fetch.from, fetch.at_least),
@@ -135,11 +138,7 @@ fn a_follower_behind_the_compacted_log_installs_a_checkpoint_and_rejoins() {
 
 #[test]
 fn a_follower_that_installs_an_older_checkpoint_gets_the_rest_from_the_log() {
-    let (mut cluster, leader, away) = Cluster::with_synced_follower();
-    cluster.leave(away);
-    cluster.append_some(leader, 10);
-    cluster.compact_logs();
-    cluster.heal();
+    let (mut cluster, leader, away) = Cluster::with_fetching_follower();
     assert!(cluster.nodes.get_mut(&away).unwrap().fetch.take().is_some());
     let old = cluster.checkpoint(leader);
     // Meanwhile the leader takes newer checkpoints but retains its log.
@@ -160,11 +159,7 @@ fn a_follower_that_installs_an_older_checkpoint_gets_the_rest_from_the_log() {
 
 #[test]
 fn a_member_restarts_from_its_installed_checkpoint() {
-    let (mut cluster, leader, away) = Cluster::with_synced_follower();
-    cluster.leave(away);
-    cluster.append_some(leader, 10);
-    cluster.compact_logs();
-    cluster.heal();
+    let (mut cluster, leader, away) = Cluster::with_fetching_follower();
     let state = cluster.checkpoint(leader);
     cluster.fetched(away);
     let log = cluster.nodes[&away].log.clone();
@@ -180,11 +175,7 @@ fn a_member_restarts_from_its_installed_checkpoint() {
 
 #[test]
 fn a_failed_checkpoint_fetch_is_retried_and_a_late_checkpoint_is_ignored() {
-    let (mut cluster, leader, away) = Cluster::with_synced_follower();
-    cluster.leave(away);
-    cluster.append_some(leader, 10);
-    cluster.compact_logs();
-    cluster.heal();
+    let (mut cluster, leader, away) = Cluster::with_fetching_follower();
     for _ in 0..3 {
         cluster.not_fetched(away);
         cluster.run_ms(100);
