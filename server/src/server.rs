@@ -154,7 +154,7 @@ impl Server {
         let (context, turns) = open_node(settings, storage, &log_is_closed, metered, logins)?;
         let context = Arc::new(context);
         let peers = Arc::clone(&context.peers);
-        let rate = context.settings.transfer_bytes_per_second;
+        let rate = context.settings.extra.transfer_bytes_per_second;
         let sender = CheckpointSender::new(checkpoints, context.handle.clone(), rate);
         let links = peers.run(context.handle.clone(), sender, peer_listeners);
         let clients_served = TaskTracker::new();

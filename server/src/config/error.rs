@@ -24,8 +24,6 @@ pub enum OptionsError {
     },
     #[error("{what}")]
     TlsSettings { what: String },
-    #[error("--transfer-bytes-per-second is {rate}, but must be 0 (no limit) or at least 1048576")]
-    TransferRate { rate: u64 },
     #[error("--auth-token: {what}")]
     AuthToken { what: String },
     #[error(

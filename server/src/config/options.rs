@@ -44,8 +44,6 @@ pub(super) const HEARTBEAT_MS_MIN: u64 = 10;
 const WATCH_PROGRESS_MS_DEFAULT: u64 = 10 * 60 * 1_000;
 /// etcd's minimum. More frequent notifications only waste traffic.
 const WATCH_PROGRESS_MS_MIN: u64 = 100;
-/// A lower rate is probably in the wrong unit.
-const TRANSFER_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 /// A single late heartbeat must not start an election.
 pub(super) const HEARTBEATS_PER_ELECTION_MIN: u64 = 5;
 /// The default, unless [`HEARTBEATS_PER_ELECTION_MIN`] heartbeats take longer.
@@ -125,9 +123,6 @@ pub struct Options {
     /// Bytes of log retained for offline members. A member that needs older entries gets a
     /// checkpoint instead. 0 means 1 GiB.
     pub log_retention_bytes: u64,
-    /// The maximum rate of each snapshot, and of each checkpoint sent to a member. 0 means no limit;
-    /// the minimum is 1 MiB.
-    pub transfer_bytes_per_second: u64,
     /// Progress notification interval for idle watchers with `progress_notify`, in milliseconds. 0
     /// means 10 minutes; the minimum is 100.
     pub watch_progress_notify_interval_ms: u64,
@@ -182,7 +177,6 @@ impl Default for Options {
             quota_backend_bytes: 0,
             snapshot_count: limits::CHECKPOINT_ENTRIES,
             log_retention_bytes: limits::LOG_BYTES_MAX,
-            transfer_bytes_per_second: 0,
             watch_progress_notify_interval_ms: 0,
             keepalive: Keepalive::default(),
             client_tls: TlsOptions::default(),
@@ -242,8 +236,6 @@ pub struct Settings {
     pub snapshot_count: u64,
     /// Bytes of log retained for offline members, at least 1.
     pub log_retention_bytes: u64,
-    /// See [`Options::transfer_bytes_per_second`].
-    pub transfer_bytes_per_second: u64,
     /// See [`Options::watch_progress_notify_interval_ms`].
     pub watch_progress_ms: u64,
     /// See [`Options::keepalive`].

@@ -64,13 +64,14 @@ impl Backups {
             .join(format!("{prefix}{}{WHOLE}", now.strftime(DATE)));
         let mut part = PartFile::create(&path)?;
         let export = Export::prepare(context.handle.copy_state(), false)?;
-        let hash = export.write(
-            context.settings.transfer_bytes_per_second,
-            |pages| match context.pending_cleanup.is_closed() {
-                true => Err(io::Error::other("the server is stopping")),
-                false => part.file.write_all(&pages),
-            },
-        )?;
+        let hash =
+            export.write(
+                context.settings.extra.transfer_bytes_per_second,
+                |pages| match context.pending_cleanup.is_closed() {
+                    true => Err(io::Error::other("the server is stopping")),
+                    false => part.file.write_all(&pages),
+                },
+            )?;
         part.file.write_all(&hash)?;
         part.finish()?;
         note_saved(context, now);

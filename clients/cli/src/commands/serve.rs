@@ -160,7 +160,7 @@ pub(crate) struct ServeArgs {
     #[arg(long, default_value_t = 1 << 30, value_name = "BYTES")]
     pub(crate) log_retention_bytes: u64,
     /// Rate limit for snapshots and for checkpoints sent to members; 0 for none, or at least 1 MiB.
-    #[arg(long, default_value_t = 0, value_name = "BYTES")]
+    #[arg(long, default_value_t = 0, value_parser = transfer_rate, value_name = "BYTES")]
     pub(crate) transfer_bytes_per_second: u64,
     /// Progress notification interval for idle etcd API watchers that request it.
     #[arg(long, default_value = "10m", value_parser = duration::parse, value_name = "TIME")]
@@ -313,7 +313,6 @@ impl From<ServeArgs> for Options {
             quota_backend_bytes: args.quota_backend_bytes,
             snapshot_count: args.snapshot_count,
             log_retention_bytes: args.log_retention_bytes,
-            transfer_bytes_per_second: args.transfer_bytes_per_second,
             watch_progress_notify_interval_ms: u64::try_from(
                 args.watch_progress_notify_interval.as_millis(),
             )
@@ -338,6 +337,7 @@ impl From<ServeArgs> for Options {
 fn extra_options(args: &ServeArgs) -> ExtraOptions {
     let mut extra = args.access.extra_options();
     extra.peer_skip_client_san_verification = args.tls.peer_skip_client_san_verification;
+    extra.transfer_bytes_per_second = args.transfer_bytes_per_second;
     extra
 }
 
@@ -353,6 +353,14 @@ pub(crate) fn fail_at_size_limit() -> io::Result<()> {
 fn interval(text: &str) -> Result<Duration, String> {
     let interval = Some(duration::parse(text)?).filter(|interval| interval.as_secs() > 0);
     interval.ok_or_else(|| "must be at least 1s".to_owned())
+}
+
+/// Parses the transfer rate. One below 1 MiB is probably in the wrong unit.
+fn transfer_rate(text: &str) -> Result<u64, &'static str> {
+    match text.parse() {
+        Ok(rate @ (0 | 1_048_576..)) => Ok(rate),
+        _ => Err("must be 0 (no limit) or at least 1048576"),
+    }
 }
 
 /// Logs to stderr.

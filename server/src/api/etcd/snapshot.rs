@@ -68,7 +68,7 @@ async fn export(
     auth.permit(caller)
         .and_then(|it| it.administer())
         .map_err(Refusal::Denied)?;
-    let (rate, to) = (etcd.settings.transfer_bytes_per_second, blobs.clone());
+    let (rate, to) = (etcd.settings.extra.transfer_bytes_per_second, blobs.clone());
     let bytes = run(move || {
         let _turn = turn;
         write(export, rate, &to)

@@ -22,6 +22,8 @@ pub struct ExtraOptions {
     pub metrics_queue_names: QueueNames,
     /// Accept a peer whose certificate does not match its source address.
     pub peer_skip_client_san_verification: bool,
+    /// The maximum rate of each snapshot, and of each checkpoint sent to a member. 0 means no limit.
+    pub transfer_bytes_per_second: u64,
 }
 
 /// When metrics show queue names. Otherwise the queues are aggregated into one.

@@ -97,7 +97,6 @@ impl Options {
             quota_bytes,
             snapshot_count: given_or(self.snapshot_count, limits::CHECKPOINT_ENTRIES),
             log_retention_bytes: given_or(self.log_retention_bytes, limits::LOG_BYTES_MAX),
-            transfer_bytes_per_second: self.transfer_rate()?,
             watch_progress_ms: match self.watch_progress_notify_interval_ms {
                 0 => WATCH_PROGRESS_MS_DEFAULT,
                 ms => ms.max(WATCH_PROGRESS_MS_MIN),
@@ -120,13 +119,6 @@ impl Options {
             io_threads: self.io_threads.unwrap_or_else(default_io_threads),
             extra: ExtraOptions::default(),
         })
-    }
-
-    fn transfer_rate(&self) -> Result<u64, OptionsError> {
-        match self.transfer_bytes_per_second {
-            rate @ (0 | TRANSFER_BYTES_PER_SECOND_MIN..) => Ok(rate),
-            rate => Err(OptionsError::TransferRate { rate }),
-        }
     }
 
     fn jwt(&self) -> Result<Option<JwtOptions>, OptionsError> {
