@@ -2,7 +2,7 @@
 //!
 //! In reading order:
 //! - [`ids`], [`limits`]: basic types and limits; [`page`]: pagination with bounded work;
-//!   [`dense`]: a compact ordered collection;
+//!   [`dense`]: a compact ordered collection; [`allowance`]: how memory is divided;
 //! - [`replica`]: one member as a step function with effects, built on `consensus` (raft-rs),
 //!   `clock` (elapsed time), `wall_clock` (wall-clock time) and `liveness` (session deadlines);
 //! - [`state`]: the replicated state and how entries change it: [`keyspace`] (keys with history),
@@ -21,6 +21,7 @@
 //! - No command gets a response before it is durable on a majority. After a failed sync, the node
 //!   responds to nothing.
 
+pub mod allowance;
 pub mod answer;
 pub mod auth;
 pub mod browse;

@@ -57,7 +57,7 @@ const LAYERS: [(&str, &str); 6] = [
         "core/src",
         "node > replica > checkpoint > state > answer > machine > browse system watch > auth records \
          > keyspace liveness > consensus plant session wall_clock \
-         > clock log page requests roster > dense disk frozen ids limits oracle",
+         > allowance clock log page requests roster > dense disk frozen ids limits oracle",
     ),
     (
         "primitives/src",
