@@ -510,7 +510,11 @@ mod tests {
             "conclave_requests_total{method=\"Lock/Acquire\",code=\"Cancelled\"} 1\n",
             "conclave_requests_in_flight{method=\"Lock/Acquire\"} 0\n",
             "conclave_requests_in_flight{method=\"Lock/Check\"} 1\n",
-            "conclave_info{version=\"0.1.0\",member=\"a \\\"b\\\"\"} 1\n",
+            concat!(
+                "conclave_info{version=\"",
+                env!("CARGO_PKG_VERSION"),
+                "\",member=\"a \\\"b\\\"\"} 1\n"
+            ),
         ] {
             assert!(text.contains(line), "{line}\n{text}");
         }
