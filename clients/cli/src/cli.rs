@@ -3,6 +3,8 @@
 pub(crate) mod dashes;
 pub(crate) mod etcd_forms;
 #[cfg(test)]
+mod interface;
+#[cfg(test)]
 mod reference;
 
 use clap::{Parser, Subcommand};
