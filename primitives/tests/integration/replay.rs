@@ -4,14 +4,16 @@
 //! data length (4 bytes), both little-endian, and the data. A second file holds the digest of the
 //! final state, which covers every key change and the effects of each entry.
 //!
-//! [`history`] generates `log-v1` when run with `UPDATE_FIXTURES=1`. The fixture of a released
-//! version never changes: a change that would fail this test needs a higher apply version and its
-//! own fixture.
+//! `log-v1` is what [`history`] records. `log-v5` is the log in the data directory that 0.1.2 wrote
+//! for `clients/cli/tests/released`. These versions are frozen, so the fixtures never change: a
+//! change that would fail these tests needs a higher apply version.
 
 use std::{env, fs, path::PathBuf};
 
 use bytes::{Buf as _, Bytes};
-use conclave_core::{ids::SessionId, machine::Outcome, replica::AnswerBody, state::State};
+use conclave_core::{
+    disk::FileDisk, ids::SessionId, log::Log, machine::Outcome, replica::AnswerBody, state::State,
+};
 use conclave_primitives::Primitives;
 use conclave_proto::internal::{
     AttachSession, CloseSession, Command, Compact, Compare, DeleteRange, Entry, ExpireSessions,
@@ -22,6 +24,8 @@ use conclave_proto::internal::{
 use prost::Message as _;
 
 const CLUSTER: u64 = 7;
+/// The cluster in the data directories of releases. Session IDs depend on it.
+const RELEASED_CLUSTER: u64 = 0xdd98_e93c_7202_7ceb;
 
 /// Applies and records entries.
 struct Recorder {
@@ -32,6 +36,15 @@ struct Recorder {
 }
 
 impl Recorder {
+    fn new(cluster: u64) -> Self {
+        Self {
+            state: State::new(cluster),
+            term: 0,
+            now: 0,
+            fixture: Vec::new(),
+        }
+    }
+
     fn entry(&mut self, data: &Bytes) -> Option<AnswerBody<Primitives>> {
         self.fixture.extend(self.term.to_le_bytes());
         let length = u32::try_from(data.len()).unwrap();
@@ -163,12 +176,7 @@ fn range(revision: i64) -> Kind {
 
 /// Records every command of version 1, most of them both accepted and rejected.
 fn history() -> Recorder {
-    let mut recorder = Recorder {
-        state: State::new(CLUSTER),
-        term: 0,
-        now: 0,
-        fixture: Vec::new(),
-    };
+    let mut recorder = Recorder::new(CLUSTER);
     let r = &mut recorder;
     r.begin_term();
     r.run(command::Body::PublishMember(PublishMember {
@@ -406,16 +414,10 @@ fn fixture(name: &str) -> PathBuf {
         .join(name)
 }
 
-#[test]
-fn replaying_the_stored_log_of_version_1_gives_the_recorded_digest() {
-    if env::var_os("UPDATE_FIXTURES").is_some() {
-        let made = history();
-        fs::write(fixture("log-v1.bin"), &made.fixture).unwrap();
-        let digest = format!("{:016x}\n", made.state.digest());
-        fs::write(fixture("log-v1.digest"), digest).unwrap();
-    }
-    let mut log = Bytes::from(fs::read(fixture("log-v1.bin")).unwrap());
-    let mut state = State::<Primitives>::new(CLUSTER);
+/// Applies a fixture's entries, and checks the digest of the resulting state.
+fn replay(version: u32, cluster: u64) -> State<Primitives> {
+    let mut log = Bytes::from(fs::read(fixture(&format!("log-v{version}.bin"))).unwrap());
+    let mut state = State::<Primitives>::new(cluster);
     while log.has_remaining() {
         let term = log.get_u64_le();
         let length = log.get_u32_le();
@@ -424,8 +426,45 @@ fn replaying_the_stored_log_of_version_1_gives_the_recorded_digest() {
             .apply(state.applied() + 1, term, &data, |_| true)
             .unwrap();
     }
-    let digest = fs::read_to_string(fixture("log-v1.digest")).unwrap();
+    let digest = fs::read_to_string(fixture(&format!("log-v{version}.digest"))).unwrap();
     assert_eq!(format!("{:016x}", state.digest()), digest.trim());
-    assert_eq!(state.system().apply_version(), 1);
+    assert_eq!(state.system().apply_version(), version);
+    state
+}
+
+#[test]
+fn replaying_the_stored_log_of_version_1_gives_the_recorded_digest() {
+    let state = replay(1, CLUSTER);
     assert!(state.sessions().is_empty());
+    assert_eq!(history().state.digest(), state.digest());
+}
+
+#[test]
+fn replaying_the_stored_log_of_version_5_gives_the_recorded_digest() {
+    assert!(!replay(5, RELEASED_CLUSTER).sessions().is_empty());
+}
+
+/// Converts the log in the data directory `DATA_DIR`, which must be complete, into a fixture.
+#[test]
+#[ignore = "run once for each release with a new apply version"]
+fn record_the_log_of_a_release() {
+    let directory = PathBuf::from(env::var_os("DATA_DIR").unwrap()).join("log");
+    let (_, log) = Log::open(FileDisk::open(directory).unwrap())
+        .unwrap()
+        .unwrap();
+    assert_eq!((log.identity.cluster, log.first), (RELEASED_CLUSTER, 1));
+    let mut recorder = Recorder::new(RELEASED_CLUSTER);
+    for entry in &log.entries {
+        recorder.term = entry.term;
+        recorder.entry(&entry.data);
+    }
+    let name = format!("log-v{}", recorder.state.system().apply_version());
+    let path = |extension| fixture(&name).with_extension(extension);
+    assert!(!path("bin").exists(), "{name} is frozen");
+    fs::write(path("bin"), &recorder.fixture).unwrap();
+    fs::write(
+        path("digest"),
+        format!("{:016x}\n", recorder.state.digest()),
+    )
+    .unwrap();
 }
