@@ -22,6 +22,8 @@ mod store;
 mod writer;
 
 pub use self::fjall::FjallCheckpoints;
+#[expect(deprecated, reason = "part of 0.1.1")]
+pub use self::fjall::deprecated::OpenCheckpoint;
 pub use first::FirstCheckpoint;
 pub use records::{Invalid, Reader, Verifier, bodies, decode, encode, keyspace_record, records};
 pub use schedule::Schedule;

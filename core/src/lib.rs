@@ -29,6 +29,7 @@ pub mod checkpoint;
 mod clock;
 mod consensus;
 pub mod dense;
+mod deprecated;
 pub mod disk;
 mod frozen;
 pub mod ids;
@@ -87,4 +88,7 @@ pub const GIVING_UP_SINCE: u32 = 5;
 /// - 5: one permission rule for leases and sessions, short revisions after a restore, large
 ///   commands, queue policies and results, opening sessions at the quota, shared locks, sets of
 ///   locks, barriers, and counter updates without a session.
+///
+/// Versions 1 to 5 are frozen: 0.1.0 has 1, 0.1.1 has 4 and 0.1.2 has 5. The next change to what
+/// applying does, even a bug fix, must add version 6 and take effect only from it.
 pub const APPLY_VERSION: u32 = 5;

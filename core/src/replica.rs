@@ -272,6 +272,9 @@ impl<M: Machine> Replica<M> {
     /// The index after which a member needs this log, once it has the checkpoint at `at`. `None`
     /// unless this member leads and the receiver is still a member.
     pub fn log_needed_after(&self, receiver: NodeId, at: Index) -> Option<Index> {
+        if receiver == crate::deprecated::UNKNOWN_RECEIVER {
+            return Some(at);
+        }
         let (_, stored) = self.consensus.stored().find(|(id, _)| *id == receiver)?;
         Some(stored.max(at))
     }

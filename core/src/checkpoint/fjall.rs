@@ -4,6 +4,8 @@
 //! bypasses the memtables and the journal, where fjall may miss corruption. We do not rely on
 //! fjall's checks anyway, since the manifest verifies the records.
 
+pub(super) mod deprecated;
+
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     fmt,
@@ -96,7 +98,7 @@ impl FjallCheckpoints {
     }
 
     /// Opens a checkpoint's records. Drop them before the guard, which may close the database.
-    fn reading(&self, slot: Slot) -> io::Result<(ReadGuard<'_>, Keyspace)> {
+    fn open_records(&self, slot: Slot) -> io::Result<(ReadGuard<'_>, Keyspace)> {
         let mut read = self.being_read();
         let shared = match read.entry(slot) {
             Entry::Occupied(shared) => shared.into_mut(),
@@ -139,7 +141,7 @@ impl CheckpointStore for FjallCheckpoints {
     }
 
     fn read(&self, slot: Slot, take: &mut dyn FnMut(&[u8]) -> bool) -> io::Result<()> {
-        let (_guard, records) = self.reading(slot)?;
+        let (_guard, records) = self.open_records(slot)?;
         for record in records.iter() {
             if !take(record.value().map_err(plain)?.as_ref()) {
                 break;
@@ -296,6 +298,20 @@ mod tests {
         assert_eq!(store.checkpoints.list().unwrap(), [12]);
         assert_eq!(store.read(7).unwrap_err().kind(), io::ErrorKind::NotFound);
         assert_eq!(store.checkpoints.list().unwrap(), [12]);
+    }
+
+    #[test]
+    #[expect(deprecated, reason = "tests it")]
+    fn an_open_checkpoint_is_read_in_any_order_and_is_not_removed() {
+        let mut store = Store::new("open");
+        store.write(7);
+        let reader = store.checkpoints.clone();
+        let open = reader.reading(7.into()).unwrap();
+        store.checkpoints.remove(7.into()).unwrap();
+        assert_eq!(store.checkpoints.list().unwrap(), [7]);
+        assert_eq!(open.record(9_999).unwrap().as_ref(), b"record 9999");
+        assert!(open.record(RECORDS.into()).is_err());
+        assert_eq!(open.records().count(), RECORDS as usize);
     }
 
     #[test]
