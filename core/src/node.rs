@@ -137,6 +137,7 @@ pub fn open<M: Machine + Send + 'static, D: Disk>(
             roster: Arc::clone(&config.roster),
             ..Status::default()
         })),
+        apply_versions: Mutex::default(),
         log_bytes: AtomicU64::new(log.bytes()),
         checkpoint: AtomicU64::new(newest),
         wanted: AtomicU64::new(0),
@@ -184,6 +185,8 @@ struct Shared<M: Machine> {
     inbox: Mutex<Inbox<M>>,
     wake: Box<dyn Fn() + Send + Sync>,
     status: Mutex<Arc<Status>>,
+    /// The highest apply version of each member in `Status::members`.
+    apply_versions: Mutex<BTreeMap<NodeId, u32>>,
     log_bytes: AtomicU64,
     /// The last entry in the newest durable checkpoint.
     checkpoint: AtomicU64,
@@ -433,6 +436,11 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     fn publish_status(&self) {
         let mut published = unpoisoned(self.shared.status.lock());
         if **published != *self.replica.status() {
+            if !Arc::ptr_eq(&published.members, &self.replica.status().members) {
+                let members = self.replica.state().system().members().iter();
+                let versions = members.map(|(id, member)| (*id, member.apply_version));
+                *unpoisoned(self.shared.apply_versions.lock()) = versions.collect();
+            }
             *published = Arc::new(self.replica.status().clone());
         }
     }

@@ -17,6 +17,7 @@ mod handshake;
 pub mod joining;
 mod lineage;
 mod outbox;
+mod releases;
 mod wire;
 
 use std::{
@@ -48,6 +49,7 @@ pub(crate) use dial::ask_for_roster;
 pub(crate) use dialler::Dialler;
 use lineage::LineageFile;
 use outbox::Outbox;
+use releases::Release;
 
 /// The peer protocol version.
 const PROTOCOL: u32 = 2;
@@ -63,6 +65,7 @@ pub(crate) struct Peers {
     began_empty: Option<Instant>,
     known: watch::Sender<Known>,
     lineage: Mutex<LineageFile>,
+    releases: Mutex<BTreeMap<NodeId, Release>>,
     replaced: SetOnce<NodeId>,
     dialler: Arc<Dialler>,
     /// Whether this leader rejects forwarded commands.
@@ -101,6 +104,7 @@ impl Peers {
             began_empty: (log.hard_state.term == 0).then(Instant::now),
             known: watch::Sender::default(),
             lineage: LineageFile::open(&settings.data_dir, log, &topology.roster()).into(),
+            releases: Mutex::default(),
             replaced: SetOnce::new(),
             dialler: Arc::new(dialler),
             refuses_commands: AtomicBool::new(false),

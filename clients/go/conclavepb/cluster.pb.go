@@ -58,10 +58,11 @@ func (*StatusRequest) Descriptor() ([]byte, []int) {
 }
 
 type StatusResponse struct {
-	state      protoimpl.MessageState `protogen:"open.v1"`
-	Header     *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Version    string                 `protobuf:"bytes,2,opt,name=version,proto3" json:"version,omitempty"`
-	MemberName string                 `protobuf:"bytes,3,opt,name=member_name,json=memberName,proto3" json:"member_name,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// The release of this member. Those before 0.1.3 all report 0.1.0.
+	Version    string `protobuf:"bytes,2,opt,name=version,proto3" json:"version,omitempty"`
+	MemberName string `protobuf:"bytes,3,opt,name=member_name,json=memberName,proto3" json:"member_name,omitempty"`
 	// follower, candidate, leader, learner, or joining.
 	Role           string    `protobuf:"bytes,4,opt,name=role,proto3" json:"role,omitempty"`
 	AppliedIndex   uint64    `protobuf:"varint,5,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
@@ -78,7 +79,9 @@ type StatusResponse struct {
 	// second or more off the cluster's wall-clock time.
 	Alarms []string `protobuf:"bytes,13,rep,name=alarms,proto3" json:"alarms,omitempty"`
 	// Reported by the leader only.
-	Clocks        []*Clock `protobuf:"bytes,14,rep,name=clocks,proto3" json:"clocks,omitempty"`
+	Clocks []*Clock `protobuf:"bytes,14,rep,name=clocks,proto3" json:"clocks,omitempty"`
+	// The apply version in force; 0 until a new cluster has agreed on one, and before 0.1.3.
+	ApplyVersion  uint32 `protobuf:"varint,15,opt,name=apply_version,json=applyVersion,proto3" json:"apply_version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -209,6 +212,13 @@ func (x *StatusResponse) GetClocks() []*Clock {
 		return x.Clocks
 	}
 	return nil
+}
+
+func (x *StatusResponse) GetApplyVersion() uint32 {
+	if x != nil {
+		return x.ApplyVersion
+	}
+	return 0
 }
 
 type Clock struct {
@@ -359,9 +369,13 @@ type Member struct {
 	Name     string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	PeerUrls []string               `protobuf:"bytes,3,rep,name=peer_urls,json=peerUrls,proto3" json:"peer_urls,omitempty"`
 	// Known once the member has started serving.
-	ClientUrls    []string `protobuf:"bytes,4,rep,name=client_urls,json=clientUrls,proto3" json:"client_urls,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ClientUrls []string `protobuf:"bytes,4,rep,name=client_urls,json=clientUrls,proto3" json:"client_urls,omitempty"`
+	// The release that it ran when the responding member was last connected to it; empty if unknown.
+	Version string `protobuf:"bytes,5,opt,name=version,proto3" json:"version,omitempty"`
+	// The highest apply version that it accepts, which --hold-upgrade lowers; 0 if unknown.
+	ApplyVersionMax uint32 `protobuf:"varint,6,opt,name=apply_version_max,json=applyVersionMax,proto3" json:"apply_version_max,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Member) Reset() {
@@ -420,6 +434,20 @@ func (x *Member) GetClientUrls() []string {
 		return x.ClientUrls
 	}
 	return nil
+}
+
+func (x *Member) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
+}
+
+func (x *Member) GetApplyVersionMax() uint32 {
+	if x != nil {
+		return x.ApplyVersionMax
+	}
+	return 0
 }
 
 type AcceptClocksRequest struct {
@@ -596,7 +624,7 @@ var File_conclave_v1_cluster_proto protoreflect.FileDescriptor
 const file_conclave_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"\x19conclave/v1/cluster.proto\x12\vconclave.v1\x1a\x19conclave/v1/session.proto\"\x0f\n" +
-	"\rStatusRequest\"\xf2\x03\n" +
+	"\rStatusRequest\"\x97\x04\n" +
 	"\x0eStatusResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x1f\n" +
@@ -614,20 +642,23 @@ const file_conclave_v1_cluster_proto_rawDesc = "" +
 	"\vstate_bytes\x18\f \x01(\x04R\n" +
 	"stateBytes\x12\x16\n" +
 	"\x06alarms\x18\r \x03(\tR\x06alarms\x12*\n" +
-	"\x06clocks\x18\x0e \x03(\v2\x12.conclave.v1.ClockR\x06clocks\"?\n" +
+	"\x06clocks\x18\x0e \x03(\v2\x12.conclave.v1.ClockR\x06clocks\x12#\n" +
+	"\rapply_version\x18\x0f \x01(\rR\fapplyVersion\"?\n" +
 	"\x05Clock\x12\x1b\n" +
 	"\tmember_id\x18\x01 \x01(\x04R\bmemberId\x12\x19\n" +
 	"\bahead_ms\x18\x02 \x01(\x12R\aaheadMs\",\n" +
 	"\x0eCompactRequest\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\"F\n" +
 	"\x0fCompactResponse\x123\n" +
-	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\"j\n" +
+	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\"\xb0\x01\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1b\n" +
 	"\tpeer_urls\x18\x03 \x03(\tR\bpeerUrls\x12\x1f\n" +
 	"\vclient_urls\x18\x04 \x03(\tR\n" +
-	"clientUrls\"\x15\n" +
+	"clientUrls\x12\x18\n" +
+	"\aversion\x18\x05 \x01(\tR\aversion\x12*\n" +
+	"\x11apply_version_max\x18\x06 \x01(\rR\x0fapplyVersionMax\"\x15\n" +
 	"\x13AcceptClocksRequest\"d\n" +
 	"\x14AcceptClocksResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12\x17\n" +

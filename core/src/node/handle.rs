@@ -100,6 +100,12 @@ impl<M: Machine> Handle<M> {
         Arc::clone(&*unpoisoned(self.shared.status.lock()))
     }
 
+    /// The highest apply version that a member accepts; `None` if it has never served.
+    pub fn apply_version_of(&self, member: NodeId) -> Option<u32> {
+        let versions = unpoisoned(self.shared.apply_versions.lock());
+        versions.get(&member).copied()
+    }
+
     /// The number of received checkpoints installed since startup.
     pub fn installs(&self) -> u64 {
         self.shared.installs.load(Ordering::Relaxed)

@@ -53,6 +53,28 @@ test.describe("with three members", () => {
     await expect(ui.main).not.toContainText(/does not respond|no leader/);
   });
 
+  test("it shows each member's version, and an unfinished upgrade", async ({ ui, cluster }) => {
+    await ui.open("overview");
+    const { version } = await cluster.call("v1/cluster/status");
+    for (const { name } of cluster.members) await expect(ui.row(name)).toContainText(`${version} (apply version`);
+    const { apply_version } = await cluster.call("v1/cluster/status");
+    await expect(ui.main).toContainText(`Conclave ${version} at apply version ${apply_version},`);
+    await expect(ui.main).toContainText("Nothing needs attention");
+
+    // The released servers are built only for the soak.
+    await ui.page.route("**/v1/inspect/member", async (route) => {
+      const json = await (await route.fetch()).json();
+      json.status.apply_version = 4;
+      const old = json.status.members.find((it) => it.name === "node2");
+      Object.assign(old, { version: "0.1.1", apply_version_max: 4 });
+      await route.fulfill({ json });
+    });
+    await expect(ui.main).toContainText("An upgrade is unfinished: apply version 4 is in force");
+    await expect(ui.row("node2")).toContainText("0.1.1 (apply version 4)");
+    await ui.audit();
+    await ui.page.unrouteAll({ behavior: "ignoreErrors" });
+  });
+
   test("the leader's console shows a hung member, and how far it is behind", async ({ ui, cluster }) => {
     const { header, members } = await cluster.call("v1/cluster/status");
     const leader = cluster.members.find((it) => it.name === members.find(({ id }) => id === header.leader_id).name);

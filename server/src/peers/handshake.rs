@@ -2,6 +2,7 @@
 //! history, learns from the others, and detects that this member has lost its data.
 
 use std::{
+    collections::BTreeMap,
     sync::{MutexGuard, PoisonError},
     time::Duration,
 };
@@ -15,6 +16,7 @@ use super::{
     dial::PAUSE_MAX,
     dialler::CONNECT_WITHIN,
     lineage::{Lineage, LineageFile},
+    releases::Release,
 };
 use crate::{config::options::Url, storage};
 
@@ -22,10 +24,11 @@ use crate::{config::options::Url, storage};
 const NEW_FOR: Duration = Duration::from_secs(10);
 
 impl Peers {
-    /// Adds the cluster configuration and lineage to this member's first frame.
+    /// Adds the cluster configuration, lineage and version to this member's first frame.
     pub(super) fn introduce(&self, frame: &mut PeerFrame) {
         frame.roster = Some(self.known.borrow().roster.to_schema());
         frame.lineage = self.lineage().get().to_schema();
+        frame.version = env!("CARGO_PKG_VERSION").to_owned();
     }
 
     /// Handles the first frame of a peer with this cluster's ID, or returns why it is rejected.
@@ -53,6 +56,9 @@ impl Peers {
         }
         if let Some(greeting) = &frame.greeting {
             self.check_directory(greeting)?;
+            if self.link(from).is_some() {
+                self.releases().insert(from, Release::of_sender(frame));
+            }
         }
         // A configuration that never listed this member is outdated or from another cluster.
         let mut seats = frame.roster.iter().flat_map(|roster| &roster.seats);
@@ -113,6 +119,15 @@ impl Peers {
     /// returns its ID in that cluster. The server must then stop immediately.
     pub(crate) async fn replaced(&self) -> NodeId {
         *self.replaced.wait().await
+    }
+
+    /// The release that a peer ran when it was last connected, if it has been.
+    pub(crate) fn version_of(&self, peer: NodeId, apply_version_max: u32) -> Option<String> {
+        self.releases().get(&peer)?.version(apply_version_max)
+    }
+
+    fn releases(&self) -> MutexGuard<'_, BTreeMap<NodeId, Release>> {
+        self.releases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn lineage(&self) -> MutexGuard<'_, LineageFile> {

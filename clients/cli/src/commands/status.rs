@@ -10,12 +10,14 @@ use crate::{
         output::{self, Format, hex},
     },
 };
-use conclave_client::{Clock, Error, Readiness, ServerStatus, StatusResponse};
+use conclave_client::{Clock, Error, Member, Readiness, ServerStatus, StatusResponse};
 use serde_json::{Value, json};
 
 pub(crate) const STATUS_HELP: &str = "\
 Exit code 0 if any server responds, 69 if none does. A server that is not ready reports
 why, and which members are missing. --check runs the /readyz checks.
+
+APPLY_VERSION is the apply version in force. During an upgrade, a note lists each member's version.
 
 Examples:
   conclave status --check
@@ -24,6 +26,9 @@ Examples:
 
 /// Clock skew at which servers raise the CLOCK alarm.
 const CLOCK_DIFFERENCE_MS: u64 = 1_000;
+
+/// What every release before 0.1.3 reports as its version.
+const UNNUMBERED: &str = "0.1.0";
 
 /// `conclave status`. Fails only if no server responds.
 pub(crate) async fn run(global: Global) -> Result<u8, Failure> {
@@ -39,16 +44,30 @@ pub(crate) async fn run(global: Global) -> Result<u8, Failure> {
         }
         Format::Table => {
             let header = [
-                "ENDPOINT", "MEMBER", "ROLE", "TERM", "APPLIED", "REVISION", "SESSIONS", "KEYS",
+                "ENDPOINT",
+                "MEMBER",
+                "ROLE",
+                "TERM",
+                "APPLIED",
+                "REVISION",
+                "SESSIONS",
+                "KEYS",
+                "VERSION",
+                "APPLY_VERSION",
                 "ALARMS",
             ];
-            output::table(&header, &pairs.map(server_row).collect::<Vec<_>>())?;
-            let answered = servers
-                .iter()
-                .filter_map(|server| server.status.as_ref().ok());
-            for status in answered {
+            let answered: Vec<_> = servers.iter().flat_map(|server| &server.status).collect();
+            let rows = pairs.map(|(server, probe)| server_row(server, probe, &answered));
+            output::table(&header, &rows.collect::<Vec<_>>())?;
+            for status in &answered {
                 let wrong = status.clocks.iter().filter(|clock| is_wrong(clock));
                 wrong.for_each(|clock| report_clock_skew(clock, status));
+            }
+            let newest = answered
+                .iter()
+                .max_by_key(|status| (status.apply_version, status.applied_index));
+            if let Some(note) = newest.and_then(|status| unfinished_upgrade(status)) {
+                output::report_line(&note);
             }
         }
     }
@@ -59,6 +78,50 @@ pub(crate) async fn run(global: Global) -> Result<u8, Failure> {
         output::report_line(&trouble);
     }
     Ok(0)
+}
+
+/// A server's release. One that does not know its own number is named by an upgraded member.
+fn version<'a>(status: &'a StatusResponse, all: &[&'a StatusResponse]) -> &'a str {
+    if status.version != UNNUMBERED {
+        return &status.version;
+    }
+    let own = status.header.unwrap_or_default();
+    let same_cluster = all
+        .iter()
+        .filter(|it| it.header.unwrap_or_default().cluster_id == own.cluster_id);
+    let mut members = same_cluster.flat_map(|it| &it.members);
+    let named = members.find(|it| it.id == own.member_id && !it.version.is_empty());
+    named.map_or("<=0.1.2", |member| &member.version)
+}
+
+/// Lists the members if their versions differ, or if one accepts an apply version not yet in force.
+fn unfinished_upgrade(status: &StatusResponse) -> Option<String> {
+    let in_force = known(status.apply_version)?;
+    let is_odd = |member: &Member| {
+        member.apply_version_max > in_force
+            || !member.version.is_empty() && member.version != status.version
+    };
+    status.members.iter().find(|member| is_odd(member))?;
+    let started = status.members.iter().filter(|it| it.apply_version_max != 0);
+    let describe = |member: &Member| {
+        let version = match member.version.as_str() {
+            "" => "an unknown version",
+            version => version,
+        };
+        let (name, max) = (&member.name, member.apply_version_max);
+        output::plain(&format!("{name} runs {version} and accepts {max}"))
+    };
+    let mut members: Vec<_> = started.map(describe).collect();
+    members.sort();
+    Some(format!(
+        "an upgrade is unfinished, with apply version {in_force} in force: {}",
+        members.join(", ")
+    ))
+}
+
+/// Servers send 0 for an apply version that they do not know.
+fn known(apply_version: u32) -> Option<u32> {
+    (apply_version != 0).then_some(apply_version)
 }
 
 /// Describes a server's problem, if any.
@@ -123,12 +186,14 @@ fn server(server: &ServerStatus) -> Value {
         }
     };
     let header = status.header.unwrap_or_default();
-    let member = |member: &conclave_client::Member| {
+    let member = |member: &Member| {
         json!({
             "member_id": hex(member.id),
             "name": member.name,
             "peer_urls": member.peer_urls,
             "client_urls": member.client_urls,
+            "version": Some(&member.version).filter(|it| !it.is_empty()),
+            "apply_version_max": known(member.apply_version_max),
         })
     };
     let clock =
@@ -137,6 +202,7 @@ fn server(server: &ServerStatus) -> Value {
         "endpoint": server.endpoint,
         "ok": true,
         "version": status.version,
+        "apply_version": known(status.apply_version),
         "cluster_id": hex(header.cluster_id),
         "member_id": hex(header.member_id),
         "member_name": status.member_name,
@@ -157,7 +223,7 @@ fn server(server: &ServerStatus) -> Value {
     })
 }
 
-fn server_row((server, probe): (&ServerStatus, &Readiness)) -> Vec<String> {
+fn server_row(server: &ServerStatus, probe: &Readiness, all: &[&StatusResponse]) -> Vec<String> {
     match &server.status {
         Ok(status) => {
             let header = status.header.unwrap_or_default();
@@ -170,6 +236,8 @@ fn server_row((server, probe): (&ServerStatus, &Readiness)) -> Vec<String> {
                 header.revision.to_string(),
                 status.sessions.to_string(),
                 status.keys.to_string(),
+                version(status, all).to_owned(),
+                known(status.apply_version).map_or_else(|| "-".to_owned(), |it| it.to_string()),
                 status.alarms.join(","),
             ]
         }

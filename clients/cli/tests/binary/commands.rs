@@ -9,7 +9,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use crate::support::{Cluster, Directory, Process, conclave};
+use crate::support::{Cluster, Directory, Process, conclave, eventually};
 
 /// Checks the JSON conventions that scripts rely on: snake case, hex IDs, times in milliseconds.
 fn check_conventions(value: &Value) {
@@ -113,6 +113,30 @@ async fn json_output_of_locks_sessions_and_status_is_complete() {
             assert!(server[number].is_u64(), "{number}");
         }
     }
+}
+
+#[tokio::test]
+async fn status_shows_the_version_of_each_member_and_the_apply_version() {
+    const VERSION: &str = env!("CARGO_PKG_VERSION");
+    let cluster = Cluster::start("versions", 3);
+    let line = ["status", "--endpoints", &cluster.endpoints()[0]];
+    let server = eventually("an apply version", || async {
+        let ended = cluster.run([&line[..], &["-o", "json"]].concat()).await;
+        let server = (ended.code == 0).then(|| ended.json()["servers"][0].take())?;
+        let members = server["members"].as_array()?;
+        let has_met_all = members.iter().all(|it| it["version"].is_string());
+        (has_met_all && server["apply_version"].is_u64()).then_some(server)
+    })
+    .await;
+    assert_eq!(server["version"], VERSION);
+    for member in server["members"].as_array().unwrap() {
+        assert_eq!(member["version"], VERSION);
+        assert_eq!(member["apply_version_max"], server["apply_version"]);
+    }
+    let table = cluster.run(line).await;
+    let row = Vec::from_iter(table.stdout.lines().nth(1).unwrap().split_whitespace());
+    assert_eq!(row[8..], [VERSION, &server["apply_version"].to_string()]);
+    assert!(!table.stderr.contains("upgrade"), "{table:?}");
 }
 
 #[tokio::test]

@@ -53,11 +53,11 @@ async fn a_value_of_32_mib_is_restored_fetched_forwarded_and_replayed() {
 #[tokio::test]
 #[ignore = "needs .ci/released; .ci/soak runs it"]
 async fn large_requests_wait_for_the_end_of_an_upgrade() {
-    let released = released();
+    let released = released("0.1.1");
     let current = Path::new(env!("CARGO_BIN_EXE_conclave"));
     let mut cluster = Cluster::start_programs(
         Directory::new("large-mixed"),
-        &[released; 2],
+        &[released.as_path(); 2],
         Box::new(|_, _| ()),
     );
     eventually("a timestamp", || async {

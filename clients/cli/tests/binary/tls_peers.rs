@@ -95,8 +95,8 @@ fn flags(others: &[&str], ca_file: &str) -> String {
 #[tokio::test]
 #[ignore = "needs .ci/released; .ci/soak runs it"]
 async fn a_cluster_with_one_ca_is_upgraded_behind_nat_and_moves_to_a_peer_ca() {
-    let first = released();
-    let mut nat = BehindNat::start(first, flags(&[SERVER], "ca.pem"));
+    let first = released("0.1.1");
+    let mut nat = BehindNat::start(&first, flags(&[SERVER], "ca.pem"));
     nat.cluster.leader().await;
     let load = Load::start(&nat.cluster);
     nat.roll(flags(&[SERVER], "ca.pem"), &load).await;

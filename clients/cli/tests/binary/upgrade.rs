@@ -3,7 +3,7 @@
 //! `.ci/released` builds the released binaries. These tests need them and are ignored by default.
 
 use std::{
-    path::Path,
+    path::{Path, PathBuf},
     process::Command,
     sync::{
         Arc,
@@ -16,6 +16,7 @@ use conclave_client::{Client, Delete, Get, KeyRange, LockGuard, Op, Put, Txn};
 use conclave_proto::etcd::etcdserverpb::{
     HashKvRequest, MoveLeaderRequest, maintenance_client::MaintenanceClient,
 };
+use serde_json::Value;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
@@ -26,27 +27,19 @@ use crate::{
     support::{Cluster, Directory, TIMEOUT, eventually, ready},
 };
 
-const FIRST_RELEASE: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/../../target/released/conclave-ab5208b"
-);
-const LAST_RELEASE: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/../../target/released/conclave-512eed6"
-);
+/// Each release, with its highest apply version.
+const RELEASES: [(&str, u64); 3] = [("0.1.0", 1), ("0.1.1", 4), ("0.1.2", 5)];
 const CURRENT: &str = env!("CARGO_BIN_EXE_conclave");
 
 /// Makes checkpoints frequent. Members also compare their states every 128 entries.
 const FLAGS: [&str; 2] = ["--snapshot-count", "200"];
 const WRITERS: usize = 4;
 
-pub fn released() -> &'static Path {
-    built(LAST_RELEASE)
-}
-
-fn built(binary: &'static str) -> &'static Path {
-    let path = Path::new(binary);
-    assert!(path.exists(), "no {binary}: run .ci/released");
+/// The binary of a release.
+pub fn released(version: &str) -> PathBuf {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let path = root.join(format!("target/released/conclave-{version}"));
+    assert!(path.exists(), "no {}: run .ci/released", path.display());
     path
 }
 
@@ -203,8 +196,8 @@ fn is_problem(line: &str) -> bool {
 #[tokio::test]
 #[ignore = "needs .ci/released; .ci/soak runs it"]
 async fn released_and_current_servers_in_one_cluster_have_equal_states() {
-    for released in [FIRST_RELEASE, LAST_RELEASE].map(built) {
-        run_mixed(released).await;
+    for (version, _) in RELEASES {
+        run_mixed(&released(version)).await;
     }
 }
 
@@ -239,7 +232,12 @@ const HOLDS: usize = 1;
 #[tokio::test]
 #[ignore = "needs .ci/released; .ci/soak runs it"]
 async fn a_rolling_upgrade_loses_no_data_and_can_be_undone() {
-    let released = released();
+    for (version, apply_version) in &RELEASES[1..] {
+        roll(&released(version), *apply_version).await;
+    }
+}
+
+async fn roll(released: &Path, apply_version: u64) {
     let current = Path::new(CURRENT);
     let holds = Arc::new(AtomicBool::new(false));
     let flags = {
@@ -275,8 +273,13 @@ async fn a_rolling_upgrade_loses_no_data_and_can_be_undone() {
     work.stop_and_check(&cluster).await;
     assert_equal(&mut cluster).await;
 
-    // The released version cannot read what the servers write now. Remove this part once a release
-    // has the current apply version.
+    if status_at(&cluster, 0).await["apply_version"] == apply_version {
+        // The formats are unchanged, so even a finished upgrade can be undone.
+        for node in 0..3 {
+            replace(&mut cluster, node, released).await;
+        }
+        return assert_equal(&mut cluster).await;
+    }
     assert_eq!(cluster.stop(0).await, 0);
     cluster.install(0, released);
     cluster.spawn(0);
@@ -284,6 +287,66 @@ async fn a_rolling_upgrade_loses_no_data_and_can_be_undone() {
     let log = cluster.log(0);
     let why = log.lines().last().unwrap();
     assert!(why.contains("apply version"), "{why}");
+}
+
+/// What `conclave status -o json` prints about one server; null if it does not respond.
+async fn status_at(cluster: &Cluster, node: usize) -> Value {
+    let line = [
+        "status",
+        "-o",
+        "json",
+        "--endpoints",
+        &cluster.endpoints()[node],
+    ];
+    let ended = cluster.run(line).await;
+    match ended.code {
+        0 => ended.json()["servers"][0].take(),
+        _ => Value::Null,
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs .ci/released; .ci/soak runs it"]
+async fn status_names_the_release_of_each_member() {
+    const VERSION: &str = env!("CARGO_PKG_VERSION");
+    for (version, apply_version) in RELEASES {
+        let (released, current) = (released(version), Path::new(CURRENT));
+        let directory = Directory::new("upgrade-status");
+        let mut cluster = Cluster::start_programs(
+            directory,
+            &[&released, current, current],
+            Box::new(|_, _| ()),
+        );
+        let shows = async |cluster: &Cluster, version: &str| {
+            eventually(version, || async {
+                let server = status_at(cluster, 1).await;
+                let mut members = server["members"].as_array()?.iter();
+                let first = members.find(|it| it["name"] == "n0")?;
+                let is_in_force = first["apply_version_max"] == server["apply_version"];
+                (first["version"] == version && is_in_force)
+                    .then(|| server["apply_version"].as_u64())?
+            })
+            .await
+        };
+        assert_eq!(shows(&cluster, version).await, apply_version);
+        let table = cluster.run(["status"]).await;
+        let row = Vec::from_iter(table.stdout.lines().nth(1).unwrap().split_whitespace());
+        assert_eq!(row[8..], [version, "-"], "{table:?}");
+        let note = format!("with apply version {apply_version} in force: n0 runs {version} and");
+        assert!(table.stderr.contains(&note), "{table:?}");
+        let alone = cluster
+            .run(["status", "--endpoints", &cluster.endpoints()[0]])
+            .await;
+        assert!(alone.stdout.contains("<=0.1.2"), "{alone:?}");
+
+        replace(&mut cluster, 0, current).await;
+        shows(&cluster, VERSION).await;
+        eventually("a finished upgrade", || async {
+            let table = cluster.run(["status"]).await;
+            table.stderr.is_empty().then_some(())
+        })
+        .await;
+    }
 }
 
 /// Stops a server and starts another binary on its data.
@@ -298,7 +361,7 @@ pub async fn replace(cluster: &mut Cluster, node: usize, program: &Path) {
 #[tokio::test]
 #[ignore = "needs .ci/released; .ci/soak runs it"]
 async fn a_lost_member_of_the_release_is_replaced_once_the_others_are_upgraded() {
-    let released = built(FIRST_RELEASE);
+    let released = &*released("0.1.0");
     let directory = Directory::new("upgrade-lost");
     let mut cluster = Cluster::start_programs(directory, &[released; 3], Box::new(|_, _| ()));
     let id = eventually("three members that have served", || async {
@@ -326,7 +389,7 @@ async fn a_lost_member_of_the_release_is_replaced_once_the_others_are_upgraded()
 #[tokio::test]
 #[ignore = "needs .ci/released; .ci/soak runs it"]
 async fn a_member_that_never_started_does_not_hold_the_upgrade_back() {
-    let released = released();
+    let released = &*released("0.1.1");
     let directory = Directory::new("upgrade-vacant");
     let mut cluster = Cluster::start_programs(directory, &[released], Box::new(|_, _| ()));
     let url = format!("http://127.0.0.1:{}", conclave_testkit::free_ports(1)[0]);
@@ -367,7 +430,7 @@ async fn assert_rejects_sharing(cluster: &Cluster, node: usize, name: &str) -> (
 #[ignore = "needs .ci/released; .ci/soak runs it"]
 async fn shared_locks_and_barriers_wait_for_the_last_member() {
     let current = Path::new(CURRENT);
-    let programs = [released(), current, current];
+    let programs = [&*released("0.1.1"), current, current];
     let directory = Directory::new("upgrade-locks");
     let mut cluster = Cluster::start_programs(directory, &programs, Box::new(|_, _| ()));
     let (old, of_old) = assert_rejects_sharing(&cluster, 0, "old").await;

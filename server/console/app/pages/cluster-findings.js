@@ -23,7 +23,7 @@ export const lagOf = (other) => {
 };
 
 /** The worst comes first. @type {() => Finding[]} */
-export const clusterFindings = () => [...availability(), ...storage(), ...lagging(), ...clocks()];
+export const clusterFindings = () => [...availability(), ...storage(), ...lagging(), ...clocks(), ...upgrade()];
 
 /** @type {() => Finding[]} */
 const availability = () => {
@@ -87,6 +87,21 @@ const clocks = () => {
       title: html`CLOCK alarm: the clock of ${name(members.find((it) => it.id === member_id)?.name ?? "a member")} is ${duration(Math.abs(Number(ahead_ms)))} ${Number(ahead_ms) > 0 ? "ahead" : "behind"}`,
       detail: "Schedules and due times follow the majority of the clocks. Check the time synchronization.",
     }));
+};
+
+/** @type {() => Finding[]} */
+const upgrade = () => {
+  const { members, version, apply_version } = member().status;
+  const isMixed = members.some((it) => it.version && it.version !== version);
+  const isHeld = members.some((it) => it.apply_version_max > apply_version);
+  if (apply_version === 0 || !(isMixed || isHeld)) return [];
+  return [
+    {
+      tone: "info",
+      title: `An upgrade is unfinished: apply version ${apply_version} is in force`,
+      detail: html`To finish it, run the same version on every member, without <code>--hold-upgrade</code>.`,
+    },
+  ];
 };
 
 /** @type {(revision: string) => void} */

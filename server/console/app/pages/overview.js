@@ -37,7 +37,7 @@ export const overview = {
     return [
       header({
         title: "Overview",
-        note: [html`Conclave ${status.version}, as ${name(status.member_name)} sees it. `, leaderHint()],
+        note: [html`Conclave ${status.version} at apply version ${count(status.apply_version)}, as ${name(status.member_name)} sees it. `, leaderHint()],
       }),
       findings(attention(checks)),
       figures(),
@@ -146,11 +146,17 @@ function members() {
     if (entries !== undefined) return entries > 0 ? `${count(entries)} behind` : "up to date";
     return muted(it.id === leader_id ? "–" : "known to the leader");
   };
+  /** @type {(it: Api<"Member">) => View} */
+  const version = (it) => [
+    it.version ? name(it.version) : muted("unknown"),
+    it.apply_version_max > 0 && muted(` (apply version ${it.apply_version_max})`),
+  ];
   const sorted = status.members.toSorted((a, b) => a.name.localeCompare(b.name));
   return table(sorted, [
     ["Name", title],
     ["State", state, "medium"],
     ["Log entries", lag, "medium"],
+    ["Version", version],
     ["Client address", (it) => name(it.client_urls.join(", "))],
   ]);
 }

@@ -118,7 +118,7 @@ pub(super) fn status(context: &ServiceContext) -> v1::StatusResponse {
             .topology
             .with(&status.roster)
             .seated()
-            .map(|member| describe(member, &status))
+            .map(|member| describe(context, member, &status))
             .collect(),
         compacted_revision: status.compacted,
         state_bytes: status.state_bytes,
@@ -138,10 +138,16 @@ pub(super) fn status(context: &ServiceContext) -> v1::StatusResponse {
                 ahead_ms: *ahead_ms,
             })
             .collect(),
+        apply_version: status.apply_version,
     }
 }
 
-fn describe(member: &Member, status: &NodeStatus) -> v1::Member {
+fn describe(context: &ServiceContext, member: &Member, status: &NodeStatus) -> v1::Member {
+    let apply_version_max = context.handle.apply_version_of(member.id).unwrap_or(0);
+    let version = match member.id == context.settings.topology.own().id {
+        true => Some(env!("CARGO_PKG_VERSION").to_owned()),
+        false => context.peers.version_of(member.id, apply_version_max),
+    };
     let published = status.members.iter().find(|(id, _, _)| *id == member.id);
     v1::Member {
         id: member.id.0,
@@ -150,6 +156,8 @@ fn describe(member: &Member, status: &NodeStatus) -> v1::Member {
         client_urls: published
             .map(|(_, _, urls)| urls.clone())
             .unwrap_or_default(),
+        version: version.unwrap_or_default(),
+        apply_version_max,
     }
 }
 
