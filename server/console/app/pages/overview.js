@@ -37,7 +37,10 @@ export const overview = {
     return [
       header({
         title: "Overview",
-        note: [html`Conclave ${status.version} at apply version ${count(status.apply_version)}, as ${name(status.member_name)} sees it. `, leaderHint()],
+        note: [
+          html`Conclave ${status.version} at apply version ${count(status.apply_version)}, as ${name(status.member_name)} sees it. `,
+          leaderHint(),
+        ],
       }),
       findings(attention(checks)),
       figures(),
