@@ -222,6 +222,11 @@ impl Keyspace {
         self.past.middle()
     }
 
+    /// About how many bytes a compaction at this revision drops.
+    pub(crate) fn history_bytes_until(&self, revision: Revision) -> u64 {
+        self.past.bytes_until(revision)
+    }
+
     /// Checks that the keyspace can be read at `revision`.
     pub fn check_readable(&self, revision: Revision) -> Result<(), RevisionError> {
         let compacted = self.compacted();

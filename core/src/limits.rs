@@ -61,6 +61,8 @@ pub const FORCED_RELEASES_KEPT: usize = 1_024;
 pub const ENTRY_COMMANDS_MAX: usize = 1_024;
 /// Bytes of commands in one Raft entry. A larger command gets an entry of its own.
 pub const ENTRY_BYTES_MAX: usize = 1 << 20;
+/// The memory that an entry takes beyond its data.
+pub const ENTRY_OVERHEAD_BYTES: usize = 192;
 /// The default limit on the size of a command, in bytes.
 pub const COMMAND_BYTES_MAX: usize = 3 << 19;
 /// The highest configurable command size. Heartbeats queue behind a command in transit, and this
@@ -124,6 +126,10 @@ pub const RECORD_OVERHEAD_BYTES: u64 = 380;
 pub const SESSION_OVERHEAD_BYTES: u64 = 640;
 /// The default quota: above this state size, commands that would grow the state are rejected.
 pub const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
+/// The leader starts to drop history for space once less than 1/n of the quota is free.
+pub const QUOTA_PARTS_FREE: u64 = 16;
+/// How far the state may exceed the quota while a compaction is about to free enough.
+pub const QUOTA_OVERSHOOT_BYTES_MAX: u64 = 32 << 20;
 /// Entries between comparisons of the members' states.
 pub const DIGEST_EVERY: u64 = 128;
 /// Comparisons retained for lagging members.
@@ -151,12 +157,18 @@ pub const PENDING_COMMANDS_MAX: usize = 131_072;
 /// Requests on one node that wait on the same request ID. All are one client's retries, of which it
 /// has abandoned the older ones.
 pub const REQUESTS_PER_PLACE_MAX: usize = 8;
-/// Bytes of uncommitted entries on the leader.
+/// Bytes of uncommitted entries that a leader accepts at least.
 pub const UNCOMMITTED_BYTES_MAX: u64 = 64 << 20;
 /// Bytes of entries in one append message.
 pub const APPEND_BYTES_MAX: u64 = 1 << 20;
 /// Appends in flight to one follower. All must fit in a link's queue, even at maximum size.
 pub const APPENDS_INFLIGHT_MAX: usize = 32;
+/// Bytes of entries that a follower may lack before fewer appends are in flight to it.
+pub const BACKLOG_BYTES_MAX: u64 = 9 << 20;
+/// Bytes of entries after which a read from the log on disk ends: a few full appends.
+pub const LOG_READ_BYTES: u64 = 4 << 20;
+/// Bytes of entries after which an iteration stops applying, so that heartbeats continue.
+pub const APPLIED_BYTES_PER_TURN_MAX: usize = 1 << 20;
 
 /// The default number of entries between checkpoints.
 pub const CHECKPOINT_ENTRIES: u64 = 100_000;
@@ -173,7 +185,7 @@ pub const HASHINGS_MAX: usize = 64;
 /// Their timeout, including queueing, in microseconds. A state at its quota takes a few seconds.
 /// The timeout is needed because callers do not signal cancellation.
 pub const HASHING_US_MAX: u64 = 60_000_000;
-/// The default log size retained for absent members. It takes about as much memory.
+/// The default log size retained on disk for absent members.
 pub const LOG_BYTES_MAX: u64 = 1 << 30;
 /// Bytes of checkpoint records per message. A larger record gets its own message.
 pub const CHECKPOINT_CHUNK_BYTES: usize = 128 << 10;
@@ -263,6 +275,9 @@ pub const LIST_VALUES_BYTES_MAX: usize = 1 << 20;
 /// How long the event loop continues during a save, in microseconds. It then blocks until the disk
 /// responds, so that another member becomes leader.
 pub const TURNS_DURING_SAVE_US: u64 = 100_000;
+
+/// The log sync time from which a disk counts as slow: several times that of a spinning disk.
+pub const SLOW_SYNC_US: u64 = 50_000;
 
 /// Voters per cluster. More would slow down every write and add little safety.
 pub const VOTERS_MAX: usize = 7;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::{KeyRange, Record, chunks::Chunks};
 use crate::ids::Revision;
 
-/// How many versions are sampled to find the middle of the history.
+/// How many versions are sampled to estimate how the bytes are distributed.
 const SAMPLES_MAX: usize = 4_096;
 
 /// A queue of past versions. Adding one costs a key lookup, regardless of the number of versions.
@@ -123,19 +123,31 @@ impl History {
 
     /// The revision by which about half of the bytes had ended; `None` if the history is empty.
     pub(super) fn middle(&self) -> Option<Revision> {
-        let step = self.len() / SAMPLES_MAX + 1;
-        let some = || {
-            let numbers = self.versions.numbers().step_by(step);
-            numbers.map(|number| &self.versions[number])
-        };
-        let bytes: u64 = some().map(|past| past.record.bytes()).sum();
+        let bytes: u64 = self.samples().map(|past| past.record.bytes()).sum();
         let mut until = 0;
-        let mut past = some();
-        let middle = past.find(|past| {
+        let middle = self.samples().find(|past| {
             until += past.record.bytes();
             2 * until >= bytes
         });
         middle.map(|past| past.ended)
+    }
+
+    /// An estimate of the bytes that had ended by `at`; exact if that is all of them.
+    pub(super) fn bytes_until(&self, at: Revision) -> u64 {
+        let (mut until, mut all) = (0, 0);
+        for past in self.samples() {
+            all += u128::from(past.record.bytes());
+            until = if past.ended <= at { all } else { until };
+        }
+        let bytes = (u128::from(self.bytes) * until).checked_div(all);
+        bytes.and_then(|it| it.try_into().ok()).unwrap_or(0)
+    }
+
+    /// Evenly spaced versions, oldest first.
+    fn samples(&self) -> impl Iterator<Item = &Past> {
+        let numbers = self.versions.numbers();
+        let some = numbers.step_by(self.len() / SAMPLES_MAX + 1);
+        some.map(|number| &self.versions[number])
     }
 
     /// Adds the versions that revision `ended` replaced or deleted, one per key. `ended` must

@@ -6,7 +6,7 @@ use conclave_proto::internal::{Compact, command};
 
 use super::{Replica, commands::own};
 use crate::{
-    ids::{LogTime, Revision},
+    ids::{Index, LogTime, Revision},
     keyspace::Keyspace,
     limits,
     machine::Machine,
@@ -20,7 +20,8 @@ pub struct Retention {
     /// How long revisions stay readable, in ms of log time. A new leader restarts the count.
     pub ms: u64,
     /// Above this history size ([`crate::keyspace::Record::bytes`]), the older half is dropped
-    /// regardless of the other rules.
+    /// regardless of the other rules. Unless it is `u64::MAX`, history is also dropped to stay
+    /// within the quota.
     pub bytes: u64,
 }
 
@@ -40,6 +41,8 @@ pub(super) struct Compactor {
     /// Pairs of log time and current revision, oldest first.
     seen: VecDeque<(LogTime, Revision)>,
     next_ms: LogTime,
+    /// The newest entry that compacts.
+    entry: Index,
 }
 
 impl Compactor {
@@ -55,27 +58,49 @@ impl Compactor {
         }
         let pause_ms = (retention.ms / limits::COMPACTION_SAMPLES).max(1_000);
         self.next_ms = now.saturating_add(pause_ms);
-        let (compacted, newest) = (keyspace.compacted(), keyspace.revision());
-        let old = self.newest_unkept(retention.ms, newest, now);
-        let many = keyspace.before_newest(retention.revisions);
-        let unkept = old.zip(many).map(|(old, many)| old.min(many));
+        self.seen.push_back((now, keyspace.revision()));
         // Compacted versions count as history until they are dropped.
         let is_large = keyspace.history_bytes() > retention.bytes && !keyspace.has_superseded();
         let too_much = is_large.then(|| keyspace.middle_of_history()).flatten();
-        unkept.max(too_much).filter(|at| *at > compacted)
+        let revision = self.unkept(retention, keyspace, now).max(too_much);
+        revision.filter(|at| *at > keyspace.compacted())
     }
 
-    /// The newest revision that is older than `ms`.
-    fn newest_unkept(&mut self, ms: u64, newest: Revision, now: LogTime) -> Option<Revision> {
-        self.seen.push_back((now, newest));
-        let is_old = |(at, _): &(LogTime, Revision)| now.saturating_sub(*at) >= ms;
+    /// The revision to compact at when space is short: the least that the policy allows and that
+    /// frees `excess` bytes.
+    fn for_space(
+        &mut self,
+        retention: &Retention,
+        keyspace: &Keyspace,
+        now: LogTime,
+        excess: u64,
+    ) -> Option<Revision> {
+        let choices = match retention.bytes {
+            // The operator has chosen what to retain.
+            u64::MAX if excess == 0 => [None, None],
+            u64::MAX => [self.unkept(retention, keyspace, now), None],
+            _ => [keyspace.middle_of_history(), Some(keyspace.revision())],
+        };
+        let mut choices = choices.into_iter().flatten();
+        choices.find(|at| *at > keyspace.compacted() && keyspace.history_bytes_until(*at) >= excess)
+    }
+
+    /// The newest revision that neither `revisions` nor `ms` retains.
+    fn unkept(
+        &mut self,
+        retention: &Retention,
+        keyspace: &Keyspace,
+        now: LogTime,
+    ) -> Option<Revision> {
+        let is_old = |(at, _): &(LogTime, Revision)| now.saturating_sub(*at) >= retention.ms;
         while self.seen.get(1).is_some_and(is_old) {
             self.seen.pop_front();
         }
-        self.seen
-            .front()
-            .filter(|seen| is_old(seen))
-            .map(|seen| seen.1)
+        let old = match retention.ms {
+            0 => keyspace.revision(),
+            _ => self.seen.front().filter(|seen| is_old(seen))?.1,
+        };
+        Some(old.min(keyspace.before_newest(retention.revisions)?))
     }
 }
 
@@ -89,14 +114,45 @@ impl<M: Machine> Replica<M> {
         };
         let keyspace = self.state.keyspace();
         if let Some(revision) = leadership.compactor.due(retention, keyspace, now) {
-            #[cfg(feature = "plants")]
-            if crate::planted!(CompactLocally) {
-                return self.state.compact_locally(revision);
-            }
-            let body = Some(command::Body::Compact(Compact { revision }));
-            // If raft-rs rejects it, the next check retries.
-            self.propose(vec![own(body)]);
+            self.propose_compaction(revision);
         }
+    }
+
+    /// Drops history when the quota is nearly used up, if the retention policy allows it. Returns
+    /// whether a compaction is under way that may bring the state within the quota.
+    pub(super) fn compact_for_space(&mut self) -> bool {
+        let (bytes, quota) = (self.state.bytes(), self.config.quota_bytes);
+        let (free, excess) = (quota.saturating_sub(bytes), bytes.saturating_sub(quota));
+        let keyspace = self.state.keyspace();
+        let history = keyspace.history_bytes();
+        // History may take half of what the live data leaves. Beyond the quota, the alarm is due.
+        let is_short = free < history.min(quota / limits::QUOTA_PARTS_FREE) && excess <= history;
+        let Some(leadership) = self.leadership.as_mut().filter(|_| is_short) else {
+            return false;
+        };
+        let compactor = &mut leadership.compactor;
+        if compactor.entry > self.state.applied() || keyspace.has_superseded() {
+            return true;
+        }
+        let now = self.clock.log_time();
+        let retention = self.config.retention.as_ref();
+        // Once the alarm is raised, the policy's own checks will do.
+        let retention =
+            retention.filter(|it| it.bytes < u64::MAX || !self.state.system().is_out_of_space());
+        let revision = retention.and_then(|it| compactor.for_space(it, keyspace, now, excess));
+        revision
+            .inspect(|at| self.propose_compaction(*at))
+            .is_some()
+    }
+
+    /// If raft-rs rejects it, the next check retries.
+    fn propose_compaction(&mut self, revision: Revision) {
+        #[cfg(feature = "plants")]
+        if crate::planted!(CompactLocally) {
+            return self.state.compact_locally(revision);
+        }
+        let body = Some(command::Body::Compact(Compact { revision }));
+        self.propose_once(vec![own(body)], |it| &mut it.compactor.entry);
     }
 }
 

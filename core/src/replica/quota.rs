@@ -1,15 +1,12 @@
 //! Quota enforcement: the leader raises an alarm when the state is too large.
 //!
 //! The quota setting may differ between members, so applying must not depend on it. Only the leader
-//! checks it, and proposes the alarm as an entry. Entries already in flight, at most
-//! [`limits::UNCOMMITTED_BYTES_MAX`], are still applied.
-//!
-//! [`limits::UNCOMMITTED_BYTES_MAX`]: crate::limits::UNCOMMITTED_BYTES_MAX
+//! checks it, and proposes the alarm as an entry. Entries already in flight are still applied.
 
 use conclave_proto::internal::{NoSpace, command};
 
 use super::{Replica, commands::own};
-use crate::{STAMPED_QUOTA_SINCE, machine::Machine};
+use crate::{STAMPED_QUOTA_SINCE, limits, machine::Machine};
 
 impl<M: Machine> Replica<M> {
     /// The quota to stamp on an entry; 0 while older members would ignore it.
@@ -20,10 +17,15 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Proposes the alarm if needed. A cleared alarm is raised again while the state is too large.
+    /// Proposes the alarm if needed, unless dropping history will do. A cleared alarm is raised
+    /// again while the state is too large.
     pub(super) fn guard_quota(&mut self) {
         let is_raised = self.state.system().is_out_of_space();
-        if is_raised || self.state.bytes() <= self.config.quota_bytes {
+        let tolerated = match self.compact_for_space() {
+            true => limits::QUOTA_OVERSHOOT_BYTES_MAX,
+            false => 0,
+        };
+        if is_raised || self.state.bytes().saturating_sub(tolerated) <= self.config.quota_bytes {
             return;
         }
         let body = Some(command::Body::NoSpace(NoSpace {
