@@ -1,5 +1,6 @@
 //! Code shared by all commands: connections, value parsing, output and exit codes.
 
+pub(crate) mod allocator;
 pub(crate) mod connect;
 pub(crate) mod date;
 pub(crate) mod discovery;

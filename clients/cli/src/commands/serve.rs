@@ -36,6 +36,7 @@ use tracing_subscriber::{EnvFilter, filter::LevelFilter};
 
 use self::{access::AccessArgs, discovery::DiscoveryArgs, tls::TlsArgs};
 use crate::common::{
+    allocator,
     discovery::SrvArgs,
     duration,
     failure::{Failure, GENERAL, USAGE, chain},
@@ -259,6 +260,7 @@ fn start(args: ServeArgs, global: Global) -> Result<Option<(Server, Shutdown)>, 
     } else if is_first && srv.domain().is_some() {
         runtime::run(first_start::discover(&mut options, &srv))?;
     }
+    allocator::purge_in_background();
     let started = Server::start_with(&options, &extra);
     // Once the member ID is stored in the data directory, the next start reuses it.
     if let Some(id) = added.filter(|_| started.is_err() && storage::is_new(&options.data_dir())) {
