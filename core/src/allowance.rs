@@ -12,6 +12,7 @@ const MIB: u64 = 1 << 20;
 pub struct Allowance {
     quota_bytes: u64,
     request_bytes: u64,
+    log_cache_bytes: u64,
 }
 
 impl Default for Allowance {
@@ -27,6 +28,16 @@ impl Allowance {
         Self {
             quota_bytes,
             request_bytes: max_request_bytes.max(limits::COMMAND_BYTES_MAX) as u64,
+            log_cache_bytes: 16 * MIB + quota_bytes / 128,
+        }
+    }
+
+    /// Overrides [`Allowance::log_cache_bytes`], for simulations. The limit does not change.
+    #[must_use]
+    pub fn with_log_cache(self, log_cache_bytes: u64) -> Self {
+        Self {
+            log_cache_bytes,
+            ..self
         }
     }
 
@@ -41,6 +52,35 @@ impl Allowance {
     /// Request bodies, responses and watch events between the sockets and the node.
     pub fn in_flight_bytes(self) -> u64 {
         58 * MIB + 4 * self.request_bytes + self.quota_bytes / 8
+    }
+
+    /// The newest log entries. Older ones are read from disk once they are committed and durable.
+    pub fn log_cache_bytes(self) -> u64 {
+        self.log_cache_bytes
+    }
+
+    /// The commands of this member's clients that are on their way through the log. Further ones
+    /// wait in the inbox; the last one admitted may exceed this.
+    pub fn pending_bytes(self) -> u64 {
+        4 * MIB + self.quota_bytes / 512
+    }
+
+    /// The leader's uncommitted entries: the most that all members can have pending. Members of
+    /// earlier releases forward more, and are rejected beyond this.
+    pub fn uncommitted_bytes(self) -> u64 {
+        let members = limits::VOTERS_MAX as u64;
+        (members * (self.pending_bytes() + self.request_bytes)).max(limits::UNCOMMITTED_BYTES_MAX)
+    }
+
+    /// The appends in flight to a follower that lacks more than [`limits::BACKLOG_BYTES_MAX`].
+    /// Each is a copy of its entries.
+    pub(crate) fn large_appends(self) -> usize {
+        (limits::BACKLOG_BYTES_MAX / self.request_bytes).max(2) as usize
+    }
+
+    /// The messages queued for one peer: its backlog, and a burst of commands from four members.
+    pub fn peer_queue_bytes(self) -> u64 {
+        limits::BACKLOG_BYTES_MAX + 4 * (self.pending_bytes() + self.request_bytes)
     }
 }
 

@@ -28,7 +28,7 @@ pub use first::FirstCheckpoint;
 pub use records::{Invalid, Reader, Verifier, bodies, decode, encode, keyspace_record, records};
 pub use schedule::Schedule;
 pub use sim::SimCheckpoints;
-pub use start::{ReadError, RestoreError, choose, read, restore, verify};
+pub use start::{ReadError, RestoreError, choose, manifest, read, restore, restore_with, verify};
 pub use store::{CheckpointStore, Slot};
 pub use writer::{Done, Sink, WriteError, Writer, adopt, keep_two};
 

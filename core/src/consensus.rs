@@ -6,6 +6,7 @@
 //! - peer messages are validated first, since raft-rs panics on some invalid ones (`checks`);
 //! - appends to followers outside the fastest quorum are deferred (`deferral`);
 //! - followers apply committed entries before persisting them (`prepare`);
+//! - old entries leave memory, and are read from disk when they are needed (`eviction`);
 //! - snapshot messages only offer checkpoints and carry no data (`offers`);
 //! - the Raft configuration follows the cluster configuration (`members`);
 //! - reads are always quorum-confirmed (`confirmations`, with `ReadOnlyOption::Safe`), since
@@ -14,13 +15,18 @@
 mod checks;
 mod confirmations;
 mod deferral;
+mod eviction;
 mod failover;
 mod members;
 mod memory;
 mod offers;
 mod outgoing;
 
-use std::{collections::BTreeMap, fmt, mem, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt, mem,
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use protobuf::Message as _;
@@ -30,6 +36,7 @@ use raft::{
 };
 use slog::{Discard, Logger, o};
 
+pub use self::eviction::LogRead;
 use self::{
     deferral::Deferral,
     failover::Failover,
@@ -37,9 +44,10 @@ use self::{
     outgoing::encode,
 };
 use crate::{
+    allowance::Allowance,
     ids::{Index, NodeId, Term},
     limits,
-    log::{HardState, LogEntry},
+    log::{Evicted, HardState, LogEntry},
     planted,
     roster::Roster,
 };
@@ -61,9 +69,6 @@ pub enum Role {
 /// Ticks per heartbeat. More than one, so that election timeouts have a finer granularity.
 const HEARTBEAT_TICKS: usize = 2;
 
-/// Limits the bytes applied per iteration, so that heartbeats continue during a long replay.
-const APPLY_BYTES_PER_TURN_MAX: u64 = 512 << 10;
-
 #[derive(Clone, Debug)]
 pub(crate) struct ConsensusConfig {
     pub(crate) node: NodeId,
@@ -79,6 +84,7 @@ pub(crate) struct ConsensusConfig {
     pub(crate) applied: Option<(Index, Term)>,
     /// The entry after which the log was restarted, and its term; (0, 0) if it never was.
     pub(crate) last_included: (Index, Term),
+    pub(crate) allowance: Allowance,
 }
 
 pub(crate) const fn ticks_per_heartbeat() -> u64 {
@@ -106,6 +112,10 @@ pub(crate) struct Consensus {
     unsaved_term: Option<u64>,
     /// The newest configuration reported by a peer while this node was leader.
     reported: Arc<Roster>,
+    /// The members for which entries are being read from disk.
+    reading: BTreeSet<NodeId>,
+    /// The members for which such a read has failed since the last tick.
+    failed_reads: BTreeSet<NodeId>,
 }
 
 /// State that must be persisted.
@@ -127,8 +137,6 @@ pub(crate) struct Prepared {
     pub(crate) bound: Vec<(NodeId, Bytes)>,
     /// Pass this to [`Consensus::saved`] at that point.
     pub(crate) number: u64,
-    /// Committed entries to apply. Durable on a quorum, but not necessarily on this member.
-    pub(crate) committed: Vec<LogEntry>,
     /// Confirmed reads: the sequence number of each, and the index that must be applied first.
     pub(crate) reads: Vec<(u64, Index)>,
 }
@@ -148,8 +156,15 @@ impl Consensus {
     pub(crate) fn new(
         config: ConsensusConfig,
         hard_state: HardState,
+        evicted: Evicted,
         entries: Vec<LogEntry>,
     ) -> Self {
+        let before = config.applied.unwrap_or(config.last_included);
+        let log = MemoryLog::new(before, hard_state, evicted, entries);
+        Self::with_log(config, log, hard_state)
+    }
+
+    fn with_log(config: ConsensusConfig, mut log: MemoryLog, saved: HardState) -> Self {
         let election_tick = config.heartbeats_per_election * HEARTBEAT_TICKS;
         let mut raft_config = RaftConfig {
             id: config.node.0,
@@ -163,15 +178,13 @@ impl Consensus {
             batch_append: false,
             // Followers learn of a commit with the next append; see `broadcast_commit`.
             skip_bcast_commit: true,
-            max_uncommitted_size: limits::UNCOMMITTED_BYTES_MAX,
-            max_committed_size_per_ready: APPLY_BYTES_PER_TURN_MAX,
+            max_uncommitted_size: config.allowance.uncommitted_bytes(),
             ..RaftConfig::default()
         };
-        let before = config.applied.unwrap_or(config.last_included);
-        let members = members::conf_state(&config.roster);
-        let mut log = MemoryLog::new(members, before, hard_state, entries);
+        log.conf_state = members::conf_state(&config.roster);
         log.offer = config.applied.unwrap_or_default();
-        raft_config.applied = before.0.max(log.last_included.0);
+        raft_config.applied = log.offer.0.max(log.first_resident() - 1);
+        log.hard_state.commit = (log.hard_state.commit.min(log.last())).max(raft_config.applied);
         if config.applied.is_none() {
             // Allows an infinite timeout; see `draw_election_timeout`.
             raft_config.max_election_tick = usize::MAX;
@@ -183,7 +196,7 @@ impl Consensus {
             config,
             raw,
             drawn_for: (0, Role::Joining),
-            saved: hard_state,
+            saved,
             sent_commits: BTreeMap::new(),
             deferral: Deferral::default(),
             failover: None,
@@ -191,32 +204,33 @@ impl Consensus {
             is_urgent: false,
             unsaved_term: None,
             reported: Arc::default(),
+            reading: BTreeSet::new(),
+            failed_reads: BTreeSet::new(),
         };
         consensus.follow_log();
         consensus.draw_election_timeout();
         consensus
     }
 
-    /// Restarts with a new state that includes this entry. No log write may be in flight. Unsent
-    /// messages are dropped.
+    /// Restarts with a new state that includes this entry, or without a state. No log write may be
+    /// in flight. Unsent messages are dropped.
     ///
     /// The log is retained if it contains the entry or begins right after it. Otherwise it restarts
     /// there, which the next batch must persist.
-    pub(crate) fn restart(&mut self, applied: (Index, Term)) {
-        let log = self.raw.store();
-        let entries = match self.holds(applied) {
-            true => log.log_entries(),
-            false => Vec::new(),
-        };
-        let hard_state = plain(&log.hard_state);
+    pub(crate) fn restart(&mut self, applied: Option<(Index, Term)>) {
+        let lacking = applied.filter(|applied| !self.holds(*applied));
+        let mut log = mem::take(self.raw.mut_store());
+        if let Some(applied) = lacking {
+            log.restart_after(applied);
+        }
         let config = ConsensusConfig {
-            applied: Some(applied),
-            last_included: self.raw.store().last_included,
+            applied,
             ..self.config.clone()
         };
-        let saved = self.saved;
-        *self = Self::new(config, hard_state, entries);
-        self.saved = saved;
+        *self = Self {
+            reading: mem::take(&mut self.reading),
+            ..Self::with_log(config, log, self.saved)
+        };
     }
 
     /// Whether the log contains this entry or begins right after it.
@@ -289,7 +303,7 @@ impl Consensus {
         members.map(|(id, progress)| (NodeId(*id), progress.matched))
     }
 
-    /// Drops applied entries up to an index.
+    /// Drops committed entries up to an index.
     pub(crate) fn compact_log(&mut self, upto: Index) {
         let upto = upto.min(self.raw.raft.raft_log.applied);
         self.raw.mut_store().compact(upto);
@@ -303,6 +317,7 @@ impl Consensus {
             // Fails only while a membership entry has yet to be returned for applying.
             self.raw.campaign().ok();
         }
+        self.failed_reads.clear();
         self.ticks_to_offers -= 1;
         if self.ticks_to_offers == 0 {
             self.ticks_to_offers = self.raw.raft.election_timeout();
@@ -339,6 +354,9 @@ impl Consensus {
         }
         self.is_urgent |= message.msg_type == MessageType::MsgAppend && message.context.is_empty();
         let message_type = message.msg_type;
+        if message_type == MessageType::MsgHeartbeatResponse {
+            self.allow_one_append(from);
+        }
         if self.has_state() || message_type != MessageType::MsgTimeoutNow {
             self.step_quietly(message);
         }
@@ -423,7 +441,7 @@ impl Consensus {
         }
         let mut ready = self.raw.ready();
         let entries = ready.take_entries();
-        self.raw.mut_store().append(&entries);
+        self.raw.mut_store().append(entries.iter().cloned());
         if let Some(hard_state) = ready.hs() {
             if hard_state.term != self.raw.store().hard_state.term {
                 self.unsaved_term = Some(ready.number());
@@ -441,7 +459,6 @@ impl Consensus {
             ([messages, bound].concat(), Vec::new()),
             (messages, bound)
         );
-        let committed = ready.take_committed_entries();
         let reads = ready.take_read_states();
         let prepared = Prepared {
             messages: encode(self.defer(messages, now_us)),
@@ -451,7 +468,6 @@ impl Consensus {
             unsaved: ready.must_sync().then(|| self.unsaved(&entries)),
             bound: encode(bound),
             number: ready.number(),
-            committed: committed.iter().map(log_entry).collect(),
             reads: reads.iter().filter_map(|s| self.confirmed(s)).collect(),
         };
         self.raw.advance_append_async(ready);
@@ -463,7 +479,16 @@ impl Consensus {
         }
         self.follow_log();
         self.raw.advance_apply();
+        self.limit_appends();
         prepared
+    }
+
+    /// The committed entry at this index, if it may be applied and is in memory. It is durable on a
+    /// quorum, but not necessarily on this member.
+    pub(crate) fn entry_to_apply(&self, index: Index) -> Option<LogEntry> {
+        let may_apply = self.has_state() && index <= self.raw.raft.raft_log.applied;
+        let entry = may_apply.then(|| self.raw.store().entry(index));
+        entry.flatten().map(log_entry)
     }
 
     /// Reports that everything returned up to this number is durable.

@@ -7,10 +7,14 @@ mod blocks;
 mod file;
 mod sim;
 
-use std::io;
+use std::{io, ops::Range};
 
 pub use file::FileDisk;
 pub use sim::SimDisk;
+
+/// Reads a range of a named file, from any thread, while its [`Disk`] is in use. The range must have
+/// been synced. If the file is too short, fewer bytes are returned.
+pub type RangeReader = Box<dyn Fn(&str, Range<u64>) -> io::Result<Vec<u8>> + Send>;
 
 /// A directory of files.
 ///

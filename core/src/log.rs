@@ -84,6 +84,13 @@
 //! header is attested. It removes one at a time, so a crash never leaves a gap. The log then starts
 //! at the index in the oldest remaining header.
 //!
+//! # Reading while the log is open
+//!
+//! An index in memory has the position of about every 256 KiB of entries. [`Log::locate`] looks
+//! entries up in it, and another thread can then read them.
+//!
+//! # Preallocation
+//!
 //! Files are zero-filled one step ahead, by the write that reaches the end of a step, since an
 //! overwrite is cheaper to sync than growth. Segments are not recycled, since a new one is no more
 //! expensive to sync. A segment shorter than its header and attested records imply was truncated.
@@ -91,22 +98,27 @@
 mod batch;
 mod body;
 mod error;
+mod evicted;
 mod record;
 mod recovery;
 mod segments;
+mod spans;
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, mem, ops::Range};
 
 pub use self::{
     batch::{Batch, EntryKind, HardState, LogEntry, Membership},
     error::LogError,
+    evicted::Evicted,
     segments::Layout,
+    spans::Location,
 };
 use self::{
     body::LogState,
     record::{Link, Position},
-    recovery::{Contents, FIRST_SEGMENT},
+    recovery::{Contents, FIRST_SEGMENT, Keep},
     segments::{Older, Tail, close, remove, segment_name, sync},
+    spans::Spans,
 };
 use crate::{
     disk::Disk,
@@ -173,6 +185,7 @@ pub struct Log<D> {
     is_marked: bool,
     /// All segments but the newest.
     older: VecDeque<Older>,
+    spans: Spans,
     /// Bytes of records written since the log was opened.
     written_bytes: u64,
     buffer: Vec<u8>,
@@ -199,7 +212,7 @@ impl<D: Disk> Log<D> {
                 reason: "a node without an ID",
             });
         }
-        match recovery::read(&disk)? {
+        match recovery::read(&disk, Keep::Uncommitted)? {
             Contents::Nothing => {}
             Contents::HalfCreated => remove(&mut disk, &segment_name(FIRST_SEGMENT))?,
             Contents::Log(_) => return Err(LogError::Exists),
@@ -229,6 +242,7 @@ impl<D: Disk> Log<D> {
             tail,
             is_marked: false,
             older: VecDeque::new(),
+            spans: Spans::default(),
             written_bytes: 0,
             buffer: Vec::new(),
             is_poisoned: false,
@@ -248,12 +262,30 @@ impl<D: Disk> Log<D> {
     }
 
     /// Like [`Log::open`], with a custom layout for new segments.
-    pub fn open_with(mut disk: D, layout: Layout) -> Result<Option<(Self, Recovered)>, LogError> {
-        let Contents::Log(mut found) = recovery::read(&disk)? else {
+    pub fn open_with(disk: D, layout: Layout) -> Result<Option<(Self, Recovered)>, LogError> {
+        let opened = Self::recover(disk, layout, Keep::All)?;
+        Ok(opened.map(|(log, recovered, _)| (log, recovered)))
+    }
+
+    /// Like [`Log::open_with`], but needs only the memory of two segments: the committed entries
+    /// stay on disk, and [`Recovered`] begins after them.
+    pub fn open_lazily(
+        disk: D,
+        layout: Layout,
+    ) -> Result<Option<(Self, Recovered, Evicted)>, LogError> {
+        Self::recover(disk, layout, Keep::Uncommitted)
+    }
+
+    fn recover(
+        mut disk: D,
+        layout: Layout,
+        keep: Keep,
+    ) -> Result<Option<(Self, Recovered, Evicted)>, LogError> {
+        let Contents::Log(mut found) = recovery::read(&disk, keep)? else {
             return Ok(None);
         };
         found.repair(&mut disk)?;
-        let recovered = found.recovered();
+        let (recovered, evicted) = (found.recovered(), mem::take(&mut found.evicted));
         let end = found.tail.at;
         let log = Self {
             disk,
@@ -270,20 +302,30 @@ impl<D: Disk> Log<D> {
             synced: end,
             is_marked: found.is_marked,
             older: found.older,
+            spans: found.spans,
             written_bytes: 0,
             state: found.state,
             buffer: Vec::new(),
             is_poisoned: false,
         };
-        Ok(Some((log, recovered)))
+        Ok(Some((log, recovered, evicted)))
     }
 
     /// Reads a log like [`Log::open`], but changes nothing on disk.
     pub fn inspect(disk: &D) -> Result<Option<Inspection>, LogError> {
-        Ok(match recovery::read(disk)? {
-            Contents::Log(found) => Some(found.inspection()),
-            Contents::Nothing | Contents::HalfCreated => None,
-        })
+        Ok(recovery::read(disk, Keep::All)?.inspection())
+    }
+
+    /// Like [`Log::inspect`], but omits the committed entries, as [`Log::open_lazily`] does.
+    pub fn inspect_lazily(disk: &D) -> Result<Option<Inspection>, LogError> {
+        Ok(recovery::read(disk, Keep::Uncommitted)?.inspection())
+    }
+
+    /// Finds entries, which must be durable: from the first of `indexes` on, until they end or take
+    /// at least `bytes_max`. Finds none if the first is not in the log.
+    pub fn locate(&self, indexes: Range<Index>, bytes_max: u64) -> Location {
+        let end = indexes.end.min(self.state.next);
+        self.spans.locate(indexes.start..end, bytes_max)
     }
 
     /// Writes a batch, which is not durable until [`Log::sync`]. An empty batch writes nothing.
@@ -302,7 +344,9 @@ impl<D: Disk> Log<D> {
         if !record::fits(&self.buffer) {
             return Err(invalid("a batch larger than 4 GiB"));
         }
-        self.attempt(Self::write_record)?;
+        let at = self.attempt(Self::write_record)?;
+        self.spans
+            .add(batch, self.state.next, at, self.tail.end.offset);
         self.state.advance(batch, next);
         self.tail.behind = self.tail.behind.max(next);
         self.is_marked = false;
@@ -362,6 +406,7 @@ impl<D: Disk> Log<D> {
         };
         if is_attested {
             let name = segment_name(oldest.number);
+            self.spans.remove(oldest.number);
             self.attempt(|log| remove(&mut log.disk, &name))?;
             self.older.pop_front();
         }
@@ -369,30 +414,32 @@ impl<D: Disk> Log<D> {
     }
 
     /// Runs `work` unless the log is poisoned. A failure poisons it.
-    fn attempt(
+    fn attempt<T>(
         &mut self,
-        work: impl FnOnce(&mut Self) -> Result<(), LogError>,
-    ) -> Result<(), LogError> {
+        work: impl FnOnce(&mut Self) -> Result<T, LogError>,
+    ) -> Result<T, LogError> {
         if self.is_poisoned {
             return Err(LogError::Poisoned);
         }
         self.is_poisoned = true;
-        work(self)?;
+        let result = work(self)?;
         self.is_poisoned = false;
-        Ok(())
+        Ok(result)
     }
 
-    /// Writes the record in the buffer, in a new segment if the current one is full.
-    fn write_record(&mut self) -> Result<(), LogError> {
+    /// Writes the record in the buffer, in a new segment if the current one is full. Returns its
+    /// position.
+    fn write_record(&mut self) -> Result<Position, LogError> {
         let bytes = record::sealed_bytes(&self.buffer);
         let is_full = self.tail.end.offset + bytes > self.tail.layout.segment_bytes;
         if is_full && !self.tail.is_fresh {
             self.roll()?;
         }
+        let at = self.tail.end;
         self.tail
             .write(&mut self.disk, &mut self.buffer, self.synced)?;
         self.written_bytes += bytes;
-        Ok(())
+        Ok(at)
     }
 
     /// Durably starts a new segment.

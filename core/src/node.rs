@@ -12,6 +12,8 @@
 mod checkpoints;
 mod handle;
 mod inbox;
+mod log_reader;
+mod window;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -19,7 +21,7 @@ use std::{
     fmt, io, mem,
     sync::{
         Arc, Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
         mpsc::Sender,
     },
     time::{Duration, SystemTime},
@@ -28,16 +30,21 @@ use std::{
 use conclave_proto::internal::PeerMessage;
 use rustix::time::{ClockId, clock_gettime};
 
-use self::inbox::{Inbox, Taken};
 pub use self::{
     handle::{Handle, Sent},
     inbox::{ClientCommand, Request},
 };
+use self::{
+    inbox::{Inbox, Queued, Taken},
+    log_reader::LogReader,
+    window::{Admission, Window},
+};
 use crate::{
+    allowance::Allowance,
     checkpoint::{Part, Schedule, Sink, Writer},
-    disk::Disk,
+    disk::{Disk, RangeReader},
     ids::{Index, NodeId, RequestNumber},
-    log::{Batch, Log, LogError, Recovered},
+    log::{Batch, Evicted, Log, LogError, Recovered},
     machine::Machine,
     replica::{
         Answer, Config, Failure, Fatal, Fetch, Finished, Input, Now, Replica, Role, SessionEvent,
@@ -105,9 +112,35 @@ pub struct Stores<M: Machine, D> {
     pub log_bytes_max: u64,
 }
 
-/// Creates a node and its handle.
+/// Creates a node and its handle. The whole log stays in memory; see [`open_bounded`].
 pub fn open<M: Machine + Send + 'static, D: Disk>(
     config: Config,
+    stores: Stores<M, D>,
+    outlets: Outlets<M>,
+) -> (Handle<M>, Node<M, D>) {
+    let allowance = Allowance::default().with_log_cache(u64::MAX);
+    assemble(config, allowance, Evicted::default(), stores, outlets)
+}
+
+/// Creates a node that stays within an allowance, and its handle. `evicted` comes from
+/// [`Log::open_lazily`], and `reader` from the log's disk. Fails if a thread cannot be started.
+pub fn open_bounded<M: Machine + Send + 'static, D: Disk>(
+    config: Config,
+    allowance: Allowance,
+    (evicted, reader): (Evicted, RangeReader),
+    stores: Stores<M, D>,
+    outlets: Outlets<M>,
+) -> io::Result<(Handle<M>, Node<M, D>)> {
+    let (handle, mut node) = assemble(config, allowance, evicted, stores, outlets);
+    let wake = Arc::clone(&node.shared.wake);
+    node.log_reader = Some(LogReader::start(reader, move || wake())?);
+    Ok((handle, node))
+}
+
+fn assemble<M: Machine + Send + 'static, D: Disk>(
+    config: Config,
+    allowance: Allowance,
+    evicted: Evicted,
     stores: Stores<M, D>,
     outlets: Outlets<M>,
 ) -> (Handle<M>, Node<M, D>) {
@@ -130,20 +163,7 @@ pub fn open<M: Machine + Send + 'static, D: Disk>(
         roster,
     } = outlets;
     let newest = state.as_ref().map_or(0, State::applied);
-    let shared = Arc::new(Shared {
-        inbox: Mutex::new(Inbox::default()),
-        wake,
-        status: Mutex::new(Arc::new(Status {
-            roster: Arc::clone(&config.roster),
-            ..Status::default()
-        })),
-        apply_versions: Mutex::default(),
-        log_bytes: AtomicU64::new(log.bytes()),
-        checkpoint: AtomicU64::new(newest),
-        wanted: AtomicU64::new(0),
-        installs: AtomicU64::new(0),
-        sent: Arc::default(),
-    });
+    let shared = Arc::new(Shared::new(&config, wake.into(), log.bytes(), newest));
     let handle = Handle {
         shared: Arc::clone(&shared),
     };
@@ -153,9 +173,11 @@ pub fn open<M: Machine + Send + 'static, D: Disk>(
         kept_roster: config.roster.version,
         election_us: config.election_ms * 1_000,
         schedule: Schedule::new(checkpoint_every, log_bytes_max, newest),
-        replica: Replica::new(config, recovered, state, now),
+        replica: Replica::bounded(config, allowance, evicted, recovered, state, now),
         written_bytes: log.written_bytes(),
         log: Some(log),
+        log_reader: None,
+        window: Window::new(allowance),
         unsaved: Vec::new(),
         handed: 0,
         received: None,
@@ -183,11 +205,14 @@ pub fn open<M: Machine + Send + 'static, D: Disk>(
 /// Shared by the node and its handles.
 struct Shared<M: Machine> {
     inbox: Mutex<Inbox<M>>,
-    wake: Box<dyn Fn() + Send + Sync>,
+    wake: Arc<dyn Fn() + Send + Sync>,
     status: Mutex<Arc<Status>>,
     /// The highest apply version of each member in `Status::members`.
     apply_versions: Mutex<BTreeMap<NodeId, u32>>,
     log_bytes: AtomicU64,
+    log_cache_bytes: AtomicU64,
+    is_disk_slow: AtomicBool,
+    is_checkpoint_overdue: AtomicBool,
     /// The last entry in the newest durable checkpoint.
     checkpoint: AtomicU64,
     /// Another member needs a checkpoint that includes this entry.
@@ -197,11 +222,41 @@ struct Shared<M: Machine> {
     sent: Arc<Mutex<Vec<(NodeId, Index)>>>,
 }
 
+impl<M: Machine> Shared<M> {
+    fn new(
+        config: &Config,
+        wake: Arc<dyn Fn() + Send + Sync>,
+        log_bytes: u64,
+        checkpoint: Index,
+    ) -> Self {
+        Self {
+            inbox: Mutex::new(Inbox::default()),
+            wake,
+            status: Mutex::new(Arc::new(Status {
+                roster: Arc::clone(&config.roster),
+                ..Status::default()
+            })),
+            apply_versions: Mutex::default(),
+            log_bytes: AtomicU64::new(log_bytes),
+            log_cache_bytes: AtomicU64::new(0),
+            is_disk_slow: AtomicBool::new(false),
+            is_checkpoint_overdue: AtomicBool::new(false),
+            checkpoint: AtomicU64::new(checkpoint),
+            wanted: AtomicU64::new(0),
+            installs: AtomicU64::new(0),
+            sent: Arc::default(),
+        }
+    }
+}
+
 /// A cluster member with its log. Dropping it fails all pending requests.
 pub struct Node<M: Machine, D: Disk> {
     replica: Replica<M>,
     /// `None` while a [`Save`] has it.
     log: Option<Log<D>>,
+    /// `None` if the whole log stays in memory.
+    log_reader: Option<LogReader>,
+    window: Window<M>,
     /// Batches for the next [`Save`].
     unsaved: Vec<Batch>,
     /// The outcome of a checkpoint fetch, not yet passed to the replica.
@@ -261,7 +316,8 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     /// The time until the next iteration is due, if nothing arrives.
     pub fn wait(&self) -> Duration {
         let can_read_frozen = self.replica.can_read_frozen();
-        if self.is_more_left || can_read_frozen && self.has_room_for_part() {
+        let can_start = self.window.is_waiting() && self.window.has_room();
+        if self.is_more_left || can_start || can_read_frozen && self.has_room_for_part() {
             return Duration::ZERO;
         }
         let save_us = self.save_by_us().unwrap_or(u64::MAX);
@@ -294,6 +350,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         let mut inputs = self.checkpoints_done()?;
         // Compact before handing out the log: under load it is rarely back by the next iteration.
         self.compact_log()?;
+        self.finish_log_reads()?;
         inputs.extend(self.inputs(inbox));
         if stopping && self.give_up_us.is_none() {
             self.give_up_us = Some(now.boot_us.saturating_add(self.election_us));
@@ -304,6 +361,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         self.unsaved.extend(begun.batch);
         self.keep_roster()?;
         self.send(begun.messages);
+        self.start_log_reads();
         if begins_anew {
             // The fetched checkpoint may be adopted only once this is durable.
             self.save()?;
@@ -337,8 +395,13 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
 
     /// Takes back the log after a save.
     pub fn saved(&mut self, saved: Saved<D>) -> Result<(), Fatal> {
-        let Saved { log, outcome } = saved;
+        let Saved {
+            log,
+            outcome,
+            took_us,
+        } = saved;
         if outcome.map_err(storage)? {
+            self.replica.sync_took(took_us);
             self.last_append_us = now().boot_us;
         }
         self.written_bytes = log.written_bytes();
@@ -385,13 +448,15 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             Some(_) if self.schedule.is_busy() => self.is_fetch_refused = true,
             Some(fetch) => {
                 self.schedule.receive();
-                (self.fetch)(fetch, self.checkpoints.receive());
+                (self.fetch)(fetch, self.checkpoints.receive_unloaded());
             }
             None => {}
         }
         self.keep_checkpoints();
+        self.start_log_reads();
+        self.window.release(|it| self.replica.is_pending(it));
         let leads = self.replica.status().role == Role::Leader;
-        let is_free = !leads && !self.replica.owes_answers();
+        let is_free = !leads && !self.replica.owes_answers() && !self.window.is_waiting();
         Ok(match self.give_up_us {
             Some(give_up_us) if is_free || now().boot_us >= give_up_us => Progress::Stopped,
             _ => Progress::GoOn,
@@ -400,9 +465,18 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
 
     fn inputs(&mut self, mut inbox: Inbox<M>) -> Vec<Input<M>> {
         let mut inputs = mem::take(&mut inbox.peers);
-        for ((request, caller), respond) in inbox.take_requests() {
-            let number = self.expect_answer(respond);
-            inputs.push(request.numbered(number, caller));
+        while let Some(request) = self.window.next() {
+            inputs.push(self.start(request));
+        }
+        for request in inbox.take_requests() {
+            match self.window.admit(request) {
+                Admission::Start(request) => inputs.push(self.start(request)),
+                Admission::Queued => {}
+                Admission::Rejected(respond) => {
+                    respond(Err(Failure::Overloaded));
+                    (self.answered)();
+                }
+            }
         }
         let watches = inbox.watches.into_iter();
         inputs.extend(watches.map(|(request, ())| Input::Watch(request)));
@@ -411,10 +485,12 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         inputs
     }
 
-    fn expect_answer(&mut self, respond: Responder<M>) -> RequestNumber {
+    /// Numbers a request. The leader runs this member's commands only in the order of their numbers.
+    fn start(&mut self, queued: Queued<M>) -> Input<M> {
         self.last_number += 1;
-        self.responders.insert(self.last_number, respond);
-        self.last_number
+        self.window.start(self.last_number, &queued);
+        self.responders.insert(self.last_number, queued.respond);
+        queued.request.numbered(self.last_number, queued.caller)
     }
 
     fn send(&mut self, messages: Vec<Addressed>) {
@@ -434,6 +510,9 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     }
 
     fn publish_status(&self) {
+        let (shared, replica) = (&self.shared, &self.replica);
+        (shared.log_cache_bytes).store(replica.log_cache_bytes(), Ordering::Relaxed);
+        (shared.is_disk_slow).store(replica.is_disk_slow(), Ordering::Relaxed);
         let mut published = unpoisoned(self.shared.status.lock());
         if **published != *self.replica.status() {
             if !Arc::ptr_eq(&published.members, &self.replica.status().members) {
@@ -460,6 +539,7 @@ pub struct Saved<D> {
     log: Log<D>,
     /// Whether there was a batch.
     outcome: Result<bool, LogError>,
+    took_us: u64,
 }
 
 impl<D: Disk> Save<D> {
@@ -470,10 +550,12 @@ impl<D: Disk> Save<D> {
 
     /// Persists all batches with one sync. Blocks.
     pub fn run(mut self) -> Saved<D> {
+        let began_us = now().boot_us;
         let outcome = self.write();
         Saved {
             log: self.log,
             outcome,
+            took_us: now().boot_us.saturating_sub(began_us),
         }
     }
 
@@ -492,7 +574,9 @@ impl<D: Disk> Save<D> {
 
 impl<M: Machine, D: Disk> Drop for Node<M, D> {
     fn drop(&mut self) {
-        for (_, respond) in self.shared.close().take_requests() {
+        let mut inbox = self.shared.close();
+        let queued = inbox.take_requests().map(|queued| queued.respond);
+        for respond in self.window.close().chain(queued) {
             respond(Err(Failure::ShuttingDown));
         }
         // The replica has accepted these requests, so they may still be applied.

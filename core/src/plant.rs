@@ -8,12 +8,12 @@ pub use active::choose;
 #[cfg(feature = "plants")]
 pub(crate) use active::{expiry_term, forget_a_lock, note_node_term};
 
-/// `planted!(Bug)` is whether that [`Plant`] is active. `planted!(Bug, wrong, right)` evaluates
+/// `planted!(Bug)` is whether that [`Bug`] is active. `planted!(Bug, wrong, right)` evaluates
 /// `wrong` if it is, and `right` otherwise.
 #[macro_export]
 macro_rules! planted {
     ($bug:ident) => {
-        ($crate::plant::ENABLED && $crate::plant::Plant::$bug.is_chosen())
+        ($crate::plant::ENABLED && $crate::plant::Bug::$bug.is_chosen())
     };
     ($bug:ident, $wrong:expr, $right:expr $(,)?) => {
         if $crate::planted!($bug) {
@@ -28,28 +28,48 @@ macro_rules! planted {
 pub const ENABLED: bool = cfg!(feature = "plants");
 
 macro_rules! plants {
-    ($($Bug:ident $name:literal $seed:literal,)*) => {
+    (
+        $($Old:ident $old_name:literal $old_seed:literal,)*;
+        $($New:ident $new_name:literal $new_seed:literal,)*
+    ) => {
         /// A planted bug.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum Plant {
-            $(#[doc = $name] $Bug,)*
+        #[non_exhaustive]
+        pub enum Bug {
+            $(#[doc = $old_name] $Old,)*
+            $(#[doc = $new_name] $New,)*
         }
 
-        /// The name of each [`Plant`], and a seed with which the simulator finds it in a minute.
-        pub const PLANTED: &[(&str, u64)] = &[$(($name, $seed),)*];
+        /// The planted bugs of 0.1.2, whose programs may match on all of them; see [`Bug`].
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Plant {
+            $(#[doc = $old_name] $Old,)*
+        }
+
+        /// The name of each [`Bug`], and a seed with which the simulator finds it in a minute.
+        pub const PLANTED: &[(&str, u64)] =
+            &[$(($old_name, $old_seed),)* $(($new_name, $new_seed),)*];
     };
 }
 
 /// The index of the chosen bug.
 static CHOSEN: AtomicUsize = AtomicUsize::new(usize::MAX);
 
-impl Plant {
+impl Bug {
     /// Whether the simulator has chosen this bug.
     pub fn is_chosen(self) -> bool {
         CHOSEN.load(Ordering::Relaxed) == self as usize
     }
 }
 
+impl Plant {
+    /// See [`Bug::is_chosen`].
+    pub fn is_chosen(self) -> bool {
+        CHOSEN.load(Ordering::Relaxed) == self as usize
+    }
+}
+
+// New bugs go after the semicolon.
 plants! {
     AckBeforeFsync "ack-before-fsync" 2,
     ReuseReadContext "reuse-read-context" 1,
@@ -113,6 +133,9 @@ plants! {
     CountARemovedVoter "count-a-removed-voter" 1,
     CountALearner "count-a-learner" 1,
     ChangeMembersBeforeTheCommit "change-members-before-the-commit" 2,
+    ;
+    ReadOverwrittenEntries "read-overwritten-entries" 1,
+    IgnoreASlowDisk "ignore-a-slow-disk" 1,
 }
 
 /// The planted bugs that show only during membership changes.

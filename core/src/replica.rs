@@ -24,6 +24,7 @@
 //! - `renewals`, `piggybacked`, `timestamps`: requests that the leader serves from memory;
 //! - `leadership`: leader-only state; `compaction`, `quota`, `wall_clock`: the leader's decisions;
 //! - `peers`, `outbox`: incoming and outgoing peer messages; `saving`: persistence;
+//! - `log_cache`: reading old entries from disk; `slow_disk`: handing over when syncs are slow;
 //! - `admission`, `install`: admitting a new data directory and installing a checkpoint;
 //! - `members`: membership changes; `restore`: the first entry after a restore;
 //! - `divergence`, `hashing`: state hashes for comparing members.
@@ -38,6 +39,7 @@ mod divergence;
 mod hashing;
 mod install;
 mod leadership;
+mod log_cache;
 mod members;
 mod outbox;
 mod peers;
@@ -48,13 +50,14 @@ mod reads;
 mod renewals;
 mod restore;
 mod saving;
+mod slow_disk;
 mod status;
 mod timestamps;
 mod versions;
 mod waiting;
 mod wall_clock;
 
-use std::{collections::VecDeque, mem, sync::Arc};
+use std::{mem, sync::Arc};
 
 use conclave_proto::internal::{Command, Forward, Origin};
 
@@ -69,6 +72,7 @@ use self::{
     queries::Queries,
     reads::{LeaderRequest, PendingRead, PendingReadBody, Reads, ReplyTo},
     saving::Saving,
+    slow_disk::SyncTimes,
     timestamps::TimestampDemand,
     versions::Submission,
     waiting::Clients,
@@ -80,24 +84,24 @@ pub use self::{
     status::Status,
 };
 pub use crate::state::query::Query;
-pub use crate::{
-    answer::{Answer, AnswerBody, Fatal, SessionEvent, SessionEventBody},
-    clock::Now,
-    consensus::Role,
-};
 use crate::{
+    allowance::Allowance,
     auth::{Caller, Denied},
     checkpoint::Part,
     clock::Clock,
     consensus::{Consensus, ConsensusConfig, ticks_per_heartbeat},
     ids::{Attachment, Index, NodeId, RequestNumber, SessionId, Term},
-    limits,
-    log::{LogEntry, Membership, Recovered},
+    log::{Evicted, Membership, Recovered},
     machine::Machine,
     planted,
     state::State,
     wall_clock::WallClock,
     watch::{self, Hub, Notice},
+};
+pub use crate::{
+    answer::{Answer, AnswerBody, Fatal, SessionEvent, SessionEventBody},
+    clock::Now,
+    consensus::{LogRead, Role},
 };
 
 /// The minimum interval between attempts to propose an entry for due timers.
@@ -133,8 +137,6 @@ pub struct Replica<M: Machine> {
     old: leadership::Old,
     /// The forwarded requests that this node accepted in its latest term as leader.
     taken: Taken,
-    /// Committed entries that are not yet applied.
-    unapplied: VecDeque<LogEntry>,
     arrived: Arrived,
     /// Pending requests from this node's clients.
     clients: Clients,
@@ -149,6 +151,7 @@ pub struct Replica<M: Machine> {
 
     outbox: Outbox,
     saving: Saving,
+    sync_times: SyncTimes,
     output: Finished<M>,
     status: Status,
     /// The count of publications that `status.members` reflects.
@@ -170,7 +173,23 @@ impl<M: Machine> Replica<M> {
     /// Creates a replica from a state (empty, or from [`restore`](crate::checkpoint::restore)) and
     /// a log that continues it. Without a state, the member only votes and stores the log until it
     /// has fetched one from the leader.
+    ///
+    /// The whole log stays in memory until it is compacted; see [`Replica::bounded`].
     pub fn new(config: Config, recovered: Recovered, state: Option<State<M>>, now: Now) -> Self {
+        let allowance = Allowance::default().with_log_cache(u64::MAX);
+        Self::bounded(config, allowance, Evicted::default(), recovered, state, now)
+    }
+
+    /// Like [`Replica::new`], but keeps only a cache of the log in memory. The driver must serve
+    /// [`Replica::take_log_reads`]. The entries of `recovered` follow the `evicted` ones.
+    pub fn bounded(
+        config: Config,
+        allowance: Allowance,
+        evicted: Evicted,
+        recovered: Recovered,
+        state: Option<State<M>>,
+        now: Now,
+    ) -> Self {
         let Recovered {
             identity,
             hard_state,
@@ -189,8 +208,9 @@ impl<M: Machine> Replica<M> {
             heartbeats_per_election: config.heartbeats_per_election(),
             applied: state.as_ref().map(|state| (state.applied(), state.term())),
             last_included,
+            allowance,
         };
-        let mut consensus = Consensus::new(consensus_config, hard_state, entries);
+        let mut consensus = Consensus::new(consensus_config, hard_state, evicted, entries);
         let saving = Saving::new(consensus.last_index());
         let mut install = Install::default();
         let state = state.unwrap_or_else(|| {
@@ -224,7 +244,6 @@ impl<M: Machine> Replica<M> {
             #[cfg(feature = "plants")]
             old: leadership::Old::default(),
             taken: Taken::default(),
-            unapplied: VecDeque::new(),
             arrived: Arrived::default(),
             clients: Clients::default(),
             reads: Reads::default(),
@@ -234,6 +253,7 @@ impl<M: Machine> Replica<M> {
             install,
             outbox: Outbox::default(),
             saving,
+            sync_times: SyncTimes::default(),
             output: Finished::default(),
             status,
             published_seen: 0,
@@ -243,6 +263,11 @@ impl<M: Machine> Replica<M> {
     /// The replicated state.
     pub fn state(&self) -> &State<M> {
         &self.state
+    }
+
+    /// Whether [`Replica::state`] is real, and not an empty one that awaits a checkpoint.
+    pub(crate) fn has_state(&self) -> bool {
+        self.consensus.has_state()
     }
 
     /// See [`State::freeze`].
@@ -282,7 +307,8 @@ impl<M: Machine> Replica<M> {
     /// Drops applied entries up to an index from memory. A durable checkpoint must include them,
     /// since a follower that still needs them gets that checkpoint instead.
     pub fn compact_log(&mut self, upto: Index) {
-        self.consensus.compact_log(upto);
+        let applied = self.has_state().then(|| self.state.applied());
+        (self.consensus).compact_log(upto.min(applied.unwrap_or(upto)));
     }
 
     /// Reports a durable checkpoint at this entry, for followers that need compacted entries.
@@ -303,6 +329,11 @@ impl<M: Machine> Replica<M> {
             || !self.hashings.is_empty()
     }
 
+    /// Whether this command was accepted, and has neither been applied nor failed.
+    pub(crate) fn is_pending(&self, command: RequestNumber) -> bool {
+        self.clients.commands.contains_key(&command)
+    }
+
     /// This node's status as of its last iteration.
     pub fn status(&self) -> &Status {
         &self.status
@@ -311,12 +342,12 @@ impl<M: Machine> Replica<M> {
     /// When the next iteration is due if nothing arrives, in CLOCK_BOOTTIME microseconds.
     pub fn next_turn_us(&self) -> u64 {
         let long_us = self.leadership.as_ref().and_then(|it| it.long_from_us);
-        let can_apply = !self.unapplied.is_empty() && long_us.is_none();
-        let is_behind = can_apply || self.watchers.has_work();
-        if is_behind
+        let can_apply = long_us.is_none() && self.next_to_apply().is_some();
+        let has_reads =
+            self.watchers.has_work() || self.queries.has_readable() || !self.hashings.is_empty();
+        if can_apply
+            || (has_reads && self.consensus.has_state())
             || !self.arrived.commands.is_empty()
-            || self.queries.has_readable()
-            || !self.hashings.is_empty()
             || self.consensus.has_ready()
             || (self.reads.has_fresh() && self.can_confirm())
         {
@@ -381,21 +412,19 @@ impl<M: Machine> Replica<M> {
         let batch = self.take_ready();
         assert!(batch.is_none(), "only new input produces a batch to save");
         self.consensus.expedite_if_late(self.now.boot_us);
-        let mut work = 0;
-        while work < limits::CHANGES_PER_TURN_MAX
-            && !self.delays_slow_entry()
-            && let Some(entry) = self.unapplied.pop_front()
-        {
-            work += self.apply(&entry)?;
-        }
-        self.watchers
-            .catch_up(self.state.keyspace(), &mut self.output.notices);
+        self.apply_committed()?;
+        self.consensus.evict(self.saving.durable());
         self.follow_role();
         self.schedule_commit_broadcast();
         self.fail_on_leader_change();
         self.reject_lost_commands();
-        self.answer_reads();
-        self.continue_hashing();
+        // Reads that were accepted before the state was discarded wait for the new one.
+        if self.consensus.has_state() {
+            self.watchers
+                .catch_up(self.state.keyspace(), &mut self.output.notices);
+            self.answer_reads();
+            self.continue_hashing();
+        }
         self.answer_ended_renewals();
         if mem::take(&mut self.has_ticked) {
             self.fail_timed_out();
@@ -502,6 +531,7 @@ impl<M: Machine> Replica<M> {
         self.promote_staging();
         self.broadcast_min_matched();
         self.poll_clocks();
+        self.check_disk();
     }
 
     fn watch(&mut self, request: watch::Request) {

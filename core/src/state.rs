@@ -142,6 +142,15 @@ impl<M: Machine> State<M> {
         }
     }
 
+    /// An empty state that stands in while this one is replaced. It has the same system table,
+    /// since an empty one would say that authentication is off.
+    pub(crate) fn placeholder(&self) -> Self {
+        Self {
+            system: self.system.clone(),
+            ..Self::new(self.cluster)
+        }
+    }
+
     /// Starts a frozen view of the current state, dropping any view in progress.
     pub fn freeze(&mut self) {
         let with_orders = self.system.apply_version() >= ORDERS_SINCE;

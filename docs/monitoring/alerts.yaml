@@ -73,6 +73,11 @@ groups:
         for: 10m
         annotations:
           summary: "one sync in a hundred takes {{ $value | humanizeDuration }} at {{ $labels.instance }}"
+      - alert: ConclaveDiskDegraded
+        expr: conclave_disk_slow == 1 or conclave_checkpoint_overdue == 1
+        for: 1m
+        annotations:
+          summary: "the disk of {{ $labels.instance }} cannot keep up with its log or its checkpoints"
       - alert: ConclaveEvenVoters
         expr: max by (job) (conclave_members{role="voter"}) % 2 == 0
         for: 1h

@@ -22,6 +22,7 @@ pub(crate) mod observed;
 pub(crate) mod once;
 pub(crate) mod one_holder;
 pub(crate) mod policies;
+pub(crate) mod read_back;
 pub(crate) mod scheduled;
 pub(crate) mod serializable;
 pub(crate) mod shared;
@@ -41,6 +42,9 @@ pub(crate) const WHOLE_CHECKPOINT: &str = "whole_checkpoint";
 /// Checked inline: a member that needed a checkpoint continues from the log after it, even while
 /// clients write. No member fetches one unnecessarily.
 pub(crate) const CATCHES_UP: &str = "catches_up";
+
+/// Checked inline: a leader whose disk stays slow hands over to a member with a fast one.
+pub(crate) const LEAVES_SLOW_DISK: &str = "leaves_slow_disk";
 
 /// Checked inline: correct members never reject each other's messages.
 pub(crate) const WELL_FORMED: &str = "well_formed";

@@ -17,6 +17,7 @@ mod node;
 mod queue;
 mod replay;
 mod settings;
+mod slow_leader;
 mod stream;
 mod tally;
 mod users;

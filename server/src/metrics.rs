@@ -232,6 +232,10 @@ pub(crate) struct Snapshot<'a> {
     pub(crate) member: &'a str,
     pub(crate) watched_sessions: usize,
     pub(crate) log_bytes: u64,
+    pub(crate) log_cache_bytes: u64,
+    pub(crate) is_disk_slow: bool,
+    pub(crate) is_checkpoint_overdue: bool,
+    pub(crate) allowance_bytes: u64,
     pub(crate) installs: u64,
     pub(crate) id: NodeId,
     pub(crate) quota_bytes: u64,
@@ -338,6 +342,10 @@ fn render_status(page: &mut Page, snapshot: &Snapshot<'_>) {
     page.one(APPLIED, status.applied);
     page.one(LAST, status.last);
     page.one(LOG_BYTES, snapshot.log_bytes);
+    page.one(LOG_CACHE_BYTES, snapshot.log_cache_bytes);
+    page.one(SLOW_DISK, u8::from(snapshot.is_disk_slow));
+    page.one(CHECKPOINT_OVERDUE, u8::from(snapshot.is_checkpoint_overdue));
+    page.one(MEMORY_NEEDED, snapshot.allowance_bytes);
     page.one(INSTALLS, snapshot.installs);
     page.one(REVISION, status.revision);
     page.one(COMPACTED, status.compacted);
@@ -425,6 +433,10 @@ mod tests {
             member: "a \"b\"",
             watched_sessions: 3,
             log_bytes: 4,
+            log_cache_bytes: 2,
+            is_disk_slow: false,
+            is_checkpoint_overdue: false,
+            allowance_bytes: 5,
             installs: 0,
             links: vec![LinkReport {
                 id: NodeId(2),

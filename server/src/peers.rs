@@ -70,6 +70,8 @@ pub(crate) struct Peers {
     dialler: Arc<Dialler>,
     /// Whether this leader rejects forwarded commands.
     refuses_commands: AtomicBool,
+    /// The size of each link's queue.
+    queue_bytes: u64,
 }
 
 /// The latest durable cluster configuration, and a link to each peer in it.
@@ -108,6 +110,7 @@ impl Peers {
             replaced: SetOnce::new(),
             dialler: Arc::new(dialler),
             refuses_commands: AtomicBool::new(false),
+            queue_bytes: settings.allowance().peer_queue_bytes(),
         };
         peers.follow(topology);
         peers
@@ -122,7 +125,7 @@ impl Peers {
                     member.name = member.id.to_string();
                 }
                 let outbox = known.links.remove(&member.id).map(|link| link.outbox);
-                let outbox = outbox.unwrap_or_default();
+                let outbox = outbox.unwrap_or_else(|| Outbox::new(self.queue_bytes));
                 (member.id, Link { member, outbox })
             });
             known.links = links.collect();

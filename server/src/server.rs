@@ -2,6 +2,7 @@
 //!
 //! Threads: `conclave-loop` runs the node and the peer links; `conclave-log` writes the log
 //! concurrently; `conclave-io-N` serve clients (`conclave-loop` does on machines with few cores);
+//! `conclave-read` reads old log entries;
 //! `conclave-checkpoint` writes checkpoints, and `conclave-export` snapshots. The control thread,
 //! which calls [`Server::wait`], accepts connections and supervises the others.
 
@@ -10,6 +11,7 @@ mod error;
 mod exposure;
 mod listeners;
 mod log;
+mod memory_limit;
 pub mod shutdown;
 mod startup;
 pub mod systemd;
@@ -132,6 +134,7 @@ impl Server {
         let clients = bind_all(&settings.listen_client)?;
         let peers = bind_all(&settings.listen_peer)?;
         let metrics = bind_all(&settings.listen_metrics)?;
+        memory_limit::warn_if_too_low(&settings);
         startup::force_if_asked(options, &mut settings)?;
         let storage = Storage::open(&settings)?;
         let metered = Arc::new(Metrics::new().timing_calls(options.times_calls));

@@ -27,9 +27,10 @@ use std::{
 
 use conclave_core::{
     checkpoint::{self, FjallCheckpoints, RestoreError},
-    disk::FileDisk,
-    ids::NodeId,
-    log::{Identity, Log, LogError, Membership, Recovered},
+    disk::{FileDisk, RangeReader},
+    ids::{Index, NodeId},
+    limits,
+    log::{Evicted, Identity, Inspection, Layout, Log, LogEntry, LogError, Membership, Recovered},
     state::State,
 };
 use conclave_primitives::Primitives;
@@ -51,9 +52,11 @@ pub(crate) const REPLACED: &str = "replaced";
 const OF_ETCD: &str = "member";
 
 /// An open data directory: its recovered contents and its stores.
-#[derive(Debug)]
 pub(crate) struct Storage {
     pub(crate) log: Log<FileDisk>,
+    pub(crate) log_reader: RangeReader,
+    /// The entries before those in `recovered`.
+    pub(crate) evicted: Evicted,
     pub(crate) recovered: Recovered,
     /// `None` if the state must come from another member.
     pub(crate) state: Option<State<Primitives>>,
@@ -87,11 +90,11 @@ impl Storage {
     /// Opens the directory's contents; `None` if it never had a log.
     pub(crate) fn load(settings: &Settings) -> Result<Option<Self>, StorageError> {
         let path = &settings.data_dir;
-        let opened = match path.join(LOG).exists() {
-            true => Log::open(disk(path)?).map_err(unusable(path))?,
-            false => None,
-        };
-        let Some((log, recovered)) = opened else {
+        let disk = path.join(LOG).exists().then(|| disk(path)).transpose()?;
+        let log_reader = disk.as_ref().map(FileDisk::reader);
+        let opened = disk.map_or(Ok(None), |disk| Log::open_lazily(disk, Layout::default()));
+        let opened = opened.map_err(unusable(path))?;
+        let Some(((log, recovered, evicted), log_reader)) = opened.zip(log_reader) else {
             return match path.join(CHECKPOINTS).is_dir() {
                 true => Err(StorageError::LogGone { path: path.clone() }),
                 false => Ok(None),
@@ -99,17 +102,31 @@ impl Storage {
         };
         let mut checkpoints = open_checkpoints(path)?;
         check_identity(&recovered, &settings.topology, path)?;
-        let restored = checkpoint::restore(&mut checkpoints, &recovered);
+        let restored = checkpoint::restore_with(&mut checkpoints, &recovered, &evicted);
         let state = restored.map_err(|source| StorageError::Checkpoint {
             path: path.clone(),
             source,
         })?;
         Ok(Some(Self {
             log,
+            log_reader,
+            evicted,
             recovered,
             state,
             checkpoints,
         }))
+    }
+
+    /// Reads some of the evicted entries that follow an index; `None` if there are none.
+    fn evicted_after(
+        &self,
+        index: Index,
+        data_dir: &Path,
+    ) -> Result<Option<Vec<LogEntry>>, StorageError> {
+        let indexes = index + 1..self.evicted.indexes().end;
+        let location = self.log.locate(indexes, limits::LOG_READ_BYTES);
+        let entries = location.read(&self.log_reader);
+        Ok(Some(entries.map_err(unusable(data_dir))?).filter(|it| !it.is_empty()))
     }
 
     fn create(settings: &Settings) -> Result<Self, StorageError> {
@@ -126,9 +143,12 @@ impl Storage {
         let disk = disk(path)?;
         // Before the log, since a joining member's ID cannot be derived from flags.
         members::write(path, &settings.topology).map_err(failed(path))?;
+        let log_reader = disk.reader();
         let log = Log::create(disk, identity, membership).map_err(unusable(path))?;
         Ok(Self {
             log,
+            log_reader,
+            evicted: Evicted::default(),
             recovered,
             state,
             // Created after the log: a directory with checkpoints but no log has lost its log.
@@ -155,9 +175,12 @@ pub(crate) fn lock_if_exists(data_dir: &Path) -> Result<Option<File>, StorageErr
     Ok(Some(directory))
 }
 
-/// Reads the log without changing it; `None` if there is none.
-pub(crate) fn read_log(data_dir: &Path) -> Result<Option<Recovered>, StorageError> {
-    let inspected = disk_to_read(data_dir)?.map_or(Ok(None), |disk| Log::inspect(&disk));
+/// Reads the log with [`Log::inspect`] or [`Log::inspect_lazily`]; `None` if there is none.
+pub(crate) fn read_log(
+    data_dir: &Path,
+    inspect: fn(&FileDisk) -> Result<Option<Inspection>, LogError>,
+) -> Result<Option<Recovered>, StorageError> {
+    let inspected = disk_to_read(data_dir)?.map_or(Ok(None), |disk| inspect(&disk));
     Ok(inspected
         .map_err(unusable(data_dir))?
         .map(|log| log.recovered))

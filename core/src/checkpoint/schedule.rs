@@ -2,6 +2,9 @@
 
 use crate::{ids::Index, limits, planted};
 
+/// See [`Schedule::is_overdue`].
+const OVERDUE_INTERVALS: u64 = 4;
+
 /// The checkpoint schedule. Only one checkpoint is written at a time.
 #[derive(Debug)]
 pub struct Schedule {
@@ -69,6 +72,13 @@ impl Schedule {
             self.older = at;
         }
         debug_assert!(at > self.newest, "checkpoint indexes must increase");
+    }
+
+    /// Whether the checkpoint in progress takes so long that the log has grown by several more
+    /// checkpoints' worth.
+    pub(crate) fn is_overdue(&self, written_bytes: u64, state_bytes: u64) -> bool {
+        let bytes = written_bytes.saturating_sub(self.begun_bytes);
+        self.is_writing && bytes / OVERDUE_INTERVALS >= self.enough(state_bytes)
     }
 
     /// Whether a checkpoint is being written or received.

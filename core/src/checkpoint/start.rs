@@ -2,10 +2,12 @@
 
 use std::io;
 
+use conclave_proto::internal::CheckpointManifest;
+
 use super::{CheckpointStore, FrozenState, Invalid, Reader, Slot, records::Verifier};
 use crate::{
     ids::{Index, Term},
-    log::Recovered,
+    log::{Evicted, Recovered},
     machine::Machine,
     state::State,
 };
@@ -22,12 +24,22 @@ pub fn restore<M: Machine>(
     store: &mut impl CheckpointStore,
     recovered: &Recovered,
 ) -> Result<Option<State<M>>, RestoreError> {
+    restore_with(store, recovered, &Evicted::default())
+}
+
+/// Like [`restore`], for a log that was [opened lazily](crate::log::Log::open_lazily).
+pub fn restore_with<M: Machine>(
+    store: &mut impl CheckpointStore,
+    recovered: &Recovered,
+    evicted: &Evicted,
+) -> Result<Option<State<M>>, RestoreError> {
+    let log = WholeLog { evicted, recovered };
     let list = store.list().map_err(RestoreError::Store)?;
     let mut newest_first = list.into_iter().rev().map(|at| (at, read(store, at)));
-    let chosen = match choose(&mut newest_first, recovered) {
+    let chosen = match first_valid(&mut newest_first, log) {
         Ok(chosen) => chosen,
         Err(RestoreError::NoCheckpoint { .. } | RestoreError::Gap { .. })
-            if let Some(frozen) = incoming(store, recovered) =>
+            if let Some(frozen) = incoming(store, log) =>
         {
             super::adopt(store, frozen.applied).map_err(RestoreError::Store)?;
             Some(frozen)
@@ -47,9 +59,9 @@ pub fn restore<M: Machine>(
 }
 
 /// The received checkpoint, if the log continues from it.
-fn incoming(store: &impl CheckpointStore, recovered: &Recovered) -> Option<FrozenState> {
+fn incoming(store: &impl CheckpointStore, log: WholeLog<'_>) -> Option<FrozenState> {
     let frozen = read(store, Slot::Incoming).ok()?;
-    check(&frozen, recovered).is_ok().then_some(frozen)
+    log.check(&frozen).is_ok().then_some(frozen)
 }
 
 /// Returns the first valid checkpoint from `newest_first`, reading no more than needed. `None`
@@ -58,17 +70,25 @@ pub fn choose(
     newest_first: &mut impl Iterator<Item = (Index, Result<FrozenState, ReadError>)>,
     recovered: &Recovered,
 ) -> Result<Option<FrozenState>, RestoreError> {
+    let evicted = &Evicted::default();
+    first_valid(newest_first, WholeLog { evicted, recovered })
+}
+
+fn first_valid(
+    newest_first: &mut impl Iterator<Item = (Index, Result<FrozenState, ReadError>)>,
+    log: WholeLog<'_>,
+) -> Result<Option<FrozenState>, RestoreError> {
     for (at, read) in newest_first {
         match read {
             Ok(frozen) => {
-                check(&frozen, recovered)?;
+                log.check(&frozen)?;
                 return Ok(Some(frozen));
             }
             // Includes incomplete checkpoints.
             Err(reason) => tracing::warn!(checkpoint = at, %reason, "skipped a checkpoint"),
         }
     }
-    match recovered.first {
+    match log.first() {
         1 => Ok(None),
         first => Err(RestoreError::NoCheckpoint { first }),
     }
@@ -88,12 +108,17 @@ pub fn read(store: &impl CheckpointStore, slot: impl Into<Slot>) -> Result<Froze
 
 /// Verifies a newly written checkpoint. Unlike [`read`], does not interpret or retain its records.
 pub fn verify(store: &impl CheckpointStore, at: Index) -> Result<(), ReadError> {
-    let mut verifier = Verifier::default();
-    each(store, at.into(), |record| verifier.take(record))?;
-    match verifier.finish()?.applied == at {
+    match manifest(store, at.into())?.applied == at {
         true => Ok(()),
         false => Err(Invalid::Mismatch.into()),
     }
+}
+
+/// Verifies a checkpoint like [`verify`], and returns its manifest.
+pub fn manifest(store: &impl CheckpointStore, slot: Slot) -> Result<CheckpointManifest, ReadError> {
+    let mut verifier = Verifier::default();
+    each(store, slot, |record| verifier.take(record))?;
+    Ok(verifier.finish()?)
 }
 
 fn each(
@@ -109,35 +134,53 @@ fn each(
     Ok(taken?)
 }
 
-/// Checks that the log continues from the checkpoint.
-fn check(frozen: &FrozenState, recovered: &Recovered) -> Result<(), RestoreError> {
-    let FrozenState {
-        cluster,
-        applied,
-        term,
-        ..
-    } = *frozen;
-    if cluster != recovered.identity.cluster {
-        return Err(RestoreError::OtherCluster { found: cluster });
-    }
-    let next = recovered.first + recovered.entries.len() as u64;
-    if applied >= next {
-        return Err(RestoreError::LogTooShort { applied, next });
-    }
-    let first = recovered.first;
-    match term_at(recovered, applied) {
-        _ if applied + 1 < first => Err(RestoreError::Gap { applied, first }),
-        Some(found) if found != term => Err(RestoreError::OtherHistory { applied }),
-        _ => Ok(()),
-    }
+/// The two consecutive parts of a recovered log.
+#[derive(Clone, Copy)]
+struct WholeLog<'a> {
+    evicted: &'a Evicted,
+    recovered: &'a Recovered,
 }
 
-fn term_at(recovered: &Recovered, index: Index) -> Option<Term> {
-    if index == recovered.last_included.0 {
-        return Some(recovered.last_included.1);
+impl WholeLog<'_> {
+    /// Checks that the log continues from the checkpoint.
+    fn check(self, frozen: &FrozenState) -> Result<(), RestoreError> {
+        let FrozenState {
+            cluster,
+            applied,
+            term,
+            ..
+        } = *frozen;
+        if cluster != self.recovered.identity.cluster {
+            return Err(RestoreError::OtherCluster { found: cluster });
+        }
+        let next = self.recovered.first + self.recovered.entries.len() as u64;
+        if applied >= next {
+            return Err(RestoreError::LogTooShort { applied, next });
+        }
+        let first = self.first();
+        match self.term(applied) {
+            _ if applied + 1 < first => Err(RestoreError::Gap { applied, first }),
+            Some(found) if found != term => Err(RestoreError::OtherHistory { applied }),
+            _ => Ok(()),
+        }
     }
-    let place = usize::try_from(index.checked_sub(recovered.first)?).ok()?;
-    recovered.entries.get(place).map(|entry| entry.term)
+
+    fn first(self) -> Index {
+        let first = self.evicted.indexes().next();
+        first.unwrap_or(self.recovered.first)
+    }
+
+    fn term(self, index: Index) -> Option<Term> {
+        let Self { evicted, recovered } = self;
+        if index == recovered.last_included.0 {
+            return Some(recovered.last_included.1);
+        }
+        let Some(position) = index.checked_sub(recovered.first) else {
+            return evicted.term(index);
+        };
+        let entry = recovered.entries.get(usize::try_from(position).ok()?)?;
+        Some(entry.term)
+    }
 }
 
 /// Why a checkpoint cannot be used.

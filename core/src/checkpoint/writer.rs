@@ -14,8 +14,9 @@ use std::{
 };
 
 use bytes::Bytes;
+use conclave_proto::internal::CheckpointManifest;
 
-use super::{CheckpointStore, Invalid, Part, ReadError, Slot, read, records, verify};
+use super::{CheckpointStore, Invalid, Part, ReadError, Slot, manifest, read, records, verify};
 use crate::{ids::Index, limits, machine::Machine, state::State};
 
 /// How often the thread checks for shutdown while waiting for records.
@@ -29,25 +30,30 @@ pub type Sink = SyncSender<Vec<Bytes>>;
 #[derive(Debug)]
 pub struct Writer<M: Machine> {
     /// `None` once shutdown has begun.
-    orders: Option<Sender<Task>>,
+    orders: Option<Sender<Task<M>>>,
     /// Accepts the parts of the checkpoint in progress.
     parts: Option<Sender<Part>>,
     /// The number of queued parts.
     waiting: Arc<AtomicUsize>,
     results: Receiver<Result<Done<M>, WriteError>>,
+    /// Receives the manifest of the checkpoint from [`Writer::receive_unloaded`].
+    stored: Option<Receiver<CheckpointManifest>>,
     is_aborted: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 #[derive(Debug)]
-enum Task {
+enum Task<M: Machine> {
     /// Write a checkpoint. `newest` is the newest valid one so far.
     Write {
         at: Index,
         newest: Index,
         parts: Parts,
     },
-    Receive(Receiver<Vec<Bytes>>),
+    /// Store a received checkpoint, and then load it or send its manifest.
+    Receive(Receiver<Vec<Bytes>>, Option<Sender<CheckpointManifest>>),
+    /// Free this state, and then load the received checkpoint.
+    Load(Box<State<M>>),
     Adopt(Index),
 }
 
@@ -85,6 +91,7 @@ impl<M: Machine + Send + 'static> Writer<M> {
             parts: None,
             waiting: Arc::default(),
             results,
+            stored: None,
             is_aborted,
             thread: Some(thread),
         })
@@ -124,9 +131,31 @@ impl<M: Machine + Send + 'static> Writer<M> {
 
     /// Starts writing received records to the incoming slot. The sink blocks if the disk is slow.
     pub fn receive(&self) -> Sink {
+        self.start_receiving(None)
+    }
+
+    /// Like [`Writer::receive`], but a valid checkpoint is only verified, and reported by
+    /// [`Writer::poll_stored`].
+    pub(crate) fn receive_unloaded(&mut self) -> Sink {
+        let (sender, stored) = channel();
+        self.stored = Some(stored);
+        self.start_receiving(Some(sender))
+    }
+
+    fn start_receiving(&self, stored: Option<Sender<CheckpointManifest>>) -> Sink {
         let (sink, records) = sync_channel(limits::CHECKPOINT_CHUNKS_QUEUED_MAX);
-        self.order(Task::Receive(records));
+        self.order(Task::Receive(records, stored));
         sink
+    }
+
+    /// The manifest of the received checkpoint, once it is durable and verified.
+    pub(crate) fn poll_stored(&self) -> Option<CheckpointManifest> {
+        self.stored.as_ref()?.try_recv().ok()
+    }
+
+    /// Frees the old state, and then loads the stored checkpoint as [`Done::Received`].
+    pub(crate) fn load(&self, old: State<M>) {
+        self.order(Task::Load(Box::new(old)));
     }
 
     /// Renames the incoming checkpoint to `at`, to match the log, and removes all others.
@@ -134,7 +163,7 @@ impl<M: Machine + Send + 'static> Writer<M> {
         self.order(Task::Adopt(at));
     }
 
-    fn order(&self, order: Task) {
+    fn order(&self, order: Task<M>) {
         if let Some(orders) = &self.orders {
             // If the thread has ended, `poll` reports why.
             orders.send(order).ok();
@@ -164,7 +193,7 @@ impl<M: Machine> Drop for Writer<M> {
 
 fn run<M: Machine>(
     mut store: impl CheckpointStore,
-    orders: &Receiver<Task>,
+    orders: &Receiver<Task<M>>,
     done: &Sender<Result<Done<M>, WriteError>>,
     is_aborted: &AtomicBool,
 ) {
@@ -179,7 +208,25 @@ fn run<M: Machine>(
                 let parts = std::iter::from_fn(|| parts.next(is_aborted));
                 write(&mut store, at, parts, newest, is_aborted)
             }
-            Task::Receive(records) => receive(&mut store, &records, is_aborted),
+            Task::Receive(records, None) => {
+                receive(&mut store, &records, is_aborted).and_then(|()| load(&mut store))
+            }
+            Task::Receive(records, Some(stored)) => {
+                let received = receive(&mut store, &records, is_aborted);
+                match received.map(|()| manifest(&store, Slot::Incoming)) {
+                    Ok(Ok(manifest)) => {
+                        // The receiver may be gone.
+                        stored.send(manifest).ok();
+                        continue;
+                    }
+                    Ok(Err(error)) => reject(&mut store, error),
+                    Err(error) => Err(error),
+                }
+            }
+            Task::Load(old) => {
+                drop(old);
+                load(&mut store)
+            }
             Task::Adopt(at) => adopt(&mut store, at)
                 .map(|()| Done::Adopted(at))
                 .map_err(WriteError::from),
@@ -217,25 +264,38 @@ fn write<M: Machine>(
     Ok(Done::Written(at))
 }
 
-fn receive<M: Machine>(
+fn receive(
     store: &mut impl CheckpointStore,
     records: &Receiver<Vec<Bytes>>,
     is_aborted: &AtomicBool,
-) -> Result<Done<M>, WriteError> {
+) -> Result<(), WriteError> {
     let chunks = std::iter::from_fn(|| next(records, is_aborted));
     store.write(Slot::Incoming, &mut chunks.flatten())?;
-    if is_aborted.load(Ordering::Relaxed) {
-        return Err(WriteError::Ended);
+    match is_aborted.load(Ordering::Relaxed) {
+        true => Err(WriteError::Ended),
+        false => Ok(()),
     }
-    let received = match read(store, Slot::Incoming) {
-        Ok(frozen) => Ok(Box::new(State::restore(frozen))),
-        Err(ReadError::Invalid(invalid)) => Err(invalid),
-        Err(ReadError::Io(error)) => return Err(error.into()),
-    };
-    if received.is_err() {
-        store.remove(Slot::Incoming)?;
+}
+
+fn load<M: Machine>(store: &mut impl CheckpointStore) -> Result<Done<M>, WriteError> {
+    match read(store, Slot::Incoming) {
+        Ok(frozen) => Ok(Done::Received(Ok(Box::new(State::restore(frozen))))),
+        Err(error) => reject(store, error),
     }
-    Ok(Done::Received(received))
+}
+
+/// Removes a received checkpoint that is invalid. Any other error is this member's.
+fn reject<M: Machine>(
+    store: &mut impl CheckpointStore,
+    error: ReadError,
+) -> Result<Done<M>, WriteError> {
+    match error {
+        ReadError::Invalid(invalid) => {
+            store.remove(Slot::Incoming)?;
+            Ok(Done::Received(Err(invalid)))
+        }
+        ReadError::Io(error) => Err(error.into()),
+    }
 }
 
 impl Parts {

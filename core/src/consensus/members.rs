@@ -79,7 +79,7 @@ impl Consensus {
         let committed = planted!(ChangeMembersBeforeTheCommit, self.last_index(), committed);
         let entry = self.raw.mut_store().take_change(committed);
         // An undecodable entry stops the node when it is applied.
-        if let Some(roster) = entry.and_then(roster_in) {
+        if let Some(roster) = entry.as_ref().and_then(roster_in) {
             self.switch_to(&Arc::new(roster));
         }
     }

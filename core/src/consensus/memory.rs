@@ -1,6 +1,6 @@
-//! The in-memory Raft log that raft-rs reads.
+//! The Raft log that raft-rs reads. Only its newest entries are in memory; see `eviction`.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use protobuf::Message as _;
 use raft::{
@@ -11,11 +11,13 @@ use raft::{
 };
 
 use crate::{
-    ids::{Index, Term},
-    log::{EntryKind, HardState, LogEntry},
+    ids::{Index, NodeId, Term},
+    limits::ENTRY_OVERHEAD_BYTES,
+    log::{EntryKind, Evicted, HardState, LogEntry},
 };
 
-/// The entries after the newest compacted one.
+/// The entries after the newest compacted one: first the evicted ones, then the resident ones.
+#[derive(Default)]
 pub(super) struct MemoryLog {
     pub(super) hard_state: RaftHardState,
     pub(super) conf_state: ConfState,
@@ -23,95 +25,160 @@ pub(super) struct MemoryLog {
     pub(super) last_included: (Index, Term),
     /// The index and term of the newest durable checkpoint, offered to followers; (0, 0) for none.
     pub(super) offer: (Index, Term),
-    /// The entry at index i has position i - 1 - the index of `last_included`.
-    entries: VecDeque<Entry>,
-    /// The indexes of configuration entries not yet taken, in order.
-    changes: Vec<Index>,
+    pub(super) evicted: Evicted,
+    resident: VecDeque<Resident>,
+    /// Consecutive evicted entries that were read back, by the member that needs them.
+    pub(super) reloaded: BTreeMap<NodeId, Vec<Entry>>,
+    /// The configuration entries not yet taken, in order.
+    changes: Vec<Entry>,
+}
+
+struct Resident {
+    entry: Entry,
+    /// The memory of all earlier entries, from an arbitrary origin.
+    bytes_before: u64,
+}
+
+impl Resident {
+    fn bytes_after(&self) -> u64 {
+        self.bytes_before + (self.entry.data.len() + ENTRY_OVERHEAD_BYTES) as u64
+    }
 }
 
 impl MemoryLog {
     /// `before` is the last applied entry, or the one after which the log restarted; or (0, 0).
     pub(super) fn new(
-        conf_state: ConfState,
         before: (Index, Term),
         hard_state: HardState,
+        mut evicted: Evicted,
         entries: Vec<LogEntry>,
     ) -> Self {
-        let mut entries: VecDeque<Entry> = entries.into_iter().map(raft_entry).collect();
+        let first = (evicted.indexes().next()).or_else(|| entries.first().map(|it| it.index));
+        let mut log = Self {
+            hard_state: RaftHardState {
+                term: hard_state.term,
+                vote: hard_state.vote,
+                commit: hard_state.commit,
+                ..RaftHardState::default()
+            },
+            last_included: match first {
+                Some(first) if first != before.0 + 1 => (first - 1, 0),
+                _ => before,
+            },
+            changes: evicted.changes.drain(..).map(raft_entry).collect(),
+            evicted,
+            ..Self::default()
+        };
+        log.append(entries.into_iter().map(raft_entry));
         // raft-rs needs the term of the entry before the first. If that entry is unknown, the log's
         // first one takes its place.
-        let last_included = match entries.front().map(|first| (first.index, first.term)) {
-            None => before,
-            Some((1, _)) => (0, 0),
-            Some((first, _)) if first == before.0 + 1 => before,
-            Some(first) => {
-                entries.pop_front();
-                first
-            }
-        };
-        let last = last_included.0 + entries.len() as u64;
-        let hard_state = RaftHardState {
-            term: hard_state.term,
-            vote: hard_state.vote,
-            commit: hard_state
-                .commit
-                .min(last)
-                .max(before.0)
-                .max(last_included.0),
-            ..RaftHardState::default()
-        };
-        Self {
-            hard_state,
-            conf_state,
-            changes: changes(&entries).collect(),
-            last_included,
-            offer: (0, 0),
-            entries,
+        if let (1.., 0) = log.last_included {
+            log.compact(log.last_included.0 + 1);
         }
+        log
     }
 
-    pub(super) fn log_entries(&self) -> Vec<LogEntry> {
-        self.entries.iter().map(log_entry).collect()
+    /// Drops all entries, and continues after this one.
+    pub(super) fn restart_after(&mut self, last_included: (Index, Term)) {
+        *self = Self {
+            hard_state: self.hard_state.clone(),
+            last_included,
+            ..Self::default()
+        };
     }
 
-    pub(super) fn append(&mut self, entries: &[Entry]) {
-        if let Some(first) = entries.first() {
-            let place = self
-                .place(first.index)
-                .expect("committed entries are immutable");
-            self.entries.truncate(place);
-            assert_eq!(self.entries.len(), place, "gap in the log");
-            self.entries.extend(entries.iter().cloned());
-            self.changes.retain(|index| *index < first.index);
-            self.changes.extend(changes(entries));
+    /// Adds consecutive entries, which replace those from the first one's index on.
+    pub(super) fn append(&mut self, entries: impl IntoIterator<Item = Entry>) {
+        let mut entries = entries.into_iter().peekable();
+        let Some(first) = entries.peek().map(|first| first.index) else {
+            return;
+        };
+        let position = self.position(first);
+        let position = position.expect("committed entries are immutable");
+        self.resident.truncate(position);
+        assert_eq!(self.resident.len(), position, "gap in the log");
+        self.changes.retain(|change| change.index < first);
+        for entry in entries {
+            if entry.entry_type != EntryType::EntryNormal {
+                self.changes.push(entry.clone());
+            }
+            let bytes_before = self.resident.back().map_or(0, Resident::bytes_after);
+            self.resident.push_back(Resident {
+                entry,
+                bytes_before,
+            });
         }
     }
 
     /// Takes the newest configuration entry up to an index.
-    pub(super) fn take_change(&mut self, upto: Index) -> Option<&Entry> {
-        let count = self.changes.partition_point(|index| *index <= upto);
-        let newest = self.changes.drain(..count).next_back()?;
-        self.entries.get(self.place(newest)?)
+    pub(super) fn take_change(&mut self, upto: Index) -> Option<Entry> {
+        let count = self.changes.partition_point(|change| change.index <= upto);
+        self.changes.drain(..count).next_back()
     }
 
     /// Drops entries up to an index, if the log holds it.
     pub(super) fn compact(&mut self, upto: Index) {
-        if let Some(place) = self.place(upto)
-            && let Some(newest) = self.entries.drain(..=place).next_back()
-        {
-            self.last_included = (newest.index, newest.term);
+        if let Ok(term) = self.term(upto) {
+            let count = self.position(upto + 1).unwrap_or(0);
+            self.resident.drain(..count);
+            self.evicted.compact(upto);
+            self.last_included = (upto, term);
         }
     }
 
-    fn last(&self) -> Index {
-        self.last_included.0 + self.entries.len() as u64
+    /// Evicts the oldest entries, up to an index, until the rest fit in `bytes_max`.
+    pub(super) fn evict(&mut self, upto: Index, bytes_max: u64) {
+        while self.resident_bytes() > bytes_max
+            && let Some(oldest) = self.resident.pop_front_if(|it| it.entry.index <= upto)
+        {
+            self.evicted.push(oldest.entry.index, oldest.entry.term);
+        }
     }
 
-    /// The position of an existing or future entry; `None` if it was compacted.
-    fn place(&self, index: Index) -> Option<usize> {
-        let place = index.checked_sub(self.last_included.0 + 1)?;
-        Some(usize::try_from(place).expect("indexes fit in usize"))
+    pub(super) fn resident_bytes(&self) -> u64 {
+        self.bytes_from(self.first_resident()).unwrap_or(0)
     }
+
+    /// The memory of the entries from this one on; `None` unless all are resident.
+    pub(super) fn bytes_from(&self, index: Index) -> Option<u64> {
+        let first = self.resident.get(self.position(index)?);
+        let ends = first.zip(self.resident.back());
+        Some(ends.map_or(0, |(first, last)| last.bytes_after() - first.bytes_before))
+    }
+
+    /// An entry that is resident or reloaded.
+    pub(super) fn entry(&self, index: Index) -> Option<&Entry> {
+        match self.position(index) {
+            Some(position) => self.resident.get(position).map(|it| &it.entry),
+            None => self.reloaded_from(index)?.first(),
+        }
+    }
+
+    fn reloaded_from(&self, index: Index) -> Option<&[Entry]> {
+        let mut reloaded = self.reloaded.values();
+        reloaded.find_map(|entries| starting_at(entries, index))
+    }
+
+    pub(super) fn first_resident(&self) -> Index {
+        self.evicted.indexes().end.max(self.last_included.0 + 1)
+    }
+
+    pub(super) fn last(&self) -> Index {
+        self.first_resident() + self.resident.len() as u64 - 1
+    }
+
+    /// The position of a resident or future entry; `None` if it was evicted or compacted.
+    fn position(&self, index: Index) -> Option<usize> {
+        let position = index.checked_sub(self.first_resident())?;
+        Some(usize::try_from(position).expect("indexes fit in usize"))
+    }
+}
+
+/// The part of consecutive entries that starts with this one, if they include it.
+pub(super) fn starting_at(entries: &[Entry], index: Index) -> Option<&[Entry]> {
+    let position = index.checked_sub(entries.first()?.index)?;
+    let rest = entries.get(usize::try_from(position).ok()?..)?;
+    (!rest.is_empty()).then_some(rest)
 }
 
 impl Storage for MemoryLog {
@@ -131,26 +198,32 @@ impl Storage for MemoryLog {
             high <= self.last() + 1,
             "raft requested entries that it has not appended"
         );
-        let compacted = raft::Error::Store(StorageError::Compacted);
-        let (Some(low), Some(high)) = (self.place(low), self.place(high)) else {
-            return Err(compacted);
-        };
-        let entries = self.entries.range(low..high);
-        let count = fitting(entries.clone(), max_size.into().unwrap_or(u64::MAX));
-        Ok(entries.take(count).cloned().collect())
+        let bytes_max = max_size.into().unwrap_or(u64::MAX);
+        if let (Some(low), Some(high)) = (self.position(low), self.position(high)) {
+            let entries = self.resident.range(low..high).map(|it| &it.entry);
+            return Ok(limited(entries, bytes_max));
+        }
+        if low <= self.last_included.0 {
+            return Err(StorageError::Compacted.into());
+        }
+        // raft-rs accepts this error, and fewer entries than requested, only for appends.
+        let entries = self.reloaded_from(low);
+        let entries = entries.ok_or(StorageError::LogTemporarilyUnavailable)?;
+        let count = entries.partition_point(|entry| entry.index < high);
+        Ok(limited(entries[..count].iter(), bytes_max))
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
         if index == self.last_included.0 {
             return Ok(self.last_included.1);
         }
-        let place = self
-            .place(index)
-            .ok_or(raft::Error::Store(StorageError::Compacted))?;
-        self.entries
-            .get(place)
-            .map(|entry| entry.term)
-            .ok_or(raft::Error::Store(StorageError::Unavailable))
+        let term = match self.position(index) {
+            Some(position) => (self.resident.get(position))
+                .map(|it| it.entry.term)
+                .ok_or(StorageError::Unavailable),
+            None => self.evicted.term(index).ok_or(StorageError::Compacted),
+        };
+        Ok(term?)
     }
 
     fn first_index(&self) -> raft::Result<u64> {
@@ -180,9 +253,12 @@ impl Storage for MemoryLog {
     }
 }
 
-fn changes<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> impl Iterator<Item = Index> {
-    let is_change = |entry: &&Entry| entry.entry_type != EntryType::EntryNormal;
-    entries.into_iter().filter(is_change).map(|it| it.index)
+fn limited<'a>(
+    entries: impl ExactSizeIterator<Item = &'a Entry> + Clone,
+    bytes_max: u64,
+) -> Vec<Entry> {
+    let count = fitting(entries.clone(), bytes_max);
+    entries.take(count).cloned().collect()
 }
 
 /// The number of entries that fit in `bytes_max`, but at least one.
@@ -213,7 +289,7 @@ pub(super) fn log_entry(entry: &Entry) -> LogEntry {
     }
 }
 
-fn raft_entry(entry: LogEntry) -> Entry {
+pub(super) fn raft_entry(entry: LogEntry) -> Entry {
     Entry {
         index: entry.index,
         term: entry.term,
@@ -269,9 +345,9 @@ pub(super) mod tests {
         };
         let applied = (applied, applied / 10 + 1);
         MemoryLog::new(
-            ConfState::default(),
             applied,
             hard_state,
+            Evicted::default(),
             log_entries(indexes),
         )
     }
@@ -284,12 +360,34 @@ pub(super) mod tests {
             assert_eq!(log.first_index().unwrap(), expected);
             assert_eq!(log.last_index().unwrap(), 30);
             assert_eq!(log.term(expected - 1).unwrap(), 3);
-            assert_eq!(log.hard_state.commit, 25);
             assert!(log.term(expected - 2).is_err());
         }
         let nothing = memory_log(25, 26..26);
         assert_eq!((nothing.first_index().unwrap(), nothing.last()), (26, 25));
         assert_eq!(nothing.term(25).unwrap(), 3);
+    }
+
+    #[test]
+    fn evicted_entries_keep_their_terms_and_are_available_once_reloaded() {
+        let mut log = memory_log(0, 1..31);
+        let entries = |log: &MemoryLog, low| {
+            let entries = log.entries(low, 31, None, GetEntriesContext::empty(true));
+            entries.map(|entries| entries.len())
+        };
+        log.evict(15, 0);
+        assert_eq!(log.resident_bytes(), 15 * ENTRY_OVERHEAD_BYTES as u64);
+        log.evict(30, 10 * ENTRY_OVERHEAD_BYTES as u64);
+        assert_eq!((log.first_resident(), log.last()), (21, 30));
+        assert_eq!([9, 10, 21].map(|it| log.term(it).unwrap()), [1, 2, 3]);
+        assert_eq!(entries(&log, 21), Ok(10));
+        let unavailable = StorageError::LogTemporarilyUnavailable;
+        assert_eq!(entries(&log, 12), Err(unavailable.into()));
+        let reloaded = log_entries(10..18).into_iter().map(raft_entry);
+        log.reloaded.insert(NodeId(2), reloaded.collect());
+        assert_eq!(entries(&log, 12), Ok(6));
+        log.compact(12);
+        assert_eq!(entries(&log, 12), Err(StorageError::Compacted.into()));
+        assert_eq!((log.term(12).unwrap(), log.last()), (2, 30));
     }
 
     #[test]
@@ -305,7 +403,7 @@ pub(super) mod tests {
         let entries = log.entries(20, 31, None, context()).unwrap();
         assert_eq!(entries.len(), 11);
         assert!(log.entries(19, 31, None, context()).is_err());
-        log.append(&entries[5..6]);
+        log.append([entries[5].clone()]);
         assert_eq!(log.last(), 25);
         log.compact(25);
         assert_eq!((log.first_index().unwrap(), log.last()), (26, 25));

@@ -41,6 +41,35 @@ impl Consensus {
         leaving
     }
 
+    /// Allows fewer appends in flight to followers that lack many bytes. raft-rs counts only
+    /// messages, and each is a copy that a slow follower would keep in this member's memory.
+    pub(super) fn limit_appends(&mut self) {
+        if !self.leads() {
+            return;
+        }
+        let raft = &mut self.raw.raft;
+        let limit = |(id, progress): (u64, &Progress)| {
+            let backlog = raft.store().bytes_from(progress.matched + 1);
+            match backlog.is_some_and(|bytes| bytes < limits::BACKLOG_BYTES_MAX) {
+                true => (id, limits::APPENDS_INFLIGHT_MAX),
+                false => (id, self.config.allowance.large_appends()),
+            }
+        };
+        for (follower, appends) in Vec::from_iter(followers(raft).map(limit)) {
+            raft.adjust_max_inflight_msgs(follower, appends);
+        }
+    }
+
+    /// Lets a heartbeat response trigger one append, which reveals if those in flight were lost.
+    /// raft-rs frees one slot for that, which is too few once the limit has been lowered.
+    pub(super) fn allow_one_append(&mut self, follower: NodeId) {
+        if let Some(progress) = self.raw.raft.mut_prs().get_mut(follower.0)
+            && progress.ins.full()
+        {
+            progress.ins.set_cap(progress.ins.count());
+        }
+    }
+
     /// Whether this is an empty append to an up-to-date follower, so that a response is redundant.
     fn has_only_commit(&self, message: &Message) -> bool {
         let receiver = self.raw.raft.prs().get(message.to);
@@ -135,7 +164,7 @@ impl Consensus {
     }
 }
 
-fn followers(raft: &Raft<MemoryLog>) -> impl Iterator<Item = (u64, &Progress)> {
+pub(super) fn followers(raft: &Raft<MemoryLog>) -> impl Iterator<Item = (u64, &Progress)> {
     let others = raft.prs().iter().filter(|(id, _)| **id != raft.id);
     others.map(|(id, progress)| (*id, progress))
 }

@@ -1,6 +1,6 @@
 //! Block-aligned direct I/O, bypassing the page cache.
 //!
-//! The log is not read while it is written, and each write waits for the disk anyway, so the page
+//! The log is rarely read while it is written, and each write waits for the disk anyway, so the page
 //! cache would only add a copy, a dirty page and a search for it at the next sync. In benchmarks,
 //! direct writes took a third less time (docs/internals/decisions/speed.md).
 
@@ -28,6 +28,7 @@ const DIRECT: OFlags = OFlags::empty();
 pub(super) struct BlockFile {
     path: PathBuf,
     file: File,
+    is_writable: bool,
     /// False if the file system does not support direct I/O.
     is_direct: bool,
     /// The logical length, which may end within a block.
@@ -51,9 +52,23 @@ struct AlignedBuffer {
 impl BlockFile {
     /// Opens a file. Creates it if it is missing, with mode 0600.
     pub(super) fn open(path: PathBuf) -> io::Result<Self> {
-        let (file, is_direct) = match open(&path, DIRECT) {
+        Self::new(path, true)
+    }
+
+    /// Reads a range of an existing file, up to its end. Also bypasses the page cache, which is not
+    /// reliably coherent with concurrent direct writes.
+    pub(super) fn read(path: PathBuf, range: Range<u64>) -> io::Result<Vec<u8>> {
+        let mut file = Self::new(path, false)?;
+        let (start, end) = (range.start.min(file.length), range.end.min(file.length));
+        let part = file.load(start, end)?;
+        let range = part.range(start, end).ok_or(io::ErrorKind::FileTooLarge)?;
+        Ok(part.bytes()[range].to_vec())
+    }
+
+    fn new(path: PathBuf, is_writable: bool) -> io::Result<Self> {
+        let (file, is_direct) = match open(&path, is_writable, DIRECT) {
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
-                (open(&path, OFlags::empty())?, false)
+                (open(&path, is_writable, OFlags::empty())?, false)
             }
             file => (file?, !DIRECT.is_empty()),
         };
@@ -61,6 +76,7 @@ impl BlockFile {
             length: file.metadata()?.len(),
             path,
             file,
+            is_writable,
             is_direct,
             part: AlignedBuffer::default(),
             unwritten: None,
@@ -76,7 +92,9 @@ impl BlockFile {
         let end = offset + bytes.len() as u64;
         if self.part.range(offset, end).is_none() {
             self.write_out()?;
-            self.part = self.load(offset, end)?;
+            // Read ahead for the sequential writes that follow.
+            let ahead = self.length.min(offset + READ_AHEAD_BYTES);
+            self.part = self.load(offset, end.max(ahead))?;
         }
         let range = self.part.range(offset, end);
         let range = range.ok_or(io::ErrorKind::FileTooLarge)?;
@@ -138,12 +156,11 @@ impl BlockFile {
         Ok(())
     }
 
-    /// Loads the region for a write, reading ahead for the sequential writes that follow.
+    /// Loads the blocks of a region. Those beyond the end of the file are zeros.
     fn load(&mut self, offset: u64, end: u64) -> io::Result<AlignedBuffer> {
         const BLOCK_U64: u64 = BLOCK as u64;
         let start = offset / BLOCK_U64 * BLOCK_U64;
-        let ahead = self.length.min(start + READ_AHEAD_BYTES);
-        let length = end.max(ahead).next_multiple_of(BLOCK_U64) - start;
+        let length = end.next_multiple_of(BLOCK_U64) - start;
         let there = self.length.min(start + length);
         let length = usize::try_from(length).map_err(|_| io::ErrorKind::FileTooLarge)?;
         let mut part = AlignedBuffer::zeros(start, length);
@@ -171,7 +188,7 @@ impl BlockFile {
             return Err(error);
         }
         self.file.sync_data()?;
-        open(&self.path, OFlags::empty())
+        open(&self.path, self.is_writable, OFlags::empty())
     }
 }
 
@@ -200,11 +217,11 @@ impl AlignedBuffer {
     }
 }
 
-fn open(path: &PathBuf, flags: OFlags) -> io::Result<File> {
+fn open(path: &PathBuf, is_writable: bool, flags: OFlags) -> io::Result<File> {
     OpenOptions::new()
         .read(true)
-        .write(true)
-        .create(true)
+        .write(is_writable)
+        .create(is_writable)
         .truncate(false)
         .mode(0o600)
         .custom_flags(flags.bits().cast_signed())

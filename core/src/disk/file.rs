@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{Disk, blocks::BlockFile};
+use super::{Disk, RangeReader, blocks::BlockFile};
 
 /// The lock file, held while a process uses the directory.
 const LOCK: &str = "LOCK";
@@ -71,6 +71,12 @@ impl FileDisk {
             current: None,
             _lock: lock,
         })
+    }
+
+    /// A reader for this directory.
+    pub fn reader(&self) -> RangeReader {
+        let path = self.path.clone();
+        Box::new(move |name, range| BlockFile::read(path.join(name), range))
     }
 
     /// The open file with that name, created if it is missing.

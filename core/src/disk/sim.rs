@@ -66,6 +66,16 @@ impl SimDisk {
         Self::default()
     }
 
+    /// A reader for this disk.
+    pub fn reader(&self) -> super::RangeReader {
+        let disk = self.clone();
+        Box::new(move |name, range| {
+            let bytes = disk.read(name)?;
+            let within = |offset: u64| offset.min(bytes.len() as u64) as usize;
+            Ok(bytes[within(range.start)..within(range.end)].to_vec())
+        })
+    }
+
     /// An independent copy.
     pub fn fork(&self) -> Self {
         let state = self.state().clone();

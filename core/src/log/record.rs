@@ -29,7 +29,7 @@ pub(super) struct Link {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) link: Link,
-    /// The position of the body in the file.
+    /// The position of the body in the parsed bytes.
     pub(super) body: std::ops::Range<usize>,
     pub(super) end: u64,
     pub(super) checksum: u64,
@@ -73,8 +73,13 @@ pub(super) fn seal(buffer: &mut Vec<u8>, link: &Link) -> u64 {
 
 /// The record at a position, if a complete one was written for that position.
 pub(super) fn parse(file: &[u8], at: Position) -> Option<Record> {
-    let from = usize::try_from(at.offset).ok()?;
-    let bytes = file.get(from..)?;
+    parse_part(file, 0, at)
+}
+
+/// Like [`parse`], for the part of a file that begins at offset `start`.
+pub(super) fn parse_part(part: &[u8], start: u64, at: Position) -> Option<Record> {
+    let from = usize::try_from(at.offset.checked_sub(start)?).ok()?;
+    let bytes = part.get(from..)?;
     let (first, segment, offset) = (word(bytes, 0)?, word(bytes, 1)?, word(bytes, 2)?);
     // Check the position first, so that a scan over client data does not hash at every step.
     if first as u32 != MAGIC || (Position { segment, offset }) != at {

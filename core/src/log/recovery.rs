@@ -8,14 +8,22 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::{
-    Inspection, Layout, LogEntry, LogError, Recovered,
+    EntryKind, Evicted, Inspection, Layout, LogEntry, LogError, Recovered,
     body::{self, FORMAT_VERSION, LogState, Malformed},
     record::{self, Link, Position, Record},
     segments::{Older, close, segment_name},
+    spans::Spans,
 };
 use crate::{disk::Disk, ids::Index};
 
 pub(super) const FIRST_SEGMENT: u64 = 1;
+
+/// Which entries recovery keeps in memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Keep {
+    All,
+    Uncommitted,
+}
 
 /// A recovered log.
 #[derive(Debug)]
@@ -23,6 +31,9 @@ pub(super) struct Found {
     /// The state after all records, excluding entries.
     pub(super) state: LogState,
     pub(super) entries: Vec<LogEntry>,
+    /// The entries before `entries`.
+    pub(super) evicted: Evicted,
+    pub(super) spans: Spans,
     /// The link for the next record. `attested` is what the last record attests.
     pub(super) tail: Link,
     /// Whether the newest record is a mark.
@@ -33,7 +44,7 @@ pub(super) struct Found {
     pub(super) older: VecDeque<Older>,
     /// See [`Older::behind`], for the newest segment.
     pub(super) behind: Index,
-    /// The index of the first entry, or of the next one if there are none.
+    /// The index of the first of `entries`, or of the next entry if there are none.
     first: Index,
     newest: Segment,
     /// How the newest segment grows.
@@ -52,8 +63,17 @@ pub(super) enum Contents {
     Log(Box<Found>),
 }
 
+impl Contents {
+    pub(super) fn inspection(self) -> Option<Inspection> {
+        match self {
+            Self::Log(found) => Some(found.inspection()),
+            Self::Nothing | Self::HalfCreated => None,
+        }
+    }
+}
+
 /// Reads and validates all segments without changing them.
-pub(super) fn read(disk: &impl Disk) -> Result<Contents, LogError> {
+pub(super) fn read(disk: &impl Disk, keep: Keep) -> Result<Contents, LogError> {
     let row = row(disk)?;
     let Some(&newest) = row.last() else {
         return Ok(Contents::Nothing);
@@ -63,7 +83,7 @@ pub(super) fn read(disk: &impl Disk) -> Result<Contents, LogError> {
     for &number in &row {
         let segment = Segment::read(disk, number)?;
         match segment.record(0) {
-            Some(record) => found = Some(Found::enter(found, segment, &record)?),
+            Some(record) => found = Some(Found::enter(found, segment, &record)?.keep(keep)),
             None if number == newest => torn = Some(segment),
             None => return Err(segment.damaged(0, "its header is corrupt")),
         }
@@ -145,6 +165,8 @@ impl Found {
             behind: state.next,
             state,
             entries: Vec::new(),
+            evicted: Evicted::default(),
+            spans: Spans::default(),
             tail: header.link,
             is_marked: false,
             length: segment.bytes.len() as u64,
@@ -218,21 +240,48 @@ impl Found {
                 .newest
                 .corrupt(offset, "the record marks later data as durable"));
         }
+        self.spans
+            .add(&batch, self.state.next, record.link.at, record.end);
         self.state.advance(&batch, next);
         self.is_marked = batch.is_empty();
         self.behind = self.behind.max(next);
         if let Some((last_included, _)) = batch.last_included {
             self.entries.clear();
+            self.evicted = Evicted::default();
             self.first = last_included + 1;
         }
         for entry in batch.entries {
             // The entry may replace entries in compacted segments. `check` ruled out a gap.
             self.first = self.first.min(entry.index);
+            self.evicted.truncate(entry.index);
             self.entries.truncate((entry.index - self.first) as usize);
             self.entries.push(entry);
         }
         self.follow(record);
         Ok(())
+    }
+
+    /// Evicts the entries that are not to be kept.
+    fn keep(mut self, keep: Keep) -> Self {
+        if keep == Keep::All {
+            return self;
+        }
+        // A slice would keep its whole segment in memory.
+        let copy = |entry: &LogEntry| LogEntry {
+            data: Bytes::copy_from_slice(&entry.data),
+            ..*entry
+        };
+        let commit = self.state.hard_state.commit;
+        let committed = self.entries.partition_point(|entry| entry.index <= commit);
+        for entry in self.entries.drain(..committed) {
+            self.evicted.push(entry.index, entry.term);
+            if entry.kind == EntryKind::Membership {
+                self.evicted.changes.push(copy(&entry));
+            }
+        }
+        self.first += committed as u64;
+        self.entries = self.entries.iter().map(copy).collect();
+        self
     }
 
     /// Fails if a record past the end attests more than was found, or if the file is truncated.
@@ -311,7 +360,7 @@ impl Found {
             .is_some_and(|header| header.end == self.tail.at.offset)
     }
 
-    pub(super) fn inspection(mut self) -> Inspection {
+    fn inspection(mut self) -> Inspection {
         let Link { at, attested, .. } = self.tail;
         let unattested_bytes = match attested.segment == at.segment {
             _ if self.is_marked => 0,
@@ -458,7 +507,7 @@ mod tests {
     }
 
     fn found(disk: &SimDisk) -> Found {
-        match read(disk).unwrap() {
+        match read(disk, Keep::All).unwrap() {
             Contents::Log(found) => *found,
             other => panic!("no log but {other:?}"),
         }

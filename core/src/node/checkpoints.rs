@@ -2,6 +2,8 @@
 
 use std::{mem, sync::atomic::Ordering};
 
+use conclave_proto::internal::CheckpointManifest;
+
 use super::{Node, storage, unpoisoned};
 use crate::{
     checkpoint::{Done, Part},
@@ -33,6 +35,12 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
                 Done::Adopted(at) => self.checkpointed(at),
             }
         }
+        if self.log.is_some()
+            && let Some(manifest) = self.checkpoints.poll_stored()
+        {
+            self.save()?;
+            self.load_if_needed(&manifest);
+        }
         // Installing may restart the log, so no earlier batch may still be in flight.
         if self.log.is_some()
             && let Some(received) = self.received.take()
@@ -45,6 +53,17 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         Ok(inputs)
     }
 
+    fn load_if_needed(&mut self, manifest: &CheckpointManifest) {
+        match self.replica.discard_state(manifest) {
+            Some(old) => {
+                self.checkpoints.load(old);
+                // The rest of that state is gone.
+                self.copy = None;
+            }
+            None => self.received = Some(None),
+        }
+    }
+
     fn checkpointed(&mut self, at: Index) {
         self.replica.checkpointed(at);
         self.shared.checkpoint.store(at, Ordering::Relaxed);
@@ -55,16 +74,15 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         self.shared.installs.fetch_add(1, Ordering::Relaxed);
         self.schedule.install(at);
         self.checkpoints.adopt(at);
-        // The rest of that state is gone.
-        self.copy = None;
     }
 
     /// Starts a copy or a checkpoint if one is due, and passes on the next part of the state.
     pub(super) fn keep_checkpoints(&mut self) {
         // The state has one frozen view at a time.
-        if self.replica.state().frozen_at().is_none() {
+        if self.replica.has_state() && self.replica.state().frozen_at().is_none() {
             self.freeze_if_due();
         }
+        self.warn_if_overdue();
         if self.has_room_for_part()
             && let Some(part) = self.replica.read_frozen_part(limits::DRAWN_PER_TURN_MAX)
         {
@@ -77,6 +95,21 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             if is_last {
                 self.copy = None;
             }
+        }
+    }
+
+    fn warn_if_overdue(&self) {
+        let state_bytes = self.replica.state().bytes();
+        // A member that receives a checkpoint is busy too, but not because its disk is slow.
+        let is_overdue = !self.replica.status().is_behind
+            && self.schedule.is_overdue(self.written_bytes, state_bytes);
+        let shared = &self.shared;
+        let was_overdue = (shared.is_checkpoint_overdue).swap(is_overdue, Ordering::Relaxed);
+        if is_overdue && !was_overdue {
+            tracing::warn!(
+                log_bytes = shared.log_bytes.load(Ordering::Relaxed),
+                "checkpoints are slower than the log; it grows on disk until one completes"
+            );
         }
     }
 

@@ -116,6 +116,21 @@ impl<M: Machine> Handle<M> {
         self.shared.log_bytes.load(Ordering::Relaxed)
     }
 
+    /// The memory of the log entries that are cached or not yet durable.
+    pub fn log_cache_bytes(&self) -> u64 {
+        self.shared.log_cache_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Whether log syncs have been slow for several seconds of writing.
+    pub fn is_disk_slow(&self) -> bool {
+        self.shared.is_disk_slow.load(Ordering::Relaxed)
+    }
+
+    /// Whether the checkpoint in progress is much slower than the log grows.
+    pub fn is_checkpoint_overdue(&self) -> bool {
+        self.shared.is_checkpoint_overdue.load(Ordering::Relaxed)
+    }
+
     /// The last entry in the newest durable checkpoint; 0 for none.
     pub fn checkpoint(&self) -> Index {
         self.shared.checkpoint.load(Ordering::Relaxed)

@@ -30,7 +30,16 @@ pub(super) struct Inbox<M: Machine> {
 }
 
 /// A request and its caller.
-pub(super) type CallerRequest<M> = (Request<M>, Caller);
+type CallerRequest<M> = (Request<M>, Caller);
+
+/// A client's request, taken from the inbox.
+pub(super) struct Queued<M: Machine> {
+    pub(super) request: Request<M>,
+    pub(super) caller: Caller,
+    /// The size of a command; 0 for other requests.
+    pub(super) bytes: usize,
+    pub(super) respond: Responder<M>,
+}
 
 /// A FIFO of requests and their responders, bounded by count and bytes.
 pub(super) struct Queue<T, R> {
@@ -128,12 +137,16 @@ impl<M: Machine> Default for Inbox<M> {
 
 impl<M: Machine> Inbox<M> {
     /// Takes the client requests, highest priority first.
-    pub(super) fn take_requests(
-        &mut self,
-    ) -> impl Iterator<Item = (CallerRequest<M>, Responder<M>)> {
+    pub(super) fn take_requests(&mut self) -> impl Iterator<Item = Queued<M>> {
         let (renewals, commands) = (&mut self.renewals, &mut self.priority_commands);
         let queues = [renewals, commands, &mut self.work].map(mem::take);
-        queues.into_iter().flat_map(Queue::into_iter)
+        let waiting = queues.into_iter().flat_map(|queue| queue.waiting);
+        waiting.map(|((request, caller), bytes, respond)| Queued {
+            request,
+            caller,
+            bytes,
+            respond,
+        })
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -6,14 +6,33 @@ use conclave_proto::internal::Origin;
 
 use super::{Fatal, Replica};
 use crate::{
+    limits,
     log::LogEntry,
     machine::{Machine, Outcome},
     state::Applied,
 };
 
 impl<M: Machine> Replica<M> {
+    /// Applies one iteration's worth of committed entries.
+    pub(super) fn apply_committed(&mut self) -> Result<(), Fatal> {
+        let (mut work, mut bytes) = (0, 0);
+        while work < limits::CHANGES_PER_TURN_MAX
+            && bytes < limits::APPLIED_BYTES_PER_TURN_MAX
+            && let Some(entry) = self.next_to_apply()
+            && !self.delays_slow_entry(entry.index)
+        {
+            work += self.apply(&entry)?;
+            bytes += entry.data.len() + limits::ENTRY_OVERHEAD_BYTES;
+        }
+        Ok(())
+    }
+
+    pub(super) fn next_to_apply(&self) -> Option<LogEntry> {
+        self.consensus.entry_to_apply(self.state.applied() + 1)
+    }
+
     /// Applies an entry. Returns its cost; see [`Applied::work`].
-    pub(super) fn apply(&mut self, entry: &LogEntry) -> Result<usize, Fatal> {
+    fn apply(&mut self, entry: &LogEntry) -> Result<usize, Fatal> {
         #[cfg(feature = "plants")]
         crate::plant::note_node_term(self.consensus.term());
         let (node, boot) = (self.config.node.0, self.config.boot);

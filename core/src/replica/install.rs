@@ -1,15 +1,18 @@
 //! Installs the leader's checkpoint on a member that needs compacted entries or whose own
 //! checkpoints are corrupt.
 //!
-//! The driver fetches it ([`Fetch`]) and passes in its state once durable and verified. The member
-//! continues as if it had started from it. Pending requests with an ID are looked up in the new
-//! state; the outcome of the others is unknown.
+//! The driver fetches it ([`Fetch`]). Once it is durable and verified, the member gives up its old
+//! state ([`Replica::discard_state`]), so that the two are never in memory together. The driver then
+//! loads the new one and passes it in, and the member continues as if it had started from it.
+//! Pending requests with an ID are looked up in the new state; the outcome of the others is unknown.
 
 use std::mem;
 
+use conclave_proto::internal::CheckpointManifest;
+
 use super::{Failure, Replica};
 use crate::{
-    ids::{Index, NodeId, RequestNumber, SessionId},
+    ids::{Index, NodeId, RequestNumber, SessionId, Term},
     machine::{Machine, Outcome},
     state::State,
 };
@@ -30,6 +33,8 @@ pub(super) struct Install {
     is_under_way: bool,
     /// When to retry after a failure.
     retry_us: u64,
+    /// The requests that were waiting when the state was discarded; `None` unless it was.
+    waiting: Option<Vec<WaitingRequests>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -59,6 +64,11 @@ impl Install {
 
     pub(super) fn is_wanted(&self) -> bool {
         self.wanted.is_some()
+    }
+
+    /// Whether the state was discarded, and the next one is not yet installed.
+    pub(super) fn is_loading(&self) -> bool {
+        self.waiting.is_some()
     }
 }
 
@@ -96,33 +106,60 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    fn install(&mut self, state: State<M>) {
-        let at = (state.applied(), state.term());
-        if state.cluster() != self.state.cluster() {
+    /// Gives up the state if the fetched checkpoint with this manifest would replace it. The driver
+    /// frees the returned state, loads the checkpoint, and reports it as
+    /// [`Input::Fetched`](super::Input::Fetched). Meanwhile this member votes and stores entries,
+    /// but serves nothing. If `None` is returned, the checkpoint is not worth loading.
+    ///
+    /// Call this between iterations, while no batch is unsaved.
+    pub fn discard_state(&mut self, manifest: &CheckpointManifest) -> Option<State<M>> {
+        if !self.needs(manifest.cluster_id, (manifest.applied, manifest.term)) {
+            return None;
+        }
+        // If loading fails, another checkpoint is needed, whatever the log receives.
+        (self.install).want(manifest.applied, self.consensus.committed());
+        self.consensus.restart(None);
+        self.follow_role();
+        self.set_waiters_aside();
+        let placeholder = self.state.placeholder();
+        Some(mem::replace(&mut self.state, placeholder))
+    }
+
+    /// Whether to install a checkpoint of this cluster that ends with this entry.
+    fn needs(&mut self, cluster: u64, at: (Index, Term)) -> bool {
+        if cluster != self.state.cluster() {
             tracing::error!(index = at.0, "received a checkpoint from another cluster");
-            return;
+            return false;
         }
         let holds = self.consensus.holds(at);
         if self.consensus.has_state() {
             if holds || at.0 <= self.consensus.committed() {
                 // The log has caught up without it.
-                return;
+                return false;
             }
         } else if !holds && at.0 <= self.consensus.committed() {
             // The checkpoint ends before the log begins, which leaves a gap.
             let first = self.consensus.before_first();
             self.install.want(first, self.consensus.committed());
-            return;
+            return false;
         }
         assert!(self.saving.is_done(), "a log write is in progress");
+        true
+    }
+
+    fn install(&mut self, state: State<M>) {
+        let at = (state.applied(), state.term());
+        if !self.needs(state.cluster(), at) {
+            return;
+        }
+        let holds = self.consensus.holds(at);
         tracing::info!(index = at.0, keeps_log = holds, "installing a checkpoint");
-        self.consensus.restart(at);
+        self.consensus.restart(Some(at));
         self.consensus.learn(state.system().roster());
-        self.unapplied.clear();
         if !holds {
             self.saving.last_included = Some(at);
         }
-        let waiting = self.take_waiting();
+        self.set_waiters_aside();
         self.state = state;
         self.watchers.install(self.state.keyspace());
         let notices = &mut self.output.notices;
@@ -134,24 +171,24 @@ impl<M: Machine> Replica<M> {
             .follow(self.state.system().date_ms(), self.now);
         self.fail_pending(|_| true);
         self.fail_commands();
-        self.resume_waiters(waiting);
+        self.resume_waiters();
         self.output.installed = Some(at.0);
     }
 
-    /// Takes the waiting requests, with their IDs from the state that is about to be replaced.
-    fn take_waiting(&mut self) -> Vec<WaitingRequests> {
+    /// Keeps the waiting requests, with their IDs from the state that is about to be replaced.
+    fn set_waiters_aside(&mut self) {
         let waiting = mem::take(&mut self.clients.in_queues).into_iter();
         let sessions = self.state.sessions();
-        waiting
-            .map(|(place, asked_by)| WaitingRequests {
-                request: sessions.waits_at(&place),
-                asked_by,
-            })
-            .collect()
+        let waiting = waiting.map(|(place, asked_by)| WaitingRequests {
+            request: sessions.waits_at(&place),
+            asked_by,
+        });
+        self.install.waiting.get_or_insert_default().extend(waiting);
     }
 
     /// Responds to the waiting requests from the new state, or registers them as waiters again.
-    fn resume_waiters(&mut self, waiting: Vec<WaitingRequests>) {
+    fn resume_waiters(&mut self) {
+        let waiting = self.install.waiting.take().unwrap_or_default();
         for WaitingRequests { request, asked_by } in waiting {
             for asked in asked_by {
                 match request.and_then(|(session, number)| self.state.outcome_of(session, number)) {

@@ -166,15 +166,15 @@ impl<M: Machine> Replica<M> {
 
     /// Whether to delay the next entry so that followers apply it concurrently. Otherwise they
     /// would start an election while the leader is blocked, and then block one after the other.
-    pub(super) fn delays_slow_entry(&mut self) -> bool {
-        let (Some(leadership), Some(next)) = (&mut self.leadership, self.unapplied.front()) else {
+    pub(super) fn delays_slow_entry(&mut self, next: Index) -> bool {
+        let Some(leadership) = &mut self.leadership else {
             return false;
         };
-        if leadership.long.front() != Some(&next.index) {
+        if leadership.long.front() != Some(&next) {
             return false;
         }
         let from_us = *leadership.long_from_us.get_or_insert_with(|| {
-            self.consensus.send_commit_to_all(next.index);
+            self.consensus.send_commit_to_all(next);
             self.now.boot_us + SLOW_ENTRY_DELAY_US
         });
         if self.now.boot_us < from_us {

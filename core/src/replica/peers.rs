@@ -62,6 +62,7 @@ impl<M: Machine> Replica<M> {
             Message::TimestampRequest(request) => self.receive_timestamp_request(from, request),
             Message::TimestampReply(reply) => self.receive_timestamps(&reply),
             Message::Clock(reading) => self.receive_clock(from, reading),
+            Message::SyncTime(report) => self.sync_times.receive(from, report),
             Message::StateDigest(digest) => return self.receive_digest(from, digest),
             // Impossible: an entry held by all members would also be in this log.
             Message::Held(Held { index }) if index > self.consensus.last_index() => {}

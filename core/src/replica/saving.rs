@@ -58,7 +58,13 @@ impl Saving {
 
     /// Whether this committed entry is durable.
     pub(super) fn reaches(&self, entry: Index) -> bool {
-        entry <= self.durable && self.bound.iter().all(|bound| entry <= bound.kept)
+        entry <= self.durable()
+    }
+
+    /// The last entry up to which the durable log matches memory.
+    pub(super) fn durable(&self) -> Index {
+        let kept = self.bound.iter().map(|bound| bound.kept);
+        kept.fold(self.durable, Index::min)
     }
 
     /// Whether the next batch must be synced immediately: it has more than entries, or so many
@@ -112,10 +118,6 @@ impl<M: Machine> Replica<M> {
         let prepared = self.consensus.prepare(self.now.boot_us);
         for (sequence, index) in prepared.reads {
             self.reads.confirm(sequence, index, self.leader_and_term());
-        }
-        // Without a state, there is nothing to apply them to.
-        if self.consensus.has_state() {
-            self.unapplied.extend(prepared.committed);
         }
         let messages = prepared.messages.into_iter().map(raft_message);
         self.outbox.extend(messages);

@@ -110,14 +110,17 @@ impl<M: Machine> Replica<M> {
             Some(_) => Role::Joining,
             None => self.consensus.role(),
         };
-        self.status.applied = self.state.applied();
         self.status.committed = self.consensus.committed();
         self.status.last = self.consensus.last_index();
         self.status.stored.clear();
         self.status.stored.extend(self.consensus.stored());
         self.status.stored.sort_unstable();
-        self.status.revision = self.state.keyspace().revision();
-        self.status.compacted = self.state.keyspace().compacted();
+        // These appear in responses, so they must not go back while the state is being replaced.
+        if !self.install.is_loading() {
+            self.status.applied = self.state.applied();
+            self.status.revision = self.state.keyspace().revision();
+            self.status.compacted = self.state.keyspace().compacted();
+        }
         self.status.sessions = self.state.sessions().len();
         self.status.keys = self.state.keyspace().len();
         self.status.state_bytes = self.state.bytes();

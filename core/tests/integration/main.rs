@@ -5,6 +5,7 @@
 mod frozen;
 mod keyspace_model;
 mod log_properties;
+mod log_reads;
 mod log_recovery;
 mod replica;
 mod txn_model;

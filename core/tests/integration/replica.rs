@@ -8,8 +8,10 @@ mod leases;
 mod maintenance;
 mod members;
 mod peers;
+mod quota;
 mod replication;
 mod sessions;
+mod slow_disk;
 mod timestamps;
 mod watch;
 

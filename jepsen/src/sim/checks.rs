@@ -30,7 +30,7 @@ use super::{
     },
 };
 use crate::checkers::{
-    CATCHES_UP, STAYS_UP, Verdict, Violation, WELL_FORMED, WHOLE_CHECKPOINT,
+    CATCHES_UP, LEAVES_SLOW_DISK, STAYS_UP, Verdict, Violation, WELL_FORMED, WHOLE_CHECKPOINT,
     acknowledged::{Acknowledged, Known},
     barriers::Barriers,
     broken,
@@ -47,6 +47,7 @@ use crate::checkers::{
     once::Once,
     one_holder::OneHolder,
     policies::Policies,
+    read_back::ReadBack,
     scheduled::Scheduled,
     serializable::Serializable,
     shared,
@@ -82,6 +83,7 @@ pub(crate) struct Checks {
     pub(crate) sharing: Sharing,
     pub(crate) barriers: Barriers,
     replay: Replay,
+    read_back: ReadBack,
     observed: Observed,
     /// By node and lock.
     observers: BTreeMap<(usize, usize), (Revision, Observer)>,
@@ -124,6 +126,12 @@ impl Checks {
     pub(crate) fn still_behind(&mut self, node: usize) {
         let what = format!("node {node} does not catch up from its checkpoint under writes");
         self.note(broken(CATCHES_UP, what));
+    }
+
+    /// A node still leads long after its disk became slow, although the others are healthy.
+    pub(crate) fn leads_on_slow_disk(&mut self, node: usize) {
+        let what = format!("node {node} keeps leading although its disk is slow");
+        self.note(broken(LEAVES_SLOW_DISK, what));
     }
 
     /// A node restores its state from a checkpoint.

@@ -16,7 +16,7 @@ use super::{
     checks::Checks,
     clock::Clock,
     network::Network,
-    node::Step,
+    node::{Reading, Step},
     queue::Queue,
     settings::{HEARTBEAT_MS, Settings},
     stream::Streams,
@@ -59,6 +59,17 @@ pub(crate) enum Event {
     Synced {
         node: usize,
         boot: u64,
+    },
+    /// A read of evicted log entries ends.
+    LogRead {
+        node: usize,
+        reading: Box<Reading>,
+    },
+    /// See [`slow_leader`](super::slow_leader).
+    SlowLeaderBegins,
+    SlowLeaderEnds {
+        node: usize,
+        term: Term,
     },
     /// A checkpoint is written.
     CheckpointWritten {

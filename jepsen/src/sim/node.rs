@@ -2,13 +2,14 @@
 //! server's event loop drives it. Syncs, pauses and restarts take simulated time.
 //!
 //! In reading order: [`start`], [`requests`], [`turn`] with [`streams`] and [`leases`],
-//! [`checkpoints`], [`install`], then [`faults`] and [`damage`].
+//! [`log_reads`], [`checkpoints`], [`install`], then [`faults`] and [`damage`].
 
 mod checkpoints;
 mod damage;
 mod faults;
 mod install;
 mod leases;
+mod log_reads;
 mod requests;
 mod start;
 mod streams;
@@ -30,7 +31,10 @@ use conclave_core::{
 use conclave_primitives::Primitives;
 
 use self::install::Receiving;
-pub(crate) use self::install::{Step, happens};
+pub(crate) use self::{
+    install::{Step, happens},
+    log_reads::Reading,
+};
 use super::{
     alarm::Alarm,
     clock::Clock,
@@ -68,6 +72,10 @@ pub(crate) struct Node {
     paused_us: u64,
     /// Syncs take this many times longer than usual.
     slowness: u64,
+    /// And this much longer.
+    sync_delay_us: u64,
+    /// Whether its replica has ever found the disk slow.
+    had_slow_disk: bool,
     fails_next_sync: bool,
     /// Triggers the next event loop iteration.
     alarm: Alarm,
@@ -135,6 +143,10 @@ impl Node {
 
     pub(crate) fn is_paused(&self) -> bool {
         self.paused
+    }
+
+    pub(crate) fn had_slow_disk(&self) -> bool {
+        self.had_slow_disk
     }
 
     pub(crate) fn is_leader(&self) -> bool {

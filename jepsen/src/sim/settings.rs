@@ -70,6 +70,10 @@ pub(crate) struct Settings {
     pub(crate) checkpoint_every: u64,
     /// Bytes of log retained for lagging nodes.
     pub(crate) log_bytes_max: u64,
+    /// Bytes of log that nodes keep in memory; the rest is read from disk.
+    pub(crate) log_cache_bytes: u64,
+    /// The leader's disk slows down after the other faults.
+    pub(crate) slow_leader: bool,
     /// The quota for the size of the state.
     pub(crate) quota_bytes: u64,
     /// The maximum bytes of events queued for one watch stream.
@@ -141,6 +145,8 @@ impl Settings {
             } else {
                 rng.next() & rng.next()
             },
+            log_cache_bytes: *pick(rng, &[0, 4 << 10, 64 << 10, u64::MAX]),
+            slow_leader: rng.chance(300_000),
             heal_us,
             drain_us,
             end_us,

@@ -51,6 +51,10 @@ counted! {
         PauseOfAll = "pause_all",
         PacketsAfterPause = "packets_after_pause",
         SlowSync = "slow_sync",
+        SlowLeaderDisk = "slow_leader_disk",
+        FailedLogRead = "failed_log_read",
+        CompactedDuringRead = "compacted_during_read",
+        FailedLoad = "failed_checkpoint_load",
         FailedSync = "failed_sync",
         CallLost = "client_call_lost",
         ReplyLost = "client_reply_lost",
@@ -191,6 +195,8 @@ counted! {
         Restored = "restored_from_checkpoint",
         Installed = "installed_checkpoint",
         InstalledUnderAnother = "installed_under_another_leader",
+        SentFromDisk = "sent_from_disk",
+        AppliedFromDisk = "applied_from_disk",
         NoSpace = "no_space",
         IndexRebuilt = "index_rebuilt",
     }
@@ -247,6 +253,8 @@ impl Tally {
             Fault::CallRepeated,
             Fault::PacketsAfterPause,
             Fault::StreamBroken,
+            Fault::FailedLogRead,
+            Fault::CompactedDuringRead,
         ];
         let injected = Fault::ALL.iter().filter(|fault| !weather.contains(fault));
         injected.map(|fault| self.faults[*fault as usize]).sum()
@@ -263,6 +271,8 @@ impl Tally {
             Operation::Installed,
             Operation::InstalledUnderAnother,
             Operation::AnsweredAgain,
+            Operation::SentFromDisk,
+            Operation::AppliedFromDisk,
             Operation::NoSpace,
             Operation::WatchTold,
             Operation::LeaseExpired,

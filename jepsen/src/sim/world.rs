@@ -14,6 +14,7 @@ use super::{
     members::{self, Resizer},
     node::{self, Node, id},
     settings::Settings,
+    slow_leader,
     tally::Tally,
     workloads::{
         barrier::BarrierClient, client::LockClient, counter::CounterClient, jobs::JobClient,
@@ -179,6 +180,9 @@ impl World {
         if members {
             context.schedule(0, Event::Members);
         }
+        if settings.slow_leader && !members {
+            context.schedule(heal_us + slow_leader::BEGINS_US, Event::SlowLeaderBegins);
+        }
         context.schedule(heal_us, Event::Heal);
         context.schedule(drain_us, Event::Drain);
         Self {
@@ -264,6 +268,11 @@ impl World {
             Event::Synced { node, boot } => nodes[node].synced(boot, context),
             Event::CheckpointWritten { node, boot } => {
                 nodes[node].checkpoint_written(boot, context);
+            }
+            Event::LogRead { node, reading } => nodes[node].log_read(&reading, context),
+            Event::SlowLeaderBegins => slow_leader::begin(nodes, context),
+            Event::SlowLeaderEnds { node, term } => {
+                slow_leader::end(&mut nodes[node], term, context);
             }
             Event::Install { node, step } => node::happens(nodes, node, step, context),
             Event::Start { node } => nodes[node].start(context),

@@ -9,6 +9,7 @@ mod validate;
 use std::{collections::BTreeSet, path::PathBuf, thread};
 
 use conclave_core::{
+    allowance::Allowance,
     limits::{self},
     replica::Retention,
 };
@@ -269,6 +270,11 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// How this member divides its memory.
+    pub(crate) fn allowance(&self) -> Allowance {
+        Allowance::new(self.quota_bytes, self.max_request_bytes)
+    }
+
     /// The advertised addresses that are wildcards. A machine that dials one reaches itself.
     pub(crate) fn advertised_wildcards(&self) -> impl Iterator<Item = &Url> {
         let clients = self.advertise_client.iter().filter_map(Address::url);

@@ -35,6 +35,13 @@ catalog! {
     APPLIED = gauge "conclave_applied_index" "Index of the last applied entry.";
     LAST = gauge "conclave_last_index" "Index of the last log entry.";
     LOG_BYTES = gauge "conclave_log_bytes" "Size of the log on disk, in bytes.";
+    LOG_CACHE_BYTES = gauge "conclave_log_cache_bytes" "Size of the log in memory, in bytes.";
+    SLOW_DISK = gauge "conclave_disk_slow"
+        "Whether log syncs have taken 50 ms or more for several seconds of writing.";
+    CHECKPOINT_OVERDUE = gauge "conclave_checkpoint_overdue"
+        "Whether the checkpoint in progress is much slower than the log grows.";
+    MEMORY_NEEDED = gauge "conclave_memory_allowance_bytes"
+        "Memory that this member may need with its settings, excluding connections, in bytes.";
     INSTALLS = counter "conclave_checkpoints_installed_total"
         "Checkpoints installed from other members.";
     REVISION = gauge "conclave_revision" "Current revision of the keyspace.";

@@ -11,22 +11,20 @@ use conclave_proto::internal::{PeerFrame, PeerGreeting, PeerMessage};
 use prost::Message as _;
 use tokio_stream::Stream;
 
-use super::wire::FRAME_BYTES_MAX;
 use crate::metrics::LinkCounters;
 
 /// Maximum queued messages.
 const QUEUED_MAX: usize = 8_192;
-/// Maximum total size of queued messages.
-const QUEUED_BYTES_MAX: usize = 64 << 20;
-const _: () = assert!(QUEUED_BYTES_MAX > FRAME_BYTES_MAX);
 /// Maximum messages per frame.
 const FRAME_MESSAGES_MAX: usize = 256;
 /// Size at which a frame is full.
 const FRAME_BYTES_ENOUGH: usize = 1 << 20;
 
 /// A bounded queue. It accepts messages only while a stream drains it.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Outbox {
+    /// The size at which the queue is full. Below it, a message of any size fits.
+    bytes_max: u64,
     queue: Mutex<Queue>,
     counters: Arc<LinkCounters>,
 }
@@ -42,12 +40,20 @@ struct Queue {
 }
 
 impl Outbox {
+    pub(super) fn new(bytes_max: u64) -> Arc<Self> {
+        Arc::new(Self {
+            bytes_max,
+            queue: Mutex::default(),
+            counters: Arc::default(),
+        })
+    }
+
     /// Queues a message. Returns it if there is no connection or the queue is full. The stream sees
     /// the message after [`Outbox::wake`].
     pub(super) fn push(&self, message: PeerMessage) -> Result<(), PeerMessage> {
         let bytes = message.encoded_len();
         let mut queue = self.queue();
-        let full = queue.messages.len() >= QUEUED_MAX || queue.bytes + bytes > QUEUED_BYTES_MAX;
+        let full = queue.messages.len() >= QUEUED_MAX || queue.bytes as u64 >= self.bytes_max;
         if !queue.open || full {
             self.counters.dropped.fetch_add(1, Ordering::Relaxed);
             return Err(message);
@@ -204,7 +210,7 @@ mod tests {
 
     #[test]
     fn a_peer_stream_begins_with_a_greeting_and_carries_only_later_messages() {
-        let outbox = Arc::new(Outbox::default());
+        let outbox = Outbox::new(64 << 20);
         drop(outbox.push(message(1)));
         let mut frames = outbox.open(PeerGreeting {
             node: 7,
@@ -227,7 +233,7 @@ mod tests {
 
     #[test]
     fn peer_frames_are_limited_in_messages_and_bytes() {
-        let outbox = Arc::new(Outbox::default());
+        let outbox = Outbox::new(64 << 20);
         let mut frames = outbox.open(PeerGreeting::default());
         next_len(&mut frames);
         for _ in 0..300 {
@@ -243,7 +249,7 @@ mod tests {
 
     #[test]
     fn the_queue_for_a_member_that_does_not_read_is_bounded() {
-        let outbox = Arc::new(Outbox::default());
+        let outbox = Outbox::new(64 << 20);
         let _frames = outbox.open(PeerGreeting::default());
         for _ in 0..QUEUED_MAX + 5 {
             drop(outbox.push(message(1)));
@@ -254,12 +260,12 @@ mod tests {
         for _ in 0..70 {
             drop(outbox.push(message(1 << 20)));
         }
-        assert_eq!(outbox.queue().messages.len(), 63);
+        assert_eq!(outbox.queue().messages.len(), 64);
     }
 
     #[tokio::test]
     async fn a_new_peer_stream_ends_the_previous_one() {
-        let outbox = Arc::new(Outbox::default());
+        let outbox = Outbox::new(64 << 20);
         let mut old = outbox.open(PeerGreeting::default());
         old.next().await;
         let reading = tokio::spawn(async move { old.next().await });

@@ -2,7 +2,7 @@
 
 use std::{panic, thread};
 
-use conclave_core::roster::Roster;
+use conclave_core::{log::Log, roster::Roster};
 
 use crate::{
     config::{
@@ -79,7 +79,7 @@ pub(crate) fn force_if_asked(
 /// Recovers the IDs from the log without `members.json`. Works only if this member needs no peer
 /// addresses, because it is or is about to be the only voter.
 fn from_log(options: &Options, forces: bool) -> Result<Option<Topology>, ServerError> {
-    let Some(log) = storage::read_log(&options.data_dir())? else {
+    let Some(log) = storage::read_log(&options.data_dir(), Log::inspect_lazily)? else {
         return Ok(None);
     };
     let id = log.identity.node;

@@ -82,7 +82,9 @@ pub(crate) fn open_node(
         checkpoint_every: settings.snapshot_count,
         log_bytes_max: settings.log_retention_bytes,
     };
-    let (handle, node) = node::open(config, stores, outlets);
+    let on_disk = (storage.evicted, storage.log_reader);
+    let opened = node::open_bounded(config, settings.allowance(), on_disk, stores, outlets);
+    let (handle, node) = opened.map_err(ServerError::Thread)?;
     let context = ServiceContext::new(Parts {
         handle,
         settings: Arc::new(settings),

@@ -165,7 +165,8 @@ pub fn inspect(data_dir: &Path) -> Result<Inspection, StorageError> {
 pub fn save_snapshot(data_dir: &Path, to: &mut PartFile) -> Result<(), restore::RestoreError> {
     let (path, directory) = (data_dir.to_owned(), data_dir.join(CHECKPOINTS));
     let _lock = storage::lock_if_exists(data_dir)?;
-    let Some(log) = storage::read_log(data_dir)?.filter(|_| directory.is_dir()) else {
+    let Some(log) = storage::read_log(data_dir, Log::inspect)?.filter(|_| directory.is_dir())
+    else {
         return Err(restore::RestoreError::NoState { path });
     };
     let list = storage::open_checkpoints(data_dir)?.list();

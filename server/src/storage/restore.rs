@@ -138,12 +138,12 @@ pub(crate) fn clear_markers(options: &Options) -> Result<(), StorageError> {
 pub(crate) fn force(settings: &Settings, peer_url: Url) -> Result<Topology, RestoreError> {
     let (path, name) = (&settings.data_dir, &settings.name);
     let no_state = || RestoreError::NoState { path: path.clone() };
-    let old = Storage::load(settings)?.ok_or_else(no_state)?;
-    let mut state = replay(
-        path,
-        old.state.ok_or_else(no_state)?,
-        &old.recovered.entries,
-    )?;
+    let mut old = Storage::load(settings)?.ok_or_else(no_state)?;
+    let mut state = old.state.take().ok_or_else(no_state)?;
+    while let Some(entries) = old.evicted_after(state.applied(), path)? {
+        state = replay(path, state, &entries)?;
+    }
+    let mut state = replay(path, state, &old.recovered.entries)?;
     let alone = vec![(name.clone(), peer_url)];
     let topology = Topology::new(name, alone, &random::random().to_string())?;
     stage(path, &topology, |sink| {

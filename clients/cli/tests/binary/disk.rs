@@ -1,4 +1,4 @@
-//! Tests servers whose disk hangs, skips syncs, fails or is full, using a shim around `fdatasync`.
+//! Tests servers whose disk hangs, is slow, skips syncs, fails or is full, using a shim around `fdatasync`.
 //! The page cache survives `kill -9`, so kills alone cannot show that responses wait for a sync.
 
 use std::{
@@ -11,7 +11,7 @@ use std::{
 use conclave_client::{Error, LockGuard, Session, SessionOptions};
 use tokio::{task::JoinSet, time::timeout};
 
-use crate::support::{Cluster, Directory, TIMEOUT, eventually};
+use crate::support::{Cluster, Directory, TIMEOUT, eventually, http_get};
 
 /// How long syncs are blocked: long enough for thousands of responses.
 const HELD: Duration = Duration::from_secs(2);
@@ -307,4 +307,34 @@ async fn exits_when_checkpoint_fails(part: &'static str) {
         (named.count() > 0).then_some(())
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_leader_with_a_slow_disk_hands_over_and_says_why() {
+    let Some(shimmed) = Shimmed::start("slow", "slow") else {
+        return;
+    };
+    let (cluster, client) = (&shimmed.cluster, shimmed.cluster.client());
+    // A loaded machine may change the leader for other reasons.
+    let slow = eventually("a transfer", || async {
+        let leader = cluster.leader().await;
+        for node in 0..3 {
+            fs::remove_file(control(cluster.directory(), node)).ok();
+        }
+        shimmed.disturb(leader);
+        eventually("another leader", || async {
+            client
+                .kv()
+                .put(conclave_client::Put::new("key", "value"))
+                .await
+                .ok();
+            (cluster.leader().await != leader).then_some(())
+        })
+        .await;
+        let log = cluster.log(leader);
+        log.contains("this leader's disk is slow").then_some(leader)
+    })
+    .await;
+    let metrics = http_get(cluster.ports(slow).0, "/metrics").unwrap();
+    assert!(metrics.contains("conclave_disk_slow 1"), "{metrics}");
 }

@@ -2,6 +2,7 @@
  * exists, SYNC_MODE selects the fault:
  *
  *   hold  fdatasync and fsync block until the file is removed, then sync;
+ *   slow  they take 200 ms longer;
  *   lie   they return success without syncing;
  *   fail  they fail with EIO;
  *   full  they work, but writes to paths that contain SYNC_PATH fail with ENOSPC.
@@ -61,6 +62,10 @@ static int synced(long call, int file)
     while (control && mode && strcmp(mode, "full") != 0 && access(control, F_OK) == 0) {
         if (strcmp(mode, "lie") == 0)
             return 0;
+        if (strcmp(mode, "slow") == 0) {
+            usleep(200 * 1000);
+            break;
+        }
         if (strcmp(mode, "fail") == 0) {
             errno = EIO;
             return -1;

@@ -580,3 +580,44 @@ fn copies_and_a_checkpoint_take_turns_while_the_log_is_being_saved() {
         complete == 2 && handle.checkpoint() > before
     });
 }
+
+#[test]
+fn large_commands_wait_for_room_while_small_ones_pass() {
+    let (mut members, follower) = three_members();
+    let handle = members[follower].handle.clone();
+    let (respond, answers) = responders();
+    let put = command::Body::Put(Put {
+        key: Bytes::from_static(b"key"),
+        value: vec![0; 1 << 20].into(),
+        ..Put::default()
+    });
+    let delete = command::Body::DeleteRange(DeleteRange {
+        key: Bytes::from_static(b"key"),
+        ..DeleteRange::default()
+    });
+    for body in std::iter::repeat_n(put, 20).chain([delete]) {
+        let request = node::Request::Command(body.into());
+        handle.ask(request, respond()).unwrap();
+    }
+    for _ in 0..3 {
+        members[follower].turn();
+    }
+    let sent = Vec::from_iter(members[follower].sent.try_iter());
+    let forwarded = sent.iter().map(|(_, sent)| match &sent.message {
+        Some(peer_message::Message::Forward(forward)) => forward.commands.len(),
+        _ => 0,
+    });
+    let window = conclave_core::allowance::Allowance::default().pending_bytes() >> 20;
+    assert_eq!(forwarded.sum::<usize>() as u64, window + 1);
+
+    for (to, message) in sent {
+        let from = NodeId(follower as u64 + 1);
+        members[to.0 as usize - 1].handle.peer(from, [message]);
+    }
+    let mut responses = 0;
+    until("all responses", || {
+        turn(&mut members);
+        responses += answers.try_iter().count();
+        responses == 21
+    });
+}

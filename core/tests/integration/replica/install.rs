@@ -380,3 +380,44 @@ fn invalid_snapshot_offers_are_ignored() {
     cluster.run_ms(1_000);
     cluster.assert_equal_states();
 }
+
+#[test]
+fn a_member_that_has_discarded_its_state_serves_nothing_and_keeps_its_waiters() {
+    let (mut cluster, leader, away) = Cluster::with_synced_follower();
+    let session = cluster.open(away, 600_000);
+    let waiter = cluster.append_once(away, "?", (session, 1));
+    cluster.run_ms(100);
+    cluster.leave(away);
+    cluster.append(leader, ".");
+    cluster.compact_logs();
+    cluster.heal();
+    let state = cluster.checkpoint(leader);
+    let mut manifest = conclave_proto::internal::CheckpointManifest {
+        cluster_id: state.cluster(),
+        applied: cluster.applied(away),
+        term: state.term(),
+        ..Default::default()
+    };
+    let replica = &mut cluster.nodes.get_mut(&away).unwrap().replica;
+    assert!(replica.discard_state(&manifest).is_none(), "nothing new");
+    manifest.applied = state.applied();
+    let revision = replica.status().revision;
+    let old = replica.discard_state(&manifest).unwrap();
+    assert_eq!(replica.state().bytes(), 0);
+    assert_eq!(replica.state().system(), old.system());
+
+    // Without a leader for long, it still does not campaign.
+    cluster.cut.push(away);
+    let read = cluster.read(away);
+    cluster.run_ms(5_000);
+    let status = cluster.nodes[&away].replica.status();
+    assert_eq!((status.role, status.revision), (Role::Follower, revision));
+    assert!(cluster.outcome(away, read).contains("NotLeader"));
+    assert_eq!(cluster.outcome(away, waiter), "none");
+
+    cluster.heal();
+    cluster.fetched(away);
+    assert!(cluster.outcome(away, waiter).starts_with("Ok("));
+    cluster.run_ms(1_500);
+    cluster.assert_equal_states();
+}

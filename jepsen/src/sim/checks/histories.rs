@@ -5,7 +5,7 @@ use std::sync::Arc;
 use conclave_core::{
     ids::Index,
     log::{Batch, LogEntry},
-    replica::{Answer, AnswerBody, Failure},
+    replica::{Answer, AnswerBody, Failure, LogRead},
     roster::Roster,
 };
 use conclave_primitives::Primitives;
@@ -28,6 +28,13 @@ impl Checks {
     /// A node starts with these entries in its log.
     pub(crate) fn starts(&mut self, node: usize, entries: &[LogEntry]) {
         self.replay.starts(node, entries);
+        self.read_back.logs(node, entries);
+    }
+
+    /// A node has read entries from its disk.
+    pub(crate) fn read_back(&mut self, node: usize, read: &LogRead, entries: &[LogEntry]) {
+        let verdict = self.read_back.read(node, read.indexes.start, entries);
+        self.note(verdict);
     }
 
     /// The cluster configuration in the committed log.
@@ -52,6 +59,7 @@ impl Checks {
             self.replay.starts(node, &[]);
         }
         self.replay.logs(node, &batch.entries);
+        self.read_back.logs(node, &batch.entries);
     }
 
     /// A node applied its log up to `upto`. Must be reported before the node's responses.

@@ -17,15 +17,19 @@ const DAMAGES: u64 = 50_000;
 const LOSSES: u64 = 50_000;
 
 impl Node {
+    /// Whether the others remain a majority if a node loses its state, even during a removal.
+    pub(super) fn may_lose_state(context: &SimContext) -> bool {
+        let is_spare = !context.settings.members || context.checks.roster().voters().count() > 4;
+        context.without_state.is_none() && is_spare
+    }
+
     /// Corrupts the newest checkpoint, if an older one is intact, or all of them, if no other node
     /// has lost its state.
     pub(super) fn damage_checkpoint(&mut self, context: &mut SimContext) {
         let Ok(stored) = self.checkpoints.list() else {
             return;
         };
-        // The others must remain a majority, even during a removal.
-        let is_spare = !context.settings.members || context.checks.roster().voters().count() > 4;
-        let may_lose = context.without_state.is_none() && is_spare && !stored.is_empty();
+        let may_lose = Self::may_lose_state(context) && !stored.is_empty();
         if may_lose && context.rng.chance(LOSSES) {
             context.without_state = Some(self.index);
             for at in stored {

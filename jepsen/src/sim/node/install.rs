@@ -1,8 +1,8 @@
 //! Fetching and installing a checkpoint from another node.
 //!
 //! The sender streams chunks in order, and any failure breaks the stream. The receiver writes the
-//! chunks as they arrive, syncs and verifies them, and passes the state to its replica. Once the
-//! log records the install, the checkpoint is renamed. A crash can occur between any two steps.
+//! chunks as they arrive, syncs and verifies them, has its replica discard the old state, and
+//! loads the new one. Once the log records the install, the checkpoint is renamed. A crash can occur between any two steps.
 
 use bytes::Bytes;
 use conclave_core::{
@@ -21,6 +21,8 @@ use crate::sim::{
 
 /// The probability of a crash during a fetch, and again before the rename, per million.
 const CRASHES: u64 = 250_000;
+/// The probability that a verified checkpoint cannot be loaded, per million.
+const LOAD_FAILS: u64 = 100_000;
 /// The probability that the leader resigns while it sends a checkpoint, per million.
 const RESIGNS: u64 = 400_000;
 /// The probability that sending a checkpoint takes the maximum time, per million.
@@ -49,6 +51,8 @@ pub(crate) enum Step {
     Broken { fetch: u64 },
     /// The received checkpoint is on disk.
     Stored { fetch: u64 },
+    /// Its state is in memory.
+    Loaded { fetch: u64 },
     /// The installed checkpoint is renamed.
     Adopted { boot: u64 },
     /// A crash during a fetch or an install. Random crashes rarely hit these.
@@ -100,6 +104,7 @@ pub(crate) fn happens(nodes: &mut [Node], node: usize, step: Step, context: &mut
         }
         Step::Broken { fetch } => nodes[node].fetch_broken(fetch, context),
         Step::Stored { fetch } => nodes[node].fetched(fetch, context),
+        Step::Loaded { fetch } => nodes[node].loaded(fetch, context),
         Step::Adopted { boot } if boot == nodes[node].boot => nodes[node].adopt(context),
         Step::Crash { boot } if boot == nodes[node].boot => nodes[node].crash_now(context),
         Step::Adopted { .. } | Step::Crash { .. } => {}
@@ -268,8 +273,40 @@ impl Node {
         }
         self.checkpoints.sync(Slot::Incoming);
         // Fails if a chunk was lost and the last one arrived before the break was detected.
-        let frozen = checkpoint::read(&self.checkpoints, Slot::Incoming).ok();
-        self.hand_over(frozen.map(State::restore), context);
+        let Ok(manifest) = checkpoint::manifest(&self.checkpoints, Slot::Incoming) else {
+            return self.hand_over(None, context);
+        };
+        let is_awake = !self.paused;
+        let running = self
+            .running
+            .as_mut()
+            .filter(|it| is_awake && it.is_at_rest());
+        let (later_us, step) = match running.map(|it| it.replica.discard_state(&manifest)) {
+            None => (1_000, Step::Stored { fetch }),
+            Some(None) => return self.hand_over(None, context),
+            Some(Some(_)) => (context.rng.skewed(200_000), Step::Loaded { fetch }),
+        };
+        let node = self.index;
+        context.schedule(context.now_us + later_us, Event::Install { node, step });
+        self.alarm.set(context.now_us, context);
+    }
+
+    fn loaded(&mut self, fetch: u64, context: &mut SimContext) {
+        if !self.receives(fetch) {
+            return;
+        }
+        if context.faults_active()
+            && Self::may_lose_state(context)
+            && context.rng.chance(LOAD_FAILS)
+        {
+            context.tally.fault(Fault::FailedLoad);
+            context.without_state = Some(self.index);
+            return self.hand_over(None, context);
+        }
+        match checkpoint::read(&self.checkpoints, Slot::Incoming) {
+            Ok(frozen) => self.hand_over(Some(State::restore(frozen)), context),
+            Err(error) => context.checks.node_failed(self.index, &error),
+        }
     }
 
     fn hand_over(&mut self, state: Option<State<Primitives>>, context: &mut SimContext) {

@@ -6,13 +6,14 @@ use std::{
 };
 
 use conclave_core::{
+    allowance::Allowance,
     checkpoint::{self, Schedule, SimCheckpoints},
     disk::SimDisk,
-    log::{Identity, Log, Membership},
+    log::{Evicted, Identity, Log, LogError, Membership, Recovered},
     replica::{Config, Replica},
     roster::Roster,
+    state::State,
 };
-use conclave_primitives::Primitives;
 
 use super::{CLUSTER, LAYOUT, Node, Running, id};
 use crate::sim::{
@@ -22,6 +23,8 @@ use crate::sim::{
     settings::{ELECTION_MS, HEARTBEAT_MS, RETENTION},
     tally::{Fault, Operation},
 };
+
+type OpenedLog = (Log<SimDisk>, Recovered, Evicted);
 
 /// Possible wall-clock offsets. Only a minority of nodes has a wrong wall clock.
 const WALL_CLOCK_OFFSETS_MS: [i64; 4] = [0, 3_600_000, -3_600_000, 100_000_000_000];
@@ -70,6 +73,8 @@ impl Node {
             paused: false,
             paused_us: 0,
             slowness: 1,
+            sync_delay_us: 0,
+            had_slow_disk: false,
             fails_next_sync: false,
             alarm: Alarm::new(Owner::Node(index)),
         }
@@ -89,12 +94,12 @@ impl Node {
         }
         self.damage_checkpoint(context);
         self.damage_log(context);
-        let (log, recovered) = match Log::open_with(self.disk.clone(), LAYOUT) {
+        let (log, recovered, evicted) = match self.open_log(context) {
             Ok(Some(opened)) => opened,
             Ok(None) => return context.checks.node_failed(self.index, &"log is missing"),
             Err(error) => return context.checks.node_failed(self.index, &error),
         };
-        let state = match checkpoint::restore::<Primitives>(&mut self.checkpoints, &recovered) {
+        let state = match checkpoint::restore_with(&mut self.checkpoints, &recovered, &evicted) {
             Ok(state) => state,
             Err(error) => return context.checks.node_failed(self.index, &error),
         };
@@ -102,12 +107,8 @@ impl Node {
             return;
         }
         self.boot += 1;
-        let restored = state.as_ref().map_or(0, |state| state.applied());
-        let entries = recovered.entries.len();
-        context.trace(format_args!(
-            "node {} starts from {restored} with {entries} entries",
-            self.index
-        ));
+        let restored = state.as_ref().map_or(0, State::applied);
+        context.trace(format_args!("node {} starts from {restored}", self.index));
         if restored > 0 {
             context.did(Operation::Restored);
         }
@@ -115,9 +116,10 @@ impl Node {
             context.checks.restored(self.index, state);
         }
         let process = context.rng.next();
-        context.checks.starts(self.index, &recovered.entries);
         let config = self.config(process, context);
-        let replica = Replica::new(config, recovered, state, self.clocks(context));
+        let allowance = Allowance::default().with_log_cache(context.settings.log_cache_bytes);
+        let now = self.clocks(context);
+        let replica = Replica::bounded(config, allowance, evicted, recovered, state, now);
         context.stall_free[self.index].start(self.clock, context.now_us);
         self.running = Some(Running {
             replica,
@@ -147,6 +149,19 @@ impl Node {
         self.paused = false;
         self.alarm.stop();
         self.alarm.set(context.now_us, context);
+    }
+
+    /// Opens the log, lazily unless all of it stays in memory, and shows it to the checkers.
+    fn open_log(&self, context: &mut SimContext) -> Result<Option<OpenedLog>, LogError> {
+        let Some(whole) = Log::inspect(&self.disk)? else {
+            return Ok(None);
+        };
+        context.checks.starts(self.index, &whole.recovered.entries);
+        if context.settings.log_cache_bytes < u64::MAX {
+            return Log::open_lazily(self.disk.clone(), LAYOUT);
+        }
+        let opened = Log::open_with(self.disk.clone(), LAYOUT)?;
+        Ok(opened.map(|(log, recovered)| (log, recovered, Evicted::default())))
     }
 
     fn config(&self, process: u64, context: &mut SimContext) -> Config {

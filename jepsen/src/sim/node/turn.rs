@@ -113,7 +113,7 @@ impl Node {
             is_unnoticed: false,
         });
         let takes = (10 + context.rng.skewed(context.settings.sync_us)) * self.slowness;
-        let at_us = context.now_us + takes;
+        let at_us = context.now_us + takes + self.sync_delay_us;
         let (node, boot) = (self.index, self.boot);
         context.schedule(at_us, Event::Synced { node, boot });
     }
@@ -143,10 +143,12 @@ impl Node {
         }
         running.sync = None;
         running.replica.saved(running.handed);
+        running.replica.sync_took(context.now_us - sync.since_us);
         if sync.blocks {
             self.finish(context);
         } else {
             self.compact_log(context);
+            self.start_log_reads(context);
             self.alarm.set(context.now_us, context);
         }
     }
@@ -161,6 +163,7 @@ impl Node {
             Ok(finished) => finished,
             Err(fatal) => return context.checks.node_failed(index, &fatal),
         };
+        self.had_slow_disk |= running.replica.is_disk_slow();
         let status = running.replica.status();
         context.checks.uses(&status.roster);
         if let Some(why) = status.dropped_message {
@@ -185,6 +188,7 @@ impl Node {
             self.fetch(fetch, context);
         }
         self.keep_checkpoints(context);
+        self.start_log_reads(context);
         let Some(running) = &mut self.running else {
             return;
         };
@@ -220,7 +224,7 @@ impl Running {
         can_save.then(|| self.replica.save_by_us()).flatten()
     }
 
-    fn is_at_rest(&self) -> bool {
+    pub(super) fn is_at_rest(&self) -> bool {
         self.sync.is_none() && self.unsaved.is_empty()
     }
 
@@ -252,7 +256,8 @@ impl Running {
     /// see the next grant.
     fn deliver(&mut self, node: usize, finished: Finished<Primitives>, context: &mut SimContext) {
         send(node, self.replica.roster(), finished.messages, context);
-        let applied = self.replica.state().applied();
+        // A discarded state has applied nothing.
+        let applied = self.replica.state().applied().max(self.applied);
         if applied != self.applied {
             self.committed(node, applied, context);
         }

@@ -1,0 +1,104 @@
+//! Flow control for large commands.
+//!
+//! On its way through the log, a command is copied for each follower and for the disk. So a member
+//! has only a few megabytes under way, and the rest wait here, where their clients' requests already
+//! account for them. Small commands pass, so that uploads do not delay locks.
+
+use std::collections::VecDeque;
+
+use super::{Request, Responder, inbox::Queued};
+use crate::{allowance::Allowance, ids::RequestNumber, machine::Machine};
+
+/// Commands up to this size are limited only by their number.
+const SMALL_BYTES: usize = 1 << 10;
+/// The same for commands that free resources. Only completions with results or new jobs are larger.
+const SMALL_PRIORITY_BYTES: usize = 64 << 10;
+
+/// The large commands that are under way, and those that wait for room.
+pub(super) struct Window<M: Machine> {
+    allowance: Allowance,
+    pending: VecDeque<(RequestNumber, u64)>,
+    pending_bytes: u64,
+    waiting: VecDeque<Queued<M>>,
+    waiting_bytes: u64,
+}
+
+/// What happens to a new request.
+pub(super) enum Admission<M: Machine> {
+    Start(Queued<M>),
+    Queued,
+    /// Too many bytes wait already.
+    Rejected(Responder<M>),
+}
+
+impl<M: Machine> Window<M> {
+    pub(super) fn new(allowance: Allowance) -> Self {
+        Self {
+            allowance,
+            pending: VecDeque::new(),
+            pending_bytes: 0,
+            waiting: VecDeque::new(),
+            waiting_bytes: 0,
+        }
+    }
+
+    pub(super) fn admit(&mut self, request: Queued<M>) -> Admission<M> {
+        if !is_large(&request) || self.waiting.is_empty() && self.has_room() {
+            return Admission::Start(request);
+        }
+        let bytes = self.waiting_bytes + request.bytes as u64;
+        if bytes > self.allowance.in_flight_bytes() {
+            return Admission::Rejected(request.respond);
+        }
+        self.waiting_bytes = bytes;
+        self.waiting.push_back(request);
+        Admission::Queued
+    }
+
+    /// Takes the oldest waiting command, if it may start now.
+    pub(super) fn next(&mut self) -> Option<Queued<M>> {
+        let request = self.has_room().then(|| self.waiting.pop_front())??;
+        self.waiting_bytes -= request.bytes as u64;
+        Some(request)
+    }
+
+    /// Records that a request has started.
+    pub(super) fn start(&mut self, number: RequestNumber, request: &Queued<M>) {
+        if is_large(request) {
+            self.pending.push_back((number, request.bytes as u64));
+            self.pending_bytes += request.bytes as u64;
+        }
+    }
+
+    /// Makes room for the commands that have been applied or have failed.
+    pub(super) fn release(&mut self, is_pending: impl Fn(RequestNumber) -> bool) {
+        while let Some((_, bytes)) = self.pending.pop_front_if(|it| !is_pending(it.0)) {
+            self.pending_bytes -= bytes;
+        }
+        if !self.has_room() {
+            // Commands end in order, except for one that was lost and awaits its timeout.
+            self.pending.retain(|(number, _)| is_pending(*number));
+            self.pending_bytes = self.pending.iter().map(|(_, bytes)| bytes).sum();
+        }
+    }
+
+    pub(super) fn is_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        self.pending_bytes < self.allowance.pending_bytes()
+    }
+
+    /// Takes the responders of all waiting commands.
+    pub(super) fn close(&mut self) -> impl Iterator<Item = Responder<M>> {
+        self.waiting.drain(..).map(|request| request.respond)
+    }
+}
+
+fn is_large<M: Machine>(queued: &Queued<M>) -> bool {
+    match queued.request {
+        Request::PriorityCommand(_) => queued.bytes > SMALL_PRIORITY_BYTES,
+        _ => queued.bytes > SMALL_BYTES,
+    }
+}
