@@ -176,12 +176,15 @@ spec:
             preStop:
               sleep:
                 seconds: 5
-          # Raise the requests as the state grows. There are no limits: CPU throttling delays
-          # heartbeats, and all members would reach a memory limit together. See "Sizing" in the manual.
+          # Memory is twice the default quota, 256 MiB, and 1,000 connections; see "Sizing" in the
+          # manual. Change it together with CONCLAVE_QUOTA_BACKEND_BYTES. There is no CPU limit,
+          # since throttling delays heartbeats.
           resources:
             requests:
               cpu: 250m
-              memory: 1Gi
+              memory: 4608Mi
+            limits:
+              memory: 4608Mi
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
