@@ -31,6 +31,7 @@ mod lock_modes;
 mod lock_sets;
 mod lock_sets_under_load;
 mod members;
+mod memory;
 mod monitoring;
 mod namespaces;
 mod overload;

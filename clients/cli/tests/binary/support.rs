@@ -464,6 +464,10 @@ impl Cluster {
         ended(&mut server).await
     }
 
+    pub fn pid(&self, node: usize) -> u32 {
+        self.servers[node].as_ref().unwrap().id()
+    }
+
     pub fn is_running(&mut self, node: usize) -> bool {
         let server = self.servers[node].as_mut();
         server.is_some_and(|server| server.try_wait().unwrap().is_none())

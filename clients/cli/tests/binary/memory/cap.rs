@@ -1,0 +1,47 @@
+//! Hard memory limits, as a container runtime sets them.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+/// A control group below this process's own. It is removed on drop, once its processes have ended.
+pub struct Cap(PathBuf);
+
+impl Cap {
+    /// `None` if this user may not create one.
+    pub fn new(name: &str, bytes: u64) -> Option<Self> {
+        let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
+        let name = format!("conclave-{}-{name}", std::process::id());
+        groups.lines().find_map(|line| {
+            let (mount, file, own) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+                [_, "memory", own] => ("/memory", "memory.limit_in_bytes", own),
+                [_, "", own] => ("", "memory.max", own),
+                _ => return None,
+            };
+            let own = PathBuf::from(format!("/sys/fs/cgroup{mount}{own}"));
+            own.join(file).exists().then_some(())?;
+            fs::create_dir(own.join(&name)).ok()?;
+            let cap = Self(own.join(&name));
+            fs::write(cap.0.join(file), bytes.to_string()).ok()?;
+            Some(cap)
+        })
+    }
+
+    /// The program to run instead of the server; see [`Cap::apply`].
+    pub fn program() -> PathBuf {
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/binary/in_cgroup")
+    }
+
+    pub fn apply(&self, command: &mut Command) {
+        command.env("CGROUP", &self.0);
+        command.env("CGROUP_PROGRAM", env!("CARGO_BIN_EXE_conclave"));
+    }
+}
+
+impl Drop for Cap {
+    fn drop(&mut self) {
+        fs::remove_dir(&self.0).ok();
+    }
+}
