@@ -8,14 +8,11 @@ use crate::{
     session::Session,
 };
 
-/// Stands for a receiver that the caller did not name. No member has this ID.
-pub(crate) const UNKNOWN_RECEIVER: NodeId = NodeId(0);
-
 impl<M: Machine> Handle<M> {
     /// Retains the log after the checkpoint at `at` until the guard is dropped.
     #[deprecated(since = "0.1.3", note = "use `keep_log_for`")]
     pub fn keep_log_behind(&self, at: Index) -> Sent {
-        self.keep_log_for(UNKNOWN_RECEIVER, at)
+        self.keep_log_for(NodeId::UNKNOWN, at)
     }
 }
 

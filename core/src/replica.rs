@@ -297,7 +297,7 @@ impl<M: Machine> Replica<M> {
     /// The index after which a member needs this log, once it has the checkpoint at `at`. `None`
     /// unless this member leads and the receiver is still a member.
     pub fn log_needed_after(&self, receiver: NodeId, at: Index) -> Option<Index> {
-        if receiver == crate::deprecated::UNKNOWN_RECEIVER {
+        if receiver == NodeId::UNKNOWN {
             return Some(at);
         }
         let (_, stored) = self.consensus.stored().find(|(id, _)| *id == receiver)?;
