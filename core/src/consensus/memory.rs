@@ -129,7 +129,8 @@ impl MemoryLog {
     /// Evicts the oldest entries, up to an index, until the rest fit in `bytes_max`.
     pub(super) fn evict(&mut self, upto: Index, bytes_max: u64) {
         while self.resident_bytes() > bytes_max
-            && let Some(oldest) = self.resident.pop_front_if(|it| it.entry.index <= upto)
+            && self.first_resident() <= upto
+            && let Some(oldest) = self.resident.pop_front()
         {
             self.evicted.push(oldest.entry.index, oldest.entry.term);
         }

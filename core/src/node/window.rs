@@ -72,7 +72,10 @@ impl<M: Machine> Window<M> {
 
     /// Makes room for the commands that have been applied or have failed.
     pub(super) fn release(&mut self, is_pending: impl Fn(RequestNumber) -> bool) {
-        while let Some((_, bytes)) = self.pending.pop_front_if(|it| !is_pending(it.0)) {
+        while let Some(&(number, bytes)) = self.pending.front()
+            && !is_pending(number)
+        {
+            self.pending.pop_front();
             self.pending_bytes -= bytes;
         }
         if !self.has_room() {
