@@ -23,6 +23,8 @@ BINARY = os.environ["CONCLAVE_BINARY"]
 NAMESPACE = "coordination"
 CORE = f"/api/v1/namespaces/{NAMESPACE}"
 SUBNET = "10.244.0"
+# Of the server that stores the control plane's state.
+STORE_QUOTA_BYTES = 128 << 20
 # A user namespace maps only one user, so pods cannot run as another.
 CAN_SWITCH_USER = Path("/proc/self/uid_map").read_text().split()[2] != "1"
 
@@ -232,7 +234,8 @@ class Cluster:
         name = ["-subj", "/CN=kubernetes", "-addext", "subjectAltName=IP:127.0.0.1"]
         run("openssl", "req", "-x509", "-key", key, "-out", certificate, *name)
         self.tls = ssl.create_default_context(cafile=certificate)
-        self.serve(BINARY, "serve", "--listen-client-urls=http://127.0.0.1:2379")
+        listen = "--listen-client-urls=http://127.0.0.1:2379"
+        self.serve(BINARY, "serve", listen, f"--quota-backend-bytes={STORE_QUOTA_BYTES}")
         self.serve(
             "kube-apiserver",
             "--etcd-servers=http://127.0.0.1:2379",
@@ -257,7 +260,17 @@ class Cluster:
             "use-context test",
         ]:
             run("kubectl", "config", *command.split())
+        self.wait_for_api_server()
 
+    def restart_api_server(self) -> None:
+        _, api_server, *_ = self.servers
+        api_server.kill()
+        api_server.wait(30)
+        assert isinstance(api_server.args, tuple)
+        self.serve(*api_server.args)
+        self.wait_for_api_server()
+
+    def wait_for_api_server(self) -> None:
         def is_ready() -> bool:
             try:
                 return self.request("GET", "/readyz")[0] == 200

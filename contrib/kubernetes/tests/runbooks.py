@@ -5,9 +5,10 @@ import re
 import shlex
 import sys
 import time
+import urllib.request
 from pathlib import Path
 
-from cluster import CORE, NAMESPACE, REPOSITORY, Cluster, run
+from cluster import CORE, NAMESPACE, REPOSITORY, STORE_QUOTA_BYTES, Cluster, run
 
 MANIFEST = REPOSITORY / "contrib/kubernetes/conclave.yaml"
 MANUAL = (REPOSITORY / "docs/operating/install.md").read_text()
@@ -146,6 +147,25 @@ def scale(cluster: Cluster) -> None:
     expect_healthy(cluster)
 
 
+def restart_the_api_server(cluster: Cluster) -> None:
+    """It lists everything at once, here more than the store's budget for bytes in flight."""
+    kinds = {"configmaps": "data", "secrets": "stringData"}
+    for kind, field in kinds.items():
+        for number in range(50):
+            metadata = {"name": f"large-{number}", "labels": {"large": "yes"}}
+            cluster.api("POST", f"{CORE}/{kind}", {"metadata": metadata, field: {"a": "a" * 10**6}})
+    cluster.restart_api_server()
+    for kind in kinds:
+        assert len(cluster.items(f"{CORE}/{kind}?labelSelector=large")) == 50
+    with urllib.request.urlopen("http://127.0.0.1:2379/metrics", timeout=20) as response:
+        metrics = response.read().decode()
+    codes = set(re.findall(r'conclave_requests_total\{.*Range.*code="(\w+)"', metrics))
+    assert "OK" in codes and not codes & {"ResourceExhausted", "Unavailable"}, codes
+    status = Path(f"/proc/{cluster.servers[0].pid}/status").read_text()
+    (peak_kib,) = re.findall(r"VmHWM:\s*(\d+)", status)
+    assert int(peak_kib) << 10 < 2 * STORE_QUOTA_BYTES + (256 << 20), peak_kib
+
+
 def main() -> None:
     assert os.getpid() == 1, "run .ci/kubernetes: this test needs its own namespaces"
     cluster = Cluster(Path(sys.argv[1]))
@@ -162,6 +182,7 @@ def main() -> None:
             upgrade,
             replace_a_member,
             scale,
+            restart_the_api_server,
         ]:
             step(cluster)
             print(f"ok: {step.__name__} ({time.monotonic() - began:.0f} s)", flush=True)
