@@ -44,12 +44,17 @@ fn start(name: &str, size: usize, limit: u64, flags: Vec<String>) -> (Cluster, b
     (cluster, is_capped)
 }
 
-async fn metric(cluster: &Cluster, node: usize, name: &str) -> u64 {
+/// `None` if the server does not respond.
+async fn try_metric(cluster: &Cluster, node: usize, name: &str) -> Option<u64> {
     let port = cluster.ports(node).0;
     let page = task::spawn_blocking(move || http_get(port, "/metrics"));
-    let page = page.await.unwrap().unwrap_or_default();
+    let page = page.await.unwrap()?;
     let value = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok();
-    page.lines().find_map(value).unwrap_or(0)
+    Some(page.lines().find_map(value).expect(name))
+}
+
+async fn metric(cluster: &Cluster, node: usize, name: &str) -> u64 {
+    try_metric(cluster, node, name).await.expect("a response")
 }
 
 /// Checks that a server runs, and that its resident memory has never exceeded the limit.
@@ -96,11 +101,20 @@ async fn fill(port: u16, quota: u64) {
     }
 }
 
-async fn catches_up(cluster: &mut Cluster, away: usize, leader: usize) {
-    let goal = metric(cluster, leader, "conclave_applied_index").await;
-    cluster.spawn(away);
-    let has_applied = async |it: &Cluster| metric(it, away, "conclave_applied_index").await > goal;
-    until(cluster, &[0, 1, 2], "a member to catch up", has_applied).await;
+/// Starts a server, and waits until it has applied what a running one has now.
+async fn catches_up(cluster: &mut Cluster, node: usize, with: usize) {
+    let name = "conclave_applied_index";
+    let goal = Some(metric(cluster, with, name).await);
+    cluster.spawn(node);
+    let has_applied = async |it: &Cluster| try_metric(it, node, name).await >= goal;
+    until(cluster, &[node, with], "a member to catch up", has_applied).await;
+}
+
+/// The index up to which a server has compacted its log.
+fn compacted(cluster: &Cluster, node: usize) -> u64 {
+    let log = cluster.log(node);
+    let newest = log.rsplit_once("compacted the log upto=");
+    newest.map_or(0, |(_, it)| it.split(' ').next().unwrap().parse().unwrap())
 }
 
 /// `CONCLAVE_MEMORY_QUOTA_MIB` sets the quota.
@@ -109,13 +123,18 @@ async fn catches_up(cluster: &mut Cluster, away: usize, leader: usize) {
 async fn members_stay_within_the_formula_under_all_loads_at_once() {
     let quota = env::var("CONCLAVE_MEMORY_QUOTA_MIB").map_or(64, |it| it.parse().unwrap()) * MIB;
     let limit = formula(quota, CONNECTIONS);
+    // Less than the formula, so that holding two states, or the log, would exceed it.
+    let without_clients = quota * 5 / 4 + 192 * MIB;
     let flags = vec![
         format!("--quota-backend-bytes={quota}"),
         format!("--log-retention-bytes={}", formula(quota, 0)),
         // Other tests compete for the CPU.
         "--election-timeout=5000".to_owned(),
     ];
-    let (mut cluster, _) = start("memory", 3, limit, flags);
+    let (mut cluster, is_capped) = start("memory", 3, limit, flags);
+    if !is_capped {
+        conclave_testkit::skip("permission to create a memory cgroup; only peaks are checked");
+    }
     let leader = cluster.leader().await;
     let (away, other) = ((leader + 1) % 3, (leader + 2) % 3);
     ready(cluster.ports(leader).0).await;
@@ -130,38 +149,38 @@ async fn members_stay_within_the_formula_under_all_loads_at_once() {
     assert!(metric(&cluster, leader, "conclave_log_cache_bytes").await < quota / 2);
     catches_up(&mut cluster, away, leader).await;
     assert!(!cluster.log(away).contains("installing a checkpoint"));
-    check_peak(&mut cluster, away, limit);
+    check_peak(&mut cluster, away, without_clients);
 
     let mut loads = Loads::default();
     loads.start(cluster.ports(leader).0);
     let jobs = "bench queue --clients 2 --size 500000 --seconds 3600".split(' ');
     let _jobs = cluster.begin(jobs);
 
-    // Away until the log is given up: the member replaces its full state with a checkpoint.
+    // Away until the log is given up.
     cluster.kill(away);
     let last = metric(&cluster, leader, "conclave_last_index").await;
-    let is_past = |line: &str| {
-        let upto = line.split_once("compacted the log upto=");
-        upto.is_some_and(|(_, it)| it.split(' ').next().unwrap().parse::<u64>().unwrap() > last)
-    };
-    let is_compacted = async |it: &Cluster| it.log(leader).lines().any(is_past);
-    until(&mut cluster, &[leader, other], "compaction", is_compacted).await;
+    let up = [leader, other];
+    let is_compacted = async |it: &Cluster| up.iter().all(|node| compacted(it, *node) > last);
+    until(&mut cluster, &up, "compaction", is_compacted).await;
+    let has_read = async |_: &Cluster| loads.reads.load(Ordering::Relaxed) > 0;
+    until(&mut cluster, &up, "a large read", has_read).await;
+    assert_eq!(metric(&cluster, leader, "conclave_term").await, term);
+    check_peak(&mut cluster, other, formula(quota, 0));
+
+    // A restart does not load the retained log.
+    cluster.kill(other);
+    catches_up(&mut cluster, other, leader).await;
+    check_peak(&mut cluster, other, without_clients);
+
+    // The absent member replaces its full state with a checkpoint.
     catches_up(&mut cluster, away, leader).await;
     assert!(cluster.log(away).contains("installing a checkpoint"));
-
-    let has_read = async |_: &Cluster| loads.reads.load(Ordering::Relaxed) > 0;
-    until(&mut cluster, &[0, 1, 2], "a large read", has_read).await;
-    for node in 0..3 {
+    check_peak(&mut cluster, away, without_clients);
+    for node in up {
         check_peak(&mut cluster, node, limit);
         assert!(!cluster.log(node).contains("the memory limit is below"));
     }
-    assert_eq!(metric(&cluster, leader, "conclave_term").await, term);
     assert!(client.check("held", held.token()).await.unwrap());
-
-    // A restart does not load the log either.
-    cluster.kill(other);
-    catches_up(&mut cluster, other, leader).await;
-    check_peak(&mut cluster, other, limit);
 }
 
 #[tokio::test]
