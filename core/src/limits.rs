@@ -139,7 +139,7 @@ pub const DIGESTS_KEPT: usize = 64;
 pub const QUEUED_REQUESTS_MAX: usize = 65_536;
 /// A separate limit for commands that free resources, so that locks can be released under overload.
 pub const QUEUED_PRIORITY_COMMANDS_MAX: usize = 65_536;
-/// Bytes in either queue, since a few large requests could exhaust memory.
+/// Bytes in either queue. The requests of a server's clients also count against its budget.
 pub const QUEUED_BYTES_MAX: usize = 64 << 20;
 /// Renewals queued for the node's thread. Higher, so that overload does not expire sessions.
 pub const QUEUED_RENEWALS_MAX: usize = 262_144;
@@ -150,7 +150,7 @@ pub const REQUESTS_PER_TURN_MAX: usize = 2_048;
 pub const RENEWALS_PER_TURN_MAX: usize = 8_192;
 /// Peer messages queued for the node's thread.
 pub const QUEUED_PEER_MESSAGES_MAX: usize = 65_536;
-/// Bytes of queued peer messages: the most that six peers can have in flight.
+/// Bytes of queued peer messages, even with a large [allowance](crate::allowance).
 pub const QUEUED_PEER_BYTES_MAX: usize = 256 << 20;
 /// Commands accepted but not yet applied.
 pub const PENDING_COMMANDS_MAX: usize = 131_072;
@@ -161,7 +161,7 @@ pub const REQUESTS_PER_PLACE_MAX: usize = 8;
 pub const UNCOMMITTED_BYTES_MAX: u64 = 64 << 20;
 /// Bytes of entries in one append message.
 pub const APPEND_BYTES_MAX: u64 = 1 << 20;
-/// Appends in flight to one follower. All must fit in a link's queue, even at maximum size.
+/// Appends in flight to one follower. Fewer if it lacks more than [`BACKLOG_BYTES_MAX`].
 pub const APPENDS_INFLIGHT_MAX: usize = 32;
 /// Bytes of entries that a follower may lack before fewer appends are in flight to it.
 pub const BACKLOG_BYTES_MAX: u64 = 9 << 20;
@@ -294,7 +294,7 @@ const _: () = {
     assert!(ENTRY_BYTES_MAX <= COMMAND_BYTES_MAX);
     assert!(UNCOMMITTED_BYTES_MAX > LARGE_COMMAND_BYTES_MAX as u64);
     assert!(QUEUED_BYTES_MAX > LARGE_COMMAND_BYTES_MAX);
-    assert!(QUEUED_PEER_BYTES_MAX as u64 >= 6 * APPENDS_INFLIGHT_MAX as u64 * APPEND_BYTES_MAX);
+    assert!(QUEUED_PEER_BYTES_MAX > 2 * LARGE_COMMAND_BYTES_MAX);
     assert!(QUEUED_REQUESTS_MAX + QUEUED_PRIORITY_COMMANDS_MAX <= PENDING_COMMANDS_MAX);
     // Each entry can drop the versions that the previous entry's single writes replaced.
     assert!(SWEPT_PER_ENTRY_MAX >= ENTRY_COMMANDS_MAX);

@@ -37,7 +37,7 @@ pub use self::{
 use self::{
     inbox::{Inbox, Queued, Taken},
     log_reader::LogReader,
-    window::{Admission, Window},
+    window::{Decision, Window},
 };
 use crate::{
     allowance::Allowance,
@@ -163,7 +163,13 @@ fn assemble<M: Machine + Send + 'static, D: Disk>(
         roster,
     } = outlets;
     let newest = state.as_ref().map_or(0, State::applied);
-    let shared = Arc::new(Shared::new(&config, wake.into(), log.bytes(), newest));
+    let shared = Arc::new(Shared::new(
+        &config,
+        allowance,
+        wake.into(),
+        log.bytes(),
+        newest,
+    ));
     let handle = Handle {
         shared: Arc::clone(&shared),
     };
@@ -205,6 +211,7 @@ fn assemble<M: Machine + Send + 'static, D: Disk>(
 /// Shared by the node and its handles.
 struct Shared<M: Machine> {
     inbox: Mutex<Inbox<M>>,
+    peer_bytes_max: usize,
     wake: Arc<dyn Fn() + Send + Sync>,
     status: Mutex<Arc<Status>>,
     /// The highest apply version of each member in `Status::members`.
@@ -225,12 +232,14 @@ struct Shared<M: Machine> {
 impl<M: Machine> Shared<M> {
     fn new(
         config: &Config,
+        allowance: Allowance,
         wake: Arc<dyn Fn() + Send + Sync>,
         log_bytes: u64,
         checkpoint: Index,
     ) -> Self {
         Self {
             inbox: Mutex::new(Inbox::default()),
+            peer_bytes_max: allowance.peer_inbox_bytes(),
             wake,
             status: Mutex::new(Arc::new(Status {
                 roster: Arc::clone(&config.roster),
@@ -454,7 +463,8 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         }
         self.keep_checkpoints();
         self.start_log_reads();
-        self.window.release(|it| self.replica.is_pending(it));
+        self.window
+            .release(self.replica.now_us(), |it| self.replica.is_pending(it));
         let leads = self.replica.status().role == Role::Leader;
         let is_free = !leads && !self.replica.owes_answers() && !self.window.is_waiting();
         Ok(match self.give_up_us {
@@ -470,9 +480,9 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         }
         for request in inbox.take_requests() {
             match self.window.admit(request) {
-                Admission::Start(request) => inputs.push(self.start(request)),
-                Admission::Queued => {}
-                Admission::Rejected(respond) => {
+                Decision::Start(request) => inputs.push(self.start(request)),
+                Decision::Queued => {}
+                Decision::Rejected(respond) => {
                     respond(Err(Failure::Overloaded));
                     (self.answered)();
                 }

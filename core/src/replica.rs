@@ -329,6 +329,11 @@ impl<M: Machine> Replica<M> {
             || !self.hashings.is_empty()
     }
 
+    /// When this iteration began, by CLOCK_BOOTTIME.
+    pub(crate) fn now_us(&self) -> u64 {
+        self.now.boot_us
+    }
+
     /// Whether this command was accepted, and has neither been applied nor failed.
     pub(crate) fn is_pending(&self, command: RequestNumber) -> bool {
         self.clients.commands.contains_key(&command)

@@ -264,7 +264,7 @@ impl<M: Machine> Shared<M> {
                 _ => 0,
             };
             if inbox.peers.len() < limits::QUEUED_PEER_MESSAGES_MAX
-                && inbox.peer_bytes + bytes <= limits::QUEUED_PEER_BYTES_MAX
+                && inbox.peer_bytes + bytes <= self.peer_bytes_max
             {
                 inbox.peer_bytes += bytes;
                 inbox.peers.push(input);

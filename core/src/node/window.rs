@@ -2,17 +2,21 @@
 //!
 //! On its way through the log, a command is copied for each follower and for the disk. So a member
 //! has only a few megabytes under way, and the rest wait here, where their clients' requests already
-//! account for them. Small commands pass, so that uploads do not delay locks.
+//! account for them. Small commands pass, so that uploads do not delay locks, except for those
+//! of the member itself: they undo abandoned calls, and must not overtake them.
 
 use std::collections::VecDeque;
 
 use super::{Request, Responder, inbox::Queued};
-use crate::{allowance::Allowance, ids::RequestNumber, machine::Machine};
+use crate::{allowance::Allowance, auth::Caller, ids::RequestNumber, machine::Machine};
 
 /// Commands up to this size are limited only by their number.
 const SMALL_BYTES: usize = 1 << 10;
 /// The same for commands that free resources. Only completions with results or new jobs are larger.
 const SMALL_PRIORITY_BYTES: usize = 64 << 10;
+
+/// How often a full window checks all of its commands.
+const SCAN_EVERY_US: u64 = 20_000;
 
 /// The large commands that are under way, and those that wait for room.
 pub(super) struct Window<M: Machine> {
@@ -21,10 +25,11 @@ pub(super) struct Window<M: Machine> {
     pending_bytes: u64,
     waiting: VecDeque<Queued<M>>,
     waiting_bytes: u64,
+    next_scan_us: u64,
 }
 
 /// What happens to a new request.
-pub(super) enum Admission<M: Machine> {
+pub(super) enum Decision<M: Machine> {
     Start(Queued<M>),
     Queued,
     /// Too many bytes wait already.
@@ -39,20 +44,25 @@ impl<M: Machine> Window<M> {
             pending_bytes: 0,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
+            next_scan_us: 0,
         }
     }
 
-    pub(super) fn admit(&mut self, request: Queued<M>) -> Admission<M> {
-        if !is_large(&request) || self.waiting.is_empty() && self.has_room() {
-            return Admission::Start(request);
+    pub(super) fn admit(&mut self, request: Queued<M>) -> Decision<M> {
+        let waits = match is_large(&request) {
+            true => self.is_waiting() || !self.has_room(),
+            false => self.is_waiting() && is_own_command(&request),
+        };
+        if !waits {
+            return Decision::Start(request);
         }
         let bytes = self.waiting_bytes + request.bytes as u64;
-        if bytes > self.allowance.in_flight_bytes() {
-            return Admission::Rejected(request.respond);
+        if is_large(&request) && bytes > self.allowance.in_flight_bytes() {
+            return Decision::Rejected(request.respond);
         }
         self.waiting_bytes = bytes;
         self.waiting.push_back(request);
-        Admission::Queued
+        Decision::Queued
     }
 
     /// Takes the oldest waiting command, if it may start now.
@@ -71,15 +81,16 @@ impl<M: Machine> Window<M> {
     }
 
     /// Makes room for the commands that have been applied or have failed.
-    pub(super) fn release(&mut self, is_pending: impl Fn(RequestNumber) -> bool) {
+    pub(super) fn release(&mut self, now_us: u64, is_pending: impl Fn(RequestNumber) -> bool) {
         while let Some(&(number, bytes)) = self.pending.front()
             && !is_pending(number)
         {
             self.pending.pop_front();
             self.pending_bytes -= bytes;
         }
-        if !self.has_room() {
-            // Commands end in order, except for one that was lost and awaits its timeout.
+        // Commands end in order, except for one that was lost and awaits its timeout.
+        if !self.has_room() && now_us >= self.next_scan_us {
+            self.next_scan_us = now_us + SCAN_EVERY_US;
             self.pending.retain(|(number, _)| is_pending(*number));
             self.pending_bytes = self.pending.iter().map(|(_, bytes)| bytes).sum();
         }
@@ -104,4 +115,11 @@ fn is_large<M: Machine>(queued: &Queued<M>) -> bool {
         Request::PriorityCommand(_) => queued.bytes > SMALL_PRIORITY_BYTES,
         _ => queued.bytes > SMALL_BYTES,
     }
+}
+
+fn is_own_command<M: Machine>(queued: &Queued<M>) -> bool {
+    matches!(
+        (&queued.request, &queued.caller),
+        (Request::Command(_), Caller::Member)
+    )
 }

@@ -35,6 +35,13 @@ impl Default for Retention {
     }
 }
 
+impl Retention {
+    /// Whether history may be dropped for space, however recent it is.
+    fn yields_to_space(&self) -> bool {
+        self.bytes < u64::MAX
+    }
+}
+
 /// The leader's samples of the revision over time.
 #[derive(Debug, Default)]
 pub(super) struct Compactor {
@@ -75,11 +82,10 @@ impl Compactor {
         now: LogTime,
         excess: u64,
     ) -> Option<Revision> {
-        let choices = match retention.bytes {
-            // The operator has chosen what to retain.
-            u64::MAX if excess == 0 => [None, None],
-            u64::MAX => [self.unkept(retention, keyspace, now), None],
-            _ => [keyspace.middle_of_history(), Some(keyspace.revision())],
+        let choices = match retention.yields_to_space() {
+            false if excess == 0 => [None, None],
+            false => [self.unkept(retention, keyspace, now), None],
+            true => [keyspace.middle_of_history(), Some(keyspace.revision())],
         };
         let mut choices = choices.into_iter().flatten();
         choices.find(|at| *at > keyspace.compacted() && keyspace.history_bytes_until(*at) >= excess)
@@ -138,7 +144,7 @@ impl<M: Machine> Replica<M> {
         let retention = self.config.retention.as_ref();
         // Once the alarm is raised, the policy's own checks will do.
         let retention =
-            retention.filter(|it| it.bytes < u64::MAX || !self.state.system().is_out_of_space());
+            retention.filter(|it| it.yields_to_space() || !self.state.system().is_out_of_space());
         let revision = retention.and_then(|it| compactor.for_space(it, keyspace, now, excess));
         revision
             .inspect(|at| self.propose_compaction(*at))

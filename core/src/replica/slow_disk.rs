@@ -19,6 +19,8 @@ use crate::{
 const WINDOW_US: u64 = 1_000_000;
 /// A disk is slow after this many slow windows in a row, not counting those without syncs.
 const SLOW_WINDOWS: u32 = 4;
+/// After this long without a sync, nothing is known about the disk.
+const FORGET_AFTER_US: u64 = 60_000_000;
 /// A successor's syncs must be this many times faster.
 const FASTER_TIMES: u64 = 4;
 /// The delay between two transfers by one member, in case leading is what makes a disk slow.
@@ -33,6 +35,7 @@ pub(super) struct SyncTimes {
     /// The result of the last window.
     recent_us: u64,
     slow_windows: u32,
+    forget_us: u64,
     /// The commit index at the end of the last window.
     committed: Index,
     /// Each follower's latest report since the windows before the slow ones.
@@ -61,9 +64,13 @@ impl Window {
 impl SyncTimes {
     /// Returns whether a window has ended.
     fn close_window(&mut self, now_us: u64) -> bool {
+        if now_us >= self.forget_us {
+            self.slow_windows = 0;
+        }
         if self.window.ends_us.is_none_or(|ends_us| now_us < ends_us) {
             return false;
         }
+        self.forget_us = now_us + FORGET_AFTER_US;
         self.recent_us = mem::take(&mut self.window).typical_us();
         if self.recent_us >= limits::SLOW_SYNC_US {
             self.slow_windows = self.slow_windows.saturating_add(1);

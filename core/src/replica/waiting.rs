@@ -114,7 +114,10 @@ impl<M: Machine> Replica<M> {
 
     pub(super) fn answer(&mut self, number: RequestNumber, body: AnswerBody<M>) {
         let answer = Answer {
-            revision: self.state.keyspace().revision(),
+            revision: match self.install.is_loading() {
+                true => self.status.revision,
+                false => self.state.keyspace().revision(),
+            },
             term: self.consensus.term(),
             has_waited: false,
             body,

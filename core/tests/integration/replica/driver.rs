@@ -621,3 +621,29 @@ fn large_commands_wait_for_room_while_small_ones_pass() {
         responses == 21
     });
 }
+
+#[test]
+fn a_command_of_the_member_itself_does_not_overtake_a_large_one() {
+    let mut member = Member::leading();
+    let (reported, order) = mpsc::channel();
+    let put = |bytes| Put {
+        key: Bytes::from_static(b"key"),
+        value: vec![0; bytes].into(),
+        ..Put::default()
+    };
+    let large = std::iter::repeat_n((Caller::Nobody, 1 << 20), 20);
+    let small = [(Caller::Member, 1), (Caller::Nobody, 2)];
+    for (caller, bytes) in large.chain(small) {
+        let request = node::Request::Command(command::Body::Put(put(bytes)).into());
+        let reported = reported.clone();
+        let respond = Box::new(move |_| reported.send(bytes).unwrap());
+        member.handle.ask_as(caller, request, respond).unwrap();
+    }
+    let mut sizes = Vec::new();
+    until("all responses", || {
+        member.turn();
+        sizes.extend(order.try_iter());
+        sizes.len() == 22
+    });
+    assert_eq!(sizes[20..], [1 << 20, 1]);
+}

@@ -87,3 +87,12 @@ fn leadership_circulates_slowly_if_leading_makes_a_disk_slow() {
     // At most two transfers by each member.
     assert!((2..=6).contains(&(cluster.term() - term)));
 }
+
+#[test]
+fn an_idle_member_forgets_that_its_disk_was_slow() {
+    let mut cluster = Cluster::ready(1);
+    cluster.sync_for(7, |_| 150);
+    assert!(cluster.is_disk_slow(NodeId(1)));
+    cluster.run_ms(65_000);
+    assert!(!cluster.is_disk_slow(NodeId(1)));
+}
