@@ -428,6 +428,10 @@ impl Keyspace {
         self.cursor = InProgress(Some(cursor));
     }
 
+    pub(crate) fn thaw(&mut self) {
+        self.cursor = InProgress(None);
+    }
+
     /// Reads `max` more versions of the frozen view. Returns the view when it is complete.
     pub(crate) fn read_frozen(&mut self, max: usize) -> Option<FrozenKeys> {
         let cursor = self.cursor.0.as_mut()?;

@@ -195,6 +195,10 @@ pub const CHECKPOINT_CHUNKS_QUEUED_MAX: usize = 32;
 /// Bytes of events queued per watch stream; the last revision may exceed it. Further events stay in
 /// the history until the reader catches up.
 pub const WATCH_QUEUE_BYTES_MAX: u64 = 1 << 20;
+/// Bytes of events that a watch stream may queue however much the other streams have queued.
+pub const WATCH_OWN_BYTES: u64 = 64 << 10;
+/// Consumed bytes at which a reader reports them, so that even the smallest queue resumes.
+pub const WATCH_CONSUMED_BYTES_MAX: u64 = WATCH_OWN_BYTES / 4;
 /// Changes scanned when a watcher is created, so that a nearly current one is live immediately.
 pub const WATCH_CHANGES_AT_ONCE: usize = 64;
 /// Changes scanned per iteration for lagging watchers, and as many for new ones: a few ms of work.

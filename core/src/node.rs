@@ -10,6 +10,7 @@
 //! done, it calls [`Node::saved`] before the next iteration.
 
 mod checkpoints;
+mod copies;
 mod handle;
 mod inbox;
 mod log_reader;
@@ -22,7 +23,7 @@ use std::{
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering},
-        mpsc::Sender,
+        mpsc::SyncSender,
     },
     time::{Duration, SystemTime},
 };
@@ -227,6 +228,7 @@ struct Shared<M: Machine> {
     installs: AtomicU64,
     /// The checkpoints that are being sent, with their receivers.
     sent: Arc<Mutex<Vec<(NodeId, Index)>>>,
+    watch_buffer: Mutex<watch::SharedBuffer>,
 }
 
 impl<M: Machine> Shared<M> {
@@ -254,6 +256,7 @@ impl<M: Machine> Shared<M> {
             wanted: AtomicU64::new(0),
             installs: AtomicU64::new(0),
             sent: Arc::default(),
+            watch_buffer: Mutex::default(),
         }
     }
 }
@@ -277,9 +280,9 @@ pub struct Node<M: Machine, D: Disk> {
     checkpoints: Writer<M>,
     schedule: Schedule,
     /// Receives the frozen view in progress, unless that is for a checkpoint.
-    copy: Option<Sender<Part>>,
+    copy: Option<copies::StateCopy>,
     /// See [`Handle::copy_state`].
-    wanted_copies: VecDeque<Sender<Part>>,
+    wanted_copies: VecDeque<SyncSender<Part>>,
     /// Whether compacting entries that a member still needs has been logged.
     is_warned: bool,
     answered: Box<dyn FnMut() + Send>,
@@ -519,10 +522,16 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         kept.map_err(|error| Fatal::Storage(format!("cannot write the member list: {error}")))
     }
 
+    /// See [`Replica::limit_watch_buffer`].
+    pub fn limit_watch_buffer(&mut self, bytes_max: u64) {
+        self.replica.limit_watch_buffer(bytes_max);
+    }
+
     fn publish_status(&self) {
         let (shared, replica) = (&self.shared, &self.replica);
         (shared.log_cache_bytes).store(replica.log_cache_bytes(), Ordering::Relaxed);
         (shared.is_disk_slow).store(replica.is_disk_slow(), Ordering::Relaxed);
+        *unpoisoned(shared.watch_buffer.lock()) = replica.watch_buffer();
         let mut published = unpoisoned(self.shared.status.lock());
         if **published != *self.replica.status() {
             if !Arc::ptr_eq(&published.members, &self.replica.status().members) {

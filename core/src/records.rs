@@ -72,6 +72,10 @@ impl Records {
         self.0.freeze(false);
     }
 
+    pub(crate) fn thaw(&mut self) {
+        self.0.thaw();
+    }
+
     /// Reads `max` more records of the frozen view. Returns the view when it is complete.
     pub(crate) fn read_frozen(&mut self, max: usize) -> Option<FrozenRecords> {
         let FrozenKeys { live, digest, .. } = self.0.read_frozen(max)?;

@@ -289,6 +289,21 @@ impl<M: Machine> Replica<M> {
             .flatten()
     }
 
+    /// Abandons the frozen view, if there is one.
+    pub(crate) fn thaw(&mut self) {
+        self.state.thaw();
+    }
+
+    /// See [`Hub::limit_shared`].
+    pub fn limit_watch_buffer(&mut self, bytes_max: u64) {
+        self.watchers.limit_shared(bytes_max);
+    }
+
+    /// See [`Hub::shared_buffer`].
+    pub fn watch_buffer(&self) -> watch::SharedBuffer {
+        self.watchers.shared_buffer()
+    }
+
     /// The highest index known to be durable on all members. Never decreases.
     pub fn min_matched(&self) -> Index {
         self.min_matched

@@ -184,6 +184,10 @@ impl Sessions {
         self.cursor = InProgress(Some(Box::default()));
     }
 
+    pub(crate) fn thaw(&mut self) {
+        self.cursor = InProgress(None);
+    }
+
     /// Reads up to `max` more sessions, decrementing `max`. Returns the view once complete.
     pub(crate) fn read_frozen(&mut self, max: &mut usize) -> Option<Self> {
         let cursor = self.cursor.0.as_mut()?;

@@ -167,6 +167,14 @@ impl<M: Machine> State<M> {
         }));
     }
 
+    /// Abandons the frozen view, if there is one.
+    pub(crate) fn thaw(&mut self) {
+        self.keyspace.thaw();
+        self.records.thaw();
+        self.sessions.thaw();
+        self.cursor = InProgress(None);
+    }
+
     /// The last entry of the frozen view in progress, if any.
     pub fn frozen_at(&self) -> Option<Index> {
         self.cursor.0.as_ref().map(|cursor| cursor.applied)

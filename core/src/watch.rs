@@ -1,11 +1,13 @@
 //! Delivers key events to a node's watchers: [`Hub`].
 //!
-//! A watcher is in one of four stages:
+//! A watcher is in one of five stages:
 //!
 //! - **Live**: up to date. An index by key finds it when a new revision is applied.
 //! - **Behind**: catching up from the history, a little in each event loop iteration.
 //! - **Stalled**: paused, because its stream's unread bytes reached the limit of [`Hub::new`]. It
 //!   becomes behind once half of them are read.
+//! - **Starved**: paused, because its next revision is large and the streams together have reached
+//!   the limit of [`Hub::limit_shared`].
 //! - **Later**: waiting for its future start revision.
 //!
 //! Only a watcher's next revision determines what it receives, and the index and history have the
@@ -149,6 +151,16 @@ pub struct Load {
     pub events: u64,
 }
 
+/// The use of the buffer that all streams share; see [`Hub::limit_shared`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SharedBuffer {
+    /// The unread bytes in it.
+    pub bytes: u64,
+    /// The number of watchers that wait for room in it.
+    pub waiting: usize,
+}
+
 /// A node's watchers and streams.
 #[derive(Debug)]
 pub struct Hub {
@@ -160,13 +172,17 @@ pub struct Hub {
     /// In round-robin order. Some of these watchers may no longer be behind.
     behind: VecDeque<WatcherId>,
     later: BTreeSet<(Revision, WatcherId)>,
+    starved: BTreeSet<(Revision, WatcherId)>,
     /// This iteration's remaining budget of event deliveries to live watchers.
     deliveries_left: usize,
     /// This iteration's remaining budget of changes to scan for new watchers.
     at_once_left: usize,
     /// The limit on unread bytes per stream. The last revision may exceed it.
     queue_bytes_max: u64,
-    /// The number of watchers that are behind or stalled.
+    /// The sum of [`Stream::shared`].
+    shared_bytes: u64,
+    shared_bytes_max: u64,
+    /// The number of watchers that are behind, stalled or starved.
     lagging: usize,
     delivered: u64,
     /// The auth revision at which all watchers were last authorized.
@@ -188,6 +204,7 @@ enum Stage {
     Live,
     Behind,
     Stalled,
+    Starved,
     Later,
 }
 
@@ -199,6 +216,17 @@ struct Stream {
     stalled: BTreeSet<WatcherId>,
     /// Bytes of events that were sent and not yet read.
     unread: u64,
+}
+
+impl Stream {
+    /// The unread bytes that exceed its own buffer.
+    fn shared(&self) -> u64 {
+        self.unread.saturating_sub(limits::WATCH_OWN_BYTES)
+    }
+}
+
+fn bytes_of(events: &[Event]) -> u64 {
+    events.iter().map(Event::bytes).sum()
 }
 
 /// Checks that a caller may watch these keys.
@@ -218,12 +246,30 @@ impl Hub {
             live: Matcher::default(),
             behind: VecDeque::new(),
             later: BTreeSet::new(),
+            starved: BTreeSet::new(),
             deliveries_left: limits::WATCH_DELIVERIES_PER_TURN_MAX,
             at_once_left: limits::WATCH_CHANGES_PER_TURN_MAX,
             queue_bytes_max,
+            shared_bytes: 0,
+            shared_bytes_max: u64::MAX,
             lagging: 0,
             delivered: 0,
             allowed_at: 0,
+        }
+    }
+
+    /// Limits the unread bytes of all streams together, beyond [`limits::WATCH_OWN_BYTES`] each.
+    /// The last revision may exceed the limit. Readers must then report what they have consumed by
+    /// the time that it reaches [`limits::WATCH_CONSUMED_BYTES_MAX`].
+    pub fn limit_shared(&mut self, bytes_max: u64) {
+        self.shared_bytes_max = bytes_max;
+    }
+
+    /// The use of the shared buffer.
+    pub fn shared_buffer(&self) -> SharedBuffer {
+        SharedBuffer {
+            bytes: self.shared_bytes,
+            waiting: self.starved.len(),
         }
     }
 
@@ -238,7 +284,7 @@ impl Hub {
 
     /// Whether a watcher is behind and could get more events now.
     pub fn has_work(&self) -> bool {
-        !self.behind.is_empty()
+        !self.behind.is_empty() || (self.has_shared_room() && !self.starved.is_empty())
     }
 
     /// Handles a request. `keyspace` must be the one of the last [`Self::advance`].
@@ -293,7 +339,7 @@ impl Hub {
                     self.watchers.remove(&watcher);
                     self.lagging -= 1;
                 }
-                self.streams.remove(&stream);
+                self.shared_bytes -= self.streams.remove(&stream).map_or(0, |it| it.shared());
             }
         }
     }
@@ -321,7 +367,7 @@ impl Hub {
         self.at_once_left = limits::WATCH_CHANGES_PER_TURN_MAX;
         let mut left = limits::WATCH_CHANGES_PER_TURN_MAX;
         while left > 0
-            && let Some(watcher) = self.behind.pop_front()
+            && let Some(watcher) = self.next_behind()
         {
             if self.stage_of(watcher) != Some(Stage::Behind) {
                 continue;
@@ -333,6 +379,17 @@ impl Hub {
             if self.stage_of(watcher) == Some(Stage::Behind) {
                 self.behind.push_back(watcher);
             }
+        }
+    }
+
+    /// Starved watchers go first and one at a time, since each may use up the room.
+    fn next_behind(&mut self) -> Option<WatcherId> {
+        match self.starved.first() {
+            Some(&(_, watcher)) if self.has_shared_room() => {
+                self.set_stage(watcher, Stage::Behind);
+                self.behind.pop_back()
+            }
+            _ => self.behind.pop_front(),
         }
     }
 
@@ -434,14 +491,22 @@ impl Hub {
     }
 
     fn consumed(&mut self, stream: StreamId, bytes: u64) {
-        let Some(read) = self.streams.get_mut(&stream) else {
-            return;
-        };
-        read.unread = read.unread.saturating_sub(bytes);
-        if read.unread <= self.queue_bytes_max / 2 {
+        self.change_unread(stream, |unread| unread.saturating_sub(bytes));
+        let window = self.window();
+        if let Some(read) = self.streams.get_mut(&stream)
+            && read.unread <= window / 2
+        {
             for watcher in mem::take(&mut read.stalled) {
                 self.set_stage(watcher, Stage::Behind);
             }
+        }
+    }
+
+    fn change_unread(&mut self, stream: StreamId, change: impl FnOnce(u64) -> u64) {
+        if let Some(stream) = self.streams.get_mut(&stream) {
+            self.shared_bytes -= stream.shared();
+            stream.unread = change(stream.unread);
+            self.shared_bytes += stream.shared();
         }
     }
 
@@ -484,6 +549,10 @@ impl Hub {
                 false => taken.cloned().collect(),
             };
             self.deliveries_left -= count;
+            if !self.admits(id, &events) {
+                self.fall_behind(id, revision);
+                continue;
+            }
             if planted!(TellARevisionInHalves) && events.len() > 1 {
                 let (first, rest) = events.split_at(events.len() / 2);
                 self.notify(id, revision, first.into(), out);
@@ -542,7 +611,26 @@ impl Hub {
     }
 
     fn has_no_room(&self, stream: &Stream) -> bool {
-        stream.unread >= self.queue_bytes_max
+        stream.unread >= self.window()
+    }
+
+    /// The unread bytes at which a stream stalls. Half of the shared buffer is kept for revisions
+    /// that do not fit in a stream's own, so that slow readers rarely hold up the others.
+    fn window(&self) -> u64 {
+        match self.shared_bytes < self.shared_bytes_max / 2 {
+            true => self.queue_bytes_max,
+            false => self.queue_bytes_max.min(limits::WATCH_OWN_BYTES / 2),
+        }
+    }
+
+    fn has_shared_room(&self) -> bool {
+        self.shared_bytes < self.shared_bytes_max
+    }
+
+    /// Whether either buffer has room for these events of a watcher.
+    fn admits(&self, id: WatcherId, events: &[Event]) -> bool {
+        let unread = || self.streams[&self.watchers[&id].stream].unread;
+        self.has_shared_room() || unread() + bytes_of(events) <= limits::WATCH_OWN_BYTES
     }
 
     /// Sends a lagging watcher some of its events. Returns the number of changes scanned.
@@ -563,8 +651,12 @@ impl Hub {
             self.cancel(id, Some(keyspace.complete_from()), out);
             return 0;
         }
-        let room = self.queue_bytes_max - stream.unread;
+        let room = self.window() - stream.unread;
         let excerpt = keyspace.events_since(&watcher.of, watcher.next, max, room);
+        if !self.admits(id, &excerpt.events) {
+            self.set_stage(id, Stage::Starved);
+            return excerpt.looked_at;
+        }
         if !excerpt.events.is_empty() {
             self.notify(id, excerpt.next - 1, excerpt.events.into(), out);
         }
@@ -585,11 +677,9 @@ impl Hub {
         out: &mut Notices,
     ) {
         let stream = self.watchers[&id].stream;
-        let bytes = events.iter().map(Event::bytes).sum();
+        let bytes = bytes_of(&events);
         self.delivered += events.len() as u64;
-        if let Some(stream) = self.streams.get_mut(&stream) {
-            stream.unread += bytes;
-        }
+        self.change_unread(stream, |unread| unread + bytes);
         let notice = Notice::Events {
             watcher: id,
             revision,
@@ -626,6 +716,9 @@ impl Hub {
             Stage::Later => {
                 self.later.remove(&(watcher.next, id));
             }
+            Stage::Starved => {
+                self.starved.remove(&(watcher.next, id));
+            }
             // It stays in the queue, where `catch_up` skips it.
             Stage::Behind => {}
         }
@@ -640,9 +733,12 @@ impl Hub {
             Stage::Later => {
                 self.later.insert((watcher.next, id));
             }
+            Stage::Starved => {
+                self.starved.insert((watcher.next, id));
+            }
             Stage::Behind => self.behind.push_back(id),
         }
-        let lags = |stage| matches!(stage, Stage::Behind | Stage::Stalled);
+        let lags = |stage| matches!(stage, Stage::Behind | Stage::Stalled | Stage::Starved);
         match (lags(old), lags(stage)) {
             (false, true) => self.lagging += 1,
             (true, false) => self.lagging -= 1,

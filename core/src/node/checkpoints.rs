@@ -6,7 +6,7 @@ use conclave_proto::internal::CheckpointManifest;
 
 use super::{Node, storage, unpoisoned};
 use crate::{
-    checkpoint::{Done, Part},
+    checkpoint::Done,
     disk::Disk,
     ids::Index,
     limits,
@@ -79,22 +79,17 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     /// Starts a copy or a checkpoint if one is due, and passes on the next part of the state.
     pub(super) fn keep_checkpoints(&mut self) {
         // The state has one frozen view at a time.
-        if self.replica.has_state() && self.replica.state().frozen_at().is_none() {
+        let is_free = self.replica.state().frozen_at().is_none() && self.copy.is_none();
+        if self.replica.has_state() && is_free {
             self.freeze_if_due();
         }
         self.warn_if_overdue();
-        if self.has_room_for_part()
+        if self.copy.is_some() {
+            self.continue_copy();
+        } else if self.checkpoints.has_room()
             && let Some(part) = self.replica.read_frozen_part(limits::DRAWN_PER_TURN_MAX)
         {
-            let is_last = matches!(part, Part::Rest(_));
-            match &self.copy {
-                // The receiver may have lost interest.
-                Some(copy) => drop(copy.send(part)),
-                None => self.checkpoints.take(part),
-            }
-            if is_last {
-                self.copy = None;
-            }
+            self.checkpoints.take(part);
         }
     }
 
@@ -114,7 +109,10 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     }
 
     pub(super) fn has_room_for_part(&self) -> bool {
-        self.copy.is_some() || self.checkpoints.has_room()
+        match &self.copy {
+            Some(copy) => copy.has_room(),
+            None => self.checkpoints.has_room(),
+        }
     }
 
     fn freeze_if_due(&mut self) {
@@ -130,7 +128,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             self.checkpoints.begin(applied, self.schedule.newest());
         } else if let Some(copy) = self.wanted_copies.pop_front() {
             self.replica.freeze();
-            self.copy = Some(copy);
+            self.copy = Some(copy.into());
         }
     }
 

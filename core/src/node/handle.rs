@@ -13,6 +13,7 @@ use crate::{
     auth::Caller,
     checkpoint::Part,
     ids::{Index, NodeId},
+    limits,
     machine::Machine,
     replica::{Failure, Input, Status},
     watch,
@@ -111,6 +112,11 @@ impl<M: Machine> Handle<M> {
         self.shared.installs.load(Ordering::Relaxed)
     }
 
+    /// The use of the buffer that watch streams share.
+    pub fn watch_buffer(&self) -> watch::SharedBuffer {
+        *unpoisoned(self.shared.watch_buffer.lock())
+    }
+
     /// Bytes of the log on disk.
     pub fn log_bytes(&self) -> u64 {
         self.shared.log_bytes.load(Ordering::Relaxed)
@@ -143,8 +149,11 @@ impl<M: Machine> Handle<M> {
 
     /// Requests a consistent copy of the state, with everything applied so far. It shares keys and
     /// values with the state. [`Part::Rest`] is missing if the node stops or installs a checkpoint.
+    ///
+    /// The copy advances only as its parts are received, and checkpoints wait for it. Dropping the
+    /// receiver ends it.
     pub fn copy_state(&self) -> mpsc::Receiver<Part> {
-        let (sender, parts) = mpsc::channel();
+        let (sender, parts) = mpsc::sync_channel(limits::CHECKPOINT_PARTS_WAITING_MAX);
         let mut inbox = unpoisoned(self.shared.inbox.lock());
         if !inbox.stopping {
             inbox.copies.push(sender);

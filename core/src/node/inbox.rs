@@ -1,6 +1,6 @@
 //! The node's bounded input queues. On overflow, requests are rejected and peer messages dropped.
 
-use std::{mem, sync::mpsc::Sender};
+use std::{mem, sync::mpsc::SyncSender};
 
 use conclave_proto::internal::command;
 use prost::Message as _;
@@ -25,7 +25,7 @@ pub(super) struct Inbox<M: Machine> {
     work: Queue<CallerRequest<M>, Responder<M>>,
     pub(super) watches: Queue<watch::Request, ()>,
     pub(super) hand_over: Option<NodeId>,
-    pub(super) copies: Vec<Sender<Part>>,
+    pub(super) copies: Vec<SyncSender<Part>>,
     pub(super) stopping: bool,
 }
 

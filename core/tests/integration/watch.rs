@@ -506,3 +506,46 @@ fn watchers_that_start_at_a_large_revision_catch_up_over_several_iterations() {
     }
     assert_eq!(hub.load().events, 100 * KEYS as u64);
 }
+
+#[test]
+fn streams_take_turns_in_the_shared_buffer_and_small_events_pass() {
+    let mut keyspace = of_one_revision(1);
+    let mut hub = Hub::new(keyspace.revision(), limits::WATCH_QUEUE_BYTES_MAX);
+    hub.limit_shared(1);
+    let mut notices = Notices::new();
+    for (id, key) in (0..).zip(["long", "long", "long", "short"]) {
+        let create = Request::Create {
+            stream: StreamId(id),
+            watcher: WatcherId(id),
+            of: Interest {
+                range: KeyRange::single(key.into()),
+                ..everything()
+            },
+            start: None,
+            caller: Caller::Nobody,
+        };
+        hub.take(create, &keyspace, &mut notices);
+    }
+    let mut overlay = keyspace.overlay();
+    overlay.put("long".into(), Bytes::from_static(&LONG), None);
+    overlay.put("short".into(), Bytes::new(), None);
+    let writes = overlay.into_writes();
+    keyspace.keep(writes);
+    let notified = |hub: &mut Hub| {
+        let mut notices = Notices::new();
+        hub.advance(&keyspace, &mut notices);
+        while hub.has_work() {
+            hub.catch_up(&keyspace, &mut notices);
+        }
+        Vec::from_iter(notices.into_iter().map(|(stream, _)| stream.0))
+    };
+    assert_eq!(notified(&mut hub), [0, 3]);
+    assert_eq!(hub.shared_buffer().waiting, 2);
+    let (stream, bytes) = (StreamId(0), LONG.len() as u64);
+    hub.take(Request::Consumed { stream, bytes }, &keyspace, &mut notices);
+    assert_eq!(notified(&mut hub), [1]);
+    let stream = StreamId(1);
+    hub.take(Request::Close { stream }, &keyspace, &mut notices);
+    assert_eq!(notified(&mut hub), [2]);
+    assert_eq!((hub.shared_buffer().waiting, hub.load().behind), (0, 0));
+}

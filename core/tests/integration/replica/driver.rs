@@ -647,3 +647,15 @@ fn a_command_of_the_member_itself_does_not_overtake_a_large_one() {
     });
     assert_eq!(sizes[20..], [1 << 20, 1]);
 }
+
+#[test]
+fn a_copy_whose_receiver_is_gone_makes_way_for_the_next() {
+    let (mut members, follower) = three_members();
+    let handle = members[follower].handle.clone();
+    drop(handle.copy_state());
+    let copy = handle.copy_state();
+    until("the second copy is complete", || {
+        turn(&mut members);
+        copy.try_iter().any(|part| matches!(part, Part::Rest(_)))
+    });
+}
