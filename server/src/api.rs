@@ -2,16 +2,19 @@
 //! files of the web `console`.
 //!
 //! A request arrives on one of the `connections`; `routes` and `services` find its handler, and
-//! `deadline` enforces its timeout.
+//! `deadline` enforces its timeout. `request` and `response` keep large messages within the budget.
 
 pub(crate) mod connections;
 mod console;
 mod deadline;
 pub(crate) mod etcd;
+mod framing;
 mod health;
 pub(crate) mod http;
 mod json;
 pub(crate) mod native;
+mod request;
+mod response;
 pub(crate) mod routes;
 mod schemas;
 mod services;

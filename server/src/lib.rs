@@ -18,6 +18,7 @@
 
 mod api;
 mod auth;
+mod budget;
 mod config;
 pub mod duration;
 mod etcd_format;
@@ -25,11 +26,13 @@ mod methods;
 mod metrics;
 pub mod net;
 mod node;
+mod pacer;
 mod peers;
 mod random;
 pub mod server;
 pub mod storage;
 mod throttle;
+mod worker;
 
 pub use self::{
     config::{

@@ -2,6 +2,8 @@
 
 use std::{collections::HashSet, sync::LazyLock};
 
+use conclave_core::limits;
+
 macro_rules! define_methods {
     (
         gives_back { $($Freeing:ident $freeing_label:literal => $free:path,)* }
@@ -46,6 +48,48 @@ macro_rules! define_methods {
 }
 
 impl Method {
+    /// The method with this label.
+    pub(crate) fn named(label: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|it| it.label() == label)
+    }
+
+    /// The method at this gRPC path.
+    pub(crate) fn at(path: &str) -> Option<Self> {
+        let call = path.strip_prefix('/')?;
+        Self::named(call.strip_prefix("conclave.v1.").unwrap_or(call))
+    }
+
+    /// Whether it belongs to the native API, whose labels have no package.
+    pub(crate) fn is_native(self) -> bool {
+        !self.label().contains('.')
+    }
+
+    /// Whether its requests release or renew something, and so are exempt from the budget.
+    pub(crate) fn releases(self) -> bool {
+        gives_back(self.label()) || self == Self::QueueWork
+    }
+
+    /// The budget to reserve before a call that returns a page of a list.
+    pub(crate) fn page_bytes(self) -> Option<usize> {
+        match self {
+            Self::QueueShow | Self::InspectJobs | Self::InspectSession => {
+                Some(limits::LIST_BYTES_MAX)
+            }
+            Self::CounterList
+            | Self::BarrierList
+            | Self::QueueList
+            | Self::QueueListSchedules
+            | Self::SessionList
+            | Self::LockList
+            | Self::LockDeadlocks
+            | Self::ElectionList
+            | Self::InspectKeys
+            | Self::LeaseLeases
+            | Self::LeaseTimeToLive => Some(limits::LIST_VALUES_BYTES_MAX),
+            _ => None,
+        }
+    }
+
     /// Whether the call only serves to look at the cluster, and so is not part of its load.
     pub(crate) fn inspects(self) -> bool {
         self.label().starts_with("Inspect/")

@@ -20,6 +20,7 @@ use std::{
 use conclave_core::{
     ids::NodeId,
     replica::{Role, Status},
+    watch::SharedBuffer,
 };
 use conclave_primitives::queue::QueueInfo;
 use futures_util::Stream;
@@ -30,7 +31,11 @@ use self::{
     histogram::Histogram,
     text::{Metric, Page, counter, gauge},
 };
-use crate::{config::tls::Port, methods::Method};
+use crate::{
+    budget::{self, Kind},
+    config::tls::Port,
+    methods::Method,
+};
 
 /// gRPC has the codes 0 to 16.
 const CODES: usize = 17;
@@ -239,6 +244,8 @@ pub(crate) struct Snapshot<'a> {
     pub(crate) installs: u64,
     pub(crate) id: NodeId,
     pub(crate) quota_bytes: u64,
+    pub(crate) budget: budget::Report,
+    pub(crate) watch_buffer: SharedBuffer,
     pub(crate) links: Vec<LinkReport>,
     pub(crate) queues: &'a [QueueInfo],
     /// Certificate expiry times, in Unix seconds.
@@ -252,6 +259,7 @@ impl Metrics {
         self.render_requests(&mut page);
         render_links(&mut page, &snapshot.links);
         render_status(&mut page, snapshot);
+        render_budget(&mut page, &snapshot.budget, snapshot.watch_buffer);
         render_queues(&mut page, snapshot.queues);
         page.one(CONNECTIONS, load(&self.connections));
         page.begin(PLAIN);
@@ -374,6 +382,22 @@ fn render_status(page: &mut Page, snapshot: &Snapshot<'_>) {
     page.one(WATCH_EVENTS, status.watching.events);
 }
 
+fn render_budget(page: &mut Page, budget: &budget::Report, watch: SharedBuffer) {
+    page.one(BUDGET, budget.bytes);
+    for (metric, by_kind, of_watches) in [
+        (BUDGET_USED, budget.used, watch.bytes),
+        (BUDGET_WAITING, budget.waiting, watch.waiting as u64),
+    ] {
+        page.begin(metric);
+        for kind in Kind::ALL {
+            page.series(metric, &[("kind", kind.name())], by_kind[kind as usize]);
+        }
+        page.series(metric, &[("kind", "watch")], of_watches);
+    }
+    page.one(BUDGET_REJECTIONS, budget.rejections);
+    page.one(BUDGET_EVICTIONS, budget.evictions);
+}
+
 fn render_queues(page: &mut Page, queues: &[QueueInfo]) {
     page.begin(QUEUE_JOBS);
     for queue in queues {
@@ -446,6 +470,8 @@ mod tests {
             }],
             id: NodeId(1),
             quota_bytes: 5,
+            budget: budget::Report::default(),
+            watch_buffer: SharedBuffer::default(),
             queues: &[],
             certificates: vec![(Port::Peers, 7)],
         })

@@ -4,11 +4,13 @@
 //! - Requests: `context` submits them as the current `caller`, `replicated` runs the commands of
 //!   primitives, `mailbox` delivers the responses, and `status` has the errors.
 //! - Events: `session_hub`, `job_hub`, `watch_streams` and `observe`.
+//! - `exports` limits the snapshots in progress.
 //! - `schedules` computes the next run times of recurring jobs while this member leads.
 
 pub(crate) mod caller;
 pub(crate) mod context;
 pub(crate) mod event_loop;
+pub(crate) mod exports;
 pub(crate) mod job_hub;
 pub(crate) mod mailbox;
 pub(crate) mod observe;

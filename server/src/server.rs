@@ -2,12 +2,13 @@
 //!
 //! Threads: `conclave-loop` runs the node and the peer links; `conclave-log` writes the log
 //! concurrently; `conclave-io-N` serve clients (`conclave-loop` does on machines with few cores);
-//! `conclave-read` reads old log entries;
-//! `conclave-checkpoint` writes checkpoints, and `conclave-export` snapshots. The control thread,
-//! which calls [`Server::wait`], accepts connections and supervises the others.
+//! each of those has a `conclave-worker` for long computations; `conclave-read` reads old log
+//! entries; `conclave-checkpoint` writes checkpoints, and `conclave-export` snapshots. The control
+//! thread, which calls [`Server::wait`], accepts connections and supervises the others.
 
 mod backups;
 mod error;
+mod eviction;
 mod exposure;
 mod listeners;
 mod log;
@@ -41,7 +42,7 @@ use self::{
     listeners::{
         Listener, bind_all, client_acceptors, listen_all, local_addresses, peer_acceptors,
     },
-    log::{log_leader, log_start, warn_if_unreached, warn_of_dangers},
+    log::{log_leader, log_start, warn_if_unreached, warn_of_absent_founders, warn_of_dangers},
     shutdown::{Requests, Shutdown},
     wiring::{open_node, run_node},
 };
@@ -52,6 +53,7 @@ use crate::{
     metrics::Metrics,
     net::{self, ConnectionReceiver, ConnectionSender},
     node::{caller, context::ServiceContext, mailbox::Mailbox, schedules},
+    pacer,
     peers::CheckpointSender,
     storage::{
         self, Storage,
@@ -268,11 +270,13 @@ impl Server {
         tokio::spawn(caller::as_member(backups::keep_saving(Arc::clone(
             &context,
         ))));
+        tokio::spawn(eviction::evict_stalled_readers(Arc::clone(&context)));
         let serves = std::mem::take(&mut self.serves);
         tokio::spawn(warn_of_dangers(
             Arc::clone(&context),
             self.addresses.clone(),
         ));
+        tokio::spawn(warn_of_absent_founders(Arc::clone(&context)));
         tokio::spawn(warn_if_unreached(Arc::clone(&context)));
         tokio::spawn(report_health(context, serves, self.phase.subscribe()));
         tokio::select! {
@@ -400,6 +404,8 @@ fn serve_clients(
     let (sender, connections) = net::connections();
     let routes = Routes::new(&context, health.clone());
     let serve = async move {
+        let shares_thread = context.settings.io_threads == 0;
+        tokio::spawn(pacer::run(shares_thread.then_some(pacer::SLICE)));
         tokio::select! {
             () = context.mailbox.deliver() => {}
             () = serve_connections(routes, connections, Arc::clone(&context.settings), phases) => {}

@@ -71,7 +71,7 @@ const LAYERS: [(&str, &str); 6] = [
     (
         "server/src",
         "server > api > node > peers > net > storage > auth > metrics > config \
-         > duration etcd_format methods random throttle",
+         > budget duration etcd_format methods pacer random throttle worker",
     ),
     ("clients/cli/src", "cli > commands > child > common"),
     (

@@ -6,9 +6,9 @@
 use std::{io, pin::pin, sync::Arc, time::Duration};
 
 use conclave_core::limits;
-use hyper::{Request, body::Incoming, service::service_fn};
+use hyper::{Request, body::Incoming, rt::Executor, service::service_fn};
 use hyper_util::{
-    rt::{TokioExecutor, TokioIo, TokioTimer},
+    rt::{TokioIo, TokioTimer},
     server::{
         conn::auto,
         graceful::{GracefulShutdown, Watcher},
@@ -23,6 +23,8 @@ use crate::{
     methods,
     net::{self, Connection, ConnectionReceiver, acceptor, client_stream::ClientStream},
     node::caller::ClientAddress,
+    pacer::paced,
+    worker,
 };
 
 /// Disables hyper's own ping timeout; see `keepalive`.
@@ -43,6 +45,10 @@ const STREAM_WINDOW_BYTES: u32 = 96 << 10;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// Maximum header list size, as HTTP/2 counts it. Large enough for any token.
 const HEADERS_BYTES_MAX: u32 = 64 << 10;
+/// Unsent bytes per HTTP/2 stream at which its response pauses. The budget does not cover them.
+const SEND_BUFFER_BYTES: usize = 32 << 10;
+/// The size of an HTTP/1 connection's buffer in each direction, which also limits its headers.
+const HTTP_1_BUFFER_BYTES: usize = HEADERS_BYTES_MAX as usize;
 
 const _: () = assert!(STREAMS_MAX as usize >= limits::PENDING_COMMANDS_MAX);
 const _: () = assert!(STREAM_WINDOW_BYTES / 7 * 256 < CONNECTION_WINDOW_BYTES / 2);
@@ -84,7 +90,7 @@ async fn accept(
             Arc::clone(&builder),
             open.watcher(),
         );
-        tokio::spawn(served);
+        tokio::spawn(paced(served));
     }
 }
 
@@ -92,7 +98,7 @@ async fn serve_one(
     connection: Connection,
     routes: Routes,
     keepalive: Keepalive,
-    builder: Arc<auto::Builder<TokioExecutor>>,
+    builder: Arc<auto::Builder<PacedExecutor>>,
     watcher: Watcher,
 ) {
     let Connection {
@@ -101,7 +107,13 @@ async fn serve_one(
         place,
     } = connection;
     let from = acceptor::address(&stream);
-    let Some(stream) = acceptor.open(stream).await else {
+    let opening = Arc::clone(&acceptor);
+    let opening = async move { opening.open(stream).await };
+    let opened = match acceptor.has_tls() {
+        true => Box::pin(worker::run(opening)).await,
+        false => Box::pin(opening).await,
+    };
+    let Some(stream) = opened else {
         return;
     };
     let _counted = acceptor.count(&stream);
@@ -135,8 +147,19 @@ async fn serve_one(
     drop(place);
 }
 
-fn builder(keepalive: Keepalive, streams_max: u32) -> auto::Builder<TokioExecutor> {
-    let mut builder = auto::Builder::new(TokioExecutor::new());
+/// Spawns the task of each HTTP/2 call.
+#[derive(Clone, Copy, Debug)]
+struct PacedExecutor;
+
+impl<F: Future<Output: Send> + Send + 'static> Executor<F> for PacedExecutor {
+    fn execute(&self, call: F) {
+        tokio::spawn(paced(call));
+    }
+}
+
+fn builder(keepalive: Keepalive, streams_max: u32) -> auto::Builder<PacedExecutor> {
+    let mut builder = auto::Builder::new(PacedExecutor);
+    builder.http1().max_buf_size(HTTP_1_BUFFER_BYTES);
     // This timeout would also close idle connections that clients keep for reuse.
     builder.http1().header_read_timeout(None);
     builder
@@ -148,6 +171,7 @@ fn builder(keepalive: Keepalive, streams_max: u32) -> auto::Builder<TokioExecuto
             0 => STREAMS_MAX,
             given => given.min(STREAMS_MAX),
         })
+        .max_send_buf_size(SEND_BUFFER_BYTES)
         .max_header_list_size(HEADERS_BYTES_MAX)
         .max_pending_accept_reset_streams(RESETS_MAX)
         .max_local_error_reset_streams(FAILED_EARLY_MAX)

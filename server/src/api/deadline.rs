@@ -105,13 +105,18 @@ impl ResponseFormat {
         }
     }
 
-    /// Applies the deadline to a streamed body. A plain HTTP response is already complete.
+    /// Applies the deadline to a streamed body. A plain HTTP response has no way to report it.
     fn bounded(self, answer: Response<Body>, timer: Pin<Box<Sleep>>) -> Response<Body> {
         let form = self;
         match self {
-            Self::Grpc | Self::JsonLines(_) => {
-                answer.map(|body| Body::new(Bounded { body, timer, form }))
-            }
+            Self::Grpc | Self::JsonLines(_) => answer.map(|body| {
+                Body::new(Bounded {
+                    body,
+                    timer,
+                    form,
+                    is_within_line: false,
+                })
+            }),
             Self::Http(_) => answer,
         }
     }
@@ -137,6 +142,8 @@ struct Bounded {
     body: Body,
     timer: Pin<Box<Sleep>>,
     form: ResponseFormat,
+    /// Whether the last frame did not end with a line break.
+    is_within_line: bool,
 }
 
 impl HttpBody for Bounded {
@@ -154,9 +161,15 @@ impl HttpBody for Bounded {
         if self.timer.as_mut().poll(context).is_ready() {
             // Dropping the body ends the call.
             self.body = Body::empty();
-            return Poll::Ready(Some(Ok(self.form.last())));
+            return Poll::Ready(Some(match self.form {
+                ResponseFormat::JsonLines(_) if self.is_within_line => Err(exceeded()),
+                form => Ok(form.last()),
+            }));
         }
-        Poll::Ready(ready!(Pin::new(&mut self.body).poll_frame(context)))
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        let data = frame.iter().flatten().find_map(Frame::data_ref);
+        self.is_within_line = data.is_some_and(|data| !data.ends_with(b"\n"));
+        Poll::Ready(frame)
     }
 
     fn is_end_stream(&self) -> bool {

@@ -55,7 +55,10 @@ use self::{
     watch::WatchService,
 };
 use crate::{
-    api::services::{Services, with_all},
+    api::{
+        response::{self, Outgoing},
+        services::{Services, with_all},
+    },
     etcd_format::signed,
     methods::Method,
     metrics::Counted,
@@ -181,14 +184,16 @@ impl Etcd {
     }
 
     /// Runs a call: checks its metadata, records metrics, and maps errors to a gRPC status.
-    pub(crate) async fn serve<A, T, F>(
+    pub(crate) async fn serve<A, T, M, F>(
         &self,
         method: Method,
         request: Request<A>,
         work: impl FnOnce(A) -> F,
     ) -> Result<Response<T>, Status>
     where
-        F: Future<Output = Result<T, Error>>,
+        T: prost::Message + Default + 'static,
+        M: Into<Outgoing<T>>,
+        F: Future<Output = Result<M, Error>>,
     {
         let call = self.metrics.begin(method);
         let (metadata, _, request) = request.into_parts();
@@ -202,9 +207,9 @@ impl Etcd {
             Err(error) => Err(error),
         };
         match outcome {
-            Ok(response) => {
+            Ok(message) => {
                 call.end(Code::Ok);
-                Ok(Response::new(response))
+                Ok(response::unary(&self.budget, message.into()))
             }
             Err(error) => {
                 let status = error.into_status();

@@ -109,6 +109,8 @@ async fn metrics(State(context): State<Arc<ServiceContext>>) -> Response {
         installs: context.handle.installs(),
         id: context.settings.topology.own().id,
         quota_bytes: context.settings.quota_bytes,
+        budget: context.budget.report(),
+        watch_buffer: context.handle.watch_buffer(),
         links: context.peers.reports(),
         queues: &queues,
         certificates: certificates(&context.settings),

@@ -36,10 +36,13 @@ use crate::{
             keys::KeysService, lock::LockService, oracle::OracleService, queue::QueueService,
             session::SessionService,
         },
+        request::Intake,
+        response::body::trailers,
         schemas,
         services::{Services, with_all},
     },
     auth::identity::CertifiedUser,
+    budget::{Budget, stall::Last},
     node::context::ServiceContext,
 };
 
@@ -54,7 +57,7 @@ const HEALTH: &str = "/grpc.health.v1.Health/";
 /// The handlers of one listener: gRPC services and HTTP paths.
 #[derive(Clone, Debug)]
 pub(crate) struct Routes {
-    services: Services,
+    grpc: Arc<Intake>,
     http: Router,
     policy: Arc<Policy>,
     is_tls: bool,
@@ -71,13 +74,18 @@ impl Routes {
         let services = native_services(context, health, bytes_max);
         let services = etcd::add_services(services, context, bytes_max);
         let extra = &context.settings.extra;
+        let budget = Arc::clone(&context.budget);
         let json = match (extra.disable_grpc_gateway, extra.disable_console) {
             (true, _) => Router::new(),
-            (false, true) => json::routes(&services, bytes_max),
-            (false, false) => json::routes(&services, bytes_max).merge(console::routes()),
+            (false, true) => json::routes(&services, &budget, bytes_max),
+            (false, false) => json::routes(&services, &budget, bytes_max).merge(console::routes()),
         };
         Self {
-            services,
+            grpc: Arc::new(Intake {
+                services,
+                budget,
+                bytes_max,
+            }),
             http: prepared(http::routes(Arc::clone(context)).merge(json)),
             policy: Arc::new(Policy::for_clients(&context.settings)),
             is_tls: false,
@@ -87,7 +95,7 @@ impl Routes {
     /// The handlers for listeners that serve only health and metrics.
     pub(crate) fn of_metrics(context: &Arc<ServiceContext>) -> Self {
         Self {
-            services: Services::default(),
+            grpc: without_services(Arc::clone(&context.budget)),
             http: prepared(http::routes(Arc::clone(context))),
             policy: Arc::new(Policy::for_metrics(&context.settings)),
             is_tls: false,
@@ -97,7 +105,7 @@ impl Routes {
     #[cfg(test)]
     pub(crate) fn of_http(http: Router) -> Self {
         Self {
-            services: Services::default(),
+            grpc: without_services(Budget::new(0)),
             http: http.with_state(()),
             policy: Arc::default(),
             is_tls: false,
@@ -120,13 +128,16 @@ impl Routes {
                 response.map(Body::new),
             )));
         }
-        Either::Right(deadline::within(request, |mut request| {
-            if http::is_grpc(request.headers()) {
+        let budget = Arc::clone(&self.grpc.budget);
+        let is_grpc = http::is_grpc(request.headers());
+        let last: Last = if is_grpc { trailers } else { Err };
+        let answer = deadline::within(request, |mut request| {
+            if is_grpc {
                 if request.uri().path().starts_with(HEALTH) {
                     // Health checks need no user, and verifying one may require a leader.
                     request.extensions_mut().remove::<CertifiedUser>();
                 }
-                return Either::Left(self.services.answer(request));
+                return Either::Left(Arc::clone(&self.grpc).answer(request));
             }
             let origin = request.headers().get(header::ORIGIN).cloned();
             let answer = self.http.clone().call(request);
@@ -134,7 +145,24 @@ impl Routes {
                 Some(origin) => browsers::share(answer, origin).map(Body::new),
                 None => answer.map(Body::new),
             }))
-        }))
+        });
+        Either::Right(answer.map_ok(move |response| evictable(response, &budget, last)))
+    }
+}
+
+fn without_services(budget: Arc<Budget>) -> Arc<Intake> {
+    Arc::new(Intake {
+        services: Services::default(),
+        budget,
+        bytes_max: 0,
+    })
+}
+
+/// Lets the budget end a response that holds some of it.
+fn evictable(response: Response<Body>, budget: &Budget, last: Last) -> Response<Body> {
+    match response.extensions().get().copied() {
+        Some(holds) => response.map(|body| budget.readers.register(body, holds, last)),
+        None => response,
     }
 }
 

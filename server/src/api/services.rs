@@ -16,6 +16,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
+use conclave_core::replica::Failure;
 use futures_util::future::BoxFuture;
 use tonic::{
     Code, Status,
@@ -28,11 +29,12 @@ use tonic::{
 };
 
 use crate::{
-    api::etcd::status,
+    api::{etcd::status, response},
     auth::identity::Identity,
     node::{
         caller::{self, ClientAddress, Credentials},
         context::ServiceContext,
+        status::Refusal,
     },
 };
 
@@ -138,7 +140,8 @@ impl Services {
         request: Request<Body>,
     ) -> Result<Response<Body>, Infallible> {
         let answer = caller::scope(identity.clone(), self.work(request)).await?;
-        Ok(answer.map(|body| Body::new(caller::IdentifiedBody { identity, body })))
+        Ok(response::attach(answer)
+            .map(|body| Body::new(caller::IdentifiedBody { identity, body })))
     }
 
     /// Fails if the service is unknown.
@@ -153,6 +156,14 @@ impl Services {
                 Box::pin(ready(Ok(status.into_http())))
             }
         }
+    }
+}
+
+/// The status of a call that failed before it reached its service.
+pub(crate) fn status_for(is_native: bool, failure: Failure) -> Status {
+    match is_native {
+        true => Refusal::from(failure).into_status(None),
+        false => status::Error::from(Refusal::from(failure)).into_status(),
     }
 }
 
@@ -194,7 +205,7 @@ impl Future for ResponseFuture {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let response = ready!(self.work.as_mut().poll(context))?;
         let path = self.path.as_ref().map_or("", PathAndQuery::path);
-        Poll::Ready(Ok(reworded(response, path)))
+        Poll::Ready(Ok(reworded(response::attach(response), path)))
     }
 }
 

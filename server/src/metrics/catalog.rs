@@ -27,6 +27,15 @@ catalog! {
         "Watchers that are catching up or have slow readers.";
     WATCH_EVENTS = counter "conclave_watch_events_total"
         "Key events sent, counted once per watcher.";
+    BUDGET = gauge "conclave_in_flight_limit_bytes"
+        "The budget for requests, responses and watch events in flight.";
+    BUDGET_USED = gauge "conclave_in_flight_bytes" "Bytes of that budget in use, by kind.";
+    BUDGET_WAITING = gauge "conclave_in_flight_waiting"
+        "Calls and watchers that wait for that budget, by kind.";
+    BUDGET_REJECTIONS = counter "conclave_in_flight_rejections_total"
+        "Requests rejected because that budget had no room.";
+    BUDGET_EVICTIONS = counter "conclave_in_flight_evictions_total"
+        "Responses ended because they were read too slowly while that budget had no room.";
     INFO = gauge "conclave_info" "Always 1; the labels describe the build.";
     HAS_LEADER = gauge "conclave_has_leader" "Whether this member knows a leader.";
     IS_LEADER = gauge "conclave_is_leader" "Whether this member is the leader.";

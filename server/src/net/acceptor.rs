@@ -114,6 +114,11 @@ impl Acceptor {
         Arc::new(Self::new(Port::Clients, TlsMode::Plain, None, metrics))
     }
 
+    /// Whether opening a connection may need a handshake.
+    pub(crate) fn has_tls(&self) -> bool {
+        self.tls.is_some()
+    }
+
     /// The user named by the client certificate, if certificates identify users.
     pub(crate) fn user_of(&self, stream: &Stream) -> Option<CertifiedUser> {
         let name = stream.common_name().filter(|_| self.names_users)?;

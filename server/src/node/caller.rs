@@ -28,6 +28,7 @@ use tonic::{
 use crate::{
     auth::identity::{CertifiedUser, Identity},
     node::{context::ServiceContext, status::Refusal},
+    pacer::paced,
 };
 
 tokio::task_local! {
@@ -115,7 +116,7 @@ pub(crate) fn spawn<F>(work: F) -> JoinHandle<F::Output>
 where
     F: Future<Output: Send> + Send + 'static,
 {
-    tokio::spawn(scope(identity(), work))
+    tokio::spawn(paced(scope(identity(), work)))
 }
 
 /// A client's unverified credentials.

@@ -18,20 +18,19 @@ use conclave_core::{
 };
 use conclave_primitives::Primitives;
 use conclave_proto::v1;
-use tokio::{
-    sync::{Semaphore, oneshot},
-    time,
-};
+use tokio::{sync::oneshot, time};
 use tokio_util::task::TaskTracker;
 use tonic::{Code, Response};
 
 use crate::{
     auth::logins::Logins,
+    budget::{Budget, Kind, Reservation},
     config::options::Settings,
     methods::{AccessLevel, Method},
     metrics::{Counted, Metrics},
     node::{
         caller,
+        exports::Exports,
         mailbox::Mailbox,
         session_hub::SessionHub,
         status::Refusal,
@@ -58,8 +57,8 @@ pub(crate) struct ServiceContext {
     readers: Arc<WatchStreams>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) metrics: Arc<Metrics>,
-    /// Allows one snapshot download at a time.
-    pub(crate) snapshot_turn: Arc<Semaphore>,
+    pub(crate) budget: Arc<Budget>,
+    pub(crate) exports: Arc<Exports>,
     pub(crate) logins: Arc<Logins>,
     /// Receives this thread's responses. Its `deliver` must run on this thread.
     pub(crate) mailbox: Arc<Mailbox>,
@@ -86,6 +85,8 @@ pub(crate) struct Parts {
 impl ServiceContext {
     /// The context of the control thread, which uses the first mailbox.
     pub(crate) fn new(parts: Parts) -> Self {
+        let quota_bytes = parts.settings.quota_bytes;
+        let allowance = parts.settings.allowance();
         Self {
             handle: parts.handle,
             settings: parts.settings,
@@ -93,7 +94,8 @@ impl ServiceContext {
             readers: parts.readers,
             peers: parts.peers,
             metrics: parts.metrics,
-            snapshot_turn: Arc::new(Semaphore::new(1)),
+            budget: Budget::new(allowance.in_flight_bytes()),
+            exports: Arc::new(Exports::new(quota_bytes)),
             logins: Arc::new(parts.logins),
             mailbox: Arc::clone(&parts.mailboxes[0]),
             mailboxes: parts.mailboxes.into(),
@@ -117,7 +119,8 @@ impl ServiceContext {
             readers: Arc::clone(&self.readers),
             peers: Arc::clone(&self.peers),
             metrics: Arc::clone(&self.metrics),
-            snapshot_turn: Arc::clone(&self.snapshot_turn),
+            budget: Arc::clone(&self.budget),
+            exports: Arc::clone(&self.exports),
             logins: Arc::clone(&self.logins),
             mailbox,
             mailboxes: Arc::clone(&self.mailboxes),
@@ -129,6 +132,17 @@ impl ServiceContext {
     /// Opens a watch stream served by this thread.
     pub(crate) fn reader(&self) -> WatchStream {
         WatchStream::new(&self.readers, self.handle.clone(), &self.mailbox)
+    }
+
+    /// Waits for the budget to read a page, if the method returns one.
+    pub(crate) async fn reserve_page(
+        &self,
+        method: Method,
+    ) -> Result<Option<Reservation>, Refusal> {
+        match method.page_bytes() {
+            Some(bytes) => Ok(Some(self.budget.reserve(Kind::Read, bytes).await?)),
+            None => Ok(None),
+        }
     }
 
     /// Whether this member is a voter.

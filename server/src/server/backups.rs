@@ -119,6 +119,7 @@ pub(crate) async fn keep_saving(context: Arc<ServiceContext>) {
 }
 
 async fn save(etcd: Etcd, backups: Backups) -> io::Result<PathBuf> {
+    let _turn = etcd.exports.admit(etcd.handle.status().state_bytes).await;
     let caught_up = etcd::catch_up(&etcd, false).await;
     caught_up.map_err(|error| io::Error::other(error.into_status().message()))?;
     task::spawn_blocking(move || at_low_priority(|| backups.save(&etcd))).await?

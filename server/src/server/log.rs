@@ -10,6 +10,8 @@ use conclave_core::replica::{Role, Status};
 use std::{sync::Arc, time::Duration};
 use tokio::time;
 
+const ABSENT_LOGGED_EVERY: Duration = Duration::from_secs(30);
+
 /// A new member with a wrong address can still dial out, so nothing else in its log looks wrong.
 pub(crate) async fn warn_if_unreached(context: Arc<ServiceContext>) {
     time::sleep(Duration::from_millis(10 * context.settings.election_ms)).await;
@@ -21,6 +23,30 @@ pub(crate) async fn warn_if_unreached(context: Arc<ServiceContext>) {
             own.peer_url,
             own.id
         );
+    }
+}
+
+/// A new cluster needs more than a majority for its first start. A member that registered with a
+/// discovery cluster and never started is otherwise just an unreachable peer in the log.
+pub(crate) async fn warn_of_absent_founders(context: Arc<ServiceContext>) {
+    let mut pause = Duration::from_millis(3 * context.settings.election_ms);
+    loop {
+        time::sleep(pause).await;
+        pause = ABSENT_LOGGED_EVERY;
+        let status = context.handle.status();
+        if status.role != Role::Joining {
+            return;
+        }
+        let links = context.peers.reports().into_iter();
+        let absent = Vec::from_iter(links.filter(|it| !it.is_connected).map(|it| it.name));
+        if context.votes() && !absent.is_empty() {
+            tracing::warn!(
+                absent = absent.join(","),
+                "the first start waits for members that are listed, or registered for discovery, \
+                 but have not come; start them, or start all members again with empty data \
+                 directories and a new token"
+            );
+        }
     }
 }
 

@@ -84,7 +84,7 @@ pub(crate) fn open_node(
     };
     let on_disk = (storage.evicted, storage.log_reader);
     let opened = node::open_bounded(config, settings.allowance(), on_disk, stores, outlets);
-    let (handle, node) = opened.map_err(ServerError::Thread)?;
+    let (handle, mut node) = opened.map_err(ServerError::Thread)?;
     let context = ServiceContext::new(Parts {
         handle,
         settings: Arc::new(settings),
@@ -95,6 +95,7 @@ pub(crate) fn open_node(
         logins,
         mailboxes,
     });
+    node.limit_watch_buffer(context.budget.watch_bytes());
     let turns = event_loop::run(
         node,
         arrived,

@@ -15,14 +15,14 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-struct Stream {
+pub(crate) struct Stream {
     frames: Option<mpsc::Sender<v1::ClientFrame>>,
     replies: Streaming<v1::ServerFrame>,
     read: Vec<v1::Reply>,
 }
 
 impl Stream {
-    async fn open(client: &Client) -> Stream {
+    pub(crate) async fn open(client: &Client) -> Stream {
         let (frames, receiver) = mpsc::channel(1);
         let replies = ChannelClient::new(client.channel.clone())
             .connect(ReceiverStream::new(receiver))
@@ -36,7 +36,7 @@ impl Stream {
         }
     }
 
-    async fn send(&self, calls: impl IntoIterator<Item = (u64, Option<Request>)>) {
+    pub(crate) async fn send(&self, calls: impl IntoIterator<Item = (u64, Option<Request>)>) {
         let calls = calls
             .into_iter()
             .map(|(tag, request)| v1::Call { tag, request })
@@ -46,7 +46,7 @@ impl Stream {
     }
 
     /// The next response, or `None` at the end of the stream.
-    async fn next(&mut self) -> Option<(u64, Outcome)> {
+    pub(crate) async fn next(&mut self) -> Option<(u64, Outcome)> {
         while self.read.is_empty() {
             let frame = timeout(TIMEOUT, self.replies.message()).await;
             self.read = frame.expect("no answer came").unwrap()?.replies;
@@ -56,14 +56,14 @@ impl Stream {
         Some((reply.tag, reply.outcome.unwrap()))
     }
 
-    async fn call(&mut self, tag: u64, request: Request) -> Outcome {
+    pub(crate) async fn call(&mut self, tag: u64, request: Request) -> Outcome {
         self.send([(tag, Some(request))]).await;
         let (answered, outcome) = self.next().await.unwrap();
         assert_eq!(answered, tag);
         outcome
     }
 
-    async fn open_session(&mut self) -> i64 {
+    pub(crate) async fn open_session(&mut self) -> i64 {
         let request = v1::OpenSessionRequest {
             ttl_ms: 60_000,
             ..Default::default()
@@ -82,7 +82,7 @@ fn granted(outcome: Outcome) -> u64 {
     granted.token
 }
 
-fn rejection(outcome: Outcome) -> (Code, String) {
+pub(crate) fn rejection(outcome: Outcome) -> (Code, String) {
     let Outcome::Error(error) = outcome else {
         panic!("not refused: {outcome:?}");
     };

@@ -166,6 +166,7 @@ async fn a_late_member_gets_the_same_list_after_the_keys_have_changed() {
         for member in &others {
             logged(member, "discovered all members").await;
         }
+        logged(&others[0], "the first start waits for members").await;
         // Going by these keys, n0 would be a cluster of its own.
         token.delete("members/").await;
         token.put("_config/size", "1").await;

@@ -35,8 +35,9 @@ use super::{
     status::Error,
 };
 use crate::{
+    api::response::{self, Placeholder},
+    budget::stall::Holds,
     methods::Method,
-    metrics::Counted,
     node::{observe, status::Refusal},
 };
 
@@ -47,7 +48,7 @@ pub(super) struct ElectionService(pub(super) Etcd);
 
 #[async_trait]
 impl Election for ElectionService {
-    type ObserveStream = Counted<BoxStream<'static, Result<LeaderResponse, Status>>>;
+    type ObserveStream = Placeholder<LeaderResponse>;
 
     async fn campaign(
         &self,
@@ -85,7 +86,8 @@ impl Election for ElectionService {
             let observed = observe(etcd, request, wants_leader).await;
             observed.map_err(Error::in_recipe)
         };
-        etcd.stream(Method::V3Observe, request, open).await
+        let leaders = etcd.stream(Method::V3Observe, request, open).await?;
+        Ok(response::streamed(&etcd.budget, Holds::Both, leaders))
     }
 
     async fn resign(

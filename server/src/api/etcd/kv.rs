@@ -1,7 +1,16 @@
-//! `etcdserverpb.KV`. `range` implements reads, and `convert` converts messages.
+//! `etcdserverpb.KV`.
+//!
+//! `range` implements reads, `large` those that need the budget, and `stream` streamed ones. All
+//! read in `chunks`. `estimate` reserves the budget in advance. `convert` converts messages, and
+//! `encode` divides large ones.
 
+mod chunks;
 pub(crate) mod convert;
+pub(crate) mod encode;
+pub(crate) mod estimate;
+mod large;
 mod range;
+mod stream;
 
 use async_trait::async_trait;
 use conclave_core::{
@@ -20,13 +29,14 @@ use conclave_proto::{
     internal::{Compact, command::Body},
 };
 use prost::Message as _;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
+use self::estimate::Admission;
 use super::{Etcd, status::Error};
 use crate::{
+    api::response::{self, Outgoing, Placeholder},
+    budget::stall::Holds,
     methods::Method,
-    metrics::Counted,
     node::{context::Answer, status::Refusal},
 };
 
@@ -37,7 +47,7 @@ pub(super) struct KvService(pub(super) Etcd);
 
 #[async_trait]
 impl Kv for KvService {
-    type RangeStreamStream = Counted<ReceiverStream<Result<RangeStreamResponse, Status>>>;
+    type RangeStreamStream = Placeholder<RangeStreamResponse>;
 
     async fn range(
         &self,
@@ -55,8 +65,9 @@ impl Kv for KvService {
         request: Request<RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
         let etcd = &self.0;
-        let open = async |request, _| range::stream(etcd, request);
-        etcd.stream(Method::KvRangeStream, request, open).await
+        let open = async |request, _| stream::open(etcd, request);
+        let batches = etcd.stream(Method::KvRangeStream, request, open).await?;
+        Ok(response::streamed(&etcd.budget, Holds::Budget, batches))
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
@@ -97,6 +108,7 @@ async fn put(etcd: &Etcd, request: PutRequest) -> Result<PutResponse, Error> {
     let put = convert::put(request);
     txn::check_put(&put)?;
     etcd.check_size(bytes)?;
+    Admission::of_put(etcd, &put).await?;
     let (answer, reply) = operated(etcd.command(Body::Put(put)).await?)?;
     let OperationReply::Put(previous) = reply else {
         return Err(UNEXPECTED_RESPONSE);
@@ -107,17 +119,22 @@ async fn put(etcd: &Etcd, request: PutRequest) -> Result<PutResponse, Error> {
     })
 }
 
-async fn delete(etcd: &Etcd, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Error> {
+async fn delete(
+    etcd: &Etcd,
+    request: DeleteRangeRequest,
+) -> Result<Outgoing<DeleteRangeResponse>, Error> {
     let bytes = request.encoded_len();
     let delete = convert::delete(request);
     txn::check_delete(&delete)?;
     etcd.check_size(bytes)?;
+    let admission = Admission::of_delete(&etcd.0, &delete).await?;
     let (answer, reply) = operated(etcd.command(Body::DeleteRange(delete)).await?)?;
     let OperationReply::DeleteRange { deleted, previous } = reply else {
         return Err(UNEXPECTED_RESPONSE);
     };
     let header = etcd.header(answer.revision, answer.term);
-    Ok(convert::deleted(header, deleted, previous))
+    let response = move || convert::deleted(header, deleted, previous);
+    Ok(admission.respond(response, encode::deleted).await)
 }
 
 pub(super) fn operated(mut answer: Answer) -> Result<(Answer, OperationReply), Error> {
@@ -127,7 +144,7 @@ pub(super) fn operated(mut answer: Answer) -> Result<(Answer, OperationReply), E
     }
 }
 
-async fn transact(etcd: &Etcd, request: TxnRequest) -> Result<TxnResponse, Error> {
+async fn transact(etcd: &Etcd, request: TxnRequest) -> Result<Outgoing<TxnResponse>, Error> {
     let bytes = request.encoded_len();
     let reads = range::of_txn(&request);
     let txn = convert::txn(request);
@@ -136,12 +153,15 @@ async fn transact(etcd: &Etcd, request: TxnRequest) -> Result<TxnResponse, Error
         return range::txn(etcd, &txn, consistency).await;
     }
     etcd.check_size(bytes)?;
+    let admission = Admission::of_txn(&etcd.0, &txn).await?;
     let answer = etcd.command(Body::Txn(txn)).await?;
     let AnswerBody::Txn(reply) = answer.body else {
         return Err(UNEXPECTED_RESPONSE);
     };
     let header = etcd.header(answer.revision, answer.term);
-    Ok(convert::transacted(header, reply?, answer.revision))
+    let (reply, revision) = (reply?, answer.revision);
+    let response = move || convert::transacted(header, reply, revision);
+    Ok(admission.respond(response, encode::txn).await)
 }
 
 async fn compact(etcd: &Etcd, request: CompactionRequest) -> Result<CompactionResponse, Error> {

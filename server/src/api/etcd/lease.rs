@@ -31,7 +31,7 @@ use super::{
     Etcd, signed,
     status::{self, Error},
 };
-use crate::{methods::Method, metrics::Counted, node::status::Refusal};
+use crate::{api::response::Outgoing, methods::Method, metrics::Counted, node::status::Refusal};
 
 const UNEXPECTED_RESPONSE: Error = Error::Refused(Refusal::Internal("Lease"));
 /// Maximum TTL in seconds.
@@ -80,7 +80,13 @@ impl Lease for LeaseService {
         request: Request<LeaseTimeToLiveRequest>,
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
         let etcd = &self.0;
-        let work = |request| time_to_live(etcd, request);
+        let work = async |request: LeaseTimeToLiveRequest| {
+            let page = match request.keys {
+                true => etcd.reserve_page(Method::LeaseTimeToLive).await?,
+                false => None,
+            };
+            Ok(Outgoing::from(time_to_live(etcd, request).await?).covered_by(page))
+        };
         etcd.serve(Method::LeaseTimeToLive, request, work).await
     }
 
@@ -89,7 +95,10 @@ impl Lease for LeaseService {
         request: Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
         let etcd = &self.0;
-        let work = |_| leases(etcd);
+        let work = async |_| {
+            let page = etcd.reserve_page(Method::LeaseLeases).await?;
+            Ok(Outgoing::from(leases(etcd).await?).covered_by(page))
+        };
         etcd.serve(Method::LeaseLeases, request, work).await
     }
 }

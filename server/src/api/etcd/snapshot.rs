@@ -1,6 +1,10 @@
 //! Streams a [snapshot file](crate::storage::snapshot) to a client in etcd's message format.
 
-use std::{io, sync::Arc};
+use std::{
+    io,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use conclave_core::{auth::Caller, replica::Query};
@@ -11,16 +15,21 @@ use tonic::{Status, metadata::MetadataMap};
 
 use super::{Etcd, status::Error};
 use crate::{
+    budget::stall::Lag,
     etcd_format::VERSION,
-    node::{caller, status::Refusal},
+    node::{caller, exports::Exports, status::Refusal},
     storage::snapshot::Export,
-    throttle::{STALL_TIMEOUT, at_low_priority, put},
+    throttle::{STALL_TIMEOUT, TransferError, at_low_priority, put},
 };
 
 /// The size of one message, as in etcd.
 const BLOB_BYTES: usize = 32 << 10;
 /// Messages buffered for the network.
 const QUEUED_MAX: usize = 64;
+/// The rate that a download must keep while another snapshot waits for it.
+const BYTES_PER_SECOND_MIN: u32 = 4 << 20;
+/// How often a download that waits for its client checks for that.
+const CHECK_EVERY: Duration = Duration::from_millis(250);
 
 pub(super) type Blobs = ReceiverStream<Result<SnapshotResponse, Status>>;
 type Sender = mpsc::Sender<Result<SnapshotResponse, Status>>;
@@ -56,11 +65,11 @@ async fn export(
     allows_stale: bool,
     blobs: &Sender,
 ) -> Result<(), Error> {
-    let turn = Arc::clone(&etcd.snapshot_turn).acquire_owned().await;
-    let turn = turn.map_err(|_| Error::Stopped)?;
+    let turn = etcd.exports.admit(etcd.handle.status().state_bytes).await;
     let is_stale = catch_up(etcd, allows_stale).await?;
     tracing::info!(possibly_stale = is_stale, "sending a snapshot");
-    let parts = etcd.handle.copy_state();
+    let (parts, to) = (etcd.handle.copy_state().into_iter(), blobs.clone());
+    let parts = parts.take_while(move |_| !to.is_closed());
     // Hold the permit while the copy exists, even if the call is dropped.
     let (turn, export) = run(move || Ok((turn, Export::prepare(parts, is_stale)?))).await?;
     // Check again: this member's users may have changed since the call was admitted.
@@ -68,10 +77,15 @@ async fn export(
     auth.permit(caller)
         .and_then(|it| it.administer())
         .map_err(Refusal::Denied)?;
-    let (rate, to) = (etcd.settings.extra.transfer_bytes_per_second, blobs.clone());
+    let rate = etcd.settings.extra.transfer_bytes_per_second;
+    let mut download = Download {
+        blobs: blobs.clone(),
+        exports: Arc::clone(&etcd.exports),
+        lag: Lag::new(BYTES_PER_SECOND_MIN),
+    };
     let bytes = run(move || {
         let _turn = turn;
-        write(export, rate, &to)
+        write(export, rate, &mut download)
     })
     .await?;
     tracing::info!(bytes, "sent a snapshot");
@@ -86,7 +100,10 @@ async fn run<T: Send + 'static>(
     let result = result.unwrap_or_else(|panic| Err(panic.into()));
     result.map_err(|error| {
         tracing::warn!(%error, "cannot send a snapshot");
-        Error::SnapshotFailed
+        match error.kind() {
+            io::ErrorKind::TimedOut => Error::SnapshotTooSlow,
+            _ => Error::SnapshotFailed,
+        }
     })
 }
 
@@ -105,7 +122,7 @@ pub(crate) async fn catch_up(etcd: &Etcd, allows_stale: bool) -> Result<bool, Er
 }
 
 /// Sends the file and returns its size.
-fn write(export: Export, bytes_per_second: u64, blobs: &Sender) -> io::Result<u64> {
+fn write(export: Export, bytes_per_second: u64, download: &mut Download) -> io::Result<u64> {
     let bytes = export.bytes();
     let mut left = bytes;
     let mut send = |blob: Bytes| {
@@ -117,7 +134,7 @@ fn write(export: Export, bytes_per_second: u64, blobs: &Sender) -> io::Result<u6
             blob,
             version: VERSION.to_owned(),
         };
-        put(blobs, Ok(response), STALL_TIMEOUT).map_err(io::Error::other)
+        download.send(&response)
     };
     let hash = export.write(bytes_per_second, |pages| {
         let pages = Bytes::from(pages);
@@ -126,4 +143,31 @@ fn write(export: Export, bytes_per_second: u64, blobs: &Sender) -> io::Result<u6
     })?;
     send(hash.into())?;
     Ok(bytes)
+}
+
+/// The client's end of an export.
+struct Download {
+    blobs: Sender,
+    exports: Arc<Exports>,
+    lag: Lag,
+}
+
+impl Download {
+    /// Blocks until the message is queued. Fails if the client has stalled, or holds up others.
+    fn send(&mut self, response: &SnapshotResponse) -> io::Result<()> {
+        let began = Instant::now();
+        loop {
+            if self.lag.is_excessive(began.elapsed()) && self.exports.is_contended() {
+                let text = "its client is too slow, and another snapshot is waiting";
+                return Err(io::Error::new(io::ErrorKind::TimedOut, text));
+            }
+            match put(&self.blobs, Ok(response.clone()), CHECK_EVERY) {
+                Err(TransferError::Stalled) if began.elapsed() < STALL_TIMEOUT => {}
+                sent => {
+                    self.lag.note(began.elapsed(), response.blob.len());
+                    return sent.map_err(io::Error::other);
+                }
+            }
+        }
+    }
 }

@@ -59,6 +59,10 @@ pub(crate) enum Error {
     /// The export ended early: for example, the member stopped or installed a checkpoint, or the
     /// client stalled. Not an etcd error.
     SnapshotFailed,
+    /// A snapshot was downloaded too slowly while another one waited.
+    SnapshotTooSlow,
+    /// Keys of a partly sent response were changed, and their old values compacted.
+    ReadOutdated,
     /// A downgrade to the previous version, which is not supported.
     NotCapable,
     /// A downgrade to any other version.
@@ -230,6 +234,14 @@ impl Error {
             Self::NoSuchAlarm => (
                 Code::Unimplemented,
                 "etcdserver: alarm CORRUPT cannot be raised",
+            ),
+            Self::SnapshotTooSlow => (
+                Code::Unavailable,
+                "etcdserver: the snapshot was downloaded too slowly while another one waited",
+            ),
+            Self::ReadOutdated => (
+                Code::Unavailable,
+                "etcdserver: the revision was compacted while the response was being sent",
             ),
             Self::SnapshotFailed => (
                 Code::Unavailable,

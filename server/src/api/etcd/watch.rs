@@ -28,16 +28,19 @@ use conclave_proto::etcd::{
     },
     mvccpb::{self, KeyValue, event::EventType},
 };
-use futures_util::stream::{self, BoxStream, StreamExt as _};
+use futures_util::stream::{self, StreamExt as _};
 use prost::Message as _;
 use tokio::time::{self, Instant, Interval, MissedTickBehavior};
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::{Etcd, kv::convert::key_value, signed, status, status::Error};
 use crate::{
-    api::routes::REQUEST_OVERHEAD_BYTES,
+    api::{
+        response::{self, Outgoing, Placeholder, encoding::Encoding},
+        routes::REQUEST_OVERHEAD_BYTES,
+    },
+    budget::{Kind, stall::Holds},
     methods::Method,
-    metrics::Counted,
     node::{caller, status::Refusal, watch_streams::WatchStream},
 };
 
@@ -45,6 +48,8 @@ use crate::{
 const NO_WATCHER: i64 = -1;
 /// Maximum pending watcher creations per stream.
 const CREATING_MAX: usize = 1_024;
+/// The number of the field `WatchResponse.events`.
+const EVENTS: u32 = 11;
 /// Backoff when the node is overloaded.
 const RETRY_AFTER: Duration = Duration::from_millis(10);
 
@@ -58,7 +63,7 @@ pub(super) struct WatchService(pub(super) Etcd);
 
 #[async_trait]
 impl Watch for WatchService {
-    type WatchStream = Counted<BoxStream<'static, Result<WatchResponse, Status>>>;
+    type WatchStream = Placeholder<WatchResponse>;
 
     async fn watch(
         &self,
@@ -69,7 +74,8 @@ impl Watch for WatchService {
             let serving = StreamState::new(etcd.clone(), requests, wants_leader);
             Ok(serving.into_stream().boxed())
         };
-        etcd.stream(Method::Watch, request, open).await
+        let responses = etcd.stream(Method::Watch, request, open).await?;
+        Ok(response::streamed(&etcd.budget, Holds::Events, responses))
     }
 }
 
@@ -130,13 +136,13 @@ impl StreamState {
         }
     }
 
-    fn into_stream(self) -> impl stream::Stream<Item = Result<WatchResponse, Status>> {
+    fn into_stream(self) -> impl stream::Stream<Item = Result<Outgoing<WatchResponse>, Status>> {
         stream::unfold(Some(self), |serving| async move {
             let mut serving = serving?;
             let etcd = serving.etcd.clone();
             let next = caller::while_logged_in(&etcd, pin!(serving.next())).await;
             match next.unwrap_or_else(|ended| Err(Error::from(ended).into_status())) {
-                Ok(response) => Some((Ok(response), Some(serving))),
+                Ok(response) => Some((Ok(outgoing(&etcd, response)), Some(serving))),
                 Err(status) => (status.code() != Code::Cancelled).then_some((Err(status), None)),
             }
         })
@@ -148,6 +154,7 @@ impl StreamState {
             if let Some(response) = self.ready.pop_front() {
                 return Ok(response);
             }
+            self.report_consumed()?;
             let asks = self.creating.len() < CREATING_MAX;
             tokio::select! {
                 notice = self.reader.next() => self.noticed(notice)?,
@@ -284,7 +291,7 @@ impl StreamState {
                 events,
                 bytes,
             } => {
-                self.consume(bytes)?;
+                self.consumed += bytes;
                 if let Some(watched) = self.watchers.get_mut(&watcher) {
                     watched.is_quiet = false;
                     let watched = *watched;
@@ -376,10 +383,9 @@ impl StreamState {
         }
     }
 
-    /// Reports consumed bytes so that the node resumes sending events.
-    fn consume(&mut self, bytes: u64) -> Result<(), Status> {
-        self.consumed += bytes;
-        if self.consumed < limits::WATCH_QUEUE_BYTES_MAX / 4 {
+    /// Lets the node send further events, once the connection has taken the earlier ones.
+    fn report_consumed(&mut self) -> Result<(), Status> {
+        if self.consumed < limits::WATCH_CONSUMED_BYTES_MAX {
             return Ok(());
         }
         let bytes = std::mem::take(&mut self.consumed);
@@ -429,6 +435,18 @@ impl StreamState {
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         interval
     }
+}
+
+fn outgoing(etcd: &Etcd, response: WatchResponse) -> Outgoing<WatchResponse> {
+    let mut outgoing = Outgoing::split(response, |mut response| {
+        let events = Encoding::repeated(EVENTS, std::mem::take(&mut response.events));
+        Encoding::of(response).then(events)
+    });
+    if let Outgoing::Large(large) = &mut outgoing {
+        // The node counts the events until they are reported as consumed.
+        large.reservation = Some(etcd.budget.force(Kind::Result, 0));
+    }
+    outgoing
 }
 
 async fn asked(

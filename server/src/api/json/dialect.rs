@@ -5,9 +5,10 @@ use axum::{
     http::header,
     response::{IntoResponse as _, Response},
 };
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions};
-use serde_json::json;
+use serde::Serializer;
+use serde_json::{Value, json};
 use tonic::Status;
 
 use super::{etcd, native, strict};
@@ -57,12 +58,28 @@ impl Dialect {
         .map_err(Status::invalid_argument)
     }
 
-    /// The body of a unary response.
-    pub(super) fn print(self, message: &DynamicMessage) -> Result<Vec<u8>, Status> {
-        let mut json = Vec::new();
-        self.append(message, &mut json)?;
-        json.extend((self == Self::Native).then_some(b'\n'));
-        Ok(json)
+    /// Appends the JSON of an encoded message.
+    pub(super) fn print(
+        self,
+        of: &MessageDescriptor,
+        encoded: impl Buf,
+        json: &mut Vec<u8>,
+    ) -> Result<(), Status> {
+        self.serialize(of, encoded, &mut serde_json::Serializer::new(json))
+    }
+
+    /// The fields that [`Dialect::print`] would print.
+    pub(super) fn to_value(self, of: &MessageDescriptor, encoded: &[u8]) -> Result<Value, Status> {
+        self.serialize(of, encoded, serde_json::value::Serializer)
+    }
+
+    /// The text before and after each message of a response.
+    pub(super) fn around(self, is_stream: bool) -> (&'static str, &'static str) {
+        match self {
+            _ if is_stream => ("{\"result\":", "}\n"),
+            Self::Etcd => ("", ""),
+            Self::Native => ("", "\n"),
+        }
     }
 
     /// The content type of a streamed response.
@@ -71,14 +88,6 @@ impl Dialect {
             Self::Etcd => JSON,
             Self::Native => JSON_LINES,
         }
-    }
-
-    /// One line of a streamed response.
-    pub(super) fn result_line(self, message: &DynamicMessage) -> Result<Bytes, Status> {
-        let mut line = b"{\"result\":".to_vec();
-        self.append(message, &mut line)?;
-        line.extend_from_slice(b"}\n");
-        Ok(line.into())
     }
 
     /// The last line of a failed stream.
@@ -99,12 +108,18 @@ impl Dialect {
         (code, [(header::CONTENT_TYPE, JSON)], format!("{body}{end}")).into_response()
     }
 
-    fn append(self, message: &DynamicMessage, json: &mut Vec<u8>) -> Result<(), Status> {
+    fn serialize<S: Serializer>(
+        self,
+        of: &MessageDescriptor,
+        encoded: impl Buf,
+        serializer: S,
+    ) -> Result<S::Ok, Status> {
+        let message = DynamicMessage::decode(of.clone(), encoded);
+        let message = message.map_err(|error| Status::internal(error.to_string()))?;
         let options = SerializeOptions::new()
             .use_proto_field_name(true)
             .skip_default_fields(self == Self::Etcd);
-        let mut serializer = serde_json::Serializer::new(json);
-        let printed = message.serialize_with_options(&mut serializer, &options);
+        let printed = message.serialize_with_options(serializer, &options);
         printed.map_err(|error| Status::internal(error.to_string()))
     }
 }

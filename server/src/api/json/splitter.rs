@@ -4,6 +4,7 @@ use bytes::BytesMut;
 use tonic::Status;
 
 use super::dialect::too_large;
+use crate::budget::SMALL_BYTES;
 
 #[derive(Debug)]
 pub(super) struct Splitter {
@@ -29,6 +30,15 @@ impl Splitter {
         }
     }
 
+    pub(super) fn bytes_max(&self) -> usize {
+        self.bytes_max
+    }
+
+    /// The bytes that are not yet taken.
+    pub(super) fn len(&self) -> usize {
+        self.buffer.len()
+    }
+
     /// Appends a chunk. [`Splitter::take`] all complete objects before the next call.
     pub(super) fn push(&mut self, chunk: &[u8]) -> Result<(), Status> {
         if self.buffer.len() + chunk.len() > self.bytes_max {
@@ -43,7 +53,12 @@ impl Splitter {
         while let Some(byte) = self.buffer.get(self.seen) {
             self.seen += 1;
             if self.ends_object(*byte) {
-                return Some(self.buffer.split_to(std::mem::take(&mut self.seen)));
+                let object = self.buffer.split_to(std::mem::take(&mut self.seen));
+                if object.len() > SMALL_BYTES {
+                    // The remainder would keep the large buffer alive.
+                    self.buffer = BytesMut::from(&self.buffer[..]);
+                }
+                return Some(object);
             }
         }
         None

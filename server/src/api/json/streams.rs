@@ -1,56 +1,71 @@
 //! Streams as HTTP bodies: a sequence of JSON objects in, and one per line out.
 
-use std::{convert::Infallible, future::ready};
+use std::{convert::Infallible, future::ready, sync::Arc};
 
-use axum::body::{Body, BodyDataStream};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
-use prost_reflect::{DynamicMessage, MessageDescriptor};
 use tokio::sync::oneshot;
-use tonic::{Status, Streaming};
+use tonic::Status;
 
-use super::{Dialect, native, splitter::Splitter};
+use super::{Dialect, INLINE_BYTES_MAX, Method, native, responses::Responses, splitter::Splitter};
+use crate::{
+    api::request::reader::Reader,
+    budget::{Budget, SMALL_BYTES},
+    worker,
+};
 
 /// Receives the error of a malformed message in the request stream.
 type Malformed = oneshot::Receiver<Status>;
 
-/// The messages in a request body.
+/// The messages in a request body, converted to gRPC.
 pub(super) struct Messages {
-    body: BodyDataStream,
+    method: &'static Method,
+    reader: Reader,
     splitter: Splitter,
-    input: MessageDescriptor,
-    dialect: Dialect,
+    budget: Arc<Budget>,
 }
 
 impl Messages {
     pub(super) fn new(
-        body: Body,
+        method: &'static Method,
+        reader: Reader,
         json_max: usize,
-        input: MessageDescriptor,
-        dialect: Dialect,
+        budget: Arc<Budget>,
     ) -> Self {
         Self {
-            body: body.into_data_stream(),
+            method,
+            reader,
             splitter: Splitter::new(json_max),
-            input,
-            dialect,
+            budget,
         }
     }
 
     /// Returns the next message as soon as it is complete, or `None` at the end.
-    pub(super) async fn next(&mut self) -> Result<Option<DynamicMessage>, Status> {
+    pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        let (method, json) = (self.method, self.next_object().await);
+        let _reservation = self.reader.end_upload();
+        match json? {
+            None => Ok(None),
+            Some(json) if json.len() <= INLINE_BYTES_MAX => method.convert(&json).map(Some),
+            Some(json) => worker::run(async move { method.convert(&json).map(Some) }).await,
+        }
+    }
+
+    async fn next_object(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             if let Some(json) = self.splitter.take() {
-                return self.dialect.parse(&self.input, &json).map(Some);
+                return Ok(Some(json.freeze()));
             }
-            let Some(chunk) = self.body.next().await else {
-                let rest = self.splitter.rest();
-                return match rest.trim_ascii().is_empty() {
-                    true => Ok(None),
-                    false => self.dialect.parse(&self.input, &rest).map(Some),
-                };
-            };
-            let chunk = chunk.map_err(|error| Status::cancelled(error.to_string()))?;
+            if self.splitter.len() > SMALL_BYTES && !self.reader.is_uploading() {
+                // Its size is not known in advance.
+                let bytes = self.splitter.bytes_max();
+                (self.reader).begin_upload(&self.budget, self.method.rpc, bytes)?;
+            }
+            let chunk = self.reader.take_some().await?;
+            if chunk.is_empty() {
+                let rest = self.splitter.rest().freeze();
+                return Ok(Some(rest).filter(|rest| !rest.trim_ascii().is_empty()));
+            }
             self.splitter.push(&chunk)?;
         }
     }
@@ -59,15 +74,15 @@ impl Messages {
     /// error to `report`; etcd's gateway is silent.
     pub(super) fn rest(
         self,
-        first: Option<DynamicMessage>,
+        first: Option<Bytes>,
         report: oneshot::Sender<Status>,
-    ) -> impl Stream<Item = DynamicMessage> + Send {
+    ) -> impl Stream<Item = Result<Bytes, Infallible>> + Send {
         let others = stream::unfold((self, report), |(mut messages, report)| async move {
             match messages.next().await {
                 Ok(message) => message.map(|message| (message, (messages, report))),
                 Err(error) => {
                     tracing::debug!(%error, "request stream failed");
-                    if messages.dialect == Dialect::Native {
+                    if messages.method.dialect == Dialect::Native {
                         report.send(native::after_earlier_requests(&error)).ok();
                     }
                     None
@@ -76,45 +91,54 @@ impl Messages {
         });
         // If the body was empty, do not read it again.
         let is_empty = first.is_none();
-        stream::iter(first).chain(others.take_while(move |_| ready(!is_empty)))
+        let others = others.take_while(move |_| ready(!is_empty));
+        stream::iter(first).chain(others).map(Ok)
     }
 }
 
-/// The next response. A malformed request ends the stream, even if earlier ones lack a response.
-pub(super) async fn next(
-    answers: &mut Streaming<DynamicMessage>,
+/// Waits for the next response. A malformed request ends the stream, even if earlier ones lack a
+/// response.
+pub(super) async fn wait(
+    responses: &mut Responses,
     malformed: &mut Malformed,
-) -> Result<Option<DynamicMessage>, Status> {
-    let answer = tokio::select! {
+) -> Result<Option<usize>, Status> {
+    let len = tokio::select! {
         biased;
-        answer = answers.message() => answer?,
+        len = responses.wait() => len?,
         Ok(error) = &mut *malformed, if !malformed.is_terminated() => return Err(error),
     };
     // The service may end its stream because the malformed request ended the client's.
-    match answer {
+    match len {
         None => malformed.try_recv().map_or(Ok(None), Err),
-        answer => Ok(answer),
+        len => Ok(len),
     }
 }
 
-/// The lines of a streamed response. An error is always the last line.
+/// The lines of a streamed response. An error is always the last line; one within a line aborts
+/// the response.
 pub(super) fn lines(
     dialect: Dialect,
-    first: Option<DynamicMessage>,
-    answers: Streaming<DynamicMessage>,
+    responses: Responses,
     malformed: Malformed,
-) -> impl Stream<Item = Result<Bytes, Infallible>> {
-    stream::unfold(Some((first, answers, malformed)), move |state| async move {
-        let (first, mut answers, mut malformed) = state?;
-        let next = match first {
-            Some(first) => Ok(first),
-            None => next(&mut answers, &mut malformed).await.transpose()?,
-        };
-        Some(
-            match next.and_then(|message| dialect.result_line(&message)) {
-                Ok(line) => (Ok(line), Some((None, answers, malformed))),
+) -> impl Stream<Item = Result<Bytes, Status>> {
+    stream::unfold(
+        Some(Box::new((responses, malformed))),
+        move |state| async move {
+            let mut state = state?;
+            let (responses, malformed) = &mut *state;
+            if responses.is_within_message() {
+                let piece = responses.resume(Vec::new()).await;
+                let state = piece.is_ok().then_some(state);
+                return Some((piece, state));
+            }
+            let piece = match wait(responses, malformed).await.transpose()? {
+                Ok(len) => responses.begin(len).await,
+                Err(status) => Err(status),
+            };
+            Some(match piece {
+                Ok(piece) => (Ok(piece), Some(state)),
                 Err(status) => (Ok(dialect.error_line(&status)), None),
-            },
-        )
-    })
+            })
+        },
+    )
 }

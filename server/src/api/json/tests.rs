@@ -36,7 +36,7 @@ async fn etcd() -> Option<Etcd> {
 /// Starts this gateway in front of the gRPC server at `services`. It stops with the test.
 async fn gateway(services: &str) -> String {
     let channel = Endpoint::from_shared(format!("http://{services}")).unwrap();
-    let router = routes(&channel.connect_lazy(), 1 << 20);
+    let router = routes(&channel.connect_lazy(), &Budget::new(64 << 20), 1 << 20);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let serve = tonic::transport::Server::builder()
@@ -276,4 +276,18 @@ fn every_method_of_the_schemas_has_a_path() {
         count += 1;
     }
     assert_eq!(count, 49);
+}
+
+#[test]
+fn the_intake_knows_every_method_and_which_ones_stream_requests() {
+    for method in METHODS.values() {
+        let path = method.path.as_str();
+        assert_eq!(
+            crate::api::request::streams_requests(path),
+            method.streams_in,
+            "{path}"
+        );
+        let rpc = method.rpc.unwrap_or_else(|| panic!("{path}"));
+        assert_eq!(rpc.is_native(), method.dialect == Dialect::Native);
+    }
 }

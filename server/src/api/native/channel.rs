@@ -15,14 +15,19 @@ use async_trait::async_trait;
 use conclave_core::{limits, replica::Failure};
 use conclave_proto::v1::{self, call::Request as Body, channel_server::Channel, reply::Outcome};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use tokio::task::coop;
+use prost::Message as _;
+use tokio::{sync::mpsc, task::coop};
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
-    api::native::{dispatch, election, lock, session},
+    api::{
+        native::{dispatch, election, lock, session},
+        request::channel::{LargeCall, LargeCalls},
+        response::{self, Large, Outgoing, Placeholder, encoding::Encoding},
+    },
+    budget::{SMALL_BYTES, stall::Holds},
     methods::{self, Method},
-    metrics::Counted,
     node::{
         context::ServiceContext,
         status::{Invalid, Refusal},
@@ -39,33 +44,41 @@ const TAKEN_MAX: usize = 2 * RUNNING_MAX;
 const FRAMES_MAX: usize = 4;
 /// Maximum responses per frame.
 const REPLIES_MAX: usize = 512;
-/// Size at which a frame is full. The largest response holds 1 MiB of jobs; clients accept 4 MiB.
-const REPLIES_BYTES_MAX: usize = 1 << 20;
+/// Size at which a frame is full. A larger response gets a frame of its own.
+const REPLIES_BYTES_MAX: usize = SMALL_BYTES;
+/// The numbers of the fields `ServerFrame.replies` and `Reply.method`.
+const FRAME_REPLIES: u32 = 1;
+const REPLY_METHOD: u32 = 12;
 
 #[derive(Clone, Debug)]
 pub(crate) struct ChannelService(pub(crate) Arc<ServiceContext>);
 
 #[async_trait]
 impl Channel for ChannelService {
-    type ConnectStream = Counted<Replies>;
+    type ConnectStream = Placeholder<v1::ServerFrame>;
 
     async fn connect(
         &self,
-        request: Request<Streaming<v1::ClientFrame>>,
+        mut request: Request<Streaming<v1::ClientFrame>>,
     ) -> Result<Response<Self::ConnectStream>, Status> {
+        let large_calls = request.extensions_mut().remove::<LargeCalls>();
         let open = async {
             Ok(Replies {
                 context: Arc::clone(&self.0),
                 closed: Box::pin(self.0.hub.closed()),
                 frames: Some(request.into_inner()),
+                large_calls: large_calls.and_then(Arc::into_inner),
                 running: FuturesUnordered::new(),
+                large_reply: None,
             })
         };
-        self.0.stream(Method::ChannelConnect, open).await
+        let replies = self.0.stream(Method::ChannelConnect, open).await?;
+        Ok(response::streamed(&self.0.budget, Holds::Budget, replies))
     }
 }
 
-type Running = Pin<Box<dyn Future<Output = v1::Reply> + Send>>;
+/// A call in progress. A large reply is a whole frame.
+type Running = Pin<Box<dyn Future<Output = Outgoing<v1::Reply>> + Send>>;
 
 /// The response stream of a channel.
 pub(crate) struct Replies {
@@ -74,11 +87,15 @@ pub(crate) struct Replies {
     closed: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// `None` when no more frames will be read.
     frames: Option<Streaming<v1::ClientFrame>>,
+    /// The calls that were taken out of those frames.
+    large_calls: Option<mpsc::UnboundedReceiver<LargeCall>>,
     running: FuturesUnordered<Running>,
+    /// The next frame to send.
+    large_reply: Option<Box<Large>>,
 }
 
 impl Stream for Replies {
-    type Item = Result<v1::ServerFrame, Status>;
+    type Item = Result<Outgoing<v1::ServerFrame>, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
@@ -88,16 +105,25 @@ impl Stream for Replies {
         // pending, and polling them all each time would take quadratic time.
         while replies.len() < REPLIES_MAX
             && bytes < REPLIES_BYTES_MAX
+            && this.large_reply.is_none()
             && coop::has_budget_remaining()
             && let Poll::Ready(Some(reply)) = this.running.poll_next_unpin(cx)
         {
-            if let Some(Outcome::Method(answer)) = &reply.outcome {
-                bytes += answer.len();
+            match reply {
+                Outgoing::Small(reply) => {
+                    if let Some(Outcome::Method(answer)) = &reply.outcome {
+                        bytes += answer.len();
+                    }
+                    replies.push(reply);
+                }
+                Outgoing::Large(large) => this.large_reply = Some(large),
             }
-            replies.push(reply);
         }
         if !replies.is_empty() {
-            return Poll::Ready(Some(Ok(v1::ServerFrame { replies })));
+            return Poll::Ready(Some(Ok(Outgoing::Small(v1::ServerFrame { replies }))));
+        }
+        if let Some(large) = this.large_reply.take() {
+            return Poll::Ready(Some(Ok(Outgoing::Large(large))));
         }
         if !coop::has_budget_remaining() {
             // There may be more finished calls, so poll again.
@@ -127,27 +153,54 @@ impl Replies {
                 return Ok(());
             };
             match next.transpose()? {
-                Some(frame) => frame.calls.into_iter().for_each(|call| self.begin(call)),
+                Some(frame) => frame
+                    .calls
+                    .into_iter()
+                    .for_each(|call| self.running.push(self.begin(call))),
                 None => self.frames = None,
+            }
+            while let Some(Ok(call)) = self.large_calls.as_mut().map(|calls| calls.try_recv()) {
+                self.begin_large(call)?;
             }
         }
         cx.waker().wake_by_ref();
         Ok(())
     }
 
-    fn begin(&mut self, call: v1::Call) {
+    fn begin_large(&self, call: LargeCall) -> Result<(), Status> {
+        match call {
+            LargeCall::Admitted(frame, mut reservation) => {
+                let frame = v1::ClientFrame::decode(frame);
+                let frame = frame.map_err(|error| Status::internal(error.to_string()))?;
+                for call in frame.calls {
+                    let (running, reservation) = (self.begin(call), reservation.take());
+                    self.running.push(Box::pin(async move {
+                        let _reservation = reservation;
+                        running.await
+                    }));
+                }
+            }
+            LargeCall::Rejected(tag) => self.running.push(self.overloaded(tag)),
+        }
+        Ok(())
+    }
+
+    fn begin(&self, call: v1::Call) -> Running {
         let wants = match &call.request {
             Some(Body::OpenSession(_) | Body::AcquireLock(_) | Body::Campaign(_)) => true,
             Some(Body::Method(method)) => !methods::gives_back(&method.name),
             _ => false,
         };
-        let running = if !wants || self.running.len() < RUNNING_MAX {
+        if !wants || self.running.len() < RUNNING_MAX {
             run(&self.context, call)
         } else {
-            let error = self.context.status_of(Failure::Overloaded.into());
-            Box::pin(async move { failed(call.tag, &error) })
-        };
-        self.running.push(running);
+            self.overloaded(call.tag)
+        }
+    }
+
+    fn overloaded(&self, tag: u64) -> Running {
+        let reply = failed(tag, &self.context.status_of(Failure::Overloaded.into()));
+        Box::pin(async move { reply })
     }
 }
 
@@ -160,10 +213,7 @@ fn run(context: &Arc<ServiceContext>, call: v1::Call) -> Running {
             Box::pin(async move {
                 let work = $work(&context, $request);
                 match context.serve(Method::$method, work).await {
-                    Ok(response) => v1::Reply {
-                        tag,
-                        outcome: Some(Outcome::$outcome(response.into_inner())),
-                    },
+                    Ok(response) => reply(tag, Outcome::$outcome(response.into_inner())),
                     Err(status) => failed(tag, &status),
                 }
             })
@@ -201,10 +251,11 @@ fn run(context: &Arc<ServiceContext>, call: v1::Call) -> Running {
             match dispatch::call(&context, &name, request) {
                 Some(running) => Box::pin(async move {
                     match running.await {
-                        Ok(answer) => v1::Reply {
-                            tag,
-                            outcome: Some(Outcome::Method(answer)),
-                        },
+                        Ok(Outgoing::Small(answer)) => reply(tag, Outcome::Method(answer)),
+                        Ok(Outgoing::Large(large)) => {
+                            // Wait here, where it delays no other reply.
+                            frame_of(tag, Box::pin(large.reserved(&context.budget)).await)
+                        }
                         Err(status) => failed(tag, &status),
                     }
                 }),
@@ -222,14 +273,24 @@ fn unknown(tag: u64, context: &ServiceContext) -> Running {
     Box::pin(async move { reply })
 }
 
-fn failed(tag: u64, status: &Status) -> v1::Reply {
+fn reply(tag: u64, outcome: Outcome) -> Outgoing<v1::Reply> {
+    let outcome = Some(outcome);
+    Outgoing::Small(v1::Reply { tag, outcome })
+}
+
+/// The frame for the large response to a call by name.
+fn frame_of(tag: u64, mut response: Large) -> Outgoing<v1::Reply> {
+    let tag = Encoding::of(v1::Reply { tag, outcome: None });
+    let reply = tag.then(response.encoding.nested(REPLY_METHOD));
+    response.encoding = reply.nested(FRAME_REPLIES);
+    Outgoing::Large(Box::new(response))
+}
+
+fn failed(tag: u64, status: &Status) -> Outgoing<v1::Reply> {
     let error = v1::CallError {
         code: status.code() as u32,
         message: status.message().to_owned(),
         details: status.details().to_vec().into(),
     };
-    v1::Reply {
-        tag,
-        outcome: Some(Outcome::Error(error)),
-    }
+    reply(tag, Outcome::Error(error))
 }

@@ -8,12 +8,15 @@ use prost::Message as _;
 use tonic::Status;
 
 use crate::{
-    api::native::{barrier, counter, election, keys, lock, oracle, queue, session},
+    api::{
+        native::{barrier, counter, election, keys, lock, oracle, queue, session},
+        response::Outgoing,
+    },
     methods::{Method, with_methods},
     node::{context::ServiceContext, status::Invalid},
 };
 
-pub(crate) type Running = BoxFuture<'static, Result<Bytes, Status>>;
+pub(crate) type Running = BoxFuture<'static, Result<Outgoing<Bytes>, Status>>;
 
 const MALFORMED: Invalid = Invalid::Argument("request: cannot be decoded for this method");
 
@@ -33,7 +36,10 @@ macro_rules! define_call {
                             .map_err(|_| context.status_of(MALFORMED.into()))?;
                         let work = $made_by(&context, request);
                         let answer = context.serve(Method::$Method, work).await?;
-                        Ok(answer.into_inner().encode_to_vec().into())
+                        Ok(match Outgoing::from(answer.into_inner()) {
+                            Outgoing::Small(it) => Outgoing::Small(it.encode_to_vec().into()),
+                            Outgoing::Large(large) => Outgoing::Large(large),
+                        })
                     }))
                 };
             }
@@ -68,8 +74,15 @@ macro_rules! service {
                 &self,
                 request: tonic::Request<v1::$Request>,
             ) -> Result<tonic::Response<v1::$Response>, tonic::Status> {
-                let work = $name(&self.0, request.into_inner());
-                self.0.serve($crate::methods::Method::$Method, work).await
+                use $crate::api::response::{self, Outgoing};
+                let (context, method) = (&self.0, $crate::methods::Method::$Method);
+                let work = async {
+                    let page = context.reserve_page(method).await?;
+                    let response = $name(context, request.into_inner()).await?;
+                    Ok(Outgoing::from(response).covered_by(page))
+                };
+                let message = context.serve(method, work).await?.into_inner();
+                Ok(response::unary(&context.budget, message))
             })*
 
             $($other)*

@@ -23,8 +23,9 @@ use crate::{
         lock::{cancel, of_contention, query, run},
         validate,
     },
+    api::response::{self, Placeholder},
+    budget::stall::Holds,
     methods::Method,
-    metrics::Counted,
     node::{
         context::ServiceContext,
         observe,
@@ -45,14 +46,15 @@ service! {
         list(ListElectionsRequest) -> ListElectionsResponse: ElectionList,
     }
 
-    type ObserveStream = Counted<BoxStream<'static, Result<v1::ObserveResponse, Status>>>;
+    type ObserveStream = Placeholder<v1::ObserveResponse>;
 
     async fn observe(
         &self,
         request: Request<v1::ObserveRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
         let work = observe(Arc::clone(&self.0), request.into_inner());
-        self.0.stream(Method::ElectionObserve, work).await
+        let leaders = self.0.stream(Method::ElectionObserve, work).await?;
+        Ok(response::streamed(&self.0.budget, Holds::Both, leaders))
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use conclave_core::{
+    ids::Revision,
     keyspace::txn::{self, OperationReply, TxnError},
     replica::AnswerBody,
 };
@@ -21,8 +22,9 @@ use prost::Message;
 
 use crate::{
     api::{
-        etcd::kv::convert,
+        etcd::kv::{convert, encode, estimate::Admission},
         native::{dispatch::service, validate},
+        response::{Outgoing, encoding::Encoding},
     },
     node::{
         context::ServiceContext,
@@ -32,6 +34,9 @@ use crate::{
 };
 
 const UNEXPECTED_RESPONSE: Refusal = Refusal::Internal("keys");
+/// The numbers of the fields in `WriteKeysResponse.written`.
+const WRITTEN_DELETE: u32 = 3;
+const WRITTEN_TXN: u32 = 4;
 
 service! {
     KeysService: Keys {
@@ -42,27 +47,28 @@ service! {
 }
 
 pub(crate) async fn write(
-    context: &ServiceContext,
+    context: &Arc<ServiceContext>,
     request: v1::WriteKeysRequest,
-) -> Result<v1::WriteKeysResponse, Refusal> {
+) -> Result<Outgoing<v1::WriteKeysResponse>, Refusal> {
     check_size(context, &request)?;
     let guard = validate::guard(request.guard)?;
     let guard = guard.ok_or(Invalid::Argument("guard: required"))?;
-    let write = match request.write {
+    let (admission, write) = match request.write {
         Some(WriteOp::Put(put)) => {
             let put = convert::put(put);
             txn::check_put(&put).map_err(wrong)?;
-            Write::Put(put)
+            (Admission::of_put(context, &put).await?, Write::Put(put))
         }
         Some(WriteOp::Delete(delete)) => {
             let delete = convert::delete(delete);
             txn::check_delete(&delete).map_err(wrong)?;
-            Write::DeleteRange(delete)
+            let admission = Admission::of_delete(context, &delete).await?;
+            (admission, Write::DeleteRange(delete))
         }
         Some(WriteOp::Txn(txn)) => {
             let txn = convert::txn(txn);
             txn::check(&txn, context.settings.max_txn_ops).map_err(wrong)?;
-            Write::Txn(txn)
+            (Admission::of_txn(context, &txn).await?, Write::Txn(txn))
         }
         None => return Err(Invalid::Argument("write: required").into()),
     };
@@ -75,28 +81,46 @@ pub(crate) async fn write(
         context.header(answer.revision, answer.term),
         answer.revision,
     );
-    let written = match answer.body {
-        AnswerBody::Operation(reply) => match reply.map_err(wrong)? {
-            OperationReply::Put(previous) => Written::Put(PutResponse {
-                header: convert::header_of(revision),
-                prev_kv: previous.map(convert::key_value),
-            }),
-            OperationReply::DeleteRange { deleted, previous } => {
-                let header = convert::header_of(revision);
-                Written::Delete(convert::deleted(header, deleted, previous))
-            }
-            _ => return Err(UNEXPECTED_RESPONSE),
-        },
-        AnswerBody::Txn(reply) => {
-            let header = convert::header_of(revision);
-            Written::Txn(convert::transacted(header, reply.map_err(wrong)?, revision))
-        }
+    let reply = match answer.body {
+        AnswerBody::Operation(reply) => reply.map_err(wrong)?,
+        AnswerBody::Txn(reply) => OperationReply::Txn(reply.map_err(wrong)?),
         _ => return Err(UNEXPECTED_RESPONSE),
     };
-    Ok(v1::WriteKeysResponse {
+    let response = move || v1::WriteKeysResponse {
         header,
-        written: Some(written),
+        written: written(reply, revision),
+    };
+    Ok(admission.respond(response, split).await)
+}
+
+fn written(reply: OperationReply, revision: Revision) -> Option<Written> {
+    let header = convert::header_of(revision);
+    Some(match reply {
+        OperationReply::Put(previous) => Written::Put(PutResponse {
+            header,
+            prev_kv: previous.map(convert::key_value),
+        }),
+        OperationReply::DeleteRange { deleted, previous } => {
+            Written::Delete(convert::deleted(header, deleted, previous))
+        }
+        OperationReply::Txn(reply) => Written::Txn(convert::transacted(header, reply, revision)),
+        // A range is no write.
+        OperationReply::Range(_) => return None,
     })
+}
+
+fn split(mut response: v1::WriteKeysResponse) -> Encoding {
+    let written = match response.written.take() {
+        Some(Written::Delete(it)) => encode::deleted(it).nested(WRITTEN_DELETE),
+        Some(Written::Txn(it)) => encode::txn(it).nested(WRITTEN_TXN),
+        written => {
+            return Encoding::of(v1::WriteKeysResponse {
+                written,
+                ..response
+            });
+        }
+    };
+    Encoding::of(response).then(written)
 }
 
 fn is_unnumbered(number: Option<&v1::RequestNumber>) -> bool {

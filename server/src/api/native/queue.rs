@@ -38,8 +38,9 @@ use crate::{
         dispatch::service,
         validate::{self, UNNUMBERED_WAIT_MS_MAX},
     },
+    api::response::{self, Placeholder},
+    budget::stall::Holds,
     methods::Method,
-    metrics::Counted,
     node::{
         context::ServiceContext,
         replicated::{Header, REQUEST_ID_REUSED, query, run},
@@ -76,14 +77,15 @@ service! {
         declare(ScheduleJobRequest) -> ScheduleJobResponse: QueueDeclare,
     }
 
-    type WorkStream = Counted<work::Responses>;
+    type WorkStream = Placeholder<v1::WorkResponse>;
 
     async fn work(
         &self,
         request: tonic::Request<Streaming<v1::WorkRequest>>,
     ) -> Result<Response<Self::WorkStream>, Status> {
         let work = work::open(Arc::clone(&self.0), request.into_inner());
-        self.0.stream(Method::QueueWork, work).await
+        let responses = self.0.stream(Method::QueueWork, work).await?;
+        Ok(response::streamed(&self.0.budget, Holds::Budget, responses))
     }
 }
 
@@ -145,6 +147,7 @@ pub(crate) async fn take(
         timeout_ms,
         tag: 0,
     };
+    context.budget.admit_command().await?;
     let (header, reply) = match number {
         0 => abandoned::take(context, caller, take).await?,
         _ => execute(context, caller, Command::Take(take)).await?,

@@ -157,6 +157,14 @@ pub(crate) fn key_value(record: Record) -> KeyValue {
     }
 }
 
+/// A key as a range returns it.
+pub(super) fn selected(mut record: Record, keys_only: bool) -> KeyValue {
+    if keys_only {
+        record.value = bytes::Bytes::new();
+    }
+    key_value(record)
+}
+
 pub(crate) fn deleted(
     header: Option<ResponseHeader>,
     deleted: u64,

@@ -1,160 +1,108 @@
-//! Key reads. A large range is read in chunks over many event loop iterations. The first chunk pins
-//! the revision; the rest are read locally at that revision.
+//! Key reads: ranges, and transactions that only read.
+//!
+//! A read first assumes that its result is small. If that is wrong, it drops what it has and starts
+//! again as a [`LargeRead`]. The first attempt has confirmed that this member is up to date, so the
+//! second reads locally.
 
 use std::sync::Arc;
 
 use conclave_core::{
-    ids::{Revision, Term},
-    keyspace::{Filter, Found, KeyRange, Piece, RevisionError, Selection, txn as rules},
+    ids::Revision,
+    keyspace::{Found, RevisionError, Selection, txn as rules},
     replica::{AnswerBody, Query},
 };
-use conclave_primitives::Primitives;
 use conclave_proto::{
-    etcd::{
-        etcdserverpb::{
-            RangeRequest, RangeResponse, RangeStreamResponse, ResponseOp, TxnRequest, TxnResponse,
-            range_request::{SortOrder, SortTarget},
-            request_op::Request as RequestKind,
-            response_op::Response as ResponseKind,
-        },
-        mvccpb::KeyValue,
+    etcd::etcdserverpb::{
+        RangeRequest, RangeResponse, ResponseOp, TxnRequest, TxnResponse,
+        request_op::Request as RequestKind, response_op::Response as ResponseKind,
     },
     internal::{self, operation::Operation},
 };
-use prost::Message as _;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::Status;
 
 use super::{
     super::{Etcd, signed, status::Error},
-    UNEXPECTED_RESPONSE, convert,
+    UNEXPECTED_RESPONSE,
+    chunks::{ChunkReader, Consistency, Seen},
+    convert, encode,
+    estimate::FEW_KEYS,
+    large::LargeRead,
 };
-use crate::node::{caller, context::Answer, status::Refusal};
+use crate::{
+    api::response::{Outgoing, encoding::Encoding},
+    node::{caller, status::Refusal},
+};
 
 /// Maximum attempts for a read of the latest revision that races with a compaction.
 const ATTEMPTS_MAX: usize = 3;
-/// Stream messages buffered for the client.
-const STREAMED_AHEAD: usize = 1;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Consistency {
-    /// Reads up-to-date state, confirmed by a quorum.
-    Linearizable,
-    /// Reads this member's applied state.
-    Local,
-}
-
-impl Consistency {
-    fn of(request: &RangeRequest) -> Self {
-        if request.serializable {
-            Self::Local
-        } else {
-            Self::Linearizable
-        }
-    }
-
-    async fn ask(
-        self,
-        etcd: &Etcd,
-        query: impl Fn() -> Query<Primitives>,
-    ) -> Result<Answer, Error> {
-        Ok(match self {
-            Self::Linearizable => etcd.read(query).await?,
-            Self::Local => etcd.read_local(query()).await?,
-        })
-    }
-}
-
-pub(super) async fn range(etcd: &Etcd, request: RangeRequest) -> Result<RangeResponse, Error> {
+pub(super) async fn range(
+    etcd: &Etcd,
+    request: RangeRequest,
+) -> Result<Outgoing<RangeResponse>, Error> {
     let consistency = Consistency::of(&request);
     let range = convert::range(request);
     rules::check_range(&range)?;
     let mut attempt = 1;
-    let (seen, found) = loop {
-        match read(etcd, &range, consistency).await {
+    loop {
+        match try_range(etcd, &range, consistency).await {
             Err(Error::Revision(RevisionError::Compacted { .. }))
                 if range.revision <= 0 && attempt < ATTEMPTS_MAX =>
             {
                 attempt += 1;
             }
-            outcome => break outcome?,
+            outcome => return outcome,
         }
-    };
-    Ok(convert::found(etcd.header(seen.revision, seen.term), found))
+    }
 }
 
-/// The revision and term at which a read began.
-#[derive(Clone, Copy, Debug)]
-struct Seen {
-    revision: Revision,
-    term: Term,
-}
-
-async fn read(
+async fn try_range(
     etcd: &Etcd,
     range: &internal::Range,
     consistency: Consistency,
-) -> Result<(Seen, Found), Error> {
-    let mut selection = Selection::new(range).ok_or(rules::TxnError::UnknownOrder)?;
-    let mut pieces = ChunkReader::new(etcd, range, consistency);
-    while let Some(piece) = pieces.next(selection.filter(), selection.wanted()).await? {
-        selection.add(piece);
-    }
-    Ok((pieces.seen, selection.finish()))
-}
-
-/// Reads a range chunk by chunk.
-struct ChunkReader<'a> {
-    etcd: &'a Etcd,
-    /// The unread part of the range.
-    rest: Option<KeyRange>,
-    at: Option<Revision>,
-    consistency: Consistency,
-    seen: Seen,
-}
-
-impl<'a> ChunkReader<'a> {
-    fn new(etcd: &'a Etcd, range: &internal::Range, consistency: Consistency) -> Self {
-        Self {
-            etcd,
-            rest: Some(KeyRange::new(range.key.clone(), range.end.clone())),
-            at: u64::try_from(range.revision).ok().filter(|at| *at > 0),
-            consistency,
-            seen: Seen {
-                revision: 0,
-                term: 0,
-            },
+) -> Result<Outgoing<RangeResponse>, Error> {
+    if let Some((seen, found)) = read_few(etcd, range, consistency, FEW_KEYS).await? {
+        let response = convert::found(etcd.header(seen.revision, seen.term), found);
+        if let Some(response) = Outgoing::split(response, encode::range).if_room(&etcd.budget) {
+            return Ok(response);
         }
     }
+    Box::pin(large_range(etcd, range)).await
+}
 
-    /// Returns the next chunk, with at most `limit` records that match `filter`.
-    async fn next(&mut self, filter: Filter, limit: usize) -> Result<Option<Piece>, Error> {
-        let Some(range) = self.rest.take() else {
+async fn large_range(
+    etcd: &Etcd,
+    range: &internal::Range,
+) -> Result<Outgoing<RangeResponse>, Error> {
+    let mut reading = LargeRead::begin(etcd, vec![range]).await?;
+    let mut selected = reading.read(range).await?;
+    selected.totals.header = etcd.header(selected.seen.revision, selected.seen.term);
+    Ok(reading.respond(encode::range_with(selected.totals, selected.kvs)))
+}
+
+/// Reads a range, unless that needs more than `keys_max` records.
+async fn read_few(
+    etcd: &Etcd,
+    range: &internal::Range,
+    consistency: Consistency,
+    mut keys_max: usize,
+) -> Result<Option<(Seen, Found)>, Error> {
+    let mut selection = Selection::new(range).ok_or(rules::TxnError::UnknownOrder)?;
+    let mut chunks = ChunkReader::new(range, consistency);
+    while let Some(piece) = chunks
+        .next(
+            etcd,
+            selection.filter(),
+            selection.wanted().min(keys_max + 1),
+        )
+        .await?
+    {
+        let Some(left) = keys_max.checked_sub(piece.records.len()) else {
             return Ok(None);
         };
-        let at = self.at;
-        let query = || Query::Range {
-            range: range.clone(),
-            revision: at,
-            filter,
-            limit,
-        };
-        let answer = self.consistency.ask(self.etcd, query).await?;
-        let AnswerBody::Range(Ok(mut piece)) = answer.body else {
-            return Err(UNEXPECTED_RESPONSE);
-        };
-        if self.seen.revision == 0 {
-            self.seen = Seen {
-                revision: answer.revision,
-                term: answer.term,
-            };
-        }
-        self.at.get_or_insert(answer.revision);
-        self.consistency = Consistency::Local;
-        self.rest = piece.next.take().map(|key| range.from(key));
-        Ok(Some(piece))
+        keys_max = left;
+        selection.add(piece);
     }
+    Ok(Some((chunks.seen, selection.finish())))
 }
 
 /// The consistency of a transaction with only ranges, which needs no log entry; otherwise `None`.
@@ -180,7 +128,7 @@ pub(super) async fn txn(
     etcd: &Etcd,
     txn: &internal::Txn,
     consistency: Consistency,
-) -> Result<TxnResponse, Error> {
+) -> Result<Outgoing<TxnResponse>, Error> {
     permits_branches(etcd, txn)?;
     let mut attempt = 1;
     loop {
@@ -224,35 +172,90 @@ async fn try_txn(
     etcd: &Etcd,
     txn: &internal::Txn,
     consistency: Consistency,
-) -> Result<TxnResponse, Error> {
+) -> Result<Outgoing<TxnResponse>, Error> {
+    match small_txn(etcd, txn, consistency).await? {
+        Some(response) => Ok(response),
+        None => Box::pin(large_txn(etcd, txn)).await,
+    }
+}
+
+async fn small_txn(
+    etcd: &Etcd,
+    txn: &internal::Txn,
+    consistency: Consistency,
+) -> Result<Option<Outgoing<TxnResponse>>, Error> {
+    let (mut response, revision, branch) = compare(etcd, txn, consistency).await?;
+    let mut keys_max = FEW_KEYS;
+    for range in ranges(branch) {
+        let range = at_revision(etcd, range, revision)?;
+        let Some((_, found)) = read_few(etcd, &range, Consistency::Local, keys_max).await? else {
+            return Ok(None);
+        };
+        keys_max -= found.records.len();
+        let found = convert::found(convert::header_of(revision), found);
+        response.responses.push(ResponseOp {
+            response: Some(ResponseKind::ResponseRange(found)),
+        });
+    }
+    Ok(Outgoing::split(response, encode::txn).if_room(&etcd.budget))
+}
+
+async fn large_txn(etcd: &Etcd, txn: &internal::Txn) -> Result<Outgoing<TxnResponse>, Error> {
+    let all = ranges(&txn.success).chain(ranges(&txn.failure)).collect();
+    let mut reading = LargeRead::begin(etcd, all).await?;
+    let (response, revision, branch) = compare(etcd, txn, Consistency::Local).await?;
+    let mut response = Encoding::of(response);
+    for range in ranges(branch) {
+        let mut selected = reading.read(&at_revision(etcd, range, revision)?).await?;
+        selected.totals.header = convert::header_of(revision);
+        let range = encode::range_with(selected.totals, selected.kvs);
+        response = response.then(encode::range_in_txn(range));
+    }
+    Ok(reading.respond(response))
+}
+
+/// Returns the response without results, the revision to read at, and the branch to run.
+async fn compare<'a>(
+    etcd: &Etcd,
+    txn: &'a internal::Txn,
+    consistency: Consistency,
+) -> Result<(TxnResponse, Revision, &'a [internal::Operation]), Error> {
     let query = || Query::Compare(txn.compares.clone());
     let answer = consistency.ask(etcd, query).await?;
     let AnswerBody::Compared(succeeded) = answer.body else {
         return Err(UNEXPECTED_RESPONSE);
     };
-    let succeeded = succeeded?;
-    let branch = if succeeded {
-        &txn.success
-    } else {
-        &txn.failure
-    };
-    let mut responses = Vec::with_capacity(branch.len());
-    for operation in branch {
-        let Some(Operation::Range(range)) = &operation.operation else {
-            return Err(UNEXPECTED_RESPONSE);
-        };
-        let mut range = range.clone();
-        range.revision = revision_in_txn(etcd, range.revision, answer.revision)?;
-        let (_, found) = read(etcd, &range, Consistency::Local).await?;
-        let found = convert::found(convert::header_of(answer.revision), found);
-        responses.push(ResponseOp {
-            response: Some(ResponseKind::ResponseRange(found)),
-        });
-    }
-    Ok(TxnResponse {
+    let response = TxnResponse {
         header: etcd.header(answer.revision, answer.term),
-        succeeded,
-        responses,
+        succeeded: succeeded?,
+        responses: Vec::new(),
+    };
+    let branch = match response.succeeded {
+        true => &txn.success,
+        false => &txn.failure,
+    };
+    Ok((response, answer.revision, branch))
+}
+
+fn ranges(branch: &[internal::Operation]) -> impl Iterator<Item = &internal::Range> {
+    branch.iter().filter_map(range_of)
+}
+
+fn range_of(operation: &internal::Operation) -> Option<&internal::Range> {
+    match &operation.operation {
+        Some(Operation::Range(range)) => Some(range),
+        _ => None,
+    }
+}
+
+fn at_revision(
+    etcd: &Etcd,
+    range: &internal::Range,
+    newest: Revision,
+) -> Result<internal::Range, Error> {
+    Ok(internal::Range {
+        revision: revision_in_txn(etcd, range.revision, newest)?,
+        ..range.clone()
     })
 }
 
@@ -266,122 +269,5 @@ fn revision_in_txn(etcd: &Etcd, asked: i64, newest: Revision) -> Result<i64, Err
             RevisionError::Compacted { compacted: 0, .. } => Ok(signed(newest)),
             error => Err(error.into()),
         },
-    }
-}
-
-type Streamed = Result<RangeStreamResponse, Status>;
-
-/// Streams a range in key order while reading it.
-pub(super) fn stream(
-    etcd: &Etcd,
-    request: RangeRequest,
-) -> Result<ReceiverStream<Streamed>, Error> {
-    let consistency = Consistency::of(&request);
-    let (is_sorted, is_filtered) = (is_sorted(&request), is_filtered(&request));
-    let range = convert::range(request);
-    rules::check_range(&range)?;
-    if is_sorted {
-        return Err(Error::StreamSorted);
-    }
-    if is_filtered {
-        return Err(Error::StreamFiltered);
-    }
-    let (sender, receiver) = mpsc::channel(STREAMED_AHEAD);
-    let etcd = etcd.clone();
-    caller::spawn(async move {
-        let mut sending = StreamBatcher {
-            sender,
-            bytes_max: etcd.settings.max_request_bytes,
-            batch: Vec::new(),
-            bytes: 0,
-        };
-        if let Err(error) = send(&etcd, &range, consistency, &mut sending).await {
-            // Fails only if the client has disconnected.
-            sending.sender.send(Err(error.into_status())).await.ok();
-        }
-    });
-    Ok(ReceiverStream::new(receiver))
-}
-
-/// Whether the request needs an order other than by key. A target without an order is ignored.
-fn is_sorted(request: &RangeRequest) -> bool {
-    match SortOrder::try_from(request.sort_order) {
-        Ok(SortOrder::None) => false,
-        Ok(SortOrder::Ascend) => request.sort_target != i32::from(SortTarget::Key),
-        _ => true,
-    }
-}
-
-fn is_filtered(request: &RangeRequest) -> bool {
-    let filters = [
-        request.min_mod_revision,
-        request.max_mod_revision,
-        request.min_create_revision,
-        request.max_create_revision,
-    ];
-    filters != [0; 4]
-}
-
-async fn send(
-    etcd: &Etcd,
-    range: &internal::Range,
-    consistency: Consistency,
-    sending: &mut StreamBatcher,
-) -> Result<(), Error> {
-    let mut pieces = ChunkReader::new(etcd, range, consistency);
-    let mut left = match usize::try_from(range.limit) {
-        _ if range.count_only => 0,
-        Ok(0) | Err(_) => usize::MAX,
-        Ok(limit) => limit,
-    };
-    let mut last = RangeResponse::default();
-    while let Some(piece) = pieces
-        .next(Filter::default(), left.saturating_add(1))
-        .await?
-    {
-        last.count += signed(piece.count);
-        last.more |= piece.records.len() > left && !range.count_only;
-        for mut record in piece.records.into_iter().take(left) {
-            if range.keys_only {
-                record.value = Default::default();
-            }
-            left -= 1;
-            sending.add(convert::key_value(record)).await;
-        }
-        if sending.sender.is_closed() {
-            return Ok(());
-        }
-    }
-    last.header = etcd.header(pieces.seen.revision, pieces.seen.term);
-    sending.flush(last).await;
-    Ok(())
-}
-
-/// Records read but not yet sent.
-struct StreamBatcher {
-    sender: mpsc::Sender<Streamed>,
-    bytes_max: usize,
-    batch: Vec<KeyValue>,
-    bytes: usize,
-}
-
-impl StreamBatcher {
-    async fn add(&mut self, key_value: KeyValue) {
-        let bytes = key_value.encoded_len();
-        if !self.batch.is_empty() && self.bytes + bytes > self.bytes_max {
-            self.flush(RangeResponse::default()).await;
-        }
-        self.bytes += bytes;
-        self.batch.push(key_value);
-    }
-
-    async fn flush(&mut self, mut response: RangeResponse) {
-        self.bytes = 0;
-        response.kvs = std::mem::take(&mut self.batch);
-        let message = RangeStreamResponse {
-            range_response: Some(response),
-        };
-        // Fails only if the client has disconnected, which the caller checks after each chunk.
-        self.sender.send(Ok(message)).await.ok();
     }
 }

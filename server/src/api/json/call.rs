@@ -1,0 +1,201 @@
+//! Serves one JSON call through its gRPC service.
+
+use std::{future::poll_fn, sync::Arc};
+
+use axum::{
+    body::Body,
+    extract::Request,
+    http::{self, HeaderMap, HeaderName, HeaderValue, header, request::Parts},
+    response::{IntoResponse as _, Response},
+};
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use http_body::Body as _;
+use tokio::sync::oneshot;
+use tonic::{Status, codegen::StdError};
+
+use super::{
+    Dialect, INLINE_BYTES_MAX, Method, Services,
+    dialect::{JSON, too_large},
+    responses::Responses,
+    streams::{self, Messages},
+};
+use crate::{
+    api::request::reader::Reader,
+    auth::identity::CertifiedUser,
+    budget::{Budget, SMALL_BYTES, stall::Holds},
+    node::caller::ClientAddress,
+    worker,
+};
+
+/// Headers with this prefix become gRPC metadata, without the prefix.
+const METADATA_PREFIX: &str = "grpc-metadata-";
+
+#[derive(Clone)]
+pub(super) struct Call<S> {
+    pub(super) method: &'static Method,
+    pub(super) services: S,
+    pub(super) budget: Arc<Budget>,
+    /// The maximum size of a request message.
+    pub(super) json_max: usize,
+}
+
+impl<S: Services> Call<S> {
+    pub(super) async fn serve(self, request: Request) -> Response {
+        let (dialect, streams_out) = (self.method.dialect, self.method.streams_out);
+        if dialect == Dialect::Native && request.uri().query().is_some_and(|it| !it.is_empty()) {
+            let text = "arguments belong in the JSON body, not in the query string";
+            return dialect.refused(&Status::invalid_argument(text), false);
+        }
+        let len = request.body().size_hint().exact();
+        let (head, body) = request.into_parts();
+        let (head, reader) = (
+            self.grpc_head(&head),
+            Reader::new(tonic::body::Body::new(body)),
+        );
+        let response = match streams_out {
+            true => Box::pin(self.stream(head, reader)).await,
+            false => self.unary(head, reader, len).await,
+        };
+        response.unwrap_or_else(|status| dialect.refused(&status, streams_out))
+    }
+
+    async fn unary(
+        self,
+        head: http::Request<()>,
+        mut reader: Reader,
+        len: Option<u64>,
+    ) -> Result<Response, Status> {
+        let json = self.receive(&mut reader, len).await?;
+        let mut reservation = reader.end_upload();
+        if let Some(reservation) = &mut reservation {
+            reservation.resize(json.len());
+        }
+        let is_large = json.len() > INLINE_BYTES_MAX;
+        let sent = async move {
+            let message = self.method.convert(&json)?;
+            drop(json);
+            self.send(head, message.into()).await
+        };
+        let mut responses = match is_large {
+            true => Box::pin(worker::run(sent)).await?,
+            false => sent.await?,
+        };
+        drop(reservation);
+        let len = responses.wait().await?;
+        let len = len.ok_or_else(|| Status::internal("the response has no message"))?;
+        let first = responses.begin(len).await?;
+        if !responses.is_within_message() {
+            return Ok(respond(JSON, None, first.into()));
+        }
+        let holds = responses.holds;
+        let rest = stream::try_unfold(Box::new(responses), async |mut responses| {
+            Ok::<_, Status>(match responses.is_within_message() {
+                true => Some((responses.resume(Vec::new()).await?, responses)),
+                false => None,
+            })
+        });
+        let pieces = stream::iter([Ok(first)]).chain(rest);
+        Ok(respond(JSON, holds, Body::from_stream(pieces)))
+    }
+
+    /// Reads a whole body, whose length may be known.
+    async fn receive(&self, reader: &mut Reader, len: Option<u64>) -> Result<Bytes, Status> {
+        let too_many = self.json_max + 1;
+        let bytes = match len.map(|len| usize::try_from(len).unwrap_or(usize::MAX)) {
+            Some(len) if len >= too_many => {
+                reader.skip(too_many).await?;
+                return Err(too_large(self.json_max));
+            }
+            Some(len) => len,
+            None => match reader.peek(SMALL_BYTES + 1).await?.len() {
+                len @ ..=SMALL_BYTES => len,
+                _ => too_many,
+            },
+        };
+        (reader.begin_or_skip(&self.budget, self.method.rpc, bytes)).await?;
+        let json = Some(reader.take(bytes).await?).filter(|json| json.len() < too_many);
+        // Reach the end of the body, or HTTP/2 would reset the stream.
+        reader.peek(1).await?;
+        json.ok_or_else(|| too_large(self.json_max))
+    }
+
+    /// Waits for the first message before responding, so an early error can set the HTTP status.
+    async fn stream(self, head: http::Request<()>, reader: Reader) -> Result<Response, Status> {
+        let method = self.method;
+        let mut messages = Messages::new(method, reader, self.json_max, Arc::clone(&self.budget));
+        let first = messages.next().await?;
+        let (report, mut malformed) = oneshot::channel();
+        let body = if method.streams_in {
+            Body::from_stream(messages.rest(first, report))
+        } else {
+            drop(report);
+            if method.dialect == Dialect::Native
+                && first.is_some()
+                && messages.next().await?.is_some()
+            {
+                return Err(Status::invalid_argument("this method takes one request"));
+            }
+            first.map_or_else(|| method.convert(b""), Ok)?.into()
+        };
+        let mut responses = self.send(head, body).await?;
+        streams::wait(&mut responses, &mut malformed).await?;
+        let (kind, holds) = (method.dialect.stream_type(), responses.holds);
+        let lines = streams::lines(method.dialect, responses, malformed);
+        Ok(respond(kind, holds, Body::from_stream(lines)))
+    }
+
+    /// The gRPC request with the caller's metadata, certificate and address.
+    fn grpc_head(&self, head: &Parts) -> http::Request<()> {
+        let mut request = http::Request::new(());
+        *request.method_mut() = http::Method::POST;
+        *request.version_mut() = http::Version::HTTP_2;
+        *request.uri_mut() = self.method.path.clone().into();
+        *request.headers_mut() = metadata(&head.headers);
+        if let Some(user) = head.extensions.get::<CertifiedUser>() {
+            request.extensions_mut().insert(user.clone());
+        }
+        if let Some(address) = head.extensions.get::<ClientAddress>() {
+            request.extensions_mut().insert(address.clone());
+        }
+        request
+    }
+
+    async fn send(mut self, head: http::Request<()>, body: Body) -> Result<Responses, Status> {
+        let unavailable = |error: StdError| Status::unavailable(error.to_string());
+        let ready = poll_fn(|context| self.services.poll_ready(context).map_err(Into::into));
+        ready.await.map_err(unavailable)?;
+        let response = (self.services).call(head.map(|()| tonic::body::Body::new(body)));
+        let response = response.await.map_err(|error| unavailable(error.into()))?;
+        Responses::new(self.method, response.map(tonic::body::Body::new))
+    }
+}
+
+fn metadata(headers: &HeaderMap) -> HeaderMap {
+    let passed = headers.iter().filter_map(|(name, value)| {
+        let name = match name.as_str() {
+            name @ "authorization" => name,
+            name => name.strip_prefix(METADATA_PREFIX)?,
+        };
+        // The others would change how messages are encoded.
+        let name = HeaderName::try_from(name)
+            .ok()
+            .filter(|_| !name.starts_with("grpc-"));
+        Some((name?, value.clone()))
+    });
+    let mut metadata = HeaderMap::from_iter(passed);
+    metadata.insert(header::TE, HeaderValue::from_static("trailers"));
+    metadata.insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("application/grpc"),
+    );
+    metadata
+}
+
+fn respond(kind: &'static str, holds: Option<Holds>, body: Body) -> Response {
+    let mut response = ([(header::CONTENT_TYPE, kind)], body).into_response();
+    if let Some(holds) = holds {
+        response.extensions_mut().insert(holds);
+    }
+    response
+}

@@ -1,0 +1,195 @@
+//! Ends the responses of clients that have stopped reading, once others need their memory.
+//!
+//! hyper does not poll a body while its client is not reading, so the body cannot time out by
+//! itself. It is kept in a slot that another task can empty.
+
+use std::{
+    pin::Pin,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        atomic::{AtomicU64, Ordering},
+    },
+    task::{Context, Poll, ready},
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use http_body::{Body as HttpBody, Frame};
+use tonic::{Status, body::Body};
+
+/// How far a client may fall behind its minimum rate. Longer than most pauses of a healthy one.
+const LAG_MAX: Duration = Duration::from_secs(5);
+/// The rate at which a client must send or receive what others are waiting for.
+pub(crate) const BYTES_PER_SECOND_MIN: u32 = 64 << 10;
+
+/// How far a transfer is behind a minimum rate. Only time spent waiting for the client counts, and
+/// being fast earns no credit.
+#[derive(Debug)]
+pub(crate) struct Lag {
+    bytes_per_second: u32,
+    behind: Duration,
+}
+
+impl Lag {
+    pub(crate) fn new(bytes_per_second: u32) -> Self {
+        Self {
+            bytes_per_second,
+            behind: Duration::ZERO,
+        }
+    }
+
+    /// Notes that the client took this long for these bytes.
+    pub(crate) fn note(&mut self, waited: Duration, bytes: usize) {
+        let earned = Duration::from_secs(bytes as u64) / self.bytes_per_second;
+        // Capped, so that a client can make up for a long pause that harmed nobody.
+        self.behind = ((self.behind + waited).saturating_sub(earned)).min(2 * LAG_MAX);
+    }
+
+    /// Whether the client is too far behind, given the current wait.
+    pub(crate) fn is_excessive(&self, waiting: Duration) -> bool {
+        self.behind + waiting > LAG_MAX
+    }
+}
+
+/// What an unread response holds. Also marks a response as one that may be evicted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Holds {
+    /// Reservations.
+    Budget,
+    /// A part of the node's buffer for watch events.
+    Events,
+    /// Either.
+    Both,
+}
+
+/// The responses that may be evicted.
+#[derive(Debug, Default)]
+pub(crate) struct Readers {
+    slots: Mutex<Vec<Weak<Mutex<Slot>>>>,
+    evictions: AtomicU64,
+}
+
+#[derive(Debug)]
+struct Slot {
+    /// `None` once evicted.
+    body: Option<Body>,
+    holds: Holds,
+    /// The time and size of the last frame, until the connection asks for the next.
+    sending: Option<(Instant, usize)>,
+    lag: Lag,
+}
+
+impl Readers {
+    /// Makes a body evictable. It then ends with `last`.
+    pub(crate) fn register(&self, body: Body, holds: Holds, last: Last) -> Body {
+        let slot = Arc::new(Mutex::new(Slot {
+            body: Some(body),
+            holds,
+            sending: None,
+            lag: Lag::new(BYTES_PER_SECOND_MIN),
+        }));
+        locked(&self.slots).push(Arc::downgrade(&slot));
+        Body::new(Evictable { slot, last })
+    }
+
+    /// Drops the stalled responses whose memory is needed. Returns their number.
+    pub(crate) fn evict(&self, now: Instant, is_needed: impl Fn(Holds) -> bool) -> usize {
+        let mut evicted = Vec::new();
+        locked(&self.slots).retain(|slot| {
+            let Some(slot) = slot.upgrade() else {
+                return false;
+            };
+            // A body that is being polled has not stalled.
+            if let Ok(mut slot) = slot.try_lock()
+                && is_needed(slot.holds)
+                && let Some((since, _)) = slot.sending
+                && slot.lag.is_excessive(now.saturating_duration_since(since))
+            {
+                evicted.extend(slot.body.take());
+                return false;
+            }
+            true
+        });
+        (self.evictions).fetch_add(evicted.len() as u64, Ordering::Relaxed);
+        evicted.len()
+    }
+
+    pub(crate) fn evictions(&self) -> u64 {
+        self.evictions.load(Ordering::Relaxed)
+    }
+}
+
+/// Produces the end of an evicted response.
+pub(crate) type Last = fn(Status) -> Result<Frame<Bytes>, Status>;
+
+struct Evictable {
+    slot: Arc<Mutex<Slot>>,
+    last: Last,
+}
+
+impl HttpBody for Evictable {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let slot = &mut *locked(&self.slot);
+        let Some(body) = &mut slot.body else {
+            slot.body = Some(Body::empty());
+            // etcd's clients resume a watch, and retry a read, only with this code.
+            let status = Status::unavailable("the response was read too slowly");
+            return Poll::Ready(Some((self.last)(status)));
+        };
+        if let Some((since, bytes)) = slot.sending.take() {
+            slot.lag.note(since.elapsed(), bytes);
+        }
+        let frame = ready!(Pin::new(body).poll_frame(context));
+        let data = frame.iter().flatten().find_map(Frame::data_ref);
+        slot.sending = data.map(|data| (Instant::now(), data.len()));
+        Poll::Ready(frame)
+    }
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // Ignore poisoning: a body that panicked is not polled again.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use futures_util::stream;
+
+    use super::*;
+
+    #[test]
+    fn a_trickle_falls_behind_and_a_fast_client_makes_up_for_a_pause() {
+        let (mut lag, second) = (Lag::new(1_000), Duration::from_secs(1));
+        lag.note(Duration::ZERO, 1_000_000);
+        (0..6).for_each(|_| lag.note(second, 10));
+        assert!(lag.is_excessive(Duration::ZERO));
+        lag.note(3_600 * second, 0);
+        lag.note(Duration::ZERO, 10_000);
+        assert!(!lag.is_excessive(second));
+    }
+
+    #[test]
+    fn only_a_stalled_response_whose_memory_is_needed_is_evicted() {
+        let readers = Readers::default();
+        let register = |body| readers.register(Body::new(body), Holds::Budget, Err);
+        let silent = stream::pending::<Result<Bytes, Status>>();
+        let mut idle = register(axum::body::Body::from_stream(silent));
+        let mut stalled = register("unread".into());
+        let mut context = Context::from_waker(Waker::noop());
+        assert!(Pin::new(&mut idle).poll_frame(&mut context).is_pending());
+        assert!(Pin::new(&mut stalled).poll_frame(&mut context).is_ready());
+        let later = Instant::now() + 2 * LAG_MAX;
+        assert_eq!(readers.evict(later, |holds| holds == Holds::Events), 0);
+        assert_eq!(readers.evict(later, |_| true), 1);
+        let last = Pin::new(&mut stalled).poll_frame(&mut context);
+        assert!(matches!(last, Poll::Ready(Some(Err(_)))));
+    }
+}
