@@ -19,9 +19,10 @@ use pin_project_lite::pin_project;
 use tokio::{sync::oneshot, task};
 
 /// How long client tasks may run before the node and the peer links get the thread.
-pub(crate) const SLICE: Duration = Duration::from_millis(1);
-/// Tasks resumed together. All of them run, even if the first uses up the slice.
-const BATCH: usize = 8;
+pub(crate) const SLICE: Duration = Duration::from_millis(5);
+/// Tasks resumed together. All of them run, even if the first uses up the slice. The node runs
+/// between batches, so with few tasks in each, fewer requests would share an iteration.
+const BATCH: usize = 128;
 
 thread_local! {
     static QUEUES: RefCell<Queues> = RefCell::default();
