@@ -67,6 +67,8 @@ pub(crate) struct Budget {
 #[derive(Debug, Default)]
 struct Ledger {
     used: [usize; Kind::ALL.len()],
+    /// The part of `used` that is due to [`Reservation::try_grow`].
+    optional: [usize; Kind::ALL.len()],
     waiting: [VecDeque<Waiter>; Kind::ALL.len()],
     /// When a request body was last rejected.
     rejected_at: Option<Instant>,
@@ -214,7 +216,9 @@ impl Budget {
         // A steady flow of small reservations would never leave room for a large one.
         let large = Kind::Large as usize;
         let must_yield = used[large] == 0 && !ledger.waiting[large].is_empty();
-        used[kind as usize] <= self.floor || (self.common_used(used) <= self.common && !must_yield)
+        // A slow reader that took spare room must not take the floor from the others.
+        let needed = used[kind as usize] - ledger.optional[kind as usize];
+        needed <= self.floor || (self.common_used(used) <= self.common && !must_yield)
     }
 
     fn common_used(&self, used: [usize; Kind::ALL.len()]) -> usize {
@@ -227,6 +231,7 @@ impl Budget {
             budget: Arc::clone(self),
             kind,
             bytes,
+            optional: 0,
         }
     }
 
@@ -264,6 +269,8 @@ pub(crate) struct Reservation {
     budget: Arc<Budget>,
     kind: Kind,
     bytes: usize,
+    /// The part of `bytes` that is due to [`Reservation::try_grow`].
+    optional: usize,
 }
 
 impl Reservation {
@@ -276,7 +283,8 @@ impl Reservation {
         let mut ledger = self.budget.ledger();
         ledger.used[self.kind as usize] -= self.bytes;
         ledger.used[self.kind as usize] += bytes;
-        self.bytes = bytes;
+        ledger.optional[self.kind as usize] -= self.optional.saturating_sub(bytes);
+        (self.bytes, self.optional) = (bytes, self.optional.min(bytes));
         self.budget.grant(ledger);
     }
 
@@ -287,7 +295,9 @@ impl Reservation {
             && ledger.waiting.iter().all(VecDeque::is_empty);
         if is_spare {
             ledger.used[self.kind as usize] += bytes;
+            ledger.optional[self.kind as usize] += bytes;
             self.bytes += bytes;
+            self.optional += bytes;
         }
         is_spare
     }
@@ -355,6 +365,19 @@ mod tests {
         assert!(budget.try_reserve(Kind::Request, 200).is_none());
         drop(reads);
         assert!(large.now_or_never().is_some());
+    }
+
+    #[test]
+    fn a_slow_reader_and_a_large_waiter_leave_the_floor_to_other_reads() {
+        let budget = budget();
+        let mut slow = budget.try_reserve(Kind::Read, 30).unwrap();
+        assert!(slow.try_grow(400));
+        let mut large = pin!(budget.reserve(Kind::Read, 900));
+        assert!((&mut large).now_or_never().is_none());
+        assert!(budget.try_reserve(Kind::Read, 40).is_some());
+        drop(slow);
+        assert!(large.now_or_never().is_some());
+        assert_eq!(budget.ledger().optional, [0; 4]);
     }
 
     #[test]

@@ -67,6 +67,14 @@ impl<T> Outgoing<T> {
         self
     }
 
+    /// A message that must not wait, even without room.
+    pub(crate) fn forced(self, budget: &Arc<Budget>) -> Self {
+        match self {
+            Self::Small(_) => self,
+            Self::Large(_) => self.covered_by(budget.force(Kind::Result, 0)),
+        }
+    }
+
     /// The response to a read, unless it would have to wait for room.
     pub(crate) fn if_room(mut self, budget: &Arc<Budget>) -> Option<Self> {
         if let Self::Large(large) = &mut self {

@@ -138,7 +138,8 @@ impl HttpBody for Evictable {
         let slot = &mut *locked(&self.slot);
         let Some(body) = &mut slot.body else {
             slot.body = Some(Body::empty());
-            // etcd's clients resume a watch, and retry a read, only with this code.
+            // etcd's clients resume a watch with this code. Within a message, grpc-go reports
+            // INTERNAL instead, after which they resume a watch too, but do not retry a read.
             let status = Status::unavailable("the response was read too slowly");
             return Poll::Ready(Some((self.last)(status)));
         };

@@ -185,9 +185,13 @@ async fn unread_ranges_hold_little_and_are_served_from_their_revision() {
     assert_eq!(outdated.code(), Code::Unavailable, "{outdated}");
     assert!(keys_of(unread.remove(0)).await.unwrap() == kvs);
     drop(unread);
-    while member.metric("conclave_in_flight_bytes") > 0 {
-        sleep(Duration::from_millis(20)).await;
-    }
+    let released = async {
+        while member.metric("conclave_in_flight_bytes") > 0 {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let released = timeout(Duration::from_secs(60), released).await;
+    released.expect("all reservations are returned");
 }
 
 #[tokio::test]

@@ -13,7 +13,7 @@ use crate::{
         framing::{self, PREFIX_BYTES},
         request::reader::Reader,
     },
-    budget::stall::Holds,
+    budget::{SMALL_BYTES, stall::Holds},
     pacer,
 };
 
@@ -59,7 +59,10 @@ impl Responses {
         let mut json = Vec::from(before);
         if len > WHOLE_BYTES_MAX {
             self.printer = Some(Printer::new(*dialect, output.clone(), len, &mut json));
-            return Box::pin(self.resume(json)).await;
+            return match len {
+                ..=SMALL_BYTES => Box::pin(self.print(json)).await,
+                _ => Box::pin(self.resume(json)).await,
+            };
         }
         dialect.print(output, exactly(&mut self.reader, len).await?, &mut json)?;
         json.extend_from_slice(after.as_bytes());
@@ -71,8 +74,12 @@ impl Responses {
     }
 
     /// Appends the next piece of the current message to `json`.
-    pub(super) async fn resume(&mut self, mut json: Vec<u8>) -> Result<Bytes, Status> {
+    pub(super) async fn resume(&mut self, json: Vec<u8>) -> Result<Bytes, Status> {
         pacer::step().await;
+        self.print(json).await
+    }
+
+    async fn print(&mut self, mut json: Vec<u8>) -> Result<Bytes, Status> {
         if let Some(printer) = &mut self.printer
             && printer.print(&mut self.reader, &mut json).await?
         {

@@ -19,6 +19,7 @@ use conclave_proto::{
     v1::{self, queue_server::Queue},
 };
 
+use futures_util::TryStreamExt as _;
 use tonic::{Response, Status, Streaming};
 
 use self::convert::{as_job, new_jobs, reports, stale};
@@ -85,6 +86,12 @@ service! {
     ) -> Result<Response<Self::WorkStream>, Status> {
         let work = work::open(Arc::clone(&self.0), request.into_inner());
         let responses = self.0.stream(Method::QueueWork, work).await?;
+        // A batch of jobs that waited would hold up the completions and extensions behind it.
+        let budget = Arc::clone(&self.0.budget);
+        let force = move |message: v1::WorkResponse| {
+            response::Outgoing::<v1::WorkResponse>::from(message).forced(&budget)
+        };
+        let responses = responses.map(|responses| responses.map_ok(force));
         Ok(response::streamed(&self.0.budget, Holds::Budget, responses))
     }
 }

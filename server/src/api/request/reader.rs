@@ -196,7 +196,8 @@ impl Upload {
                 self.lag.note(began.elapsed(), data.map_or(0, Bytes::len));
                 return frame;
             }
-            if self.lag.is_excessive(began.elapsed()) && self.budget.is_contended() {
+            let is_exempt = self.method.is_some_and(Method::releases);
+            if !is_exempt && self.lag.is_excessive(began.elapsed()) && self.budget.is_contended() {
                 return Some(Err(overloaded(self.method)));
             }
             self.check_at = Instant::now() + CHECK_EVERY;

@@ -126,6 +126,10 @@ impl Admission {
         context: &Arc<ServiceContext>,
         txn: &internal::Txn,
     ) -> Result<Self, Refusal> {
+        // Such as an unlock, which must not wait for the budget.
+        if !returns_values(txn) {
+            return Ok(Self(None));
+        }
         let mut ranges = Vec::new();
         collect_wide(txn, &mut ranges);
         Self::of(context, ranges).await
@@ -170,6 +174,17 @@ fn returned_by(delete: &internal::DeleteRange) -> Option<internal::Range> {
         key: delete.key.clone(),
         end: delete.end.clone(),
         ..internal::Range::default()
+    })
+}
+
+fn returns_values(txn: &internal::Txn) -> bool {
+    let mut operations = txn.success.iter().chain(&txn.failure);
+    operations.any(|operation| match &operation.operation {
+        Some(Operation::Range(_)) => true,
+        Some(Operation::Put(put)) => put.previous,
+        Some(Operation::DeleteRange(delete)) => delete.previous,
+        Some(Operation::Txn(txn)) => returns_values(txn),
+        None => false,
     })
 }
 

@@ -215,9 +215,14 @@ impl Segment {
             filter,
             ..
         } = &*self.source;
-        let mut chunks = ChunkReader::new(range, Consistency::Local);
+        // A read counts all keys of its range, also beyond its limit.
+        let segment = internal::Range {
+            key: self.first.clone(),
+            end: [&self.last[..], &[0]].concat().into(),
+            ..internal::Range::default()
+        };
+        let mut chunks = ChunkReader::new(&segment, Consistency::Local);
         chunks.at = at;
-        chunks.seek(self.first.clone());
         let mut kvs = Vec::with_capacity(self.count);
         while kvs.len() < self.count
             && let Some(piece) = chunks.next(etcd, *filter, self.count - kvs.len()).await?

@@ -45,13 +45,19 @@ pub(super) async fn range(
     let mut attempt = 1;
     loop {
         match try_range(etcd, &range, consistency).await {
-            Err(Error::Revision(RevisionError::Compacted { .. }))
-                if range.revision <= 0 && attempt < ATTEMPTS_MAX =>
-            {
-                attempt += 1;
+            Err(Error::Revision(RevisionError::Compacted { .. })) if range.revision <= 0 => {
+                attempt = next_attempt(attempt)?;
             }
             outcome => return outcome,
         }
+    }
+}
+
+/// The client did not ask for the compacted revision, so it finally gets an error that it retries.
+fn next_attempt(attempt: usize) -> Result<usize, Error> {
+    match attempt < ATTEMPTS_MAX {
+        true => Ok(attempt + 1),
+        false => Err(Error::ReadOutdated),
     }
 }
 
@@ -134,9 +140,9 @@ pub(super) async fn txn(
     loop {
         match try_txn(etcd, txn, consistency).await {
             Err(Error::Revision(RevisionError::Compacted { asked, .. }))
-                if attempt < ATTEMPTS_MAX && !asks_for(txn, asked) =>
+                if !asks_for(txn, asked) =>
             {
-                attempt += 1;
+                attempt = next_attempt(attempt)?;
             }
             outcome => return outcome,
         }
