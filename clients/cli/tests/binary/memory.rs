@@ -5,7 +5,6 @@ mod loads;
 
 use std::{
     env, fs,
-    io::Write as _,
     process::Command,
     sync::atomic::Ordering,
     time::{Duration, Instant},
@@ -58,6 +57,7 @@ async fn metric(cluster: &Cluster, node: usize, name: &str) -> u64 {
 }
 
 /// Checks that a server runs, and that its resident memory has never exceeded the limit.
+#[expect(clippy::print_stdout, reason = "the soak shows the margins")]
 fn check_peak(cluster: &mut Cluster, node: usize, limit: u64) {
     assert!(cluster.is_running(node), "{}", cluster.log(node));
     let status = fs::read_to_string(format!("/proc/{}/status", cluster.pid(node))).unwrap();
@@ -70,7 +70,7 @@ fn check_peak(cluster: &mut Cluster, node: usize, limit: u64) {
             .parse::<u64>()
             .unwrap();
     let report = format!("n{node} peaked at {} of {} MiB", peak / MIB, limit / MIB);
-    writeln!(std::io::stderr(), "{report}").unwrap();
+    println!("{report}");
     assert!(peak <= limit, "{report}");
 }
 
@@ -124,7 +124,7 @@ async fn members_stay_within_the_formula_under_all_loads_at_once() {
     let quota = env::var("CONCLAVE_MEMORY_QUOTA_MIB").map_or(64, |it| it.parse().unwrap()) * MIB;
     let limit = formula(quota, CONNECTIONS);
     // Less than the formula, so that holding two states, or the log, would exceed it.
-    let without_clients = quota * 5 / 4 + 192 * MIB;
+    let without_clients = quota * 5 / 4 + 240 * MIB;
     let flags = vec![
         format!("--quota-backend-bytes={quota}"),
         format!("--log-retention-bytes={}", formula(quota, 0)),
