@@ -48,7 +48,8 @@ impl Stream {
     /// The next response, or `None` at the end of the stream.
     pub(crate) async fn next(&mut self) -> Option<(u64, Outcome)> {
         while self.read.is_empty() {
-            let frame = timeout(TIMEOUT, self.replies.message()).await;
+            // The first response may follow over 100,000 calls that wait.
+            let frame = timeout(5 * TIMEOUT, self.replies.message()).await;
             self.read = frame.expect("no answer came").unwrap()?.replies;
             assert!(!self.read.is_empty(), "an empty frame");
         }
@@ -65,7 +66,7 @@ impl Stream {
 
     pub(crate) async fn open_session(&mut self) -> i64 {
         let request = v1::OpenSessionRequest {
-            ttl_ms: 60_000,
+            ttl_ms: 600_000,
             ..Default::default()
         };
         let Outcome::OpenSession(opened) = self.call(1, Request::OpenSession(request)).await else {
@@ -114,7 +115,7 @@ async fn calls_on_one_stream_run_concurrently_and_are_matched_by_tag() {
         attachment: 0,
     };
     let renewed = stream.call(5, Request::RenewSession(renewal)).await;
-    assert!(matches!(renewed, Outcome::RenewSession(renewed) if renewed.ttl_ms == 60_000));
+    assert!(matches!(renewed, Outcome::RenewSession(renewed) if renewed.ttl_ms == 600_000));
     let first = granted(stream.call(6, lock(one).unwrap()).await);
     // Both calls are in one frame, and the first has to wait for the second.
     let give_up = Request::ReleaseLock(release(one, first));

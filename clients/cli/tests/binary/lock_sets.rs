@@ -208,8 +208,10 @@ async fn at_the_quota_holders_can_still_downgrade_and_release() {
     let set = one.lock("a").limit(2).with("b").await.unwrap();
     let reader = tokio::spawn(two.lock("db").shared().with("b").into_future());
     cluster.waiters("db", 1).await;
-    eventually("the quota", || async {
-        client.kv().put(Put::new("k", vec![0; 50_000])).await.err()
+    let mut keys = 0..;
+    eventually("the quota", || {
+        let (kv, key) = (client.kv(), format!("k{}", keys.next().unwrap()));
+        async move { kv.put(Put::new(key, vec![0; 50_000])).await.err() }
     })
     .await;
     assert_eq!(reason(two.lock("c").shared().await), "NO_SPACE");
