@@ -240,6 +240,10 @@ impl Consensus {
             && self.raw.raft.raft_log.match_term(index, term)
     }
 
+    pub(crate) fn allowance(&self) -> Allowance {
+        self.config.allowance
+    }
+
     pub(crate) fn has_state(&self) -> bool {
         self.config.applied.is_some()
     }

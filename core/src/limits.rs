@@ -128,8 +128,6 @@ pub const SESSION_OVERHEAD_BYTES: u64 = 640;
 pub const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
 /// The leader starts to drop history for space once less than 1/n of the quota is free.
 pub const QUOTA_PARTS_FREE: u64 = 16;
-/// How far the state may exceed the quota while a compaction is about to free enough.
-pub const QUOTA_OVERSHOOT_BYTES_MAX: u64 = 32 << 20;
 /// Entries between comparisons of the members' states.
 pub const DIGEST_EVERY: u64 = 128;
 /// Comparisons retained for lagging members.

@@ -45,6 +45,8 @@ use crate::{
     checkpoint::{Part, Schedule, Sink, Writer},
     disk::{Disk, RangeReader},
     ids::{Index, NodeId, RequestNumber},
+    keyspace::reach,
+    limits,
     log::{Batch, Evicted, Log, LogError, Recovered},
     machine::Machine,
     replica::{
@@ -481,7 +483,11 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         while let Some(request) = self.window.next() {
             inputs.push(self.start(request));
         }
-        for request in inbox.take_requests() {
+        for mut request in inbox.take_requests() {
+            if let Request::Command(command) = &request.request {
+                let keys = reach::of_command(self.replica.state().keyspace(), &command.body);
+                request.is_slow = keys > limits::ENTRY_KEYS_MAX;
+            }
             match self.window.admit(request) {
                 Decision::Start(request) => inputs.push(self.start(request)),
                 Decision::Queued => {}

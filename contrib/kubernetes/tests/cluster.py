@@ -263,7 +263,7 @@ class Cluster:
         self.wait_for_api_server()
 
     def restart_api_server(self) -> None:
-        _, api_server, *_ = self.servers
+        api_server = self.servers.pop(1)
         api_server.kill()
         api_server.wait(30)
         assert isinstance(api_server.args, tuple)

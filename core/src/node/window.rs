@@ -1,14 +1,17 @@
-//! Flow control for large commands.
+//! Flow control for large commands, and for those that scan many keys.
 //!
 //! On its way through the log, a command is copied for each follower and for the disk. So a member
 //! has only a few megabytes under way, and the rest wait here, where their clients' requests already
 //! account for them. Small commands pass, so that uploads do not delay locks, except for those
 //! of the member itself: they undo abandoned calls, and must not overtake them.
+//!
+//! A command that scans many keys blocks every member while it is applied. It fills the window
+//! alone, so that renewals and other clients' commands run between two of them.
 
 use std::collections::VecDeque;
 
 use super::{Request, Responder, inbox::Queued};
-use crate::{allowance::Allowance, auth::Caller, ids::RequestNumber, machine::Machine};
+use crate::{allowance::Allowance, auth::Caller, ids::RequestNumber, limits, machine::Machine};
 
 /// Commands up to this size are limited only by their number.
 const SMALL_BYTES: usize = 1 << 10;
@@ -57,7 +60,9 @@ impl<M: Machine> Window<M> {
             return Decision::Start(request);
         }
         let bytes = self.waiting_bytes + request.bytes as u64;
-        if is_large(&request) && bytes > self.allowance.in_flight_bytes() {
+        let is_full = bytes > self.allowance.in_flight_bytes()
+            || self.waiting.len() >= limits::QUEUED_REQUESTS_MAX;
+        if is_large(&request) && is_full {
             return Decision::Rejected(request.respond);
         }
         self.waiting_bytes = bytes;
@@ -75,8 +80,12 @@ impl<M: Machine> Window<M> {
     /// Records that a request has started.
     pub(super) fn start(&mut self, number: RequestNumber, request: &Queued<M>) {
         if is_large(request) {
-            self.pending.push_back((number, request.bytes as u64));
-            self.pending_bytes += request.bytes as u64;
+            let bytes = match request.is_slow {
+                true => self.allowance.pending_bytes(),
+                false => request.bytes as u64,
+            };
+            self.pending.push_back((number, bytes));
+            self.pending_bytes += bytes;
         }
     }
 
@@ -113,7 +122,7 @@ impl<M: Machine> Window<M> {
 fn is_large<M: Machine>(queued: &Queued<M>) -> bool {
     match queued.request {
         Request::PriorityCommand(_) => queued.bytes > SMALL_PRIORITY_BYTES,
-        _ => queued.bytes > SMALL_BYTES,
+        _ => queued.bytes > SMALL_BYTES || queued.is_slow,
     }
 }
 

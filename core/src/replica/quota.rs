@@ -6,7 +6,7 @@
 use conclave_proto::internal::{NoSpace, command};
 
 use super::{Replica, commands::own};
-use crate::{STAMPED_QUOTA_SINCE, limits, machine::Machine};
+use crate::{STAMPED_QUOTA_SINCE, machine::Machine};
 
 impl<M: Machine> Replica<M> {
     /// The quota to stamp on an entry; 0 while older members would ignore it.
@@ -21,8 +21,9 @@ impl<M: Machine> Replica<M> {
     /// again while the state is too large.
     pub(super) fn guard_quota(&mut self) {
         let is_raised = self.state.system().is_out_of_space();
+        // Commands keep arriving while the compaction commits.
         let tolerated = match self.compact_for_space() {
-            true => limits::QUOTA_OVERSHOOT_BYTES_MAX,
+            true => self.consensus.allowance().uncommitted_bytes(),
             false => 0,
         };
         if is_raised || self.state.bytes().saturating_sub(tolerated) <= self.config.quota_bytes {

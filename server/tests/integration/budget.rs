@@ -6,9 +6,10 @@ use bytes::Bytes;
 use conclave_proto::{
     etcd::{
         etcdserverpb::{
-            CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse,
-            RequestOp, SnapshotRequest, TxnRequest, WatchCreateRequest, WatchRequest,
-            WatchResponse, kv_client::KvClient, maintenance_client::MaintenanceClient,
+            CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseTimeToLiveRequest,
+            PutRequest, RangeRequest, RangeResponse, RequestOp, SnapshotRequest, TxnRequest,
+            WatchCreateRequest, WatchRequest, WatchResponse, kv_client::KvClient,
+            lease_client::LeaseClient, maintenance_client::MaintenanceClient,
             range_request::SortOrder, request_op::Request as Op, response_op::Response as Done,
             watch_client::WatchClient, watch_request::RequestUnion,
         },
@@ -434,4 +435,35 @@ async fn snapshots_of_a_small_state_are_saved_side_by_side() {
 async fn a_slow_download_of_a_large_state_yields_to_the_next() {
     let ended = save_beside_a_stalled_download(17).await.unwrap_err();
     assert!(ended.message().contains("too slowly"), "{ended}");
+}
+
+#[tokio::test]
+async fn many_lists_of_a_lease_with_many_keys_wait_for_room() {
+    let member = Member::start().await;
+    let grant = LeaseGrantRequest { ttl: 600, id: 7 };
+    let mut client =
+        LeaseClient::new(member.client.channel.clone()).max_decoding_message_size(usize::MAX);
+    client.lease_grant(grant).await.unwrap();
+    for key in 0..20 {
+        let put = PutRequest {
+            lease: grant.id,
+            ..put(&format!("{key}{}", "k".repeat(MB)), 1)
+        };
+        member.kv().put(put).await.unwrap();
+    }
+    let request = LeaseTimeToLiveRequest {
+        id: grant.id,
+        keys: true,
+    };
+    let mut calls = tokio::task::JoinSet::new();
+    for _ in 0..8 {
+        let mut client = client.clone();
+        calls.spawn(async move { client.lease_time_to_live(request).await });
+    }
+    while !calls.is_empty() {
+        member.assert_within_budget();
+        if let Ok(Some(ended)) = timeout(Duration::from_millis(20), calls.join_next()).await {
+            assert_eq!(ended.unwrap().unwrap().into_inner().keys.len(), 20);
+        }
+    }
 }

@@ -659,3 +659,46 @@ fn a_copy_whose_receiver_is_gone_makes_way_for_the_next() {
         copy.try_iter().any(|part| matches!(part, Part::Rest(_)))
     });
 }
+
+#[test]
+fn commands_that_scan_many_keys_let_later_ones_run_in_between() {
+    let mut member = Member::leading();
+    let (reported, order) = mpsc::channel();
+    let ask = |member: &Member, body: command::Body, is_scan: bool| {
+        let reported = reported.clone();
+        let respond = Box::new(move |_| reported.send(is_scan).unwrap());
+        let request = node::Request::Command(body.into());
+        member.handle.ask(request, respond).unwrap();
+    };
+    let wait_for = |member: &mut Member, count: usize| {
+        let mut responses = Vec::new();
+        until("all responses", || {
+            member.turn();
+            responses.extend(order.try_iter());
+            responses.len() == count
+        });
+        responses
+    };
+    let keys = limits::ENTRY_KEYS_MAX + 1;
+    for key in 0..keys {
+        let put = Put {
+            key: format!("k{key}").into(),
+            ..Put::default()
+        };
+        ask(&member, command::Body::Put(put), false);
+    }
+    wait_for(&mut member, keys);
+    let scan = Txn {
+        compares: vec![Compare {
+            key: Bytes::from_static(b"k"),
+            end: Bytes::from_static(b"l"),
+            ..Compare::default()
+        }],
+        ..Txn::default()
+    };
+    for _ in 0..3 {
+        ask(&member, command::Body::Txn(scan.clone()), true);
+    }
+    ask(&member, letter(b"a"), false);
+    assert_eq!(wait_for(&mut member, 4), [true, false, true, true]);
+}

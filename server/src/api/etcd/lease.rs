@@ -31,7 +31,9 @@ use super::{
     Etcd, signed,
     status::{self, Error},
 };
-use crate::{api::response::Outgoing, methods::Method, metrics::Counted, node::status::Refusal};
+use crate::{
+    api::response::Outgoing, budget::Kind, methods::Method, metrics::Counted, node::status::Refusal,
+};
 
 const UNEXPECTED_RESPONSE: Error = Error::Refused(Refusal::Internal("Lease"));
 /// Maximum TTL in seconds.
@@ -81,11 +83,11 @@ impl Lease for LeaseService {
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
         let etcd = &self.0;
         let work = async |request: LeaseTimeToLiveRequest| {
-            let page = match request.keys {
-                true => etcd.reserve_page(Method::LeaseTimeToLive).await?,
-                false => None,
-            };
-            Ok(Outgoing::from(time_to_live(etcd, request).await?).covered_by(page))
+            let read = || time_to_live(etcd, request);
+            match request.keys {
+                true => list(etcd, Method::LeaseTimeToLive, read).await,
+                false => Ok(Outgoing::from(read().await?)),
+            }
         };
         etcd.serve(Method::LeaseTimeToLive, request, work).await
     }
@@ -95,12 +97,28 @@ impl Lease for LeaseService {
         request: Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
         let etcd = &self.0;
-        let work = async |_| {
-            let page = etcd.reserve_page(Method::LeaseLeases).await?;
-            Ok(Outgoing::from(leases(etcd).await?).covered_by(page))
-        };
+        let work = async |_| list(etcd, Method::LeaseLeases, || leases(etcd)).await;
         etcd.serve(Method::LeaseLeases, request, work).await
     }
+}
+
+/// Reads a list that etcd's API cannot page. If it exceeds the reservation for a page, it is dropped
+/// and read again once there is room for all of it.
+async fn list<T: prost::Message + 'static, F: Future<Output = Result<T, Error>>>(
+    etcd: &Etcd,
+    method: Method,
+    read: impl Fn() -> F,
+) -> Result<Outgoing<T>, Error> {
+    let page = etcd.reserve_page(method).await?;
+    let response = read().await?;
+    let bytes = response.encoded_len();
+    if bytes <= limits::LIST_BYTES_MAX {
+        return Ok(Outgoing::from(response).covered_by(page));
+    }
+    drop((page, response));
+    let whole = etcd.budget.reserve(Kind::Read, bytes).await;
+    let whole = whole.map_err(Refusal::from)?;
+    Ok(Outgoing::from(read().await?).covered_by(whole))
 }
 
 async fn grant(etcd: &Etcd, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Error> {
