@@ -160,7 +160,7 @@ def restart_the_api_server(cluster: Cluster) -> None:
     with urllib.request.urlopen("http://127.0.0.1:2379/metrics", timeout=20) as response:
         metrics = response.read().decode()
     codes = set(re.findall(r'conclave_requests_total\{.*Range.*code="(\w+)"', metrics))
-    assert "OK" in codes and not codes & {"ResourceExhausted", "Unavailable"}, codes
+    assert "Ok" in codes and not codes & {"ResourceExhausted", "Unavailable"}, codes
     status = Path(f"/proc/{cluster.servers[0].pid}/status").read_text()
     (peak_kib,) = re.findall(r"VmHWM:\s*(\d+)", status)
     assert int(peak_kib) << 10 < 2 * STORE_QUOTA_BYTES + (256 << 20), peak_kib

@@ -5,8 +5,8 @@
 //! account for them. Small commands pass, so that uploads do not delay locks, except for those
 //! of the member itself: they undo abandoned calls, and must not overtake them.
 //!
-//! A command that scans many keys blocks every member while it is applied. It fills the window
-//! alone, so that renewals and other clients' commands run between two of them.
+//! A command that scans many keys blocks every member while it is applied. It takes the whole
+//! window, so that renewals and small commands run between two of them.
 
 use std::collections::VecDeque;
 
@@ -35,7 +35,7 @@ pub(super) struct Window<M: Machine> {
 pub(super) enum Decision<M: Machine> {
     Start(Queued<M>),
     Queued,
-    /// Too many bytes wait already.
+    /// Too many commands or bytes wait already.
     Rejected(Responder<M>),
 }
 
@@ -52,7 +52,7 @@ impl<M: Machine> Window<M> {
     }
 
     pub(super) fn admit(&mut self, request: Queued<M>) -> Decision<M> {
-        let waits = match is_large(&request) {
+        let waits = match needs_room(&request) {
             true => self.is_waiting() || !self.has_room(),
             false => self.is_waiting() && is_own_command(&request),
         };
@@ -62,7 +62,7 @@ impl<M: Machine> Window<M> {
         let bytes = self.waiting_bytes + request.bytes as u64;
         let is_full = bytes > self.allowance.in_flight_bytes()
             || self.waiting.len() >= limits::QUEUED_REQUESTS_MAX;
-        if is_large(&request) && is_full {
+        if needs_room(&request) && is_full {
             return Decision::Rejected(request.respond);
         }
         self.waiting_bytes = bytes;
@@ -79,7 +79,7 @@ impl<M: Machine> Window<M> {
 
     /// Records that a request has started.
     pub(super) fn start(&mut self, number: RequestNumber, request: &Queued<M>) {
-        if is_large(request) {
+        if needs_room(request) {
             let bytes = match request.is_slow {
                 true => self.allowance.pending_bytes(),
                 false => request.bytes as u64,
@@ -119,7 +119,7 @@ impl<M: Machine> Window<M> {
     }
 }
 
-fn is_large<M: Machine>(queued: &Queued<M>) -> bool {
+fn needs_room<M: Machine>(queued: &Queued<M>) -> bool {
     match queued.request {
         Request::PriorityCommand(_) => queued.bytes > SMALL_PRIORITY_BYTES,
         _ => queued.bytes > SMALL_BYTES || queued.is_slow,

@@ -460,8 +460,9 @@ async fn many_lists_of_a_lease_with_many_keys_wait_for_room() {
         let mut client = client.clone();
         calls.spawn(async move { client.lease_time_to_live(request).await });
     }
+    let limit = member.metric("conclave_in_flight_limit_bytes");
     while !calls.is_empty() {
-        member.assert_within_budget();
+        assert!(member.metric("conclave_in_flight_bytes") <= limit);
         if let Ok(Some(ended)) = timeout(Duration::from_millis(20), calls.join_next()).await {
             assert_eq!(ended.unwrap().unwrap().into_inner().keys.len(), 20);
         }

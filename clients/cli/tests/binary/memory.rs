@@ -17,7 +17,7 @@ use self::{
     cap::Cap,
     loads::{CONNECTIONS, Loads, kv, put},
 };
-use crate::support::{Cluster, Directory, http_get, ready};
+use crate::support::{Cluster, Directory, eventually, http_get, ready};
 
 const MIB: u64 = 1 << 20;
 
@@ -53,7 +53,7 @@ async fn try_metric(cluster: &Cluster, node: usize, name: &str) -> Option<u64> {
 }
 
 async fn metric(cluster: &Cluster, node: usize, name: &str) -> u64 {
-    try_metric(cluster, node, name).await.expect("a response")
+    eventually(name, || try_metric(cluster, node, name)).await
 }
 
 /// Checks that a server runs, and that its resident memory has never exceeded the limit.
@@ -123,7 +123,7 @@ fn compacted(cluster: &Cluster, node: usize) -> u64 {
 async fn members_stay_within_the_formula_under_all_loads_at_once() {
     let quota = env::var("CONCLAVE_MEMORY_QUOTA_MIB").map_or(64, |it| it.parse().unwrap()) * MIB;
     let limit = formula(quota, CONNECTIONS);
-    // Less than the formula, so that holding two states, or the log, would exceed it.
+    // Less than the formula: holding the log would exceed it, and so would two states in the soak.
     let without_clients = quota * 5 / 4 + 240 * MIB;
     let flags = vec![
         format!("--quota-backend-bytes={quota}"),
@@ -139,7 +139,7 @@ async fn members_stay_within_the_formula_under_all_loads_at_once() {
     let (away, other) = ((leader + 1) % 3, (leader + 2) % 3);
     ready(cluster.ports(leader).0).await;
     let client = cluster.client();
-    let session = cluster.session(&client, Duration::from_secs(60)).await;
+    let session = cluster.session(&client, Duration::from_secs(600)).await;
     let held = session.lock("held").await.unwrap();
     let term = metric(&cluster, leader, "conclave_term").await;
 

@@ -112,7 +112,7 @@ async fn list<T: prost::Message + 'static, F: Future<Output = Result<T, Error>>>
     let page = etcd.reserve_page(method).await?;
     let response = read().await?;
     let bytes = response.encoded_len();
-    if bytes <= limits::LIST_BYTES_MAX {
+    if bytes <= method.page_bytes().unwrap_or(0) {
         return Ok(Outgoing::from(response).covered_by(page));
     }
     drop((page, response));
