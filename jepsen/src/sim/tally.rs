@@ -53,7 +53,6 @@ counted! {
         SlowSync = "slow_sync",
         SlowLeaderDisk = "slow_leader_disk",
         FailedLogRead = "failed_log_read",
-        CompactedDuringRead = "compacted_during_read",
         FailedLoad = "failed_checkpoint_load",
         FailedSync = "failed_sync",
         CallLost = "client_call_lost",
@@ -254,7 +253,6 @@ impl Tally {
             Fault::PacketsAfterPause,
             Fault::StreamBroken,
             Fault::FailedLogRead,
-            Fault::CompactedDuringRead,
         ];
         let injected = Fault::ALL.iter().filter(|fault| !weather.contains(fault));
         injected.map(|fault| self.faults[*fault as usize]).sum()

@@ -53,7 +53,7 @@ impl Node {
                 Vec::new()
             }
             Err(_) if is_compacted => {
-                context.tally.fault(Fault::CompactedDuringRead);
+                context.tally.fault(Fault::FailedLogRead);
                 Vec::new()
             }
             Err(error) => return context.checks.node_failed(self.index, &error),
