@@ -35,6 +35,21 @@ async fn write(client: Client, stop: Arc<Notify>) {
     }
 }
 
+/// Waits until `nodes` have compacted their logs. The timeout applies to each checkpoint on the
+/// way, since other tests compete for the disk.
+async fn wait_for_compaction(cluster: &Cluster, nodes: [usize; 2]) {
+    let is_compacted = |node: &usize| cluster.log(*node).contains("compacted the log");
+    let checkpoints = || cluster.log(nodes[0]).matches("wrote a checkpoint").count();
+    while !nodes.iter().all(is_compacted) {
+        let seen = checkpoints();
+        assert!(seen < 200, "the log is never compacted");
+        eventually("a checkpoint or a compacted log", || async {
+            (checkpoints() > seen || nodes.iter().all(is_compacted)).then_some(())
+        })
+        .await;
+    }
+}
+
 async fn serves(cluster: &Cluster, lock: &str) {
     let session = cluster
         .session(&cluster.client(), Duration::from_secs(10))
@@ -59,11 +74,7 @@ async fn a_server_behind_the_compacted_log_installs_a_checkpoint_and_rejoins() {
     for _ in 0..WRITERS {
         writers.spawn(write(cluster.client(), Arc::clone(&stop)));
     }
-    eventually("a log that is cut", || async {
-        let is_cut = |node| cluster.log(node).contains("compacted the log");
-        (is_cut(leader) && is_cut(other)).then_some(())
-    })
-    .await;
+    wait_for_compaction(&cluster, [leader, other]).await;
 
     // Restart it while writes continue.
     cluster.spawn(away);
