@@ -17,6 +17,7 @@
 //! undelivered events, the watcher is cancelled; it never misses events silently.
 
 mod matcher;
+mod unread;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -26,7 +27,7 @@ use std::{
 
 use bytes::Bytes;
 
-use self::matcher::Matcher;
+use self::{matcher::Matcher, unread::Unread};
 use crate::{
     auth::{Auth, Caller, Denied},
     ids::Revision,
@@ -155,7 +156,7 @@ pub struct Load {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SharedBuffer {
-    /// The unread bytes in it.
+    /// The bytes in it.
     pub bytes: u64,
     /// The number of watchers that wait for room in it.
     pub waiting: usize,
@@ -179,7 +180,9 @@ pub struct Hub {
     at_once_left: usize,
     /// The limit on unread bytes per stream. The last revision may exceed it.
     queue_bytes_max: u64,
-    /// The sum of [`Stream::shared`].
+    /// The keyspace may no longer hold the versions in events up to this revision.
+    released: Revision,
+    /// The sum of [`Unread::shared_bytes`].
     shared_bytes: u64,
     shared_bytes_max: u64,
     /// The number of watchers that are behind, stalled or starved.
@@ -214,15 +217,7 @@ struct Stream {
     /// The number of its watchers that are not live.
     unsynced: usize,
     stalled: BTreeSet<WatcherId>,
-    /// Bytes of events that were sent and not yet read.
-    unread: u64,
-}
-
-impl Stream {
-    /// The unread bytes that exceed its own buffer.
-    fn shared(&self) -> u64 {
-        self.unread.saturating_sub(limits::WATCH_OWN_BYTES)
-    }
+    unread: Unread,
 }
 
 fn bytes_of(events: &[Event]) -> u64 {
@@ -250,6 +245,7 @@ impl Hub {
             deliveries_left: limits::WATCH_DELIVERIES_PER_TURN_MAX,
             at_once_left: limits::WATCH_CHANGES_PER_TURN_MAX,
             queue_bytes_max,
+            released: 0,
             shared_bytes: 0,
             shared_bytes_max: u64::MAX,
             lagging: 0,
@@ -258,9 +254,10 @@ impl Hub {
         }
     }
 
-    /// Limits the unread bytes of all streams together, beyond [`limits::WATCH_OWN_BYTES`] each.
-    /// The last revision may exceed the limit. Readers must then report what they have consumed by
-    /// the time that it reaches [`limits::WATCH_CONSUMED_BYTES_MAX`].
+    /// Limits the memory of all streams' unread events, beyond [`limits::WATCH_OWN_BYTES`] each.
+    /// Keys and values count only once their revision is compacted, since the keyspace shares them
+    /// until then. That, or the last revision, may exceed the limit. Readers must report what they
+    /// have consumed by the time that it reaches [`limits::WATCH_CONSUMED_BYTES_MAX`].
     pub fn limit_shared(&mut self, bytes_max: u64) {
         self.shared_bytes_max = bytes_max;
     }
@@ -339,7 +336,8 @@ impl Hub {
                     self.watchers.remove(&watcher);
                     self.lagging -= 1;
                 }
-                self.shared_bytes -= self.streams.remove(&stream).map_or(0, |it| it.shared());
+                let closed = self.streams.remove(&stream);
+                self.shared_bytes -= closed.map_or(0, |it| it.unread.shared_bytes());
             }
         }
     }
@@ -347,6 +345,7 @@ impl Hub {
     /// Sends live watchers the events since the last call. Must be called after each entry, before
     /// the next one drops compacted events.
     pub fn advance(&mut self, keyspace: &Keyspace, out: &mut Notices) {
+        self.release(keyspace.compacted());
         while self.seen < keyspace.revision() {
             if self.live.is_empty() && self.later.is_empty() {
                 self.seen = keyspace.revision();
@@ -396,6 +395,7 @@ impl Hub {
     /// Switches to a newer keyspace. Watchers get the intervening events from its history.
     pub fn install(&mut self, keyspace: &Keyspace) {
         let seen = mem::replace(&mut self.seen, keyspace.revision());
+        self.release(seen.max(keyspace.compacted()));
         let live: Vec<WatcherId> = self
             .watchers
             .iter()
@@ -491,10 +491,10 @@ impl Hub {
     }
 
     fn consumed(&mut self, stream: StreamId, bytes: u64) {
-        self.change_unread(stream, |unread| unread.saturating_sub(bytes));
+        self.change_unread(stream, |unread| unread.consume(bytes));
         let window = self.window();
         if let Some(read) = self.streams.get_mut(&stream)
-            && read.unread <= window / 2
+            && read.unread.bytes() <= window / 2
         {
             for watcher in mem::take(&mut read.stalled) {
                 self.set_stage(watcher, Stage::Behind);
@@ -502,11 +502,23 @@ impl Hub {
         }
     }
 
-    fn change_unread(&mut self, stream: StreamId, change: impl FnOnce(u64) -> u64) {
+    fn change_unread(&mut self, stream: StreamId, change: impl FnOnce(&mut Unread)) {
         if let Some(stream) = self.streams.get_mut(&stream) {
-            self.shared_bytes -= stream.shared();
-            stream.unread = change(stream.unread);
-            self.shared_bytes += stream.shared();
+            self.shared_bytes -= stream.unread.shared_bytes();
+            change(&mut stream.unread);
+            self.shared_bytes += stream.unread.shared_bytes();
+        }
+    }
+
+    /// Charges the streams for the versions in their events up to this revision.
+    fn release(&mut self, revision: Revision) {
+        if revision <= self.released {
+            return;
+        }
+        (self.released, self.shared_bytes) = (revision, 0);
+        for Stream { unread, .. } in self.streams.values_mut() {
+            unread.release(revision);
+            self.shared_bytes += unread.shared_bytes();
         }
     }
 
@@ -611,7 +623,7 @@ impl Hub {
     }
 
     fn has_no_room(&self, stream: &Stream) -> bool {
-        stream.unread >= self.window()
+        stream.unread.bytes() >= self.window()
     }
 
     /// The unread bytes at which a stream stalls. Half of the shared buffer is kept for revisions
@@ -629,7 +641,7 @@ impl Hub {
 
     /// Whether either buffer has room for these events of a watcher.
     fn admits(&self, id: WatcherId, events: &[Event]) -> bool {
-        let unread = || self.streams[&self.watchers[&id].stream].unread;
+        let unread = || self.streams[&self.watchers[&id].stream].unread.bytes();
         self.has_shared_room() || unread() + bytes_of(events) <= limits::WATCH_OWN_BYTES
     }
 
@@ -651,7 +663,7 @@ impl Hub {
             self.cancel(id, Some(keyspace.complete_from()), out);
             return 0;
         }
-        let room = self.window() - stream.unread;
+        let room = self.window() - stream.unread.bytes();
         let excerpt = keyspace.events_since(&watcher.of, watcher.next, max, room);
         if !self.admits(id, &excerpt.events) {
             self.set_stage(id, Stage::Starved);
@@ -679,7 +691,8 @@ impl Hub {
         let stream = self.watchers[&id].stream;
         let bytes = bytes_of(&events);
         self.delivered += events.len() as u64;
-        self.change_unread(stream, |unread| unread + bytes);
+        let released = self.released;
+        self.change_unread(stream, |unread| unread.add(&events, bytes, released));
         let notice = Notice::Events {
             watcher: id,
             revision,

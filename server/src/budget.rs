@@ -274,6 +274,10 @@ pub(crate) struct Reservation {
 }
 
 impl Reservation {
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Replaces an estimate with the actual size, even without room.
     pub(crate) fn resize(&mut self, bytes: usize) {
         let bytes = bytes.min(self.budget.reservation_bytes_max());

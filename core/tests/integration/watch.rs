@@ -531,6 +531,8 @@ fn streams_take_turns_in_the_shared_buffer_and_small_events_pass() {
     overlay.put("short".into(), Bytes::new(), None);
     let writes = overlay.into_writes();
     keyspace.keep(writes);
+    // Only the events keep the long value alive.
+    keyspace.compact(keyspace.revision()).unwrap();
     let notified = |hub: &mut Hub| {
         let mut notices = Notices::new();
         hub.advance(&keyspace, &mut notices);

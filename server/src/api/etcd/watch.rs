@@ -4,6 +4,8 @@
 //! converts it to etcd's messages. A stream is polled by its own connection, so a slow client
 //! delays only itself.
 
+mod encode;
+
 use std::{
     collections::{BTreeMap, VecDeque},
     pin::{Pin, pin},
@@ -36,7 +38,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use super::{Etcd, kv::convert::key_value, signed, status, status::Error};
 use crate::{
     api::{
-        response::{self, Outgoing, Placeholder, encoding::Encoding},
+        response::{self, Outgoing, Placeholder},
         routes::REQUEST_OVERHEAD_BYTES,
     },
     budget::{Kind, stall::Holds},
@@ -48,8 +50,6 @@ use crate::{
 const NO_WATCHER: i64 = -1;
 /// Maximum pending watcher creations per stream.
 const CREATING_MAX: usize = 1_024;
-/// The number of the field `WatchResponse.events`.
-const EVENTS: u32 = 11;
 /// Backoff when the node is overloaded.
 const RETRY_AFTER: Duration = Duration::from_millis(10);
 
@@ -438,10 +438,7 @@ impl StreamState {
 }
 
 fn outgoing(etcd: &Etcd, response: WatchResponse) -> Outgoing<WatchResponse> {
-    let mut outgoing = Outgoing::split(response, |mut response| {
-        let events = Encoding::repeated(EVENTS, std::mem::take(&mut response.events));
-        Encoding::of(response).then(events)
-    });
+    let mut outgoing = Outgoing::split(response, encode::response);
     if let Outgoing::Large(large) = &mut outgoing {
         // The node counts the events until they are reported as consumed.
         large.reservation = Some(etcd.budget.force(Kind::Result, 0));

@@ -132,7 +132,7 @@ fn pieces(large: Large, budget: Arc<Budget>, compresses: bool) -> Pieces {
             return Err(Status::resource_exhausted(text));
         }
         // The length comes first, so all of the output is in memory. gRPC lets each message choose.
-        let fits = len <= (large.encoding.memory_bytes()).min(budget.reservation_bytes_max());
+        let fits = (large.reservation.as_ref()).is_some_and(|it| len <= it.bytes());
         let compresses = compresses && fits;
         if compresses {
             large.encoding = compress(large.encoding).await?;

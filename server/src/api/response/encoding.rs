@@ -56,6 +56,19 @@ impl Encoding {
         })
     }
 
+    /// A field of type `bytes`, which is copied only a piece at a time.
+    pub(crate) fn bytes(number: u32, mut value: Bytes) -> Self {
+        if value.is_empty() {
+            return Self::default();
+        }
+        let field = Self::ready(value.len(), 0, move |buffer| {
+            let room = PIECE_BYTES.saturating_sub(buffer.len());
+            buffer.extend_from_slice(&value.split_to(room.min(value.len())));
+            !value.is_empty()
+        });
+        field.nested(number)
+    }
+
     /// A repeated field. Each element is dropped once it is encoded.
     pub(crate) fn repeated<M: Message + 'static>(number: u32, elements: Vec<M>) -> Self {
         let len = message::encoded_len_repeated(number, &elements);
