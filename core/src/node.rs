@@ -14,17 +14,16 @@ mod copies;
 mod handle;
 mod inbox;
 mod log_reader;
+mod save;
+mod scans;
+mod shared;
 mod window;
 
 use std::{
     collections::{BTreeMap, VecDeque},
     error::Error as _,
     fmt, io, mem,
-    sync::{
-        Arc, Mutex, PoisonError,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-        mpsc::SyncSender,
-    },
+    sync::{Arc, PoisonError, atomic::Ordering, mpsc::SyncSender},
     time::{Duration, SystemTime},
 };
 
@@ -34,10 +33,13 @@ use rustix::time::{ClockId, clock_gettime};
 pub use self::{
     handle::{Handle, Sent},
     inbox::{ClientCommand, Request},
+    save::{Save, Saved},
 };
 use self::{
     inbox::{Inbox, Queued, Taken},
     log_reader::LogReader,
+    scans::Scans,
+    shared::Shared,
     window::{Decision, Window},
 };
 use crate::{
@@ -45,13 +47,10 @@ use crate::{
     checkpoint::{Part, Schedule, Sink, Writer},
     disk::{Disk, RangeReader},
     ids::{Index, NodeId, RequestNumber},
-    keyspace::reach,
-    limits,
     log::{Batch, Evicted, Log, LogError, Recovered},
     machine::Machine,
     replica::{
         Answer, Config, Failure, Fatal, Fetch, Finished, Input, Now, Replica, Role, SessionEvent,
-        Status,
     },
     roster::Roster,
     state::State,
@@ -187,6 +186,7 @@ fn assemble<M: Machine + Send + 'static, D: Disk>(
         log: Some(log),
         log_reader: None,
         window: Window::new(allowance),
+        scans: Scans::new(allowance.in_flight_bytes()),
         unsaved: Vec::new(),
         handed: 0,
         received: None,
@@ -211,58 +211,6 @@ fn assemble<M: Machine + Send + 'static, D: Disk>(
     (handle, node)
 }
 
-/// Shared by the node and its handles.
-struct Shared<M: Machine> {
-    inbox: Mutex<Inbox<M>>,
-    peer_bytes_max: usize,
-    wake: Arc<dyn Fn() + Send + Sync>,
-    status: Mutex<Arc<Status>>,
-    /// The highest apply version of each member in `Status::members`.
-    apply_versions: Mutex<BTreeMap<NodeId, u32>>,
-    log_bytes: AtomicU64,
-    log_cache_bytes: AtomicU64,
-    is_disk_slow: AtomicBool,
-    is_checkpoint_overdue: AtomicBool,
-    /// The last entry in the newest durable checkpoint.
-    checkpoint: AtomicU64,
-    /// Another member needs a checkpoint that includes this entry.
-    wanted: AtomicU64,
-    installs: AtomicU64,
-    /// The checkpoints that are being sent, with their receivers.
-    sent: Arc<Mutex<Vec<(NodeId, Index)>>>,
-    watch_buffer: Mutex<watch::SharedBuffer>,
-}
-
-impl<M: Machine> Shared<M> {
-    fn new(
-        config: &Config,
-        allowance: Allowance,
-        wake: Arc<dyn Fn() + Send + Sync>,
-        log_bytes: u64,
-        checkpoint: Index,
-    ) -> Self {
-        Self {
-            inbox: Mutex::new(Inbox::default()),
-            peer_bytes_max: allowance.peer_inbox_bytes(),
-            wake,
-            status: Mutex::new(Arc::new(Status {
-                roster: Arc::clone(&config.roster),
-                ..Status::default()
-            })),
-            apply_versions: Mutex::default(),
-            log_bytes: AtomicU64::new(log_bytes),
-            log_cache_bytes: AtomicU64::new(0),
-            is_disk_slow: AtomicBool::new(false),
-            is_checkpoint_overdue: AtomicBool::new(false),
-            checkpoint: AtomicU64::new(checkpoint),
-            wanted: AtomicU64::new(0),
-            installs: AtomicU64::new(0),
-            sent: Arc::default(),
-            watch_buffer: Mutex::default(),
-        }
-    }
-}
-
 /// A cluster member with its log. Dropping it fails all pending requests.
 pub struct Node<M: Machine, D: Disk> {
     replica: Replica<M>,
@@ -271,6 +219,7 @@ pub struct Node<M: Machine, D: Disk> {
     /// `None` if the whole log stays in memory.
     log_reader: Option<LogReader>,
     window: Window<M>,
+    scans: Scans<M>,
     /// Batches for the next [`Save`].
     unsaved: Vec<Batch>,
     /// The outcome of a checkpoint fetch, not yet passed to the replica.
@@ -330,7 +279,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     /// The time until the next iteration is due, if nothing arrives.
     pub fn wait(&self) -> Duration {
         let can_read_frozen = self.replica.can_read_frozen();
-        let can_start = self.window.is_waiting() && self.window.has_room();
+        let can_start = self.window.can_start() || self.scans.can_start();
         if self.is_more_left || can_start || can_read_frozen && self.has_room_for_part() {
             return Duration::ZERO;
         }
@@ -468,10 +417,12 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         }
         self.keep_checkpoints();
         self.start_log_reads();
-        self.window
-            .release(self.replica.now_us(), |it| self.replica.is_pending(it));
+        let is_pending = |number| self.replica.is_pending(number);
+        self.window.release(self.replica.now_us(), is_pending);
+        self.scans.release(is_pending);
         let leads = self.replica.status().role == Role::Leader;
-        let is_free = !leads && !self.replica.owes_answers() && !self.window.is_waiting();
+        let is_any_waiting = self.window.is_waiting() || self.scans.is_waiting();
+        let is_free = !leads && !self.replica.owes_answers() && !is_any_waiting;
         Ok(match self.give_up_us {
             Some(give_up_us) if is_free || now().boot_us >= give_up_us => Progress::Stopped,
             _ => Progress::GoOn,
@@ -483,12 +434,12 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         while let Some(request) = self.window.next() {
             inputs.push(self.start(request));
         }
-        for mut request in inbox.take_requests() {
-            if let Request::Command(command) = &request.request {
-                let keys = reach::of_command(self.replica.state().keyspace(), &command.body);
-                request.is_slow = keys > limits::ENTRY_KEYS_MAX;
-            }
-            match self.window.admit(request) {
+        for request in inbox.take_requests() {
+            let decision = match self.scans.admit(request, self.replica.state().keyspace()) {
+                Decision::Start(request) => self.window.admit(request),
+                decision => decision,
+            };
+            match decision {
                 Decision::Start(request) => inputs.push(self.start(request)),
                 Decision::Queued => {}
                 Decision::Rejected(respond) => {
@@ -496,6 +447,9 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
                     (self.answered)();
                 }
             }
+        }
+        if let Some(scan) = self.scans.next(self.last_number + 1) {
+            inputs.push(self.start(scan));
         }
         let watches = inbox.watches.into_iter();
         inputs.extend(watches.map(|(request, ())| Input::Watch(request)));
@@ -550,58 +504,11 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     }
 }
 
-/// Batches to persist, together with the log. The node has no log until this is returned.
-#[must_use]
-#[derive(Debug)]
-pub struct Save<D> {
-    log: Log<D>,
-    batches: Vec<Batch>,
-}
-
-/// The outcome of a [`Save`].
-#[derive(Debug)]
-pub struct Saved<D> {
-    log: Log<D>,
-    /// Whether there was a batch.
-    outcome: Result<bool, LogError>,
-    took_us: u64,
-}
-
-impl<D: Disk> Save<D> {
-    /// Whether there are no batches, so that the log only gets a mark.
-    pub fn is_empty(&self) -> bool {
-        self.batches.is_empty()
-    }
-
-    /// Persists all batches with one sync. Blocks.
-    pub fn run(mut self) -> Saved<D> {
-        let began_us = now().boot_us;
-        let outcome = self.write();
-        Saved {
-            log: self.log,
-            outcome,
-            took_us: now().boot_us.saturating_sub(began_us),
-        }
-    }
-
-    fn write(&mut self) -> Result<bool, LogError> {
-        for batch in &self.batches {
-            self.log.append(batch)?;
-        }
-        if self.batches.is_empty() {
-            self.log.mark()?;
-            return Ok(false);
-        }
-        self.log.sync()?;
-        Ok(true)
-    }
-}
-
 impl<M: Machine, D: Disk> Drop for Node<M, D> {
     fn drop(&mut self) {
         let mut inbox = self.shared.close();
         let queued = inbox.take_requests().map(|queued| queued.respond);
-        for respond in self.window.close().chain(queued) {
+        for respond in self.window.close().chain(self.scans.close()).chain(queued) {
             respond(Err(Failure::ShuttingDown));
         }
         // The replica has accepted these requests, so they may still be applied.

@@ -11,10 +11,14 @@ use crate::limits;
 /// The estimate for a command, including all transaction branches. Stops counting just above the
 /// per-entry limit, to stay cheap.
 pub(crate) fn of_command(keyspace: &Keyspace, body: &Body) -> usize {
-    const FAR: usize = limits::ENTRY_KEYS_MAX + 1;
+    up_to(keyspace, body, limits::ENTRY_KEYS_MAX + 1)
+}
+
+/// Like [`of_command`], but stops counting at `max`.
+pub(crate) fn up_to(keyspace: &Keyspace, body: &Body, max: usize) -> usize {
     let mut walk = Walk {
         keyspace,
-        left: FAR,
+        left: max,
     };
     match body {
         Body::Txn(txn) => walk.txn(txn),
@@ -26,7 +30,7 @@ pub(crate) fn of_command(keyspace: &Keyspace, body: &Body) -> usize {
         },
         _ => {}
     }
-    FAR - walk.left
+    max - walk.left
 }
 
 struct Walk<'a> {

@@ -38,8 +38,6 @@ pub(super) struct Queued<M: Machine> {
     pub(super) caller: Caller,
     /// The size of a command; 0 for other requests.
     pub(super) bytes: usize,
-    /// Whether it is a command that scans many keys. The node finds that out.
-    pub(super) is_slow: bool,
     pub(super) respond: Responder<M>,
 }
 
@@ -147,7 +145,6 @@ impl<M: Machine> Inbox<M> {
             request,
             caller,
             bytes,
-            is_slow: false,
             respond,
         })
     }

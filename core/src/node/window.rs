@@ -1,12 +1,9 @@
-//! Flow control for large commands, and for those that scan many keys.
+//! Flow control for large commands.
 //!
 //! On its way through the log, a command is copied for each follower and for the disk. So a member
 //! has only a few megabytes under way, and the rest wait here, where their clients' requests already
 //! account for them. Small commands pass, so that uploads do not delay locks, except for those
 //! of the member itself: they undo abandoned calls, and must not overtake them.
-//!
-//! A command that scans many keys blocks every member while it is applied. It takes the whole
-//! window, so that renewals and small commands run between two of them.
 
 use std::collections::VecDeque;
 
@@ -19,7 +16,7 @@ const SMALL_BYTES: usize = 1 << 10;
 const SMALL_PRIORITY_BYTES: usize = 64 << 10;
 
 /// How often a full window checks all of its commands.
-const SCAN_EVERY_US: u64 = 20_000;
+const CHECK_EVERY_US: u64 = 20_000;
 
 /// The large commands that are under way, and those that wait for room.
 pub(super) struct Window<M: Machine> {
@@ -28,7 +25,7 @@ pub(super) struct Window<M: Machine> {
     pending_bytes: u64,
     waiting: VecDeque<Queued<M>>,
     waiting_bytes: u64,
-    next_scan_us: u64,
+    next_check_us: u64,
 }
 
 /// What happens to a new request.
@@ -47,7 +44,7 @@ impl<M: Machine> Window<M> {
             pending_bytes: 0,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
-            next_scan_us: 0,
+            next_check_us: 0,
         }
     }
 
@@ -80,10 +77,7 @@ impl<M: Machine> Window<M> {
     /// Records that a request has started.
     pub(super) fn start(&mut self, number: RequestNumber, request: &Queued<M>) {
         if needs_room(request) {
-            let bytes = match request.is_slow {
-                true => self.allowance.pending_bytes(),
-                false => request.bytes as u64,
-            };
+            let bytes = request.bytes as u64;
             self.pending.push_back((number, bytes));
             self.pending_bytes += bytes;
         }
@@ -98,8 +92,8 @@ impl<M: Machine> Window<M> {
             self.pending_bytes -= bytes;
         }
         // Commands end in order, except for one that was lost and awaits its timeout.
-        if !self.has_room() && now_us >= self.next_scan_us {
-            self.next_scan_us = now_us + SCAN_EVERY_US;
+        if !self.has_room() && now_us >= self.next_check_us {
+            self.next_check_us = now_us + CHECK_EVERY_US;
             self.pending.retain(|(number, _)| is_pending(*number));
             self.pending_bytes = self.pending.iter().map(|(_, bytes)| bytes).sum();
         }
@@ -109,7 +103,11 @@ impl<M: Machine> Window<M> {
         !self.waiting.is_empty()
     }
 
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn can_start(&self) -> bool {
+        self.is_waiting() && self.has_room()
+    }
+
+    fn has_room(&self) -> bool {
         self.pending_bytes < self.allowance.pending_bytes()
     }
 
@@ -122,7 +120,7 @@ impl<M: Machine> Window<M> {
 fn needs_room<M: Machine>(queued: &Queued<M>) -> bool {
     match queued.request {
         Request::PriorityCommand(_) => queued.bytes > SMALL_PRIORITY_BYTES,
-        _ => queued.bytes > SMALL_BYTES || queued.is_slow,
+        _ => queued.bytes > SMALL_BYTES,
     }
 }
 

@@ -20,7 +20,10 @@ use conclave_proto::{
 use conclave_server::Options;
 use conclave_testkit::Scratch;
 use prost::Message;
-use tokio::time::{sleep, timeout};
+use tokio::{
+    task::JoinSet,
+    time::{sleep, timeout},
+};
 use tokio_stream::StreamExt as _;
 use tonic::{
     Code, Request, Status, Streaming, client::Grpc, codec::CompressionEncoding, transport::Channel,
@@ -379,32 +382,56 @@ async fn watch(channel: Channel) -> Streaming<WatchResponse> {
     responses
 }
 
+async fn receive(watch: &mut Streaming<WatchResponse>, count: usize) -> Vec<KeyValue> {
+    let mut received = Vec::new();
+    while received.len() < count {
+        let response = timeout(TIMEOUT, watch.message()).await.unwrap();
+        let events = response.unwrap().unwrap().events;
+        received.extend(events.into_iter().filter_map(|it| it.kv));
+    }
+    received
+}
+
 #[tokio::test]
-async fn stalled_watchers_share_one_buffer_and_do_not_keep_it() {
+async fn stalled_watchers_hold_up_others_only_with_compacted_values_and_until_they_are_evicted() {
     let member = Member::start().await;
     let mut stalled = Vec::new();
-    for _ in 0..15 {
+    for _ in 0..100 {
         stalled.push(watch(member.slow_connection().await).await);
     }
     let mut reading = watch(member.client.channel.clone()).await;
     let kvs = member.fill(2, MB).await;
+    assert!(receive(&mut reading, 2).await == kvs);
+    assert_eq!(member.metric("conclave_in_flight_evictions_total"), 0);
+
+    member.write_and_compact("other").await;
+    member.fill(1, MB).await;
+    receive(&mut reading, 1).await;
     let buffer = member.metric("conclave_in_flight_limit_bytes") / 8;
     assert!(member.metric("conclave_in_flight_bytes") < buffer + 2 * MB);
-    let mut received = Vec::new();
-    while received.len() < kvs.len() {
-        let response = timeout(TIMEOUT, reading.message()).await.unwrap();
-        received.extend(
-            response
-                .unwrap()
-                .unwrap()
-                .events
-                .into_iter()
-                .filter_map(|it| it.kv),
-        );
-    }
-    assert!(received == kvs);
     let evicted = stalled[0].message().await.unwrap_err();
     assert_eq!(evicted.code(), Code::Unavailable);
+}
+
+#[tokio::test]
+async fn large_writes_overtake_waiting_scans() {
+    const SCANS: usize = 1_000;
+    let member = Member::start().await;
+    member.fill(20_000, 1).await;
+    let count = RangeRequest {
+        count_only: true,
+        ..all()
+    };
+    let scan = txn([Op::RequestRange(count), Op::RequestPut(put("scans", 1))]);
+    let mut scans = JoinSet::new();
+    for _ in 0..SCANS {
+        let (mut kv, scan) = (member.kv(), scan.clone());
+        scans.spawn(async move { kv.txn(scan).await.unwrap() });
+    }
+    scans.join_next().await.unwrap().unwrap();
+    let written = member.kv().put(put("large", 10_000)).await.unwrap();
+    let overtaken = written.into_inner().header.unwrap().revision;
+    assert!(overtaken < SCANS as i64, "written at {overtaken}");
 }
 
 /// Saves a snapshot while another download stalls. Returns how that one ends afterwards.
@@ -455,7 +482,7 @@ async fn many_lists_of_a_lease_with_many_keys_wait_for_room() {
         id: grant.id,
         keys: true,
     };
-    let mut calls = tokio::task::JoinSet::new();
+    let mut calls = JoinSet::new();
     for _ in 0..8 {
         let mut client = client.clone();
         calls.spawn(async move { client.lease_time_to_live(request).await });

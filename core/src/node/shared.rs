@@ -1,0 +1,70 @@
+//! What a node's thread shares with other threads.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicU64},
+    },
+};
+
+use super::inbox::Inbox;
+use crate::{
+    allowance::Allowance,
+    ids::{Index, NodeId},
+    machine::Machine,
+    replica::{Config, Status},
+    watch,
+};
+
+/// Shared by the node and its handles.
+pub(super) struct Shared<M: Machine> {
+    pub(super) inbox: Mutex<Inbox<M>>,
+    pub(super) peer_bytes_max: usize,
+    pub(super) wake: Arc<dyn Fn() + Send + Sync>,
+    pub(super) status: Mutex<Arc<Status>>,
+    /// The highest apply version of each member in `Status::members`.
+    pub(super) apply_versions: Mutex<BTreeMap<NodeId, u32>>,
+    pub(super) log_bytes: AtomicU64,
+    pub(super) log_cache_bytes: AtomicU64,
+    pub(super) is_disk_slow: AtomicBool,
+    pub(super) is_checkpoint_overdue: AtomicBool,
+    /// The last entry in the newest durable checkpoint.
+    pub(super) checkpoint: AtomicU64,
+    /// Another member needs a checkpoint that includes this entry.
+    pub(super) wanted: AtomicU64,
+    pub(super) installs: AtomicU64,
+    /// The checkpoints that are being sent, with their receivers.
+    pub(super) sent: Arc<Mutex<Vec<(NodeId, Index)>>>,
+    pub(super) watch_buffer: Mutex<watch::SharedBuffer>,
+}
+
+impl<M: Machine> Shared<M> {
+    pub(super) fn new(
+        config: &Config,
+        allowance: Allowance,
+        wake: Arc<dyn Fn() + Send + Sync>,
+        log_bytes: u64,
+        checkpoint: Index,
+    ) -> Self {
+        Self {
+            inbox: Mutex::new(Inbox::default()),
+            peer_bytes_max: allowance.peer_inbox_bytes(),
+            wake,
+            status: Mutex::new(Arc::new(Status {
+                roster: Arc::clone(&config.roster),
+                ..Status::default()
+            })),
+            apply_versions: Mutex::default(),
+            log_bytes: AtomicU64::new(log_bytes),
+            log_cache_bytes: AtomicU64::new(0),
+            is_disk_slow: AtomicBool::new(false),
+            is_checkpoint_overdue: AtomicBool::new(false),
+            checkpoint: AtomicU64::new(checkpoint),
+            wanted: AtomicU64::new(0),
+            installs: AtomicU64::new(0),
+            sent: Arc::default(),
+            watch_buffer: Mutex::default(),
+        }
+    }
+}
