@@ -125,6 +125,11 @@ impl<'a> Overlay<'a> {
         }
     }
 
+    /// Makes room for this many further writes.
+    pub(crate) fn reserve(&mut self, writes: usize) {
+        self.changes.reserve_exact(writes);
+    }
+
     /// All writes so far, in order.
     pub fn changes(&self) -> &[Change] {
         &self.changes

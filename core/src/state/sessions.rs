@@ -308,6 +308,7 @@ impl<M: Machine> State<M> {
         let mut overlay = self.keyspace.overlay();
         let mut records = self.records.overlay(overlay.revision());
         let now = self.system.log_time();
+        overlay.reserve(self.keyspace.keys_bound(id));
         for key in self.keyspace.keys_of(id) {
             if reason == EndReason::Expired && planted!(ExpiryLeavesKeys) {
                 break;

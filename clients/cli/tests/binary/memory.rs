@@ -11,7 +11,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::{task, time::sleep};
+use tokio::{
+    task,
+    time::{self, sleep, sleep_until},
+};
 
 use self::{
     cap::Cap,
@@ -20,6 +23,7 @@ use self::{
 use crate::support::{Cluster, Directory, eventually, http_get, ready};
 
 const MIB: u64 = 1 << 20;
+const TTL: Duration = Duration::from_secs(30);
 
 fn formula(quota: u64, connections: u64) -> u64 {
     2 * quota + 256 * MIB + connections * (256 << 10)
@@ -117,11 +121,14 @@ fn compacted(cluster: &Cluster, node: usize) -> u64 {
     newest.map_or(0, |(_, it)| it.split(' ').next().unwrap().parse().unwrap())
 }
 
-/// `CONCLAVE_MEMORY_QUOTA_MIB` sets the quota.
+fn quota() -> u64 {
+    env::var("CONCLAVE_MEMORY_QUOTA_MIB").map_or(64, |it| it.parse().unwrap()) * MIB
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg(target_os = "linux")]
 async fn members_stay_within_the_formula_under_all_loads_at_once() {
-    let quota = env::var("CONCLAVE_MEMORY_QUOTA_MIB").map_or(64, |it| it.parse().unwrap()) * MIB;
+    let quota = quota();
     let limit = formula(quota, CONNECTIONS);
     // Less than the formula: holding the log would exceed it, and so would two states in the soak.
     let without_clients = quota * 5 / 4 + 240 * MIB;
@@ -139,7 +146,7 @@ async fn members_stay_within_the_formula_under_all_loads_at_once() {
     let (away, other) = ((leader + 1) % 3, (leader + 2) % 3);
     ready(cluster.ports(leader).0).await;
     let client = cluster.client();
-    let session = cluster.session(&client, Duration::from_secs(600)).await;
+    let session = cluster.session(&client, TTL).await;
     let held = session.lock("held").await.unwrap();
     let term = metric(&cluster, leader, "conclave_term").await;
 
@@ -153,6 +160,7 @@ async fn members_stay_within_the_formula_under_all_loads_at_once() {
 
     let mut loads = Loads::default();
     loads.start(cluster.ports(leader).0);
+    let outlived = time::Instant::now() + TTL;
     let jobs = "bench queue --clients 2 --size 500000 --seconds 3600".split(' ');
     let _jobs = cluster.begin(jobs);
 
@@ -166,6 +174,9 @@ async fn members_stay_within_the_formula_under_all_loads_at_once() {
     until(&mut cluster, &up, "a large read", has_read).await;
     assert_eq!(metric(&cluster, leader, "conclave_term").await, term);
     check_peak(&mut cluster, other, formula(quota, 0));
+    // Renewals get through. The outage that follows may last longer than the session.
+    sleep_until(outlived).await;
+    assert!(client.check("held", held.token()).await.unwrap());
 
     // A restart does not load the retained log.
     cluster.kill(other);
@@ -180,7 +191,25 @@ async fn members_stay_within_the_formula_under_all_loads_at_once() {
         check_peak(&mut cluster, node, limit);
         assert!(!cluster.log(node).contains("the memory limit is below"));
     }
-    assert!(client.check("held", held.token()).await.unwrap());
+}
+
+#[tokio::test]
+#[cfg(target_os = "linux")]
+async fn a_member_stays_within_the_formula_while_one_command_deletes_all_keys() {
+    let quota = quota();
+    let keys = quota * 9 / 10 / 400;
+    // The other loads are absent, so they get no share.
+    let limit = 2 * quota + 64 * MIB + keys * 1_024;
+    let flags = vec![
+        format!("--quota-backend-bytes={quota}"),
+        "--max-txn-ops=4000".to_owned(),
+    ];
+    let (mut cluster, _) = start("large-delete", 1, limit, flags);
+    let port = cluster.ports(0).0;
+    ready(port).await;
+    let deleted = loads::fill_and_delete(port, keys).await;
+    assert_eq!(deleted, keys);
+    check_peak(&mut cluster, 0, limit);
 }
 
 #[tokio::test]

@@ -12,7 +12,8 @@ use std::{
 
 use bytes::Bytes;
 use conclave_proto::etcd::etcdserverpb::{
-    PutRequest, RangeRequest, RequestOp, TxnRequest, kv_client::KvClient, request_op::Request,
+    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, kv_client::KvClient,
+    request_op::Request,
 };
 use tokio::{task::JoinSet, time::sleep};
 use tonic::transport::{Channel, Endpoint};
@@ -41,6 +42,29 @@ fn range() -> RangeRequest {
         range_end: "read0".into(),
         ..RangeRequest::default()
     }
+}
+
+/// Writes small keys, and deletes them with one command that returns them. Returns their number.
+pub async fn fill_and_delete(port: u16, keys: u64) -> u64 {
+    let (mut kv, value) = (kv(port), Bytes::from("value"));
+    for batch in Vec::from_iter(0..keys).chunks(4_000) {
+        let puts = batch.iter().map(|key| RequestOp {
+            request: Some(Request::RequestPut(put(format!("read/{key}"), &value))),
+        });
+        let txn = TxnRequest {
+            success: puts.collect(),
+            ..TxnRequest::default()
+        };
+        kv.txn(txn).await.unwrap();
+    }
+    let RangeRequest { key, range_end, .. } = range();
+    let delete = DeleteRangeRequest {
+        key,
+        range_end,
+        prev_kv: true,
+    };
+    let deleted = kv.delete_range(delete).await.unwrap().into_inner();
+    deleted.prev_kvs.len() as u64
 }
 
 /// Running loads. They stop on drop.
