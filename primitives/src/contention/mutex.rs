@@ -53,14 +53,14 @@ use super::{
     ticket::Ticket,
     value::{self, native},
 };
-
-/// The path of [`super::LockInfo`] in 0.1.1.
-#[deprecated(since = "0.1.3", note = "use `contention::LockInfo`")]
-pub type LockInfo = super::LockInfo;
 use crate::{
     Invalid,
     name::{contender_key, lock_of, plain_wait_key, validate_name, validate_reason},
 };
+
+/// The path of [`super::LockInfo`] in 0.1.1.
+#[deprecated(since = "0.1.3", note = "use `contention::LockInfo`")]
+pub type LockInfo = super::LockInfo;
 
 /// Acquires the lock, or joins its queue.
 pub(crate) fn acquire(

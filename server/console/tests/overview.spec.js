@@ -56,7 +56,7 @@ test.describe("with three members", () => {
   test("it shows each member's version, and an unfinished upgrade", async ({ ui, cluster }) => {
     await ui.open("overview");
     const { version } = await cluster.call("v1/cluster/status");
-    for (const { name } of cluster.members) await expect(ui.row(name)).toContainText(`${version} (apply version`);
+    for (const { name } of cluster.members) await expect(ui.row(name)).toContainText(`${version} (accepts`);
     const { apply_version } = await cluster.call("v1/cluster/status");
     await expect(ui.main).toContainText(`Conclave ${version} at apply version ${apply_version},`);
     await expect(ui.main).toContainText("Nothing needs attention");
@@ -70,7 +70,7 @@ test.describe("with three members", () => {
       await route.fulfill({ json });
     });
     await expect(ui.main).toContainText("An upgrade is unfinished: apply version 4 is in force");
-    await expect(ui.row("node2")).toContainText("0.1.1 (apply version 4)");
+    await expect(ui.row("node2")).toContainText("0.1.1 (accepts 4)");
     await ui.audit();
     await ui.page.unrouteAll({ behavior: "ignoreErrors" });
   });

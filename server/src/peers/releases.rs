@@ -10,7 +10,7 @@ const VERSION_CHARS_MAX: usize = 64;
 #[derive(Clone, Debug)]
 pub(super) enum Release {
     Named(String),
-    /// 0.1.0 or 0.1.1.
+    /// 0.1.0, 0.1.1, or a member of 0.1.2 that has just joined.
     WithoutLineage,
 }
 
@@ -30,7 +30,8 @@ impl Release {
             (Self::Named(version), _) => Some(version.clone()),
             (Self::WithoutLineage, 0) => None,
             (Self::WithoutLineage, 1) => Some("0.1.0".to_owned()),
-            (Self::WithoutLineage, _) => Some("0.1.1".to_owned()),
+            (Self::WithoutLineage, 2..=4) => Some("0.1.1".to_owned()),
+            (Self::WithoutLineage, 5..) => Some("0.1.2".to_owned()),
         }
     }
 }
@@ -49,6 +50,7 @@ mod tests {
             ("", 0, 1, Some("0.1.0")),
             ("", 0, 4, Some("0.1.1")),
             ("", 1, 5, Some("0.1.2")),
+            ("", 0, 5, Some("0.1.2")),
             // These two hold an upgrade.
             ("", 1, 4, Some("0.1.2")),
             ("0.1.3", 1, 4, Some("0.1.3")),

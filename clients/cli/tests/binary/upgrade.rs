@@ -27,6 +27,8 @@ use crate::{
     support::{Cluster, Directory, TIMEOUT, eventually, ready},
 };
 
+/// The highest apply version of the current code.
+const APPLY_VERSION: u64 = 5;
 /// Each release, with its highest apply version.
 const RELEASES: [(&str, u64); 3] = [("0.1.0", 1), ("0.1.1", 4), ("0.1.2", 5)];
 const CURRENT: &str = env!("CARGO_BIN_EXE_conclave");
@@ -273,7 +275,12 @@ async fn roll(released: &Path, apply_version: u64) {
     work.stop_and_check(&cluster).await;
     assert_equal(&mut cluster).await;
 
-    if status_at(&cluster, 0).await["apply_version"] == apply_version {
+    let is_finished = async || {
+        let in_force = status_at(&cluster, 0).await["apply_version"].take();
+        (in_force == APPLY_VERSION).then_some(())
+    };
+    eventually("the upgrade is finished", is_finished).await;
+    if apply_version == APPLY_VERSION {
         // The formats are unchanged, so even a finished upgrade can be undone.
         for node in 0..3 {
             replace(&mut cluster, node, released).await;

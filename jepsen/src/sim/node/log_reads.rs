@@ -47,12 +47,9 @@ impl Node {
         };
         let Reading { read, location, .. } = reading;
         let is_compacted = read.indexes.start <= running.replica.log_begins_behind();
+        let is_failed = context.faults_active() && context.rng.chance(FAILS);
         let entries = match location.read(&self.disk.reader()) {
-            _ if context.faults_active() && context.rng.chance(FAILS) => {
-                context.tally.fault(Fault::FailedLogRead);
-                Vec::new()
-            }
-            Err(_) if is_compacted => {
+            outcome if is_failed || (outcome.is_err() && is_compacted) => {
                 context.tally.fault(Fault::FailedLogRead);
                 Vec::new()
             }

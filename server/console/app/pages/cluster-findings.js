@@ -93,8 +93,8 @@ const clocks = () => {
 const upgrade = () => {
   const { members, version, apply_version } = member().status;
   const isMixed = members.some((it) => it.version && it.version !== version);
-  const isHeld = members.some((it) => it.apply_version_max > apply_version);
-  if (apply_version === 0 || !(isMixed || isHeld)) return [];
+  const isAnyAhead = members.some((it) => it.apply_version_max > apply_version);
+  if (apply_version === 0 || !(isMixed || isAnyAhead)) return [];
   return [
     {
       tone: "info",

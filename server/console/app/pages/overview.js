@@ -152,7 +152,7 @@ function members() {
   /** @type {(it: Api<"Member">) => View} */
   const version = (it) => [
     it.version ? name(it.version) : muted("unknown"),
-    it.apply_version_max > 0 && muted(` (apply version ${it.apply_version_max})`),
+    it.apply_version_max > 0 && muted(` (accepts ${it.apply_version_max})`),
   ];
   const sorted = status.members.toSorted((a, b) => a.name.localeCompare(b.name));
   return table(sorted, [
