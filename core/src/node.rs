@@ -9,6 +9,7 @@
 //! [`Node::begin_turn`], run or offload the save, and call [`Node::finish_turn`]. Once a save is
 //! done, it calls [`Node::saved`] before the next iteration.
 
+mod backlog;
 mod checkpoints;
 mod copies;
 mod handle;
@@ -30,17 +31,18 @@ use std::{
 use conclave_proto::internal::PeerMessage;
 use rustix::time::{ClockId, clock_gettime};
 
-pub use self::{
-    handle::{Handle, Sent},
-    inbox::{ClientCommand, Request},
-    save::{Save, Saved},
-};
 use self::{
+    backlog::Decision,
     inbox::{Inbox, Queued, Taken},
     log_reader::LogReader,
     scans::Scans,
     shared::Shared,
-    window::{Decision, Window},
+    window::Window,
+};
+pub use self::{
+    handle::{Handle, Sent},
+    inbox::{ClientCommand, Request},
+    save::{Save, Saved},
 };
 use crate::{
     allowance::Allowance,
@@ -279,7 +281,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     /// The time until the next iteration is due, if nothing arrives.
     pub fn wait(&self) -> Duration {
         let can_read_frozen = self.replica.can_read_frozen();
-        let can_start = self.window.can_start() || self.scans.can_start();
+        let can_start = self.window.can_start() || self.scans.has_work(self.window.has_room());
         if self.is_more_left || can_start || can_read_frozen && self.has_room_for_part() {
             return Duration::ZERO;
         }
@@ -431,31 +433,42 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
 
     fn inputs(&mut self, mut inbox: Inbox<M>) -> Vec<Input<M>> {
         let mut inputs = mem::take(&mut inbox.peers);
+        // First, or large commands would always have taken the room.
+        if let Some(scan) = self.scans.next(self.window.has_room()) {
+            inputs.push(self.start(scan));
+            self.scans.start(self.last_number);
+        }
         while let Some(request) = self.window.next() {
             inputs.push(self.start(request));
         }
-        for request in inbox.take_requests() {
-            let decision = match self.scans.admit(request, self.replica.state().keyspace()) {
-                Decision::Start(request) => self.window.admit(request),
-                decision => decision,
-            };
-            match decision {
-                Decision::Start(request) => inputs.push(self.start(request)),
-                Decision::Queued => {}
-                Decision::Rejected(respond) => {
-                    respond(Err(Failure::Overloaded));
-                    (self.answered)();
-                }
-            }
+        while let Some(request) = self.scans.next_uncounted() {
+            inputs.extend(self.admit(request));
         }
-        if let Some(scan) = self.scans.next(self.last_number + 1) {
-            inputs.push(self.start(scan));
+        for request in inbox.take_requests() {
+            inputs.extend(self.admit(request));
         }
         let watches = inbox.watches.into_iter();
         inputs.extend(watches.map(|(request, ())| Input::Watch(request)));
         inputs.extend(inbox.hand_over.map(Input::HandOver));
         self.wanted_copies.extend(inbox.copies);
         inputs
+    }
+
+    /// Starts a request, unless it has to wait or is rejected.
+    fn admit(&mut self, request: Queued<M>) -> Option<Input<M>> {
+        let decision = match self.scans.admit(request, self.replica.state().keyspace()) {
+            Decision::Start(request) => self.window.admit(request),
+            decision => decision,
+        };
+        match decision {
+            Decision::Start(request) => return Some(self.start(request)),
+            Decision::Queued => {}
+            Decision::Rejected(respond) => {
+                respond(Err(Failure::Overloaded));
+                (self.answered)();
+            }
+        }
+        None
     }
 
     /// Numbers a request. The leader runs this member's commands only in the order of their numbers.

@@ -3,9 +3,11 @@
 //! Such a command blocks every member while it is applied. So a member has only one under way, and
 //! renewals and all other commands run between two of them.
 
-use std::collections::VecDeque;
-
-use super::{Request, Responder, inbox::Queued, window::Decision};
+use super::{
+    Request, Responder,
+    backlog::{Backlog, Decision},
+    inbox::Queued,
+};
 use crate::{
     ids::RequestNumber,
     keyspace::{Keyspace, reach},
@@ -19,51 +21,51 @@ const COUNTED_PER_TURN_MAX: usize = 65_536;
 /// The scan that is under way, and those that wait for it.
 pub(super) struct Scans<M: Machine> {
     pending: Option<RequestNumber>,
-    waiting: VecDeque<Queued<M>>,
-    waiting_bytes: u64,
-    waiting_bytes_max: u64,
+    waiting: Backlog<M>,
+    /// Commands with ranges whose keys a later iteration counts.
+    uncounted: Backlog<M>,
     /// The keys that this iteration may still count.
     countable: usize,
 }
 
 impl<M: Machine> Scans<M> {
-    pub(super) fn new(waiting_bytes_max: u64) -> Self {
+    pub(super) fn new(bytes_max: u64) -> Self {
         Self {
             pending: None,
-            waiting: VecDeque::new(),
-            waiting_bytes: 0,
-            waiting_bytes_max,
+            waiting: Backlog::new(bytes_max),
+            uncounted: Backlog::new(bytes_max),
             countable: COUNTED_PER_TURN_MAX,
         }
     }
 
-    /// Queues a request if it is a scan. Once an iteration has counted its share of keys, any
-    /// command with a range that is not empty passes for one.
+    /// Queues a request if it is a scan, or if this iteration has no time left to find out.
     pub(super) fn admit(&mut self, request: Queued<M>, keyspace: &Keyspace) -> Decision<M> {
         let Request::Command(command) = &request.request else {
             return Decision::Start(request);
         };
-        let keys_max = self.countable.min(limits::ENTRY_KEYS_MAX);
-        let keys = reach::up_to(keyspace, &command.body, keys_max + 1);
+        if self.countable == 0 && reach::up_to(keyspace, &command.body, 1) > 0 {
+            return self.uncounted.offer(request);
+        }
+        let keys = reach::of_command(keyspace, &command.body);
         self.countable = self.countable.saturating_sub(keys);
-        if keys <= keys_max {
-            return Decision::Start(request);
+        match keys > limits::ENTRY_KEYS_MAX {
+            true => self.waiting.offer(request),
+            false => Decision::Start(request),
         }
-        let bytes = self.waiting_bytes + request.bytes as u64;
-        if bytes > self.waiting_bytes_max || self.waiting.len() >= limits::QUEUED_REQUESTS_MAX {
-            return Decision::Rejected(request.respond);
-        }
-        self.waiting_bytes = bytes;
-        self.waiting.push_back(request);
-        Decision::Queued
     }
 
-    /// Takes the oldest waiting scan if it may start now, which it must do under this number.
-    pub(super) fn next(&mut self, number: RequestNumber) -> Option<Queued<M>> {
-        let request = self.can_start().then(|| self.waiting.pop_front())??;
-        self.waiting_bytes -= request.bytes as u64;
+    /// Takes a command to admit again, if this iteration has time left to count its keys.
+    pub(super) fn next_uncounted(&mut self) -> Option<Queued<M>> {
+        self.uncounted.pop_if(self.countable > 0)
+    }
+
+    /// Takes the oldest waiting scan, if none is under way and there is room for its bytes.
+    pub(super) fn next(&mut self, has_room: bool) -> Option<Queued<M>> {
+        self.waiting.pop_if(has_room && self.pending.is_none())
+    }
+
+    pub(super) fn start(&mut self, number: RequestNumber) {
         self.pending = Some(number);
-        Some(request)
     }
 
     /// Ends an iteration. Makes room if the pending scan has been applied or has failed.
@@ -73,15 +75,17 @@ impl<M: Machine> Scans<M> {
     }
 
     pub(super) fn is_waiting(&self) -> bool {
-        !self.waiting.is_empty()
+        !self.waiting.is_empty() || !self.uncounted.is_empty()
     }
 
-    pub(super) fn can_start(&self) -> bool {
-        self.is_waiting() && self.pending.is_none()
+    /// Whether the next iteration can count or start a command.
+    pub(super) fn has_work(&self, has_room: bool) -> bool {
+        let can_start = has_room && self.pending.is_none() && !self.waiting.is_empty();
+        can_start || !self.uncounted.is_empty()
     }
 
-    /// Takes the responders of all waiting scans.
+    /// Takes the responders of all waiting commands.
     pub(super) fn close(&mut self) -> impl Iterator<Item = Responder<M>> {
-        self.waiting.drain(..).map(|request| request.respond)
+        self.waiting.close().chain(self.uncounted.close())
     }
 }

@@ -7,8 +7,12 @@
 
 use std::collections::VecDeque;
 
-use super::{Request, Responder, inbox::Queued};
-use crate::{allowance::Allowance, auth::Caller, ids::RequestNumber, limits, machine::Machine};
+use super::{
+    Request, Responder,
+    backlog::{Backlog, Decision},
+    inbox::Queued,
+};
+use crate::{allowance::Allowance, auth::Caller, ids::RequestNumber, machine::Machine};
 
 /// Commands up to this size are limited only by their number.
 const SMALL_BYTES: usize = 1 << 10;
@@ -23,17 +27,8 @@ pub(super) struct Window<M: Machine> {
     allowance: Allowance,
     pending: VecDeque<(RequestNumber, u64)>,
     pending_bytes: u64,
-    waiting: VecDeque<Queued<M>>,
-    waiting_bytes: u64,
+    waiting: Backlog<M>,
     next_check_us: u64,
-}
-
-/// What happens to a new request.
-pub(super) enum Decision<M: Machine> {
-    Start(Queued<M>),
-    Queued,
-    /// Too many commands or bytes wait already.
-    Rejected(Responder<M>),
 }
 
 impl<M: Machine> Window<M> {
@@ -42,36 +37,22 @@ impl<M: Machine> Window<M> {
             allowance,
             pending: VecDeque::new(),
             pending_bytes: 0,
-            waiting: VecDeque::new(),
-            waiting_bytes: 0,
+            waiting: Backlog::new(allowance.in_flight_bytes()),
             next_check_us: 0,
         }
     }
 
     pub(super) fn admit(&mut self, request: Queued<M>) -> Decision<M> {
-        let waits = match needs_room(&request) {
-            true => self.is_waiting() || !self.has_room(),
-            false => self.is_waiting() && is_own_command(&request),
-        };
-        if !waits {
-            return Decision::Start(request);
+        match needs_room(&request) {
+            true if self.is_waiting() || !self.has_room() => self.waiting.offer(request),
+            false if self.is_waiting() && is_own_command(&request) => self.waiting.force(request),
+            _ => Decision::Start(request),
         }
-        let bytes = self.waiting_bytes + request.bytes as u64;
-        let is_full = bytes > self.allowance.in_flight_bytes()
-            || self.waiting.len() >= limits::QUEUED_REQUESTS_MAX;
-        if needs_room(&request) && is_full {
-            return Decision::Rejected(request.respond);
-        }
-        self.waiting_bytes = bytes;
-        self.waiting.push_back(request);
-        Decision::Queued
     }
 
     /// Takes the oldest waiting command, if it may start now.
     pub(super) fn next(&mut self) -> Option<Queued<M>> {
-        let request = self.has_room().then(|| self.waiting.pop_front())??;
-        self.waiting_bytes -= request.bytes as u64;
-        Some(request)
+        self.waiting.pop_if(self.has_room())
     }
 
     /// Records that a request has started.
@@ -107,13 +88,13 @@ impl<M: Machine> Window<M> {
         self.is_waiting() && self.has_room()
     }
 
-    fn has_room(&self) -> bool {
+    pub(super) fn has_room(&self) -> bool {
         self.pending_bytes < self.allowance.pending_bytes()
     }
 
     /// Takes the responders of all waiting commands.
     pub(super) fn close(&mut self) -> impl Iterator<Item = Responder<M>> {
-        self.waiting.drain(..).map(|request| request.respond)
+        self.waiting.close()
     }
 }
 

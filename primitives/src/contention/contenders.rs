@@ -118,9 +118,6 @@ impl Contenders {
     /// that was first only in the middle of the command never held the lock.
     pub(crate) fn update(&mut self, changes: &Changes) -> QueueChanges {
         let mut shift = QueueChanges::default();
-        // One command may delete millions of keys, and a growing vector takes twice the memory.
-        let deleted = changes.keys.iter().filter(|it| it.after.is_none());
-        shift.gone.reserve_exact(deleted.count());
         // The changed locks, each with the contender that was at its front.
         let downgraded = self.update_sets(&changes.records).into_iter();
         let mut fronts: BTreeMap<_, _> = downgraded

@@ -222,8 +222,6 @@ pub(crate) fn fire(contenders: &Contenders, context: &mut Context<'_>) -> Note {
 /// Reports the ended waits, the new holders and the lost grants.
 pub(crate) fn settle(shift: QueueChanges, cause: Cause<'_, Note>) -> Settled {
     let mut settled = Settled::default();
-    let waits = shift.gone.iter().filter(|gone| !gone.held).count();
-    settled.resolved.reserve_exact(waits + shift.granted.len());
     for gone in shift.gone {
         if !gone.held {
             let place = gone.ticket.waiter.clone();
