@@ -48,6 +48,10 @@ func HeartbeatTimeout(d time.Duration) WorkOption { return func(w *worker) { w.h
 // stopped. Jobs that then fail are requeued without using an attempt. By default there is no limit.
 func StopTimeout(d time.Duration) WorkOption { return func(w *worker) { w.stopTimeout = &d } }
 
+// AbortOn stops the worker when ctx ends, as if its [StopTimeout] had passed. Use it for a deadline
+// that is known only at shutdown, or for a second signal.
+func AbortOn(ctx context.Context) WorkOption { return func(w *worker) { w.abortOn = ctx } }
+
 type worker struct {
 	queue       Queue
 	handler     Handler
@@ -55,6 +59,7 @@ type worker struct {
 	concurrency int
 	heartbeat   time.Duration
 	stopTimeout *time.Duration
+	abortOn     context.Context
 
 	stopped  context.Context // ends when no more jobs are taken
 	stop     context.CancelFunc
@@ -79,6 +84,12 @@ func (q Queue) Work(ctx context.Context, handler Handler, options ...WorkOption)
 	handlers, abort := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer abort(nil)
 	w.handlers, w.busy = handlers, make(chan struct{}, w.concurrency)
+	if w.abortOn != nil {
+		defer context.AfterFunc(w.abortOn, func() {
+			w.stop()
+			abort(newError(ErrWorkerStopped, "the worker was stopped"))
+		})()
+	}
 
 	err := w.claimJobs()
 	w.stop()

@@ -35,7 +35,11 @@ type WaitBarrierRequest struct {
 	Parties uint32 `protobuf:"varint,4,opt,name=parties,proto3" json:"parties,omitempty"`
 	// Wait timeout, enforced by the server: may fire late while the cluster has no leader, never
 	// early. Absent: no limit. 0: succeed only as the last party.
-	WaitMs        *uint64 `protobuf:"varint,5,opt,name=wait_ms,json=waitMs,proto3,oneof" json:"wait_ms,omitempty"`
+	WaitMs *uint64 `protobuf:"varint,5,opt,name=wait_ms,json=waitMs,proto3,oneof" json:"wait_ms,omitempty"`
+	// This party's name, at most 256 bytes; empty: none. It replaces a waiting party of the same name,
+	// whose wait fails with CANCELLED, so that a restarted process counts once. Needs apply version 6.
+	// Older members drop this field from a unary call: use JSON, or `Barrier/Wait@6` on a channel.
+	Party         string `protobuf:"bytes,6,opt,name=party,proto3" json:"party,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -103,6 +107,13 @@ func (x *WaitBarrierRequest) GetWaitMs() uint64 {
 		return *x.WaitMs
 	}
 	return 0
+}
+
+func (x *WaitBarrierRequest) GetParty() string {
+	if x != nil {
+		return x.Party
+	}
+	return ""
 }
 
 type WaitBarrierResponse struct {
@@ -360,14 +371,15 @@ var File_conclave_v1_barrier_proto protoreflect.FileDescriptor
 
 const file_conclave_v1_barrier_proto_rawDesc = "" +
 	"\n" +
-	"\x19conclave/v1/barrier.proto\x12\vconclave.v1\x1a\x19conclave/v1/session.proto\"\xbf\x01\n" +
+	"\x19conclave/v1/barrier.proto\x12\vconclave.v1\x1a\x19conclave/v1/session.proto\"\xd5\x01\n" +
 	"\x12WaitBarrierRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x02 \x01(\x03R\tsessionId\x122\n" +
 	"\x06number\x18\x03 \x01(\v2\x1a.conclave.v1.RequestNumberR\x06number\x12\x18\n" +
 	"\aparties\x18\x04 \x01(\rR\aparties\x12\x1c\n" +
-	"\await_ms\x18\x05 \x01(\x04H\x00R\x06waitMs\x88\x01\x01B\n" +
+	"\await_ms\x18\x05 \x01(\x04H\x00R\x06waitMs\x88\x01\x01\x12\x14\n" +
+	"\x05party\x18\x06 \x01(\tR\x05partyB\n" +
 	"\n" +
 	"\b_wait_ms\"\x80\x01\n" +
 	"\x13WaitBarrierResponse\x123\n" +

@@ -42,7 +42,11 @@ type AcquireRequest struct {
 	// Whether the same session and owner may reacquire the lock while holding it. Each reentrant
 	// acquire is granted immediately with the original token, and the lock is free once all are
 	// released. The first acquire sets the lock-delay.
-	Reentrant     bool `protobuf:"varint,7,opt,name=reentrant,proto3" json:"reentrant,omitempty"`
+	Reentrant bool `protobuf:"varint,7,opt,name=reentrant,proto3" json:"reentrant,omitempty"`
+	// Who waits, for Lock.Deadlocks only; empty: the owner. A task that holds a lock of this session
+	// under another owner names that grant's party. At most 256 bytes. Ignored until all members of a
+	// cluster are upgraded to apply version 6.
+	Party         string `protobuf:"bytes,8,opt,name=party,proto3" json:"party,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -124,6 +128,13 @@ func (x *AcquireRequest) GetReentrant() bool {
 		return x.Reentrant
 	}
 	return false
+}
+
+func (x *AcquireRequest) GetParty() string {
+	if x != nil {
+		return x.Party
+	}
+	return ""
 }
 
 // A lock and the mode in which it is requested. The default is exclusive.
@@ -211,7 +222,8 @@ type AcquireSetRequest struct {
 	WaitMs      *uint64        `protobuf:"varint,5,opt,name=wait_ms,json=waitMs,proto3,oneof" json:"wait_ms,omitempty"`
 	LockDelayMs uint64         `protobuf:"varint,6,opt,name=lock_delay_ms,json=lockDelayMs,proto3" json:"lock_delay_ms,omitempty"`
 	// Only for a single lock, and only among acquires in the same mode.
-	Reentrant     bool `protobuf:"varint,7,opt,name=reentrant,proto3" json:"reentrant,omitempty"`
+	Reentrant     bool   `protobuf:"varint,7,opt,name=reentrant,proto3" json:"reentrant,omitempty"`
+	Party         string `protobuf:"bytes,8,opt,name=party,proto3" json:"party,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -293,6 +305,13 @@ func (x *AcquireSetRequest) GetReentrant() bool {
 		return x.Reentrant
 	}
 	return false
+}
+
+func (x *AcquireSetRequest) GetParty() string {
+	if x != nil {
+		return x.Party
+	}
+	return ""
 }
 
 type DowngradeRequest struct {
@@ -1558,7 +1577,7 @@ var File_conclave_v1_lock_proto protoreflect.FileDescriptor
 
 const file_conclave_v1_lock_proto_rawDesc = "" +
 	"\n" +
-	"\x16conclave/v1/lock.proto\x12\vconclave.v1\x1a\x19conclave/v1/session.proto\"\xf9\x01\n" +
+	"\x16conclave/v1/lock.proto\x12\vconclave.v1\x1a\x19conclave/v1/session.proto\"\x8f\x02\n" +
 	"\x0eAcquireRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
@@ -1567,7 +1586,8 @@ const file_conclave_v1_lock_proto_rawDesc = "" +
 	"\x06number\x18\x04 \x01(\v2\x1a.conclave.v1.RequestNumberR\x06number\x12\x1c\n" +
 	"\await_ms\x18\x05 \x01(\x04H\x00R\x06waitMs\x88\x01\x01\x12\"\n" +
 	"\rlock_delay_ms\x18\x06 \x01(\x04R\vlockDelayMs\x12\x1c\n" +
-	"\treentrant\x18\a \x01(\bR\treentrantB\n" +
+	"\treentrant\x18\a \x01(\bR\treentrant\x12\x14\n" +
+	"\x05party\x18\b \x01(\tR\x05partyB\n" +
 	"\n" +
 	"\b_wait_ms\"\x86\x01\n" +
 	"\bLockSpec\x12\x12\n" +
@@ -1577,7 +1597,7 @@ const file_conclave_v1_lock_proto_rawDesc = "" +
 	"\apermits\x18\x04 \x01(\rH\x01R\apermits\x88\x01\x01B\b\n" +
 	"\x06_limitB\n" +
 	"\n" +
-	"\b_permits\"\x95\x02\n" +
+	"\b_permits\"\xab\x02\n" +
 	"\x11AcquireSetRequest\x12+\n" +
 	"\x05locks\x18\x01 \x03(\v2\x15.conclave.v1.LockSpecR\x05locks\x12\x1d\n" +
 	"\n" +
@@ -1586,7 +1606,8 @@ const file_conclave_v1_lock_proto_rawDesc = "" +
 	"\x06number\x18\x04 \x01(\v2\x1a.conclave.v1.RequestNumberR\x06number\x12\x1c\n" +
 	"\await_ms\x18\x05 \x01(\x04H\x00R\x06waitMs\x88\x01\x01\x12\"\n" +
 	"\rlock_delay_ms\x18\x06 \x01(\x04R\vlockDelayMs\x12\x1c\n" +
-	"\treentrant\x18\a \x01(\bR\treentrantB\n" +
+	"\treentrant\x18\a \x01(\bR\treentrant\x12\x14\n" +
+	"\x05party\x18\b \x01(\tR\x05partyB\n" +
 	"\n" +
 	"\b_wait_ms\"\xa5\x01\n" +
 	"\x10DowngradeRequest\x12\x12\n" +

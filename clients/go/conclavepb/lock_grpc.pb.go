@@ -67,7 +67,7 @@ type LockClient interface {
 	List(ctx context.Context, in *ListLocksRequest, opts ...grpc.CallOption) (*ListLocksResponse, error)
 	// Whether the grant with this token is still held, in any mode. Linearizable.
 	Check(ctx context.Context, in *CheckRequest, opts ...grpc.CallOption) (*CheckResponse, error)
-	// Finds cycles of (session, owner) pairs that wait for each other. Linearizable. Deadlocks are
+	// Finds cycles of (session, party) pairs that wait for each other. Linearizable. Deadlocks are
 	// never broken, since the tasks that share a pair may still release their locks.
 	Deadlocks(ctx context.Context, in *DeadlocksRequest, opts ...grpc.CallOption) (*DeadlocksResponse, error)
 }
@@ -207,7 +207,7 @@ type LockServer interface {
 	List(context.Context, *ListLocksRequest) (*ListLocksResponse, error)
 	// Whether the grant with this token is still held, in any mode. Linearizable.
 	Check(context.Context, *CheckRequest) (*CheckResponse, error)
-	// Finds cycles of (session, owner) pairs that wait for each other. Linearizable. Deadlocks are
+	// Finds cycles of (session, party) pairs that wait for each other. Linearizable. Deadlocks are
 	// never broken, since the tasks that share a pair may still release their locks.
 	Deadlocks(context.Context, *DeadlocksRequest) (*DeadlocksResponse, error)
 	mustEmbedUnimplementedLockServer()

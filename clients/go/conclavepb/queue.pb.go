@@ -186,7 +186,7 @@ func (x ShowJobsRequest_Which) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ShowJobsRequest_Which.Descriptor instead.
 func (ShowJobsRequest_Which) EnumDescriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{47, 0}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{50, 0}
 }
 
 type JobInfo_Status int32
@@ -256,7 +256,7 @@ func (x JobInfo_Status) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use JobInfo_Status.Descriptor instead.
 func (JobInfo_Status) EnumDescriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{49, 0}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{52, 0}
 }
 
 type NewJob struct {
@@ -647,8 +647,8 @@ type TakeJobsRequest struct {
 	// Maximum number of jobs, up to 1 MiB; 0: one.
 	Max uint32 `protobuf:"varint,4,opt,name=max,proto3" json:"max,omitempty"`
 	// Wait timeout, enforced by the server: may fire late while the cluster has no leader, never
-	// early. Absent: no limit. 0: do not wait. Without a request ID, the default and the maximum are
-	// one minute.
+	// early. Absent: no limit. 0: do not wait. Without a request ID, the default is 50 s and the
+	// maximum one minute.
 	WaitMs *uint64 `protobuf:"varint,5,opt,name=wait_ms,json=waitMs,proto3,oneof" json:"wait_ms,omitempty"`
 	// The claims expire after this time unless extended; 0: only with the session, or after 30 s
 	// without a request ID.
@@ -2266,6 +2266,166 @@ func (x *WaitClaimResponse) GetState() WaitClaimResponse_State {
 	return WaitClaimResponse_LIVE
 }
 
+type WaitClaimsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// 1 to 1,000.
+	Claims []*JobClaim `protobuf:"bytes,1,rep,name=claims,proto3" json:"claims,omitempty"`
+	// At most a minute; 0: do not wait.
+	WaitMs        uint64 `protobuf:"varint,2,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WaitClaimsRequest) Reset() {
+	*x = WaitClaimsRequest{}
+	mi := &file_conclave_v1_queue_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WaitClaimsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WaitClaimsRequest) ProtoMessage() {}
+
+func (x *WaitClaimsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_conclave_v1_queue_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WaitClaimsRequest.ProtoReflect.Descriptor instead.
+func (*WaitClaimsRequest) Descriptor() ([]byte, []int) {
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *WaitClaimsRequest) GetClaims() []*JobClaim {
+	if x != nil {
+		return x.Claims
+	}
+	return nil
+}
+
+func (x *WaitClaimsRequest) GetWaitMs() uint64 {
+	if x != nil {
+		return x.WaitMs
+	}
+	return 0
+}
+
+type WaitClaimsResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// Some or all of the claims that have ended; empty on timeout.
+	Ended         []*EndedClaim `protobuf:"bytes,2,rep,name=ended,proto3" json:"ended,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WaitClaimsResponse) Reset() {
+	*x = WaitClaimsResponse{}
+	mi := &file_conclave_v1_queue_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WaitClaimsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WaitClaimsResponse) ProtoMessage() {}
+
+func (x *WaitClaimsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_conclave_v1_queue_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WaitClaimsResponse.ProtoReflect.Descriptor instead.
+func (*WaitClaimsResponse) Descriptor() ([]byte, []int) {
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *WaitClaimsResponse) GetHeader() *ResponseHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *WaitClaimsResponse) GetEnded() []*EndedClaim {
+	if x != nil {
+		return x.Ended
+	}
+	return nil
+}
+
+type EndedClaim struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Claim *JobClaim              `protobuf:"bytes,1,opt,name=claim,proto3" json:"claim,omitempty"`
+	// Never LIVE.
+	State         WaitClaimResponse_State `protobuf:"varint,2,opt,name=state,proto3,enum=conclave.v1.WaitClaimResponse_State" json:"state,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EndedClaim) Reset() {
+	*x = EndedClaim{}
+	mi := &file_conclave_v1_queue_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EndedClaim) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EndedClaim) ProtoMessage() {}
+
+func (x *EndedClaim) ProtoReflect() protoreflect.Message {
+	mi := &file_conclave_v1_queue_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EndedClaim.ProtoReflect.Descriptor instead.
+func (*EndedClaim) Descriptor() ([]byte, []int) {
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *EndedClaim) GetClaim() *JobClaim {
+	if x != nil {
+		return x.Claim
+	}
+	return nil
+}
+
+func (x *EndedClaim) GetState() WaitClaimResponse_State {
+	if x != nil {
+		return x.State
+	}
+	return WaitClaimResponse_LIVE
+}
+
 type ConfigureQueueResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -2275,7 +2435,7 @@ type ConfigureQueueResponse struct {
 
 func (x *ConfigureQueueResponse) Reset() {
 	*x = ConfigureQueueResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[27]
+	mi := &file_conclave_v1_queue_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2287,7 +2447,7 @@ func (x *ConfigureQueueResponse) String() string {
 func (*ConfigureQueueResponse) ProtoMessage() {}
 
 func (x *ConfigureQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[27]
+	mi := &file_conclave_v1_queue_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2300,7 +2460,7 @@ func (x *ConfigureQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigureQueueResponse.ProtoReflect.Descriptor instead.
 func (*ConfigureQueueResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{27}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ConfigureQueueResponse) GetHeader() *ResponseHeader {
@@ -2326,7 +2486,7 @@ type RescheduleJobsRequest struct {
 
 func (x *RescheduleJobsRequest) Reset() {
 	*x = RescheduleJobsRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[28]
+	mi := &file_conclave_v1_queue_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2338,7 +2498,7 @@ func (x *RescheduleJobsRequest) String() string {
 func (*RescheduleJobsRequest) ProtoMessage() {}
 
 func (x *RescheduleJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[28]
+	mi := &file_conclave_v1_queue_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2351,7 +2511,7 @@ func (x *RescheduleJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RescheduleJobsRequest.ProtoReflect.Descriptor instead.
 func (*RescheduleJobsRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{28}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RescheduleJobsRequest) GetNumbers() []uint64 {
@@ -2393,7 +2553,7 @@ type RescheduleJobsResponse struct {
 
 func (x *RescheduleJobsResponse) Reset() {
 	*x = RescheduleJobsResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[29]
+	mi := &file_conclave_v1_queue_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2405,7 +2565,7 @@ func (x *RescheduleJobsResponse) String() string {
 func (*RescheduleJobsResponse) ProtoMessage() {}
 
 func (x *RescheduleJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[29]
+	mi := &file_conclave_v1_queue_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2418,7 +2578,7 @@ func (x *RescheduleJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RescheduleJobsResponse.ProtoReflect.Descriptor instead.
 func (*RescheduleJobsResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{29}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RescheduleJobsResponse) GetHeader() *ResponseHeader {
@@ -2447,7 +2607,7 @@ type RedriveQueueRequest struct {
 
 func (x *RedriveQueueRequest) Reset() {
 	*x = RedriveQueueRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[30]
+	mi := &file_conclave_v1_queue_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2459,7 +2619,7 @@ func (x *RedriveQueueRequest) String() string {
 func (*RedriveQueueRequest) ProtoMessage() {}
 
 func (x *RedriveQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[30]
+	mi := &file_conclave_v1_queue_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2472,7 +2632,7 @@ func (x *RedriveQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveQueueRequest.ProtoReflect.Descriptor instead.
 func (*RedriveQueueRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{30}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RedriveQueueRequest) GetQueue() string {
@@ -2509,7 +2669,7 @@ type RedriveQueueResponse struct {
 
 func (x *RedriveQueueResponse) Reset() {
 	*x = RedriveQueueResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[31]
+	mi := &file_conclave_v1_queue_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2521,7 +2681,7 @@ func (x *RedriveQueueResponse) String() string {
 func (*RedriveQueueResponse) ProtoMessage() {}
 
 func (x *RedriveQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[31]
+	mi := &file_conclave_v1_queue_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2534,7 +2694,7 @@ func (x *RedriveQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveQueueResponse.ProtoReflect.Descriptor instead.
 func (*RedriveQueueResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{31}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RedriveQueueResponse) GetHeader() *ResponseHeader {
@@ -2575,7 +2735,7 @@ type DeleteJobsRequest struct {
 
 func (x *DeleteJobsRequest) Reset() {
 	*x = DeleteJobsRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[32]
+	mi := &file_conclave_v1_queue_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2587,7 +2747,7 @@ func (x *DeleteJobsRequest) String() string {
 func (*DeleteJobsRequest) ProtoMessage() {}
 
 func (x *DeleteJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[32]
+	mi := &file_conclave_v1_queue_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2600,7 +2760,7 @@ func (x *DeleteJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteJobsRequest.ProtoReflect.Descriptor instead.
 func (*DeleteJobsRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{32}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DeleteJobsRequest) GetNumbers() []uint64 {
@@ -2621,7 +2781,7 @@ type DeleteJobsResponse struct {
 
 func (x *DeleteJobsResponse) Reset() {
 	*x = DeleteJobsResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[33]
+	mi := &file_conclave_v1_queue_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2633,7 +2793,7 @@ func (x *DeleteJobsResponse) String() string {
 func (*DeleteJobsResponse) ProtoMessage() {}
 
 func (x *DeleteJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[33]
+	mi := &file_conclave_v1_queue_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2646,7 +2806,7 @@ func (x *DeleteJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteJobsResponse.ProtoReflect.Descriptor instead.
 func (*DeleteJobsResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{33}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DeleteJobsResponse) GetHeader() *ResponseHeader {
@@ -2679,7 +2839,7 @@ type PurgeQueueRequest struct {
 
 func (x *PurgeQueueRequest) Reset() {
 	*x = PurgeQueueRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[34]
+	mi := &file_conclave_v1_queue_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2691,7 +2851,7 @@ func (x *PurgeQueueRequest) String() string {
 func (*PurgeQueueRequest) ProtoMessage() {}
 
 func (x *PurgeQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[34]
+	mi := &file_conclave_v1_queue_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2704,7 +2864,7 @@ func (x *PurgeQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeQueueRequest.ProtoReflect.Descriptor instead.
 func (*PurgeQueueRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{34}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *PurgeQueueRequest) GetQueue() string {
@@ -2755,7 +2915,7 @@ type PurgeQueueResponse struct {
 
 func (x *PurgeQueueResponse) Reset() {
 	*x = PurgeQueueResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[35]
+	mi := &file_conclave_v1_queue_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2767,7 +2927,7 @@ func (x *PurgeQueueResponse) String() string {
 func (*PurgeQueueResponse) ProtoMessage() {}
 
 func (x *PurgeQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[35]
+	mi := &file_conclave_v1_queue_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2780,7 +2940,7 @@ func (x *PurgeQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeQueueResponse.ProtoReflect.Descriptor instead.
 func (*PurgeQueueResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{35}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *PurgeQueueResponse) GetHeader() *ResponseHeader {
@@ -2831,7 +2991,7 @@ type ScheduleJobRequest struct {
 
 func (x *ScheduleJobRequest) Reset() {
 	*x = ScheduleJobRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[36]
+	mi := &file_conclave_v1_queue_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2843,7 +3003,7 @@ func (x *ScheduleJobRequest) String() string {
 func (*ScheduleJobRequest) ProtoMessage() {}
 
 func (x *ScheduleJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[36]
+	mi := &file_conclave_v1_queue_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2856,7 +3016,7 @@ func (x *ScheduleJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleJobRequest.ProtoReflect.Descriptor instead.
 func (*ScheduleJobRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{36}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ScheduleJobRequest) GetName() string {
@@ -2912,7 +3072,7 @@ type ScheduleJobResponse struct {
 
 func (x *ScheduleJobResponse) Reset() {
 	*x = ScheduleJobResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[37]
+	mi := &file_conclave_v1_queue_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2924,7 +3084,7 @@ func (x *ScheduleJobResponse) String() string {
 func (*ScheduleJobResponse) ProtoMessage() {}
 
 func (x *ScheduleJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[37]
+	mi := &file_conclave_v1_queue_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2937,7 +3097,7 @@ func (x *ScheduleJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleJobResponse.ProtoReflect.Descriptor instead.
 func (*ScheduleJobResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{37}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ScheduleJobResponse) GetHeader() *ResponseHeader {
@@ -2963,7 +3123,7 @@ type UnscheduleJobRequest struct {
 
 func (x *UnscheduleJobRequest) Reset() {
 	*x = UnscheduleJobRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[38]
+	mi := &file_conclave_v1_queue_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2975,7 +3135,7 @@ func (x *UnscheduleJobRequest) String() string {
 func (*UnscheduleJobRequest) ProtoMessage() {}
 
 func (x *UnscheduleJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[38]
+	mi := &file_conclave_v1_queue_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2988,7 +3148,7 @@ func (x *UnscheduleJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnscheduleJobRequest.ProtoReflect.Descriptor instead.
 func (*UnscheduleJobRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{38}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *UnscheduleJobRequest) GetName() string {
@@ -3007,7 +3167,7 @@ type UnscheduleJobResponse struct {
 
 func (x *UnscheduleJobResponse) Reset() {
 	*x = UnscheduleJobResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[39]
+	mi := &file_conclave_v1_queue_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3019,7 +3179,7 @@ func (x *UnscheduleJobResponse) String() string {
 func (*UnscheduleJobResponse) ProtoMessage() {}
 
 func (x *UnscheduleJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[39]
+	mi := &file_conclave_v1_queue_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3032,7 +3192,7 @@ func (x *UnscheduleJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnscheduleJobResponse.ProtoReflect.Descriptor instead.
 func (*UnscheduleJobResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{39}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *UnscheduleJobResponse) GetHeader() *ResponseHeader {
@@ -3054,7 +3214,7 @@ type ListSchedulesRequest struct {
 
 func (x *ListSchedulesRequest) Reset() {
 	*x = ListSchedulesRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[40]
+	mi := &file_conclave_v1_queue_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3066,7 +3226,7 @@ func (x *ListSchedulesRequest) String() string {
 func (*ListSchedulesRequest) ProtoMessage() {}
 
 func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[40]
+	mi := &file_conclave_v1_queue_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3079,7 +3239,7 @@ func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesRequest.ProtoReflect.Descriptor instead.
 func (*ListSchedulesRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{40}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ListSchedulesRequest) GetAfter() string {
@@ -3109,7 +3269,7 @@ type ListSchedulesResponse struct {
 
 func (x *ListSchedulesResponse) Reset() {
 	*x = ListSchedulesResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[41]
+	mi := &file_conclave_v1_queue_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3121,7 +3281,7 @@ func (x *ListSchedulesResponse) String() string {
 func (*ListSchedulesResponse) ProtoMessage() {}
 
 func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[41]
+	mi := &file_conclave_v1_queue_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3134,7 +3294,7 @@ func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesResponse.ProtoReflect.Descriptor instead.
 func (*ListSchedulesResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{41}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ListSchedulesResponse) GetHeader() *ResponseHeader {
@@ -3171,7 +3331,7 @@ type ScheduleInfo struct {
 
 func (x *ScheduleInfo) Reset() {
 	*x = ScheduleInfo{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[42]
+	mi := &file_conclave_v1_queue_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3183,7 +3343,7 @@ func (x *ScheduleInfo) String() string {
 func (*ScheduleInfo) ProtoMessage() {}
 
 func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[42]
+	mi := &file_conclave_v1_queue_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3196,7 +3356,7 @@ func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleInfo.ProtoReflect.Descriptor instead.
 func (*ScheduleInfo) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{42}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ScheduleInfo) GetSchedule() *ScheduleJobRequest {
@@ -3236,7 +3396,7 @@ type ListQueuesRequest struct {
 
 func (x *ListQueuesRequest) Reset() {
 	*x = ListQueuesRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[43]
+	mi := &file_conclave_v1_queue_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3248,7 +3408,7 @@ func (x *ListQueuesRequest) String() string {
 func (*ListQueuesRequest) ProtoMessage() {}
 
 func (x *ListQueuesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[43]
+	mi := &file_conclave_v1_queue_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3261,7 +3421,7 @@ func (x *ListQueuesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueuesRequest.ProtoReflect.Descriptor instead.
 func (*ListQueuesRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{43}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ListQueuesRequest) GetAfter() string {
@@ -3305,7 +3465,7 @@ type ListQueuesResponse struct {
 
 func (x *ListQueuesResponse) Reset() {
 	*x = ListQueuesResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[44]
+	mi := &file_conclave_v1_queue_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3317,7 +3477,7 @@ func (x *ListQueuesResponse) String() string {
 func (*ListQueuesResponse) ProtoMessage() {}
 
 func (x *ListQueuesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[44]
+	mi := &file_conclave_v1_queue_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3330,7 +3490,7 @@ func (x *ListQueuesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueuesResponse.ProtoReflect.Descriptor instead.
 func (*ListQueuesResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{44}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ListQueuesResponse) GetHeader() *ResponseHeader {
@@ -3390,7 +3550,7 @@ type QueueInfo struct {
 
 func (x *QueueInfo) Reset() {
 	*x = QueueInfo{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[45]
+	mi := &file_conclave_v1_queue_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3402,7 +3562,7 @@ func (x *QueueInfo) String() string {
 func (*QueueInfo) ProtoMessage() {}
 
 func (x *QueueInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[45]
+	mi := &file_conclave_v1_queue_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3415,7 +3575,7 @@ func (x *QueueInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueInfo.ProtoReflect.Descriptor instead.
 func (*QueueInfo) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{45}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *QueueInfo) GetName() string {
@@ -3547,7 +3707,7 @@ type QueueTotals struct {
 
 func (x *QueueTotals) Reset() {
 	*x = QueueTotals{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[46]
+	mi := &file_conclave_v1_queue_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3559,7 +3719,7 @@ func (x *QueueTotals) String() string {
 func (*QueueTotals) ProtoMessage() {}
 
 func (x *QueueTotals) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[46]
+	mi := &file_conclave_v1_queue_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3572,7 +3732,7 @@ func (x *QueueTotals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueTotals.ProtoReflect.Descriptor instead.
 func (*QueueTotals) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{46}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *QueueTotals) GetPut() uint64 {
@@ -3630,7 +3790,7 @@ type ShowJobsRequest struct {
 
 func (x *ShowJobsRequest) Reset() {
 	*x = ShowJobsRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[47]
+	mi := &file_conclave_v1_queue_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3642,7 +3802,7 @@ func (x *ShowJobsRequest) String() string {
 func (*ShowJobsRequest) ProtoMessage() {}
 
 func (x *ShowJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[47]
+	mi := &file_conclave_v1_queue_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3655,7 +3815,7 @@ func (x *ShowJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowJobsRequest.ProtoReflect.Descriptor instead.
 func (*ShowJobsRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{47}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ShowJobsRequest) GetNumber() uint64 {
@@ -3719,7 +3879,7 @@ type ShowJobsResponse struct {
 
 func (x *ShowJobsResponse) Reset() {
 	*x = ShowJobsResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[48]
+	mi := &file_conclave_v1_queue_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3731,7 +3891,7 @@ func (x *ShowJobsResponse) String() string {
 func (*ShowJobsResponse) ProtoMessage() {}
 
 func (x *ShowJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[48]
+	mi := &file_conclave_v1_queue_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3744,7 +3904,7 @@ func (x *ShowJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowJobsResponse.ProtoReflect.Descriptor instead.
 func (*ShowJobsResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{48}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ShowJobsResponse) GetHeader() *ResponseHeader {
@@ -3796,7 +3956,7 @@ type JobInfo struct {
 
 func (x *JobInfo) Reset() {
 	*x = JobInfo{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[49]
+	mi := &file_conclave_v1_queue_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3808,7 +3968,7 @@ func (x *JobInfo) String() string {
 func (*JobInfo) ProtoMessage() {}
 
 func (x *JobInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[49]
+	mi := &file_conclave_v1_queue_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3821,7 +3981,7 @@ func (x *JobInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobInfo.ProtoReflect.Descriptor instead.
 func (*JobInfo) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{49}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *JobInfo) GetNumber() uint64 {
@@ -4102,7 +4262,17 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\tCANCELLED\x10\x01\x12\r\n" +
 	"\tTIMED_OUT\x10\x02\x12\t\n" +
 	"\x05ENDED\x10\x03\x12\b\n" +
-	"\x04DONE\x10\x04\"M\n" +
+	"\x04DONE\x10\x04\"[\n" +
+	"\x11WaitClaimsRequest\x12-\n" +
+	"\x06claims\x18\x01 \x03(\v2\x15.conclave.v1.JobClaimR\x06claims\x12\x17\n" +
+	"\await_ms\x18\x02 \x01(\x04R\x06waitMs\"x\n" +
+	"\x12WaitClaimsResponse\x123\n" +
+	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12-\n" +
+	"\x05ended\x18\x02 \x03(\v2\x17.conclave.v1.EndedClaimR\x05ended\"u\n" +
+	"\n" +
+	"EndedClaim\x12+\n" +
+	"\x05claim\x18\x01 \x01(\v2\x15.conclave.v1.JobClaimR\x05claim\x12:\n" +
+	"\x05state\x18\x02 \x01(\x0e2$.conclave.v1.WaitClaimResponse.StateR\x05state\"M\n" +
 	"\x16ConfigureQueueResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\"}\n" +
 	"\x15RescheduleJobsRequest\x12\x18\n" +
@@ -4242,7 +4412,7 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x04DONE\x10\x06\x12\v\n" +
 	"\aBLOCKED\x10\aB\n" +
 	"\n" +
-	"\b_left_ms2\xc6\f\n" +
+	"\b_left_ms2\x95\r\n" +
 	"\x05Queue\x12@\n" +
 	"\x03Put\x12\x1b.conclave.v1.PutJobsRequest\x1a\x1c.conclave.v1.PutJobsResponse\x12C\n" +
 	"\x04Take\x12\x1c.conclave.v1.TakeJobsRequest\x1a\x1d.conclave.v1.TakeJobsResponse\x12I\n" +
@@ -4263,7 +4433,9 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\tSetPolicy\x12\".conclave.v1.SetQueuePolicyRequest\x1a#.conclave.v1.ConfigureQueueResponse\x12I\n" +
 	"\x06Cancel\x12\x1e.conclave.v1.DeleteJobsRequest\x1a\x1f.conclave.v1.DeleteJobsResponse\x12A\n" +
 	"\x04Wait\x12\x1b.conclave.v1.WaitJobRequest\x1a\x1c.conclave.v1.WaitJobResponse\x12J\n" +
-	"\tWaitClaim\x12\x1d.conclave.v1.WaitClaimRequest\x1a\x1e.conclave.v1.WaitClaimResponse\x12C\n" +
+	"\tWaitClaim\x12\x1d.conclave.v1.WaitClaimRequest\x1a\x1e.conclave.v1.WaitClaimResponse\x12M\n" +
+	"\n" +
+	"WaitClaims\x12\x1e.conclave.v1.WaitClaimsRequest\x1a\x1f.conclave.v1.WaitClaimsResponse\x12C\n" +
 	"\x06Submit\x12\x1b.conclave.v1.PutJobsRequest\x1a\x1c.conclave.v1.PutJobsResponse\x12K\n" +
 	"\bComplete\x12\x1e.conclave.v1.FinishJobsRequest\x1a\x1f.conclave.v1.FinishJobsResponse\x12L\n" +
 	"\aDeclare\x12\x1f.conclave.v1.ScheduleJobRequest\x1a .conclave.v1.ScheduleJobResponseb\x06proto3"
@@ -4281,7 +4453,7 @@ func file_conclave_v1_queue_proto_rawDescGZIP() []byte {
 }
 
 var file_conclave_v1_queue_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_conclave_v1_queue_proto_msgTypes = make([]protoimpl.MessageInfo, 52)
+var file_conclave_v1_queue_proto_msgTypes = make([]protoimpl.MessageInfo, 55)
 var file_conclave_v1_queue_proto_goTypes = []any{
 	(WaitJobResponse_Outcome)(0),   // 0: conclave.v1.WaitJobResponse.Outcome
 	(WaitClaimResponse_State)(0),   // 1: conclave.v1.WaitClaimResponse.State
@@ -4314,52 +4486,55 @@ var file_conclave_v1_queue_proto_goTypes = []any{
 	(*WaitJobResponse)(nil),        // 28: conclave.v1.WaitJobResponse
 	(*WaitClaimRequest)(nil),       // 29: conclave.v1.WaitClaimRequest
 	(*WaitClaimResponse)(nil),      // 30: conclave.v1.WaitClaimResponse
-	(*ConfigureQueueResponse)(nil), // 31: conclave.v1.ConfigureQueueResponse
-	(*RescheduleJobsRequest)(nil),  // 32: conclave.v1.RescheduleJobsRequest
-	(*RescheduleJobsResponse)(nil), // 33: conclave.v1.RescheduleJobsResponse
-	(*RedriveQueueRequest)(nil),    // 34: conclave.v1.RedriveQueueRequest
-	(*RedriveQueueResponse)(nil),   // 35: conclave.v1.RedriveQueueResponse
-	(*DeleteJobsRequest)(nil),      // 36: conclave.v1.DeleteJobsRequest
-	(*DeleteJobsResponse)(nil),     // 37: conclave.v1.DeleteJobsResponse
-	(*PurgeQueueRequest)(nil),      // 38: conclave.v1.PurgeQueueRequest
-	(*PurgeQueueResponse)(nil),     // 39: conclave.v1.PurgeQueueResponse
-	(*ScheduleJobRequest)(nil),     // 40: conclave.v1.ScheduleJobRequest
-	(*ScheduleJobResponse)(nil),    // 41: conclave.v1.ScheduleJobResponse
-	(*UnscheduleJobRequest)(nil),   // 42: conclave.v1.UnscheduleJobRequest
-	(*UnscheduleJobResponse)(nil),  // 43: conclave.v1.UnscheduleJobResponse
-	(*ListSchedulesRequest)(nil),   // 44: conclave.v1.ListSchedulesRequest
-	(*ListSchedulesResponse)(nil),  // 45: conclave.v1.ListSchedulesResponse
-	(*ScheduleInfo)(nil),           // 46: conclave.v1.ScheduleInfo
-	(*ListQueuesRequest)(nil),      // 47: conclave.v1.ListQueuesRequest
-	(*ListQueuesResponse)(nil),     // 48: conclave.v1.ListQueuesResponse
-	(*QueueInfo)(nil),              // 49: conclave.v1.QueueInfo
-	(*QueueTotals)(nil),            // 50: conclave.v1.QueueTotals
-	(*ShowJobsRequest)(nil),        // 51: conclave.v1.ShowJobsRequest
-	(*ShowJobsResponse)(nil),       // 52: conclave.v1.ShowJobsResponse
-	(*JobInfo)(nil),                // 53: conclave.v1.JobInfo
-	nil,                            // 54: conclave.v1.NewJob.HeadersEntry
-	nil,                            // 55: conclave.v1.Job.HeadersEntry
-	(*RequestNumber)(nil),          // 56: conclave.v1.RequestNumber
-	(*Guard)(nil),                  // 57: conclave.v1.Guard
-	(*ResponseHeader)(nil),         // 58: conclave.v1.ResponseHeader
+	(*WaitClaimsRequest)(nil),      // 31: conclave.v1.WaitClaimsRequest
+	(*WaitClaimsResponse)(nil),     // 32: conclave.v1.WaitClaimsResponse
+	(*EndedClaim)(nil),             // 33: conclave.v1.EndedClaim
+	(*ConfigureQueueResponse)(nil), // 34: conclave.v1.ConfigureQueueResponse
+	(*RescheduleJobsRequest)(nil),  // 35: conclave.v1.RescheduleJobsRequest
+	(*RescheduleJobsResponse)(nil), // 36: conclave.v1.RescheduleJobsResponse
+	(*RedriveQueueRequest)(nil),    // 37: conclave.v1.RedriveQueueRequest
+	(*RedriveQueueResponse)(nil),   // 38: conclave.v1.RedriveQueueResponse
+	(*DeleteJobsRequest)(nil),      // 39: conclave.v1.DeleteJobsRequest
+	(*DeleteJobsResponse)(nil),     // 40: conclave.v1.DeleteJobsResponse
+	(*PurgeQueueRequest)(nil),      // 41: conclave.v1.PurgeQueueRequest
+	(*PurgeQueueResponse)(nil),     // 42: conclave.v1.PurgeQueueResponse
+	(*ScheduleJobRequest)(nil),     // 43: conclave.v1.ScheduleJobRequest
+	(*ScheduleJobResponse)(nil),    // 44: conclave.v1.ScheduleJobResponse
+	(*UnscheduleJobRequest)(nil),   // 45: conclave.v1.UnscheduleJobRequest
+	(*UnscheduleJobResponse)(nil),  // 46: conclave.v1.UnscheduleJobResponse
+	(*ListSchedulesRequest)(nil),   // 47: conclave.v1.ListSchedulesRequest
+	(*ListSchedulesResponse)(nil),  // 48: conclave.v1.ListSchedulesResponse
+	(*ScheduleInfo)(nil),           // 49: conclave.v1.ScheduleInfo
+	(*ListQueuesRequest)(nil),      // 50: conclave.v1.ListQueuesRequest
+	(*ListQueuesResponse)(nil),     // 51: conclave.v1.ListQueuesResponse
+	(*QueueInfo)(nil),              // 52: conclave.v1.QueueInfo
+	(*QueueTotals)(nil),            // 53: conclave.v1.QueueTotals
+	(*ShowJobsRequest)(nil),        // 54: conclave.v1.ShowJobsRequest
+	(*ShowJobsResponse)(nil),       // 55: conclave.v1.ShowJobsResponse
+	(*JobInfo)(nil),                // 56: conclave.v1.JobInfo
+	nil,                            // 57: conclave.v1.NewJob.HeadersEntry
+	nil,                            // 58: conclave.v1.Job.HeadersEntry
+	(*RequestNumber)(nil),          // 59: conclave.v1.RequestNumber
+	(*Guard)(nil),                  // 60: conclave.v1.Guard
+	(*ResponseHeader)(nil),         // 61: conclave.v1.ResponseHeader
 }
 var file_conclave_v1_queue_proto_depIdxs = []int32{
-	54, // 0: conclave.v1.NewJob.headers:type_name -> conclave.v1.NewJob.HeadersEntry
-	55, // 1: conclave.v1.Job.headers:type_name -> conclave.v1.Job.HeadersEntry
-	56, // 2: conclave.v1.PutJobsRequest.number:type_name -> conclave.v1.RequestNumber
+	57, // 0: conclave.v1.NewJob.headers:type_name -> conclave.v1.NewJob.HeadersEntry
+	58, // 1: conclave.v1.Job.headers:type_name -> conclave.v1.Job.HeadersEntry
+	59, // 2: conclave.v1.PutJobsRequest.number:type_name -> conclave.v1.RequestNumber
 	4,  // 3: conclave.v1.PutJobsRequest.jobs:type_name -> conclave.v1.NewJob
-	57, // 4: conclave.v1.PutJobsRequest.guard:type_name -> conclave.v1.Guard
-	58, // 5: conclave.v1.PutJobsResponse.header:type_name -> conclave.v1.ResponseHeader
-	56, // 6: conclave.v1.TakeJobsRequest.number:type_name -> conclave.v1.RequestNumber
-	58, // 7: conclave.v1.TakeJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	60, // 4: conclave.v1.PutJobsRequest.guard:type_name -> conclave.v1.Guard
+	61, // 5: conclave.v1.PutJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	59, // 6: conclave.v1.TakeJobsRequest.number:type_name -> conclave.v1.RequestNumber
+	61, // 7: conclave.v1.TakeJobsResponse.header:type_name -> conclave.v1.ResponseHeader
 	10, // 8: conclave.v1.TakeJobsResponse.jobs:type_name -> conclave.v1.TakenJob
 	5,  // 9: conclave.v1.TakenJob.job:type_name -> conclave.v1.Job
-	56, // 10: conclave.v1.FinishJobsRequest.number:type_name -> conclave.v1.RequestNumber
+	59, // 10: conclave.v1.FinishJobsRequest.number:type_name -> conclave.v1.RequestNumber
 	11, // 11: conclave.v1.FinishJobsRequest.acks:type_name -> conclave.v1.JobClaim
 	15, // 12: conclave.v1.FinishJobsRequest.nacks:type_name -> conclave.v1.JobNack
 	16, // 13: conclave.v1.FinishJobsRequest.extensions:type_name -> conclave.v1.JobExtension
 	4,  // 14: conclave.v1.FinishJobsRequest.jobs:type_name -> conclave.v1.NewJob
-	57, // 15: conclave.v1.FinishJobsRequest.guard:type_name -> conclave.v1.Guard
+	60, // 15: conclave.v1.FinishJobsRequest.guard:type_name -> conclave.v1.Guard
 	11, // 16: conclave.v1.FinishJobsRequest.releases:type_name -> conclave.v1.JobClaim
 	13, // 17: conclave.v1.FinishJobsRequest.results:type_name -> conclave.v1.JobResult
 	14, // 18: conclave.v1.FinishJobsRequest.snoozes:type_name -> conclave.v1.JobSnooze
@@ -4367,7 +4542,7 @@ var file_conclave_v1_queue_proto_depIdxs = []int32{
 	11, // 20: conclave.v1.JobSnooze.claim:type_name -> conclave.v1.JobClaim
 	11, // 21: conclave.v1.JobNack.claim:type_name -> conclave.v1.JobClaim
 	11, // 22: conclave.v1.JobExtension.claim:type_name -> conclave.v1.JobClaim
-	58, // 23: conclave.v1.FinishJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	61, // 23: conclave.v1.FinishJobsResponse.header:type_name -> conclave.v1.ResponseHeader
 	11, // 24: conclave.v1.FinishJobsResponse.stale:type_name -> conclave.v1.JobClaim
 	19, // 25: conclave.v1.WorkRequest.start:type_name -> conclave.v1.WorkStart
 	12, // 26: conclave.v1.WorkRequest.finish:type_name -> conclave.v1.FinishJobsRequest
@@ -4380,79 +4555,86 @@ var file_conclave_v1_queue_proto_depIdxs = []int32{
 	24, // 33: conclave.v1.ConfigureQueueRequest.settings:type_name -> conclave.v1.QueueSettings
 	26, // 34: conclave.v1.SetQueuePolicyRequest.policy:type_name -> conclave.v1.QueuePolicy
 	24, // 35: conclave.v1.SetQueuePolicyRequest.settings:type_name -> conclave.v1.QueueSettings
-	58, // 36: conclave.v1.WaitJobResponse.header:type_name -> conclave.v1.ResponseHeader
+	61, // 36: conclave.v1.WaitJobResponse.header:type_name -> conclave.v1.ResponseHeader
 	0,  // 37: conclave.v1.WaitJobResponse.outcome:type_name -> conclave.v1.WaitJobResponse.Outcome
 	11, // 38: conclave.v1.WaitClaimRequest.claim:type_name -> conclave.v1.JobClaim
-	58, // 39: conclave.v1.WaitClaimResponse.header:type_name -> conclave.v1.ResponseHeader
+	61, // 39: conclave.v1.WaitClaimResponse.header:type_name -> conclave.v1.ResponseHeader
 	1,  // 40: conclave.v1.WaitClaimResponse.state:type_name -> conclave.v1.WaitClaimResponse.State
-	58, // 41: conclave.v1.ConfigureQueueResponse.header:type_name -> conclave.v1.ResponseHeader
-	58, // 42: conclave.v1.RescheduleJobsResponse.header:type_name -> conclave.v1.ResponseHeader
-	58, // 43: conclave.v1.RedriveQueueResponse.header:type_name -> conclave.v1.ResponseHeader
-	58, // 44: conclave.v1.DeleteJobsResponse.header:type_name -> conclave.v1.ResponseHeader
-	58, // 45: conclave.v1.PurgeQueueResponse.header:type_name -> conclave.v1.ResponseHeader
-	4,  // 46: conclave.v1.ScheduleJobRequest.job:type_name -> conclave.v1.NewJob
-	58, // 47: conclave.v1.ScheduleJobResponse.header:type_name -> conclave.v1.ResponseHeader
-	58, // 48: conclave.v1.UnscheduleJobResponse.header:type_name -> conclave.v1.ResponseHeader
-	58, // 49: conclave.v1.ListSchedulesResponse.header:type_name -> conclave.v1.ResponseHeader
-	46, // 50: conclave.v1.ListSchedulesResponse.schedules:type_name -> conclave.v1.ScheduleInfo
-	40, // 51: conclave.v1.ScheduleInfo.schedule:type_name -> conclave.v1.ScheduleJobRequest
-	58, // 52: conclave.v1.ListQueuesResponse.header:type_name -> conclave.v1.ResponseHeader
-	49, // 53: conclave.v1.ListQueuesResponse.queues:type_name -> conclave.v1.QueueInfo
-	24, // 54: conclave.v1.QueueInfo.settings:type_name -> conclave.v1.QueueSettings
-	26, // 55: conclave.v1.QueueInfo.policy:type_name -> conclave.v1.QueuePolicy
-	50, // 56: conclave.v1.QueueInfo.totals:type_name -> conclave.v1.QueueTotals
-	2,  // 57: conclave.v1.ShowJobsRequest.which:type_name -> conclave.v1.ShowJobsRequest.Which
-	58, // 58: conclave.v1.ShowJobsResponse.header:type_name -> conclave.v1.ResponseHeader
-	53, // 59: conclave.v1.ShowJobsResponse.jobs:type_name -> conclave.v1.JobInfo
-	3,  // 60: conclave.v1.JobInfo.status:type_name -> conclave.v1.JobInfo.Status
-	5,  // 61: conclave.v1.JobInfo.job:type_name -> conclave.v1.Job
-	6,  // 62: conclave.v1.Queue.Put:input_type -> conclave.v1.PutJobsRequest
-	8,  // 63: conclave.v1.Queue.Take:input_type -> conclave.v1.TakeJobsRequest
-	12, // 64: conclave.v1.Queue.Finish:input_type -> conclave.v1.FinishJobsRequest
-	18, // 65: conclave.v1.Queue.Work:input_type -> conclave.v1.WorkRequest
-	23, // 66: conclave.v1.Queue.Configure:input_type -> conclave.v1.ConfigureQueueRequest
-	32, // 67: conclave.v1.Queue.Reschedule:input_type -> conclave.v1.RescheduleJobsRequest
-	34, // 68: conclave.v1.Queue.Redrive:input_type -> conclave.v1.RedriveQueueRequest
-	36, // 69: conclave.v1.Queue.Delete:input_type -> conclave.v1.DeleteJobsRequest
-	38, // 70: conclave.v1.Queue.Purge:input_type -> conclave.v1.PurgeQueueRequest
-	40, // 71: conclave.v1.Queue.Schedule:input_type -> conclave.v1.ScheduleJobRequest
-	42, // 72: conclave.v1.Queue.Unschedule:input_type -> conclave.v1.UnscheduleJobRequest
-	44, // 73: conclave.v1.Queue.ListSchedules:input_type -> conclave.v1.ListSchedulesRequest
-	47, // 74: conclave.v1.Queue.List:input_type -> conclave.v1.ListQueuesRequest
-	51, // 75: conclave.v1.Queue.Show:input_type -> conclave.v1.ShowJobsRequest
-	25, // 76: conclave.v1.Queue.SetPolicy:input_type -> conclave.v1.SetQueuePolicyRequest
-	36, // 77: conclave.v1.Queue.Cancel:input_type -> conclave.v1.DeleteJobsRequest
-	27, // 78: conclave.v1.Queue.Wait:input_type -> conclave.v1.WaitJobRequest
-	29, // 79: conclave.v1.Queue.WaitClaim:input_type -> conclave.v1.WaitClaimRequest
-	6,  // 80: conclave.v1.Queue.Submit:input_type -> conclave.v1.PutJobsRequest
-	12, // 81: conclave.v1.Queue.Complete:input_type -> conclave.v1.FinishJobsRequest
-	40, // 82: conclave.v1.Queue.Declare:input_type -> conclave.v1.ScheduleJobRequest
-	7,  // 83: conclave.v1.Queue.Put:output_type -> conclave.v1.PutJobsResponse
-	9,  // 84: conclave.v1.Queue.Take:output_type -> conclave.v1.TakeJobsResponse
-	17, // 85: conclave.v1.Queue.Finish:output_type -> conclave.v1.FinishJobsResponse
-	20, // 86: conclave.v1.Queue.Work:output_type -> conclave.v1.WorkResponse
-	31, // 87: conclave.v1.Queue.Configure:output_type -> conclave.v1.ConfigureQueueResponse
-	33, // 88: conclave.v1.Queue.Reschedule:output_type -> conclave.v1.RescheduleJobsResponse
-	35, // 89: conclave.v1.Queue.Redrive:output_type -> conclave.v1.RedriveQueueResponse
-	37, // 90: conclave.v1.Queue.Delete:output_type -> conclave.v1.DeleteJobsResponse
-	39, // 91: conclave.v1.Queue.Purge:output_type -> conclave.v1.PurgeQueueResponse
-	41, // 92: conclave.v1.Queue.Schedule:output_type -> conclave.v1.ScheduleJobResponse
-	43, // 93: conclave.v1.Queue.Unschedule:output_type -> conclave.v1.UnscheduleJobResponse
-	45, // 94: conclave.v1.Queue.ListSchedules:output_type -> conclave.v1.ListSchedulesResponse
-	48, // 95: conclave.v1.Queue.List:output_type -> conclave.v1.ListQueuesResponse
-	52, // 96: conclave.v1.Queue.Show:output_type -> conclave.v1.ShowJobsResponse
-	31, // 97: conclave.v1.Queue.SetPolicy:output_type -> conclave.v1.ConfigureQueueResponse
-	37, // 98: conclave.v1.Queue.Cancel:output_type -> conclave.v1.DeleteJobsResponse
-	28, // 99: conclave.v1.Queue.Wait:output_type -> conclave.v1.WaitJobResponse
-	30, // 100: conclave.v1.Queue.WaitClaim:output_type -> conclave.v1.WaitClaimResponse
-	7,  // 101: conclave.v1.Queue.Submit:output_type -> conclave.v1.PutJobsResponse
-	17, // 102: conclave.v1.Queue.Complete:output_type -> conclave.v1.FinishJobsResponse
-	41, // 103: conclave.v1.Queue.Declare:output_type -> conclave.v1.ScheduleJobResponse
-	83, // [83:104] is the sub-list for method output_type
-	62, // [62:83] is the sub-list for method input_type
-	62, // [62:62] is the sub-list for extension type_name
-	62, // [62:62] is the sub-list for extension extendee
-	0,  // [0:62] is the sub-list for field type_name
+	11, // 41: conclave.v1.WaitClaimsRequest.claims:type_name -> conclave.v1.JobClaim
+	61, // 42: conclave.v1.WaitClaimsResponse.header:type_name -> conclave.v1.ResponseHeader
+	33, // 43: conclave.v1.WaitClaimsResponse.ended:type_name -> conclave.v1.EndedClaim
+	11, // 44: conclave.v1.EndedClaim.claim:type_name -> conclave.v1.JobClaim
+	1,  // 45: conclave.v1.EndedClaim.state:type_name -> conclave.v1.WaitClaimResponse.State
+	61, // 46: conclave.v1.ConfigureQueueResponse.header:type_name -> conclave.v1.ResponseHeader
+	61, // 47: conclave.v1.RescheduleJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	61, // 48: conclave.v1.RedriveQueueResponse.header:type_name -> conclave.v1.ResponseHeader
+	61, // 49: conclave.v1.DeleteJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	61, // 50: conclave.v1.PurgeQueueResponse.header:type_name -> conclave.v1.ResponseHeader
+	4,  // 51: conclave.v1.ScheduleJobRequest.job:type_name -> conclave.v1.NewJob
+	61, // 52: conclave.v1.ScheduleJobResponse.header:type_name -> conclave.v1.ResponseHeader
+	61, // 53: conclave.v1.UnscheduleJobResponse.header:type_name -> conclave.v1.ResponseHeader
+	61, // 54: conclave.v1.ListSchedulesResponse.header:type_name -> conclave.v1.ResponseHeader
+	49, // 55: conclave.v1.ListSchedulesResponse.schedules:type_name -> conclave.v1.ScheduleInfo
+	43, // 56: conclave.v1.ScheduleInfo.schedule:type_name -> conclave.v1.ScheduleJobRequest
+	61, // 57: conclave.v1.ListQueuesResponse.header:type_name -> conclave.v1.ResponseHeader
+	52, // 58: conclave.v1.ListQueuesResponse.queues:type_name -> conclave.v1.QueueInfo
+	24, // 59: conclave.v1.QueueInfo.settings:type_name -> conclave.v1.QueueSettings
+	26, // 60: conclave.v1.QueueInfo.policy:type_name -> conclave.v1.QueuePolicy
+	53, // 61: conclave.v1.QueueInfo.totals:type_name -> conclave.v1.QueueTotals
+	2,  // 62: conclave.v1.ShowJobsRequest.which:type_name -> conclave.v1.ShowJobsRequest.Which
+	61, // 63: conclave.v1.ShowJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	56, // 64: conclave.v1.ShowJobsResponse.jobs:type_name -> conclave.v1.JobInfo
+	3,  // 65: conclave.v1.JobInfo.status:type_name -> conclave.v1.JobInfo.Status
+	5,  // 66: conclave.v1.JobInfo.job:type_name -> conclave.v1.Job
+	6,  // 67: conclave.v1.Queue.Put:input_type -> conclave.v1.PutJobsRequest
+	8,  // 68: conclave.v1.Queue.Take:input_type -> conclave.v1.TakeJobsRequest
+	12, // 69: conclave.v1.Queue.Finish:input_type -> conclave.v1.FinishJobsRequest
+	18, // 70: conclave.v1.Queue.Work:input_type -> conclave.v1.WorkRequest
+	23, // 71: conclave.v1.Queue.Configure:input_type -> conclave.v1.ConfigureQueueRequest
+	35, // 72: conclave.v1.Queue.Reschedule:input_type -> conclave.v1.RescheduleJobsRequest
+	37, // 73: conclave.v1.Queue.Redrive:input_type -> conclave.v1.RedriveQueueRequest
+	39, // 74: conclave.v1.Queue.Delete:input_type -> conclave.v1.DeleteJobsRequest
+	41, // 75: conclave.v1.Queue.Purge:input_type -> conclave.v1.PurgeQueueRequest
+	43, // 76: conclave.v1.Queue.Schedule:input_type -> conclave.v1.ScheduleJobRequest
+	45, // 77: conclave.v1.Queue.Unschedule:input_type -> conclave.v1.UnscheduleJobRequest
+	47, // 78: conclave.v1.Queue.ListSchedules:input_type -> conclave.v1.ListSchedulesRequest
+	50, // 79: conclave.v1.Queue.List:input_type -> conclave.v1.ListQueuesRequest
+	54, // 80: conclave.v1.Queue.Show:input_type -> conclave.v1.ShowJobsRequest
+	25, // 81: conclave.v1.Queue.SetPolicy:input_type -> conclave.v1.SetQueuePolicyRequest
+	39, // 82: conclave.v1.Queue.Cancel:input_type -> conclave.v1.DeleteJobsRequest
+	27, // 83: conclave.v1.Queue.Wait:input_type -> conclave.v1.WaitJobRequest
+	29, // 84: conclave.v1.Queue.WaitClaim:input_type -> conclave.v1.WaitClaimRequest
+	31, // 85: conclave.v1.Queue.WaitClaims:input_type -> conclave.v1.WaitClaimsRequest
+	6,  // 86: conclave.v1.Queue.Submit:input_type -> conclave.v1.PutJobsRequest
+	12, // 87: conclave.v1.Queue.Complete:input_type -> conclave.v1.FinishJobsRequest
+	43, // 88: conclave.v1.Queue.Declare:input_type -> conclave.v1.ScheduleJobRequest
+	7,  // 89: conclave.v1.Queue.Put:output_type -> conclave.v1.PutJobsResponse
+	9,  // 90: conclave.v1.Queue.Take:output_type -> conclave.v1.TakeJobsResponse
+	17, // 91: conclave.v1.Queue.Finish:output_type -> conclave.v1.FinishJobsResponse
+	20, // 92: conclave.v1.Queue.Work:output_type -> conclave.v1.WorkResponse
+	34, // 93: conclave.v1.Queue.Configure:output_type -> conclave.v1.ConfigureQueueResponse
+	36, // 94: conclave.v1.Queue.Reschedule:output_type -> conclave.v1.RescheduleJobsResponse
+	38, // 95: conclave.v1.Queue.Redrive:output_type -> conclave.v1.RedriveQueueResponse
+	40, // 96: conclave.v1.Queue.Delete:output_type -> conclave.v1.DeleteJobsResponse
+	42, // 97: conclave.v1.Queue.Purge:output_type -> conclave.v1.PurgeQueueResponse
+	44, // 98: conclave.v1.Queue.Schedule:output_type -> conclave.v1.ScheduleJobResponse
+	46, // 99: conclave.v1.Queue.Unschedule:output_type -> conclave.v1.UnscheduleJobResponse
+	48, // 100: conclave.v1.Queue.ListSchedules:output_type -> conclave.v1.ListSchedulesResponse
+	51, // 101: conclave.v1.Queue.List:output_type -> conclave.v1.ListQueuesResponse
+	55, // 102: conclave.v1.Queue.Show:output_type -> conclave.v1.ShowJobsResponse
+	34, // 103: conclave.v1.Queue.SetPolicy:output_type -> conclave.v1.ConfigureQueueResponse
+	40, // 104: conclave.v1.Queue.Cancel:output_type -> conclave.v1.DeleteJobsResponse
+	28, // 105: conclave.v1.Queue.Wait:output_type -> conclave.v1.WaitJobResponse
+	30, // 106: conclave.v1.Queue.WaitClaim:output_type -> conclave.v1.WaitClaimResponse
+	32, // 107: conclave.v1.Queue.WaitClaims:output_type -> conclave.v1.WaitClaimsResponse
+	7,  // 108: conclave.v1.Queue.Submit:output_type -> conclave.v1.PutJobsResponse
+	17, // 109: conclave.v1.Queue.Complete:output_type -> conclave.v1.FinishJobsResponse
+	44, // 110: conclave.v1.Queue.Declare:output_type -> conclave.v1.ScheduleJobResponse
+	89, // [89:111] is the sub-list for method output_type
+	67, // [67:89] is the sub-list for method input_type
+	67, // [67:67] is the sub-list for extension type_name
+	67, // [67:67] is the sub-list for extension extendee
+	0,  // [0:67] is the sub-list for field type_name
 }
 
 func init() { file_conclave_v1_queue_proto_init() }
@@ -4475,16 +4657,16 @@ func file_conclave_v1_queue_proto_init() {
 	}
 	file_conclave_v1_queue_proto_msgTypes[20].OneofWrappers = []any{}
 	file_conclave_v1_queue_proto_msgTypes[22].OneofWrappers = []any{}
-	file_conclave_v1_queue_proto_msgTypes[42].OneofWrappers = []any{}
 	file_conclave_v1_queue_proto_msgTypes[45].OneofWrappers = []any{}
-	file_conclave_v1_queue_proto_msgTypes[49].OneofWrappers = []any{}
+	file_conclave_v1_queue_proto_msgTypes[48].OneofWrappers = []any{}
+	file_conclave_v1_queue_proto_msgTypes[52].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_conclave_v1_queue_proto_rawDesc), len(file_conclave_v1_queue_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   52,
+			NumMessages:   55,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

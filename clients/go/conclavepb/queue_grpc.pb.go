@@ -37,6 +37,7 @@ const (
 	Queue_Cancel_FullMethodName        = "/conclave.v1.Queue/Cancel"
 	Queue_Wait_FullMethodName          = "/conclave.v1.Queue/Wait"
 	Queue_WaitClaim_FullMethodName     = "/conclave.v1.Queue/WaitClaim"
+	Queue_WaitClaims_FullMethodName    = "/conclave.v1.Queue/WaitClaims"
 	Queue_Submit_FullMethodName        = "/conclave.v1.Queue/Submit"
 	Queue_Complete_FullMethodName      = "/conclave.v1.Queue/Complete"
 	Queue_Declare_FullMethodName       = "/conclave.v1.Queue/Declare"
@@ -55,8 +56,8 @@ type QueueClient interface {
 	// full, fails with QUEUE_FULL, which names it.
 	Put(ctx context.Context, in *PutJobsRequest, opts ...grpc.CallOption) (*PutJobsResponse, error)
 	// Claims ready jobs, highest priority first, or waits for some. Returns none on timeout. If a
-	// call without a request ID is dropped, its claims are released. A call with one continues: retry
-	// it, or end it with Session.Withdraw.
+	// call without a request ID is dropped, its claims are released. A call with one keeps its position,
+	// but gets no jobs until it is retried; end it with Session.Withdraw.
 	Take(ctx context.Context, in *TakeJobsRequest, opts ...grpc.CallOption) (*TakeJobsResponse, error)
 	// Reports the outcome of claimed jobs, and can enqueue new ones in the same step. With new jobs
 	// it is atomic, and fails with STALE_CLAIMS if any claim has ended.
@@ -96,6 +97,9 @@ type QueueClient interface {
 	Wait(ctx context.Context, in *WaitJobRequest, opts ...grpc.CallOption) (*WaitJobResponse, error)
 	// Waits until a claim ends, so that a worker can detect cancellation or timeout.
 	WaitClaim(ctx context.Context, in *WaitClaimRequest, opts ...grpc.CallOption) (*WaitClaimResponse, error)
+	// Like WaitClaim, but waits until any of several claims ends, so that a worker needs one call for
+	// all of its jobs. Members before 0.1.3 reject it as unimplemented.
+	WaitClaims(ctx context.Context, in *WaitClaimsRequest, opts ...grpc.CallOption) (*WaitClaimsResponse, error)
 	// Like Put, but old members reject it. They would silently drop `attempt_timeout_ms` and
 	// `result_kept_ms` during an upgrade.
 	Submit(ctx context.Context, in *PutJobsRequest, opts ...grpc.CallOption) (*PutJobsResponse, error)
@@ -297,6 +301,16 @@ func (c *queueClient) WaitClaim(ctx context.Context, in *WaitClaimRequest, opts 
 	return out, nil
 }
 
+func (c *queueClient) WaitClaims(ctx context.Context, in *WaitClaimsRequest, opts ...grpc.CallOption) (*WaitClaimsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(WaitClaimsResponse)
+	err := c.cc.Invoke(ctx, Queue_WaitClaims_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *queueClient) Submit(ctx context.Context, in *PutJobsRequest, opts ...grpc.CallOption) (*PutJobsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(PutJobsResponse)
@@ -340,8 +354,8 @@ type QueueServer interface {
 	// full, fails with QUEUE_FULL, which names it.
 	Put(context.Context, *PutJobsRequest) (*PutJobsResponse, error)
 	// Claims ready jobs, highest priority first, or waits for some. Returns none on timeout. If a
-	// call without a request ID is dropped, its claims are released. A call with one continues: retry
-	// it, or end it with Session.Withdraw.
+	// call without a request ID is dropped, its claims are released. A call with one keeps its position,
+	// but gets no jobs until it is retried; end it with Session.Withdraw.
 	Take(context.Context, *TakeJobsRequest) (*TakeJobsResponse, error)
 	// Reports the outcome of claimed jobs, and can enqueue new ones in the same step. With new jobs
 	// it is atomic, and fails with STALE_CLAIMS if any claim has ended.
@@ -381,6 +395,9 @@ type QueueServer interface {
 	Wait(context.Context, *WaitJobRequest) (*WaitJobResponse, error)
 	// Waits until a claim ends, so that a worker can detect cancellation or timeout.
 	WaitClaim(context.Context, *WaitClaimRequest) (*WaitClaimResponse, error)
+	// Like WaitClaim, but waits until any of several claims ends, so that a worker needs one call for
+	// all of its jobs. Members before 0.1.3 reject it as unimplemented.
+	WaitClaims(context.Context, *WaitClaimsRequest) (*WaitClaimsResponse, error)
 	// Like Put, but old members reject it. They would silently drop `attempt_timeout_ms` and
 	// `result_kept_ms` during an upgrade.
 	Submit(context.Context, *PutJobsRequest) (*PutJobsResponse, error)
@@ -452,6 +469,9 @@ func (UnimplementedQueueServer) Wait(context.Context, *WaitJobRequest) (*WaitJob
 }
 func (UnimplementedQueueServer) WaitClaim(context.Context, *WaitClaimRequest) (*WaitClaimResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method WaitClaim not implemented")
+}
+func (UnimplementedQueueServer) WaitClaims(context.Context, *WaitClaimsRequest) (*WaitClaimsResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method WaitClaims not implemented")
 }
 func (UnimplementedQueueServer) Submit(context.Context, *PutJobsRequest) (*PutJobsResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method Submit not implemented")
@@ -796,6 +816,24 @@ func _Queue_WaitClaim_Handler(srv interface{}, ctx context.Context, dec func(int
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Queue_WaitClaims_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(WaitClaimsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(QueueServer).WaitClaims(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Queue_WaitClaims_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(QueueServer).WaitClaims(ctx, req.(*WaitClaimsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Queue_Submit_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(PutJobsRequest)
 	if err := dec(in); err != nil {
@@ -924,6 +962,10 @@ var Queue_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "WaitClaim",
 			Handler:    _Queue_WaitClaim_Handler,
+		},
+		{
+			MethodName: "WaitClaims",
+			Handler:    _Queue_WaitClaims_Handler,
 		},
 		{
 			MethodName: "Submit",

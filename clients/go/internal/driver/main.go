@@ -24,12 +24,25 @@ type grant struct {
 
 type driver struct {
 	client *conclave.Client
-	// By the ID of the command: a grant, and a context.CancelFunc.
+	// By the ID of the command: a grant, and a *command.
 	grants, commands sync.Map
 }
 
+type command struct {
+	abort context.CancelFunc
+	done  chan struct{}
+	// forced ends at a worker's stop timeout.
+	forced context.Context
+	force  context.CancelFunc
+}
+
+// explained is an error whose response includes its text.
+type explained struct{ error }
+
+func (e explained) Unwrap() error { return e.error }
+
 func main() {
-	ttl := time.Duration(number(os.Getenv("DRIVER_TTL_MS"))) * time.Millisecond
+	ttl := millis(os.Getenv("DRIVER_TTL_MS"))
 	client, err := conclave.Connect(conclave.Config{Session: conclave.SessionOptions{TTL: ttl}})
 	if err != nil {
 		log.Fatal(err)
@@ -39,12 +52,14 @@ func main() {
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		words := strings.Fields(lines.Text())
 		ctx, abort := context.WithCancel(context.Background())
-		d.commands.Store(words[0], abort)
+		forced, force := context.WithCancel(context.Background())
+		d.commands.Store(words[0], &command{abort, make(chan struct{}), forced, force})
 		go d.reply(ctx, words[0], words[1], words[2:])
 	}
 }
 
 func (d *driver) reply(ctx context.Context, id, verb string, arguments []string) {
+	defer close(d.command(id).done)
 	value, err := d.run(ctx, id, verb, arguments)
 	var failure *conclave.Error
 	switch {
@@ -52,6 +67,12 @@ func (d *driver) reply(ctx context.Context, id, verb string, arguments []string)
 		fmt.Println(id, "ok", value)
 	case errors.Is(err, context.Canceled):
 		fmt.Println(id, "error ABORTED")
+	case errors.As(err, &failure) && errors.As(err, new(explained)):
+		reason := failure.Reason
+		if reason == conclave.ErrInterrupted {
+			reason = conclave.ErrUnavailable // Only its deadline interrupts such a command.
+		}
+		fmt.Println(id, "error", string(reason), strings.Join(strings.Fields(err.Error()), " "))
 	case errors.As(err, &failure):
 		fmt.Println(id, "error", failure.Reason)
 	default:
@@ -93,7 +114,7 @@ func (d *driver) run(ctx context.Context, id, verb string, arguments []string) (
 		return queue.Put(ctx, conclave.NewJob{Body: []byte(arguments[1])})
 	case "work":
 		return "", d.client.Queue(name).Work(ctx, func(ctx context.Context, job *conclave.Job) error {
-			time.Sleep(time.Duration(number(arguments[2])) * time.Millisecond)
+			time.Sleep(millis(arguments[2]))
 			for _, gate := range arguments[3:] {
 				if _, err := d.client.Counter(gate).Wait(ctx, 1); err != nil {
 					return err
@@ -102,12 +123,99 @@ func (d *driver) run(ctx context.Context, id, verb string, arguments []string) (
 			job.Then(conclave.NewJob{Queue: arguments[1], Body: append(job.Body, " go"...)})
 			return nil
 		}, conclave.Concurrency(8))
+	case "serve":
+		return "", d.serve(ctx, d.command(id), name, int(number(arguments[1])))
+	case "stop":
+		worker := d.command(name)
+		time.AfterFunc(millis(arguments[1]), worker.force)
+		worker.abort()
+		<-worker.done
+		return "", nil
+	case "try":
+		return d.try(ctx, name, millis(arguments[1]))
+	case "fill":
+		job, err := d.client.Queue(name).Put(ctx, conclave.NewJob{Body: make([]byte, number(arguments[1]))})
+		return job, explain(err)
+	case "lead":
+		return "", d.client.Election(name).Lead(ctx, nil, func(ctx context.Context, _ *conclave.Leadership) error {
+			d.count(ctx, name)
+			<-ctx.Done()
+			return ctx.Err()
+		})
+	case "nest":
+		return "", d.nest(ctx, name, arguments[1], d.client.Counter(arguments[2]))
 	case "abort":
-		abort, _ := d.commands.Load(name)
-		abort.(context.CancelFunc)()
+		d.command(name).abort()
 		return "", nil
 	}
 	return nil, fmt.Errorf("unknown command %q", verb)
+}
+
+func (d *driver) serve(ctx context.Context, c *command, queue string, jobs int) error {
+	return d.client.Queue(queue).Work(ctx, func(ctx context.Context, job *conclave.Job) error {
+		switch verb, argument, _ := strings.Cut(string(job.Body), " "); verb {
+		case "fail":
+			return errors.New("the job failed")
+		case "crash":
+			panic("the job crashed")
+		case "hang":
+			select {}
+		case "sleep":
+			select {
+			case <-time.After(millis(argument)):
+			case <-ctx.Done():
+				go d.count(context.Background(), queue+"-ended")
+				return ctx.Err()
+			}
+		}
+		job.SetResult([]byte("done"))
+		return nil
+	}, conclave.Concurrency(jobs), conclave.AbortOn(c.forced))
+}
+
+func (d *driver) try(ctx context.Context, name string, timeout time.Duration) (any, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	lock, err := d.client.TryLock(ctx, name)
+	if errors.Is(err, conclave.ErrLockHeld) {
+		return nil, err
+	} else if err != nil {
+		return nil, explain(err)
+	}
+	return lock.Token(), explain(lock.Unlock(ctx))
+}
+
+func (d *driver) nest(ctx context.Context, outer, inner string, arrived conclave.Counter) error {
+	return d.client.WithLock(ctx, outer, func(ctx context.Context, _ *conclave.Lock) error {
+		if _, err := arrived.Add(ctx, 1); err != nil {
+			return err
+		} else if _, err := arrived.Wait(ctx, 2); err != nil {
+			return err
+		}
+		return d.client.WithLock(ctx, inner, func(context.Context, *conclave.Lock) error { return nil })
+	})
+}
+
+// count adds 1 to a counter, and retries until ctx ends.
+func (d *driver) count(ctx context.Context, name string) {
+	for ctx.Err() == nil {
+		if _, err := d.client.Counter(name).Add(ctx, 1); err == nil {
+			return
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
+}
+
+func explain(err error) error {
+	if err == nil {
+		return nil
+	}
+	return explained{err}
+}
+
+func (d *driver) command(id string) *command {
+	c, _ := d.commands.Load(id)
+	return c.(*command)
 }
 
 func (d *driver) grant(id string) grant {
@@ -124,6 +232,8 @@ func describe(cause error) string {
 	}
 	return string(loss.Reason)
 }
+
+func millis(text string) time.Duration { return time.Duration(number(text)) * time.Millisecond }
 
 func number(text string) uint64 {
 	value, err := strconv.ParseUint(text, 10, 64)
