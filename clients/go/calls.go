@@ -1,10 +1,12 @@
 package conclave
 
 import (
+	"cmp"
 	"context"
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/peer"
 )
 
@@ -23,14 +25,22 @@ type caller struct {
 	isRead, isOnce bool
 	// waits: the response may take any time, so the call follows the client to another member.
 	waits bool
-	// isNumbered: the request has a request ID.
-	isNumbered bool
-	// prepare runs before each attempt.
-	prepare func()
+	// isMultiplexed: the call may use a channel, where it continues if its caller leaves.
+	isMultiplexed bool
+	// alias, if set, is the only name under which the request may be sent, on a channel.
+	alias string
+	lane  lane
+	// prepare runs before each attempt, with the failure of the previous one.
+	prepare func(*Error)
 }
 
 func (c *Client) idempotent() caller {
 	return caller{client: c, life: c.life, patience: c.config.Timeout}
+}
+
+// control is for the calls that keep a session alive or end it.
+func (c *Client) control() caller {
+	return caller{client: c, life: c.life, patience: c.config.Timeout, lane: laneControl}
 }
 
 func (c *Client) reading() caller {
@@ -80,7 +90,11 @@ func (c caller) Invoke(outer context.Context, method string, request, response a
 		retries.limit = c.patience // Abandoning the attempt would leave its outcome unknown.
 	}
 	mayHaveApplied := false
+	var last *Error
 	for failures := 1; ctx.Err() == nil; failures++ {
+		if c.prepare != nil {
+			c.prepare(last)
+		}
 		sent := time.Now()
 		failure := c.attempt(ctx, retries.limit, method, request, response)
 		if failure == nil {
@@ -89,21 +103,33 @@ func (c caller) Invoke(outer context.Context, method string, request, response a
 		mayHaveApplied = mayHaveApplied || failure.MayHaveApplied && !c.isRead
 		final := *failure // Concurrent calls share the failure of a login.
 		final.MayHaveApplied = mayHaveApplied
-		if !failure.isTemporary() {
+		// A release that failed for good would leave its grant or job with a live session.
+		if !failure.isTemporary() && !(failure.isStaleToken && c.lane == laneReleases) {
 			return &final
 		}
 		if ctx.Err() == nil && (c.isOnce && mayHaveApplied || retries.giveUp(sent, failure)) {
 			final.Reason = ErrUnavailable
 			return &final
 		}
+		if last == nil || !isOver(ctx) {
+			last = failure
+		}
+		// A proxy may have ended the channel over any of its calls. Alone, each gets its own verdict.
+		if c.alias == "" && (failure.refusedChannel || failure.brokeChannel && !c.waits) {
+			c.isMultiplexed = false
+		}
 		sleep(ctx, backoff(failures))
 	}
-	return endedBy(outer, c.life, mayHaveApplied)
+	if c.waits || outer.Err() == context.Canceled {
+		last = nil // It may be long over, or only the result of the cancellation.
+	}
+	return c.client.explain(endedBy(outer, c.life, mayHaveApplied), last)
 }
 
-// attempt sends a request to the current member, and leaves that member if it is at fault.
+// attempt sends a request on the current link, and leaves that link if it is at fault.
 func (c caller) attempt(ctx context.Context, limit time.Duration, method string, request, response any) *Error {
-	m, tenure := c.client.members.pick()
+	l, tenure := c.client.members.pick()
+	defer l.release()
 	var attempt context.Context
 	var cancel context.CancelFunc
 	if c.waits {
@@ -113,14 +139,47 @@ func (c caller) attempt(ctx context.Context, limit time.Duration, method string,
 		attempt, cancel = context.WithTimeout(ctx, limit)
 	}
 	defer cancel()
-	if c.prepare != nil {
-		c.prepare()
+	failure := c.send(attempt, l, method, request, response)
+	switch {
+	case failure == nil:
+		c.client.noteSuccess()
+		c.client.followLeader(l.member, response)
+	case !failure.isTemporary() || attempt.Err() == context.Canceled:
+	case isOver(ctx):
+		if !c.waits {
+			c.client.trouble.CompareAndSwap(nil, failure)
+		}
+	default:
+		c.client.noteFailure(l, tenure, failure)
 	}
-	failure := c.send(attempt, m, method, request, response)
-	if failure == nil {
-		c.client.followLeader(m, response)
-	} else if failure.blamesMember() && !isOver(ctx) && tenure.Err() == nil {
-		c.client.members.move(m, c.client.members.after(m, 1))
+	return failure
+}
+
+func (c *Client) noteSuccess() {
+	// Reading first keeps concurrent calls from contending for the cache line.
+	if c.trouble.Load() != nil || !c.wasServed.Load() {
+		c.trouble.Store(nil)
+		c.wasServed.Store(true)
+	}
+}
+
+// noteFailure records the temporary failure of an attempt, and leaves its link if that is at fault.
+func (c *Client) noteFailure(l *link, tenure context.Context, failure *Error) {
+	if failure.isBlameless {
+		return
+	}
+	c.trouble.Store(failure)
+	if failure.blamesMember() && tenure.Err() == nil {
+		c.members.leave(l)
+	}
+}
+
+// explain adds to the error of an interrupted call why it made no progress: its own last failure,
+// or else the client's.
+func (c *Client) explain(failure, last *Error) *Error {
+	// A reason of its own, such as the loss of a lock, says more.
+	if last = cmp.Or(last, c.trouble.Load()); last != nil && failure.Reason == ErrInterrupted {
+		failure.Message += "; last failure: " + last.Message
 	}
 	return failure
 }
@@ -136,20 +195,38 @@ func (caller) NewStream(context.Context, *grpc.StreamDesc, string, ...grpc.CallO
 	return nil, newError(ErrInvalid, "this connection supports only unary calls")
 }
 
-// send makes one attempt at one member.
-func (c caller) send(ctx context.Context, m *member, method string, request, response any) *Error {
-	token, failure := c.client.login.tokenFor(ctx, m)
-	if failure != nil {
+// send makes one attempt on one link.
+func (c caller) send(ctx context.Context, l *link, method string, request, response any) *Error {
+	token, failure := c.client.login.tokenFor(ctx, l)
+	if failure == nil {
+		failure = c.client.login.review(token, c.transmit(ctx, l, token, method, request, response))
+	}
+	if failure == nil || failure.Reason != ErrUnavailable {
 		return failure
 	}
-	if c.isNumbered {
-		if failure, ok := c.client.multiplex(ctx, m, token, method, request, response); ok {
-			return c.client.login.review(token, failure)
+	if failure = failure.at(l.member); failure.code == codes.DeadlineExceeded {
+		failure.Message = l.member.address + ": no response in time"
+	}
+	return failure
+}
+
+func (c caller) transmit(ctx context.Context, l *link, token, method string, request, response any) *Error {
+	if c.isMultiplexed {
+		if failure, ok := c.multiplex(ctx, l, token, method, request, response); ok {
+			return failure
 		}
 	}
+	var conn *grpc.ClientConn
+	if c.waits {
+		var done func()
+		conn, done = l.streamConn()
+		defer done()
+	} else {
+		conn = l.conn(c.lane)
+	}
 	var reached peer.Peer
-	if err := m.conn.Invoke(withToken(ctx, token), method, request, response, grpc.Peer(&reached)); err != nil {
-		return c.client.login.review(token, fromStatus(err, reached.Addr != nil))
+	if err := conn.Invoke(withToken(ctx, token), method, request, response, grpc.Peer(&reached)); err != nil {
+		return fromStatus(err, reached.Addr != nil)
 	}
 	return nil
 }

@@ -1,10 +1,13 @@
 package conclave
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	rpcstatus "google.golang.org/genproto/googleapis/rpc/status"
 	"google.golang.org/grpc"
@@ -15,72 +18,107 @@ import (
 	pb "conclave.example/conclave/conclavepb"
 )
 
-// A member accepts frames of 2 MiB.
 const (
+	// A member accepts frames of 2 MiB.
 	channelCallBytesMax = 4 << 10
 	frameCallsMax       = 256
+	// channelBytesMax keeps a stream below nginx's default limit for the body of a request, 1 MiB.
+	channelBytesMax = 768 << 10
+	// callOverhead bounds the bytes that a call needs besides its name and request.
+	callOverhead = 32
+	// channelsMax limits the streams of a link that long waits keep open.
+	channelsMax = 8
+	// pingPause is how long a channel with pending calls may be silent before it is pinged, and how
+	// long the response may then take.
+	pingPause = 3 * time.Second
 )
 
-var errRetired = errors.New("the channel takes no more calls")
+var (
+	errRetired    = errors.New("the channel takes no more calls")
+	errSuperseded = errors.New("the channel was replaced")
+	errSilent     = errors.New("no response to a ping")
+)
 
 // channel multiplexes calls to one member on a stream, which costs both sides far less than an RPC
-// for each. A call continues there when its caller leaves, so it must have a request ID.
+// for each. A call continues there when its caller leaves, so it must have a request ID or be a read.
 type channel struct {
 	token string
 	wake  chan struct{}
+	abort context.CancelCauseFunc
 
 	mu      sync.Mutex
 	lastTag uint64
 	unsent  []*pb.Call
 	pending map[uint64]*channelCall
+	bytes   int
+	// replies counts all responses, and successes those that are no errors.
+	replies, successes uint64
 	// isRetired: it takes no more calls, and ends after its pending ones.
-	isRetired bool
+	isRetired, hasEnded bool
 }
 
 type channelCall struct {
-	done     chan struct{}
-	isSent   bool
-	response []byte
-	err      error
+	done   chan struct{}
+	isSent bool
+	// successes is the channel's count when the call began.
+	successes uint64
+	response  []byte
+	err       error
 }
 
-// multiplex makes one attempt on m's channel. ok is false if the call needs an RPC of its own.
-func (c *Client) multiplex(ctx context.Context, m *member, token, method string, request, response any) (failure *Error, ok bool) {
+// multiplex makes one attempt on the link's channel. ok is false if the call needs an RPC of its own.
+func (c caller) multiplex(ctx context.Context, l *link, token, method string, request, response any) (failure *Error, ok bool) {
 	encoded, err := proto.Marshal(request.(proto.Message))
-	if err != nil || len(encoded) > channelCallBytesMax {
-		return nil, false
+	if err != nil || len(encoded) > channelCallBytesMax && c.alias == "" {
+		return nil, false // An RPC cannot be encoded either, and reports that.
 	}
-	ch := m.channelFor(c.life, token)
-	call := ch.call(ctx, &pb.MethodCall{Name: strings.TrimPrefix(method, "/conclave.v1."), Request: encoded})
-	if call.err == errRetired {
-		return nil, false
-	} else if call.err == nil {
+	named := &pb.MethodCall{Name: cmp.Or(c.alias, strings.TrimPrefix(method, "/conclave.v1.")), Request: encoded}
+	var ch *channel
+	call := channelCall{err: errRetired}
+	for call.err == errRetired && ctx.Err() == nil {
+		ch = l.channelFor(token)
+		call = ch.call(ctx, named)
+	}
+	if call.err == nil {
 		call.err = proto.Unmarshal(call.response, response.(proto.Message))
 	}
 	if call.err == nil {
 		return nil, true
 	}
 	failure = fromStatus(call.err, call.isSent)
-	if failure.code == codes.Unauthenticated {
+	switch {
+	case failure.code == codes.Unauthenticated:
 		ch.retire()
+	case failure.refusedChannel && c.alias != "":
+		failure.Reason = errRejected
+	case strings.HasSuffix(failure.Message, "there is none that this server knows"):
+		// An old member may not know the method by name.
+		return newError(errUpgradeUnfinished, "the member is too old for this request"), c.alias != ""
 	}
-	// An old member may not know the method by name.
-	return failure, !strings.HasSuffix(failure.Message, "there is none that this server knows")
+	return failure, true
 }
 
-// channelFor returns the member's channel, or a new one if that has ended or has another token.
-func (m *member) channelFor(life context.Context, token string) *channel {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if old := m.channel; old != nil {
-		if old.token == token && old.isOpen() {
-			return old
+// channelFor returns the link's channel, or a new one if that is retired or has another token.
+func (l *link) channelFor(token string) *channel {
+	conn := l.conn(laneControl)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.channels) > 0 {
+		last := l.channels[len(l.channels)-1]
+		if last.token == token && last.isOpen() {
+			return last
 		}
-		old.retire()
+		last.retire()
 	}
-	m.channel = &channel{token: token, wake: make(chan struct{}, 1), pending: map[uint64]*channelCall{}}
-	go m.channel.run(withToken(life, token), m.conn)
-	return m.channel
+	if l.channels = slices.DeleteFunc(l.channels, (*channel).isOver); len(l.channels) == channelsMax {
+		l.channels[0].abort(errSuperseded) // Its calls are repeated on the new one.
+		l.channels = slices.Delete(l.channels, 0, 1)
+	}
+	ctx, abort := context.WithCancelCause(withToken(l.life, token))
+	ch := &channel{token: token, wake: make(chan struct{}, 1), abort: abort, pending: map[uint64]*channelCall{}}
+	l.channels = append(l.channels, ch)
+	go ch.run(ctx, conn)
+	return ch
 }
 
 // call returns when there is a response, the stream has failed, or ctx has ended.
@@ -91,29 +129,66 @@ func (ch *channel) call(ctx context.Context, request *pb.MethodCall) channelCall
 		ch.mu.Unlock()
 		return channelCall{err: errRetired}
 	}
-	ch.lastTag++
-	tag := ch.lastTag
-	ch.pending[tag] = call
-	ch.unsent = append(ch.unsent, &pb.Call{Tag: tag, Request: &pb.Call_Method{Method: request}})
+	tag := ch.enqueue(request, call)
 	ch.mu.Unlock()
 	ch.notify()
 	select {
 	case <-call.done:
 	case <-ctx.Done():
-		ch.finish(tag, nil, status.FromContextError(ctx.Err()).Err())
+		ch.abandon(tag, ctx.Err())
 	}
 	return *call
 }
 
-// finish ends a call, unless it has ended.
-func (ch *channel) finish(tag uint64, response []byte, err error) {
+// enqueue needs the mutex.
+func (ch *channel) enqueue(request *pb.MethodCall, call *channelCall) (tag uint64) {
+	ch.lastTag++
+	ch.pending[ch.lastTag], call.successes = call, ch.successes
+	ch.unsent = append(ch.unsent, &pb.Call{Tag: ch.lastTag, Request: &pb.Call_Method{Method: request}})
+	ch.bytes += len(request.Name) + len(request.Request) + callOverhead
+	ch.isRetired = ch.isRetired || ch.bytes >= channelBytesMax
+	return ch.lastTag
+}
+
+// abandon ends a call whose caller has left, unless it has ended.
+func (ch *channel) abandon(tag uint64, cause error) {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
+	if call, ok := ch.pending[tag]; ok {
+		failure := fromStatus(status.FromContextError(cause).Err(), call.isSent)
+		// Leaving a member that is merely busy would repeat all waits, and make that worse.
+		failure.isBlameless = ch.successes > call.successes
+		ch.finish(tag, nil, failure)
+	}
+}
+
+func (ch *channel) deliver(replies []*pb.Reply) {
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	for _, reply := range replies {
+		if ch.replies++; reply.GetError() == nil {
+			ch.successes++
+		}
+		ch.finish(reply.Tag, reply.GetMethod(), errorOf(reply.GetError()))
+	}
+}
+
+// finish ends a call, unless it has ended. It needs the mutex.
+func (ch *channel) finish(tag uint64, response []byte, err error) {
 	if call, ok := ch.pending[tag]; ok {
 		delete(ch.pending, tag)
 		call.response, call.err = response, err
 		close(call.done)
 	}
+	if ch.isRetired && len(ch.pending) == 0 {
+		ch.notify()
+	}
+}
+
+func (ch *channel) isOver() bool {
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	return ch.hasEnded
 }
 
 func (ch *channel) isOpen() bool {
@@ -138,8 +213,8 @@ func (ch *channel) notify() {
 
 // run delivers responses until the stream ends, and then fails the pending calls.
 func (ch *channel) run(ctx context.Context, conn *grpc.ClientConn) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
+	defer ch.abort(nil)
+	go ch.monitor(ctx)
 	stream, err := pb.NewChannelClient(conn).Connect(ctx)
 	if err == nil {
 		go ch.write(stream)
@@ -147,27 +222,51 @@ func (ch *channel) run(ctx context.Context, conn *grpc.ClientConn) {
 	for err == nil {
 		var frame *pb.ServerFrame
 		frame, err = stream.Recv()
-		for _, reply := range frame.GetReplies() {
-			ch.finish(reply.Tag, reply.GetMethod(), errorOf(reply.GetError()))
-		}
+		ch.deliver(frame.GetReplies())
 	}
-	ch.retire()
-	ch.failAll(err)
+	ch.failAll(cmp.Or(context.Cause(ctx), err))
+}
+
+// monitor pings a silent channel. That keeps proxies from ending it, and detects a hung member
+// behind a proxy that answers HTTP/2 pings itself.
+func (ch *channel) monitor(ctx context.Context) {
+	var seen uint64
+	for isPinged := false; sleep(ctx, pingPause); {
+		ch.mu.Lock()
+		switch isIdle := len(ch.pending) == 0; {
+		case isIdle && ch.isRetired:
+			ch.abort(errSuperseded) // Abandoned calls may keep it open.
+		case isIdle || ch.replies != seen:
+			seen, isPinged = ch.replies, false
+		case isPinged:
+			ch.abort(errSilent)
+		default:
+			// A member rejects a call without a name at once.
+			ch.enqueue(&pb.MethodCall{}, &channelCall{done: make(chan struct{})})
+			ch.notify()
+			isPinged = true
+		}
+		ch.mu.Unlock()
+	}
 }
 
 // failAll reports the end of the stream. Whatever its status, a call that was sent may have applied.
 func (ch *channel) failAll(cause error) {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
+	ch.isRetired, ch.hasEnded = true, true
+	ch.notify()
+	ended := *fromStatus(cause, false)
+	if ended.code != codes.Unauthenticated {
+		ended.brokeChannel, ended.refusedChannel = true, !ended.isTemporary()
+		// Proxies end streams for their age or size. If the member is at fault, the retry fails too.
+		ended.isBlameless = ch.replies > 0 && cause != errSilent
+		ended.Reason = ErrUnavailable
+	}
 	for tag, call := range ch.pending {
-		delete(ch.pending, tag)
-		call.err = status.Error(codes.Unavailable, status.Convert(cause).Message())
-		if status.Code(cause) == codes.Unauthenticated {
-			failure := fromStatus(cause, false)
-			failure.MayHaveApplied = call.isSent
-			call.err = failure
-		}
-		close(call.done)
+		failure := ended
+		failure.MayHaveApplied = call.isSent
+		ch.finish(tag, nil, &failure)
 	}
 }
 
@@ -196,7 +295,7 @@ func (ch *channel) nextFrame() (calls []*pb.Call, isLast bool) {
 			calls = append(calls, ch.unsent[0])
 		}
 	}
-	return calls, ch.isRetired && len(ch.unsent) == 0
+	return calls, ch.isRetired && len(ch.pending) == 0
 }
 
 // errorOf returns the error that an RPC would have returned, or nil.

@@ -1,11 +1,14 @@
 package conclave
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
+	"sync/atomic"
 
 	"google.golang.org/grpc"
 )
@@ -20,6 +23,11 @@ type Client struct {
 	life    context.Context
 	end     context.CancelCauseFunc
 	close   func() error // runs once
+	// trouble is the last temporary failure of an attempt; nil after a success.
+	trouble atomic.Pointer[Error]
+	// wasServed: some attempt has succeeded, so the configuration has been right.
+	wasServed atomic.Bool
+	notices   sync.Map // the subjects of waits that were logged
 
 	mu       sync.Mutex
 	shared   *opening
@@ -54,7 +62,7 @@ func Connect(config Config) (*Client, error) {
 	if err := config.complete(); err != nil {
 		return nil, err
 	}
-	members, err := dial(&config)
+	members, err := newMembers(&config)
 	if err != nil {
 		return nil, err
 	}
@@ -99,6 +107,8 @@ func (c *Client) Session(ctx context.Context) (*Session, error) {
 		case <-o.done:
 			return o.session, o.err
 		case <-ctx.Done():
+			silence := newError(ErrUnavailable, "no response from %s", strings.Join(c.config.Endpoints, ", "))
+			return nil, c.explain(interrupted(ctx, false), cmp.Or(c.trouble.Load(), silence))
 		}
 	}
 	return nil, interrupted(ctx, false)
@@ -112,7 +122,7 @@ func (c *Client) openShared() *opening {
 		c.shared = o
 		go func() {
 			defer close(o.done)
-			o.session, o.err = c.NewSession(context.Background(), c.config.Session)
+			o.session, o.err = c.newSession(context.Background(), c.control(), c.config.Session)
 		}()
 	}
 	return c.shared
@@ -154,11 +164,23 @@ func (sc scope) session(ctx context.Context) (*Session, error) {
 	return sc.client.Session(ctx)
 }
 
-// outlasts reports whether a service that failed with err can continue in a new session.
+// passingReasons are rejections that need no change to the program or its permissions.
+var passingReasons = []Reason{
+	"TOO_MANY_WAITS", "TOO_MANY_JOBS", "TOO_MANY_LOCKS", "NO_SPACE", "PLACE_LOST", errUpgradeUnfinished, errCancelled,
+}
+
+// outlasts reports whether a worker or leader loop that failed with err should try again.
 func (sc scope) outlasts(err error) bool {
 	var failure *Error
-	if sc.fixed != nil || !errors.As(err, &failure) || failure.isCertificate() {
+	switch {
+	case !errors.As(err, &failure):
 		return false
+	case slices.Contains(passingReasons, failure.Reason):
+		return true
+	case sc.fixed != nil:
+		return false
+	case failure.isCertificate() || failure.isStaleToken:
+		return sc.client.wasServed.Load() // Then it is probably being replaced.
 	}
 	return failure.Is(ErrSessionLost) || failure.Is(ErrUnavailable)
 }

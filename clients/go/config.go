@@ -3,8 +3,6 @@ package conclave
 import (
 	"cmp"
 	"crypto/tls"
-	"crypto/x509"
-	"fmt"
 	"log/slog"
 	"net"
 	"os"
@@ -23,40 +21,16 @@ type Config struct {
 	TLS *tls.Config
 	// User and Password are used to log in, and again whenever the login ends.
 	User, Password string
-	// Token is a JWT to use instead of a user.
+	// Token is a JWT to use instead of a user. If it expires, see [Client.SetTokenSource].
 	Token string
 	// Timeout is how long a call outside a session is retried; the default is 10 s. Calls in a
 	// session are retried until their context or the session ends. A stream's outage is logged
-	// after this time.
+	// after this time, and a wait after half of it.
 	Timeout time.Duration
 	// Session configures the session that the client's own methods share.
 	Session SessionOptions
-	// Logger receives failures that no call can return; the default is [slog.Default].
+	// Logger receives long waits, and failures that no call can return; the default is [slog.Default].
 	Logger *slog.Logger
-}
-
-// LoadTLS reads PEM files. An empty caFile means the system's CAs; an empty certFile and keyFile
-// mean no client certificate.
-func LoadTLS(caFile, certFile, keyFile string) (*tls.Config, error) {
-	config := &tls.Config{MinVersion: tls.VersionTLS12}
-	if caFile != "" {
-		pem, err := os.ReadFile(caFile)
-		if err != nil {
-			return nil, fmt.Errorf("conclave: cannot read the CA bundle: %w", err)
-		}
-		config.RootCAs = x509.NewCertPool()
-		if !config.RootCAs.AppendCertsFromPEM(pem) {
-			return nil, newError(ErrInvalid, "%s contains no certificate", caFile)
-		}
-	}
-	if certFile != "" || keyFile != "" {
-		pair, err := tls.LoadX509KeyPair(certFile, keyFile)
-		if err != nil {
-			return nil, fmt.Errorf("conclave: cannot load the client certificate and key: %w", err)
-		}
-		config.Certificates = []tls.Certificate{pair}
-	}
-	return config, nil
 }
 
 // complete validates the configuration and fills in defaults. Endpoints become HOST:PORT.

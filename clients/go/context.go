@@ -39,6 +39,13 @@ func within(parent, life context.Context) (context.Context, context.CancelCauseF
 	}
 }
 
+// delayed returns a context that ends some time after ctx.
+func delayed(ctx context.Context, delay time.Duration) context.Context {
+	later, end := context.WithCancel(context.Background())
+	context.AfterFunc(ctx, func() { time.AfterFunc(delay, end) })
+	return later
+}
+
 // interrupted returns the error of a call whose context has ended.
 func interrupted(ctx context.Context, mayHaveApplied bool) *Error {
 	cause := context.Cause(ctx)

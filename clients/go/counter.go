@@ -89,9 +89,9 @@ func (c Counter) Wait(ctx context.Context, atLeast int64) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	response, err := await(ctx, s, func(ctx context.Context, r request) (*pb.WaitCounterResponse, error) {
+	response, err := await(ctx, s, subject{kind: kindCounter, name: c.name, atLeast: atLeast}, func(ctx context.Context, r request) (*pb.WaitCounterResponse, error) {
 		return pb.NewCounterClient(r).Wait(ctx, &pb.WaitCounterRequest{
-			Name: c.name, SessionId: s.id, Number: r.number, AtLeast: atLeast,
+			Name: c.name, SessionId: s.id, Number: r.number, AtLeast: atLeast, WaitMs: r.waitMs,
 		})
 	}, nil)
 	return response.GetValue(), err

@@ -32,9 +32,9 @@ func (sc scope) Election(name string) Election { return Election{sc, name} }
 // Campaign waits until it is elected, and then proclaims value. If ctx ends first, the candidacy is
 // withdrawn; ctx has no effect on a leadership that was returned.
 func (e Election) Campaign(ctx context.Context, value []byte) (*Leadership, error) {
-	g, err := e.scope.contend(ctx, e.name, "", func(r request, g *grant) error {
-		response, err := pb.NewElectionClient(r.waiting()).Campaign(ctx, &pb.CampaignRequest{
-			Name: e.name, SessionId: r.session.id, Owner: g.owner, Number: r.number, Value: value,
+	g, err := e.scope.contend(ctx, subject{kind: kindElection, name: e.name}, func(r request, g *grant) error {
+		response, err := pb.NewElectionClient(r).Campaign(ctx, &pb.CampaignRequest{
+			Name: e.name, SessionId: r.session.id, Owner: g.owner, Number: r.number, Value: value, WaitMs: r.waitMs,
 		})
 		g.token, g.revision = response.GetTerm(), response.GetHeader().GetRevision()
 		return err
@@ -62,11 +62,15 @@ func (e Election) Lead(ctx context.Context, value []byte, serve func(context.Con
 			err = context.Cause(l.life)
 		} else if ctx.Err() != nil {
 			return nil
-		} else if !e.scope.outlasts(err) && !errors.Is(err, Reason("PLACE_LOST")) {
+		} else if !e.scope.outlasts(err) {
 			return err
 		}
 		e.scope.client.config.Logger.Warn("conclave: not leading; campaigning again", "election", e.name, "error", err)
-		sleep(ctx, backoff(20))
+		if l == nil {
+			sleep(ctx, retryPause)
+		} else {
+			sleep(ctx, backoff(20))
+		}
 	}
 	return nil
 }
@@ -85,15 +89,25 @@ func (e Election) Leader(ctx context.Context) (*Leader, error) {
 // Observe yields the current leader and then every change, in order; nil means no leader. It
 // fails with [ErrUnavailable] if the first item does not arrive within [Config.Timeout]. After that
 // it continues through outages, logs those that last as long, and skips changes only if they were
-// compacted meanwhile. An error, such as the end of ctx, is the last item.
+// compacted or lost meanwhile. An error, such as the end of ctx, is the last item.
 func (e Election) Observe(ctx context.Context) iter.Seq2[*Leader, error] {
 	return func(yield func(*Leader, error) bool) {
-		var seen uint64
+		var seen, cluster uint64
 		open := func(ctx context.Context, conn *grpc.ClientConn) (receiver[*pb.ObserveResponse], error) {
-			return pb.NewElectionClient(conn).Observe(ctx, &pb.ObserveRequest{Name: e.name, AfterRevision: seen})
+			stub := pb.NewElectionClient(conn)
+			if seen > 0 {
+				// A cluster that has returned without its data would stay silent up to that revision.
+				current, err := stub.Leader(ctx, &pb.LeaderRequest{Name: e.name})
+				if err != nil {
+					return nil, err
+				} else if header := current.GetHeader(); header.GetRevision() < seen || header.GetClusterId() != cluster {
+					seen = 0
+				}
+			}
+			return stub.Observe(ctx, &pb.ObserveRequest{Name: e.name, AfterRevision: seen})
 		}
 		handle := func(change *pb.ObserveResponse) bool {
-			seen = change.Revision
+			seen, cluster = change.Revision, change.GetHeader().GetClusterId()
 			return yield(leaderOf(change.Leader), nil)
 		}
 		client := e.scope.client

@@ -3,6 +3,7 @@ package conclave
 import (
 	"errors"
 	"fmt"
+	"net/http"
 	"strings"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
@@ -69,6 +70,17 @@ const (
 	ErrInterrupted  Reason = "INTERRUPTED"
 	ErrLoginFailed  Reason = "LOGIN_FAILED"
 	ErrClientClosed Reason = "CLIENT_CLOSED"
+	// ErrTooLarge means that a proxy rejected the request for its size. It also matches [ErrInvalid].
+	ErrTooLarge Reason = "REQUEST_TOO_LARGE"
+)
+
+const (
+	errCancelled         Reason = "CANCELLED"
+	errRejected          Reason = "REJECTED"
+	errTooManyRequests   Reason = "TOO_MANY_REQUESTS"
+	errUnimplemented     Reason = "UNIMPLEMENTED"
+	errUpgradeUnfinished Reason = "UPGRADE_UNFINISHED"
+	errWaitTimedOut      Reason = "WAIT_TIMED_OUT"
 )
 
 // Error is a failed call, or the end of a session, grant or claim.
@@ -82,6 +94,12 @@ type Error struct {
 
 	code  codes.Code
 	cause error
+	// isBlameless: the member was serving other calls, so the client stays with it.
+	isBlameless bool
+	// brokeChannel: the call's channel ended. refusedChannel: a new one would fare no better.
+	brokeChannel, refusedChannel bool
+	// isStaleToken: the token source has no valid token at present.
+	isStaleToken bool
 }
 
 func (e *Error) Error() string {
@@ -103,7 +121,7 @@ func (e *Error) Is(target error) bool {
 	case ErrInterrupted:
 		return e.cause != nil
 	case ErrInvalid:
-		return strings.HasPrefix(string(e.Reason), "INVALID_")
+		return strings.HasPrefix(string(e.Reason), "INVALID_") || e.Reason == ErrTooLarge
 	}
 	return target == e.Reason
 }
@@ -132,7 +150,10 @@ func fromStatus(err error, sent bool) *Error {
 		return known
 	}
 	s := status.Convert(err)
-	if strings.HasPrefix(s.Message(), "stream terminated by RST_STREAM") {
+	var httpCode int
+	if _, err := fmt.Sscanf(s.Message(), "unexpected HTTP status code received from server: %d", &httpCode); err == nil {
+		return fromProxy(httpCode, s.Code(), sent)
+	} else if strings.HasPrefix(s.Message(), "stream terminated by RST_STREAM") {
 		// gRPC gives some resets the code of a rejection, although the request may have arrived.
 		s = status.New(codes.Unavailable, s.Message())
 	}
@@ -150,12 +171,12 @@ func fromStatus(err error, sent bool) *Error {
 	case codes.PermissionDenied:
 		failure.Reason = ErrPermissionDenied
 	case codes.Unimplemented:
-		failure.Reason = "UNIMPLEMENTED"
+		failure.Reason = errUnimplemented
 	case codes.InvalidArgument, codes.OutOfRange, codes.ResourceExhausted:
 		// The last two are how gRPC rejects a message that is too large.
 		failure.Reason = ErrInvalid
 	case codes.NotFound, codes.AlreadyExists, codes.FailedPrecondition:
-		failure.Reason = "REJECTED"
+		failure.Reason = errRejected
 	default:
 		failure.Reason, failure.MayHaveApplied = ErrUnavailable, sent
 		if strings.HasPrefix(s.Message(), "grpc: error while marshaling") {
@@ -163,6 +184,37 @@ func fromStatus(err error, sent bool) *Error {
 		}
 	}
 	return failure
+}
+
+// fromProxy converts a response that is not gRPC, which the library describes only as text.
+func fromProxy(httpCode int, code codes.Code, sent bool) *Error {
+	failure := newError(errRejected, "a proxy or another server responded with HTTP %d %s", httpCode, http.StatusText(httpCode))
+	failure.code = code
+	switch httpCode {
+	case http.StatusUnauthorized:
+		failure.Reason = ErrLoginNeeded
+	case http.StatusForbidden:
+		failure.Reason = ErrPermissionDenied
+	case http.StatusNotFound:
+		failure.Reason = errUnimplemented
+	case http.StatusRequestEntityTooLarge:
+		failure.Reason = ErrTooLarge
+	case http.StatusNotImplemented, http.StatusHTTPVersionNotSupported:
+	case http.StatusRequestTimeout, http.StatusMisdirectedRequest, http.StatusTooEarly, http.StatusTooManyRequests:
+		failure.Reason, failure.MayHaveApplied = ErrUnavailable, sent
+	default:
+		if httpCode < 300 || httpCode >= 500 {
+			failure.Reason, failure.MayHaveApplied = ErrUnavailable, sent
+		}
+	}
+	return failure
+}
+
+// at returns a copy of the failure that names the endpoint.
+func (e *Error) at(m *member) *Error {
+	located := *e
+	located.Message = m.address + ": " + e.Message
+	return &located
 }
 
 // blamesMember reports whether another member might serve the request.
@@ -176,7 +228,7 @@ func (e *Error) blamesMember() bool {
 
 // isTemporary reports whether the same request may succeed when it is sent again.
 func (e *Error) isTemporary() bool {
-	return e.blamesMember() || e.Reason == "OVERLOADED" || e.Reason == "TOO_MANY_REQUESTS" ||
+	return e.blamesMember() || e.Reason == "OVERLOADED" || e.Reason == errTooManyRequests ||
 		e.Reason == errLoginAgain
 }
 

@@ -1,6 +1,8 @@
 package conclave_test
 
 import (
+	"context"
+	"strings"
 	"testing"
 	"time"
 
@@ -14,6 +16,7 @@ func TestRequestsApplyOnceWhenResponsesAreLost(t *testing.T) {
 	p.config.Session.TTL = patience
 	client := connect(t, p.config)
 	guard := must(client.Lock(ctx, name+"-guard"))(t).Guard()
+	must(client.Timestamp(ctx))(t) // Calls outside the session have a connection of their own.
 	p.isMute.Store(true)
 	added := spawn(func() error { return errOf(client.Counter(name).Add(ctx, 1)) })
 	enqueued := spawn(func() error { return errOf(client.Queue(name).Put(ctx, conclave.NewJob{})) })
@@ -97,4 +100,69 @@ func TestGrantThatEndedBeforeItsResponseWasRepeatedIsLost(t *testing.T) {
 	p.isDown.Store(false)
 	ok(t, receive(t, locked))
 	is(t, causeOf(t, lock.Context()), conclave.ErrKeyDeleted)
+}
+
+func TestHungMemberBehindOneAddressCostsNoLock(t *testing.T) {
+	ctx, name := begin(t)
+	p, direct := startProxy(t), shared.Client(t)
+	p.config.Session.TTL = 6 * time.Second
+	client := connect(t, p.config)
+	held, other := must(client.Lock(ctx, name))(t), must(direct.Lock(ctx, name+"-other"))(t)
+	waited := spawn(func() error { return errOf(client.Lock(ctx, name+"-other")) })
+	awaitWaiters(t, ctx, direct, name+"-other", 1)
+	p.hang()
+	ok(t, other.Unlock(ctx))
+	ok(t, receive(t, waited))
+	time.Sleep(p.config.Session.TTL)
+	ok(t, held.Unlock(ctx))
+}
+
+func TestErrorOfADeadlineNamesTheLastFailure(t *testing.T) {
+	ctx, name := begin(t)
+	down, hung, lost := startProxy(t), startProxy(t), startProxy(t)
+	down.disconnect()
+	hung.isMute.Store(true)
+	for _, p := range []*proxy{down, hung, lost} {
+		p.config.Timeout = 3 * time.Second
+		client := connect(t, p.config)
+		if p == lost {
+			must(client.Session(ctx))(t)
+			p.disconnect()
+		}
+		for _, call := range []func(context.Context) error{
+			func(ctx context.Context) error { return errOf(client.TryLock(ctx, name)) },
+			func(ctx context.Context) error { return errOf(client.Lock(ctx, name)) },
+			func(ctx context.Context) error { return errOf(client.Timestamp(ctx)) },
+		} {
+			short, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
+			err := call(short)
+			cancel()
+			if !strings.Contains(err.Error(), p.config.Endpoints[0]) {
+				t.Errorf("the error names no endpoint: %v", err)
+			}
+		}
+		p.isDown.Store(false)
+	}
+}
+
+func TestWorkerAndLeaderLoopOutlastAnOutage(t *testing.T) {
+	ctx, name := begin(t)
+	p := startProxy(t)
+	p.config.Session.TTL, p.config.Timeout = 3*time.Second, 500*time.Millisecond
+	client, log := logging(t, p.config)
+	terms := make(chan context.Context, 8)
+	spawn(func() error {
+		return client.Election(name).Lead(ctx, nil, func(ctx context.Context, _ *conclave.Leadership) error {
+			return blocked(terms)(ctx, nil)
+		})
+	})
+	work(t, ctx, client.Queue(name), func(context.Context, *conclave.Job) error { return nil })
+	term := receive(t, terms)
+	p.disconnect()
+	is(t, causeOf(t, term), conclave.ErrSessionExpired)
+	eventually(t, func() bool { return log.count("conclave: UNAVAILABLE") >= 2 })
+	p.isDown.Store(false)
+	receive(t, terms)
+	q := shared.Client(t).Queue(name)
+	must(q.Result(ctx, put(t, ctx, q, "")))(t)
 }

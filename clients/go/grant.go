@@ -1,6 +1,7 @@
 package conclave
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"strconv"
@@ -13,6 +14,8 @@ import (
 type grant struct {
 	session     *Session
 	name, owner string
+	// party stands for the holder in the deadlock report, if that is not the owner.
+	party string
 	// entry is the ID of the request that was granted.
 	entry uint64
 	// The grant was made at or before revision.
@@ -29,7 +32,8 @@ type grant struct {
 func (g *grant) Token() uint64 { return g.token }
 
 // Context returns a context that ends when the grant is lost or given up; [context.Cause] tells
-// why. It does not depend on the context of the call that acquired the grant.
+// why. It does not depend on the context of the call that acquired the grant. Pass it to
+// nested Lock calls, so that the cluster can report a deadlock.
 func (g *grant) Context() context.Context { return g.life }
 
 // Guard returns a guard that passes only while this grant is held exclusively.
@@ -41,22 +45,65 @@ func (g *grant) isLost() bool {
 	return cause != nil && !errors.Is(cause, ErrReleased)
 }
 
-// contend makes a call that fills in the token and revision of g. If its outcome is unknown, it is
-// cancelled until the cluster confirms that, which also releases a grant that was just made.
-func (sc scope) contend(ctx context.Context, name, owner string, call func(request, *grant) error) (*grant, error) {
+// holderKey finds, in a context, the innermost grant of a session.
+type holderKey struct{ session *Session }
+
+// partyIn returns the party of a request that is nested in one of the session's grants, or else "".
+func (s *Session) partyIn(ctx context.Context) string {
+	if g, _ := ctx.Value(holderKey{s}).(*grant); g != nil && g.life.Err() == nil {
+		return cmp.Or(g.party, g.owner)
+	}
+	return ""
+}
+
+// unnested is a context that is nested in no grant.
+type unnested struct{ context.Context }
+
+func (c unnested) Value(key any) any {
+	if _, ok := key.(holderKey); ok {
+		return nil
+	}
+	return c.Context.Value(key)
+}
+
+// contend waits for a grant. call fills in its token and revision.
+func (sc scope) contend(ctx context.Context, wanted subject, call func(request, *grant) error) (*grant, error) {
 	s, err := sc.session(ctx)
 	if err != nil {
 		return nil, err
 	}
-	r := s.begin()
+	return waitFor(ctx, s, wanted, func(r request) (*grant, error) { return r.contend(ctx, wanted, call) })
+}
+
+// try is like contend, but does not wait.
+func (sc scope) try(ctx context.Context, wanted subject, call func(request, *grant) error) (*grant, error) {
+	s, err := sc.session(ctx)
+	if err != nil {
+		return nil, err
+	}
+	r, err := s.begin(ctx, laneCalls)
+	if err != nil {
+		return nil, err
+	}
+	r.waitMs = new(uint64)
+	return r.contend(ctx, wanted, call)
+}
+
+// contend makes the call and finishes the request. If its outcome is unknown, it is cancelled until
+// the cluster confirms that, which also releases a grant that was just made.
+func (r request) contend(ctx context.Context, wanted subject, call func(request, *grant) error) (*grant, error) {
+	s, owner := r.session, wanted.owner
 	if owner == "" {
 		// Distinct owners make the goroutines of one session exclude each other.
 		owner = "go-" + strconv.FormatUint(r.number.Request, 10)
 	}
-	g := &grant{session: s, name: name, owner: owner, entry: r.number.Request}
+	g := &grant{session: s, name: wanted.name, owner: owner, entry: r.number.Request}
+	if wanted.kind == kindLock { // A campaign cannot name a party.
+		g.party = s.partyIn(ctx)
+	}
 	if err := call(r, g); MayHaveApplied(err) {
 		s.heard(err)
-		if background(func() error { return g.cancel(r) })(ctx) == nil {
+		if s.client.background(func() error { return g.cancel(r.releasing()) })(ctx) == nil {
 			err = withoutEffect(err)
 		}
 		return nil, err
@@ -65,7 +112,7 @@ func (sc scope) contend(ctx context.Context, name, owner string, call func(reque
 		return nil, err
 	}
 	life, end := context.WithCancelCause(s.life)
-	g.life, g.end = &checked{life, s.checkDeadline}, end
+	g.life, g.end = &checked{context.WithValue(life, holderKey{s}, g), s.checkDeadline}, end
 	s.mu.Lock()
 	s.grants.add(g)
 	s.mu.Unlock()
@@ -100,10 +147,12 @@ func (g *grant) release(ctx context.Context, call func(request) error) error {
 		delete(s.grants.held, g)
 		s.mu.Unlock()
 		// A lost grant is released too: that ends its lock-delay and frees the rest of its set.
-		g.released = background(func() error {
-			r := s.begin()
-			err := call(r)
-			r.finish(err)
+		g.released = s.client.background(func() error {
+			r, err := s.begin(context.Background(), laneReleases)
+			if err == nil {
+				err = call(r)
+				r.finish(err)
+			}
 			if g.isLost() {
 				return context.Cause(g.life)
 			}
@@ -116,7 +165,7 @@ func (g *grant) release(ctx context.Context, call func(request) error) error {
 // during runs work with a context that also ends with the grant, and releases the grant afterwards,
 // even after a panic.
 func (g *grant) during(ctx context.Context, work func(context.Context) error, release func(context.Context) error) (worked, released error) {
-	held, cancel := within(ctx, g.life)
+	held, cancel := within(context.WithValue(ctx, holderKey{g.session}, g), g.life)
 	defer func() {
 		cancel(nil)
 		released = release(ctx)

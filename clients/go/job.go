@@ -32,6 +32,7 @@ type Job struct {
 
 	queue       Queue // fixed to the session of the claim
 	claim       *pb.JobClaim
+	attempt     uint32
 	heartbeat   time.Duration
 	keepsResult bool
 	result      []byte
@@ -43,7 +44,7 @@ func newJob(q Queue, taken *pb.TakenJob, heartbeat time.Duration) *Job {
 		Number: taken.Number, Token: taken.Token, Attempt: taken.Attempt,
 		Body: taken.Job.GetBody(), Headers: taken.Job.GetHeaders(), Group: taken.Job.GetGroup(), Key: taken.Job.GetKey(),
 		queue: q, claim: &pb.JobClaim{Number: taken.Number, Token: taken.Token},
-		heartbeat: heartbeat, keepsResult: taken.Job.GetResultKeptMs() > 0,
+		attempt: taken.Attempt, heartbeat: heartbeat, keepsResult: taken.Job.GetResultKeptMs() > 0,
 	}
 	if ms := taken.Job.GetScheduledMs(); ms > 0 {
 		job.ScheduledFor = time.UnixMilli(int64(ms))
@@ -106,25 +107,29 @@ func (j *Job) complete() error {
 	}
 	finish := &pb.FinishJobsRequest{Jobs: jobs, Guard: j.queue.guard}
 	switch {
-	case len(j.result) == 0 || !j.keepsResult:
+	case len(j.result) == 0:
 		finish.Acks = []*pb.JobClaim{j.claim}
 	case len(j.result) > resultBytesMax:
 		finish.Results = []*pb.JobResult{{Claim: j.claim, Dropped: true}}
 	default:
 		finish.Results = []*pb.JobResult{{Claim: j.claim, Result: j.result}}
 	}
-	return j.report(context.Background(), finish, isNewer || finish.Results != nil)
+	// The result is sent even if the job had no retention, since the queue's may have been set since.
+	err = j.report(context.Background(), finish, isNewer || finish.Results != nil)
+	if finish.Results != nil && !j.keepsResult && (errors.Is(err, errUnimplemented) || errors.Is(err, errUpgradeUnfinished)) {
+		j.result = nil // The cluster is too old to keep results.
+		return j.complete()
+	}
+	return err
 }
 
-func (j *Job) fail(failure error) error {
-	v := &verdict{}
-	errors.As(failure, &v)
+func (j *Job) fail(v *verdict) error {
 	if v.isSnoozed {
 		snooze := &pb.JobSnooze{Claim: j.claim, DelayMs: *v.delay}
 		return j.report(context.Background(), &pb.FinishJobsRequest{Snoozes: []*pb.JobSnooze{snooze}}, true)
 	}
 	// Invalid UTF-8 could not be sent, which would leave the job claimed.
-	text := failure.Error()
+	text := v.Error()
 	text = strings.ToValidUTF8(text[:min(len(text), errorBytesMax)], "?")
 	nack := &pb.JobNack{Claim: j.claim, Error: text, DelayMs: v.delay, Dead: v.isDead}
 	return j.report(context.Background(), &pb.FinishJobsRequest{Nacks: []*pb.JobNack{nack}}, false)
@@ -137,7 +142,7 @@ func (j *Job) release() error {
 
 // report sends an update of the claim. For isNewer, see [Queue.messages].
 func (j *Job) report(ctx context.Context, finish *pb.FinishJobsRequest, isNewer bool) error {
-	response, err := ask(ctx, j.queue.scope, func(r request) (*pb.FinishJobsResponse, error) {
+	response, err := askIn(ctx, j.queue.scope, laneReleases, func(r request) (*pb.FinishJobsResponse, error) {
 		finish.SessionId, finish.Number = r.session.id, r.number
 		if isNewer {
 			return pb.NewQueueClient(r).Complete(ctx, finish)
@@ -145,27 +150,7 @@ func (j *Job) report(ctx context.Context, finish *pb.FinishJobsRequest, isNewer 
 		return pb.NewQueueClient(r).Finish(ctx, finish)
 	})
 	if len(response.GetStale()) > 0 {
-		return newError(ErrClaimLost, "the claim of job %d has ended", j.Number)
+		return newError(ErrClaimLost, "the claim of job %d has ended", j.claim.Number)
 	}
 	return err
-}
-
-// watch waits until the claim ends and returns why, or nil if ctx ends first.
-func (j *Job) watch(ctx context.Context) error {
-	stub := pb.NewQueueClient(j.queue.scope.client.polling())
-	for ctx.Err() == nil {
-		response, err := stub.WaitClaim(ctx, &pb.WaitClaimRequest{Claim: j.claim, WaitMs: pollMs})
-		switch {
-		case err != nil:
-			// An old member or a revoked permission; neither ends the claim.
-			sleep(ctx, pollMs*time.Millisecond)
-		case response.State == pb.WaitClaimResponse_CANCELLED:
-			return newError(ErrJobCancelled, "job %d was cancelled", j.Number)
-		case response.State == pb.WaitClaimResponse_TIMED_OUT:
-			return newError(ErrAttemptTimedOut, "attempt %d of job %d timed out", j.Attempt, j.Number)
-		case response.State != pb.WaitClaimResponse_LIVE:
-			return newError(ErrClaimLost, "the claim of job %d has ended", j.Number)
-		}
-	}
-	return nil
 }

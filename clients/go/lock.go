@@ -52,12 +52,12 @@ func Reentrant(owner string) LockOption {
 // Lock waits for a lock, in FIFO order. Goroutines exclude each other like processes do. If ctx ends
 // first, the request is withdrawn; ctx has no effect on a lock that was returned.
 func (sc scope) Lock(ctx context.Context, name string, options ...LockOption) (*Lock, error) {
-	return sc.lock(ctx, name, options, nil)
+	return acquire(ctx, name, options, sc.contend)
 }
 
 // TryLock is like Lock, but fails with [ErrLockHeld] instead of waiting.
 func (sc scope) TryLock(ctx context.Context, name string, options ...LockOption) (*Lock, error) {
-	return sc.lock(ctx, name, options, new(uint64))
+	return acquire(ctx, name, options, sc.try)
 }
 
 // WithLock runs work while it holds a lock. The context of work ends with ctx, or when the lock is
@@ -76,7 +76,10 @@ func (sc scope) WithLock(ctx context.Context, name string, work func(context.Con
 	return errors.Join(worked, released)
 }
 
-func (sc scope) lock(ctx context.Context, name string, options []LockOption, waitMs *uint64) (*Lock, error) {
+// contention is scope.contend or scope.try.
+type contention func(context.Context, subject, func(request, *grant) error) (*grant, error)
+
+func acquire(ctx context.Context, name string, options []LockOption, contend contention) (*Lock, error) {
 	wanted := lockRequest{locks: []*pb.LockSpec{{Name: name}}}
 	for _, option := range options {
 		option(&wanted)
@@ -86,8 +89,8 @@ func (sc scope) lock(ctx context.Context, name string, options []LockOption, wai
 	} else if wanted.delay < 0 {
 		return nil, newError("INVALID_LOCK_DELAY", "the lock-delay is negative")
 	}
-	g, err := sc.contend(ctx, name, wanted.owner, func(r request, g *grant) error {
-		response, err := wanted.send(ctx, r, g.owner, waitMs)
+	g, err := contend(ctx, subject{kind: kindLock, name: name, owner: wanted.owner}, func(r request, g *grant) error {
+		response, err := wanted.send(ctx, r, g)
 		g.token, g.revision = response.GetToken(), response.GetHeader().GetRevision()
 		return err
 	})
@@ -97,18 +100,17 @@ func (sc scope) lock(ctx context.Context, name string, options []LockOption, wai
 	return &Lock{g}, nil
 }
 
-func (w *lockRequest) send(ctx context.Context, r request, owner string, waitMs *uint64) (*pb.AcquireResponse, error) {
-	r.waits = waitMs == nil
+func (w *lockRequest) send(ctx context.Context, r request, g *grant) (*pb.AcquireResponse, error) {
 	// Members from before shared locks know only Acquire.
 	if only := w.locks[0]; len(w.locks) == 1 && !only.Shared && only.Limit == nil {
 		return pb.NewLockClient(r).Acquire(ctx, &pb.AcquireRequest{
-			Name: only.Name, SessionId: r.session.id, Owner: owner, Number: r.number,
-			WaitMs: waitMs, LockDelayMs: millis(w.delay), Reentrant: w.isReentrant,
+			Name: only.Name, SessionId: r.session.id, Owner: g.owner, Party: g.party, Number: r.number,
+			WaitMs: r.waitMs, LockDelayMs: millis(w.delay), Reentrant: w.isReentrant,
 		})
 	}
 	return pb.NewLockClient(r).AcquireSet(ctx, &pb.AcquireSetRequest{
-		Locks: w.locks, SessionId: r.session.id, Owner: owner, Number: r.number,
-		WaitMs: waitMs, LockDelayMs: millis(w.delay), Reentrant: w.isReentrant,
+		Locks: w.locks, SessionId: r.session.id, Owner: g.owner, Party: g.party, Number: r.number,
+		WaitMs: r.waitMs, LockDelayMs: millis(w.delay), Reentrant: w.isReentrant,
 	})
 }
 

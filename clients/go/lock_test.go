@@ -3,6 +3,7 @@ package conclave_test
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -11,6 +12,7 @@ import (
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"conclave.example/conclave"
+	pb "conclave.example/conclave/conclavepb"
 )
 
 func TestGoroutinesOfOneClientExcludeEachOther(t *testing.T) {
@@ -211,4 +213,36 @@ func TestSessionClosesWithAnEndedContext(t *testing.T) {
 	_ = session.Close(lock.Context()) // It may return before the cluster confirms.
 	ok(t, client.Close())
 	must(shared.Client(t).TryLock(ctx, name))(t)
+}
+
+func TestDeadlockOfNestedLocksIsReported(t *testing.T) {
+	ctx, name := begin(t)
+	first, second := shared.Client(t), shared.Client(t)
+	a := must(first.Lock(ctx, name+"-a"))(t)
+	between := must(first.Lock(a.Context(), name+"-between"))(t)
+	spawn(func() error {
+		return second.WithLock(ctx, name+"-b", func(ctx context.Context, _ *conclave.Lock) error {
+			return errOf(second.Lock(ctx, name+"-a", conclave.Shared()))
+		})
+	})
+	awaitWaiters(t, ctx, first, name+"-a", 1)
+	spawn(func() error { return errOf(first.Lock(between.Context(), name+"-b")) })
+	awaitWaiters(t, ctx, first, name+"-b", 1)
+	report := must(pb.NewLockClient(first.Conn()).Deadlocks(ctx, &pb.DeadlocksRequest{}))(t)
+	equal(t, slices.ContainsFunc(report.Deadlocks, func(d *pb.Deadlock) bool {
+		return d.Waits[0].Lock == name+"-a" || d.Waits[0].Lock == name+"-b"
+	}), true)
+}
+
+func TestLongWaitIsLoggedWithTheHolder(t *testing.T) {
+	ctx, name := begin(t)
+	config := shared.Config
+	config.Timeout, config.Session.Name = 4*time.Second, "deployer"
+	client, log := logging(t, config)
+	must(client.Lock(ctx, name))(t)
+	for range 3 {
+		spawn(func() error { return errOf(client.Lock(ctx, name)) })
+	}
+	eventually(t, func() bool { return log.count("lock="+name) > 0 })
+	equal(t, log.count("holder_name=deployer"), 1)
 }

@@ -2,6 +2,7 @@ package conclave
 
 import (
 	"context"
+	"strings"
 	"sync"
 	"time"
 
@@ -14,6 +15,9 @@ import (
 // loginTimeout is generous because password verification is deliberately slow.
 const loginTimeout = 10 * time.Second
 
+// staleTokenTime is how long a token counts as its source's latest after the source has repeated it.
+const staleTokenTime = 2 * time.Second
+
 // errLoginAgain marks a rejected token that the next attempt replaces.
 const errLoginAgain Reason = "LOGIN_AGAIN"
 
@@ -24,7 +28,24 @@ type login struct {
 	mu      sync.Mutex
 	token   string // empty while authentication is disabled
 	isKnown bool
+	source  func(context.Context) (string, error)
+	// repeatedAt is when the source last returned the token that it was to replace.
+	repeatedAt time.Time
 }
+
+// SetTokenSource makes the client authenticate with JWTs from source, instead of the credentials in
+// its [Config]. It is called before the next request, and whenever the cluster rejects its last
+// token; calls may be concurrent. If it fails or has no newer token, requests fail with
+// [ErrLoginFailed], while workers and leader loops that have been running keep trying.
+func (c *Client) SetTokenSource(source func(context.Context) (string, error)) {
+	l := c.login
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.source, l.isKnown = source, false
+}
+
+// isRenewable needs the mutex.
+func (l *login) isRenewable() bool { return l.user != "" || l.source != nil }
 
 type loginAttempt struct {
 	done    chan struct{}
@@ -32,19 +53,19 @@ type loginAttempt struct {
 	failure *Error
 }
 
-// tokenFor returns the token, and first logs in at m if there is none. The login outlives ctx, or
-// one that is slower than an attempt would never succeed.
-func (l *login) tokenFor(ctx context.Context, m *member) (string, *Error) {
+// tokenFor returns the token, and first logs in on the link if there is none. The login outlives
+// ctx, or one that is slower than an attempt would never succeed.
+func (l *login) tokenFor(ctx context.Context, on *link) (string, *Error) {
 	l.mu.Lock()
-	if l.isKnown || l.user == "" {
+	if l.isKnown || !l.isRenewable() {
 		defer l.mu.Unlock()
 		return l.token, nil
 	}
-	if m.login == nil {
-		m.login = &loginAttempt{done: make(chan struct{})}
-		go l.logIn(m, m.login)
+	if on.login == nil {
+		on.login = &loginAttempt{done: make(chan struct{})}
+		go l.logIn(on.use(), on.login, l.source)
 	}
-	attempt := m.login
+	attempt := on.login
 	l.mu.Unlock()
 	select {
 	case <-attempt.done:
@@ -54,41 +75,67 @@ func (l *login) tokenFor(ctx context.Context, m *member) (string, *Error) {
 	}
 }
 
-func (l *login) logIn(m *member, attempt *loginAttempt) {
+func (l *login) logIn(on *link, attempt *loginAttempt, source func(context.Context) (string, error)) {
+	defer on.release()
 	ctx, cancel := context.WithTimeout(context.Background(), loginTimeout)
 	defer cancel()
-	request := &etcdserverpb.AuthenticateRequest{Name: l.user, Password: l.password}
-	response, err := etcdserverpb.NewAuthClient(m.conn).Authenticate(ctx, request)
+	if source == nil {
+		attempt.token, attempt.failure = l.authenticate(ctx, on)
+	} else if token, err := source(ctx); err != nil {
+		attempt.failure = &Error{Reason: ErrLoginFailed, Message: "the token source failed: " + err.Error(), isStaleToken: true}
+	} else {
+		attempt.token = strings.TrimSpace(token) // A file's content may end in a newline.
+	}
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	defer close(attempt.done)
-	m.login = nil
-	if err == nil || rpctypes.Error(err) == rpctypes.ErrAuthNotEnabled {
-		attempt.token = response.GetToken()
-		l.token, l.isKnown = attempt.token, true
+	if on.login = nil; attempt.failure != nil {
 		return
 	}
-	attempt.failure = fromStatus(err, false)
-	attempt.failure.MayHaveApplied = false
-	if attempt.failure.code == codes.ResourceExhausted {
-		attempt.failure.Reason = "OVERLOADED"
-	} else if !attempt.failure.isTemporary() {
-		attempt.failure.Reason = ErrLoginFailed
+	if attempt.token != l.token {
+		l.repeatedAt = time.Time{}
+	} else if source != nil && !l.isKnown {
+		l.repeatedAt = time.Now()
 	}
+	l.token, l.isKnown = attempt.token, true
 }
 
-// review forgets a token that a member rejected, and then makes the failure temporary.
+func (l *login) authenticate(ctx context.Context, on *link) (string, *Error) {
+	request := &etcdserverpb.AuthenticateRequest{Name: l.user, Password: l.password}
+	response, err := etcdserverpb.NewAuthClient(on.conn(laneControl)).Authenticate(ctx, request)
+	if err == nil || rpctypes.Error(err) == rpctypes.ErrAuthNotEnabled {
+		return response.GetToken(), nil
+	}
+	failure := fromStatus(err, false)
+	failure.MayHaveApplied = false
+	if failure.code == codes.ResourceExhausted {
+		failure.Reason = "OVERLOADED"
+	} else if !failure.isTemporary() {
+		failure.Reason = ErrLoginFailed
+	}
+	return "", failure
+}
+
+// review forgets a token that a member rejected, and makes the failure temporary if another token
+// may be had.
 func (l *login) review(token string, failure *Error) *Error {
-	if failure == nil || failure.code != codes.Unauthenticated || l.user == "" {
+	if failure == nil || failure.code != codes.Unauthenticated {
 		return failure
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if !l.isRenewable() {
+		return failure
+	}
+	reviewed := &Error{Reason: errLoginAgain, Message: failure.Message, MayHaveApplied: failure.MayHaveApplied}
 	if l.token == token {
 		l.isKnown = false
+		if time.Since(l.repeatedAt) < staleTokenTime {
+			reviewed.Reason, reviewed.isStaleToken = ErrLoginFailed, true
+		}
 	}
-	return &Error{Reason: errLoginAgain, Message: failure.Message, MayHaveApplied: failure.MayHaveApplied}
+	return reviewed
 }
 
 // withToken replaces the outgoing metadata, which may be meant for the application's own servers.

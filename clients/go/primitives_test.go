@@ -126,3 +126,15 @@ func TestSequencesAndTimestamps(t *testing.T) {
 	equal(t, must(client.Timestamp(ctx))(t) >= first+1000, true)
 	equal(t, first.Time().Year() >= 2025 && first.Time().Year() < 2200, true)
 }
+
+func TestNamedPartyCountsOnce(t *testing.T) {
+	ctx, name := begin(t)
+	arrivals := make(chan error, 2)
+	for range 2 {
+		barrier := shared.Client(t).Barrier(name, 2).As("ann")
+		go func() { arrivals <- errOf(barrier.Wait(ctx)) }()
+	}
+	is(t, receive(t, arrivals), conclave.Reason("CANCELLED"))
+	must(shared.Client(t).Barrier(name, 2).As("bob").Wait(ctx))(t)
+	ok(t, receive(t, arrivals))
+}

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"conclave.example/conclave"
+	"conclave.example/conclave/conclavetest"
 )
 
 // proxy stands between a client and the shared member, and loses traffic on demand.
@@ -16,13 +17,17 @@ type proxy struct {
 	// isMute discards responses. isDown refuses connections.
 	isMute, isDown atomic.Bool
 
-	mu    sync.Mutex
-	conns []net.Conn
+	mu     sync.Mutex
+	conns  []net.Conn
+	target *conclavetest.Cluster
+	// isHung discards the responses on the connections made so far.
+	isHung *atomic.Bool
 }
 
 func startProxy(t *testing.T) *proxy {
 	listener := must(net.Listen("tcp", "127.0.0.1:0"))(t)
-	p := &proxy{config: conclave.Config{Endpoints: []string{listener.Addr().String()}}}
+	p := &proxy{target: shared, isHung: new(atomic.Bool)}
+	p.config.Endpoints = []string{listener.Addr().String()}
 	t.Cleanup(func() { listener.Close(); p.cut() })
 	go func() {
 		for {
@@ -43,21 +48,24 @@ func (p *proxy) serve(client net.Conn) {
 		client.Close()
 		return
 	}
-	server, err := net.Dial("tcp", strings.TrimPrefix(shared.Config.Endpoints[0], "http://"))
+	endpoint := p.target.Config.Endpoints[0]
+	address := endpoint[strings.LastIndex(endpoint, "/")+1:]
+	server, err := net.Dial("tcp", address)
 	if err != nil {
 		client.Close()
 		return
 	}
 	p.conns = append(p.conns, client, server)
-	go forward(client, server, new(atomic.Bool))
-	go forward(server, client, &p.isMute)
+	isHung := p.isHung
+	go forward(client, server, func() bool { return false })
+	go forward(server, client, func() bool { return p.isMute.Load() || isHung.Load() })
 }
 
-func forward(from, to net.Conn, discard *atomic.Bool) {
+func forward(from, to net.Conn, discard func() bool) {
 	defer to.Close()
 	for buffer := make([]byte, 32<<10); ; {
 		n, err := from.Read(buffer)
-		if err == nil && !discard.Load() {
+		if err == nil && !discard() {
 			_, err = to.Write(buffer[:n])
 		}
 		if err != nil {
@@ -79,5 +87,21 @@ func (p *proxy) cut() {
 
 func (p *proxy) disconnect() {
 	p.isDown.Store(true)
+	p.cut()
+}
+
+// hang acts like a load balancer whose member hangs, while new connections reach a healthy one.
+func (p *proxy) hang() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.isHung.Store(true)
+	p.isHung = new(atomic.Bool)
+}
+
+// redirect breaks all connections, and passes new ones to another cluster.
+func (p *proxy) redirect(to *conclavetest.Cluster) {
+	p.mu.Lock()
+	p.target = to
+	p.mu.Unlock()
 	p.cut()
 }

@@ -3,6 +3,7 @@ package conclave
 import (
 	"cmp"
 	"context"
+	"strconv"
 	"time"
 
 	pb "conclave.example/conclave/conclavepb"
@@ -116,8 +117,11 @@ func (q Queue) Result(ctx context.Context, number uint64) ([]byte, error) {
 	// The first call fails if the cluster is unreachable. Later ones outlast outages.
 	client := q.scope.client
 	response, err := pb.NewQueueClient(client.reading()).Wait(ctx, &pb.WaitJobRequest{Number: number})
+	defer client.reportLongWait(subject{kind: kindJob, name: strconv.FormatUint(number, 10)})()
+	polling := client.polling()
+	polling.isMultiplexed = true // Thousands may wait, which would take a stream each.
 	for err == nil && response.Outcome == pb.WaitJobResponse_PENDING {
-		response, err = pb.NewQueueClient(client.polling()).Wait(ctx, &pb.WaitJobRequest{Number: number, WaitMs: pollMs})
+		response, err = pb.NewQueueClient(polling).Wait(ctx, &pb.WaitJobRequest{Number: number, WaitMs: pollMs})
 	}
 	switch {
 	case err != nil:

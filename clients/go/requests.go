@@ -12,11 +12,11 @@ import (
 const (
 	// finishedMax is how many finished requests a slow one may keep from being acknowledged.
 	finishedMax = 64
-	// unfinishedMax is the cluster's limit for the unfinished IDs in a request.
-	unfinishedMax = 4096
 	// cleanupWait is how long an interrupted call waits for its cleanup, which then continues in
 	// the background.
 	cleanupWait = time.Second
+	// outageCleanupWait replaces it while the cluster does not respond.
+	outageCleanupWait = 100 * time.Millisecond
 )
 
 // requests allocates a session's request IDs. The cluster applies each ID once, and keeps its
@@ -24,6 +24,8 @@ const (
 type requests struct {
 	last     uint64
 	inFlight []uint64 // ascending
+	// unlisted counts the requests that have finished since the unfinished ones were last listed.
+	unlisted int
 }
 
 func (r *requests) begin() uint64 {
@@ -35,6 +37,7 @@ func (r *requests) begin() uint64 {
 func (r *requests) finish(id uint64) {
 	if i, ok := slices.BinarySearch(r.inFlight, id); ok {
 		r.inFlight = slices.Delete(r.inFlight, i, i+1)
+		r.unlisted++
 	}
 }
 
@@ -46,17 +49,14 @@ func (r *requests) watermark() uint64 {
 	return r.inFlight[0] - 1
 }
 
-// acknowledge records in number which requests have finished.
-func (r *requests) acknowledge(number *pb.RequestNumber) {
+// acknowledge records in number which requests have finished. The list of unfinished ones may be
+// long, so it is sent only from time to time, or if the cluster lacks room.
+func (r *requests) acknowledge(number *pb.RequestNumber, lacksRoom bool) {
 	number.Acknowledged, number.Unfinished = r.watermark(), nil
 	open := len(r.inFlight)
-	if r.last-number.Acknowledged-uint64(open) <= uint64(max(finishedMax, open)) {
-		return
-	}
-	number.Acknowledged = r.last
-	number.Unfinished = slices.Clone(r.inFlight[:min(open, unfinishedMax)])
-	if open > unfinishedMax {
-		number.Acknowledged = r.inFlight[unfinishedMax] - 1
+	heldUp := int(r.last-number.Acknowledged) - open
+	if lacksRoom || min(heldUp, r.unlisted) > max(finishedMax, open/16) {
+		number.Acknowledged, number.Unfinished, r.unlisted = r.last, slices.Clone(r.inFlight), 0
 	}
 }
 
@@ -65,18 +65,43 @@ type request struct {
 	caller
 	session *Session
 	number  *pb.RequestNumber
+	// waitMs is 0 if a call that could wait must not.
+	waitMs *uint64
+	slot   slots
 }
 
-func (s *Session) begin() request {
+// begin waits for room for a request that does not wait in the cluster.
+func (s *Session) begin(ctx context.Context, lane lane) (request, error) {
+	slot := s.room.calls
+	if lane == laneReleases {
+		slot = s.room.releases
+	}
+	if err := s.occupy(ctx, slot); err != nil {
+		return request{}, err
+	}
+	r := s.number(slot)
+	r.lane = lane
+	return r, nil
+}
+
+// number allocates the ID for a slot that was taken.
+func (s *Session) number(slot slots) request {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	number := &pb.RequestNumber{Attachment: attachment, Request: s.requests.begin()}
-	prepare := func() {
+	prepare := func(last *Error) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.requests.acknowledge(number)
+		s.requests.acknowledge(number, last != nil && last.Reason == errTooManyRequests)
 	}
-	return request{caller{client: s.client, life: s.life, isNumbered: true, prepare: prepare}, s, number}
+	conn := caller{client: s.client, life: s.life, isMultiplexed: true, prepare: prepare}
+	return request{caller: conn, session: s, number: number, slot: slot}
+}
+
+// releasing returns the request for the calls that clean up after it.
+func (r request) releasing() request {
+	r.waits, r.lane = false, laneReleases
+	return r
 }
 
 // waiting returns the request for a call that waits in the cluster.
@@ -93,6 +118,7 @@ func (r request) finish(err error) {
 	defer s.mu.Unlock()
 	s.requests.finish(r.number.Request)
 	s.grants.forget(s.requests.watermark())
+	<-r.slot
 }
 
 // withdraw ends the request's wait, unless its outcome is decided.
@@ -104,11 +130,18 @@ func (r request) withdraw() error {
 
 // ask makes a call that applies at most once, however often it is retried.
 func ask[T any](ctx context.Context, sc scope, call func(request) (T, error)) (response T, err error) {
+	return askIn(ctx, sc, laneCalls, call)
+}
+
+func askIn[T any](ctx context.Context, sc scope, lane lane, call func(request) (T, error)) (response T, err error) {
 	s, err := sc.session(ctx)
 	if err != nil {
 		return response, err
 	}
-	r := s.begin()
+	r, err := s.begin(ctx, lane)
+	if err != nil {
+		return response, err
+	}
 	response, err = call(r)
 	r.finish(err)
 	return response, err
@@ -117,9 +150,12 @@ func ask[T any](ctx context.Context, sc scope, call func(request) (T, error)) (r
 // await is like ask for a call that waits in the cluster. If the call fails while it may still
 // wait, it is withdrawn. An outcome that was already decided is returned, or passed to undo if it
 // arrives too late for that.
-func await[T any](ctx context.Context, s *Session, call func(context.Context, request) (T, error), undo func(T)) (T, error) {
-	r := s.begin()
-	response, err := call(ctx, r.waiting())
+func await[T any](ctx context.Context, s *Session, wanted subject, call func(context.Context, request) (T, error), undo func(T)) (T, error) {
+	return waitFor(ctx, s, wanted, func(r request) (T, error) { return awaitRequest(ctx, r, call, undo) })
+}
+
+func awaitRequest[T any](ctx context.Context, r request, call func(context.Context, request) (T, error), undo func(T)) (T, error) {
+	response, err := call(ctx, r)
 	if !MayHaveApplied(err) {
 		r.finish(err)
 		return response, err
@@ -132,6 +168,7 @@ func await[T any](ctx context.Context, s *Session, call func(context.Context, re
 	defer close(left)
 	go func() {
 		var o outcome
+		r := r.releasing()
 		if o.err = r.withdraw(); o.err == nil {
 			o.response, o.err = call(context.Background(), r)
 		}
@@ -148,17 +185,24 @@ func await[T any](ctx context.Context, s *Session, call func(context.Context, re
 	case o := <-outcomes:
 		if o.err == nil {
 			return o.response, nil
-		} else if errors.Is(o.err, Reason("CANCELLED")) {
+		} else if errors.Is(o.err, errCancelled) {
 			err = withoutEffect(err)
 		}
-	case <-time.After(cleanupWait):
+	case <-time.After(r.client.cleanupWait()):
 	}
 	return response, err
 }
 
+func (c *Client) cleanupWait() time.Duration {
+	if c.trouble.Load() != nil {
+		return outageCleanupWait
+	}
+	return cleanupWait
+}
+
 // background runs a cleanup to its end. The returned function waits for it until ctx has been over
 // for cleanupWait, so that a program that is being stopped still leaves nothing behind.
-func background(cleanup func() error) (wait func(context.Context) error) {
+func (c *Client) background(cleanup func() error) (wait func(context.Context) error) {
 	var err error
 	done := make(chan struct{})
 	go func() {
@@ -174,8 +218,8 @@ func background(cleanup func() error) (wait func(context.Context) error) {
 		select {
 		case <-done:
 			return err
-		case <-time.After(cleanupWait):
-			return interrupted(ctx, true)
+		case <-time.After(c.cleanupWait()):
+			return c.explain(interrupted(ctx, true), nil)
 		}
 	}
 }

@@ -2,10 +2,15 @@ package conclave_test
 
 import (
 	"cmp"
+	"context"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"conclave.example/conclave"
 	"conclave.example/conclave/conclavetest"
@@ -22,6 +27,33 @@ func TestTLS(t *testing.T) {
 	err := errOf(connect(t, distrusting).Timestamp(ctx))
 	is(t, err, conclave.ErrUnavailable)
 	equal(t, strings.Contains(err.Error(), "certificate"), true)
+}
+
+func TestCertificatesAreReloaded(t *testing.T) {
+	ctx, _ := begin(t)
+	p, directory := startProxy(t), t.TempDir()
+	file := func(variable string) string { return filepath.Join(directory, variable) }
+	// Each cluster has a CA of its own.
+	switchToNewCluster := func() {
+		cluster := conclavetest.Start(t, conclavetest.Options{TLS: true})
+		for _, setting := range cluster.Env {
+			if variable, path, _ := strings.Cut(setting, "="); strings.HasSuffix(variable, "CERT") || variable == "CONCLAVE_KEY" {
+				ok(t, os.WriteFile(file(variable), must(os.ReadFile(path))(t), 0o600))
+			}
+		}
+		p.redirect(cluster)
+	}
+	switchToNewCluster()
+	p.config.TLS = must(conclave.LoadTLS(file("CONCLAVE_CACERT"), file("CONCLAVE_CERT"), file("CONCLAVE_KEY")))(t)
+	client, log := logging(t, p.config)
+	must(client.Timestamp(ctx))(t)
+	switchToNewCluster()
+	must(client.Timestamp(ctx))(t)
+
+	ok(t, os.WriteFile(file("CONCLAVE_KEY"), nil, 0o600))
+	p.cut()
+	must(client.Timestamp(ctx))(t)
+	equal(t, log.count("cannot reload"), 1)
 }
 
 func TestUsers(t *testing.T) {
@@ -58,4 +90,18 @@ func TestUsers(t *testing.T) {
 	// Setting a password ends the user's logins.
 	admin("user passwd ann")
 	ok(t, ann.Guarded(lock.Guard()).Put(ctx, "mail/x/y", nil))
+
+	var token atomic.Value
+	issueToken := func() {
+		login := &etcdserverpb.AuthenticateRequest{Name: "ann", Password: "pw"}
+		token.Store(must(etcdserverpb.NewAuthClient(cluster.Client(t).Conn()).Authenticate(ctx, login))(t).Token)
+	}
+	issueToken()
+	bearer := cluster.Client(t)
+	bearer.SetTokenSource(func(context.Context) (string, error) { return token.Load().(string), nil })
+	must(bearer.Timestamp(ctx))(t)
+	admin("user passwd ann")
+	is(t, errOf(bearer.Timestamp(ctx)), conclave.ErrLoginFailed)
+	issueToken()
+	must(bearer.Timestamp(ctx))(t)
 }

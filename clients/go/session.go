@@ -33,6 +33,9 @@ type Session struct {
 	deadline atomic.Int64 // on the clock of now
 	life     context.Context
 	end      context.CancelCauseFunc
+	room     *room
+	// failedRenewal is the last failure since a renewal was confirmed.
+	failedRenewal atomic.Pointer[Error]
 
 	mu       sync.Mutex
 	requests requests
@@ -44,16 +47,20 @@ type Session struct {
 
 // NewSession opens a session of its own. ctx bounds only the opening.
 func (c *Client) NewSession(ctx context.Context, options SessionOptions) (*Session, error) {
+	return c.newSession(ctx, c.idempotent(), options)
+}
+
+func (c *Client) newSession(ctx context.Context, conn caller, options SessionOptions) (*Session, error) {
 	if options.TTL < 0 {
 		return nil, newError("INVALID_TTL", "the TTL is negative")
 	} else if c.isClosed() {
 		return nil, errClosed()
 	}
-	s, sent, err := c.open(ctx, options)
+	s, sent, err := openSession(ctx, conn, options)
 	if err != nil {
 		return nil, err
 	}
-	s.scope = scope{client: c, fixed: s}
+	s.scope, s.room = scope{client: c, fixed: s}, newRoom()
 	s.confirm(sent)
 	life, end := context.WithCancelCause(c.life)
 	s.life, s.end = &checked{life, s.checkDeadline}, end
@@ -65,14 +72,14 @@ func (c *Client) NewSession(ctx context.Context, options SessionOptions) (*Sessi
 	return s, nil
 }
 
-// open returns a new session, and a time from which the cluster keeps it for its TTL.
-func (c *Client) open(ctx context.Context, options SessionOptions) (*Session, time.Duration, error) {
+// openSession returns a new session, and a time from which the cluster keeps it for its TTL.
+func openSession(ctx context.Context, conn caller, options SessionOptions) (*Session, time.Duration, error) {
 	request := &pb.OpenSessionRequest{
 		TtlMs: millis(options.TTL), Name: options.Name, Metadata: options.Metadata, Secret: make([]byte, 16),
 	}
 	rand.Read(request.Secret)
 	sent := now()
-	opened, err := pb.NewSessionClient(c.idempotent()).Open(ctx, request)
+	opened, err := pb.NewSessionClient(conn).Open(ctx, request)
 	if err != nil {
 		return nil, 0, withoutEffect(err) // A session that nobody uses only expires.
 	}
@@ -81,11 +88,11 @@ func (c *Client) open(ctx context.Context, options SessionOptions) (*Session, ti
 		return s, sent, nil
 	}
 	// Any of the attempts may have opened it, so only a renewal shows how long it lasts.
-	conn := c.idempotent()
-	conn.prepare = func() { sent = now() }
-	_, err = pb.NewSessionClient(conn).Renew(ctx, &pb.RenewSessionRequest{SessionId: s.id, Attachment: attachment})
+	timed := conn
+	timed.prepare = func(*Error) { sent = now() }
+	_, err = pb.NewSessionClient(timed).Renew(ctx, &pb.RenewSessionRequest{SessionId: s.id, Attachment: attachment})
 	if errors.Is(err, ErrSessionLost) {
-		return c.open(ctx, options)
+		return openSession(ctx, conn, options)
 	}
 	return s, sent, withoutEffect(err)
 }
@@ -106,7 +113,7 @@ func (s *Session) Close(ctx context.Context) error {
 		s.closed = func(context.Context) error { return nil }
 		if s.life.Err() == nil {
 			s.end(newError(ErrSessionClosed, "the session was closed"))
-			s.closed = background(s.sendClose)
+			s.closed = s.client.background(s.sendClose)
 		}
 	})
 	return s.closed(ctx)
@@ -114,7 +121,7 @@ func (s *Session) Close(ctx context.Context) error {
 
 func (s *Session) sendClose() error {
 	request := &pb.CloseSessionRequest{SessionId: s.id, Attachment: attachment}
-	_, err := pb.NewSessionClient(s.client.idempotent()).Close(context.Background(), request)
+	_, err := pb.NewSessionClient(s.client.control()).Close(context.Background(), request)
 	if errors.Is(err, ErrSessionLost) {
 		return nil
 	}
@@ -130,9 +137,14 @@ func (s *Session) confirm(sent time.Duration) {
 func (s *Session) remaining() time.Duration { return time.Duration(s.deadline.Load()) - now() }
 
 func (s *Session) checkDeadline() {
-	if s.remaining() <= 0 {
-		s.end(newError(ErrSessionExpired, "no renewal of the session was confirmed in time"))
+	if s.remaining() > 0 {
+		return
 	}
+	expired := newError(ErrSessionExpired, "no renewal of the session was confirmed in time")
+	if last := s.failedRenewal.Load(); last != nil {
+		expired.Message += "; last failure: " + last.Message
+	}
+	s.end(expired)
 }
 
 // heard ends the session if the cluster's response err says that it has ended.

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -47,6 +49,30 @@ func connect(t *testing.T, config conclave.Config) *conclave.Client {
 	client := must(conclave.Connect(config))(t)
 	t.Cleanup(func() { _ = client.Close() })
 	return client
+}
+
+// journal collects a client's log.
+type journal struct {
+	mu   sync.Mutex
+	text strings.Builder
+}
+
+func (j *journal) Write(line []byte) (int, error) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return j.text.Write(line)
+}
+
+func (j *journal) count(text string) int {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return strings.Count(j.text.String(), text)
+}
+
+func logging(t *testing.T, config conclave.Config) (*conclave.Client, *journal) {
+	log := &journal{}
+	config.Logger = slog.New(slog.NewTextHandler(log, nil))
+	return connect(t, config), log
 }
 
 func must[T any](value T, err error) func(*testing.T) T {

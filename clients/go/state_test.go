@@ -13,18 +13,21 @@ import (
 	pb "conclave.example/conclave/conclavepb"
 )
 
+// HasNoRoomForWaits lets tests wait for a state that the cluster does not show.
+func HasNoRoomForWaits(s *Session) bool { return len(s.room.waits) == waitsMax }
+
 func TestOneLongWaitDoesNotBlockAcknowledgements(t *testing.T) {
 	var r requests
 	var number pb.RequestNumber
 	r.finish(r.begin())
 	wait := r.begin()
-	if r.acknowledge(&number); number.Acknowledged != 1 || number.Unfinished != nil {
+	if r.acknowledge(&number, false); number.Acknowledged != 1 || number.Unfinished != nil {
 		t.Fatal(&number)
 	}
 	for range 100 {
 		r.finish(r.begin())
 	}
-	if r.acknowledge(&number); number.Acknowledged != 102 || !slices.Equal(number.Unfinished, []uint64{wait}) {
+	if r.acknowledge(&number, false); number.Acknowledged != 102 || !slices.Equal(number.Unfinished, []uint64{wait}) {
 		t.Fatal(&number)
 	}
 }

@@ -35,7 +35,7 @@ func follow[T any](outer context.Context, c *Client, from source[T], handle func
 	var downSince time.Time
 	hasWarned := false
 	for failures := 0; sleep(ctx, backoff(failures)); failures++ {
-		m, tenure := c.members.pick()
+		l, tenure := c.members.pick()
 		attempt, stop := within(ctx, tenure)
 		sent, disarm := time.Now(), func() bool { return false }
 		if retries.patience > 0 {
@@ -43,14 +43,19 @@ func follow[T any](outer context.Context, c *Client, from source[T], handle func
 			disarm = time.AfterFunc(min(retries.limit, retries.patience-time.Since(retries.started)), func() { stop(context.DeadlineExceeded) }).Stop
 		}
 		// A resumed stream may have nothing to deliver, so its acceptance ends the outage.
-		accepted := func() { downSince, hasWarned = time.Time{}, false }
-		failure := readStream(attempt, c, m, from, accepted, func(message T) bool {
+		wasAccepted := false
+		accepted := func() {
+			downSince, hasWarned, wasAccepted = time.Time{}, false, true
+			c.noteSuccess()
+		}
+		failure := readStream(attempt, c, l, from, accepted, func(message T) bool {
 			disarm()
 			failures, retries.patience = 0, 0
 			return handle(message)
 		})
 		disarm()
 		stop(nil)
+		l.release()
 		if failure == nil {
 			return nil
 		} else if !failure.isTemporary() {
@@ -61,8 +66,10 @@ func follow[T any](outer context.Context, c *Client, from source[T], handle func
 		if context.Cause(attempt) == context.DeadlineExceeded {
 			failure = newError(ErrUnavailable, "the member did not respond")
 		}
-		if failure.blamesMember() && tenure.Err() == nil {
-			c.members.move(m, c.members.after(m, 1))
+		// Proxies end streams that are silent for long. If the member is at fault, the retry fails too.
+		isWorn := wasAccepted && retries.patience == 0 && time.Since(sent) > attemptTimeout
+		if failure = failure.at(l.member); !isWorn && tenure.Err() == nil {
+			c.noteFailure(l, tenure, failure)
 		}
 		if retries.giveUp(sent, failure) {
 			final := *failure // Concurrent calls share the failure of a login.
@@ -76,16 +83,18 @@ func follow[T any](outer context.Context, c *Client, from source[T], handle func
 			c.config.Logger.Warn("conclave: no member serves the stream; retrying", from.subject, "error", failure)
 		}
 	}
-	return endedBy(outer, c.life, false)
+	return c.explain(endedBy(outer, c.life, false), nil)
 }
 
-// readStream makes one attempt at one member.
-func readStream[T any](ctx context.Context, c *Client, m *member, from source[T], accepted func(), handle func(T) bool) *Error {
-	token, failure := c.login.tokenFor(ctx, m)
+// readStream makes one attempt on one link.
+func readStream[T any](ctx context.Context, c *Client, l *link, from source[T], accepted func(), handle func(T) bool) *Error {
+	token, failure := c.login.tokenFor(ctx, l)
 	if failure != nil {
 		return failure
 	}
-	stream, err := from.open(withToken(ctx, token), m.conn)
+	conn, done := l.streamConn()
+	defer done()
+	stream, err := from.open(withToken(ctx, token), conn)
 	if err == nil {
 		// A stream that is refused has no header, and Recv returns the cause.
 		if header, _ := stream.Header(); header != nil {

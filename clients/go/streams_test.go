@@ -3,25 +3,13 @@ package conclave_test
 import (
 	"context"
 	"iter"
-	"log/slog"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"conclave.example/conclave"
 	"conclave.example/conclave/conclavetest"
 )
-
-// warnings counts the logged outages of streams.
-type warnings struct{ atomic.Int64 }
-
-func (w *warnings) Write(line []byte) (int, error) {
-	if strings.Contains(string(line), "no member serves the stream") {
-		w.Add(1)
-	}
-	return len(line), nil
-}
 
 // observeOnce returns the error of an observer's first item.
 func observeOnce(t *testing.T, ctx context.Context, config conclave.Config, name string) error {
@@ -62,9 +50,11 @@ func TestObserverLeavesAHungMemberInTime(t *testing.T) {
 
 func TestObserverWarnsOncePerOutageAndContinues(t *testing.T) {
 	ctx, name := begin(t)
-	p, logged := startProxy(t), &warnings{}
-	p.config.Timeout, p.config.Logger = time.Second, slog.New(slog.NewTextHandler(logged, nil))
-	election, leaders := connect(t, p.config).Election(name), make(chan *conclave.Leader, 8)
+	p := startProxy(t)
+	p.config.Timeout = time.Second
+	client, log := logging(t, p.config)
+	logged := func() int { return log.count("no member serves the stream") }
+	election, leaders := client.Election(name), make(chan *conclave.Leader, 8)
 	go func() {
 		defer close(leaders)
 		for leader := range election.Observe(ctx) {
@@ -74,11 +64,11 @@ func TestObserverWarnsOncePerOutageAndContinues(t *testing.T) {
 	receive(t, leaders)
 
 	// No message arrives between the outages.
-	for outage := range int64(2) {
+	for outage := range 2 {
 		p.disconnect()
-		eventually(t, func() bool { return logged.Load() > outage })
+		eventually(t, func() bool { return logged() > outage })
 		time.Sleep(p.config.Timeout * 3 / 2)
-		equal(t, logged.Load(), outage+1)
+		equal(t, logged(), outage+1)
 		p.isDown.Store(false)
 		eventually(t, func() bool { return errOf(election.Leader(ctx)) == nil })
 		time.Sleep(time.Second) // The observer retries within half of this.
@@ -86,4 +76,17 @@ func TestObserverWarnsOncePerOutageAndContinues(t *testing.T) {
 	term := must(shared.Client(t).Election(name).Campaign(ctx, nil))(t).Token()
 	leader := receive(t, leaders)
 	equal(t, leader != nil && leader.Term == term, true)
+}
+
+func TestObserverNoticesAClusterThatLostItsData(t *testing.T) {
+	ctx, name := begin(t)
+	p, empty := startProxy(t), conclavetest.Start(t, conclavetest.Options{})
+	must(shared.Client(t).Election(name).Campaign(ctx, nil))(t)
+	next, stop := iter.Pull2(connect(t, p.config).Election(name).Observe(ctx))
+	defer stop()
+	leader, err, _ := next()
+	equal(t, leader != nil && err == nil, true)
+	p.redirect(empty)
+	leader, err, _ = next()
+	equal(t, leader == nil && err == nil, true)
 }

@@ -4,10 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
-	"runtime/debug"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -16,22 +13,22 @@ import (
 )
 
 const (
-	// watchClaimAfter delays the watching of a claim. Most jobs finish sooner and need no call.
-	watchClaimAfter = 100 * time.Millisecond
-	// retryPause is the pause after the cluster rejects a take or the jobs that follow another.
+	// abortWait is how long handlers may take to return after the stop timeout.
+	abortWait = 500 * time.Millisecond
+	// retryPause is the pause after the cluster rejects a take, a campaign or the jobs that follow another.
 	retryPause = time.Second
 	// takeMax is the cluster's limit for the jobs in one request.
 	takeMax = 1000
 )
-
-// passingReasons are rejections of a take that need no change to the program or its permissions.
-var passingReasons = []Reason{"TOO_MANY_WAITS", "TOO_MANY_JOBS", "NO_SPACE", "UPGRADE_UNFINISHED", "CANCELLED"}
 
 // Handler processes a job. If it returns nil, the job is done. If it returns an error or panics, the
 // job is retried after its backoff; see also [Permanent], [RetryAfter] and [Snooze].
 //
 // ctx ends when the claim does: the job was cancelled, its attempt timed out, or the session was
 // lost. [context.Cause] tells which. A job may run more than once, so make its effects idempotent.
+//
+// A handler that still runs 2 s after its claim has ended is logged, and another job takes its slot.
+// A worker abandons up to 100 such handlers at a time, or as many as its [Concurrency].
 type Handler func(ctx context.Context, job *Job) error
 
 // WorkOption configures [Queue.Work].
@@ -45,7 +42,9 @@ func Concurrency(jobs int) WorkOption { return func(w *worker) { w.concurrency =
 func HeartbeatTimeout(d time.Duration) WorkOption { return func(w *worker) { w.heartbeat = d } }
 
 // StopTimeout ends the handlers' contexts with [ErrWorkerStopped] this long after the worker is
-// stopped. Jobs that then fail are requeued without using an attempt. By default there is no limit.
+// stopped. Jobs that then fail, or still run 0.5 s later, are requeued without using an attempt.
+// Work returns within 1.5 s of the timeout, whatever the handlers and the cluster do. By default there
+// is no limit.
 func StopTimeout(d time.Duration) WorkOption { return func(w *worker) { w.stopTimeout = &d } }
 
 // AbortOn stops the worker when ctx ends, as if its [StopTimeout] had passed. Use it for a deadline
@@ -65,8 +64,12 @@ type worker struct {
 	stop     context.CancelFunc
 	fenced   atomic.Pointer[error] // the failure of the queue's guard
 	handlers context.Context       // ends at the stop timeout
-	busy     chan struct{}         // one item for each job that runs or is asked for
-	running  sync.WaitGroup
+	overdue  context.Context       // ends abortWait later
+	claims   *claims
+	// busy has a slot for each job that is unsettled or asked for, abandoned for each such handler.
+	busy, abandoned slots
+	// running counts the handlers, and unsettled their attempts.
+	running, unsettled sync.WaitGroup
 }
 
 // Work claims jobs and runs handler for each. When ctx ends, it stops claiming, waits for the
@@ -81,27 +84,71 @@ func (q Queue) Work(ctx context.Context, handler Handler, options ...WorkOption)
 		return newError(ErrInvalid, "a worker needs a handler, a concurrency of at least 1, and no negative timeout")
 	}
 	w.stopped, w.stop = context.WithCancel(ctx)
-	handlers, abort := context.WithCancelCause(context.WithoutCancel(ctx))
+	// Handlers run concurrently, so they are not one party to a deadlock.
+	handlers, abort := context.WithCancelCause(unnested{context.WithoutCancel(ctx)})
 	defer abort(nil)
-	w.handlers, w.busy = handlers, make(chan struct{}, w.concurrency)
-	if w.abortOn != nil {
-		defer context.AfterFunc(w.abortOn, func() {
-			w.stop()
-			abort(newError(ErrWorkerStopped, "the worker was stopped"))
-		})()
-	}
+	w.handlers, w.overdue = handlers, delayed(handlers, abortWait)
+	w.busy, w.abandoned = make(slots, w.concurrency), make(slots, max(w.concurrency, abandonedMin))
+	w.claims = newClaims(q.scope.client)
+	go w.claims.run(handlers)
+	go w.abortWhenDue(abort)
 
 	err := w.claimJobs()
 	w.stop()
-	if w.stopTimeout != nil {
-		cause := newError(ErrWorkerStopped, "the worker was stopped")
-		defer time.AfterFunc(*w.stopTimeout, func() { abort(cause) }).Stop()
-	}
-	w.running.Wait()
+	w.drain()
 	if fenced := w.fenced.Load(); fenced != nil {
 		return *fenced
 	}
 	return err
+}
+
+// abortWhenDue ends the handlers' contexts at the stop timeout, or with the context of [AbortOn].
+func (w *worker) abortWhenDue(abort context.CancelCauseFunc) {
+	var timeout <-chan struct{}
+	if w.stopTimeout != nil {
+		timeout = delayed(w.stopped, *w.stopTimeout).Done()
+	}
+	select {
+	case <-timeout:
+	case <-cmp.Or(w.abortOn, context.Background()).Done():
+	case <-w.handlers.Done():
+	}
+	w.stop()
+	abort(newError(ErrWorkerStopped, "the worker was stopped"))
+}
+
+// drain waits for the handlers, but after the stop timeout only briefly for their jobs' outcomes.
+func (w *worker) drain() {
+	select {
+	case <-whenDone(&w.running):
+	case <-w.overdue.Done():
+	}
+	settled := whenDone(&w.unsettled)
+	select {
+	case <-settled:
+		return
+	case <-w.overdue.Done():
+	}
+	select {
+	case <-settled:
+	case <-time.After(w.queue.scope.client.cleanupWait()):
+		w.log.Warn("conclave: the worker stops before the cluster has confirmed all outcomes", "jobs", len(w.busy))
+	}
+}
+
+func whenDone(group *sync.WaitGroup) <-chan struct{} {
+	done := make(chan struct{})
+	go func() {
+		group.Wait()
+		close(done)
+	}()
+	return done
+}
+
+// settle frees the slot of an attempt.
+func (w *worker) settle() {
+	<-w.busy
+	w.unsettled.Done()
 }
 
 func (w *worker) claimJobs() error {
@@ -115,14 +162,11 @@ func (w *worker) claimJobs() error {
 			<-w.busy
 		}
 		for _, job := range jobs {
-			w.running.Go(func() {
-				defer func() { <-w.busy }()
-				w.process(job)
-			})
+			w.unsettled.Add(1)
+			w.running.Go(func() { w.process(job) })
 		}
 		if err != nil && w.stopped.Err() == nil {
-			passes := slices.ContainsFunc(passingReasons, func(r Reason) bool { return errors.Is(err, r) })
-			if !passes && !w.queue.scope.outlasts(err) {
+			if !w.queue.scope.outlasts(err) {
 				return err
 			}
 			w.log.Warn("conclave: cannot claim jobs; retrying", "error", err)
@@ -155,51 +199,32 @@ func (w *worker) take(free int) ([]*Job, error) {
 	q.scope = s.scope
 	call := func(ctx context.Context, r request) (jobs []*Job, err error) {
 		response, err := pb.NewQueueClient(r).Take(ctx, &pb.TakeJobsRequest{
-			Queue: q.name, SessionId: s.id, Number: r.number, Max: uint32(free), TimeoutMs: millis(w.heartbeat),
+			Queue: q.name, SessionId: s.id, Number: r.number, Max: uint32(free), TimeoutMs: millis(w.heartbeat), WaitMs: r.waitMs,
 		})
+		if err == nil && len(response.Jobs) == 0 {
+			return nil, newError(errWaitTimedOut, "no job is ready")
+		}
 		for _, taken := range response.GetJobs() {
 			jobs = append(jobs, newJob(q, taken, w.heartbeat))
 		}
 		return jobs, err
 	}
-	return await(w.stopped, s, call, func(jobs []*Job) {
+	return await(w.stopped, s, subject{kind: kindQueue, name: q.name}, call, func(jobs []*Job) {
 		for _, job := range jobs {
 			w.note(job, job.release())
 		}
 	})
 }
 
-// process runs the handler and reports its outcome.
-func (w *worker) process(job *Job) {
-	if w.stopped.Err() != nil {
-		w.note(job, job.release())
-		return
-	}
-	ctx, cancel := within(w.handlers, job.queue.scope.fixed.life)
-	defer cancel(nil)
-	watching := time.AfterFunc(watchClaimAfter, func() { cancel(job.watch(ctx)) })
-	// Deferred so that the job also fails if the handler ends its goroutine.
-	failure := errors.New("the handler exited without returning")
-	defer func() {
-		if panicked := recover(); panicked != nil {
-			failure = fmt.Errorf("the handler panicked: %v", panicked)
-			w.log.Error("conclave: a handler panicked", "job", job.Number, "panic", panicked, "stack", string(debug.Stack()))
-		}
-		watching.Stop()
-		w.note(job, w.conclude(job, failure, context.Cause(ctx)))
-	}()
-	failure = w.handler(ctx, job)
-}
-
 // conclude reports a handler's outcome. ended is why its context ended, if it did.
-func (w *worker) conclude(job *Job, failure, ended error) error {
+func (w *worker) conclude(job *Job, failure *verdict, ended error) error {
 	switch {
 	case ended != nil && !errors.Is(ended, ErrWorkerStopped):
 		return nil // The claim is over.
 	case failure != nil && ended != nil:
 		return job.release()
 	case failure != nil:
-		return job.fail(failure)
+		return w.fail(job, failure)
 	}
 	err := w.complete(job)
 	switch {
@@ -212,7 +237,14 @@ func (w *worker) conclude(job *Job, failure, ended error) error {
 		return job.release()
 	}
 	// A retry would be rejected in the same way, and the job must not stay claimed.
-	return job.fail(err)
+	return w.fail(job, &verdict{error: err})
+}
+
+func (w *worker) fail(job *Job, failure *verdict) error {
+	if !failure.isSnoozed {
+		w.log.Warn("conclave: a job failed", "job", job.claim.Number, "attempt", job.attempt, "error", failure.error)
+	}
+	return job.fail(failure)
 }
 
 // complete completes the job, and waits for room if the jobs that follow it do not fit.
@@ -231,6 +263,6 @@ func (w *worker) complete(job *Job) error {
 
 func (w *worker) note(job *Job, err error) {
 	if err != nil {
-		w.log.Warn("conclave: cannot report a job's outcome; it may run again", "job", job.Number, "error", err)
+		w.log.Warn("conclave: cannot report a job's outcome; it may run again", "job", job.claim.Number, "error", err)
 	}
 }

@@ -1,0 +1,120 @@
+package conclave
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"runtime/debug"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// superviseAfter delays the watching of a claim. Most jobs finish sooner and need no call.
+	superviseAfter = 100 * time.Millisecond
+	// outliveMax is how long a handler may run after its claim has ended before it is abandoned.
+	outliveMax = 2 * time.Second
+	// abandonedMin is the least limit for the abandoned handlers of a worker.
+	abandonedMin = 100
+)
+
+// attempt is one run of a handler. It is settled when its outcome is reported or it is abandoned,
+// which frees its slot.
+type attempt struct {
+	worker     *worker
+	job        *Job
+	ctx        context.Context
+	cancel     context.CancelCauseFunc
+	returned   chan struct{}
+	isSettling atomic.Bool
+}
+
+// process runs the handler and reports its outcome.
+func (w *worker) process(job *Job) {
+	if w.stopped.Err() != nil {
+		w.note(job, job.release())
+		w.settle()
+		return
+	}
+	a := &attempt{worker: w, job: job, returned: make(chan struct{})}
+	a.ctx, a.cancel = within(w.handlers, job.queue.scope.fixed.life)
+	defer a.cancel(nil)
+	supervision := time.AfterFunc(superviseAfter, a.supervise)
+	// Deferred so that the job also fails if the handler ends its goroutine.
+	failure := &exited
+	defer func() {
+		if panicked := recover(); panicked != nil {
+			failure = &verdict{error: fmt.Errorf("the handler panicked: %v", panicked)}
+			w.log.Error("conclave: a handler panicked", "job", job.Number, "panic", fmt.Sprint(panicked), "stack", string(debug.Stack()))
+		}
+		supervision.Stop()
+		close(a.returned)
+		if !a.isSettling.Swap(true) {
+			w.note(job, w.conclude(job, failure, context.Cause(a.ctx)))
+			w.settle()
+		}
+	}()
+	failure = judge(w.handler(a.ctx, job))
+}
+
+var exited = verdict{error: errors.New("the handler exited without returning")}
+
+// judge returns what a handler's error means for its job; nil is success. The error's methods are
+// the application's and may panic, so the verdict holds only its text.
+func judge(err error) *verdict {
+	if err == nil {
+		return nil
+	} else if value := reflect.ValueOf(err); value.Kind() == reflect.Pointer && value.IsNil() {
+		return &verdict{error: fmt.Errorf("the handler returned a nil %T, which is not a nil error", err)}
+	}
+	given := &verdict{}
+	errors.As(err, &given)
+	judged := *given
+	judged.error = errors.New(err.Error())
+	return &judged
+}
+
+// supervise ends the handler's context with its claim, and abandons a handler that ignores that.
+func (a *attempt) supervise() {
+	w := a.worker
+	unwatch := w.claims.watch(a.job, a.cancel)
+	select {
+	case <-a.returned:
+	case <-a.ctx.Done():
+	}
+	unwatch()
+	select {
+	case <-a.returned:
+		return
+	case <-time.After(outliveMax):
+	case <-w.overdue.Done():
+	}
+	log := w.log.With("job", a.job.claim.Number, "cause", context.Cause(a.ctx))
+	log.Warn("conclave: a handler still runs after its context has ended")
+	if !w.abandoned.tryTake() {
+		log.Error("conclave: too many handlers hang; this one keeps its slot", "limit", cap(w.abandoned))
+		select {
+		case w.abandoned <- struct{}{}:
+		case <-a.returned:
+			return
+		case <-w.overdue.Done():
+			a.abandon()
+			return
+		}
+	}
+	a.abandon()
+	<-a.returned
+	<-w.abandoned
+}
+
+// abandon settles the attempt without its handler, whose outcome is then ignored.
+func (a *attempt) abandon() {
+	if a.isSettling.Swap(true) {
+		return
+	}
+	if errors.Is(context.Cause(a.ctx), ErrWorkerStopped) {
+		a.worker.note(a.job, a.job.release())
+	}
+	a.worker.settle()
+}

@@ -1,0 +1,98 @@
+package conclave_test
+
+import (
+	"context"
+	"fmt"
+	"iter"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"conclave.example/conclave"
+)
+
+const nginxConfig = `daemon off; master_process off; pid nginx.pid; events {}
+http {
+	access_log off;
+	client_body_temp_path t1; proxy_temp_path t2; fastcgi_temp_path t3; uwsgi_temp_path t4; scgi_temp_path t5;
+	server { listen %s http2; %s location / { grpc_pass grpc://%s; } }
+}`
+
+// behindNginx returns a client that reaches the shared member through nginx, whose limits are the
+// default ones except for directives.
+func behindNginx(t *testing.T, directives string) *conclave.Client {
+	listener := must(net.Listen("tcp", "127.0.0.1:0"))(t)
+	ok(t, listener.Close()) // It only chose a free port.
+	address, directory := listener.Addr().String(), t.TempDir()
+	config := fmt.Sprintf(nginxConfig, address, directives, strings.TrimPrefix(shared.Config.Endpoints[0], "http://"))
+	ok(t, os.WriteFile(filepath.Join(directory, "nginx.conf"), []byte(config), 0o600))
+	binary, err := exec.LookPath("nginx")
+	if err != nil {
+		binary = "/usr/sbin/nginx"
+	}
+	nginx := exec.Command(binary, "-p", directory, "-e", "stderr", "-c", "nginx.conf")
+	nginx.Stderr = t.Output()
+	ok(t, nginx.Start())
+	t.Cleanup(func() { _, _ = nginx.Process.Kill(), nginx.Wait() })
+	return connect(t, conclave.Config{Endpoints: []string{address}})
+}
+
+func TestLongCallsDoNotUseUpAProxysStreams(t *testing.T) {
+	ctx, name := begin(t)
+	client := behindNginx(t, "")
+	const many = 150
+	lock, q := must(client.Lock(ctx, name))(t), client.Queue(name)
+	for range many {
+		next, stop := iter.Pull2(client.Election(name + "-election").Observe(ctx))
+		defer stop()
+		_, err, _ := next()
+		ok(t, err)
+	}
+	numbers := must(q.PutAll(ctx, make([]conclave.NewJob, many)...))(t)
+	contexts := make(chan context.Context, many)
+	work(t, ctx, q, blocked(contexts), conclave.Concurrency(many))
+	var results []<-chan error
+	for _, number := range numbers {
+		results = append(results, spawn(func() error { return errOf(q.Result(ctx, number)) }))
+	}
+	var running []context.Context
+	for range many {
+		running = append(running, receive(t, contexts))
+	}
+	for _, number := range numbers {
+		must(q.Cancel(ctx, number))(t)
+	}
+	for i := range many {
+		is(t, causeOf(t, running[i]), conclave.ErrJobCancelled)
+		is(t, receive(t, results[i]), conclave.ErrJobCancelled)
+	}
+	ok(t, lock.Unlock(ctx))
+}
+
+func TestOnlyTheRequestThatAProxyRefusesFails(t *testing.T) {
+	ctx, name := begin(t)
+	for limit, tooLarge := range map[string]int{"1m": 1 << 20, "2k": 3000} {
+		client := behindNginx(t, "client_max_body_size "+limit+";")
+		lock := must(client.Lock(ctx, name))(t)
+		waited := spawn(func() error {
+			return client.WithLock(ctx, name, func(context.Context, *conclave.Lock) error { return nil })
+		})
+		q := client.Queue(name + limit)
+		is(t, errOf(q.Put(ctx, conclave.NewJob{Body: make([]byte, tooLarge)})), conclave.ErrTooLarge)
+		// Together, these exceed the limit too.
+		body := make([]byte, min(tooLarge/3, 3500))
+		var puts []<-chan error
+		for range 2 * tooLarge / len(body) {
+			puts = append(puts, spawn(func() error { return errOf(q.Put(ctx, conclave.NewJob{Body: body})) }))
+		}
+		for _, done := range puts {
+			ok(t, receive(t, done))
+		}
+		equal(t, must(q.Info(ctx))(t).Ready, uint64(len(puts)))
+		ok(t, lock.Unlock(ctx))
+		ok(t, receive(t, waited))
+	}
+}

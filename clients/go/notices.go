@@ -1,0 +1,58 @@
+package conclave
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	pb "conclave.example/conclave/conclavepb"
+)
+
+// reportLongWait logs what a call waits for, unless done is called within half of [Config.Timeout].
+// Concurrent waits for the same subject are logged once.
+func (c *Client) reportLongWait(wanted subject) (done func()) {
+	var isDecided atomic.Bool // whichever side is second withdraws the notice
+	timer := time.AfterFunc(c.config.Timeout/2, func() {
+		if _, isKnown := c.notices.LoadOrStore(wanted, true); isKnown {
+			return
+		}
+		c.config.Logger.Info("conclave: still waiting", c.describe(wanted)...)
+		if isDecided.Swap(true) {
+			c.notices.Delete(wanted)
+		}
+	})
+	return func() {
+		if !timer.Stop() && isDecided.Swap(true) {
+			c.notices.Delete(wanted)
+		}
+	}
+}
+
+// describe returns log attributes. They name a lock's holder if the cluster tells it at once.
+func (c *Client) describe(wanted subject) []any {
+	attributes := []any{wanted.kind, wanted.name}
+	if failure := c.trouble.Load(); failure != nil {
+		return append(attributes, "error", failure)
+	} else if wanted.kind == kindCounter {
+		return append(attributes, "at_least", wanted.atLeast)
+	} else if wanted.kind != kindLock {
+		return attributes
+	}
+	ctx, cancel := context.WithTimeout(c.life, attemptTimeout)
+	defer cancel()
+	l, _ := c.members.pick()
+	defer l.release()
+	listed := &pb.ListLocksResponse{}
+	if c.reading().send(ctx, l, pb.Lock_List_FullMethodName, &pb.ListLocksRequest{Name: wanted.name}, listed) != nil {
+		return attributes
+	}
+	for _, lock := range listed.Locks {
+		holder := lock.GetHolder()
+		attributes = append(attributes, "holder_key", string(holder.GetKey()))
+		if holder.GetSessionId() != 0 {
+			attributes = append(attributes, "holder_session", fmt.Sprintf("%x", holder.SessionId), "holder_name", holder.SessionName)
+		}
+	}
+	return attributes
+}
