@@ -2,6 +2,11 @@
 
 import conclave
 
-with conclave.connect() as client, client.election("scheduler").campaign() as leader:
+
+def serve(leader: conclave.Leadership) -> None:
     while not leader.wait_lost(timeout=1):
         print("active in term", leader.token, flush=True)
+
+
+with conclave.connect() as client:
+    client.election("scheduler").lead(serve)

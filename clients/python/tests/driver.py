@@ -3,9 +3,14 @@
 import asyncio
 import os
 import sys
+from contextlib import suppress
 
 import conclave
 from conclave import aio
+
+
+class Crash(BaseException):
+    pass
 
 
 class Driver:
@@ -13,6 +18,7 @@ class Driver:
         self.client = client
         self.grants: dict[str, aio.Grant | aio.Leadership] = {}
         self.commands: dict[str, asyncio.Task[None]] = {}
+        self.workers: dict[str, tuple[asyncio.Event, asyncio.Task[None]]] = {}
 
     async def reply(self, command: str, *words: str) -> None:
         try:
@@ -20,7 +26,10 @@ class Driver:
         except asyncio.CancelledError:
             reply = "error ABORTED"
         except conclave.Error as error:
-            reply = f"error {error.reason}"
+            is_unavailable = isinstance(error, conclave.Unavailable)
+            reply = f"error {'UNAVAILABLE' if is_unavailable else error.reason or 'UNKNOWN'}"
+            if words[0] in ("try", "fill"):
+                reply = " ".join([reply, *str(error).split()])
         print(command, reply, flush=True)
 
     async def run(self, command: str, words: list[str]) -> object:
@@ -45,6 +54,22 @@ class Driver:
                 return await self.client.queue(name).put(body, guard=aio.Guard(lock, int(token)))
             case ["work", source, target, millis, *gates]:
                 await self.work(source, target, int(millis) / 1000, gates)
+            case ["serve", name, concurrency]:
+                await self.serve(command, name, int(concurrency))
+            case ["stop", worker, millis]:
+                await self.stop(worker, int(millis) / 1000)
+            case ["try", name, millis]:
+                return await self.try_lock(name, int(millis) / 1000)
+            case ["fill", name, size]:
+                return await self.client.queue(name).put(bytes(int(size)))
+            case ["lead", name]:
+                await self.client.election(name).lead(self.term)
+            case ["nest", outer, inner, counter]:
+                async with self.client.lock(outer):
+                    await self.client.counter(counter).add()
+                    await self.client.counter(counter).wait(2)
+                    async with self.client.lock(inner):
+                        pass
             case ["abort", other]:
                 self.commands[other].cancel()
             case _:
@@ -60,6 +85,62 @@ class Driver:
 
         await self.client.queue(source).work(handle, concurrency=8)
 
+    async def serve(self, command: str, name: str, concurrency: int) -> None:
+        stop = asyncio.Event()
+        work = self.client.queue(name).work(self.handle, concurrency=concurrency, stop=stop)
+        worker = asyncio.create_task(work)
+        self.workers[command] = stop, worker
+        try:
+            await worker
+        except asyncio.CancelledError:
+            if not stop.is_set():
+                raise
+
+    async def stop(self, command: str, timeout: float) -> None:
+        stop, worker = self.workers[command]
+        stop.set()
+        # `stop_timeout` would have to be known at the start. Cancelling twice also sets a limit.
+        for limit in (timeout, 0.01, None):
+            await asyncio.wait([worker], timeout=limit)
+            worker.cancel()
+
+    async def handle(self, job: aio.Job) -> str | None:
+        match job.body.split():
+            case [b"sleep", millis]:
+                try:
+                    await asyncio.sleep(int(millis) / 1000)
+                    return "done"
+                except asyncio.CancelledError:
+                    if not job.cancelled:
+                        raise
+                await self.count(f"{job.queue}-ended")
+            case [b"crash"]:
+                raise Crash
+            case [b"hang"]:
+                while True:
+                    with suppress(asyncio.CancelledError):
+                        await asyncio.Event().wait()
+            case _:
+                raise ValueError("the job failed")
+        return None
+
+    async def try_lock(self, name: str, timeout: float) -> int:
+        with aio.deadline(timeout):
+            while True:
+                with suppress(conclave.SessionLost):
+                    async with self.client.lock(name, wait=0) as grant:
+                        return grant.token
+
+    async def term(self, leadership: aio.Leadership) -> None:
+        await self.count(leadership.name)
+        await leadership.wait_lost()
+
+    async def count(self, name: str) -> None:
+        while True:
+            with suppress(conclave.SessionLost, conclave.Unavailable):
+                await self.client.counter(name).add()
+                return
+
 
 def describe(loss: conclave.Loss | None) -> str:
     return f"{loss.reason.upper()} {loss.detail}".strip() if loss else "HELD"
@@ -70,6 +151,8 @@ async def main() -> None:
         driver = Driver(client)
         while words := (await asyncio.to_thread(sys.stdin.readline)).split():
             driver.commands[words[0]] = asyncio.create_task(driver.reply(*words))
+    # `asyncio.run` would wait for the handlers that hang.
+    os._exit(0)
 
 
 if __name__ == "__main__":

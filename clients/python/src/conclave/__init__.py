@@ -20,6 +20,7 @@ from ._blocking import (
     connect,
 )
 from ._counting import Passage, SequenceKey
+from ._deadlines import deadline
 from ._elections import Leader
 from ._jobs import JobOptions, NewJob
 from ._keys import Event, KeyValue
@@ -31,6 +32,7 @@ from ._wire import Guard
 from .errors import (
     ClaimLost,
     Conflict,
+    DeadlineExceeded,
     Error,
     InvalidArgument,
     JobFailed,
@@ -51,6 +53,7 @@ __all__ = [
     "Conflict",
     "Contention",
     "Counter",
+    "DeadlineExceeded",
     "Election",
     "Error",
     "Event",
@@ -87,4 +90,5 @@ __all__ = [
     "WaitTimeout",
     "aio",
     "connect",
+    "deadline",
 ]

@@ -8,8 +8,9 @@ from ._tasks import Tasks
 from ._wire import Json
 from .errors import Error, InvalidArgument, QueueFull, SessionLost
 
-# Together below 1.25 MiB, beyond which the server refuses jobs and silently drops results.
-ITEMS_MAX, ITEM_BYTES_MAX = 128, 8192
+# Together below nginx's default of 1 MiB. Beyond 1.25 MiB the server refuses jobs and silently
+# drops results.
+ITEMS_MAX, ITEM_BYTES_MAX = 128, 8000
 
 
 class Batches:
@@ -59,6 +60,8 @@ def _may_split(error: Exception) -> bool:
     """Whether the items of a failed batch can be sent again, each under a new request ID."""
     if not isinstance(error, Error):
         return True
-    # A retry that is rejected for its content shows that no earlier attempt was applied.
+    # A retry that is rejected for its content shows that no earlier attempt was applied. One
+    # that is rejected for its size does not, since members and their proxies may differ.
     is_final = isinstance(error, InvalidArgument | QueueFull)
+    is_final &= error.reason != "REQUEST_TOO_LARGE"
     return not isinstance(error, SessionLost) and (is_final or not error.may_have_applied)

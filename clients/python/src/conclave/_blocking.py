@@ -1,22 +1,22 @@
 """The blocking API. Each class forwards to the asyncio class that has the logic."""
 
-import asyncio
 import functools
 import inspect
-import threading
 from collections.abc import Callable, Coroutine
-from contextlib import suppress
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
 
 from . import aio
+from ._blocks import Block, begin, paired
+from ._deadlines import no_deadline
+from ._elections import Candidacy
 from ._engine import Remote
 from ._grants import Held as AsyncHeld
-from ._interrupts import tracked, when_left
+from ._handlers import ThreadHandlers, check_handler, check_ran
 from ._jobs import JobFields
 from ._settings import Endpoints, Options
-from ._threads import Threads
+from ._tasks import Stop
 from ._wire import Data
-from ._worker import Stop, Worker
+from ._worker import Worker
 from .errors import Error, Loss
 
 A = TypeVar("A", bound=Remote, covariant=True)
@@ -135,45 +135,32 @@ class Contention(Generic[T]):
     def __init__(self, inner: aio.Contention[H], wrap: Callable[[H], T]) -> None:
         self._inner: aio.Contention[Any] = inner
         self._wrap: Callable[[Any], T] = wrap
-        self._blocks: dict[AsyncHeld, object] = {}
 
     def acquire(self) -> T:
         """Waits for the grant, in FIFO order. An interrupted call leaves nothing behind."""
         return self._wrap(self._inner._engine.block(self._inner.acquire()))
 
     def __enter__(self) -> T:
-        engine, held = self._inner._engine, None
-
-        def abandon() -> None:
-            if held:
-                self._blocks.pop(held, None)
-                self._inner._forget(thread, held)
-                if not held._is_inherited:
-                    engine.post(held._abandon)
-
-        thread, block = threading.get_ident(), when_left(self, abandon)
+        block = begin(self, when_left=self._inner._drop)
         try:
-            held = engine.block(self._inner.acquire())
-            self._blocks[held] = block
-            self._inner._push(thread, held)
-            return self._wrap(held)
+            block.value = self._inner._engine.block(self._inner.acquire())
+            self._inner._blocks.add(block)
+            return self._wrap(block.value)
         except BaseException:
-            abandon()
+            self._inner._drop(block)
             raise
 
-    @tracked
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if held := self._inner._pop(threading.get_ident()):
-            try:
+    @paired
+    def __exit__(self, block: Block[Any], kind: type[BaseException] | None, *_: object) -> None:
+        with self._inner._leaving(block, kind) as grants:
+            for held in grants:
                 held._engine.block(held.release())
-            except Error:
-                # An exception from the block matters more than a loss.
-                if kind is None:
-                    raise
-            finally:
-                if held._releasing is None:
-                    held._engine.post(held._abandon)
-                self._blocks.pop(held, None)
+
+
+def _check_blocking(handler: object) -> None:
+    check_handler(handler)
+    if inspect.iscoroutinefunction(handler):
+        raise TypeError("the handler must be a plain function; for async use conclave.aio")
 
 
 class Election(Blocking[aio.Election]):
@@ -182,6 +169,26 @@ class Election(Blocking[aio.Election]):
     def campaign(self, value: Data = b"", *, wait: float | None = None) -> Contention[Leadership]:
         """A candidacy that proclaims `value` once elected. Enter it, or call `acquire`."""
         return Contention(self._inner.campaign(value, wait=wait), Leadership)
+
+    def lead(
+        self, serve: Callable[[Leadership], object], value: Data = b"", *, stop: Stop | None = None
+    ) -> None:
+        """Campaigns, and calls `serve` in each term that it wins. Outlasts outages.
+
+        `serve` must return once its leadership is `lost`. If it returns or raises earlier, this
+        resigns and does the same. Once `stop` is set, no further term begins.
+        """
+        _check_blocking(serve)
+        candidacy = Candidacy(self._inner._link, self._inner.name, value, stop)
+        while not candidacy.is_stopped:
+            leadership = None
+            try:
+                with no_deadline(), Contention(candidacy, Leadership) as leadership:
+                    check_ran(serve(leadership))
+                return
+            except Exception as error:
+                if not candidacy.outlasts(error, leadership.lost if leadership else None):
+                    raise
 
     leader = blocking(aio.Election.leader)
     observe = wrapping(aio.Election.observe, Stream[aio.Leader | None])
@@ -210,18 +217,6 @@ def _jobs(jobs: list[aio.Job]) -> list[Job]:
     return [Job(job) for job in jobs]
 
 
-def _run_handler(handler: Callable[[Job], object], job: aio.Job) -> object:
-    try:
-        result = handler(Job(job))
-    except (SystemExit, KeyboardInterrupt, StopIteration) as error:
-        # These would stop the engine's loop, or cannot pass through a future.
-        raise RuntimeError(f"the handler raised {error!r}") from error
-    if inspect.iscoroutine(result):
-        result.close()
-        raise TypeError("an async handler needs conclave.aio")
-    return result
-
-
 class Queue(Blocking[aio.Queue]):
     """A queue. Each job is delivered to one worker at a time, until it is completed."""
 
@@ -235,35 +230,31 @@ class Queue(Blocking[aio.Queue]):
     stats = blocking(aio.Queue.stats)
 
     def work(
-        self, handler: Callable[[Job], object], *, concurrency: int = 1, stop: Stop | None = None
+        self,
+        handler: Callable[[Job], object],
+        *,
+        concurrency: int = 1,
+        stop: Stop | None = None,
+        stop_timeout: float | None = None,
     ) -> None:
         """Runs `handler` in threads until `stop` is set or Ctrl-C, then waits for running jobs.
 
-        Returning completes the job, with bytes or text as its result; an exception fails it.
-        Threads cannot be interrupted, so a long handler should check `job.cancelled`.
+        Returning completes the job, and any exception fails it. Bytes or text become the result,
+        and other values do as JSON. Threads cannot be interrupted, so a long handler should check
+        `job.cancelled`. After `stop_timeout` that is set, the running jobs are given back, and
+        this returns within 2 seconds, even without a server.
         """
-        if not callable(handler) or inspect.iscoroutinefunction(handler):
-            raise TypeError("the handler must be a plain function; for async use conclave.aio")
-        engine, interrupted = self._inner._engine, threading.Event()
-
-        async def run(job: aio.Job) -> object:
-            return await asyncio.wrap_future(threads.submit(_run_handler, handler, job))
-
-        def should_stop() -> bool:
-            return interrupted.is_set() or (stop is not None and stop.is_set())
-
-        worker = Worker(self._inner.take, run, concurrency, interruptible=False)
-        threads = Threads("conclave-worker")
-        running = engine.start(worker.run(should_stop))
+        _check_blocking(handler)
+        engine, handlers = self._inner._engine, ThreadHandlers(lambda job: handler(Job(job)))
+        worker = Worker(engine, self._inner.take, handlers, concurrency, stop, stop_timeout)
+        with no_deadline():
+            running = engine.start(worker.run())
         try:
             running.wait()
             running.result()
         finally:
-            interrupted.set()
+            worker.is_stopping = True
             running.wait()
-            threads.shutdown()
-            with suppress(Error):
-                engine.block(engine.settle())
 
 
 class Counter(Blocking[aio.Counter]):

@@ -3,7 +3,8 @@
 from dataclasses import dataclass
 
 from ._engine import Link, Remote, remote
-from ._wire import Data, Fence, decode, encode, encode_guard, present
+from ._wire import Data, Fence, decode, encode, encode_guard, is_unknown_field, millis, present
+from .errors import Error
 
 
 class Counter(Remote):
@@ -35,7 +36,8 @@ class Counter(Remote):
         """
         body = present(name=self.name, amount=amount, min=min, max=max, bound=ephemeral)
         body |= present(guard=encode_guard(guard))
-        return int((await (await self._engine.session()).ask("/v1/counter/add", body))["value"])
+        session = await self._engine.session(for_ephemeral=ephemeral)
+        return int((await session.ask("/v1/counter/add", body))["value"])
 
     @remote
     async def set(
@@ -49,7 +51,12 @@ class Counter(Remote):
     async def wait(self, at_least: int, *, wait: float | None = None) -> int:
         """Waits until the value reaches a threshold, however briefly, and returns that value."""
         session, body = await self._engine.session(), {"name": self.name, "at_least": at_least}
-        return int((await session.wait("/v1/counter/wait", body, wait))["value"])
+        response = await self._engine.waits.run(
+            lambda left: session.wait("/v1/counter/wait", body, left),
+            wait,
+            subject=f"the counter {self.name!r} to reach {at_least}",
+        )
+        return int(response["value"])
 
     @remote
     async def delete(self, *, guard: Fence | None = None) -> int:
@@ -74,10 +81,24 @@ class Barrier(Remote):
         self.name, self.parties = name, parties
 
     @remote
-    async def wait(self, *, wait: float | None = None) -> Passage:
-        """Waits for all parties. One that times out or is interrupted leaves."""
-        session, body = await self._engine.session(), {"name": self.name, "parties": self.parties}
-        response = await session.wait("/v1/barrier/wait", body, wait)
+    async def wait(self, *, wait: float | None = None, party: str | None = None) -> Passage:
+        """Waits for all parties. One that times out or is interrupted leaves.
+
+        An arrival replaces a waiting `party` of the same name, whose wait fails with the reason
+        `CANCELLED`, so a restarted process counts once. Until all members support names, they
+        fail with `UPGRADE_UNFINISHED`.
+        """
+        millis(wait)
+        session, waits = await self._engine.session(), self._engine.waits
+        body = present(name=self.name, parties=self.parties, party=party or None)
+        arrival = session.wait("/v1/barrier/wait", body, wait, via=waits.attend)
+        try:
+            response = await waits.supervise(arrival, wait, f"the barrier {self.name!r}")
+        except Error as error:
+            if is_unknown_field(error, "party"):
+                message = "a member is too old for named parties; finish the upgrade"
+                raise Error(message, "UPGRADE_UNFINISHED", error.may_have_applied) from error
+            raise
         return Passage(int(response["generation"]), response["index"])
 
 
@@ -102,7 +123,7 @@ class Sequence(Remote):
     ) -> SequenceKey:
         """Puts the next key, exactly once. An `ephemeral` key ends with the session."""
         body = present(name=self.name, value=encode(value), guard=encode_guard(guard))
-        session = await self._engine.session()
+        session = await self._engine.session(for_ephemeral=ephemeral)
         body["lease"] = session.id if ephemeral else 0
         response = await session.ask("/v1/keys/next", body)
         return SequenceKey(int(response["number"]), decode(response["key"]))

@@ -1,11 +1,18 @@
 """Leader election."""
 
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass
 
+from ._clock import sleep
+from ._deadlines import no_deadline
 from ._engine import Link, Remote, remote
 from ._grants import Contention, Held
+from ._handlers import check_handler, check_ran
 from ._streams import Emit, Stream
-from ._wire import Data, Json, decode, encode
+from ._tasks import RETRY_PAUSE, STOP_POLL, Interrupted, Stop, log, until
+from ._wire import Data, Json, decode, encode, is_transient
+from .errors import Error, Loss
 
 
 @dataclass(frozen=True)
@@ -28,6 +35,42 @@ class Leadership(Held):
         await self._session.ask("/v1/election/proclaim", self._identity | {"value": encode(value)})
 
 
+class Candidacy(Contention[Leadership]):
+    """The repeated campaign of a leader loop."""
+
+    def __init__(self, link: Link, name: str, value: Data, stop: Stop | None) -> None:
+        body = {"name": name, "value": encode(value)}
+        super().__init__(link, Leadership, "campaign", name, body, owner=None, wait=None)
+        self._stop, self._pause = stop, 0.0
+
+    @property
+    def is_stopped(self) -> bool:
+        return self._stop is not None and self._stop.is_set()
+
+    @remote
+    async def acquire(self) -> Leadership:
+        with suppress(Interrupted):
+            async with until(self._stopped):
+                await sleep(self._pause)
+                return await super().acquire()
+        raise Error("the leader loop was stopped", "CANCELLED")
+
+    def outlasts(self, error: Exception, loss: Loss | None) -> bool:
+        """Whether to go on after a campaign, or a term that ended with `loss`, raised `error`."""
+        if loss in (None, Loss("released"), Loss("forked")) and not is_transient(error):
+            return False
+        if not self.is_stopped:
+            details = None if isinstance(error, Error) else error
+            message = "not leading %r; campaigning again: %s"
+            log.warning(message, self._name, error, exc_info=details)
+        self._pause = RETRY_PAUSE
+        return True
+
+    async def _stopped(self) -> None:
+        while not self.is_stopped:
+            await sleep(STOP_POLL if self._stop else 3600)
+
+
 class Election(Remote):
     """An election. It must not have the name of a lock."""
 
@@ -41,6 +84,33 @@ class Election(Remote):
         return Contention(
             self._link, Leadership, "campaign", self.name, body, owner=None, wait=wait
         )
+
+    async def lead(
+        self,
+        serve: Callable[[Leadership], Awaitable[object]],
+        value: Data = b"",
+        *,
+        stop: Stop | None = None,
+    ) -> None:
+        """Campaigns, and runs `serve` in each term that it wins. Outlasts outages.
+
+        `serve` is cancelled when its term ends. If it returns or raises earlier, this resigns and
+        does the same. Once `stop` is set, no further term begins.
+        """
+        check_handler(serve)
+        candidacy = Candidacy(self._link, self.name, value, stop)
+        while not candidacy.is_stopped:
+            leadership = None
+            try:
+                with no_deadline():
+                    async with candidacy as leadership:
+                        with suppress(Interrupted):
+                            async with until(leadership.wait_lost):
+                                check_ran(await serve(leadership))
+                return
+            except Exception as error:
+                if not candidacy.outlasts(error, leadership.lost if leadership else None):
+                    raise
 
     @remote
     async def leader(self) -> Leader | None:

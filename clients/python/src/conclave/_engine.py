@@ -4,21 +4,31 @@ All logic is asynchronous and runs on a private event loop. Blocking and asyncio
 wait for it, so neither a busy caller nor an interrupt can stop renewals or cleanup.
 """
 
+import _thread
 import asyncio
 import atexit
+import copy
 import functools
+import math
 import os
-import selectors
 import threading
+import warnings
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
+from contextvars import Context
 from typing import Any, Generic, TypeVar, cast
+from weakref import WeakSet, WeakValueDictionary
 
+from ._claims import Claims
+from ._clock import sleep
+from ._deadlines import current_deadline, no_deadline
+from ._loop import Loop
 from ._session import Session
 from ._settings import Settings
 from ._tasks import Tasks, log
-from ._threads import Threads
+from ._threads import NativeThread, from_any_thread
 from ._transport import Transport
+from ._waits import Waits
 from .errors import Error
 
 T = TypeVar("T")
@@ -27,16 +37,25 @@ Method = TypeVar("Method", bound=Callable[..., Coroutine[Any, Any, Any]])
 # How long an interrupted caller or a closing client waits for the cluster to confirm cleanup.
 CLEANUP_TIMEOUT = 5.0
 
-_running: set["Engine"] = set()
-# A child keeps its parent's engines, so that their finalizers do not run.
+
+class _Process:
+    """The engines of one process."""
+
+    def __init__(self) -> None:
+        self.engines: set[Engine] = set()
+        self.starting = _thread.RLock()
+
+
+_processes: dict[int, _Process] = {}
+# A child keeps its ancestors' engines, so that their finalizers do not run.
 _inherited: list["Engine"] = []
-_starting = threading.RLock()
 
 
 class Engine:
     """The loop, connections and session of one client in one process."""
 
     transport: Transport
+    waits: Waits
 
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
@@ -45,87 +64,106 @@ class Engine:
         self.on_close: set[Callable[[], Awaitable[None]]] = set()
         self.calls: set[asyncio.Task[Any]] = set()
         self.is_closed = False
-        self._submitting = threading.RLock()
+        self._submitting = _thread.RLock()
         self.background = Tasks()
+        self.handles: WeakSet[Remote] = WeakSet()
+        self._claims: WeakValueDictionary[tuple[Session, str], Claims] = WeakValueDictionary()
         self._session: asyncio.Task[Session] | None = None
         self._closing = asyncio.Event()
-        # An epoll or kqueue object would be shared with forked children.
-        selector = getattr(selectors, "PollSelector", selectors.SelectSelector)()
-        self.loop = asyncio.SelectorEventLoop(selector)
-        self.loop.set_default_executor(Threads("conclave-resolver"))
+        self.loop = Loop()
         # Queued first, so that the transport exists before any call starts.
-        self._main = self.loop.create_task(self._serve())
-        self.thread = threading.Thread(target=self._run, name="conclave", daemon=True)
-        _running.add(self)
-        self.thread.start()
+        self._main = self.loop.create_task(self._serve(), context=Context())
+        self.thread = NativeThread("conclave", self._run)
 
     def current(self) -> "Engine":
         if self.pid != os.getpid():
             raise Error("this object belongs to the parent process", "FORKED")
         return self
 
-    async def session(self) -> Session:
+    async def session(self, *, for_ephemeral: bool = False) -> Session:
         """The client's session. Opens one at first use, and after a loss."""
         if self._closing.is_set():
-            raise Error("the client is closed", "CLIENT_CLOSED")
-        task = self._session
-        if task is None or (task.done() and (task.exception() or task.result().loss)):
-            opening = Session.open(self.transport, self.cleanups, self.settings.ttl)
-            task = self._session = self.background.spawn(opening)
-        return await asyncio.shield(task)
+            raise _closed()
+        if self._session is None or ((session := self._opened()) and session.loss):
+            self._session = self.background.spawn(self._open())
+        session = await asyncio.shield(self._session)
+        session.has_ephemerals |= for_ephemeral
+        return session
 
-    def post(self, callback: Callable[[], object]) -> bool:
+    def claims(self, session: Session, queue: str) -> Claims:
+        if (claims := self._claims.get((session, queue))) is None:
+            claims = self._claims[session, queue] = Claims(session, self.transport, self.waits)
+        return claims
+
+    def post(self, callback: Callable[..., object], *arguments: object) -> bool:
         """Runs a callback on the loop, unless the client is closed."""
         with self._submitting:
             if not self.is_closed:
-                self.loop.call_soon_threadsafe(callback)
+                self.loop.call_soon_threadsafe(callback, *arguments)
             return not self.is_closed
 
-    def start(self, work: Coroutine[Any, Any, T]) -> "_Call[T]":
+    def start(
+        self, work: Coroutine[Any, Any, T], wake: Callable[[], None] | None = None
+    ) -> "_Call[T]":
         """Starts work that continues if its caller is interrupted."""
-        call = _Call(self, work)
+        call = _Call(self, work, wake)
         call.start()
         return call
 
     def block(self, work: Coroutine[Any, Any, T]) -> T:
+        if self.thread.is_current:
+            # A finalizer or a log handler would wait for itself, and stop the renewals.
+            work.close()
+            raise Error("a blocking call was made on the client's own thread", "DEADLOCK")
         call = _Call(self, work)
         try:
             call.start()
             call.wait()
             return call.result()
         except BaseException as error:
-            if error is not call.error:
+            if call.error is None:
                 call.abandon()
+            if isinstance(error, KeyboardInterrupt | SystemExit):
                 # The process may be about to exit.
-                with suppress(Error):
+                with suppress(Error), no_deadline():
                     self.block(self.settle(call))
             raise
 
     async def hand_over(self, work: Coroutine[Any, Any, T]) -> T:
-        loop, done = asyncio.get_running_loop(), asyncio.Event()
-
-        def wake() -> None:
-            # The caller may have left, and closed its loop.
-            with suppress(RuntimeError):
-                loop.call_soon_threadsafe(done.set)
-
-        call = _Call(self, work, wake)
+        done = asyncio.Event()
+        call = self.start(work, waker(done))
         try:
-            call.start()
             await done.wait()
             return call.result()
         except asyncio.CancelledError:
             call.abandon()
             raise
 
-    async def settle(self, call: "_Call[Any] | None" = None) -> None:
+    async def settle(
+        self, call: "_Call[Any] | None" = None, timeout: float = CLEANUP_TIMEOUT
+    ) -> None:
         """Waits for a bounded time until abandoned work is undone."""
         if call and call.task:
-            await asyncio.wait([call.task], timeout=CLEANUP_TIMEOUT)
+            await asyncio.wait([call.task], timeout=timeout)
         for _ in range(3):
             # An abandoned call needs this many turns of the loop to start its cleanup.
-            await asyncio.sleep(0)
-        await self.cleanups.join(CLEANUP_TIMEOUT)
+            await sleep(0)
+        await self.cleanups.join(timeout)
+
+    def retire(self) -> None:
+        """Closes once nothing depends on the engine, since the program may still rely on a lock."""
+
+        def is_needed() -> bool:
+            session = self._opened()
+            holds = session and not session.loss and (session.holdings or session.has_ephemerals)
+            return bool(holds or self.handles or self.calls or self.cleanups.running)
+
+        async def close_when_idle() -> None:
+            while is_needed():
+                await sleep(0.5)
+            self.close()
+
+        self.post(lambda: self.background.spawn(close_when_idle()))
 
     def close(self) -> None:
         """Starts closing. The thread ends when that is done."""
@@ -133,25 +171,37 @@ class Engine:
             self.post(self._closing.set)
             self.is_closed = True
 
+    def _opened(self) -> Session | None:
+        return self._session.result() if self._session and self._session.done() else None
+
+    async def _open(self) -> Session:
+        try:
+            return await Session.open(self.transport, self.cleanups, self.settings.ttl)
+        except BaseException:
+            self._session = None
+            raise
+
     def _run(self) -> None:
         try:
             self.loop.run_until_complete(self._main)
             self.loop.run_until_complete(self.loop.shutdown_asyncgens())
         finally:
             self.loop.close()
-            _running.discard(self)
+            _this_process().engines.discard(self)
 
     async def _serve(self) -> None:
         self.transport = Transport(self.settings)
+        self.waits = Waits(self.transport)
         await self._closing.wait()
         closers = [close() for close in self.on_close]
-        if (task := self._session) and task.done() and not task.exception():
-            closers.append(task.result().close())
+        if session := self._opened():
+            closers.append(session.close())
         try:
-            async with asyncio.timeout(CLEANUP_TIMEOUT):
+            async with asyncio.timeout(min(CLEANUP_TIMEOUT, self.settings.timeout)):
                 await asyncio.gather(*closers)
         except (Error, TimeoutError) as error:
-            log.warning("failed to close a session, which will expire: %r", error)
+            cause = str(error) or self.transport.cause
+            log.warning("failed to close a session, which will expire: %s", cause)
         while others := asyncio.all_tasks() - {self._main}:
             for other in others:
                 other.cancel()
@@ -170,16 +220,18 @@ class _Call(Generic[T]):
         self.error: BaseException | None = None
         self.task: asyncio.Task[T] | None = None
         self._engine, self._work, self._wake = engine, work, wake
+        self._deadline = current_deadline.get()
         self._is_done = self._is_abandoned = False
         # Ctrl-C can corrupt a Future or an Event, whose locking is written in Python.
         self._pending = threading.Lock()
         self._pending.acquire()
+        self._unblock = from_any_thread(self._pending.release)
 
     def start(self) -> None:
         if not self._engine.post(self._begin):
             self._work.close()
-            self.error = Error("the client is closed", "CLIENT_CLOSED")
-            raise self.error
+            self.error = _closed()
+            raise _closed()
 
     def wait(self) -> None:
         # The timeout lets a signal that went to another thread take effect.
@@ -187,6 +239,8 @@ class _Call(Generic[T]):
             self._pending.acquire(timeout=0.2)
 
     def result(self) -> T:
+        if isinstance(self.error, Error):
+            raise _copy(self.error)
         if self.error:
             raise self.error
         return self._value
@@ -196,7 +250,10 @@ class _Call(Generic[T]):
         self._engine.post(lambda: self._engine.loop.call_soon(self._cancel))
 
     def _begin(self) -> None:
-        self.task = self._engine.loop.create_task(self._work)
+        work = self._work
+        if self._deadline < math.inf:
+            work = self._engine.transport.within(self._deadline, work)
+        self.task = self._engine.loop.create_task(work)
         self._engine.calls.add(self.task)
         self.task.add_done_callback(self._finish)
 
@@ -205,13 +262,13 @@ class _Call(Generic[T]):
         # Freeing a task runs a weakref callback, which would swallow the caller's Ctrl-C.
         self.task = None
         if task.cancelled():
-            self.error = Error("the client is closed", "CLIENT_CLOSED", may_have_applied=True)
+            self.error = _closed(may_have_applied=True)
         elif error := task.exception():
             self.error = error
         else:
             self._value = task.result()
         self._is_done = True
-        self._pending.release()
+        self._unblock()
         if self._is_abandoned:
             self._give_back()
         elif self._wake:
@@ -234,27 +291,49 @@ class _Call(Generic[T]):
 
 
 class Link:
-    """Gives each process its own engine for a client."""
+    """Gives each process its own engine for a client, at first use."""
 
     def __init__(self, settings: Settings) -> None:
-        self._engine = Engine(settings)
+        self._settings, self._is_closed = settings, False
+        self._engine: Engine | None = None
 
     def current(self) -> Engine:
-        if self._engine.pid != os.getpid():
-            with _starting:
-                if self._engine.is_closed:
-                    raise Error("the client is closed", "CLIENT_CLOSED")
-                if self._engine.pid != os.getpid():
-                    self._engine = Engine(self._engine.settings)
-        return self._engine
+        return self._own() or self._start()
 
-    def close(self) -> threading.Thread | None:
+    def close(self) -> NativeThread | None:
         """Starts closing this process's engine, and returns its thread."""
-        if self._engine.pid != os.getpid():
-            self._engine.is_closed = True
-            return None
-        self._engine.close()
-        return self._engine.thread
+        with _this_process().starting:
+            self._is_closed = True
+        if engine := self._own():
+            engine.close()
+        return engine.thread if engine else None
+
+    def __del__(self) -> None:
+        # At exit the engine is closed, and this module's globals may be gone.
+        if self._engine and not self._engine.is_closed and (engine := self._own()):
+            engine.retire()
+            message = f"unclosed Conclave client for {', '.join(self._settings.urls)}"
+            warnings.warn(message, ResourceWarning, stacklevel=2, source=self)
+
+    def _own(self) -> Engine | None:
+        engine = self._engine
+        return engine if engine and engine.pid == os.getpid() else None
+
+    def _start(self) -> Engine:
+        process = _this_process()
+        with process.starting:
+            if self._is_closed:
+                raise _closed()
+            if (engine := self._own()) is None:
+                engine = self._engine = Engine(self._settings)
+                process.engines.add(engine)
+                try:
+                    engine.thread.start()
+                except RuntimeError:
+                    self._engine = None
+                    process.engines.discard(engine)
+                    raise
+            return engine
 
 
 class Remote:
@@ -262,6 +341,8 @@ class Remote:
 
     def __init__(self, source: Link | Engine) -> None:
         self._source = source
+        if isinstance(source, Engine):
+            source.handles.add(self)
 
     @property
     def _engine(self) -> Engine:
@@ -290,29 +371,59 @@ def remote(method: Method) -> Method:
     @functools.wraps(method)
     async def call(self: Remote, /, *args: object, **kwargs: object) -> object:
         engine, work = self._engine, method(self, *args, **kwargs)
-        if threading.get_ident() == engine.thread.ident:
+        if engine.thread.is_current:
             return await work
         return await engine.hand_over(work)
 
     return cast(Method, call)
 
 
-def _after_fork() -> None:
-    global _starting
-    _starting = threading.RLock()
-    for engine in _running:
-        # Closes only the child's copies, so that nothing here can write to the parent's servers.
-        if hasattr(engine, "transport"):
-            for socket in engine.transport.sockets:
-                socket.close()
-        engine.loop.set_exception_handler(lambda _loop, _context: None)
-    _inherited.extend(_running)
-    _running.clear()
+def waker(event: asyncio.Event) -> Callable[[], None]:
+    """Returns a function that sets an event of the running loop from any thread."""
+    loop = asyncio.get_running_loop()
+
+    def wake() -> None:
+        # The caller may have left, and closed its loop.
+        with suppress(RuntimeError):
+            loop.call_soon_threadsafe(event.set)
+
+    return wake
+
+
+def _closed(may_have_applied: bool = False) -> Error:
+    return Error("the client is closed", "CLIENT_CLOSED", may_have_applied)
+
+
+def _copy(error: Error) -> Error:
+    """Raising the original would add the caller's frames to an object that others still hold."""
+    twin = copy.copy(error)
+    twin.__cause__ = error.__cause__
+    return twin.with_traceback(error.__traceback__)
+
+
+def _this_process() -> _Process:
+    """Also detects a fork that ran no hooks, such as uWSGI's."""
+    pid = os.getpid()
+    if pid not in _processes:
+        _processes.setdefault(pid, _Process())
+        for ancestor in _processes.keys() - {pid}:
+            for engine in _processes.pop(ancestor, _Process()).engines:
+                _disown(engine)
+    return _processes[pid]
+
+
+def _disown(engine: Engine) -> None:
+    _inherited.append(engine)
+    engine.loop.set_exception_handler(lambda _loop, _context: None)
+    # Closes only the child's copies, so that nothing here can write to the parent's servers.
+    if hasattr(engine, "transport"):
+        for socket in engine.transport.sockets:
+            socket.close()
 
 
 @atexit.register
 def _close_all() -> None:
-    engines = list(_running)
+    engines = list(_this_process().engines)
     for engine in engines:
         engine.close()
     for engine in engines:
@@ -320,4 +431,4 @@ def _close_all() -> None:
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)
+    os.register_at_fork(after_in_child=_this_process)

@@ -2,15 +2,16 @@
 
 import asyncio
 import secrets
-from collections.abc import Hashable
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import ClassVar, Generic, TypeVar
 
+from ._blocks import Block, Blocks, begin, enclosing, paired
 from ._engine import Engine, Link, Remote, Resource, remote
 from ._session import Session
 from ._tasks import wait_for
 from ._wire import Json, millis, revision_of
-from .errors import Error, LockLost, Loss, PermissionDenied, SessionLost
+from .errors import DeadlineExceeded, Error, LockLost, Loss, PermissionDenied, SessionLost
 
 
 class Held(Resource):
@@ -29,6 +30,10 @@ class Held(Resource):
         self._request: int = response["request"]
         self._holding = session.hold(self.token, revision_of(response))
         self._releasing: asyncio.Task[None] | None = None
+        # Who holds it, as far as the deadlock report is concerned.
+        self._party: str = contender["owner"]
+        self._is_lent = False
+        self._lender: Held | None = None
 
     @property
     def lost(self) -> Loss | None:
@@ -63,6 +68,8 @@ class Held(Resource):
     def _start_release(self) -> asyncio.Task[None]:
         if self._releasing is None:
             self._releasing = self._engine.cleanups.spawn(self._release(self.lost))
+            if self._lender:
+                self._lender._is_lent, self._lender = False, None
             self._session.holdings.discard(self._holding)
             self._holding.lose(self.lost or Loss("released"))
         return self._releasing
@@ -119,7 +126,7 @@ class Contention(Remote, Generic[H]):
         millis(wait)
         self._kind, self._method, self._name, self._body = kind, method, name, body
         self._owner, self._wait = owner, wait
-        self._entered: dict[Hashable, list[H]] = {}
+        self._blocks: Blocks[H] = Blocks()
 
     @remote
     async def acquire(self) -> H:
@@ -136,37 +143,72 @@ class Contention(Remote, Generic[H]):
                 await session.repeat(f"/v1/{service}/cancel", lambda: body)
 
         path, body = f"/v1/{service}/{self._method}", self._body | {"owner": owner}
-        response = await session.wait(path, body, self._wait, cancel)
-        return self._kind(self._engine, session, contender, response)
-
-    async def __aenter__(self) -> H:
-        held = await self.acquire()
-        self._push(asyncio.current_task(), held)
+        with _borrowed_party(session, service) as outer:
+            advice = {"party": outer._party} if outer and outer._party != owner else None
+            response = await self._engine.waits.run(
+                lambda wait: session.wait(path, body, wait, cancel, advice=advice),
+                self._wait,
+                # A reentrant acquire overtakes the waiters.
+                line="" if body.get("reentrant") else repr(self._body),
+                subject=f"the {service} {self._name!r}",
+            )
+        held = self._kind(self._engine, session, contender, response)
+        if outer:
+            held._party, held._lender = outer._party, outer
         return held
 
-    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if held := self._pop(asyncio.current_task()):
-            try:
+    async def __aenter__(self) -> H:
+        block = begin(self)
+        held = block.value = await self.acquire()
+        self._blocks.add(block)
+        return held
+
+    @paired
+    async def __aexit__(
+        self, block: Block[H], kind: type[BaseException] | None, *_: object
+    ) -> None:
+        with self._leaving(block, kind) as grants:
+            for held in grants:
                 await held.release()
-            except Error:
-                # An exception from the block matters more than a loss.
-                if kind is None:
-                    raise
 
-    def _push(self, caller: Hashable, held: H) -> None:
-        self._entered.setdefault(caller, []).append(held)
+    @contextmanager
+    def _leaving(self, block: Block[H], kind: type[BaseException] | None) -> Iterator[list[H]]:
+        """Yields the grants to release. Any that remain are released in the background."""
+        blocks = self._blocks.ending(block)
+        try:
+            yield [it.value for it in blocks if it.value and not it.value._is_inherited]
+        except DeadlineExceeded:
+            held = blocks[0].value
+            if kind is None and held and held.lost != Loss("released"):
+                held.check()
+        except Error:
+            # An exception from the block matters more than a loss.
+            if kind is None:
+                raise
+        finally:
+            for it in blocks:
+                self._drop(it)
 
-    def _pop(self, caller: Hashable) -> H | None:
-        """The grant of the caller's innermost block; None if it belongs to the parent process."""
-        if caller not in self._entered and len(self._entered) == 1:
-            # Frameworks may end a block in another thread or task than the one that began it.
-            (caller,) = self._entered
-        held = self._entered[caller][-1]
-        self._forget(caller, held)
-        return None if held._is_inherited else held
+    def _drop(self, block: Block[H]) -> None:
+        held = self._blocks.remove(block)
+        if held and not held._is_inherited and held._releasing is None:
+            held._engine.post(held._abandon)
 
-    def _forget(self, caller: Hashable, held: H) -> None:
-        if held in (stack := self._entered.get(caller, [])):
-            stack.remove(held)
-            if not stack:
-                del self._entered[caller]
+
+@contextmanager
+def _borrowed_party(session: Session, service: str) -> Iterator[Held | None]:
+    """Yields the enclosing grant whose party an acquire joins; a failure gives it back.
+
+    Each grant has one borrower at a time. Tasks that a block starts may well wait for each other,
+    which would look like a deadlock if they were one party.
+    """
+    outer: Held | None = next((it for it in enclosing() if it._session is session), None)
+    if outer is None or outer._is_lent or service != "lock":
+        yield None
+        return
+    outer._is_lent = True
+    try:
+        yield outer
+    except BaseException:
+        outer._is_lent = False
+        raise

@@ -2,13 +2,12 @@
 
 import asyncio
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
 from datetime import datetime
 from typing import TypedDict, Unpack
 
+from ._claims import claim_of, encode_claim
 from ._engine import Engine, Resource, remote
 from ._session import Session
-from ._tasks import wait_for
 from ._wire import (
     Data,
     Fence,
@@ -24,8 +23,6 @@ from ._wire import (
 from .errors import ClaimLost, Error, PermissionDenied
 
 RESULT_BYTES_MAX = 64 * 1024
-# Most jobs end sooner, and need no call that waits for their cancellation.
-WATCH_CLAIM_AFTER = 0.5
 
 
 class JobOptions(TypedDict, total=False):
@@ -93,22 +90,23 @@ class Job(Resource, JobFields):
         Resource.__init__(self, engine)
         JobFields.__init__(self, taken)
         self._session = session
-        self._claim = claim_of(taken)
+        self._id = claim_of(taken)
+        self._claim = encode_claim(self._id)
         self._reports = 0
         self._reporting: set[asyncio.Task[None]] = set()
-        self._is_cancelled = False
-        self._ended = asyncio.Event()
-        self._watcher = engine.background.spawn(self._watch())
+        self._ended: asyncio.Future[None] = engine.loop.create_future()
+        self._claims = engine.claims(session, self.queue)
+        self._claims.add(self._id, self._on_claim_ended)
 
     @property
     def cancelled(self) -> bool:
         """Whether the job was cancelled, timed out or lost its session. Makes no call."""
-        return self._is_cancelled or self._session.loss is not None
+        return self._ended.done() or self._session.loss is not None
 
     @remote
     async def wait_cancelled(self, timeout: float | None = None) -> bool:
         """Waits until `cancelled` is set or `timeout` seconds pass, and returns `cancelled`."""
-        await wait_for(self._ended, timeout)
+        await asyncio.wait([self._ended], timeout=timeout)
         return self.cancelled
 
     @remote
@@ -116,11 +114,7 @@ class Job(Resource, JobFields):
         self, result: Data = b"", *, then: Iterable[NewJob] = (), guard: Fence | None = None
     ) -> None:
         """Completes the job and atomically enqueues `then`. A result over 64 KiB is dropped."""
-        result = to_bytes(result)
-        fits = len(result) <= RESULT_BYTES_MAX
-        report = {"claim": self._claim, "result": encode(result if fits else b"")}
-        body = present(results=[report | {"dropped": not fits}], guard=encode_guard(guard))
-        await self._finish(body | present(jobs=[job._encoded for job in then] or None))
+        await self._complete(to_bytes(result), then, guard)
 
     @remote
     async def fail(self, error: str, *, delay: float | None = None, dead: bool = False) -> None:
@@ -142,11 +136,26 @@ class Job(Resource, JobFields):
     def _abandon(self) -> None:
         self._engine.cleanups.spawn(self.snooze())
 
-    @remote
-    async def _abandon_session(self, refusal: Error) -> None:
-        self._session.abandon(refusal)
+    def _cancel(self) -> None:
+        if not self._ended.done():
+            self._ended.set_result(None)
 
-    @remote
+    def _on_claim_ended(self) -> None:
+        if self._reports and not self._session.loss:
+            # The worker's own report also ends the claim, but it may yet fail.
+            self._claims.add(self._id, self._on_claim_ended)
+        else:
+            self._cancel()
+
+    async def _complete(
+        self, result: bytes | None, then: Iterable[NewJob] = (), guard: Fence | None = None
+    ) -> None:
+        if result is not None and len(result) > RESULT_BYTES_MAX:
+            result = None
+        report = {"claim": self._claim, "result": encode(result or b""), "dropped": result is None}
+        body = present(results=[report], guard=encode_guard(guard))
+        await self._finish(body | present(jobs=[job._encoded for job in then] or None))
+
     async def _is_reported(self) -> bool:
         """Waits for the reports in flight, which a later one could overtake."""
         if self._reporting:
@@ -158,6 +167,7 @@ class Job(Resource, JobFields):
         self._reports += 1
         report = self._engine.cleanups.spawn(self._report_last(body))
         self._reporting.add(report)
+        report.add_done_callback(self._reporting.discard)
         await asyncio.shield(report)
 
     async def _report_last(self, body: Json) -> None:
@@ -169,7 +179,7 @@ class Job(Resource, JobFields):
             if isinstance(error, PermissionDenied) and not body.keys() & {"jobs", "guard"}:
                 raise self._lost() from error
             raise
-        self._watcher.cancel()
+        self._claims.discard(self._id)
 
     async def _report(self, body: Json) -> None:
         # Follow-up jobs and guards make a request all-or-nothing, so they are never batched. Nor
@@ -178,23 +188,8 @@ class Job(Resource, JobFields):
             response, _ = await self._session.results.ask(self.queue, body["results"][0])
         else:
             response = await self._session.ask("/v1/queue/complete", body)
-        if self._claim in map(claim_of, response["stale"]):
+        if self._id in map(claim_of, response["stale"]):
             raise self._lost()
 
     def _lost(self) -> ClaimLost:
         return ClaimLost(f"job {self.number} is no longer claimed", "STALE_CLAIMS")
-
-    async def _watch(self) -> None:
-        body = {"claim": self._claim, "wait_ms": 60_000}
-        while not await wait_for(self._session.ended, WATCH_CLAIM_AFTER):
-            with suppress(Error):
-                claim = await self._session.repeat("/v1/queue/wait_claim", lambda: body, True)
-                # The worker's own report also ends the claim.
-                if claim["state"] != "LIVE" and not self._reports:
-                    break
-        self._is_cancelled = True
-        self._ended.set()
-
-
-def claim_of(taken: Json) -> Json:
-    return {"number": taken["number"], "token": taken["token"]}

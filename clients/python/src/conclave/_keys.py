@@ -84,7 +84,7 @@ class Keys(Remote):
         if ttl is not None and (ephemeral or not 0 < ttl < math.inf):
             raise invalid("a TTL must be positive, and excludes `ephemeral`")
         if ephemeral:
-            put["lease"] = (await self._engine.session()).id
+            put["lease"] = (await self._engine.session(for_ephemeral=True)).id
         elif ttl:
             lease = await self._engine.transport.call("/v3/lease/grant", {"TTL": math.ceil(ttl)})
             put["lease"] = lease["ID"]
@@ -123,12 +123,14 @@ class Keys(Remote):
     ) -> Stream[Event]:
         """Streams every change after this call or the revision `after`, in order and once.
 
-        The stream fails with the reason `REVISION_COMPACTED` if changes are no longer available.
+        The stream fails with the reason `REVISION_COMPACTED` if changes are no longer available,
+        also because the cluster came back empty or restored. Read the keys again then.
         """
         transport, keys = self._engine.transport, key_range(key, prefix)
         current = await transport.call("/v3/kv/range", keys | {"count_only": True})
         start = revision_of(current) if after is None else after
-        return Stream(self._engine, lambda emit: follow(transport, keys, start, emit))
+        seen = current["header"]
+        return Stream(self._engine, lambda emit: follow(transport, keys, start, emit, seen))
 
     async def _write(self, expected: list[Json], writes: list[Json], guard: Fence | None) -> Json:
         transport, txn = self._engine.transport, {"compare": expected, "success": writes}
@@ -169,15 +171,36 @@ async def read(transport: Transport, keys: Json) -> tuple[list[KeyValue], int]:
         request["key"] = encode(found[-1].key + b"\0")
 
 
-async def follow(transport: Transport, keys: Json, after: int, emit: Emit[Event]) -> None:
-    """Emits the changes after a revision, resuming on another server if necessary."""
+async def follow(
+    transport: Transport, keys: Json, after: int, emit: Emit[Event], seen: Json | None = None
+) -> None:
+    """Emits the changes after a revision, resuming on another server if necessary.
+
+    `seen` is the header of an earlier response, if `after` may be a future revision.
+    """
     request = keys | {"start_revision": after + 1, "progress_notify": True}
+    cluster = seen and seen.get("cluster_id")
+    reached = int(seen["revision"]) if seen else after
+
+    def is_behind(response: Json) -> bool:
+        is_other = cluster and cluster != response["header"].get("cluster_id")
+        return bool(is_other) or revision_of(response) < reached
+
+    async def check_history(created: Json) -> None:
+        # A member may merely lag, which a linearizable read rules out.
+        count = keys | {"count_only": True}
+        if is_behind(created) and is_behind(await transport.call("/v3/kv/range", count)):
+            raise Error("the cluster has lost its history", "REVISION_COMPACTED")
 
     async def deliver(message: Json) -> None:
+        nonlocal reached
         if int(message.get("compact_revision", 0)):
             raise Error("changes were compacted before they were read", "REVISION_COMPACTED")
         if message.get("canceled"):
             raise _cancellation(transport, message.get("cancel_reason", ""))
+        if message.get("created"):
+            await check_history(message)
+        reached = max(reached, revision_of(message))
         if events := [_event(event) for event in message.get("events", [])]:
             await emit(events)
             request["start_revision"] = events[-1].revision + 1

@@ -1,17 +1,23 @@
 """Job queues."""
 
+import asyncio
 import math
-import time
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Unpack
 
-from ._engine import Engine, Link, Remote, remote
-from ._jobs import Job, JobOptions, NewJob, claim_of
+from ._claims import claim_of, encode_claim
+from ._clock import now
+from ._deadlines import no_deadline
+from ._engine import Engine, Link, Remote, remote, waker
+from ._handlers import TaskHandlers, check_handler
+from ._jobs import Job, JobOptions, NewJob
+from ._tasks import Stop
+from ._transport import SILENCE_MAX
 from ._wire import Data, Fence, Json, decode, encode_guard, invalid, millis, present
-from ._worker import Stop, Worker
+from ._worker import GRACE, Worker
 from .errors import Error, JobFailed, PermissionDenied, WaitTimeout
 
 
@@ -68,12 +74,20 @@ class Queue(Remote):
                 if error.reason == "CANCELLED":
                     return
                 raise
-            if claims := [claim_of(job) for job in taken["jobs"]]:
+            if claims := [encode_claim(claim_of(job)) for job in taken["jobs"]]:
                 with suppress(PermissionDenied):
                     await session.ask("/v1/queue/finish", {"releases": claims})
 
+        async def call(left: float | None) -> Json:
+            if not (response := await session.wait(path, body, left, undo))["jobs"]:
+                raise WaitTimeout("no job is ready")
+            return response
+
         path = "/v1/queue/take"
-        response = await session.wait(path, body, wait, undo)
+        try:
+            response = await self._engine.waits.run(call, wait, line=f"queue {self.name}")
+        except WaitTimeout:
+            return []
         return [Job(self._engine, session, taken) for taken in response["jobs"]]
 
     async def work(
@@ -82,35 +96,61 @@ class Queue(Remote):
         *,
         concurrency: int = 1,
         stop: Stop | None = None,
+        stop_timeout: float | None = None,
     ) -> None:
         """Runs `handler` for each job until `stop` is set, and then waits for running jobs.
 
-        Returning completes the job, with bytes or text as its result; an exception fails it.
-        A handler is cancelled with its job. Cancelling this call gives the running jobs back.
+        Returning completes the job, and any exception fails it. Bytes or text become the result,
+        and other values do as JSON. A handler is cancelled with its job. Cancelling this call
+        gives the running jobs back. So does `stop_timeout` passing, after which this returns
+        within 2 seconds, even without a server.
         """
-        worker = Worker(self.take, handler, concurrency, interruptible=True)
-        await worker.run(stop.is_set if stop else lambda: False)
-        with suppress(Error):
-            await self._engine.hand_over(self._engine.settle())
+        check_handler(handler)
+        engine, done, caller = self._engine, asyncio.Event(), asyncio.current_task()
+        with no_deadline():
+            handlers = TaskHandlers(handler)
+            worker = Worker(engine, self.take, handlers, concurrency, stop, stop_timeout)
+            if caller:
+                # Known before the caller runs again, if it is cancelled along with its handlers.
+                earlier = caller.cancelling()
+                worker.is_interrupted = lambda: caller.cancelling() > earlier
+            running = engine.start(worker.run(), waker(done))
+        cancellation = None
+        while not done.is_set():
+            try:
+                await done.wait()
+            except asyncio.CancelledError as error:
+                cancellation = error
+                engine.post(worker.interrupt)
+        if engine.is_closed:
+            await handlers.cancel_all(GRACE)
+        if cancellation:
+            raise cancellation
+        running.result()
 
     @remote
     async def result(self, number: int, *, wait: float | None = None) -> bytes:
         """Waits for the result of a job with `keep_result`. Raises `JobFailed` if it has none."""
-        millis(wait)
-        deadline = time.monotonic() + (math.inf if wait is None else wait)
         transport = self._engine.transport
 
-        def request() -> Json:
-            left = min(max(deadline - time.monotonic(), 0), 60)
-            return {"number": number, "wait_ms": millis(left)}
+        async def call(wait: float | None) -> Json:
+            end = now() + (math.inf if wait is None else wait)
 
-        while True:
-            patience = max(deadline - time.monotonic(), transport.settings.timeout)
-            job = await transport.call("/v1/queue/wait", request, waits=True, patience=patience)
-            if job["outcome"] != "PENDING":
-                return _result(number, job)
-            if time.monotonic() >= deadline:
-                raise WaitTimeout(f"job {number} is not finished", "WAIT_TIMED_OUT")
+            def request() -> Json:
+                left = min(max(end - now(), 0), SILENCE_MAX - 5)
+                return {"number": number, "wait_ms": millis(left)}
+
+            while True:
+                patience = max(end - now(), transport.settings.timeout)
+                path = "/v1/queue/wait"
+                job = await transport.call(path, request, waits=wait != 0, patience=patience)
+                if job["outcome"] != "PENDING":
+                    return job
+                if now() >= end:
+                    raise WaitTimeout(f"job {number} is not finished", "WAIT_TIMED_OUT")
+
+        job = await self._engine.waits.run(call, wait, subject=f"the result of job {number}")
+        return _result(number, job)
 
     @remote
     async def cancel(self, number: int) -> bool:

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Any, Self
 from urllib.parse import urlsplit
 
+from ._clock import sleep
 from ._engine import Engine, Link, Remote, Resource, remote
 from ._keys import Event, follow, has_revision, key_range, read
 from ._session import Session
@@ -66,7 +67,7 @@ class Registration(Resource):
 
     async def _keep(self) -> None:
         while True:
-            await asyncio.sleep(REPAIR_INTERVAL)
+            await sleep(REPAIR_INTERVAL)
             try:
                 await self._repair()
             except Error as error:

@@ -3,31 +3,24 @@
 import asyncio
 import math
 import secrets
-import sys
-import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Self
 
 from ._batches import Batches
+from ._clock import now, sleep
+from ._pools import Pool
 from ._tasks import Interrupted, Scopes, Tasks, log, wait_for
 from ._transport import Transport
-from ._wire import SESSION_ENDS, Json, encode, millis, present
+from ._wire import SESSION_ENDS, Json, encode, is_unknown_field, millis, present
 from .errors import Error, Loss, PermissionDenied, SessionLost, Unauthenticated, Unavailable
 
 # The part of the TTL for which a renewal is trusted; the rest allows for clock drift.
 TRUSTED = 0.85
 UNFINISHED_MAX = 4096
+RENEWAL_TIMEOUT_MAX = 15.0
 
-
-def now() -> float:
-    """A monotonic clock that keeps running during suspend, where there is one."""
-    if sys.platform == "linux":
-        return time.clock_gettime(time.CLOCK_BOOTTIME)
-    elif sys.platform == "darwin":
-        return time.clock_gettime(time.CLOCK_MONOTONIC)
-    else:
-        return time.monotonic()
+Send = Callable[[], Awaitable[Json]]
 
 
 class Holding:
@@ -52,6 +45,8 @@ class Session:
         self.holdings: set[Holding] = set()
         self.puts = Batches(lambda jobs: self.ask("/v1/queue/submit", {"jobs": jobs}))
         self.results = Batches(lambda it: self.ask("/v1/queue/complete", {"results": it}))
+        # Whether a key or counter may end with the session.
+        self.has_ephemerals = False
         self._transport, self._cleanups = transport, cleanups
         self._ttl = int(opened["ttl_ms"]) / 1000
         self._confirmed = sent
@@ -133,11 +128,18 @@ class Session:
 
     async def ask(self, path: str, body: Json) -> Json:
         """Executes a request exactly once, retrying until the session ends."""
-        request = self._begin()
+        request = 0
+
+        def attempt() -> Json:
+            # A call that still queues in the client needs no ID.
+            nonlocal request
+            request = request or self._begin()
+            return body | self.numbered(request)
+
         try:
-            return await self.repeat(path, lambda: body | self.numbered(request))
+            return await self.repeat(path, attempt)
         finally:
-            del self._unfinished[request]
+            self._unfinished.pop(request, None)
 
     async def wait(
         self,
@@ -145,36 +147,55 @@ class Session:
         body: Json,
         wait: float | None,
         undo: Callable[[int], Awaitable[object]] | None = None,
+        *,
+        advice: Json | None = None,
+        via: Callable[[Send], Awaitable[Json]] = lambda send: send(),
     ) -> Json:
         """Like `ask`, for a request that waits in the cluster. Adds its ID as `request`.
 
-        If it is abandoned, `undo` (by default `withdraw`) runs in the background.
+        If it is abandoned, `undo` (by default `withdraw`) runs in the background. The fields in
+        `advice` are left out for old members. `via` may send the request several times.
         """
-        wait_ms, started = millis(wait), now()
-        request = self._begin()
+        wait_ms, started, request = millis(wait), now(), 0
+        is_advised = bool(advice) and not self._transport.lacks(path)
+        was_sent = is_abandoned = False
 
         def attempt() -> Json:
+            nonlocal request
+            request = request or self._begin()
             # Zero means "do not wait", but the last attempt of a wait still has to.
             left = wait_ms and max(wait_ms - int((now() - started) * 1000), 1)
-            return body | self.numbered(request) | present(wait_ms=left)
+            fields = body | advice if advice and is_advised else body
+            return fields | self.numbered(request) | present(wait_ms=left)
 
-        is_abandoned = False
+        async def send() -> Json:
+            nonlocal is_advised, was_sent
+            while True:
+                try:
+                    return await self.repeat(path, attempt, waits=wait_ms != 0)
+                except asyncio.CancelledError:
+                    was_sent = True
+                    raise
+                except Error as error:
+                    error.may_have_applied = was_sent = was_sent or error.may_have_applied
+                    if not (is_advised and is_unknown_field(error)):
+                        raise
+                self._transport.note_lack(path)
+                is_advised = False
+
         try:
-            return await self.repeat(path, attempt, waits=wait_ms != 0) | {"request": request}
+            return await via(send) | {"request": request}
         except asyncio.CancelledError:
             is_abandoned = True
             raise
         except Error as error:
-            # Refusing a retry does not end the wait that an earlier attempt began. An error
-            # without a reason comes from a proxy or an old server.
-            is_refusal = isinstance(error, PermissionDenied | Unauthenticated) or not error.reason
-            is_abandoned = is_refusal and error.may_have_applied
+            is_abandoned = error.may_have_applied and _leaves_wait(error)
             raise
         finally:
-            if is_abandoned:
+            if is_abandoned and request:
                 self._cleanups.spawn(self._undo(request, undo or self.withdraw))
             else:
-                del self._unfinished[request]
+                self._unfinished.pop(request, None)
 
     async def withdraw(self, request: int) -> None:
         await self.repeat("/v1/session/withdraw", lambda: self.numbered(request))
@@ -206,7 +227,8 @@ class Session:
     def error(self, may_have_applied: bool) -> SessionLost:
         assert self.loss is not None
         reason = "SESSION_" + self.loss.reason.removeprefix("session_").upper()
-        return SessionLost(f"the session was lost: {self.loss}", reason, may_have_applied)
+        cause = f" ({self._transport.cause})" if self.loss.reason == "session_expired" else ""
+        return SessionLost(f"the session was lost: {self.loss}{cause}", reason, may_have_applied)
 
     def _begin(self) -> int:
         if not self._unfinished:
@@ -232,36 +254,42 @@ class Session:
             due = self._confirmed + interval - now()
             if due > 0:
                 # The loop's timers stop during suspend.
-                await asyncio.sleep(min(due, 1))
+                await sleep(min(due, 1))
             else:
                 await self._renew()
-        log.warning("session %x was lost: %s", self.id, self.loss)
+        log.warning("session %x was lost: %s (%s)", self.id, self.loss, self._transport.cause)
         self.end(self.loss)
 
     async def _renew(self) -> None:
         """Asks one server after another, without giving up on those that are late."""
-        first, renewed = self._transport.current, asyncio.Event()
+        transport, renewed = self._transport, asyncio.Event()
+        first, moves = transport.current, transport.moves
+
+        async def ask(attempt: int) -> None:
+            server = (first + attempt) % len(transport.settings.urls)
+            # Behind one address, only a new connection can lead to another member.
+            await self._renew_at(server, transport.unused if attempt else transport.renewals)
+            if attempt and not renewed.is_set() and moves == transport.moves:
+                # The first attempt was overtaken, so its member is probably hung.
+                transport.move(server)
+            renewed.set()
+
         attempts, late = 0, min(max(self._ttl / 24, 0.02), 0.5)
         while not self.loss and not renewed.is_set():
-            server = (first + attempts) % len(self._transport.settings.urls)
-            self._tasks.spawn(self._renew_at(server, first, renewed))
+            self._tasks.spawn(ask(attempts))
             attempts += 1
             await wait_for(renewed, min(late, self.remaining))
             late = min(late * 1.5, self._ttl / 6, 1)
 
-    async def _renew_at(self, server: int, first: int, renewed: asyncio.Event) -> None:
-        sent, body = now(), {"session_id": self.id}
+    async def _renew_at(self, server: int, pool: Pool) -> None:
+        sent, body, limit = now(), {"session_id": self.id}, min(self._ttl / 2, RENEWAL_TIMEOUT_MAX)
         try:
-            await self._transport.attempt(server, "/v1/session/renew", body, self._ttl / 2)
+            await self._transport.attempt(server, "/v1/session/renew", body, limit, pool=pool)
         except SessionLost as error:
             self.end(Loss(SESSION_ENDS[error.reason]))
-            return
+            raise
         if not self.loss:
             self._confirmed = max(self._confirmed, sent)
-        if not renewed.is_set() and server != first == self._transport.current:
-            # The first server was overtaken, so it is probably hung.
-            self._transport.move(server)
-        renewed.set()
 
     async def _follow_events(self) -> None:
         while True:
@@ -270,7 +298,7 @@ class Session:
                 await self._transport.stream("/v1/session/watch", body, self._on_event)
             except Error as error:
                 log.debug("the events of session %x are unavailable: %s", self.id, error)
-            await asyncio.sleep(1)
+            await sleep(1)
 
     async def _on_event(self, event: Json) -> None:
         if ended := event.get("ended"):
@@ -298,6 +326,14 @@ class Session:
         revision, tokens = self._listed
         if holding.revision <= revision and holding.token not in tokens:
             holding.lose(Loss("key_deleted"))
+
+
+def _leaves_wait(error: Error) -> bool:
+    """Whether a retry was refused before it reached the wait that an earlier attempt began."""
+    if isinstance(error, PermissionDenied | Unauthenticated) or is_unknown_field(error):
+        return True
+    # An error without a reason comes from a proxy or an old server.
+    return error.reason in ("", "REQUEST_TOO_LARGE")
 
 
 def _loss_of(message: Json) -> Loss:

@@ -2,11 +2,14 @@
 
 import os
 import ssl
+import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import TypedDict
 from urllib.parse import urlsplit
 
+from ._reloading import Reloading
 from ._wire import invalid
 
 Endpoints = str | Sequence[str] | None
@@ -22,11 +25,18 @@ class Options(TypedDict, total=False):
     metadata: Mapping[str, str]
     """The session's metadata in listings."""
     timeout: float
-    """How long a call without a session is retried; 15 by default."""
+    """How long a call without a session is retried, or a limited wait is overdue; 15 by default."""
+    max_waits: int
+    """How many calls wait in the cluster at a time, up to 1,024. Others queue in the client.
+
+    By default 128, or a quarter of the process's limit of open files if that is less.
+    """
     user: str
     password: str
     token: str
     """A JWT, instead of a user."""
+    token_file: str
+    """A file with a JWT. Like the TLS files, it is read again when it changes."""
     cacert: str
     cert: str
     key: str
@@ -35,14 +45,17 @@ class Options(TypedDict, total=False):
 @dataclass(frozen=True)
 class Settings:
     urls: list[str]
-    tls: ssl.SSLContext | None
+    tls: Reloading[ssl.SSLContext] | None
     ttl: float
     name: str
     metadata: dict[str, str]
     timeout: float
+    max_waits: int
+    max_calls: int
     user: str
     password: str = field(repr=False)
     token: str = field(repr=False)
+    token_file: Reloading[str] | None
 
 
 def resolve(endpoints: Endpoints, options: Options) -> Settings:
@@ -57,6 +70,13 @@ def resolve(endpoints: Endpoints, options: Options) -> Settings:
         raise invalid("the TTL must be between 0.5 s and 24 h", "INVALID_TTL")
     if not timeout > 0:
         raise invalid("the timeout must be positive")
+    files = _open_files_max()
+    max_waits = options.get("max_waits", min(max(files // 4, 1), 128))
+    if not 1 <= max_waits <= 1024:
+        raise invalid("max_waits must be between 1 and 1,024")
+    token_file = options.get("token_file", "")
+    if token_file and options.get("token"):
+        raise invalid("token and token_file exclude each other")
     user, _, password = options.get("user", _variable("USER")).partition(":")
     cacert = options.get("cacert", _variable("CACERT"))
     cert, key = options.get("cert", _variable("CERT")), options.get("key", _variable("KEY"))
@@ -64,15 +84,29 @@ def resolve(endpoints: Endpoints, options: Options) -> Settings:
     is_secure = any(url.startswith("https:") for url in urls)
     return Settings(
         urls=urls,
-        tls=_tls(cacert, cert, key) if is_secure else None,
+        tls=Reloading(_tls, cacert, cert, key) if is_secure else None,
         ttl=ttl,
         name=options.get("name", ""),
         metadata=dict(options.get("metadata", {})),
         timeout=timeout,
+        max_waits=max_waits,
+        max_calls=min(max(files // 8, 2), 64),
         user=user,
         password=options.get("password", password or _variable("PASSWORD")),
         token=options.get("token", _variable("AUTH_JWT_TOKEN")),
+        token_file=Reloading(_token, token_file) if token_file else None,
     )
+
+
+def _open_files_max() -> int:
+    if sys.platform == "win32":
+        # The limit of `select`.
+        return 512
+    else:
+        import resource
+
+        limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        return sys.maxsize if limit == resource.RLIM_INFINITY else limit
 
 
 def _variable(name: str) -> str:
@@ -101,11 +135,14 @@ def _url(endpoint: str, scheme: str) -> str:
 
 
 def _tls(cacert: str, cert: str, key: str) -> ssl.SSLContext:
-    try:
-        context = ssl.create_default_context(cafile=cacert or None)
-        if cert:
-            context.load_cert_chain(cert, key or None)
-    except OSError as error:
-        files = ", ".join(file for file in (cacert, cert, key) if file)
-        raise invalid(f"cannot load the TLS files {files}: {error}") from error
+    context = ssl.create_default_context(cafile=cacert or None)
+    if cert:
+        context.load_cert_chain(cert, key or None)
     return context
+
+
+def _token(file: str) -> str:
+    words = Path(file).read_text("ascii").split()
+    if len(words) != 1:
+        raise ValueError("the file must contain one token")
+    return words[0]

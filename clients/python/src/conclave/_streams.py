@@ -15,6 +15,21 @@ Emit = Callable[[list[T]], Awaitable[None]]
 BUFFERED_MAX = 1000
 
 
+class _Buffer(Generic[T]):
+    def __init__(self) -> None:
+        self.items: deque[T] = deque()
+        self.changed, self.drained = asyncio.Event(), asyncio.Event()
+
+    async def emit(self, items: list[T]) -> None:
+        """Adds all items, or none if it is interrupted."""
+        while len(self.items) >= BUFFERED_MAX:
+            self.drained.clear()
+            await self.drained.wait()
+        if items:
+            self.items.extend(items)
+            self.changed.set()
+
+
 class Stream(Resource, Generic[T]):
     """An iterator for one consumer that continues across failovers, until it is closed."""
 
@@ -22,10 +37,11 @@ class Stream(Resource, Generic[T]):
         self, engine: Engine, produce: Callable[[Emit[T]], Coroutine[Any, Any, None]]
     ) -> None:
         super().__init__(engine)
-        self._items: deque[T] = deque()
-        self._changed, self._drained = asyncio.Event(), asyncio.Event()
-        self._producer = engine.background.spawn(produce(self._emit))
-        self._producer.add_done_callback(lambda _: self._changed.set())
+        # The producer has no reference to the stream, so that dropping the stream can end it.
+        buffer = self._buffer = _Buffer[T]()
+        self._items = buffer.items
+        self._producer = engine.background.spawn(produce(buffer.emit))
+        self._producer.add_done_callback(lambda _: buffer.changed.set())
 
     async def next(self, timeout: float | None = None) -> T:
         """Returns the next item, or raises `WaitTimeout`. An interrupted call loses nothing."""
@@ -54,29 +70,24 @@ class Stream(Resource, Generic[T]):
     async def __aexit__(self, *_: object) -> None:
         self._stop()
 
+    def __del__(self) -> None:
+        if not self._producer.done():
+            self._stop()
+
     def _stop(self) -> None:
         with suppress(Error):
-            self._engine.post(self._abandon)
+            self._engine.post(self._producer.cancel)
 
     def _abandon(self) -> None:
         self._producer.cancel()
 
     @remote
     async def _fill(self, timeout: float | None) -> None:
-        self._drained.set()
+        self._buffer.drained.set()
         if not self._items and not self._producer.done():
-            self._changed.clear()
-            if not await wait_for(self._changed, timeout):
+            self._buffer.changed.clear()
+            if not await wait_for(self._buffer.changed, timeout):
                 raise WaitTimeout("nothing changed in time", "WAIT_TIMED_OUT")
         if not self._items:
             error = None if self._producer.cancelled() else self._producer.exception()
             raise error or Error("the stream is closed", "STREAM_CLOSED")
-
-    async def _emit(self, items: list[T]) -> None:
-        """Adds all items, or none if it is interrupted."""
-        while len(self._items) >= BUFFERED_MAX:
-            self._drained.clear()
-            await self._drained.wait()
-        if items:
-            self._items.extend(items)
-            self._changed.set()

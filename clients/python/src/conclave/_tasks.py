@@ -2,15 +2,28 @@
 
 import asyncio
 import logging
+import math
 import random
-from collections.abc import AsyncIterator, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
-from typing import Any, TypeVar
+from contextvars import Context
+from typing import Any, Protocol, TypeVar
 
+from ._clock import sleep
 from .errors import Error
 
 T = TypeVar("T")
 log = logging.getLogger("conclave")
+
+# Events of other threads and processes cannot be awaited.
+STOP_POLL = 0.05
+RETRY_PAUSE = 1.0
+
+
+class Stop(Protocol):
+    """An event of `threading`, `multiprocessing` or `asyncio`."""
+
+    def is_set(self) -> bool: ...
 
 
 class Tasks:
@@ -20,7 +33,8 @@ class Tasks:
         self.running: set[asyncio.Task[Any]] = set()
 
     def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        task = asyncio.create_task(work)
+        # It may outlive the caller, whose context it must not keep in memory.
+        task = asyncio.create_task(work, context=Context())
         self.running.add(task)
         task.add_done_callback(self._ended)
         return task
@@ -53,8 +67,9 @@ class Scopes:
         self.open: set[asyncio.Timeout] = set()
 
     @asynccontextmanager
-    async def enter(self) -> AsyncIterator[None]:
-        scope = asyncio.timeout(None)
+    async def enter(self, limit: float | None = None) -> AsyncIterator[None]:
+        """The block is also interrupted after `limit` seconds."""
+        scope = asyncio.timeout(limit)
         try:
             async with scope:
                 self.open.add(scope)
@@ -69,7 +84,26 @@ class Scopes:
     def interrupt(self, after: float = 0) -> None:
         when = asyncio.get_running_loop().time() + after
         while self.open:
-            self.open.pop().reschedule(when)
+            if not (scope := self.open.pop()).expired():
+                scope.reschedule(when)
+
+
+@asynccontextmanager
+async def until(signal: Callable[[], Awaitable[object]]) -> AsyncIterator[None]:
+    """Interrupts the block when `signal` returns or fails."""
+    scopes = Scopes()
+
+    async def watch() -> None:
+        with suppress(Error):
+            await signal()
+        scopes.interrupt()
+
+    watcher = asyncio.create_task(watch())
+    try:
+        async with scopes.enter():
+            yield
+    finally:
+        watcher.cancel()
 
 
 class Backoff:
@@ -79,7 +113,7 @@ class Backoff:
         self._limit = 0.01
 
     async def pause(self) -> None:
-        await asyncio.sleep(random.uniform(self._limit / 2, self._limit))
+        await sleep(random.uniform(self._limit / 2, self._limit))
         self._limit = min(self._limit * 2, 0.5)
 
 
@@ -88,3 +122,12 @@ async def wait_for(event: asyncio.Event, timeout: float | None) -> bool:
         async with asyncio.timeout(timeout):
             await event.wait()
     return event.is_set()
+
+
+async def acquire(semaphore: asyncio.Semaphore, timeout: float) -> bool:
+    if timeout == math.inf or not semaphore.locked():
+        return await semaphore.acquire()
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout):
+            return await semaphore.acquire()
+    return False

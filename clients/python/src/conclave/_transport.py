@@ -4,18 +4,20 @@ import asyncio
 import io
 import json
 import socket
-import time
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
-from typing import Any
+from typing import TypeVar
 
 import aiohttp
 
+from ._clock import now, sleep
+from ._pools import Pool
+from ._responses import lines, parse, refusal
 from ._settings import Settings
-from ._tasks import Backoff, Interrupted, Scopes, Tasks, log
+from ._tasks import Backoff, Interrupted, Scopes, Tasks, acquire, log
 from ._wire import Json, decode_error
-from .errors import Error, Unauthenticated, Unavailable
+from .errors import DeadlineExceeded, Error, Unauthenticated, Unavailable
 
 ATTEMPT_TIMEOUT = 3.0
 # Password verification is deliberately slow.
@@ -23,37 +25,82 @@ LOGIN_TIMEOUT = 20.0
 # How long a waiting call stays on a server that the client has left, in case it responds.
 LINGER = 0.5
 PROBE_AFTER = 2.0
-# Waits and streams are silent, so only TCP can notice that a firewall has dropped one of them.
-# macOS calls the idle time TCP_KEEPALIVE.
-KEEPALIVE = {"TCP_KEEPIDLE": 10, "TCP_KEEPALIVE": 10, "TCP_KEEPINTVL": 3, "TCP_KEEPCNT": 3}
+# Proxies commonly end a silent request after a minute.
+SILENCE_MAX = 50.0
+# When to look for a silent member behind a load balancer, and when to assume that it is hung.
+MEMBER_MISSED, MEMBER_HUNG = 5.0, 15.0
+# How long to assume that the cluster still lacks a feature.
+LACKS_FOR = 60.0
+LARGE_BODY = 16 * 1024
+# These never queue behind other calls.
+URGENT = {
+    "/v1/election/cancel",
+    "/v1/election/resign",
+    "/v1/lock/cancel",
+    "/v1/lock/release",
+    "/v1/queue/complete",
+    "/v1/queue/finish",
+    "/v1/session/close",
+    "/v1/session/renew",
+    "/v1/session/withdraw",
+}
 
+T = TypeVar("T")
 Body = Json | Callable[[], Json]
 
 
 class Transport:
-    """Sends calls to one server, and moves to the next when it fails."""
+    """Sends calls to one server, and moves to the next when it fails.
+
+    One address may lead to any member, so moving also replaces the connections. `moves` counts
+    how often that happened.
+    """
 
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
-        self.current = 0
+        self.current = self.moves = 0
         self.sockets: weakref.WeakSet[socket.socket] = weakref.WeakSet()
+        self.renewals, self.unused = Pool(self.sockets), Pool(self.sockets, reuse=False)
+        self._pool = Pool(self.sockets)
+        self._ordinary = asyncio.Semaphore(settings.max_calls)
+        self._urgent = asyncio.Semaphore(settings.max_calls // 2)
         self._waiting = Scopes()
-        self._heard = time.monotonic()
+        self._heard = now()
+        self._failure = ""
+        self._members: dict[str, float] = {}
+        self._is_balanced = False
+        self._lacking: dict[str, float] = {}
         self._token = settings.token or None
         self._logins: dict[int, asyncio.Task[None]] = {}
         self._tasks = Tasks()
-        connector = aiohttp.TCPConnector(
-            limit=0, ssl=settings.tls or True, socket_factory=self._socket
-        )
-        self._http = aiohttp.ClientSession(
-            connector=connector,
-            timeout=aiohttp.ClientTimeout(sock_connect=ATTEMPT_TIMEOUT / 2),
-            cookie_jar=aiohttp.DummyCookieJar(),
-        )
         self._tasks.spawn(self._probe())
 
+    @property
+    def cause(self) -> str:
+        """Why a call has no response: the last failure, unless a server has responded since."""
+        return self._failure or f"{self.settings.urls[self.current]}: no response"
+
     async def close(self) -> None:
-        await self._http.close()
+        for pool in (self._pool, self.renewals, self.unused):
+            await pool.close()
+
+    async def within(self, deadline: float, work: Awaitable[T]) -> T:
+        """Cancels `work` at a time of `now`, and then raises `DeadlineExceeded`."""
+        scope = asyncio.timeout_at(deadline)
+        try:
+            async with scope:
+                return await work
+        except TimeoutError:
+            if not scope.expired():
+                raise
+        raise DeadlineExceeded(f"the deadline passed: {self.cause}", "DEADLINE_EXCEEDED", True)
+
+    def lacks(self, feature: str) -> bool:
+        """Whether an old member has rejected this feature recently."""
+        return now() < self._lacking.get(feature, 0)
+
+    def note_lack(self, feature: str) -> None:
+        self._lacking[feature] = now() + LACKS_FOR
 
     async def call(
         self,
@@ -66,39 +113,40 @@ class Transport:
     ) -> Json:
         """Retries for `patience` seconds, but only if a repetition is harmless.
 
-        A call that `waits` in the server has no attempt timeout, but follows a failover.
+        A call that `waits` in the server follows a failover, and `Waits` limits their number.
+        Other calls queue here, and `body` is not evaluated before their turn.
         """
-        deadline = time.monotonic() + (patience or self.settings.timeout)
-        backoff, limit, may_have_applied = Backoff(), ATTEMPT_TIMEOUT, False
-        while True:
-            started = time.monotonic()
-            left = max(deadline - started, 0.1)
-            # A write that cannot be repeated gains nothing from giving up early.
-            allowed = None if waits else min(limit, left) if idempotent else left
-            try:
-                request = body() if callable(body) else body
-                return await self.attempt(self.current, path, request, allowed)
-            except Error as error:
-                may_have_applied = error.may_have_applied = (
-                    may_have_applied or error.may_have_applied
-                )
-                is_unsafe = may_have_applied and not idempotent
-                if not isinstance(error, Unavailable) or is_unsafe or time.monotonic() >= deadline:
-                    raise
-                log.debug("retrying %s: %s", path, error)
-            if time.monotonic() - started >= limit:
-                limit = min(limit * 1.5, 30)
-            await backoff.pause()
+        patience = patience or self.settings.timeout
+        deadline = now() + patience
+        if waits:
+            return await self._retry(path, body, deadline, idempotent, waits)
+        turns = self._urgent if path in URGENT else self._ordinary
+        if not await acquire(turns, patience):
+            raise Unavailable(f"too many calls are in progress: {self.cause}")
+        try:
+            return await self._retry(path, body, deadline, idempotent, waits)
+        finally:
+            turns.release()
 
-    async def attempt(self, server: int, path: str, body: Json, limit: float | None) -> Json:
-        """Sends a request to one server. Without a `limit`, it ends when the client moves on."""
+    async def attempt(
+        self,
+        server: int,
+        path: str,
+        body: Json,
+        limit: float | None,
+        *,
+        pool: Pool | None = None,
+        waits: bool = False,
+        announce: bool = False,
+    ) -> Json:
+        """Sends a request to one server. If it `waits`, it also ends when the client moves on."""
         with self._failures(server):
             await self._log_in(server)
             async with (
-                self._waiting.enter() if limit is None else asyncio.timeout(limit),
-                self._post(server, path, body) as response,
+                self._waiting.enter(limit) if waits else asyncio.timeout(limit),
+                self._post(server, path, body, pool or self._pool, announce) as response,
             ):
-                return _parse(await response.read())
+                return self._note_member(parse(await response.read()))
 
     async def stream(
         self, path: str, body: Body, deliver: Callable[[Json], Awaitable[None]]
@@ -109,88 +157,155 @@ class Transport:
             server, request = self.current, body() if callable(body) else body
             with suppress(Unavailable), self._failures(server):
                 await self._log_in(server)
-                async with self._waiting.enter(), self._post(server, path, request) as response:
-                    async for line in _lines(response):
-                        message = _parse(line)
+                async with (
+                    self._waiting.enter(),
+                    asyncio.timeout(self._silence_limit(0)) as opening,
+                    self._post(server, path, request, self._pool) as response,
+                ):
+                    opening.reschedule(None)
+                    async for line in lines(response):
+                        message = parse(line)
                         if "error" in message:
                             raise self.stream_error(message["error"])
                         backoff = Backoff()
-                        await deliver(message["result"])
+                        await deliver(self._note_member(message["result"]))
             await backoff.pause()
 
     def move(self, server: int) -> None:
         """Makes this server the current one. Waiting calls and streams follow."""
         self.current = server % len(self.settings.urls)
+        self.moves += 1
+        self._pool.reset()
+        self.renewals.reset()
         self._waiting.interrupt(LINGER)
+
+    def stream_error(self, body: Json) -> Error:
+        error = decode_error(body)
+        if isinstance(error, Unauthenticated) and self._replace_token(self._token):
+            return Unavailable(str(error), error.reason)
+        return error
+
+    async def _retry(
+        self, path: str, body: Body, deadline: float, idempotent: bool, waits: bool
+    ) -> Json:
+        backoff, limit, may_have_applied, failures = Backoff(), ATTEMPT_TIMEOUT, False, 0
+        while True:
+            started = now()
+            left = max(deadline - started, 0.1)
+            # A write that cannot be repeated gains nothing from giving up early.
+            allowed = min(limit, left) if idempotent else left
+            try:
+                return await self.attempt(
+                    self.current,
+                    path,
+                    body() if callable(body) else body,
+                    self._silence_limit(failures) if waits else allowed,
+                    waits=waits,
+                    # A proxy that rejects a body and closes at once can lose its own response.
+                    # Not every attempt asks first, since some proxies ignore the question.
+                    announce=failures % 2 == 1,
+                )
+            except Error as error:
+                may_have_applied = error.may_have_applied = (
+                    may_have_applied or error.may_have_applied
+                )
+                is_unsafe = may_have_applied and not idempotent
+                if not isinstance(error, Unavailable) or is_unsafe or now() >= deadline:
+                    raise
+                log.debug("retrying %s: %s", path, error)
+            if now() - started >= limit:
+                limit = min(limit * 1.5, 30)
+            failures += 1
+            await backoff.pause()
+
+    def _silence_limit(self, failures: int) -> float | None:
+        """When to repeat a wait, since probes may not reach the member that has it."""
+        if self._is_balanced:
+            return min(MEMBER_MISSED * (failures + 1), SILENCE_MAX)
+        return SILENCE_MAX if len(self.settings.urls) == 1 else None
+
+    def _note_member(self, message: Json) -> Json:
+        if len(self.settings.urls) == 1 and (member := message.get("header", {}).get("member_id")):
+            self._members[member] = now()
+            self._is_balanced |= len(self._members) > 1
+        return message
 
     @contextmanager
     def _failures(self, server: int) -> Iterator[None]:
         """Turns network failures into `Unavailable`, and fails over."""
-        url = self.settings.urls[server]
+        url, moves = self.settings.urls[server], self.moves
         try:
             yield
-        except Error as error:
-            is_busy = error.reason in ("OVERLOADED", "TOO_MANY_REQUESTS")
-            if isinstance(error, Unavailable) and not is_busy:
-                self._leave(server)
+        except Unavailable as error:
+            self._failure = str(error)
+            if error.reason not in ("OVERLOADED", "TOO_MANY_REQUESTS"):
+                self._leave(server, moves)
+            raise
+        except Error:
             raise
         except (aiohttp.ClientError, OSError) as error:
-            # An interrupted wait is the result of a failover, and must not cause another.
-            if not isinstance(error, Interrupted):
-                self._leave(server)
-            unsent = aiohttp.ClientConnectorError | aiohttp.ConnectionTimeoutError
             message = f"{url}: {str(error) or 'no response'}"
+            # The client itself interrupts waits, which must not cause a failover.
+            if not isinstance(error, Interrupted):
+                self._failure = message
+                self._leave(server, moves)
+            unsent = aiohttp.ClientConnectorError | aiohttp.ConnectionTimeoutError
             raise Unavailable(message, "", not isinstance(error, unsent)) from error
 
-    def _leave(self, server: int) -> None:
-        if server == self.current:
+    def _leave(self, server: int, moves: int) -> None:
+        if (server, moves) == (self.current, self.moves):
             self.move(server + 1)
 
     @asynccontextmanager
     async def _post(
-        self, server: int, path: str, body: Json
+        self, server: int, path: str, body: Json, pool: Pool, announce: bool = False
     ) -> AsyncIterator[aiohttp.ClientResponse]:
-        """Yields a successful response. Logs in again once if the token is rejected."""
+        """Yields a successful response. Tries a new token once if the token is rejected."""
         for is_last in (False, True):
-            token = self._token
-            async with self._send(server, path, body, token) as response:
+            token = self.settings.token_file.get() if self.settings.token_file else self._token
+            async with self._send(server, path, body, token, pool, announce) as response:
                 if server == self.current:
-                    self._heard = time.monotonic()
+                    self._heard = now()
                 if response.status == 200:
+                    self._failure = ""
                     yield response
                     return
-                error = await _refusal(response)
-            if not isinstance(error, Unauthenticated) or not self._can_log_in() or is_last:
+                error = await refusal(response)
+            if not isinstance(error, Unauthenticated) or is_last or not self._replace_token(token):
                 raise error
-            if self._token == token:
-                self._token = None
             await self._log_in(server)
 
     def _send(
-        self, server: int, path: str, body: Json, token: str | None
+        self, server: int, path: str, body: Json, token: str | None, pool: Pool, announce: bool
     ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
         headers = {"Content-Type": "application/json"}
         if token:
             headers["Authorization"] = token
-        data = aiohttp.BytesIOPayload(io.BytesIO(json.dumps(body).encode()))
-        url = self.settings.urls[server] + path
-        return self._http.post(url, data=data, headers=headers, allow_redirects=False)
+        data = json.dumps(body).encode()
+        return pool.post(
+            self.settings.urls[server] + path,
+            data=aiohttp.BytesIOPayload(io.BytesIO(data)),
+            headers=headers,
+            ssl=self.settings.tls.get() if self.settings.tls else True,
+            expect100=announce and len(data) > LARGE_BODY,
+        )
 
     def _can_log_in(self) -> bool:
-        return bool(self.settings.user) and not self.settings.token
+        return bool(self.settings.user) and not (self.settings.token or self.settings.token_file)
 
-    def stream_error(self, body: Json) -> Error:
-        error = decode_error(body)
-        if isinstance(error, Unauthenticated) and self._can_log_in():
+    def _replace_token(self, rejected: str | None) -> bool:
+        """Returns whether the next request can have another token."""
+        if self.settings.token_file:
+            return self.settings.token_file.get(max_age=0) != rejected
+        if self._can_log_in() and self._token == rejected:
             self._token = None
-            return Unavailable(str(error), error.reason)
-        return error
+        return self._can_log_in()
 
     async def _log_in(self, server: int) -> None:
         """Concurrent calls share a login, which outlives them so that a slow one can succeed."""
         if self._token is not None or not self._can_log_in():
             return
-        if server not in self._logins or self._logins[server].done():
+        if server not in self._logins:
             self._logins[server] = self._tasks.spawn(self._authenticate(server))
         login = self._logins[server]
         await asyncio.wait([login], timeout=ATTEMPT_TIMEOUT)
@@ -200,68 +315,43 @@ class Transport:
             login.result()
 
     async def _authenticate(self, server: int) -> None:
+        path = "/v3/auth/authenticate"
         body = {"name": self.settings.user, "password": self.settings.password}
         try:
             with self._failures(server):
                 async with (
                     asyncio.timeout(LOGIN_TIMEOUT),
-                    self._send(server, "/v3/auth/authenticate", body, None) as response,
+                    self._send(server, path, body, None, self._pool, False) as response,
                 ):
                     if response.status != 200:
-                        raise await _refusal(response)
-                    self._token = _parse(await response.read())["token"]
+                        raise await refusal(response)
+                    self._token = parse(await response.read())["token"]
         except Error as error:
             if error.reason != "LOGIN_DISABLED":
                 error.may_have_applied = False
                 raise
             self._token = ""
+        finally:
+            del self._logins[server]
 
     async def _probe(self) -> None:
         """Detects a hung or isolated server while calls wait on it, since they are silent."""
         while True:
-            await asyncio.sleep(PROBE_AFTER / 2)
-            if self._waiting.open and time.monotonic() - self._heard >= PROBE_AFTER:
+            await sleep(PROBE_AFTER / 2)
+            if not self._waiting.open:
+                self._members.clear()
+                continue
+            is_missing = self._is_balanced and self._misses_a_member()
+            if is_missing or now() - self._heard >= PROBE_AFTER:
+                body, pool = {"name": "probe", "token": 1}, self.unused if is_missing else None
                 with suppress(Error):
-                    body = {"name": "probe", "token": 1}
-                    await self.attempt(self.current, "/v1/lock/check", body, ATTEMPT_TIMEOUT)
+                    path = "/v1/lock/check"
+                    await self.attempt(self.current, path, body, ATTEMPT_TIMEOUT, pool=pool)
 
-    def _socket(self, address: tuple[Any, ...]) -> socket.socket:
-        opened = socket.socket(*address[:3])
-        opened.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        for option, value in KEEPALIVE.items():
-            with suppress(AttributeError, OSError):
-                opened.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
-        self.sockets.add(opened)
-        return opened
-
-
-def _parse(text: bytes) -> Json:
-    with suppress(ValueError):
-        if isinstance(message := json.loads(text), dict):
-            return message
-    raise Unavailable(f"the response is not a JSON object: {text[:100]!r}", "", True)
-
-
-async def _refusal(response: aiohttp.ClientResponse) -> Error:
-    text = await response.read()
-    with suppress(Unavailable):
-        body = _parse(text)
-        body = body["error"] if isinstance(body.get("error"), dict) else body
-        if "message" in body:
-            return decode_error(body)
-    message = f"{response.url}: HTTP {response.status} {text[:200].decode(errors='replace')}"
-    if response.status == 404:
-        message += " (the server may be too old for the HTTP API)"
-    is_transient = response.status >= 500 or response.status in (408, 429)
-    return Unavailable(message, "", True) if is_transient else Error(message)
-
-
-async def _lines(response: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
-    """Unlike aiohttp's own line reader, this has no limit on the length of a line."""
-    pending = bytearray()
-    async for chunk in response.content.iter_any():
-        pending += chunk
-        if b"\n" in chunk:
-            *lines, pending = pending.split(b"\n")
-            for line in filter(None, lines):
-                yield bytes(line)
+    def _misses_a_member(self) -> bool:
+        """A load balancer avoids a hung member, but may keep its connections. Leaves those."""
+        live = {it: heard for it, heard in self._members.items() if now() - heard < MEMBER_HUNG}
+        if len(live) < len(self._members):
+            self._members = live
+            self.move(self.current)
+        return any(now() - heard >= MEMBER_MISSED for heard in live.values())

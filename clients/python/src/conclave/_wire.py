@@ -38,6 +38,15 @@ _BY_CODE: dict[int, type[errors.Error]] = {
     14: errors.Unavailable,
     16: errors.Unauthenticated,
 }
+_TRANSIENT = {
+    "CANCELLED",
+    "NO_SPACE",
+    "PLACE_LOST",
+    "TOO_MANY_JOBS",
+    "TOO_MANY_LOCKS",
+    "TOO_MANY_WAITS",
+    "UPGRADE_UNFINISHED",
+}
 # The etcd API has no reasons, but its messages are stable.
 _BY_ETCD_MESSAGE: dict[str, tuple[type[errors.Error], str]] = {
     "no leader": (errors.Unavailable, "NOT_LEADER"),
@@ -118,6 +127,19 @@ def revision_of(response: Json) -> int:
 
 def invalid(message: str, reason: str = "INVALID_ARGUMENT") -> errors.InvalidArgument:
     return errors.InvalidArgument(message, reason)
+
+
+def is_transient(error: BaseException) -> bool:
+    """Whether a worker or a leader loop tries again after this error."""
+    if isinstance(error, errors.Unavailable | errors.SessionLost):
+        return True
+    return isinstance(error, errors.Error) and error.reason in _TRANSIENT
+
+
+def is_unknown_field(error: errors.Error, field: str = "") -> bool:
+    """Whether a member rejected a request because it is too old for a field."""
+    text = f"unrecognized field name '{field}"
+    return isinstance(error, errors.InvalidArgument) and text in str(error)
 
 
 def decode_error(body: Json) -> errors.Error:

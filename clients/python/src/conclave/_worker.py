@@ -1,125 +1,176 @@
-"""The loop that claims jobs and runs a handler for each."""
+"""The loop that claims jobs, has a handler run for each, and reports how it ended."""
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Protocol
+from typing import Any
 
+from ._clock import now, sleep
+from ._engine import CLEANUP_TIMEOUT, Engine
+from ._handlers import CANCELLED, Handlers, Outcome, describe
 from ._jobs import Job
-from ._tasks import Tasks, log
-from ._wire import invalid
-from .errors import ClaimLost, Error, SessionLost, Unavailable
+from ._tasks import RETRY_PAUSE, STOP_POLL, Stop, Tasks, log
+from ._wire import invalid, is_transient, millis
+from .errors import ClaimLost, Error, SessionLost
 
-# Events of other threads and processes cannot be awaited.
-STOP_POLL = 0.05
-RETRY_PAUSE = 1.0
-TRANSIENT = ("TOO_MANY_WAITS", "TOO_MANY_JOBS", "NO_SPACE", "UPGRADE_UNFINISHED", "CANCELLED")
-
-
-class Stop(Protocol):
-    """An event of `threading`, `multiprocessing` or `asyncio`."""
-
-    def is_set(self) -> bool: ...
+# How long a handler has to end after its job was cancelled.
+GRACE = 1.0
+# How many handlers may run beyond that without counting towards the concurrency.
+STRAGGLERS_MAX = 64
 
 
 class Worker:
-    """Runs on any event loop. Only `interruptible` handlers are cancelled with their job."""
+    """Runs on the engine's loop, so that nothing that happens to its caller skips a report."""
 
     def __init__(
         self,
+        engine: Engine,
         take: Callable[[int], Awaitable[list[Job]]],
-        handler: Callable[[Job], Awaitable[object]],
+        handlers: Handlers,
         concurrency: int,
-        *,
-        interruptible: bool,
+        stop: Stop | None,
+        stop_timeout: float | None,
     ) -> None:
         if not 1 <= concurrency <= 1000:
             raise invalid("the concurrency must be between 1 and 1,000")
-        self._take, self._handler = take, handler
-        self._concurrency, self._interruptible = concurrency, interruptible
-        self._jobs = Tasks()
+        millis(stop_timeout)
+        self._engine, self._take, self._handlers = engine, take, handlers
+        self._concurrency, self._stop, self._stop_timeout = concurrency, stop, stop_timeout
+        # May be set from any thread.
+        self.is_stopping = False
+        self.is_interrupted: Callable[[], object] = lambda: False
+        self._tasks = Tasks()
+        self._running: set[Job] = set()
+        self._stragglers: set[asyncio.Future[Outcome]] = set()
+        self._has_room = asyncio.Event()
+        self._deadline = math.inf
+        self._is_overdue = False
+        self._failure: RuntimeError | None = None
 
-    async def run(self, should_stop: Callable[[], bool]) -> None:
+    async def run(self) -> None:
         """Returns after the running jobs, once told to stop or refused by the cluster."""
-        if should_stop():
-            return
-        claiming = asyncio.create_task(self._claim(should_stop))
+        claiming = asyncio.create_task(self._claim())
         try:
-            while not claiming.done() and not should_stop():
+            while not claiming.done() and not self._should_stop():
                 await asyncio.wait([claiming], timeout=STOP_POLL)
+        finally:
             claiming.cancel()
             await asyncio.wait([claiming])
-            await self._jobs.join()
-        except asyncio.CancelledError:
-            claiming.cancel()
-            # Lets jobs that were just claimed start, so that they are given back.
-            await asyncio.wait([claiming])
-            self._jobs.cancel()
-            await self._jobs.join()
-            raise
+            self._handlers.close()
+        await self._drain()
         if not claiming.cancelled():
             claiming.result()
+        if self._failure:
+            raise self._failure
 
-    async def _claim(self, should_stop: Callable[[], bool]) -> None:
-        while not should_stop():
-            if not (free := self._concurrency - len(self._jobs.running)):
-                await asyncio.wait(self._jobs.running, return_when=asyncio.FIRST_COMPLETED)
+    def interrupt(self) -> None:
+        """Stops, and cancels the handlers. When repeated, it also limits the wait for them."""
+        if self.is_stopping:
+            self._deadline = min(self._deadline, now() + CLEANUP_TIMEOUT)
+        self.is_stopping = True
+        for job in self._running:
+            self._handlers.interrupt(job)
+
+    def _should_stop(self) -> bool:
+        return self.is_stopping or (self._stop is not None and self._stop.is_set())
+
+    async def _drain(self) -> None:
+        if self._stop_timeout is not None:
+            self._deadline = min(self._deadline, now() + self._stop_timeout)
+        while self._tasks.running and now() < self._deadline:
+            await self._tasks.join(STOP_POLL)
+        self._is_overdue = True
+        for job in self._running:
+            job._cancel()
+        end = min(self._deadline + 2 * GRACE, now() + CLEANUP_TIMEOUT)
+        await self._tasks.join(end - now())
+        await self._engine.settle(timeout=end - now())
+
+    async def _claim(self) -> None:
+        while not self._should_stop():
+            excess = max(len(self._stragglers) - STRAGGLERS_MAX, 0)
+            if (free := self._concurrency - len(self._tasks.running) - excess) <= 0:
+                self._has_room.clear()
+                await self._has_room.wait()
                 continue
             try:
-                for job in await self._take(free):
-                    self._jobs.spawn(self._process(job))
+                jobs = await self._take(free)
             except Error as error:
-                if (
-                    not isinstance(error, Unavailable | SessionLost)
-                    and error.reason not in TRANSIENT
-                ):
+                if not is_transient(error):
                     raise
                 log.warning("failed to claim jobs; retrying: %s", error)
-                await asyncio.sleep(RETRY_PAUSE)
+                await sleep(RETRY_PAUSE)
+                continue
+            while jobs:
+                self._start(jobs.pop(0))
 
-    async def _process(self, job: Job) -> None:
-        handling = asyncio.create_task(self._handle(job))
-        watching = Tasks()
-        if self._interruptible:
-            watching.spawn(_interrupt(job, handling))
+    def _start(self, job: Job) -> None:
+        outcome: asyncio.Future[Outcome] = self._engine.loop.create_future()
         try:
-            await handling
-        except asyncio.CancelledError:
-            task = asyncio.current_task()
-            is_stopping = task is not None and task.cancelling()
-            # A thread cannot be stopped, so its job must not be given to another worker.
-            if self._interruptible and not job.cancelled:
-                with suppress(Error):
-                    if await job._is_reported():
-                        return
-                    await (job.snooze() if is_stopping else job.fail("the handler was cancelled"))
-        except (ClaimLost, SessionLost) as error:
-            log.warning("the outcome of job %d was discarded: %s", job.number, error)
-        except Error as error:
-            log.error("failed to report the outcome of job %d: %s", job.number, error)
-            with suppress(Error):
-                await job._abandon_session(error)
-        finally:
-            watching.cancel()
-
-    async def _handle(self, job: Job) -> None:
-        try:
-            result = await self._handler(job)
-            if not job._reports:
-                await job.complete(result if isinstance(result, bytes | str) else b"")
-        except Exception as error:
-            if job.cancelled:
-                log.warning("job %d was cancelled, or its claim was lost", job.number)
+            if self.is_interrupted():
+                job._abandon()
                 return
-            log.warning("job %d failed in attempt %d", job.number, job.attempt, exc_info=error)
-            if not job._reports:
-                await job.fail(f"{type(error).__name__}: {error}")
+            self._handlers.start(job, lambda it: self._engine.post(outcome.set_result, it))
+        except RuntimeError as error:
+            self._failure, self.is_stopping = error, True
+            job._abandon()
+            return
+        self._running.add(job)
+        self._tasks.spawn(self._process(job, outcome)).add_done_callback(self._made_room)
+
+    def _made_room(self, _: object) -> None:
+        self._has_room.set()
+
+    async def _process(self, job: Job, outcome: asyncio.Future[Outcome]) -> None:
+        ends: list[asyncio.Future[Any]] = [outcome, job._ended]
+        await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+        if not outcome.done():
+            self._handlers.interrupt(job)
+            await asyncio.wait([outcome], timeout=GRACE)
+        self._running.discard(job)
+        if not outcome.done():
+            self._leave_behind(job, outcome)
+        try:
+            await self._report(job, outcome.result() if outcome.done() else CANCELLED)
+        except (ClaimLost, SessionLost) as error:
+            log.warning("the outcome of %s was discarded: %s", repr(job), str(error))
+        except Error as error:
+            log.error("failed to report the outcome of %s: %s", repr(job), str(error))
+            job._session.abandon(error)
+
+    def _leave_behind(self, job: Job, outcome: asyncio.Future[Outcome]) -> None:
+        self._stragglers.add(outcome)
+        outcome.add_done_callback(self._stragglers.discard)
+        outcome.add_done_callback(self._made_room)
+        log.warning("the handler of %s still runs, although its claim has ended", repr(job))
+        if len(self._stragglers) > STRAGGLERS_MAX:
+            log.error("%d such handlers run, so the worker takes fewer jobs", len(self._stragglers))
+
+    async def _report(self, job: Job, outcome: Outcome) -> None:
+        if await job._is_reported():
+            return
+        if job.cancelled and self._is_overdue:
+            # Even a handler that returned may have skipped work, since it saw `cancelled`.
+            with suppress(ClaimLost):
+                await job.snooze()
+        elif job.cancelled:
+            log.warning("%s was cancelled, or its claim was lost", repr(job))
+        elif outcome is CANCELLED and self.is_interrupted():
+            await job.snooze()
+        elif outcome.error is not None:
+            if outcome is CANCELLED:
+                log.warning("%s failed: %s", repr(job), outcome.error)
+            await job.fail(outcome.error)
+        else:
+            await _complete(job, outcome.result)
 
 
-async def _interrupt(job: Job, handling: asyncio.Task[None]) -> None:
-    # The pause spares short jobs a call to the engine.
-    await asyncio.sleep(STOP_POLL)
-    # The call fails if the client is closed, which also ends the claim.
-    with suppress(Error):
-        await job.wait_cancelled()
-    handling.cancel()
+async def _complete(job: Job, result: bytes | None) -> None:
+    try:
+        await job._complete(result)
+    except (ClaimLost, SessionLost):
+        raise
+    except Error as error:
+        log.warning("failed to complete %s: %s", repr(job), str(error))
+        await job.fail(describe(error))

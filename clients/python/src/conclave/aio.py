@@ -2,6 +2,7 @@
 
 from ._client import Client, Session, connect
 from ._counting import Barrier, Counter, Passage, Sequence, SequenceKey
+from ._deadlines import deadline
 from ._elections import Election, Leader, Leadership
 from ._grants import Contention
 from ._jobs import Job, JobOptions, NewJob
@@ -42,4 +43,5 @@ __all__ = [
     "Session",
     "Stream",
     "connect",
+    "deadline",
 ]

@@ -41,6 +41,10 @@ class Unavailable(Error):
     """No server responded in time, or the cluster has no leader."""
 
 
+class DeadlineExceeded(Unavailable, TimeoutError):
+    """A `deadline` passed, or no server ended a limited wait. The message has the last cause."""
+
+
 class InvalidArgument(Error, ValueError):
     """The request is invalid."""
 

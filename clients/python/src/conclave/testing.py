@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Self, Unpack
 
 from . import Client, Options, connect
+from ._clock import now
 
 START_TIMEOUT = 60.0
 
@@ -105,8 +106,8 @@ class Cluster:
 
 
 def _is_ready(process: subprocess.Popen[bytes], log: Path) -> bool:
-    deadline = time.monotonic() + START_TIMEOUT
-    while process.poll() is None and time.monotonic() < deadline:
+    deadline = now() + START_TIMEOUT
+    while process.poll() is None and now() < deadline:
         if "Ctrl-C stops" in log.read_text():
             return True
         time.sleep(0.02)

@@ -1,0 +1,39 @@
+"""Deadlines for the calls of a block of code."""
+
+import math
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
+from contextvars import ContextVar
+
+from ._clock import now
+from ._wire import millis
+
+current_deadline = ContextVar("conclave.deadline", default=math.inf)
+
+
+@contextmanager
+def deadline(seconds: float) -> Iterator[None]:
+    """Makes calls in this block raise `DeadlineExceeded` once `seconds` have passed.
+
+    It holds without a server, and applies to this thread or task and the tasks that it starts. A
+    call ends as if it were interrupted: waits are withdrawn, and releases continue in the
+    background. `Queue.work` and `Election.lead` ignore it.
+    """
+    millis(seconds)
+    with _until(min(now() + seconds, current_deadline.get())):
+        yield
+
+
+def no_deadline() -> AbstractContextManager[None]:
+    return _until(math.inf)
+
+
+@contextmanager
+def _until(time: float) -> Iterator[None]:
+    # Not `reset`, since frameworks may end a block in another context than the one that began it.
+    previous = current_deadline.get()
+    current_deadline.set(time)
+    try:
+        yield
+    finally:
+        current_deadline.set(previous)

@@ -1,0 +1,179 @@
+"""Runs a worker's handler, in threads or in the tasks of the caller's event loop.
+
+Only an `Outcome` reaches the engine. An exception would keep the handler's variables alive, and
+some kinds would stop the engine's loop.
+"""
+
+import asyncio
+import contextvars
+import inspect
+import json
+import signal
+import traceback
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import NamedTuple, Protocol
+
+from ._jobs import Job
+from ._tasks import log
+from ._threads import Callback, Threads
+
+
+class Outcome(NamedTuple):
+    """How a handler ended. `result` is None if it could not be encoded."""
+
+    result: bytes | None = b""
+    error: str | None = None
+
+
+CANCELLED = Outcome(error="the handler was cancelled")
+Report = Callable[[Outcome], object]
+
+
+class Handlers(Protocol):
+    """Called on the engine's loop."""
+
+    def start(self, job: Job, report: Report) -> None:
+        """Calls `report` once, from any thread. Raises `RuntimeError` if it cannot start."""
+
+    def interrupt(self, job: Job) -> None:
+        """Cancels the handler, if that is possible and has not been done."""
+
+    def close(self) -> None:
+        """No more handlers will start."""
+
+
+def check_handler(handler: object) -> None:
+    if not callable(handler):
+        raise TypeError("the handler must be a function")
+    if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
+        raise TypeError("the handler must not be a generator, since calling one runs nothing")
+
+
+def check_ran(result: object) -> None:
+    """Detects a generator or coroutine function behind a wrapper."""
+    if inspect.iscoroutine(result):
+        result.close()
+        raise TypeError("the handler returned a coroutine; await it, with conclave.aio")
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise TypeError("the handler returned a generator, which nothing runs")
+
+
+class ThreadHandlers:
+    def __init__(self, handler: Callable[[Job], object]) -> None:
+        self._handler, self._threads = handler, Threads("conclave-worker")
+        self._outcomes = _Outcomes()
+
+    def start(self, job: Job, report: Report) -> None:
+        def run() -> Callback:
+            try:
+                outcome = self._outcomes.returned(job, self._handler(job))
+            except BaseException as error:
+                outcome = self._outcomes.raised(job, error)
+            return lambda: report(outcome)
+
+        self._threads.submit(run)
+
+    def interrupt(self, job: Job) -> None:
+        pass
+
+    def close(self) -> None:
+        self._threads.shutdown()
+
+
+class TaskHandlers:
+    """Handlers run on the loop, and in a copy of the context, in which this was created."""
+
+    def __init__(self, handler: Callable[[Job], Awaitable[object]]) -> None:
+        self._handler, self._loop = handler, asyncio.get_running_loop()
+        self._context, self._outcomes = contextvars.copy_context(), _Outcomes()
+        self._tasks: dict[Job, asyncio.Task[None]] = {}
+        self._interrupted: set[Job] = set()
+
+    def start(self, job: Job, report: Report) -> None:
+        self._loop.call_soon_threadsafe(self._spawn, job, report, context=self._context)
+
+    def interrupt(self, job: Job) -> None:
+        # The loop may be closed.
+        with suppress(RuntimeError):
+            self._loop.call_soon_threadsafe(self._cancel, job)
+
+    def close(self) -> None:
+        pass
+
+    async def cancel_all(self, timeout: float) -> None:
+        """Runs on the handlers' loop."""
+        for job in self._tasks:
+            self._cancel(job)
+        if self._tasks:
+            await asyncio.wait(self._tasks.values(), timeout=timeout)
+
+    def _spawn(self, job: Job, report: Report) -> None:
+        outcome = CANCELLED
+
+        async def run() -> None:
+            nonlocal outcome
+            try:
+                outcome = self._outcomes.returned(job, await self._handler(job))
+            except (asyncio.CancelledError, GeneratorExit):
+                raise
+            except BaseException as error:
+                outcome = self._outcomes.raised(job, error)
+                if _is_from_signal(error):
+                    raise
+
+        def finish(_: object) -> None:
+            del self._tasks[job]
+            self._interrupted.discard(job)
+            report(outcome)
+
+        self._tasks[job] = self._loop.create_task(run())
+        self._tasks[job].add_done_callback(finish)
+
+    def _cancel(self, job: Job) -> None:
+        # A second cancellation would interrupt the handler's cleanup.
+        if job in self._tasks and job not in self._interrupted:
+            self._interrupted.add(job)
+            self._tasks[job].cancel()
+
+
+class _Outcomes:
+    def __init__(self) -> None:
+        self._unencodable: set[type] = set()
+
+    def returned(self, job: Job, result: object) -> Outcome:
+        if result is None:
+            return Outcome()
+        if isinstance(result, str):
+            return Outcome(result.encode())
+        if isinstance(result, bytes | bytearray | memoryview):
+            return Outcome(bytes(result))
+        check_ran(result)
+        try:
+            return Outcome(json.dumps(result, allow_nan=False).encode())
+        except (TypeError, ValueError, RecursionError) as error:
+            if type(result) not in self._unencodable:
+                self._unencodable.add(type(result))
+                log.warning("dropping the result of %s and others like it: %s", job, str(error))
+            return Outcome(None)
+
+    def raised(self, job: Job, error: BaseException) -> Outcome:
+        # A broken log handler must not keep the job claimed.
+        with suppress(Exception):
+            log.warning("%s failed", repr(job), exc_info=error)
+        return Outcome(error=describe(error))
+
+
+def describe(error: BaseException) -> str:
+    try:
+        return f"{type(error).__name__}: {error}"
+    except Exception:
+        return type(error).__name__
+
+
+def _is_from_signal(error: BaseException) -> bool:
+    """Whether it is meant to end the program, and only happened to be raised in a handler."""
+    if not isinstance(error, SystemExit):
+        return isinstance(error, KeyboardInterrupt)
+    handlers = [getattr(signal.getsignal(it), "__code__", None) for it in signal.valid_signals()]
+    return any(frame.f_code in handlers for frame, _ in traceback.walk_tb(error.__traceback__))

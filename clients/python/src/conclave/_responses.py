@@ -1,0 +1,49 @@
+"""Reads the responses of servers and of proxies."""
+
+import json
+from collections.abc import AsyncIterator
+from contextlib import suppress
+
+import aiohttp
+
+from ._wire import Json, decode_error, invalid
+from .errors import Error, Unavailable
+
+
+def parse(text: bytes) -> Json:
+    with suppress(ValueError):
+        if isinstance(message := json.loads(text), dict):
+            return message
+    raise Unavailable(f"the response is not a JSON object: {text[:100]!r}", "", True)
+
+
+async def refusal(response: aiohttp.ClientResponse) -> Error:
+    text = b""
+    # A proxy may close the connection right after its status.
+    with suppress(Unavailable, aiohttp.ClientError):
+        body = parse(text := await response.read())
+        body = body["error"] if isinstance(body.get("error"), dict) else body
+        # Some proxies also respond in JSON, but not with a gRPC code.
+        if "message" in body and (body.get("code") or body.get("grpc_code")) in range(1, 17):
+            return decode_error(body)
+    page = " ".join(text[:200].decode(errors="replace").split())
+    message = f"{response.url}: HTTP {response.status} {page}"
+    if response.status == 413:
+        return invalid(message, "REQUEST_TOO_LARGE")
+    if response.status == 404:
+        message += " (the server may be too old for the HTTP API)"
+    is_transient = response.status in (408, 429) or response.status >= 500
+    if is_transient and response.status not in (501, 505):
+        return Unavailable(message, "", True)
+    return Error(message)
+
+
+async def lines(response: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
+    """Unlike aiohttp's own line reader, this has no limit on the length of a line."""
+    pending = bytearray()
+    async for chunk in response.content.iter_any():
+        pending += chunk
+        if b"\n" in chunk:
+            *complete, pending = pending.split(b"\n")
+            for line in filter(None, complete):
+                yield bytes(line)

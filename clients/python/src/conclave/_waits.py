@@ -1,0 +1,115 @@
+"""Limits the calls that wait in the cluster, since each needs a connection and a request ID."""
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from weakref import WeakValueDictionary
+
+from ._clock import now, sleep
+from ._tasks import Interrupted, Scopes, acquire, log
+from ._transport import Transport
+from ._wire import Json, millis
+from .errors import Unavailable, WaitTimeout
+
+LOG_AFTER = 5.0
+# The least time between the tries of one wait without a slot, and between those of all.
+TRY_PAUSE, TRY_SPACING = 0.25, 0.01
+VISIT = 1.0
+# Half of a session's request IDs.
+ARRIVALS_MAX = 2048
+
+Call = Callable[[float | None], Awaitable[Json]]
+"""Waits in the cluster for so many seconds, or for ever, and then raises `WaitTimeout`."""
+
+
+class Waits:
+    """Slots for waiting calls. A call without one still succeeds once it need not wait."""
+
+    def __init__(self, transport: Transport) -> None:
+        self._transport, slots = transport, transport.settings.max_waits
+        self._slots, self._share = asyncio.Semaphore(slots), max(slots // 4, 1)
+        self._lines: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
+        self._spacing = asyncio.Lock()
+        self._arrivals = asyncio.Semaphore(ARRIVALS_MAX)
+        self._visits = asyncio.Semaphore(self._share)
+
+    async def run(
+        self, call: Call, wait: float | None, *, line: str = "", subject: str = ""
+    ) -> Json:
+        """Makes the call once there is room.
+
+        The cluster serves the calls of one `line` in order, so only its first few need a slot.
+        """
+        millis(wait)
+        end = math.inf if wait is None else now() + wait
+        work = call(0) if wait == 0 else self._line_up(call, end, line)
+        return await self.supervise(work, wait, subject)
+
+    async def supervise(self, work: Awaitable[Json], wait: float | None, subject: str) -> Json:
+        """Logs a long wait for a `subject`, and ends a limited one that no server ends."""
+        message, loop = "waiting for %s", asyncio.get_running_loop()
+        notice = loop.call_later(LOG_AFTER, log.info, message, subject) if subject else None
+        try:
+            if wait is None:
+                return await work
+            deadline = now() + wait + self._transport.settings.timeout
+            return await self._transport.within(deadline, work)
+        finally:
+            if notice:
+                notice.cancel()
+
+    async def attend(self, send: Callable[[], Awaitable[Json]]) -> Json:
+        """For a barrier, where trying is useless because a party counts only while it waits.
+
+        Its request outlives a connection, so without a slot it is repeated in brief visits.
+        """
+        async with self._arrivals:
+            while self._slots.locked():
+                with suppress(Interrupted):
+                    async with self._visits, Scopes().enter(VISIT):
+                        return await send()
+            async with self._slots:
+                return await send()
+
+    async def _line_up(self, call: Call, end: float, line: str) -> Json:
+        if not line:
+            return await self._in_slot(call, end)
+        front = self._lines.setdefault(line, asyncio.Semaphore(self._share))
+        if not await acquire(front, end - now()):
+            return await call(0)
+        try:
+            return await self._in_slot(call, end)
+        finally:
+            front.release()
+
+    async def _in_slot(self, call: Call, end: float) -> Json:
+        if not self._slots.locked():
+            async with self._slots:
+                return await call(_left(end))
+        slot = asyncio.create_task(self._slots.acquire())
+        try:
+            while not slot.done() and now() < end:
+                with suppress(WaitTimeout, Unavailable):
+                    return await call(0)
+                await self._pause(slot, end)
+            return await call(_left(end))
+        finally:
+            if not slot.cancel():
+                self._slots.release()
+
+    async def _pause(self, slot: asyncio.Task[object], end: float) -> None:
+        async def until_next_try() -> None:
+            await sleep(TRY_PAUSE)
+            async with self._spacing:
+                await sleep(TRY_SPACING)
+
+        turn = asyncio.create_task(until_next_try())
+        try:
+            await asyncio.wait([slot, turn], timeout=_left(end), return_when="FIRST_COMPLETED")
+        finally:
+            turn.cancel()
+
+
+def _left(end: float) -> float | None:
+    return None if end == math.inf else max(end - now(), 0)
