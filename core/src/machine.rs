@@ -115,6 +115,9 @@ pub trait Machine: fmt::Debug + PartialEq + Sized {
         command: Self::Command,
     ) -> Result<Executed<Self::Reply, Self::Note>, Self::Rejection>;
 
+    /// Handles a retry of the request that waits at `place`. Must not end any wait.
+    fn retried(&self, _context: &mut Context<'_>, _command: &Self::Command, _place: &WaiterId) {}
+
     /// Roughly how many keys and records the command changes, if it can be many.
     fn reach(_command: &Self::Command) -> usize {
         0

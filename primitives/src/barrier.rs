@@ -5,6 +5,7 @@
 //!
 //! **Rules.**
 //! - An arrival is rejected if the waiting parties gave another number.
+//! - A named party replaces the waiting one of that name, whose wait is withdrawn.
 //! - The last arrival opens the barrier. Its revision is the generation of all released parties.
 //! - A party leaves on timeout, with its session, or when the client withdraws it. The others
 //!   continue to wait.
@@ -16,7 +17,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use conclave_core::{
-    LOCK_SETS_SINCE,
+    LOCK_SETS_SINCE, PARTIES_SINCE,
     auth::{Denied, Permit},
     ids::{LogTime, Revision, SessionId},
     keyspace::{Keyspace, Record},
@@ -172,8 +173,11 @@ impl Primitive for Barriers {
         Ok(())
     }
 
-    fn known_since(_: &BarrierCommand) -> u32 {
-        LOCK_SETS_SINCE
+    fn known_since(command: &BarrierCommand) -> u32 {
+        match command.party.is_empty() {
+            true => LOCK_SETS_SINCE,
+            false => PARTIES_SINCE,
+        }
     }
 
     fn frees(_: &BarrierCommand) -> bool {
@@ -224,7 +228,11 @@ impl Primitive for Barriers {
         validate_parties(command.parties).map_err(Rejection::Invalid)?;
         let session = SessionId(command.session_id);
         context.session(session).map_err(Rejection::SessionEnded)?;
-        let (waiting, parties) = self.waiting_and_parties(command.name.as_bytes());
+        let (mut waiting, parties) = self.waiting_and_parties(command.name.as_bytes());
+        if let Some(replaced) = self.waits.of_party(&command.name, &command.party) {
+            context.records.delete(replaced);
+            waiting -= 1;
+        }
         if waiting != 0 && parties != command.parties {
             return Err(Rejection::OtherParties(parties));
         }
@@ -237,6 +245,7 @@ impl Primitive for Barriers {
             request: command.request.map_or(0, |request| request.number),
             target: command.parties.into(),
             wait_ms: command.wait_ms,
+            party: &command.party,
         };
         Ok(Executed {
             outcome: Outcome::Waiting(self.waits.begin(context, &wait)),

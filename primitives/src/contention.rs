@@ -32,7 +32,7 @@ mod value;
 
 use bytes::Bytes;
 use conclave_core::{
-    LOCK_SETS_SINCE,
+    LOCK_SETS_SINCE, PARTIES_SINCE,
     auth::{Denied, Permit},
     ids::{LogTime, Revision, SessionId},
     keyspace::{Keyspace, Overlay, Record},
@@ -302,6 +302,7 @@ impl Primitive for Contenders {
             | Command::ElectCampaign(_)
             | Command::ElectProclaim(_)
             | Command::ElectResign(_) => 1,
+            Command::LockAcquireSet(set) if !set.party.is_empty() => PARTIES_SINCE,
             Command::LockAcquireSet(_) | Command::LockDowngrade(_) => LOCK_SETS_SINCE,
         }
     }

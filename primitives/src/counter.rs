@@ -287,6 +287,7 @@ impl Primitive for Counters {
                     request: command.request.map_or(0, |request| request.number),
                     target: wait.at_least,
                     wait_ms: wait.wait_ms,
+                    party: "",
                 };
                 Outcome::Waiting(self.waits.begin(context, &wait))
             }

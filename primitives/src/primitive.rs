@@ -86,6 +86,9 @@ pub trait Primitive: fmt::Debug + PartialEq + Sized {
         command: Self::Command,
     ) -> Result<Executed<Self::Reply, Self::Note>, Self::Rejection>;
 
+    /// Handles a retry of the request that waits at `place`. Must not end any wait.
+    fn retried(&self, _context: &mut Context<'_>, _command: &Self::Command, _place: &WaiterId) {}
+
     /// Updates the index with changes from any source. Returns the resolved waits and the events.
     fn settle(
         &mut self,
@@ -366,6 +369,12 @@ macro_rules! primitives {
                     self.check_guard(context, guard)?;
                 }
                 self.run(context, command)
+            }
+
+            fn retried(&self, context: &mut Context<'_>, command: &Guarded, place: &WaiterId) {
+                match &command.command {
+                    $(Command::$Name(command) => self.$field.retried(context, command, place),)*
+                }
             }
 
             fn check_guard(&self, context: &Context<'_>, guard: Guard) -> Result<(), Rejection> {

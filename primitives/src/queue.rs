@@ -11,7 +11,8 @@
 //!   attempt, unless the worker released the job. After too many attempts the job is dead, and is
 //!   retained for an operator to inspect.
 //! - The command that makes jobs ready also hands them to waiting workers, in FIFO order and
-//!   subject to the queue's concurrency and rate limits.
+//!   subject to the queue's concurrency and rate limits. A wait without an open call is parked, and
+//!   gets none.
 //! - An attempt can have a timeout, which extensions do not move. Cancelling deletes a job even if
 //!   it is claimed. A completed or cancelled job can be retained for a while with its result.
 //!
@@ -24,6 +25,7 @@ mod claims;
 mod commands;
 mod index;
 mod one;
+mod parking;
 mod queries;
 mod rate;
 mod reports;
@@ -37,6 +39,7 @@ mod totals;
 
 use bytes::Bytes;
 use conclave_core::{
+    PARKING_SINCE,
     auth::{Denied, Permit},
     ids::{LogTime, Revision, SessionId},
     keyspace::{Keyspace, Record},
@@ -220,6 +223,7 @@ impl Primitive for Queues {
             Some(Command::Schedule(it)) => {
                 it.schedule.iter().flat_map(|it| &it.job).any(has_options)
             }
+            Some(Command::Park(_)) => return PARKING_SINCE,
             Some(Command::Dates(dates)) => dates.horizon() != Horizon::Unknown,
             Some(
                 Command::Take(_)
@@ -236,7 +240,9 @@ impl Primitive for Queues {
     fn frees(command: &QueueCommand) -> bool {
         match &command.command {
             Some(Command::Finish(finish)) => finish.jobs.is_empty(),
-            Some(Command::Delete(_) | Command::Purge(_) | Command::Gone(_)) => true,
+            Some(Command::Delete(_) | Command::Purge(_) | Command::Gone(_) | Command::Park(_)) => {
+                true
+            }
             Some(
                 Command::Put(_)
                 | Command::Take(_)
@@ -369,6 +375,12 @@ impl Primitive for Queues {
             dispatch(commands, (session, request), command.command)
         })?;
         Ok(Executed { outcome, note })
+    }
+
+    fn retried(&self, context: &mut Context<'_>, command: &QueueCommand, place: &WaiterId) {
+        if let Some(Command::Take(take)) = &command.command {
+            parking::call_began(context, place, take.tag);
+        }
     }
 
     fn settle(
@@ -557,6 +569,7 @@ fn dispatch(
                 Some(Command::Schedule(schedule)) => commands.schedule(schedule)?,
                 Some(Command::Dates(dates)) => commands.dates(dates),
                 Some(Command::Gone(gone)) => commands.gone(gone.tag),
+                Some(Command::Park(park)) => parking::call_ended(commands.context, park),
                 _ => {}
             }
             changed(Vec::new())

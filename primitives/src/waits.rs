@@ -28,6 +28,8 @@ pub(crate) type Waiters = BTreeSet<(i64, WaiterId)>;
 pub(crate) struct Waits {
     prefix: &'static [u8],
     by_name: BTreeMap<Bytes, Waiters>,
+    /// The keys of the waits that have a party, by name and party.
+    parties: BTreeMap<(Bytes, String), Bytes>,
     /// The waits that have a timeout.
     timers: BTreeSet<(LogTime, Bytes)>,
 }
@@ -40,6 +42,8 @@ pub(crate) struct Wait<'a> {
     pub(crate) request: u64,
     pub(crate) target: i64,
     pub(crate) wait_ms: Option<u64>,
+    /// Unique among the waits on a name, unless it is empty.
+    pub(crate) party: &'a str,
 }
 
 /// How a wait changed. Each variant starts with the awaited name.
@@ -53,6 +57,7 @@ impl Waits {
         let mut waits = Self {
             prefix,
             by_name: BTreeMap::new(),
+            parties: BTreeMap::new(),
             timers: BTreeSet::new(),
         };
         for record in records.range(&KeyRange::prefix(prefix)) {
@@ -68,6 +73,12 @@ impl Waits {
 
     pub(crate) fn count(&self, name: &[u8]) -> usize {
         self.by_name.get(name).map_or(0, BTreeSet::len)
+    }
+
+    /// The key of a party's wait.
+    pub(crate) fn of_party(&self, name: &str, party: &str) -> Option<&Bytes> {
+        let named = (!party.is_empty()).then(|| (name.to_owned().into(), party.to_owned()))?;
+        self.parties.get(&named)
     }
 
     /// The lowest target among the waits on a name.
@@ -98,6 +109,7 @@ impl Waits {
             wait_until_ms: wait
                 .wait_ms
                 .map_or(0, |ms| now.saturating_add(ms).saturating_add(1)),
+            party: wait.party.to_owned(),
         };
         let value = waiter.encode_to_vec().into();
         context.records.put(key.clone(), value, Some(wait.session));
@@ -160,6 +172,10 @@ impl Waits {
     fn insert(&mut self, record: &Record) {
         let name = self.name_of(&record.key).expect("it has the prefix");
         let wait = waiter(record);
+        if !wait.party.is_empty() {
+            let named = (name.clone(), wait.party);
+            self.parties.insert(named, record.key.clone());
+        }
         let waiters = self.by_name.entry(name).or_default();
         waiters.insert((wait.at_least, WaiterId::of(record)));
         if wait.wait_until_ms != 0 {
@@ -171,6 +187,7 @@ impl Waits {
         let wait = waiter(record);
         self.timers
             .remove(&(wait.wait_until_ms, record.key.clone()));
+        self.parties.remove(&(name.clone(), wait.party));
         if let Some(waiters) = self.by_name.get_mut(name) {
             waiters.remove(&(wait.at_least, WaiterId::of(record)));
             if waiters.is_empty() {

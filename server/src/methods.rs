@@ -2,7 +2,7 @@
 
 use std::{collections::HashSet, sync::LazyLock};
 
-use conclave_core::limits;
+use conclave_core::{APPLY_VERSION, limits};
 
 macro_rules! define_methods {
     (
@@ -42,14 +42,24 @@ macro_rules! define_methods {
 
         /// Whether the named call releases a resource, and so is accepted even under overload.
         pub(crate) fn gives_back(name: &str) -> bool {
-            [$($freeing_label),*].contains(&name)
+            [$($freeing_label),*].contains(&label_of(name))
         }
     };
 }
 
+/// A call on a channel may be named `LABEL@VERSION`, so that members which do not know the request
+/// fields of that apply version reject it. Returns the label if this binary knows them.
+pub(crate) fn label_of(name: &str) -> &str {
+    match name.split_once('@') {
+        Some((label, version)) if version.parse().is_ok_and(|it: u32| it <= APPLY_VERSION) => label,
+        _ => name,
+    }
+}
+
 impl Method {
-    /// The method with this label.
-    pub(crate) fn named(label: &str) -> Option<Self> {
+    /// The method with this name; see [`label_of`].
+    pub(crate) fn named(name: &str) -> Option<Self> {
+        let label = label_of(name);
         Self::ALL.iter().copied().find(|it| it.label() == label)
     }
 
@@ -107,6 +117,7 @@ impl Method {
                 | Self::QueueTake
                 | Self::QueueWait
                 | Self::QueueWaitClaim
+                | Self::QueueWaitClaims
                 | Self::V3Lock
                 | Self::V3Campaign
         )
@@ -188,6 +199,7 @@ macro_rules! with_methods {
                 QueueSetPolicy "Queue/SetPolicy" => queue::set_policy,
                 QueueWait "Queue/Wait" => queue::wait,
                 QueueWaitClaim "Queue/WaitClaim" => queue::wait_claim,
+                QueueWaitClaims "Queue/WaitClaims" => queue::wait_claims,
                 KeysWrite "Keys/Write" => keys::write,
                 KeysNext "Keys/Next" => keys::next,
                 OracleGet "Oracle/Get" => oracle::get,
@@ -281,6 +293,13 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+
+    #[test]
+    fn a_name_may_ask_for_a_version_that_this_binary_knows() {
+        let named = |version| Method::named(&format!("Barrier/Wait@{version}"));
+        assert_eq!(named(APPLY_VERSION), Some(Method::BarrierWait));
+        assert_eq!(named(APPLY_VERSION + 1), None);
+    }
 
     #[test]
     fn methods_are_listed_in_index_order_with_unique_labels() {

@@ -9,7 +9,7 @@ use crate::{
     answer::{Answer, AnswerBody},
     auth::Caller,
     ids::{SessionId, Term},
-    machine::{Machine, Outcome},
+    machine::{Cause, Machine, Outcome, WaiterId},
     planted,
     requests::{Answered, KeptReply, NotRun, RequestStatus, Slot},
 };
@@ -42,7 +42,12 @@ impl<M: Machine> State<M> {
             Some((id, request)) if self.sessions.get(id).is_some() => {
                 match self.admit(term, id, request) {
                     ControlFlow::Continue(number) => (number != 0).then_some((id, number)),
-                    ControlFlow::Break(known) => return known,
+                    ControlFlow::Break(known) => {
+                        if let Outcome::Waiting(place) = &known {
+                            self.retried(&command, place, applied);
+                        }
+                        return known;
+                    }
                 }
             }
             _ => None,
@@ -68,6 +73,14 @@ impl<M: Machine> State<M> {
             });
         }
         Outcome::Done(self.answer(term, body))
+    }
+
+    fn retried(&mut self, command: &M::Command, place: &WaiterId, applied: &mut Applied<M>) {
+        let mut context = self.context();
+        self.machine.retried(&mut context, command, place);
+        let (written, _) = context.into_parts();
+        let changes = self.keep(written);
+        self.settle(&changes, Cause::Txn, applied);
     }
 
     /// The current outcome of a request that was waiting; `None` if the state no longer has it.

@@ -1,4 +1,5 @@
-//! Finds deadlocks among (session, owner) pairs, here called parties.
+//! Finds deadlocks among parties: the contenders of a session that name the same party, or else
+//! have that owner.
 //!
 //! A cycle of waits is not enough, since a semaphore's waiter needs only some holders to finish. So
 //! the search first lets every party that does not wait release all its locks, until nothing
@@ -107,6 +108,13 @@ pub(crate) fn deadlocks(contenders: &Contenders, view: View<'_>) -> QueryResult 
     }
 }
 
+fn party_of(contenders: &Contenders, Ticket { waiter, .. }: &Ticket) -> String {
+    match contenders.sets.of(&waiter.key, waiter.revision) {
+        Some(set) if !set.party.is_empty() => set.party.clone(),
+        _ => owner_of(&waiter.key),
+    }
+}
+
 impl<'a> Search<'a> {
     /// The locks that have waiters, and a contender whose session also contends for another.
     fn suspects(&mut self, contenders: &Contenders, view: View<'_>) -> BTreeSet<Bytes> {
@@ -133,7 +141,10 @@ impl<'a> Search<'a> {
                 // Lock-delays and foreign keys are parties of their own.
                 let new = self.parties.len();
                 let party = match contends_as(live(view.keyspace.get(key))) {
-                    Some(session) => *known.entry((session, owner_of(key))).or_insert(new),
+                    Some(session) => {
+                        let party = party_of(contenders, ticket);
+                        *known.entry((session, party)).or_insert(new)
+                    }
                     None => new,
                 };
                 self.parties.resize_with(new.max(party + 1), Party::default);

@@ -58,6 +58,9 @@ use crate::{
     name::{contender_key, lock_of, plain_wait_key, validate_name, validate_reason},
 };
 
+/// From this apply version on, a native contender records that an etcd client has joined it.
+const MARKS_JOINS_SINCE: u32 = 6;
+
 /// The path of [`super::LockInfo`] in 0.1.1.
 #[deprecated(since = "0.1.3", note = "use `contention::LockInfo`")]
 pub type LockInfo = super::LockInfo;
@@ -147,7 +150,17 @@ fn acquire_plain(
     } else if let Some(record) = before.filter(|_| is_plain) {
         handle_retry(contenders, context, lock, &record, request);
     }
+    if !is_plain && context.view().system.apply_version() >= MARKS_JOINS_SINCE {
+        let mark = plain_wait_key(&key);
+        context.overlay.put(mark, Bytes::new(), Some(session));
+    }
     Ok(executed)
+}
+
+/// Whether a call to etcd's lock service shares this native contender. An empty companion key says so.
+pub(super) fn is_joined(context: &Context<'_>, record: &Record) -> bool {
+    let mark = context.overlay.get(&plain_wait_key(&record.key));
+    mark.is_some_and(|mark| mark.value.is_empty() && mark.mod_revision > record.create_revision)
 }
 
 /// Handles an acquire whose key already exists. It shares the grant if both are reentrant and have

@@ -1,4 +1,5 @@
-//! The index of lock sets. A set is a request for several locks, or for one that is shared.
+//! The index of lock sets. A set is a request for several locks, or for one that is shared or
+//! has a party.
 //!
 //! **Records.** The keys of a set look like those of exclusive contenders, and have the same create
 //! revision. Their modes are in the record `lock-set/TOKEN`, which clients cannot write. So a key
@@ -46,6 +47,8 @@ pub(crate) struct Set {
     pub(crate) session: SessionId,
     /// The ID or tag of the request.
     request: u64,
+    /// For the deadlock report; empty: the owner.
+    pub(crate) party: String,
 }
 
 /// All sets.
@@ -78,6 +81,7 @@ impl Set {
             standing: Standing::Waits,
             session,
             request: stored.request,
+            party: stored.party,
         })
     }
 

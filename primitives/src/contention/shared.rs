@@ -27,7 +27,7 @@ use super::{
     Executed, Rejection, Reply,
     contenders::Contenders,
     mode::{Mode, validate_locks},
-    mutex::join,
+    mutex::{is_joined, join},
     places::{
         Note, done, has_others, hold_of, is_holder, live, not_holder, remove_if_restored,
         waiting_on,
@@ -51,6 +51,7 @@ pub(crate) fn acquire(
         wait_ms,
         delay_ms,
         reentrant,
+        party,
     } = command;
     validate_locks(&locks, reentrant)?;
     let id = SessionId(session_id);
@@ -82,12 +83,13 @@ pub(crate) fn acquire(
     }
     let value = value::new(context.now(), hold, wait_ms, delay_ms, reentrant);
     put_keys(context, &keys, id, value);
-    if keys.len() > 1 || locks[0].shared {
+    if keys.len() > 1 || locks[0].shared || !party.is_empty() {
         let set = LockSet {
             locks,
             session_id,
             owner,
             request: hold,
+            party,
         };
         sets::write(context, context.overlay.revision(), &set);
     }
@@ -125,8 +127,9 @@ pub(crate) fn downgrade(
     if contenders.sets.mode_of(&key, token).is_shared() {
         return Ok(done(Reply::Downgraded, Note::Kept));
     }
-    // The other acquires of a reentered grant rely on being exclusive.
+    // The other acquires of a reentered grant rely on being exclusive, and so do etcd clients.
     let value = value::native(record).filter(|value| value.inner.is_empty());
+    let value = value.filter(|_| !is_joined(context, record));
     let request = value.ok_or(Invalid::Downgrade)?.request;
     let mut set = sets::read(context, token).unwrap_or_else(|| LockSet {
         locks: vec![LockSpec {
@@ -136,6 +139,7 @@ pub(crate) fn downgrade(
         session_id,
         owner,
         request,
+        party: String::new(),
     });
     // A transaction can create unrelated keys with one token, and only one can have the record.
     let is_own = contenders.sets.get(token).is_none() || contenders.set_of(record).is_some();

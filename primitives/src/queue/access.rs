@@ -54,7 +54,7 @@ impl Queues {
                 job.map_or(Ok(()), |job| may_use(&job.queue))
             }
             // Members propose these on behalf of their clients.
-            Some(Command::Dates(_) | Command::Gone(_)) => permit.administer(),
+            Some(Command::Dates(_) | Command::Gone(_) | Command::Park(_)) => permit.administer(),
             None => Ok(()),
         }
     }

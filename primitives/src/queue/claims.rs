@@ -16,6 +16,7 @@ use super::{
     commands::{Commands, after},
     index::JobNumber,
     one::QueueIndex,
+    parking,
     rate::Bucket,
     settings::with_defaults,
     stored,
@@ -57,6 +58,8 @@ impl Commands<'_, '_> {
             timeout_ms: take.timeout_ms,
             request: if request == 0 { take.tag } else { request },
             wait_until_ms: take.wait_ms.map_or(0, |wait_ms| after(now, wait_ms)),
+            calls: parking::first_calls(self.context, request, take.tag),
+            is_parked: false,
         };
         let value = wait.encode_to_vec().into();
         self.context.records.put(key.clone(), value, bound(session));

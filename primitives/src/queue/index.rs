@@ -139,7 +139,9 @@ impl Index {
             if wait.request > limits::REQUEST_NUMBER_MAX {
                 self.tagged.insert(wait.request, revision);
             }
-            self.change_queue(&wait.queue, |queue| queue.waits.insert(revision));
+            self.change_queue(&wait.queue, |queue| {
+                queue.set_wait(revision, wait.is_parked)
+            });
         } else if let Some(name) = stored::name_after(SCHEDULES, key) {
             self.add_schedule(name, &stored::schedule(record));
         } else if let Some(name) = stored::name_after(THROTTLES, key) {
@@ -169,7 +171,7 @@ impl Index {
             let timer = (wait.wait_until_ms, Timer::Wait(revision));
             self.timers.remove(&timer);
             self.tagged.remove(&wait.request);
-            self.change_queue(&wait.queue, |queue| queue.waits.remove(&revision));
+            self.change_queue(&wait.queue, |queue| queue.remove_wait(revision));
             return Some(Effect::WaitEnded(WaiterId::of(record)));
         } else if let Some(name) = stored::name_after(THROTTLES, key) {
             let timer = Timer::Rest(name.as_str().into());

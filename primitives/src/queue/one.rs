@@ -82,7 +82,9 @@ pub(super) struct QueueIndex {
     keys: BTreeMap<String, JobNumber>,
     /// The jobs of each [`Stage`].
     stages: [BTreeSet<JobNumber>; 4],
+    /// The waits that can get jobs.
     pub(super) waits: BTreeSet<Revision>,
+    parked: BTreeSet<Revision>,
     counts: Counts,
     /// The total size of the job records.
     pub(super) bytes: u64,
@@ -191,6 +193,19 @@ impl QueueIndex {
         self.ready.extend(after);
     }
 
+    pub(super) fn set_wait(&mut self, wait: Revision, is_parked: bool) {
+        self.remove_wait(wait);
+        match is_parked {
+            true => self.parked.insert(wait),
+            false => self.waits.insert(wait),
+        };
+    }
+
+    pub(super) fn remove_wait(&mut self, wait: Revision) {
+        self.waits.remove(&wait);
+        self.parked.remove(&wait);
+    }
+
     /// Whether the queue must hand out jobs now.
     pub(super) fn is_matched(&self) -> bool {
         !self.rests && self.has_deliverable_jobs()
@@ -225,7 +240,7 @@ impl QueueIndex {
     }
 
     pub(super) fn is_unused(&self) -> bool {
-        self.settings.is_none() && self.jobs.is_empty() && self.waits.is_empty() && !self.rests
+        self.settings.is_none() && self.jobs.is_empty() && self.all_waits() == 0 && !self.rests
     }
 
     pub(super) fn is_paused(&self) -> bool {
@@ -262,7 +277,11 @@ impl QueueIndex {
 
     /// Whether the queue has the maximum number of waiting requests.
     pub(super) fn is_crowded(&self) -> bool {
-        self.waits.len() >= limits::QUEUE_WAITS_MAX
+        self.all_waits() >= limits::QUEUE_WAITS_MAX
+    }
+
+    fn all_waits(&self) -> usize {
+        self.waits.len() + self.parked.len()
     }
 
     /// All jobs, or only those of one stage, after a number and in order.

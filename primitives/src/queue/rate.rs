@@ -10,6 +10,9 @@ use super::{
     stored,
 };
 
+/// From this apply version on, a changed limit keeps the spent tokens.
+const KEEPS_SPENT_SINCE: u32 = 6;
+
 const NS_PER_MS: u64 = 1_000_000;
 /// Timers fire slightly late. The default burst covers this delay, so the rate is still reached.
 const LATE_MS: u64 = 10;
@@ -65,6 +68,30 @@ impl Commands<'_, '_> {
     pub(super) fn spend(&mut self, bucket: Bucket, queue: &str, tokens: usize) {
         let spent_ns = bucket.token_ns.saturating_mul(tokens as u64);
         let full_at_ns = full_at_ns(self.context.view(), queue).saturating_add(spent_ns);
+        self.set_full_at(queue, full_at_ns);
+    }
+
+    /// Switches to another limit. Spent tokens stay spent, up to the new burst.
+    pub(super) fn change_rate(&mut self, queue: &str, new: Option<Bucket>) {
+        let (old, view) = (Bucket::of(self.index.policy(queue)), self.context.view());
+        if old == new {
+            return;
+        }
+        let missing_ns = full_at_ns(view, queue) - now_ns(view);
+        self.reset_rate(queue);
+        if let Some((old, new)) = old.zip(new)
+            && missing_ns > 0
+            && view.system.apply_version() >= KEEPS_SPENT_SINCE
+        {
+            let scaled =
+                u128::from(missing_ns) * u128::from(new.token_ns) / u128::from(old.token_ns);
+            let empty_ns = new.token_ns.saturating_mul(new.burst.into());
+            let missing_ns = u64::try_from(scaled).unwrap_or(u64::MAX).min(empty_ns);
+            self.set_full_at(queue, now_ns(view).saturating_add(missing_ns));
+        }
+    }
+
+    fn set_full_at(&mut self, queue: &str, full_at_ns: u64) {
         let value = full_at_ns.to_be_bytes().to_vec().into();
         self.context
             .records

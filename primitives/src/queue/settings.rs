@@ -70,9 +70,7 @@ impl Commands<'_, '_> {
             // Allowed above the quota: a paused queue may fill it, and must be resumed to drain.
             self.context.gives_back();
         }
-        if Bucket::of(policy) != Bucket::of(self.index.policy(queue)) {
-            self.reset_rate(queue);
-        }
+        self.change_rate(queue, Bucket::of(policy));
         let value = settings.encode_to_vec().into();
         self.context
             .records

@@ -165,6 +165,7 @@ impl World {
                 request: None,
                 parties,
                 wait_ms,
+                party: String::new(),
             }),
             Action::Retry(_) | Action::Withdraw(_) if self.arrivals.is_empty() => {
                 self.run(Action::Pass(0))

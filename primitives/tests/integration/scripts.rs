@@ -5,6 +5,7 @@
 //! stands for the ID of the named session. Run with `UPDATE_SCRIPTS=1` to regenerate the output.
 //!
 //! ```text
+//! version N
 //! withdraw SESSION number=N [attachment=N]
 //! open SESSION [secret=TEXT] | close SESSION [attachment=N] | expire SESSION | pass MS
 //! attach SESSION [secret=TEXT] replaces=N nonce=N [wanted=N,...]
@@ -54,8 +55,9 @@ use conclave_primitives::{
 };
 use conclave_proto::internal::{
     AttachSession, CloseSession, DeleteRange, ElectCampaign, ElectProclaim, ElectResign,
-    LockAcquire, LockCancel, LockForceRelease, LockRelease, NoSpace, Operation, Put, Request, Txn,
-    WithdrawRequest, command::Body, operation, primitive_command::Contention as Command,
+    LockAcquire, LockCancel, LockForceRelease, LockRelease, NoSpace, Operation, Put,
+    RaiseApplyVersion, Request, Txn, WithdrawRequest, command::Body, operation,
+    primitive_command::Contention as Command,
 };
 
 /// Too long for a script: needs more waiters than one response lists.
@@ -336,6 +338,11 @@ impl Script {
                 };
                 let step = self.driver.run(Body::AttachSession(attach));
                 self.report(step)
+            }
+            "version" => {
+                let version = first.parse().unwrap();
+                (self.driver).run(Body::RaiseApplyVersion(RaiseApplyVersion { version }));
+                String::new()
             }
             "expire" => {
                 let step = self.driver.expire(self.session(first));

@@ -208,6 +208,7 @@ impl World {
             wait_ms: terms.wait_ms,
             delay_ms: terms.delay_ms,
             reentrant: value.is_reentrant,
+            party: String::new(),
         };
         // Both commands must treat a single exclusive lock alike.
         let acquire = match locks {

@@ -973,3 +973,23 @@ async fn above_the_quota_new_locks_are_rejected_until_the_alarm_is_cleared() {
     client.cluster().disarm(v1::DisarmRequest {}).await.unwrap();
     client.acquire(acquire("m", first, None)).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_request_id_of_another_acquire_is_rejected() {
+    let (_node, client) = Node::with_client().await;
+    let session = client.open("a").await;
+    for (request, party) in [(1, ""), (2, "outer")] {
+        let of = |name: &str| v1::AcquireRequest {
+            number: Some(v1::RequestNumber {
+                request,
+                ..Default::default()
+            }),
+            party: party.to_owned(),
+            ..acquire(&format!("{name}{request}"), session, None)
+        };
+        let token = client.acquire(of("one")).await.unwrap();
+        assert_eq!(client.acquire(of("one")).await.unwrap(), token);
+        let rejected = client.acquire(of("other")).await.unwrap_err();
+        assert_eq!(rejected.code(), Code::InvalidArgument);
+    }
+}

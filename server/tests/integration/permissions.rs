@@ -264,6 +264,11 @@ const CALLS: &[(&str, &str, Outcomes)] = &[
         OWNER,
     ),
     (
+        "conclave.v1.Queue/WaitClaims",
+        r#"{"claims":[{"number":"JOB","token":1}]}"#,
+        OWNER,
+    ),
+    (
         "conclave.v1.Queue/Cancel",
         r#"{"numbers":["SPARE"]}"#,
         OWNER,

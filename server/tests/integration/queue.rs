@@ -553,3 +553,87 @@ async fn pages_of_large_schedules_fit_into_a_default_grpc_message() {
         assert_eq!((page.schedules.len(), page.more), expected);
     }
 }
+
+async fn waiting(client: &Client, count: u64) {
+    let is_reached = async {
+        loop {
+            let list = client.queues().list(v1::ListQueuesRequest::default()).await;
+            let queues = list.unwrap().into_inner().queues;
+            if queues.iter().map(|it| it.waiting).sum::<u64>() == count {
+                return;
+            }
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(TIMEOUT, is_reached).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_dropped_take_gets_no_job_until_it_is_retried() {
+    let (_node, client) = Node::with_client().await;
+    let (mut gone, mut other) = (Worker::new(&client).await, Worker::new(&client).await);
+    let (take, mut queues) = (gone.take("mail", LONG_MS), client.queues());
+    tokio::select! {
+        taken = queues.take(take.clone()) => panic!("{taken:?}"),
+        () = waiting(&client, 1) => {}
+    }
+    waiting(&client, 0).await;
+    let jobs = vec![job("mail", b"one"), job("mail", b"two")];
+    let numbers = other.put(jobs).await.unwrap();
+    let now = other.take("mail", 0);
+    assert_eq!(other.taken(now).await[0].number, numbers[0]);
+    assert_eq!(gone.taken(take).await[0].number, numbers[1]);
+}
+
+#[tokio::test]
+async fn one_call_waits_for_any_of_several_claims_to_end() {
+    let (_node, client) = Node::with_client().await;
+    let mut worker = Worker::new(&client).await;
+    let numbers = worker.put(vec![job("mail", b""); 3]).await.unwrap();
+    let take = v1::TakeJobsRequest {
+        max: 3,
+        ..worker.take("mail", 0)
+    };
+    let claims = Vec::from_iter(worker.taken(take).await.iter().map(claim));
+    let wait = async |claims: &[v1::JobClaim], wait_ms| {
+        let claims = claims.to_vec();
+        let request = v1::WaitClaimsRequest { claims, wait_ms };
+        let response = client.queues().wait_claims(request).await;
+        response.map(|it| it.into_inner().ended)
+    };
+    assert_eq!(wait(&claims, 10).await.unwrap(), []);
+    assert_eq!(
+        wait(&[], 0).await.unwrap_err().code(),
+        Code::InvalidArgument
+    );
+    let cancel = async {
+        sleep(Duration::from_millis(200)).await;
+        let numbers = vec![numbers[1]];
+        (worker
+            .queues
+            .cancel(v1::DeleteJobsRequest { numbers })
+            .await)
+            .unwrap();
+    };
+    let (ended, ()) = tokio::join!(wait(&claims, 60_000), cancel);
+    let cancelled = v1::EndedClaim {
+        claim: Some(claims[1]),
+        state: v1::wait_claim_response::State::Cancelled.into(),
+    };
+    assert_eq!(ended.unwrap(), [cancelled]);
+}
+
+#[tokio::test]
+async fn a_request_id_of_another_put_or_take_is_rejected() {
+    let (_node, client) = Node::with_client().await;
+    let mut worker = Worker::new(&client).await;
+    worker.put(vec![job("mail", b"")]).await.unwrap();
+    worker.request -= 1;
+    let rejected = worker.put(vec![job("mail", b""); 2]).await.unwrap_err();
+    assert_eq!(rejected.code(), Code::InvalidArgument);
+    let mut take = worker.take("mail", 0);
+    worker.taken(take.clone()).await;
+    take.queue = "other".to_owned();
+    let rejected = worker.queues.take(take).await.unwrap_err();
+    assert_eq!(rejected.code(), Code::InvalidArgument);
+}

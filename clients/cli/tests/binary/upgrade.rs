@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// The highest apply version of the current code.
-const APPLY_VERSION: u64 = 5;
+const APPLY_VERSION: u64 = 6;
 /// Each release, with its highest apply version.
 const RELEASES: [(&str, u64); 3] = [("0.1.0", 1), ("0.1.1", 4), ("0.1.2", 5)];
 const CURRENT: &str = env!("CARGO_BIN_EXE_conclave");

@@ -85,6 +85,7 @@ impl Barrier {
             number: Some(number),
             parties: self.parties,
             wait_ms,
+            party: String::new(),
         };
         let response = ask_and_wait(core, wait, call).await?;
         Ok(Opened {

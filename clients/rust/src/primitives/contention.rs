@@ -226,6 +226,7 @@ impl Pending {
                     wait_ms,
                     lock_delay_ms: terms.lock_delay_ms,
                     reentrant: terms.is_reentrant,
+                    party: String::new(),
                 };
                 let answer = long_poll(self.core.transport(), wait, left, request).await?;
                 let AcquireResponse { header, key, token } = answer;
@@ -240,6 +241,7 @@ impl Pending {
                     wait_ms,
                     lock_delay_ms: terms.lock_delay_ms,
                     reentrant: terms.is_reentrant,
+                    party: String::new(),
                 };
                 let answer = long_poll(self.core.transport(), wait, left, request).await?;
                 let AcquireResponse { header, key, token } = answer;

@@ -61,6 +61,7 @@ fn draw_wait(session_id: i64, context: &mut SimContext) -> BarrierCommand {
         request: None,
         parties: parties as u32,
         wait_ms: [None, None, Some(0), timed, timed][rng.index(5)],
+        party: String::new(),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Commands of barriers:
 //!
 //! ```text
-//! arrive SESSION BARRIER parties=N [wait=MS] [REQUEST]
+//! arrive SESSION BARRIER parties=N [wait=MS] [party=NAME] [REQUEST]
 //! barriers [after=BARRIER] [limit=N]
 //! ```
 
@@ -22,6 +22,7 @@ impl Script {
             request: Some(words.request()),
             parties: words.number("parties").unwrap().try_into().unwrap(),
             wait_ms: words.number("wait"),
+            party: words.text("party"),
         }));
         self.report(step)
     }

@@ -3,13 +3,14 @@
 //! ```text
 //! job SESSION QUEUE put=BODY [priority=N] [delay=MS] [due=DATE] [group=G] [key=K]
 //!     [kept=MS] [REQUEST]
-//! take SESSION QUEUE [max=N] [wait=MS] [timeout=MS] [REQUEST]
+//! take SESSION QUEUE [max=N] [wait=MS] [timeout=MS] [tag=N] [REQUEST]
+//! park SESSION REQUEST_ID tag=N
 //! ack SESSION NUMBER token=N [then=QUEUE] [put=BODY] [REQUEST]
 //! nack SESSION NUMBER token=N [delay=MS] [error=TEXT] [dead=1] [REQUEST]
 //! extend SESSION NUMBER token=N timeout=MS [REQUEST]
 //! return SESSION NUMBER token=N [REQUEST]
 //! queue SESSION QUEUE [attempts=N] [backoff=MS] [jobs=N] [bytes=N] [paused=0|1]
-//!     [waiting=MS] [dead=MS]
+//!     [waiting=MS] [dead=MS] [rate=N burst=N]
 //! reschedule SESSION NUMBER [delay=MS] [due=DATE] [claimed=1] | delete SESSION NUMBER
 //! schedule SESSION NAME [queue=QUEUE put=BODY [key=K] [skips=1]]
 //! dates SESSION NAME known=DATE next=DATE
@@ -26,15 +27,16 @@ use conclave_primitives::{
 };
 use conclave_proto::internal::{
     JobClaim, JobExtension, JobNack, JobSchedule, NewJob, Queue, QueueCommand, QueueConfigure,
-    QueueDates, QueueDelete, QueueFinish, QueuePurge, QueuePut, QueueRedrive, QueueReschedule,
-    QueueSchedule, QueueTake, queue_command::Command,
+    QueueDates, QueueDelete, QueueFinish, QueuePark, QueuePolicy, QueuePurge, QueuePut,
+    QueueRedrive, QueueReschedule, QueueSchedule, QueueTake, queue_command::Command,
 };
 
 use super::{Args, Script, ended};
 
-pub(super) const VERBS: [&str; 16] = [
+pub(super) const VERBS: [&str; 17] = [
     "job",
     "take",
+    "park",
     "ack",
     "nack",
     "extend",
@@ -70,6 +72,11 @@ impl Script {
         let command = match verb {
             "job" | "take" | "schedule" | "dates" => client_command(verb, subject, words),
             "ack" | "nack" | "extend" | "return" => Command::Finish(finish(verb, subject, words)),
+            "park" => Command::Park(QueuePark {
+                session_id: self.session(rest[0]).0,
+                request: subject.parse().unwrap(),
+                tag: number_or_0(words, "tag"),
+            }),
             _ => operator_command(verb, subject, words),
         };
         QueueCommand {
@@ -193,7 +200,7 @@ fn client_command(verb: &str, subject: &str, words: &Args<'_>) -> Command {
             max: number_or_0(words, "max").max(1) as u32,
             wait_ms: words.number("wait"),
             timeout_ms: number_or_0(words, "timeout"),
-            tag: 0,
+            tag: number_or_0(words, "tag"),
         }),
         "schedule" => Command::Schedule(QueueSchedule {
             name: subject.to_owned(),
@@ -225,7 +232,11 @@ fn operator_command(verb: &str, subject: &str, words: &Args<'_>) -> Command {
                 bytes_max: words.number("bytes"),
                 waiting_ms_max: words.number("waiting"),
                 dead_ms_max: words.number("dead"),
-                policy: None,
+                policy: words.number("rate").map(|rate| QueuePolicy {
+                    rate_max: Some(rate as u32),
+                    burst_max: Some(number_or_0(words, "burst") as u32),
+                    ..QueuePolicy::default()
+                }),
             }),
         }),
         "reschedule" => Command::Reschedule(QueueReschedule {

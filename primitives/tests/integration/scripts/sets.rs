@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! take_all SESSION SPEC... [owner=O] [REQUEST] [tag=N] [wait=MS] [delay=MS] [reentrant=1]
+//!   [party=P]
 //!   SPEC: LOCK | LOCK:shared | LOCK:PERMITS/LIMIT
 //! downgrade SESSION LOCK token=N [owner=O] [REQUEST]
 //! deadlocks
@@ -37,6 +38,7 @@ impl Script {
                 wait_ms: words.number("wait"),
                 delay_ms: number("delay"),
                 reentrant: words.named.contains_key("reentrant"),
+                party: words.text("party"),
             }),
         });
         let step = self.driver.run(body);

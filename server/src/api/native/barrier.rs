@@ -33,6 +33,7 @@ pub(crate) async fn wait(
 ) -> Result<v1::WaitBarrierResponse, Refusal> {
     validate::lock_name(&request.name)?;
     validate_parties(request.parties).map_err(Invalid::from)?;
+    validate::party(&request.party)?;
     let waiter = Waiter::new(context, request.session_id, request.number, request.wait_ms).await?;
     let command = BarrierCommand {
         name: request.name,
@@ -40,6 +41,7 @@ pub(crate) async fn wait(
         request: Some(validate::number(waiter.number.clone())?),
         parties: request.parties,
         wait_ms: waiter.wait_ms,
+        party: request.party,
     };
     let (header, Reply::Barrier(Opened { generation, index })) =
         waiter.wait(run(context, command)).await?

@@ -12,7 +12,7 @@ use crate::{
         native::{barrier, counter, election, keys, lock, oracle, queue, session},
         response::Outgoing,
     },
-    methods::{Method, with_methods},
+    methods::{Method, label_of, with_methods},
     node::{context::ServiceContext, status::Invalid},
 };
 
@@ -43,7 +43,7 @@ macro_rules! define_call {
                     }))
                 };
             }
-            match name {
+            match label_of(name) {
                 $($freeing_label => call!($Freeing, $free),)*
                 $($unary_label => call!($Unary, $work),)*
                 _ => None,

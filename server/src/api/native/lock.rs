@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
-use conclave_core::limits;
+use bytes::Bytes;
+use conclave_core::{PARTIES_SINCE, ids::SessionId, limits};
 use conclave_primitives::{
     self as primitives,
     contention::{Query, QueryResult, Reply},
+    name::contender_key,
 };
 use conclave_proto::{
     internal::{
@@ -45,6 +47,10 @@ pub(crate) async fn acquire(
     request: v1::AcquireRequest,
 ) -> Result<v1::AcquireResponse, Refusal> {
     validate::contender(&request.name, request.session_id, &request.owner)?;
+    if !party(context, &request.party)?.is_empty() {
+        // Only a set has a record in which to store it.
+        return Box::pin(acquire_set(context, set_of_one(request))).await;
+    }
     validate::lock_delay(request.lock_delay_ms)?;
     let number = validate::number(request.number)?;
     let is_numbered = number.number != 0;
@@ -60,7 +66,8 @@ pub(crate) async fn acquire(
         plain: false,
     };
     if is_numbered {
-        return granted(run(context, Command::LockAcquire(command)).await?);
+        let key = key_of(&command.name, command.session_id, &command.owner)?;
+        return granted_as(&key, run(context, Command::LockAcquire(command)).await?);
     }
     let (name, owner) = (command.name.clone(), command.owner.clone());
     let contender = (name, command.session_id, owner);
@@ -87,15 +94,51 @@ pub(crate) async fn acquire_set(
         wait_ms: request.wait_ms,
         delay_ms: request.lock_delay_ms,
         reentrant: request.reentrant,
+        party: party(context, &request.party)?.to_owned(),
     };
     if is_numbered {
-        return granted(run(context, Command::LockAcquireSet(command)).await?);
+        let key = key_of(&command.locks[0].name, command.session_id, &command.owner)?;
+        return granted_as(&key, run(context, Command::LockAcquireSet(command)).await?);
     }
     let (name, owner) = (command.locks[0].name.clone(), command.owner.clone());
     let contender = (name, command.session_id, owner);
     let tagged = |tag| Command::LockAcquireSet(LockAcquireSet { tag, ..command });
     let ran = run_without_request_id(context, contender, None, tagged).await?;
     granted(of_contention(ran)?)
+}
+
+/// The party to store. It only serves the deadlock report, so an unfinished upgrade drops it.
+fn party<'a>(context: &ServiceContext, party: &'a str) -> Result<&'a str, Invalid> {
+    validate::party(party)?;
+    let is_stored = !party.is_empty() && context.handle.status().apply_version >= PARTIES_SINCE;
+    Ok(if is_stored { party } else { "" })
+}
+
+fn set_of_one(request: v1::AcquireRequest) -> v1::AcquireSetRequest {
+    let lock = v1::LockSpec {
+        name: request.name,
+        ..v1::LockSpec::default()
+    };
+    v1::AcquireSetRequest {
+        locks: vec![lock],
+        session_id: request.session_id,
+        owner: request.owner,
+        number: request.number,
+        wait_ms: request.wait_ms,
+        lock_delay_ms: request.lock_delay_ms,
+        reentrant: request.reentrant,
+        party: request.party,
+    }
+}
+
+fn key_of(name: &str, session_id: i64, owner: &str) -> Result<Bytes, Invalid> {
+    Ok(contender_key(name, SessionId(session_id), owner)?)
+}
+
+/// Rejects the stored response to another acquire, whose request ID the client has reused.
+fn granted_as(key: &Bytes, outcome: (Header, Reply)) -> Result<v1::AcquireResponse, Refusal> {
+    let response = Some(granted(outcome)?).filter(|it| it.key == key);
+    response.ok_or(REQUEST_ID_REUSED.into())
 }
 
 fn granted((header, reply): (Header, Reply)) -> Result<v1::AcquireResponse, Refusal> {

@@ -4,6 +4,7 @@ mod abandoned;
 mod convert;
 mod largest;
 mod operate;
+mod parked;
 mod schedule;
 mod waits;
 mod work;
@@ -32,7 +33,7 @@ pub(crate) use self::{
     },
     put as submit,
     schedule::{list_schedules, schedule, schedule as declare, unschedule},
-    waits::{wait, wait_claim},
+    waits::{wait, wait_claim, wait_claims},
 };
 use crate::{
     api::native::{
@@ -73,6 +74,7 @@ service! {
         cancel(DeleteJobsRequest) -> DeleteJobsResponse: QueueCancel,
         wait(WaitJobRequest) -> WaitJobResponse: QueueWait,
         wait_claim(WaitClaimRequest) -> WaitClaimResponse: QueueWaitClaim,
+        wait_claims(WaitClaimsRequest) -> WaitClaimsResponse: QueueWaitClaims,
         submit(PutJobsRequest) -> PutJobsResponse: QueueSubmit,
         complete(FinishJobsRequest) -> FinishJobsResponse: QueueComplete,
         declare(ScheduleJobRequest) -> ScheduleJobResponse: QueueDeclare,
@@ -119,8 +121,12 @@ pub(crate) async fn put(
         guard: request.guard,
     };
     let jobs = new_jobs(request.jobs)?;
+    let count = jobs.len();
     let (header, reply) = execute(context, caller, Command::Put(QueuePut { jobs })).await?;
     let Numbers { all, known } = numbers(reply)?;
+    if all.len() != count {
+        return Err(REQUEST_ID_REUSED.into());
+    }
     Ok(v1::PutJobsResponse {
         header,
         numbers: all,
@@ -148,7 +154,7 @@ pub(crate) async fn take(
         guard: None,
     };
     let take = QueueTake {
-        queue: request.queue,
+        queue: request.queue.clone(),
         max: request.max,
         wait_ms,
         timeout_ms,
@@ -157,12 +163,15 @@ pub(crate) async fn take(
     context.budget.admit_command().await?;
     let (header, reply) = match number {
         0 => abandoned::take(context, caller, take).await?,
-        _ => execute(context, caller, Command::Take(take)).await?,
+        _ => parked::take(context, caller, take).await?,
     };
     let Reply::Queue(QueueReply::Taken(taken)) = reply else {
         return Err(REQUEST_ID_REUSED.into());
     };
     let jobs = load_full_jobs(context, taken).await?;
+    if (jobs.iter().flat_map(|it| &it.job)).any(|job| job.queue != request.queue) {
+        return Err(REQUEST_ID_REUSED.into());
+    }
     Ok(v1::TakeJobsResponse { header, jobs })
 }
 

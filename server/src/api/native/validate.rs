@@ -13,12 +13,19 @@ use crate::node::status::{Invalid, Refusal};
 
 /// Maximum wait for a call without a request ID. Bounds how long a vanished client stays queued.
 pub(crate) const UNNUMBERED_WAIT_MS_MAX: u64 = 60_000;
+/// Below the read timeout of common proxies, which is a minute.
+const UNNUMBERED_WAIT_MS_DEFAULT: u64 = 50_000;
 
 pub(crate) fn contender(name: &str, session_id: i64, owner: &str) -> Result<(), Refusal> {
     name::validate_name(name).map_err(Invalid::from)?;
     name::validate_owner(owner).map_err(Invalid::from)?;
     session(session_id)?;
     Ok(())
+}
+
+/// Validates the name of a lock's or barrier's party.
+pub(crate) fn party(party: &str) -> Result<(), Invalid> {
+    name::validate_owner(party).map_err(|_| Invalid::Argument("party: must be at most 256 bytes"))
 }
 
 pub(crate) fn lock_name(name: &str) -> Result<(), Invalid> {
@@ -154,7 +161,7 @@ pub(crate) fn number(number: Option<v1::RequestNumber>) -> Result<Request, Inval
 
 /// Validates the wait of a call without a request ID, and fills in the default.
 pub(crate) fn unnumbered_wait(wait_ms: Option<u64>) -> Result<u64, Invalid> {
-    match wait_ms.unwrap_or(UNNUMBERED_WAIT_MS_MAX) {
+    match wait_ms.unwrap_or(UNNUMBERED_WAIT_MS_DEFAULT) {
         wait_ms @ ..=UNNUMBERED_WAIT_MS_MAX => Ok(wait_ms),
         _ => Err(Invalid::Argument(
             "wait_ms: must be at most one minute without a request number",

@@ -1,18 +1,22 @@
 //! Calls that wait for a job or a claim to end. They reread the job whenever it changes.
 
-use std::{mem, time::Duration};
+use std::{collections::BTreeMap, mem, time::Duration};
 
 use conclave_core::replica::Failure;
 use conclave_primitives::queue::{End, JobInfo, JobNumber, Query, Status, TIMED_OUT};
 use conclave_proto::v1::{self, wait_claim_response::State, wait_job_response::Outcome};
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep_until};
 
 use super::{UNNUMBERED_WAIT_MS_MAX, jobs};
 use crate::node::{
     context::ServiceContext,
+    job_hub::JobWatch,
     replicated::Header,
     status::{Invalid, Refusal},
 };
+
+const CLAIMS_MAX: usize = 1_000;
 
 /// A job or, if it no longer exists, how it ended (if known).
 type Seen = Result<JobInfo, Option<End>>;
@@ -22,11 +26,13 @@ pub(crate) async fn wait(
     request: v1::WaitJobRequest,
 ) -> Result<v1::WaitJobResponse, Refusal> {
     let mut is_kept = false;
-    let is_over = |seen: &Seen| {
+    let is_over = |seen: &[Seen]| {
+        let seen = &seen[0];
         is_kept |= seen.as_ref().is_ok_and(|it| it.job.result_kept_ms != 0);
         outcome(seen) != Outcome::Pending
     };
-    let (header, seen) = watch(context, request.number, request.wait_ms, is_over).await?;
+    let (header, mut seen) = watch(context, &[request.number], request.wait_ms, is_over).await?;
+    let seen = seen.remove(0);
     let outcome = outcome(&seen);
     let (finished, error) = seen.map(|it| (it.finished, it.error)).unwrap_or_default();
     let is_gone = outcome == Outcome::Done && is_kept && finished.is_none();
@@ -48,46 +54,86 @@ pub(crate) async fn wait_claim(
     context: &ServiceContext,
     request: v1::WaitClaimRequest,
 ) -> Result<v1::WaitClaimResponse, Refusal> {
-    let claim = request.claim.filter(|claim| claim.token != 0);
-    let claim = claim.ok_or(Invalid::Argument("claim: number and token are required"))?;
-    let state = |seen: &Seen| match (seen, outcome(seen)) {
+    let claims = [request.claim.unwrap_or_default()];
+    let (header, states) = states_once_any_ended(context, &claims, request.wait_ms).await?;
+    let state = states[0].into();
+    Ok(v1::WaitClaimResponse { header, state })
+}
+
+pub(crate) async fn wait_claims(
+    context: &ServiceContext,
+    request: v1::WaitClaimsRequest,
+) -> Result<v1::WaitClaimsResponse, Refusal> {
+    let v1::WaitClaimsRequest { claims, wait_ms } = request;
+    if !(1..=CLAIMS_MAX).contains(&claims.len()) {
+        return Err(Invalid::Argument("claims: 1 to 1,000 are required").into());
+    }
+    let (header, states) = states_once_any_ended(context, &claims, wait_ms).await?;
+    let ended = claims.into_iter().zip(states);
+    let ended = ended.filter(|(_, state)| *state != State::Live);
+    let ended = ended.map(|(claim, state)| v1::EndedClaim {
+        claim: Some(claim),
+        state: state.into(),
+    });
+    let ended = ended.collect();
+    Ok(v1::WaitClaimsResponse { header, ended })
+}
+
+async fn states_once_any_ended(
+    context: &ServiceContext,
+    claims: &[v1::JobClaim],
+    wait_ms: u64,
+) -> Result<(Header, Vec<State>), Refusal> {
+    if claims.iter().any(|claim| claim.token == 0) {
+        return Err(Invalid::Argument("claim: number and token are required").into());
+    }
+    let numbers = Vec::from_iter(claims.iter().map(|claim| claim.number));
+    let states = |seen: &[Seen]| Vec::from_iter(claims.iter().zip(seen).map(state));
+    let is_over = |seen: &[Seen]| states(seen).iter().any(|state| *state != State::Live);
+    let (header, seen) = watch(context, &numbers, wait_ms, is_over).await?;
+    Ok((header, states(&seen)))
+}
+
+fn state((claim, seen): (&v1::JobClaim, &Seen)) -> State {
+    match (seen, outcome(seen)) {
         (Ok(job), _) if job.token == claim.token => State::Live,
         (_, Outcome::Cancelled) => State::Cancelled,
         (_, Outcome::Done | Outcome::NotFound) => State::Done,
         (Ok(job), _) if job.error == TIMED_OUT => State::TimedOut,
         _ => State::Ended,
-    };
-    let is_over = |seen: &Seen| state(seen) != State::Live;
-    let (header, seen) = watch(context, claim.number, request.wait_ms, is_over).await?;
-    let state = state(&seen).into();
-    Ok(v1::WaitClaimResponse { header, state })
+    }
 }
 
-/// Returns the job once `is_over` holds or the wait times out.
+/// Returns the jobs, in this order, once `is_over` holds or the wait times out.
 async fn watch(
     context: &ServiceContext,
-    number: JobNumber,
+    numbers: &[JobNumber],
     wait_ms: u64,
-    mut is_over: impl FnMut(&Seen) -> bool,
-) -> Result<(Header, Seen), Refusal> {
+    mut is_over: impl FnMut(&[Seen]) -> bool,
+) -> Result<(Header, Vec<Seen>), Refusal> {
     if wait_ms > UNNUMBERED_WAIT_MS_MAX {
         return Err(Invalid::Argument("wait_ms: must be at most one minute").into());
     }
     let until = Instant::now() + Duration::from_millis(wait_ms);
-    let mut watch = context.hub.jobs.watch(number);
+    let mut watches = Vec::from_iter(numbers.iter().map(|it| context.hub.jobs.watch(*it)));
     let mut is_missed = false;
     loop {
-        let (header, mut found, _) = jobs(context, Query::Numbers(vec![number])).await?;
-        let seen = found.pop().ok_or_else(|| watch.end());
+        let (header, found, _) = jobs(context, Query::Numbers(numbers.to_vec())).await?;
+        let found = BTreeMap::from_iter(found.into_iter().map(|job| (job.number, job)));
+        let seen = numbers.iter().zip(&watches);
+        let seen =
+            seen.map(|(number, watch)| found.get(number).cloned().ok_or_else(|| watch.end()));
+        let seen = Vec::from_iter(seen);
         // A deletion event is published after its iteration's responses, so read once more.
-        if matches!(seen, Err(None)) && !mem::replace(&mut is_missed, true) {
+        if seen.contains(&Err(None)) && !mem::replace(&mut is_missed, true) {
             continue;
         }
         if is_over(&seen) {
             return Ok((header, seen));
         }
+        let mut changes = FuturesUnordered::from_iter(watches.iter_mut().map(JobWatch::changed));
         tokio::select! {
-            () = watch.changed() => {}
+            _ = changes.next() => {}
             () = sleep_until(until) => return Ok((header, seen)),
             () = context.hub.closed() => return Err(Failure::ShuttingDown.into()),
         }

@@ -1,0 +1,61 @@
+//! Claims jobs for calls with a request ID. The wait outlives a dropped call, so that a retry finds
+//! it, but it is parked meanwhile: jobs must not go to a process that has ended.
+
+use std::sync::Arc;
+
+use conclave_core::PARKING_SINCE;
+use conclave_primitives::{self as primitives, Reply};
+use conclave_proto::internal::{QueueCommand, QueuePark, QueueTake, queue_command::Command};
+
+use super::{Caller, execute};
+use crate::node::{
+    caller,
+    context::ServiceContext,
+    replicated::{Header, clean_up},
+    status::Refusal,
+};
+
+pub(super) async fn take(
+    context: &Arc<ServiceContext>,
+    caller: Caller,
+    take: QueueTake,
+) -> Result<(Header, Reply), Refusal> {
+    let tag = context.tag();
+    let park = QueuePark {
+        session_id: caller.session_id,
+        request: caller.number.as_ref().map_or(0, |number| number.request),
+        tag,
+    };
+    let mut call = OpenCall {
+        context,
+        park: (take.wait_ms != Some(0)).then_some(park),
+    };
+    let outcome = execute(context, caller, Command::Take(QueueTake { tag, ..take })).await;
+    if !matches!(outcome, Err(Refusal::Failed(_))) {
+        call.park = None;
+    }
+    outcome
+}
+
+/// Reports on drop that the call has ended, unless `park` is `None`.
+struct OpenCall<'a> {
+    context: &'a Arc<ServiceContext>,
+    park: Option<QueuePark>,
+}
+
+impl Drop for OpenCall<'_> {
+    fn drop(&mut self) {
+        let is_known = || self.context.handle.status().apply_version >= PARKING_SINCE;
+        let Some(park) = self.park.filter(|_| is_known()) else {
+            return;
+        };
+        let body = primitives::command(QueueCommand {
+            command: Some(Command::Park(park)),
+            ..QueueCommand::default()
+        });
+        let context = Arc::clone(self.context);
+        // If this fails, the wait stays as it is.
+        let park = async move { clean_up(&context, body).await };
+        (self.context.pending_cleanup).spawn(caller::as_member(park));
+    }
+}
