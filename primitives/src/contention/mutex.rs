@@ -60,6 +60,8 @@ use crate::{
 
 /// From this apply version on, a native contender records that an etcd client has joined it.
 const MARKS_JOINS_SINCE: u32 = 6;
+/// The value of its companion key then. It does not decode as a request, so nothing else reads it.
+const JOINED: &[u8] = b"joined";
 
 /// The path of [`super::LockInfo`] in 0.1.1.
 #[deprecated(since = "0.1.3", note = "use `contention::LockInfo`")]
@@ -152,15 +154,15 @@ fn acquire_plain(
     }
     if !is_plain && context.view().system.apply_version() >= MARKS_JOINS_SINCE {
         let mark = plain_wait_key(&key);
-        context.overlay.put(mark, Bytes::new(), Some(session));
+        context.overlay.put(mark, JOINED.into(), Some(session));
     }
     Ok(executed)
 }
 
-/// Whether a call to etcd's lock service shares this native contender. An empty companion key says so.
+/// Whether a call to etcd's lock service shares this native contender.
 pub(super) fn is_joined(context: &Context<'_>, record: &Record) -> bool {
     let mark = context.overlay.get(&plain_wait_key(&record.key));
-    mark.is_some_and(|mark| mark.value.is_empty() && mark.mod_revision > record.create_revision)
+    mark.is_some_and(|mark| mark.value == JOINED && mark.mod_revision > record.create_revision)
 }
 
 /// Handles an acquire whose key already exists. It shares the grant if both are reentrant and have

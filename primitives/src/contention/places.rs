@@ -578,8 +578,6 @@ pub(crate) fn companion_of(
     key: &Bytes,
 ) -> Option<Campaign> {
     let companion = companions(contenders, key).find_map(|key| keyspace.get(&key));
-    // An empty one only marks a native contender as joined.
-    let companion = companion.filter(|it| !it.value.is_empty());
     companion.and_then(value::campaign)
 }
 
