@@ -1,5 +1,6 @@
 """Ways to inspect and disturb a real cluster."""
 
+import itertools
 import json
 import os
 import select
@@ -11,9 +12,12 @@ import threading
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import Any
 
+from conclave import Job, Queue, connect
 from conclave.testing import Cluster
 
 WAIT = 40.0
@@ -60,6 +64,14 @@ def python(cluster: Cluster, *arguments: str) -> Iterator[subprocess.Popen[str]]
             process.kill()
 
 
+def run(cluster: Cluster, program: str, *arguments: str) -> str:
+    """The output of a program, which must succeed."""
+    with python(cluster, "-c", program, *arguments) as process:
+        output, errors = process.communicate(timeout=WAIT)
+    assert process.returncode == 0 and "Traceback" not in errors, errors
+    return output.strip()
+
+
 def line(process: subprocess.Popen[str]) -> str:
     assert process.stdout and process.stderr
     return str(process.stdout.readline().strip() or process.stderr.read())
@@ -69,7 +81,8 @@ class Proxy(socketserver.ThreadingTCPServer):
     """Forwards to a server, but loses or holds the next response to a path.
 
     With `cut`, a held response is lost. Requests to the paths in `refuse` are not forwarded,
-    and get `refusal` as their response.
+    and get `refusal` as their response. So do requests whose first packet contains one of
+    `refuse_text`, and with `reset` the rest of a refused request is not read.
     """
 
     daemon_threads = True
@@ -81,7 +94,8 @@ class Proxy(socketserver.ThreadingTCPServer):
         self.hold: set[bytes] = set()
         self.refuse: set[bytes] = set()
         self.refusal = b""
-        self.cut = False
+        self.refuse_text: set[bytes] = set()
+        self.cut = self.reset = False
         self.holding, self.resume = threading.Event(), threading.Event()
         self._port = int(target.split(":")[1])
         threading.Thread(target=self.serve_forever, args=[0.02], daemon=True).start()
@@ -94,10 +108,10 @@ class Proxy(socketserver.ThreadingTCPServer):
                     return
                 if ready[0] is request:
                     path = data.split()[1] if data.startswith(b"POST ") else path
-                    if data.startswith(b"POST ") and path in self.refuse:
+                    if path in self.refuse or any(it in data for it in self.refuse_text):
                         request.sendall(self.refusal)
                         # Closing with unread data would reset the connection.
-                        while self.refusal and request.recv(1 << 16):
+                        while self.refusal and not self.reset and request.recv(1 << 16):
                             pass
                         return
                     server.sendall(data)
@@ -117,3 +131,81 @@ class Proxy(socketserver.ThreadingTCPServer):
         self.resume.set()
         self.shutdown()
         super().server_close()
+
+
+class Balancer(socketserver.ThreadingTCPServer):
+    """One address for several members, in turn. Like a Kubernetes Service, it closes nothing.
+
+    `ports` has the members for new connections. The connections in `hung` forward nothing.
+    """
+
+    daemon_threads = True
+    request_queue_size = 256
+
+    def __init__(self, targets: list[str]) -> None:
+        super().__init__(("127.0.0.1", 0), socketserver.BaseRequestHandler)
+        self.endpoint = f"127.0.0.1:{self.server_address[1]}"
+        self.ports = [int(it.split(":")[1]) for it in targets]
+        self.connections: dict[socket.socket, int] = {}
+        self.hung: set[socket.socket] = set()
+        self._turns = itertools.count()
+        threading.Thread(target=self.serve_forever, args=[0.02], daemon=True).start()
+
+    def finish_request(self, request: Any, client_address: Any) -> None:
+        port = self.connections[request] = self.ports[next(self._turns) % len(self.ports)]
+        with suppress(OSError), socket.create_connection(("127.0.0.1", port)) as server:
+            while ready := select.select([request, server], [], [], 2 * WAIT)[0]:
+                if not (data := ready[0].recv(1 << 16)):
+                    break
+                if request not in self.hung:
+                    (server if ready[0] is request else request).sendall(data)
+        del self.connections[request]
+
+    def server_close(self) -> None:
+        self.shutdown()
+        super().server_close()
+
+
+def response(status: int, body: object = "") -> bytes:
+    text = body if isinstance(body, str) else json.dumps(body)
+    head = f"HTTP/1.1 {status} Refused\r\nContent-Length: {len(text)}\r\nConnection: close"
+    return f"{head}\r\n\r\n{text}".encode()
+
+
+def refusal(status: int, code: int, reason: str, message: str = "refused") -> bytes:
+    return response(status, {"code": code, "reason": reason, "message": message})
+
+
+@contextmanager
+def working(
+    queue: Queue, handler: Callable[[Job], object], concurrency: int = 1
+) -> Iterator[threading.Event]:
+    stop = threading.Event()
+    with ThreadPoolExecutor() as threads:
+        worker = threads.submit(queue.work, handler, concurrency=concurrency, stop=stop)
+        try:
+            yield stop
+        finally:
+            stop.set()
+            worker.result(WAIT)
+
+
+def free_port() -> int:
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        return int(unused.getsockname()[1])
+
+
+@contextmanager
+def server(binary: str, directory: Path, port: int) -> Iterator[None]:
+    """A member that is killed at the end, and can be started again on the same port."""
+    url, peer = f"http://127.0.0.1:{port}", f"http://127.0.0.1:{free_port()}"
+    command = [binary, "serve", f"--data-dir={directory}", f"--listen-client-urls={url}"]
+    command += [f"--listen-peer-urls={peer}"]
+    with subprocess.Popen(command, env={}, stderr=subprocess.DEVNULL) as process:
+        try:
+            with connect(url, timeout=WAIT) as client:
+                client.timestamp()
+            yield
+        finally:
+            process.kill()

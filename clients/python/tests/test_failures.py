@@ -1,13 +1,14 @@
 import asyncio
-import json
 import os
+import shutil
 import signal
 import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
-from harness import WAIT, Proxy, cli, contenders, leader, post, until
+from harness import WAIT, Proxy, cli, contenders, leader, post, refusal, until
 
 import conclave
 from conclave import Client, Loss, aio
@@ -148,6 +149,48 @@ def test_a_client_logs_in_when_needed_and_again() -> None:
             wrong.timestamp()
 
 
+def test_tls_files_are_reloaded(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    def install(cluster: Cluster) -> None:
+        for name, file in files.items():
+            shutil.copy(cluster.environment[f"CONCLAVE_{name.upper()}"], file)
+
+    files = {name: str(tmp_path / name) for name in ("cacert", "cert", "key")}
+    with Cluster(tls=True) as cluster, Cluster(tls=True) as stranger:
+        install(stranger)
+        with (
+            cluster.connect(cacert=files["cacert"], cert=files["cert"], key=files["key"]) as client,
+            pytest.raises(conclave.Unavailable, match="CERTIFICATE"),
+            conclave.deadline(2),
+        ):
+            client.timestamp()
+        with cluster.connect(
+            cacert=files["cacert"], cert=files["cert"], key=files["key"]
+        ) as client:
+            install(cluster)
+            client.timestamp()
+            Path(files["key"]).write_text("broken")
+            until(lambda: client.timestamp() and "cannot reload" in caplog.text)
+
+
+def test_a_token_file_is_reloaded(tmp_path: Path) -> None:
+    def issue() -> None:
+        login = post(cluster.endpoints[0], "/v3/auth/authenticate", name="ann", password="secret")
+        file.write_text(login["token"] + "\n")
+
+    file = tmp_path / "token"
+    with Cluster() as cluster:
+        enable_users(cluster)
+        issue()
+        with cluster.connect(token_file=str(file)) as client:
+            client.keys.put("k", "x")
+            cli(cluster, "auth", "disable", "--user=root:secret")
+            cli(cluster, "auth", "enable")
+            with pytest.raises(conclave.Unauthenticated):
+                client.keys.put("k", "y")
+            issue()
+            client.keys.put("k", "z")
+
+
 def test_a_grant_deleted_while_disconnected_is_lost(
     other: Client, cluster: Cluster, name: str
 ) -> None:
@@ -207,12 +250,6 @@ def test_a_rate_limiting_proxy_does_not_cost_the_session(cluster: Cluster, name:
         proxy.refusal = b"HTTP/1.1 429 Busy\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
         client.lock(name).acquire().release()
         assert contenders(cluster, name) == 0
-
-
-def refusal(status: int, code: int, reason: str) -> bytes:
-    body = json.dumps({"code": code, "reason": reason, "message": "refused"})
-    head = f"HTTP/1.1 {status} Refused\r\nContent-Length: {len(body)}\r\nConnection: close"
-    return f"{head}\r\n\r\n{body}".encode()
 
 
 def test_a_denied_release_cancel_or_report_keeps_the_session(

@@ -1,30 +1,15 @@
 import asyncio
 import threading
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Iterable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from typing import Any, cast
 
 import pytest
-from harness import WAIT, Proxy, until
+from harness import WAIT, Proxy, until, working
 
 import conclave
-from conclave import ClaimLost, Client, Job, JobFailed, NewJob, Queue, QueueFull, WaitTimeout
+from conclave import ClaimLost, Client, Job, JobFailed, NewJob, QueueFull, WaitTimeout
 from conclave.testing import Cluster
-
-
-@contextmanager
-def working(
-    queue: Queue, handler: Callable[[Job], object], concurrency: int = 1
-) -> Iterator[threading.Event]:
-    stop = threading.Event()
-    with ThreadPoolExecutor() as threads:
-        worker = threads.submit(queue.work, handler, concurrency=concurrency, stop=stop)
-        try:
-            yield stop
-        finally:
-            stop.set()
-            worker.result(WAIT)
 
 
 def test_a_worker_runs_jobs_concurrently_and_stores_results(client: Client, name: str) -> None:

@@ -154,7 +154,7 @@ class _Outcomes:
         except (TypeError, ValueError, RecursionError) as error:
             if type(result) not in self._unencodable:
                 self._unencodable.add(type(result))
-                log.warning("dropping the result of %s and others like it: %s", job, str(error))
+                log.warning("dropping results like that of %s: %s", repr(job), str(error))
             return Outcome(None)
 
     def raised(self, job: Job, error: BaseException) -> Outcome:

@@ -1,6 +1,7 @@
 """HTTP calls with failover, retries and login."""
 
 import asyncio
+import errno
 import io
 import json
 import socket
@@ -67,6 +68,7 @@ class Transport:
         self._waiting = Scopes()
         self._heard = now()
         self._failure = ""
+        self._out_of_files_until = 0.0
         self._members: dict[str, float] = {}
         self._is_balanced = False
         self._lacking: dict[str, float] = {}
@@ -140,6 +142,10 @@ class Transport:
         announce: bool = False,
     ) -> Json:
         """Sends a request to one server. If it `waits`, it also ends when the client moves on."""
+        is_squeezed = path in URGENT and now() < self._out_of_files_until
+        if is_squeezed or path == "/v1/session/open":
+            # A session thus has a connection from the start, whatever uses up the files later.
+            pool = self.renewals
         with self._failures(server):
             await self._log_in(server)
             async with (
@@ -176,7 +182,6 @@ class Transport:
         self.current = server % len(self.settings.urls)
         self.moves += 1
         self._pool.reset()
-        self.renewals.reset()
         self._waiting.interrupt(LINGER)
 
     def stream_error(self, body: Json) -> Error:
@@ -245,8 +250,10 @@ class Transport:
             raise
         except (aiohttp.ClientError, OSError) as error:
             message = f"{url}: {str(error) or 'no response'}"
-            # The client itself interrupts waits, which must not cause a failover.
-            if not isinstance(error, Interrupted):
+            if getattr(error, "errno", None) in (errno.EMFILE, errno.ENFILE):
+                self._failure, self._out_of_files_until = message, now() + ATTEMPT_TIMEOUT
+            elif not isinstance(error, Interrupted):
+                # The client itself interrupts waits, which must not cause a failover.
                 self._failure = message
                 self._leave(server, moves)
             unsent = aiohttp.ClientConnectorError | aiohttp.ConnectionTimeoutError

@@ -1,0 +1,120 @@
+"""`with` blocks that share a lock object, and blocks within blocks."""
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, asynccontextmanager, contextmanager
+from contextvars import Context
+
+import pytest
+from harness import WAIT, Proxy, contenders, post, refusal, until
+
+import conclave
+from conclave import Client, Grant, aio
+from conclave.testing import Cluster
+
+
+@pytest.mark.parametrize("uses_stack", [False, True])
+def test_blocks_release_their_own_grants(client: Client, name: str, uses_stack: bool) -> None:
+    permits = client.lock(name, limit=3)
+
+    @contextmanager
+    def permit() -> Iterator[Grant]:
+        if uses_stack:
+            with ExitStack() as stack:
+                yield stack.enter_context(permits)
+        else:
+            with permits as grant:
+                yield grant
+
+    blocks = [permit() for _ in range(3)]
+    grants = [block.__enter__() for block in blocks]
+    blocks[0].__exit__(None, None, None)
+    assert [bool(it.lost) for it in grants] == [True, False, False]
+    with ThreadPoolExecutor() as threads:
+        threads.submit(blocks[1].__exit__, None, None, None).result()
+    assert [client.is_held(name, it.token) for it in grants] == [False, False, True]
+    blocks[2].__exit__(None, None, None)
+
+
+def test_async_blocks_release_their_own_grants(cluster: Cluster, name: str) -> None:
+    async def main() -> None:
+        async with aio.connect(cluster.endpoints) as client:
+            permits = client.lock(name, limit=2)
+
+            @asynccontextmanager
+            async def permit() -> AsyncIterator[aio.Grant]:
+                async with permits as grant:
+                    yield grant
+
+            blocks = [permit(), permit()]
+            grants = [await block.__aenter__() for block in blocks]
+            await asyncio.ensure_future(blocks[0].__aexit__(None, None, None))
+            assert [bool(it.lost) for it in grants] == [True, False]
+            await blocks[1].__aexit__(None, None, None)
+
+    asyncio.run(main())
+
+
+def test_an_ambiguous_exit_robs_nobody(client: Client, name: str) -> None:
+    permits = client.lock(name, limit=3)
+    grants = [Context().run(permits.__enter__) for _ in range(2)] + [permits.__enter__()]
+    permits.__exit__(None)
+    Context().run(permits.__exit__, None)
+    assert [bool(it.lost) for it in grants] == [False, False, True]
+    Context().run(permits.__exit__, None)
+    assert all(it.lost for it in grants)
+
+
+def deadlocks(cluster: Cluster, name: str) -> bool:
+    return name in str(post(cluster.endpoints[0], "/v1/lock/deadlocks"))
+
+
+def test_a_deadlock_of_nested_blocks_is_reported(
+    client: Client, other: Client, cluster: Cluster, name: str
+) -> None:
+    def nest(client: Client, first: str, second: str) -> None:
+        with client.lock(name + first), client.lock(name + first + "inner"):
+            client.barrier(name, 2).wait()
+            client.lock(name + second, wait=WAIT).acquire()
+
+    with ThreadPoolExecutor() as threads:
+        threads.submit(nest, client, "a", "b")
+        waiting = threads.submit(nest, other, "b", "a")
+        until(lambda: deadlocks(cluster, name))
+        client.close()
+        waiting.result(WAIT)
+
+
+def test_the_tasks_of_a_block_are_no_deadlock(cluster: Cluster, name: str) -> None:
+    async def main() -> None:
+        async with aio.connect(cluster.endpoints) as client, client.lock(name + "outer"):
+            held = await asyncio.create_task(client.lock(name).acquire())
+            waiting = asyncio.create_task(client.lock(name).acquire())
+            await asyncio.to_thread(until, lambda: contenders(cluster, name) == 2)
+            assert not deadlocks(cluster, name)
+            await held.release()
+            await waiting
+
+    asyncio.run(main())
+
+
+def test_a_named_party_counts_once(client: Client, other: Client, name: str) -> None:
+    with ThreadPoolExecutor() as threads:
+        waits = [threads.submit(it.barrier(name, 2).wait, party="a") for it in (client, other)]
+        until(lambda: any(it.done() for it in waits))
+        client.barrier(name, 2).wait(party="b", wait=WAIT)
+        reasons = {getattr(it.exception(WAIT), "reason", None) for it in waits}
+    assert reasons == {"CANCELLED", None}
+
+
+def test_an_old_member_grants_nested_locks_but_names_no_parties(
+    cluster: Cluster, name: str
+) -> None:
+    with Proxy(cluster.endpoints[0]) as proxy, conclave.connect(proxy.endpoint) as client:
+        proxy.refuse_text.add(b'"party"')
+        message = "invalid request: unrecognized field name 'party' at line 1 column 69"
+        proxy.refusal = refusal(400, 3, "INVALID_ARGUMENT", message)
+        with client.lock(name), client.lock(name + "b"), pytest.raises(conclave.Error) as raised:
+            client.barrier(name, 1).wait(party="a")
+        assert raised.value.reason == "UPGRADE_UNFINISHED"

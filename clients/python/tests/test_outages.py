@@ -1,0 +1,151 @@
+"""Deadlines, leader loops and watches without a server, and proxies in between."""
+
+import asyncio
+import os
+import queue
+import signal
+import threading
+from concurrent.futures import Future, ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+from harness import WAIT, Balancer, Proxy, contenders, free_port, leader, response, server, until
+
+import conclave
+from conclave import Client, DeadlineExceeded, Leadership, aio
+from conclave.testing import Cluster
+
+
+@pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "hung"])
+def test_deadlines_hold_without_a_server(fault: signal.Signals) -> None:
+    with Cluster() as cluster, cluster.connect(ttl=600, timeout=2) as client:
+        with conclave.deadline(3), client.lock("held"):
+            os.kill(cluster.pids[0], fault)
+        with pytest.raises(DeadlineExceeded, match=cluster.endpoints[0]), conclave.deadline(0.2):
+            client.queue("q").put("x")
+        with ThreadPoolExecutor() as threads:
+            calls: list[Future[Any]] = [
+                threads.submit(client.lock("a", wait=0).acquire),
+                threads.submit(client.queue("q").take, wait=0.1),
+                threads.submit(client.counter("c").wait, 1, wait=0.1),
+                threads.submit(client.barrier("b", 2).wait, wait=0.1),
+            ]
+            for call in calls:
+                assert isinstance(call.exception(WAIT), DeadlineExceeded)
+
+
+def test_a_deadline_withdraws_a_wait(client: Client, cluster: Cluster, name: str) -> None:
+    with client.lock(name):
+        with pytest.raises(DeadlineExceeded), conclave.deadline(0.2), conclave.deadline(600):
+            client.lock(name).acquire()
+        until(lambda: contenders(cluster, name) == 1)
+
+
+def test_a_leader_loop_outlasts_an_outage(cluster: Cluster, tmp_path: Path) -> None:
+    port, stop = free_port(), threading.Event()
+    terms: queue.Queue[Leadership] = queue.Queue()
+
+    def serve(leadership: Leadership) -> None:
+        terms.put(leadership)
+        leadership.wait_lost()
+        leadership.check()
+
+    with (
+        ThreadPoolExecutor() as threads,
+        conclave.connect(f"127.0.0.1:{port}", ttl=3, timeout=0.2) as client,
+    ):
+        loop = threads.submit(client.election("e").lead, serve, stop=stop)
+        for _ in range(2):
+            with server(cluster.binary, tmp_path, port):
+                term = terms.get(timeout=WAIT)
+            assert term.wait_lost(WAIT)
+        stop.set()
+        loop.result(WAIT)
+
+
+def test_an_async_term_is_cancelled_when_it_ends(cluster: Cluster, name: str) -> None:
+    async def main() -> None:
+        async with aio.connect(cluster.endpoints) as client, asyncio.timeout(WAIT):
+            terms = []
+
+            async def serve(leadership: aio.Leadership) -> None:
+                terms.append(leadership.token)
+                if len(terms) == 2:
+                    raise ValueError
+                await client.force_release(name, "test")
+                await asyncio.Event().wait()
+
+            with pytest.raises(ValueError):
+                await client.election(name).lead(serve)
+            assert await client.election(name).leader() is None
+
+    asyncio.run(main())
+
+
+def test_a_watch_reports_a_server_without_its_data(cluster: Cluster, tmp_path: Path) -> None:
+    port = free_port()
+    with conclave.connect(f"127.0.0.1:{port}") as client:
+        with server(cluster.binary, tmp_path / "first", port):
+            events = client.keys.watch("k")
+            client.keys.put("k", "x")
+            assert events.next(WAIT).value == b"x"
+        with server(cluster.binary, tmp_path / "second", port):
+            with pytest.raises(conclave.Error) as raised:
+                events.next(WAIT)
+            assert raised.value.reason == "REVISION_COMPACTED"
+
+
+def test_a_session_leaves_hung_connections(cluster: Cluster, name: str) -> None:
+    with Balancer(cluster.endpoints) as front, conclave.connect(front.endpoint, ttl=4) as client:
+        grant = client.lock(name).acquire()
+        # Leaves more idle connections than there is time to try.
+        with ThreadPoolExecutor(30) as threads:
+            list(threads.map(lambda n: client.queue(name).take(wait=0.3), range(30)))
+        front.hung |= set(front.connections)
+        assert grant.wait_lost(4.5) is None
+        grant.release()
+
+
+def test_a_watch_leaves_a_hung_member_behind_one_address(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("conclave._transport.MEMBER_MISSED", 1)
+    monkeypatch.setattr("conclave._transport.MEMBER_HUNG", 4)
+    with Cluster(3) as cluster:
+        healthy = leader(cluster)
+        with (
+            Balancer([cluster.endpoints[healthy - 1]]) as front,
+            conclave.connect(front.endpoint) as client,
+        ):
+            events = client.keys.watch("k")
+            client.keys.put("k", "before")
+            assert events.next(WAIT).value == b"before"
+            # The watches take the idle connections, so no call can notice the hung member.
+            others = [client.election("e").observe() for _ in range(3)]
+            assert [it.next(WAIT) for it in others] == [None] * 3
+            front.ports = [int(cluster.endpoints[healthy].split(":")[1])]
+            os.kill(cluster.pids[healthy - 1], signal.SIGSTOP)
+            client.timestamp()
+            with conclave.connect(cluster.endpoints[healthy]) as direct:
+                direct.keys.put("k", "after")
+            assert events.next(WAIT).value == b"after"
+
+
+@pytest.mark.parametrize("page", ["<html>", {"message": "too large"}], ids=["html", "json"])
+def test_a_proxys_413_is_final(cluster: Cluster, name: str, page: object) -> None:
+    with Proxy(cluster.endpoints[0]) as proxy, conclave.connect(proxy.endpoint) as client:
+        proxy.refuse.add(b"/v1/queue/submit")
+        proxy.refusal, proxy.reset = response(413, page), True
+        for size in (1, 1_000_000, 10_000_000):
+            with pytest.raises(conclave.InvalidArgument) as raised, conclave.deadline(WAIT):
+                client.queue(name).put(bytes(size))
+            assert raised.value.reason == "REQUEST_TOO_LARGE"
+
+
+def test_a_proxys_502_in_json_is_retried(cluster: Cluster) -> None:
+    with (
+        Proxy(cluster.endpoints[0]) as proxy,
+        conclave.connect([proxy.endpoint, cluster.endpoints[0]]) as client,
+    ):
+        proxy.refuse.add(b"/v1/oracle/get")
+        proxy.refusal = response(502, {"message": "no upstream"})
+        assert client.timestamp()

@@ -1,0 +1,106 @@
+"""More waiting calls than connections."""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+
+import pytest
+from harness import WAIT, contenders, run, until
+
+import conclave
+from conclave import Client, aio
+from conclave.testing import Cluster
+
+FEW_FILES = """
+import asyncio, os, resource, sys, conclave
+resource.setrlimit(resource.RLIMIT_NOFILE, (128, 128))
+name, client = sys.argv[1], conclave.aio.connect(ttl=5)
+
+async def visit(name):
+    async with client.lock(name):
+        await client.counter(sys.argv[1]).add()
+
+async def crowd():
+    names = [name] * 150 + [f"{name}/{n}" for n in range(150)]
+    held = [await client.lock(it).acquire() for it in set(names)]
+    visits = asyncio.gather(*map(visit, names))
+    await asyncio.sleep(3)
+    await visit(name + "free")
+    await asyncio.gather(*(it.release() for it in held), visits)
+    print(await client.counter(name).get())
+
+async def leak():
+    async with client.lock(name) as grant:
+        try:
+            while True:
+                os.dup(0)
+        except OSError:
+            pass
+        # These take the idle connections, and then fail to open more.
+        streams = [await client.election(name + "e").observe() for _ in range(5)]
+        assert not await grant.wait_lost(5.5)
+    print("released")
+
+asyncio.run(globals()[sys.argv[2]]())
+"""
+
+
+def test_waiters_do_not_use_up_the_files(cluster: Cluster, name: str) -> None:
+    assert run(cluster, FEW_FILES, name, "crowd") == "301"
+
+
+def test_renewals_and_releases_need_no_new_file(cluster: Cluster, name: str) -> None:
+    assert run(cluster, FEW_FILES, name, "leak") == "released"
+
+
+def with_all_slots_taken(
+    cluster: Cluster, name: str, test: Callable[[aio.Client], Awaitable[None]]
+) -> None:
+    async def main() -> None:
+        async with aio.connect(cluster.endpoints, max_waits=1) as client, asyncio.timeout(WAIT):
+            await client.lock(name).acquire()
+            waiting = asyncio.create_task(client.lock(name).acquire())
+            await asyncio.to_thread(until, lambda: contenders(cluster, name) == 2)
+            await test(client)
+            waiting.cancel()
+
+    asyncio.run(main())
+
+
+def test_waits_without_a_slot_succeed(cluster: Cluster, name: str) -> None:
+    async def test(client: aio.Client) -> None:
+        queue, counter = client.queue(name), client.counter(name)
+        held, number = await client.lock(name + "b").acquire(), await queue.put("x", keep_result=60)
+        (job,) = await queue.take()
+        waits = asyncio.gather(
+            client.lock(name + "b").acquire(), counter.wait(1), queue.take(), queue.result(number)
+        )
+        await asyncio.sleep(0.3)
+        await asyncio.gather(held.release(), counter.add(), queue.put("y"), job.complete())
+        await waits
+        await asyncio.gather(*(client.barrier(name, 3).wait() for _ in range(3)))
+
+    with_all_slots_taken(cluster, name, test)
+
+
+def test_waits_without_a_slot_time_out(cluster: Cluster, name: str) -> None:
+    async def test(client: aio.Client) -> None:
+        assert await client.queue(name).take(wait=0.1) == []
+        for wait in (
+            client.lock(name, wait=0.1).acquire(),
+            client.lock(name, shared=True, wait=0.1).acquire(),
+            client.barrier(name, 2).wait(wait=0.1),
+        ):
+            with pytest.raises(conclave.WaitTimeout):
+                await wait
+
+    with_all_slots_taken(cluster, name, test)
+
+
+def test_a_long_wait_is_logged(
+    client: Client, name: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with client.lock(name), caplog.at_level(logging.INFO), pytest.raises(conclave.WaitTimeout):
+        monkeypatch.setattr("conclave._waits.LOG_AFTER", 0.01)
+        client.lock(name, wait=0.2).acquire()
+    assert caplog.messages == [f"waiting for the lock {name!r}"]
