@@ -96,7 +96,8 @@ func (c caller) Invoke(outer context.Context, method string, request, response a
 			c.prepare(last)
 		}
 		sent := time.Now()
-		failure := c.attempt(ctx, retries.limit, method, request, response)
+		// The loop has checked the session's deadline. Each further check would cost a system call.
+		failure := c.attempt(ctx.Context, retries.limit, method, request, response)
 		if failure == nil {
 			return nil
 		}

@@ -92,7 +92,10 @@ func (cs *claims) run(ctx context.Context) {
 // poll waits until one of the claims ends, and then asks for the next round.
 func (cs *claims) poll(ctx context.Context, part []*pb.JobClaim) {
 	request := &pb.WaitClaimsRequest{Claims: part, WaitMs: pollMs}
-	response, err := pb.NewQueueClient(cs.client.polling()).WaitClaims(ctx, request)
+	// Behind a proxy, only the missing response shows that a member hangs.
+	bounded, cancel := context.WithTimeout(ctx, pollMs*time.Millisecond+pingPause)
+	defer cancel()
+	response, err := pb.NewQueueClient(cs.client.polling()).WaitClaims(bounded, request)
 	for _, ended := range response.GetEnded() {
 		cs.end(ended.GetClaim(), ended.State)
 	}

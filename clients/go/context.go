@@ -24,7 +24,7 @@ func (c *checked) Done() <-chan struct{} {
 }
 
 // within returns a child of parent that also ends with life, and with its cause.
-func within(parent, life context.Context) (context.Context, context.CancelCauseFunc) {
+func within(parent, life context.Context) (*checked, context.CancelCauseFunc) {
 	ctx, cancel := context.WithCancelCause(parent)
 	check := func() {
 		// The parent may be checked too. Its end reaches ctx by itself.

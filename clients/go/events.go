@@ -92,7 +92,7 @@ func (s *Session) watch() {
 		}
 		return stream, err
 	}
-	events := source[*pb.SessionEvent]{open: open, subject: slog.String("session", fmt.Sprintf("%x", s.id))}
+	events := source[*pb.SessionEvent]{open: open, greets: true, subject: slog.String("session", fmt.Sprintf("%x", s.id))}
 	for {
 		err := follow(s.life, s.client, events, s.deliver)
 		s.heard(err)

@@ -23,6 +23,8 @@ type source[T any] struct {
 	subject slog.Attr
 	// patience limits the retries before the first message; 0: no limit.
 	patience time.Duration
+	// greets: every attempt begins with a message, so silence means a hung member.
+	greets bool
 }
 
 // follow passes a stream's messages to handle, and reopens it after temporary failures and when
@@ -38,9 +40,12 @@ func follow[T any](outer context.Context, c *Client, from source[T], handle func
 		l, tenure := c.members.pick()
 		attempt, stop := within(ctx, tenure)
 		sent, disarm := time.Now(), func() bool { return false }
+		expire := func() { stop(context.DeadlineExceeded) }
 		if retries.patience > 0 {
 			// A hung member must not use up the time in which another one could respond.
-			disarm = time.AfterFunc(min(retries.limit, retries.patience-time.Since(retries.started)), func() { stop(context.DeadlineExceeded) }).Stop
+			disarm = time.AfterFunc(min(retries.limit, retries.patience-time.Since(retries.started)), expire).Stop
+		} else if from.greets {
+			disarm = time.AfterFunc(2*retries.limit, expire).Stop
 		}
 		// A resumed stream may have nothing to deliver, so its acceptance ends the outage.
 		wasAccepted := false
@@ -67,7 +72,7 @@ func follow[T any](outer context.Context, c *Client, from source[T], handle func
 			failure = newError(ErrUnavailable, "the member did not respond")
 		}
 		// Proxies end streams that are silent for long. If the member is at fault, the retry fails too.
-		isWorn := wasAccepted && retries.patience == 0 && time.Since(sent) > attemptTimeout
+		isWorn := wasAccepted && context.Cause(attempt) != context.DeadlineExceeded && time.Since(sent) > attemptTimeout
 		if failure = failure.at(l.member); !isWorn && tenure.Err() == nil {
 			c.noteFailure(l, tenure, failure)
 		}

@@ -69,8 +69,8 @@ func (d *driver) reply(ctx context.Context, id, verb string, arguments []string)
 		fmt.Println(id, "error ABORTED")
 	case errors.As(err, &failure) && errors.As(err, new(explained)):
 		reason := failure.Reason
-		if reason == conclave.ErrInterrupted {
-			reason = conclave.ErrUnavailable // Only its deadline interrupts such a command.
+		if reason == conclave.ErrInterrupted || reason == conclave.ErrSessionExpired {
+			reason = conclave.ErrUnavailable // No server responded before its deadline, or the session's.
 		}
 		fmt.Println(id, "error", string(reason), strings.Join(strings.Fields(err.Error()), " "))
 	case errors.As(err, &failure):
