@@ -170,7 +170,9 @@ func (c *Client) noteFailure(l *link, tenure context.Context, failure *Error) {
 		return
 	}
 	c.trouble.Store(failure)
-	if failure.blamesMember() && tenure.Err() == nil {
+	// Leaving a member that is merely busy would repeat all waits, and make that worse.
+	isBusy := failure.code == codes.DeadlineExceeded && l.isBacklogged()
+	if failure.blamesMember() && !isBusy && tenure.Err() == nil {
 		c.members.leave(l)
 	}
 }

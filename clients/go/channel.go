@@ -79,7 +79,9 @@ func (c caller) multiplex(ctx context.Context, l *link, token, method string, re
 		ch = l.channelFor(token)
 		call = ch.call(ctx, named)
 	}
-	if call.err == nil {
+	if call.err == errRetired {
+		call.err = status.FromContextError(ctx.Err()).Err()
+	} else if call.err == nil {
 		call.err = proto.Unmarshal(call.response, response.(proto.Message))
 	}
 	if call.err == nil {
@@ -121,6 +123,20 @@ func (l *link) channelFor(token string) *channel {
 	return ch
 }
 
+// isBacklogged reports whether so many calls are pending that the member may merely be slow to
+// respond. If it hangs, a ping or a renewal shows that.
+func (l *link) isBacklogged() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	pending := 0
+	for _, ch := range l.channels {
+		ch.mu.Lock()
+		pending += len(ch.pending)
+		ch.mu.Unlock()
+	}
+	return pending > frameCallsMax
+}
+
 // call returns when there is a response, the stream has failed, or ctx has ended.
 func (ch *channel) call(ctx context.Context, request *pb.MethodCall) channelCall {
 	call := &channelCall{done: make(chan struct{})}
@@ -156,7 +172,6 @@ func (ch *channel) abandon(tag uint64, cause error) {
 	defer ch.mu.Unlock()
 	if call, ok := ch.pending[tag]; ok {
 		failure := fromStatus(status.FromContextError(cause).Err(), call.isSent)
-		// Leaving a member that is merely busy would repeat all waits, and make that worse.
 		failure.isBlameless = ch.successes > call.successes
 		ch.finish(tag, nil, failure)
 	}

@@ -29,7 +29,7 @@ func (c *Client) reportLongWait(wanted subject) (done func()) {
 	}
 }
 
-// describe returns log attributes. They name a lock's holder if the cluster tells it at once.
+// describe returns log attributes. They name a lock's holder if the cluster tells it in time.
 func (c *Client) describe(wanted subject) []any {
 	attributes := []any{wanted.kind, wanted.name}
 	if failure := c.trouble.Load(); failure != nil {
@@ -39,7 +39,7 @@ func (c *Client) describe(wanted subject) []any {
 	} else if wanted.kind != kindLock {
 		return attributes
 	}
-	ctx, cancel := context.WithTimeout(c.life, attemptTimeout)
+	ctx, cancel := context.WithTimeout(c.life, c.config.Timeout/2)
 	defer cancel()
 	l, _ := c.members.pick()
 	defer l.release()

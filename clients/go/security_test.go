@@ -45,6 +45,7 @@ func TestCertificatesAreReloaded(t *testing.T) {
 	}
 	switchToNewCluster()
 	p.config.TLS = must(conclave.LoadTLS(file("CONCLAVE_CACERT"), file("CONCLAVE_CERT"), file("CONCLAVE_KEY")))(t)
+	p.config.Timeout = patience
 	client, log := logging(t, p.config)
 	must(client.Timestamp(ctx))(t)
 	switchToNewCluster()

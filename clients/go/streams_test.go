@@ -71,7 +71,7 @@ func TestObserverWarnsOncePerOutageAndContinues(t *testing.T) {
 		equal(t, logged(), outage+1)
 		p.isDown.Store(false)
 		eventually(t, func() bool { return errOf(election.Leader(ctx)) == nil })
-		time.Sleep(time.Second) // The observer retries within half of this.
+		time.Sleep(2 * time.Second) // The observer retries within a quarter of this.
 	}
 	term := must(shared.Client(t).Election(name).Campaign(ctx, nil))(t).Token()
 	leader := receive(t, leaders)

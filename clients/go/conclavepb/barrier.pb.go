@@ -25,8 +25,9 @@ type WaitBarrierRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 1 to 1,024 bytes.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Without a session and a number, the wait ends with the call, and after a minute at most. It is
-	// then not safe to retry, since the party stays for that long if its member crashes.
+	// Without a session and a number, the wait ends with the call, and after a minute at most
+	// (50 s by default). It is then not safe to retry, since the party stays for that long if its
+	// member crashes.
 	SessionId int64 `protobuf:"varint,2,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
 	// Required with a session; used to withdraw the wait.
 	Number *RequestNumber `protobuf:"bytes,3,opt,name=number,proto3" json:"number,omitempty"`

@@ -321,7 +321,8 @@ func (x *SetCounterResponse) GetHeader() *ResponseHeader {
 type WaitCounterRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Without a session and a number, the wait ends with the call, and after a minute at most.
+	// Without a session and a number, the wait ends with the call, and after a minute at most
+	// (50 s by default).
 	SessionId int64 `protobuf:"varint,2,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
 	// Required with a session; used to withdraw the wait.
 	Number  *RequestNumber `protobuf:"bytes,3,opt,name=number,proto3" json:"number,omitempty"`
