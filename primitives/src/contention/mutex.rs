@@ -162,7 +162,7 @@ fn acquire_plain(
 /// Whether a call to etcd's lock service shares this native contender.
 pub(super) fn is_joined(context: &Context<'_>, record: &Record) -> bool {
     let mark = context.overlay.get(&plain_wait_key(&record.key));
-    mark.is_some_and(|mark| mark.value == JOINED && mark.mod_revision > record.create_revision)
+    mark.is_some_and(|mark| mark.value == JOINED)
 }
 
 /// Handles an acquire whose key already exists. It shares the grant if both are reentrant and have
@@ -270,6 +270,9 @@ pub(crate) fn force_release(
     match value::lock_delay_value(&record, context.now()) {
         Some(left) if was_granted && !skip_delay => {
             context.gives_back();
+            if is_joined(context, &record) {
+                context.overlay.delete(&plain_wait_key(&record.key));
+            }
             context.overlay.put(record.key, left, None);
         }
         _ => remove_key(contenders, context, &record.key),

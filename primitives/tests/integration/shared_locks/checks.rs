@@ -92,7 +92,10 @@ fn grants(state: &State<Primitives>, model: &Model) {
 }
 
 fn nothing_leaks(state: &State<Primitives>, model: &Model) {
-    let companions = model.keys.iter().filter(|key| key.companion.is_some());
+    let companions = model
+        .keys
+        .iter()
+        .filter(|key| key.companion.is_some() || key.is_joined);
     assert_eq!(
         state.keyspace().len(),
         model.keys.len() + companions.count()

@@ -29,6 +29,8 @@ pub(super) struct Key {
     /// `None` for any value that no native lock wrote.
     pub(super) value: Option<Value>,
     pub(super) companion: Option<Companion>,
+    /// An etcd call has found it with a native value.
+    pub(super) is_joined: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -244,6 +246,7 @@ impl Model {
             set: Vec::new(),
             value,
             companion: None,
+            is_joined: false,
         };
         self.keys.push(key.clone());
         self.keys.sort_by_cached_key(Key::place);
@@ -322,14 +325,17 @@ impl Model {
                 if let Some(companion) = &mut self.change(&key).companion {
                     companion.request = 0;
                 }
+                self.change(&key).is_joined |= key.native().is_some();
                 return Ok(Accepted::Reply(key.granted()));
             }
             Some(key) => key,
             None => self.create(who, Some(who.session), None),
         };
         if !self.holds(&key) && key.native().is_none() {
-            self.change(&key).companion = Some(companion);
+            let key = self.change(&key);
+            (key.companion, key.is_joined) = (Some(companion), false);
         }
+        self.change(&key).is_joined |= key.native().is_some();
         Ok(Accepted::Waits(key.place()))
     }
 
@@ -390,7 +396,7 @@ impl Model {
         if !key.mode.is_shared() {
             let has_the_record = |it: &Key| it.token == token && !it.set.is_empty();
             let is_taken = key.set.is_empty() && self.keys.iter().any(has_the_record);
-            if is_taken || key.native().is_none_or(|it| it.holds.len() > 1) {
+            if is_taken || key.is_joined || key.native().is_none_or(|it| it.holds.len() > 1) {
                 return Err(Invalid::Downgrade.into());
             }
             let key = self.change(&key);
@@ -429,7 +435,7 @@ impl Model {
             ..value.clone()
         };
         let key = self.change(key);
-        (key.lease, key.value) = (None, Some(value));
+        (key.lease, key.value, key.is_joined) = (None, Some(value), false);
     }
 
     pub(super) fn end(&mut self, session: SessionId, reason: EndReason) {
@@ -459,6 +465,7 @@ impl Model {
         if let Some(old) = self.get(who) {
             let key = self.change(&old);
             key.companion.take_if(|_| lease != old.lease);
+            key.is_joined &= lease == old.lease;
             (key.lease, key.value) = (lease, value.clone());
             if old.set.is_empty() && (old.delay().is_none() || key.delay().is_some()) {
                 return;
