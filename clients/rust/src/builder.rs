@@ -89,7 +89,7 @@ impl ClientBuilder {
     }
 
     /// Authenticates all calls with this token, such as a third-party JWT that the cluster accepts.
-    /// It cannot be refreshed: once it expires, calls fail.
+    /// Once it expires, calls fail; see [`ClientBuilder::token_file`].
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if the token contains invalid characters.
@@ -99,6 +99,21 @@ impl ClientBuilder {
             message: "the token contains invalid characters".to_owned(),
         })?;
         self.login = Some(login);
+        Ok(self)
+    }
+
+    /// Like [`ClientBuilder::token`], with the token in this file. When a server rejects the token,
+    /// the file is read again, so another program can replace it before it expires.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if the file cannot be read or contains invalid characters.
+    pub fn token_file(mut self, file: impl Into<PathBuf>) -> Result<Self, Error> {
+        let file = file.into();
+        let login = Login::with_token_file(file.clone());
+        self.login = Some(login.map_err(|error| Error::InvalidArgument {
+            reason: "INVALID_TOKEN".to_owned(),
+            message: format!("cannot read a token from {}: {error}", file.display()),
+        })?);
         Ok(self)
     }
 

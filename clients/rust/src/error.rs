@@ -8,7 +8,7 @@ use tonic_types::StatusExt as _;
 use crate::session_state::LossReason;
 
 /// The domain of the error details that Conclave servers send.
-const ERROR_DOMAIN: &str = "conclave.dev";
+pub(crate) const ERROR_DOMAIN: &str = "conclave.dev";
 /// The reason for a call that needs a newer version than some member runs.
 pub(crate) const UPGRADE_UNFINISHED: &str = "UPGRADE_UNFINISHED";
 
@@ -196,6 +196,11 @@ impl Error {
             Error::Server { reason, .. } if reason == "Unimplemented" => Error::older_server(),
             error => error,
         }
+    }
+
+    /// Whether a member is too old for the call.
+    pub(crate) fn is_upgrade_unfinished(&self) -> bool {
+        matches!(self, Error::Server { reason, .. } if reason == UPGRADE_UNFINISHED)
     }
 
     fn older_server() -> Error {

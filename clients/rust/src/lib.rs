@@ -47,6 +47,7 @@
 //! - `primitives`: [`LockGuard`], [`Leadership`], [`Observer`], [`Counter`], [`Barrier`],
 //!   [`Sequence`] and timestamps;
 //! - `queue`: [`Queue`], [`Claim`] and [`Worker`], and [`QueueAdmin`] for operators;
+//! - `outage`: deadlines, and the worker and leader loop that replace a lost session;
 //! - `kv`: [`Kv`], [`WatchStream`] and [`Lease`];
 //! - [`config`]: history, rollback, import and export of keys;
 //! - `namespace`: the prefix of [`Client::namespace`];
@@ -80,6 +81,7 @@ mod discovery;
 mod error;
 mod kv;
 mod namespace;
+mod outage;
 mod primitives;
 mod queue;
 mod resume;

@@ -1,6 +1,7 @@
 //! Job queues used through a session: enqueuing and claiming jobs.
 
 pub(crate) mod admin;
+pub(crate) mod claim_watch;
 pub(crate) mod job;
 pub(crate) mod outcome;
 pub(crate) mod work;
@@ -27,8 +28,8 @@ use self::{
 use crate::{
     error::Error,
     session::{
-        Session,
-        numbered::{self, ask, long_poll, repeat, retry_until_response, wait_ms},
+        Core, Session,
+        numbered::{self, ask, ask_now, long_poll, repeat, retry_until_response, wait_ms},
         renewals::Renewable as _,
     },
     transport::{
@@ -347,6 +348,17 @@ impl Take {
     async fn run(self) -> Result<Vec<Claim>, Error> {
         let core = self.queue.session.core();
         core.namespace.allow_queues()?;
+        let line = || format!("queue {}", self.queue.name);
+        let request = |wait| self.request(wait);
+        match core.window.wait(line, self.wait, request).await {
+            Err(Error::WaitTimedOut) => Ok(Vec::new()),
+            claims => claims,
+        }
+    }
+
+    /// Fails with [`Error::WaitTimedOut`] if there are no jobs.
+    async fn request(&self, wait: Option<Duration>) -> Result<Vec<Claim>, Error> {
+        let core = self.queue.session.core();
         let mut pending = PendingTake {
             request: core.begin_request()?,
             call: TakeJobsRequest {
@@ -362,8 +374,8 @@ impl Take {
         };
         let started = Instant::now();
         let attempt = || {
-            let left = self.wait.map(|wait| wait.saturating_sub(started.elapsed()));
-            pending.attempt(self.wait, left)
+            let left = wait.map(|wait| wait.saturating_sub(started.elapsed()));
+            pending.attempt(wait, left)
         };
         let taken = retry_until_response(core, pending.request, attempt).await;
         pending.is_over = true;
@@ -371,6 +383,7 @@ impl Take {
         // After a suspend, the response may contain jobs that have since been reassigned.
         match core.lost_now() {
             Some(reason) => Err(Error::SessionLost(reason)),
+            None if taken.jobs.is_empty() => Err(Error::WaitTimedOut),
             None => Ok(claims(&self.queue, taken)),
         }
     }
@@ -463,37 +476,47 @@ impl Finish {
     /// Sends the report. A background task retries until the cluster responds, even if the returned
     /// future is dropped.
     pub(crate) fn send(
-        self,
+        mut self,
         session: &Session,
     ) -> impl Future<Output = Result<v1::FinishJobsResponse, Error>> + Send + use<> {
         let session = session.clone();
         let runtime = session.core().transport().runtime().clone();
         let sent = runtime.spawn(async move {
-            let core = session.core();
-            let is_newer =
-                self.results.len() + self.snoozes.len() > 0 || self.jobs.iter().any(has_options);
-            let attempt = |number| {
-                let call = FinishJobsRequest {
-                    session_id: core.id(),
-                    number: Some(number),
-                    acks: self.acks.clone(),
-                    nacks: self.nacks.clone(),
-                    extensions: self.extensions.clone(),
-                    releases: self.releases.clone(),
-                    jobs: self.jobs.clone(),
-                    guard: self.guard.clone(),
-                    results: self.results.clone(),
-                    snoozes: self.snoozes.clone(),
-                };
-                let call = Renamed(is_newer.then_some("Queue/Complete"), call);
-                long_poll(core.transport(), Some(LONG_CALL), Some(LONG_CALL), call)
-            };
-            ask(core, attempt).await
+            match self.ask(session.core()).await {
+                Err(error) if self.are_results_optional && error.is_upgrade_unfinished() => {
+                    let results = std::mem::take(&mut self.results);
+                    self.acks.extend(results.iter().filter_map(|it| it.claim));
+                    self.ask(session.core()).await
+                }
+                finished => finished,
+            }
         });
         async {
             sent.await
                 .expect("the task does not panic and is not aborted")
         }
+    }
+
+    async fn ask(&self, core: &Core) -> Result<v1::FinishJobsResponse, Error> {
+        let is_newer =
+            self.results.len() + self.snoozes.len() > 0 || self.jobs.iter().any(has_options);
+        let attempt = |number| {
+            let call = FinishJobsRequest {
+                session_id: core.id(),
+                number: Some(number),
+                acks: self.acks.clone(),
+                nacks: self.nacks.clone(),
+                extensions: self.extensions.clone(),
+                releases: self.releases.clone(),
+                jobs: self.jobs.clone(),
+                guard: self.guard.clone(),
+                results: self.results.clone(),
+                snoozes: self.snoozes.clone(),
+            };
+            let call = Renamed(is_newer.then_some("Queue/Complete"), call);
+            long_poll(core.transport(), Some(LONG_CALL), Some(LONG_CALL), call)
+        };
+        ask_now(core, attempt).await
     }
 }
 

@@ -227,6 +227,7 @@ fn adopt_grants(
             revision,
         };
         let contended = Contended {
+            party: String::new(),
             name: lock,
             others: other_locks,
             is_shared: shared,
@@ -251,6 +252,7 @@ fn adopt_grants(
         wanted.retain(|other| *other != request);
         let session = resumed.session.clone();
         let contended = Contended {
+            party: String::new(),
             name: grant.lock,
             others: grant.other_locks,
             is_shared: grant.shared,

@@ -8,6 +8,7 @@ pub(crate) mod grants;
 pub(crate) mod numbered;
 pub(crate) mod renewals;
 pub mod requests;
+pub(crate) mod window;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,6 +32,7 @@ use self::{
     grants::Grants,
     renewals::{Renewable, keep_alive},
     requests::Requests,
+    window::Window,
 };
 use crate::{
     client::Client,
@@ -41,9 +43,9 @@ use crate::{
         barrier::Barrier, contention::Contended, counter::Counter, election::Campaign,
         lock::LockRequest, sequence::Sequence,
     },
-    queue::Queue,
+    queue::{Queue, claim_watch::ClaimWatch},
     session_state::{LossReason, SessionState, Status},
-    transport::{CALL_TIMEOUT, Failed, Transport},
+    transport::{CALL_TIMEOUT, Failed, Transport, connections::Api},
 };
 
 /// Options for opening a session.
@@ -60,6 +62,9 @@ pub struct SessionOptions {
 
 /// A live session. Cheap to clone. It is closed by [`Session::close`], or when the last clone and
 /// the last [`crate::LockGuard`] are dropped.
+///
+/// Any number of calls may be in progress. Beyond 1,024 waits, further ones may queue in the client,
+/// where other clients can overtake them. Renewals, releases and reports on jobs never queue.
 ///
 /// ```no_run
 /// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {
@@ -96,6 +101,8 @@ pub(crate) struct Core {
     transport: Arc<Transport>,
     events: Arc<Events>,
     pub(crate) namespace: Namespace,
+    pub(crate) window: Window,
+    pub(crate) claims: ClaimWatch,
     life: Mutex<SessionInner>,
     status: watch::Sender<Status>,
     /// Wakes tasks that wait for the loss of the session or of a grant.
@@ -218,6 +225,8 @@ impl Session {
             transport: Arc::clone(&client.transport),
             events: Arc::clone(&client.events),
             namespace: client.namespace.clone(),
+            window: Window::default(),
+            claims: ClaimWatch::default(),
             life: Mutex::new(SessionInner {
                 state,
                 requests,
@@ -378,7 +387,7 @@ impl Core {
 
     /// The ID to send with a request, which also acknowledges finished requests.
     pub(crate) fn number(&self, request: u64) -> RequestNumber {
-        self.life().requests.number(request)
+        self.life().requests.next_number(request)
     }
 
     pub(crate) fn end_request(&self, request: u64) {
@@ -515,6 +524,8 @@ impl Core {
 }
 
 impl Renewable for Core {
+    const API: Api = Api::Native;
+
     fn transport(&self) -> &Arc<Transport> {
         &self.transport
     }

@@ -5,11 +5,14 @@ mod backoff;
 pub(crate) mod connections;
 pub(crate) mod contact;
 pub(crate) mod idle_timeout;
+pub(crate) mod link;
 pub(crate) mod login;
 pub(crate) mod multiplexer;
 pub(crate) mod pages;
 pub(crate) mod polled;
+mod proxy;
 pub(crate) mod routes;
+mod unary;
 
 use std::{
     mem,
@@ -35,13 +38,15 @@ pub(crate) use self::backoff::Backoff;
 use self::{
     connections::{Api, Connections, Security, Timeouts},
     idle_timeout::Line,
+    link::{Connection, Suspicion},
     login::Channel,
-    multiplexer::{Call, Calls},
+    multiplexer::{Call, Calls, MOVED},
     routes::Routes,
 };
 use crate::{
     clock,
     error::{Error, Failure},
+    session_state::Micros,
 };
 
 /// How long a call outside a session is retried. Longer than a leader election takes.
@@ -58,6 +63,8 @@ pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(86_400);
 pub(crate) const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// The minimum interval between leader searches.
 const SEARCH_PAUSE: Duration = Duration::from_secs(1);
+/// How old a connection must be before a failed call replaces it.
+const RECONNECT_AFTER: Micros = 1_000_000;
 
 /// The servers of one client, shared by its sessions and calls.
 #[derive(Debug)]
@@ -76,6 +83,8 @@ struct Servers {
     security: Security,
     timeouts: Timeouts,
     searched: Option<Instant>,
+    /// When and why an attempt last failed, unless a server has responded since.
+    failure: Option<(Micros, String)>,
 }
 
 #[derive(Debug)]
@@ -83,6 +92,20 @@ pub(crate) struct Failed {
     pub(crate) failure: Failure,
     /// Whether the next attempt goes to another server.
     pub(crate) moved: bool,
+}
+
+impl Failed {
+    /// Calls `suspect` if a new connection may help the call sent at `sent`: the server is silent,
+    /// or it cannot serve and there is no other address.
+    pub(crate) fn suspect(&self, sent: Micros, suspect: impl FnOnce(Suspicion)) {
+        if let Failure::NotApplied { is_reached, .. } | Failure::Unknown { is_reached, .. } =
+            self.failure
+            && !(is_reached && self.moved)
+        {
+            let age_min = RECONNECT_AFTER;
+            suspect(Suspicion { sent, age_min });
+        }
+    }
 }
 
 /// A response whose header carries information about the cluster.
@@ -206,6 +229,7 @@ impl Transport {
             security,
             timeouts,
             searched: None,
+            failure: None,
         };
         let runtime = Handle::current();
         servers.connect_new(&runtime);
@@ -220,11 +244,19 @@ impl Transport {
         &self.runtime
     }
 
-    /// The current server's index, and its channel for this API.
+    /// The current server's index, and a channel for one long-lived stream of this API. Keep the
+    /// channel for as long as the stream.
     pub(crate) fn server(&self, api: Api) -> (usize, Channel) {
+        let (index, _, channel) = self.connection(api);
+        (index, channel)
+    }
+
+    /// Like [`Transport::server`], and also returns the channel's connection.
+    pub(crate) fn connection(&self, api: Api) -> (usize, Arc<Connection>, Channel) {
         let servers = self.servers();
         let index = servers.routes.current();
-        (index, servers.connections[index].channel(api))
+        let (connection, channel) = servers.connections[index].link(api).for_stream();
+        (index, connection, channel)
     }
 
     /// The current server's index, and its stream for calls of type `C`.
@@ -237,6 +269,12 @@ impl Transport {
     /// The server for a hedged attempt while the `silent` ones have not responded.
     pub(crate) fn hedge_server(&self, silent: &[usize]) -> usize {
         self.servers().routes.hedge_server(silent, clock::now())
+    }
+
+    /// Makes the next renewal at `index` use a new connection, since one sent at `sent` is late.
+    pub(crate) fn renewal_is_late(&self, index: usize, api: Api, sent: Micros) {
+        let suspicion = Suspicion { sent, age_min: 0 };
+        self.servers().connections[index].suspect_renewals(api, suspicion);
     }
 
     /// Records that another server responded before the one at `index`, despite being called later.
@@ -265,7 +303,7 @@ impl Transport {
         let servers = self.servers();
         let addresses = servers.routes.addresses().map(str::to_owned);
         let connections = servers.connections.iter();
-        let channels = connections.map(|server| server.channel(Api::Native));
+        let channels = connections.map(|server| server.link(Api::Native).current().channel.clone());
         addresses.zip(channels).collect()
     }
 
@@ -287,9 +325,11 @@ impl Transport {
         request: C,
     ) -> Result<C::Response, Failed> {
         let calls = self.servers().connections[index].calls::<C>();
+        let sent = clock::now();
         let answered = timeout(limit, calls.call(request)).await;
         let silent = |_| Err(Status::deadline_exceeded("no response"));
-        self.settle(index, answered.unwrap_or_else(silent))
+        let settled = self.settle(index, answered.unwrap_or_else(silent));
+        settled.inspect_err(|failed| failed.suspect(sent, |it| calls.suspect(it)))
     }
 
     /// Retries an idempotent session call until a server responds or `patience` elapses. `request`
@@ -327,10 +367,14 @@ impl Transport {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let line = Line::new(self.servers().connections[index].channel(T::API));
+        let link = Arc::clone(self.servers().connections[index].link(T::API));
+        let (connection, sent) = (link.current(), clock::now());
+        let line = Line::new(connection.channel.clone());
         let heard = line.heard();
         let result = heard.within(limit, call(line)).await;
         self.settle(index, result.map(Response::into_inner))
+            .inspect(|_| connection.note_success())
+            .inspect_err(|failed| failed.suspect(sent, |it| link.suspect(it)))
     }
 
     /// Like [`Transport::repeat`], for read-only calls, whose outcome is never unknown.
@@ -476,10 +520,21 @@ impl Transport {
 
     /// The error when no server is reachable; `cause` describes the last failure.
     pub(crate) fn unreachable(&self, cause: String) -> Error {
+        let message = self.with_servers(&cause);
+        Error::Unreachable { message }
+    }
+
+    /// Appends the known addresses to the description of a failure.
+    pub(crate) fn with_servers(&self, cause: &str) -> String {
         let servers = self.servers();
         let tried: Vec<&str> = servers.routes.addresses().collect();
-        let message = format!("{cause} (servers: {})", tried.join(", "));
-        Error::Unreachable { message }
+        format!("{cause} (servers: {})", tried.join(", "))
+    }
+
+    /// Describes the last failure, unless it precedes this time or a later response.
+    pub(crate) fn failure_since(&self, since: Micros) -> Option<String> {
+        let (at, cause) = self.servers().failure.clone()?;
+        (at >= since).then(|| self.with_servers(&cause))
     }
 
     /// Updates the routes from the result of a call to `index`: a leader hint or a failure.
@@ -495,6 +550,14 @@ impl Transport {
                 }
                 Ok(answer)
             }
+            // This says nothing about the new connection.
+            Err(status) if status.message() == MOVED => Err(Failed {
+                failure: Failure::Unknown {
+                    message: MOVED.to_owned(),
+                    is_reached: true,
+                },
+                moved: true,
+            }),
             Err(status) => {
                 let failure = Failure::from(status);
                 let moved = self.note_failure(index, &failure);
@@ -520,6 +583,7 @@ impl Transport {
     pub(crate) fn note_sender(self: &Arc<Self>, index: usize, sender: Sender) {
         let Sender { member, leader } = sender;
         self.change(|servers| {
+            servers.failure = None;
             servers.routes.answered(index, member);
             if leader == member || leader == 0 || servers.routes.current() != index {
                 return;
@@ -550,6 +614,9 @@ impl Transport {
     /// Records a failure of the server at `index`. Returns whether the next call goes elsewhere.
     pub(crate) fn note_failure(&self, index: usize, failure: &Failure) -> bool {
         let now = clock::now();
+        if !matches!(failure, Failure::Refused(_)) {
+            self.servers().failure = Some((now, failure.message()));
+        }
         self.change(|servers| match failure {
             Failure::Refused(_) | Failure::Overloaded { .. } => false,
             Failure::NotApplied {

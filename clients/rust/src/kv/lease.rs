@@ -26,7 +26,8 @@ use crate::{
     session::renewals::{Renewable, keep_alive},
     session_state::{LossReason, Micros, SessionState, Status},
     transport::{
-        CALL_TIMEOUT, Failed, READ_TIMEOUT, RESPONSE_BYTES_MAX, Transport, idle_timeout::Line,
+        CALL_TIMEOUT, Failed, READ_TIMEOUT, RESPONSE_BYTES_MAX, Transport, connections::Api,
+        idle_timeout::Line,
     },
 };
 
@@ -332,6 +333,8 @@ impl Core {
 }
 
 impl Renewable for Core {
+    const API: Api = Api::Etcd;
+
     fn transport(&self) -> &Arc<Transport> {
         &self.transport
     }

@@ -36,7 +36,7 @@ use crate::{
         ATTEMPT_TIMEOUT, Backoff, CALL_TIMEOUT, RESPONSE_BYTES_MAX, Transport, WithHeader as _,
         connections::Api,
         idle_timeout::{LastActivity, Line},
-        login::Channel,
+        login::{Channel, Token},
         polled::{Polled, Source},
     },
 };
@@ -150,6 +150,8 @@ struct Open {
     /// The server's index in the transport.
     index: usize,
     channel: Channel,
+    /// The login that the stream was opened with.
+    token: Token,
     heard: LastActivity,
     /// Never closed while the watch runs: some servers end the watch when the client ends its side.
     requests: mpsc::Sender<WatchRequest>,
@@ -324,7 +326,7 @@ impl Watcher {
                     match self.state.received(answer) {
                         Step::Ended(WatchEnd::Refused { reason }) => {
                             let mut status = refusal_in(reason);
-                            open.channel.note_refusal(&mut status);
+                            open.channel.note_refusal(&open.token, &mut status);
                             Err((open.index, status))
                         }
                         step => Ok(step),
@@ -384,6 +386,7 @@ impl Watcher {
         let opened = opened.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response")));
         self.stream = Some(Open {
             index,
+            token: channel.token(),
             channel,
             heard,
             requests,

@@ -1,15 +1,20 @@
 //! Barriers, at which a number of parties wait for each other.
 
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
 
 use conclave_proto::v1::{self, BarrierInfo, WaitBarrierRequest, barrier_client::BarrierClient};
 
 use crate::{
     client::Client,
     error::Error,
-    session::{Session, numbered::ask_and_wait},
+    session::{Session, numbered::ask_and_wait, window::log_if_lasting},
     transport::{
-        CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, answers, multiplexer::named_calls, pages,
+        CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, answers,
+        multiplexer::{Renamed, named_calls},
+        pages,
     },
 };
 
@@ -38,6 +43,7 @@ pub struct Barrier {
     session: Session,
     name: String,
     parties: u32,
+    party: String,
 }
 
 /// The result of a wait at a [`Barrier`].
@@ -57,7 +63,17 @@ impl Barrier {
             session,
             name,
             parties,
+            party: String::new(),
         }
+    }
+
+    /// Names the party that waits through this handle; at most 256 bytes. It replaces a waiting
+    /// party of the same name, whose wait fails with [`Error::Cancelled`], so a process that is
+    /// killed and restarted counts once. All members must run 0.1.3 or later.
+    #[must_use = "this returns the named handle"]
+    pub fn party(mut self, name: impl Into<String>) -> Barrier {
+        self.party = name.into();
+        self
     }
 
     /// Waits until all parties wait, for as long as the session lives. Dropping the future leaves
@@ -79,15 +95,27 @@ impl Barrier {
 
     async fn wait_within(&self, wait: Option<Duration>) -> Result<Opened, Error> {
         let core = self.session.core();
-        let call = |number, wait_ms| WaitBarrierRequest {
-            name: self.name.clone(),
-            session_id: core.id(),
-            number: Some(number),
-            parties: self.parties,
-            wait_ms,
-            party: String::new(),
+        let method = (!self.party.is_empty()).then_some("Barrier/Wait@6");
+        let call = |number, wait_ms| {
+            let call = WaitBarrierRequest {
+                name: self.name.clone(),
+                session_id: core.id(),
+                number: Some(number),
+                parties: self.parties,
+                wait_ms,
+                party: self.party.clone(),
+            };
+            Renamed(method, call)
         };
-        let response = ask_and_wait(core, wait, call).await?;
+        // Parties must wait at the same time, so each has a line of its own.
+        static LINES: AtomicU64 = AtomicU64::new(0);
+        let line = || format!("barrier {}", LINES.fetch_add(1, Ordering::Relaxed));
+        let request = |wait| ask_and_wait(core, wait, call);
+        let response = tokio::select! {
+            biased;
+            opened = core.window.wait(line, wait, request) => opened.map_err(Error::of_newer_call)?,
+            never = log_if_lasting("barrier", &self.name) => never,
+        };
         Ok(Opened {
             generation: response.generation,
             index: response.index,

@@ -23,9 +23,10 @@ use crate::{
     error::Error,
     session::{
         Core, Session,
-        numbered::{ask, long_poll, retry_until_response, split, wait_ms},
+        numbered::{ask_now, long_poll, retry_until_response, split, wait_ms},
         renewals::Renewable as _,
         requests::{Acquire, Granted, Next},
+        window::log_if_lasting,
     },
     session_state::LossReason,
     transport::{
@@ -51,6 +52,8 @@ pub(crate) struct Contended {
     /// Whether the first lock was shared when it was requested or resumed.
     pub(crate) is_shared: bool,
     pub(crate) owner: String,
+    /// Who waits, for the deadlock report; empty: the owner.
+    pub(crate) party: String,
 }
 
 #[derive(Clone, Debug)]
@@ -109,6 +112,7 @@ impl Contended {
             others: Vec::new(),
             is_shared: false,
             owner,
+            party: String::new(),
         }
     }
 
@@ -131,12 +135,42 @@ pub(crate) async fn contend(
     claim: Claim,
     wait: Option<Duration>,
 ) -> Result<Held, Error> {
+    let line = || match &claim {
+        Claim::Lock(terms) | Claim::Set(_, terms) if terms.is_reentrant => {
+            format!("reentrant {contended:?}")
+        }
+        Claim::Set(locks, _) => format!("locks {locks:?}"),
+        Claim::Lock(_) | Claim::Lead(_) => format!("lock {}", contended.name),
+    };
+    let request = |wait| contend_now(session.clone(), contended.clone(), claim.clone(), wait);
+    let kind = match claim {
+        Claim::Lead(_) => "leadership of",
+        Claim::Lock(_) | Claim::Set(..) => "lock",
+    };
+    tokio::select! {
+        biased;
+        held = session.core().window.wait(line, wait, request) => held,
+        never = log_if_lasting(kind, &contended.name) => never,
+    }
+}
+
+async fn contend_now(
+    session: Session,
+    contended: Contended,
+    claim: Claim,
+    wait: Option<Duration>,
+) -> Result<Held, Error> {
     let core = session.core();
     let started = Instant::now();
     let left = core.left(&contended);
     match wait.filter(|wait| !wait.is_zero()) {
         Some(wait) => timeout(wait, left).await.map_err(|_| Error::WaitTimedOut)?,
-        None => left.await,
+        None if wait.is_none() => left.await,
+        None => timeout(CALL_TIMEOUT, left).await.map_err(|_| {
+            let cause = core.transport().failure_since(0);
+            let message = cause.unwrap_or_else(|| core.transport().with_servers("no response"));
+            Error::Unreachable { message }
+        })?,
     }
     let request = core.begin_request()?;
     let pending = Pending::new(core, contended, claim, request);
@@ -226,7 +260,7 @@ impl Pending {
                     wait_ms,
                     lock_delay_ms: terms.lock_delay_ms,
                     reentrant: terms.is_reentrant,
-                    party: String::new(),
+                    party: self.contended.party.clone(),
                 };
                 let answer = long_poll(self.core.transport(), wait, left, request).await?;
                 let AcquireResponse { header, key, token } = answer;
@@ -241,7 +275,7 @@ impl Pending {
                     wait_ms,
                     lock_delay_ms: terms.lock_delay_ms,
                     reentrant: terms.is_reentrant,
-                    party: String::new(),
+                    party: self.contended.party.clone(),
                 };
                 let answer = long_poll(self.core.transport(), wait, left, request).await?;
                 let AcquireResponse { header, key, token } = answer;
@@ -409,7 +443,7 @@ impl Held {
             };
             core.transport().call(ATTEMPT_TIMEOUT, request)
         };
-        let result = ask(core, attempt).await.map(drop);
+        let result = ask_now(core, attempt).await.map(drop);
         if result.is_err() && !was_downgraded {
             self.is_downgraded.store(false, Ordering::Relaxed);
         }

@@ -17,6 +17,7 @@ use crate::{
         Session,
         numbered::{ask, ask_and_wait},
         renewals::Renewable as _,
+        window::log_if_lasting,
     },
     transport::{
         ATTEMPT_TIMEOUT, CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, answers,
@@ -220,7 +221,13 @@ impl Counter {
             at_least,
             wait_ms,
         };
-        Ok(ask_and_wait(core, wait, call).await?.value)
+        let line = || format!("counter {at_least} {}", self.name);
+        let request = |wait| ask_and_wait(core, wait, call);
+        tokio::select! {
+            biased;
+            reached = core.window.wait(line, wait, request) => Ok(reached?.value),
+            never = log_if_lasting("counter", &self.name) => never,
+        }
     }
 }
 

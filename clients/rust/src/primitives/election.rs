@@ -13,7 +13,10 @@ use tokio::sync::Mutex;
 
 use crate::{
     error::Error,
-    primitives::contention::{Claim, Contended, Held, contend},
+    primitives::{
+        contention::{Claim, Contended, Held, contend},
+        lock::LockRequest,
+    },
     session::{Core, Session, numbered::retry_until_response, renewals::Renewable as _},
     session_state::LossReason,
     transport::{ATTEMPT_TIMEOUT, Failed},
@@ -150,6 +153,11 @@ impl Leadership {
         self.held.lost().await
     }
 
+    /// Requests a lock as the leader; see [`LockGuard::lock`](crate::LockGuard::lock).
+    pub fn lock(&self, name: impl Into<String>) -> LockRequest {
+        LockRequest::nested(&self.held, name)
+    }
+
     /// Publishes a new value of at most 64 KiB to all observers, and waits for the cluster to
     /// confirm. Concurrent calls are serialized. The call retries until the session is lost; use a
     /// timeout to bound the wait. If the future is dropped after the request is sent, the value is
@@ -234,6 +242,7 @@ impl Proclamation {
 ///
 /// # Errors
 /// Any error from the campaign, most often [`Error::SessionLost`].
+/// [`Client::lead`](crate::Client::lead) continues in a new session instead.
 pub async fn stand_by<T, F>(
     campaign: Campaign,
     mut active: impl FnMut(Arc<Leadership>) -> F,

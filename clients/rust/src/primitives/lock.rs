@@ -48,6 +48,7 @@ pub struct LockRequest {
     lock: v1::LockSpec,
     others: Vec<v1::LockSpec>,
     owner: String,
+    party: String,
     wait: Option<Duration>,
     terms: LockOptions,
 }
@@ -112,8 +113,19 @@ impl LockRequest {
             lock: LockSpec::exclusive(name).0,
             others: Vec::new(),
             owner: String::new(),
+            party: String::new(),
             wait: None,
             terms: LockOptions::default(),
+        }
+    }
+
+    /// A request by the holder of another grant.
+    pub(crate) fn nested(outer: &Held, name: impl Into<String>) -> LockRequest {
+        let Contended { owner, party, .. } = outer.contended();
+        LockRequest {
+            owner: owner.clone(),
+            party: if party.is_empty() { owner } else { party }.clone(),
+            ..outer.session().lock(name)
         }
     }
 
@@ -195,6 +207,7 @@ impl LockRequest {
             lock,
             others,
             owner,
+            party,
             wait,
             terms,
         } = self;
@@ -204,6 +217,7 @@ impl LockRequest {
             name: lock.name.clone(),
             others: others.iter().map(|other| other.name.clone()).collect(),
             owner,
+            party,
         };
         // Older servers know only the single exclusive lock.
         let claim = match has_mode || !others.is_empty() {
@@ -272,6 +286,12 @@ impl LockGuard {
         self.0.lost().await
     }
 
+    /// Requests another lock while holding this one. The request has this lock's owner by default,
+    /// and even with another, [`Client::deadlocks`] knows that this lock's holder is waiting.
+    pub fn lock(&self, name: impl Into<String>) -> LockRequest {
+        LockRequest::nested(&self.0, name)
+    }
+
     /// Makes the lock shared without releasing it, so that no exclusive holder comes in between.
     /// The token stays, but no longer passes exclusive guards. Of several locks, this affects the
     /// first. Does nothing to a shared lock. If the future is dropped, the lock may be either.
@@ -296,6 +316,7 @@ impl LockGuard {
 impl Client {
     /// Finds cycles of (session, owner) pairs that wait for each other's locks. Linearizable. The
     /// cluster never breaks them, since tasks that share a pair may still release their locks.
+    /// A request from [`LockGuard::lock`] counts for the owner of the outermost lock.
     /// In a namespace, cycles that include a lock outside it are omitted.
     pub async fn deadlocks(&self) -> Result<Deadlocks, Error> {
         let call = |line| async move {

@@ -115,7 +115,8 @@ impl Job {
         UNIX_EPOCH.checked_add(Duration::from_millis(since_1970))
     }
 
-    /// Whether the job is retained after completion, so that a result would be stored.
+    /// Whether the job is retained after completion, so that a result would be stored. This is as
+    /// of the claim: the queue's retention may be set while the job runs.
     pub fn keeps_result(&self) -> bool {
         self.job.result_kept_ms != 0
     }
@@ -127,7 +128,7 @@ impl Job {
         tokio::select! {
             biased;
             reason = self.session.lost() => ClaimEnd::SessionLost(reason),
-            end = outcome::of_claim(self.session.transport(), self.claim()) => end,
+            end = outcome::of_claim(&self.session, self.claim()) => end,
         }
     }
 
@@ -181,8 +182,8 @@ impl Claim {
         self.ack_with(Bytes::new()).await
     }
 
-    /// Acknowledges the job with a result for its waiters. The result is stored only if
-    /// [`Job::keeps_result`], and is discarded if it exceeds 64 KiB.
+    /// Acknowledges the job with a result for its waiters. The result is stored only if the job
+    /// is retained, and is discarded if it exceeds 64 KiB.
     ///
     /// # Errors
     /// As [`Claim::ack`].
@@ -318,8 +319,11 @@ impl Claim {
     }
 
     fn acked(&self, result: Bytes) -> Finish {
-        let mut finish = Finish::default();
-        match result.is_empty() || !self.keeps_result() {
+        let mut finish = Finish {
+            are_results_optional: !self.keeps_result(),
+            ..Finish::default()
+        };
+        match result.is_empty() {
             true => finish.acks.push(self.job.claim()),
             false => finish.results.push(job_result(self.job.claim(), result)),
         }
@@ -393,6 +397,8 @@ pub(crate) struct Finish {
     pub(crate) extensions: Vec<JobExtension>,
     pub(crate) releases: Vec<JobClaim>,
     pub(crate) results: Vec<JobResult>,
+    /// Whether plain acks may replace the results if the cluster is too old to store any.
+    pub(crate) are_results_optional: bool,
     pub(crate) snoozes: Vec<JobSnooze>,
     pub(crate) jobs: Vec<v1::NewJob>,
     pub(crate) guard: Option<Guard>,

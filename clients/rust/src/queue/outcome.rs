@@ -11,8 +11,8 @@ use tokio::time::sleep;
 
 use crate::{
     error::{Error, Failure},
-    queue::ms,
-    session::numbered::long_poll,
+    queue::{claim_watch, ms},
+    session::{Core, numbered::long_poll, renewals::Renewable as _},
     session_state::LossReason,
     transport::{
         Backoff, CALL_TIMEOUT, Transport, WithHeader, answers,
@@ -32,7 +32,7 @@ answers! {
 }
 
 /// The duration of one long poll. The client abandons a hung server shortly after.
-const POLL: Duration = Duration::from_secs(20);
+pub(super) const POLL: Duration = Duration::from_secs(20);
 /// The delay before watching a claim. Most jobs finish sooner and so need no call.
 const WATCH_CLAIM_AFTER: Duration = Duration::from_millis(100);
 
@@ -95,27 +95,38 @@ pub(crate) async fn of_job(transport: &Arc<Transport>, number: u64) -> Result<Jo
             Outcome::Cancelled => JobOutcome::Cancelled,
             Outcome::NotFound => JobOutcome::NotFound,
             Outcome::Pending => {
-                response = poll(transport, request(ms(POLL))).await?;
+                response = poll(transport, || request(ms(POLL))).await?;
                 continue;
             }
         });
     }
 }
 
-pub(crate) async fn of_claim(transport: &Arc<Transport>, claim: JobClaim) -> ClaimEnd {
+pub(crate) async fn of_claim(core: &Arc<Core>, claim: JobClaim) -> ClaimEnd {
+    sleep(WATCH_CLAIM_AFTER).await;
+    let state = match claim_watch::ended(core, claim).await {
+        Some(state) => state,
+        None => watch_alone(core.transport(), claim).await,
+    };
+    match state {
+        State::Cancelled => ClaimEnd::Cancelled,
+        State::TimedOut => ClaimEnd::TimedOut,
+        State::Ended => ClaimEnd::Ended,
+        // The worker itself acknowledged the job, and may continue with other work.
+        State::Done | State::Live => future::pending().await,
+    }
+}
+
+/// Waits until one claim ends. These calls share a stream, however many there are.
+async fn watch_alone(transport: &Arc<Transport>, claim: JobClaim) -> State {
     let request = WaitClaimRequest {
         claim: Some(claim),
         wait_ms: ms(POLL),
     };
-    sleep(WATCH_CLAIM_AFTER).await;
     loop {
-        match poll(transport, request).await.map(|it| it.state()) {
+        match poll(transport, || request).await.map(|it| it.state()) {
             Ok(State::Live) => {}
-            Ok(State::Cancelled) => return ClaimEnd::Cancelled,
-            Ok(State::TimedOut) => return ClaimEnd::TimedOut,
-            // The worker itself acknowledged the job, and may continue with other work.
-            Ok(State::Done) => return future::pending().await,
-            Ok(State::Ended) => return ClaimEnd::Ended,
+            Ok(state) => return state,
             // An old member, or a revoked permission. Neither ends the claim.
             Err(error) => {
                 tracing::debug!(%error, "failed to watch the claim; retrying");
@@ -126,13 +137,13 @@ pub(crate) async fn of_claim(transport: &Arc<Transport>, claim: JobClaim) -> Cla
 }
 
 /// Retries one long poll until it succeeds or is rejected.
-async fn poll<C>(transport: &Arc<Transport>, request: C) -> Result<C::Response, Error>
-where
-    C: Call<Response: WithHeader> + Copy,
-{
+pub(super) async fn poll<C: Call<Response: WithHeader>>(
+    transport: &Arc<Transport>,
+    request: impl Fn() -> C,
+) -> Result<C::Response, Error> {
     let mut backoff = Backoff::default();
     loop {
-        match long_poll(transport, Some(POLL), Some(POLL), request).await {
+        match long_poll(transport, Some(POLL), Some(POLL), request()).await {
             Ok(response) => return Ok(response),
             Err(failed) => match failed.failure {
                 Failure::Refused(error) => return Err(error),

@@ -1,10 +1,8 @@
 //! A worker, which claims jobs from a queue and runs a handler for each.
 
-use std::{
-    fmt, future,
-    pin::{Pin, pin},
-    time::Duration,
-};
+mod handler;
+
+use std::{fmt, future, pin::Pin, time::Duration};
 
 use bytes::Bytes;
 use tokio::{
@@ -13,19 +11,25 @@ use tokio::{
     time::{sleep, timeout},
 };
 
+use self::handler::Handler;
 use crate::{
+    client::Client,
     error::{Error, UPGRADE_UNFINISHED},
+    outage::CLOSE_TIMEOUT,
     queue::{
         NewJob, Queue,
         job::{Claim, Job},
         outcome::ClaimEnd,
     },
+    session::SessionOptions,
 };
 
 /// The backoff after the cluster rejects a take or put.
 const PAUSE: Duration = Duration::from_secs(1);
 /// The default time that a handler may keep running after its claim has ended.
 const GRACE: Duration = Duration::from_secs(5);
+/// How long a worker waits for the cluster after its stop timeout.
+const RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Transient rejections of a take, which need no change to the application or its permissions.
 const TRANSIENT_REASONS: [&str; 4] = [
     "TOO_MANY_WAITS",
@@ -34,12 +38,14 @@ const TRANSIENT_REASONS: [&str; 4] = [
     UPGRADE_UNFINISHED,
 ];
 
-/// Claims jobs from a queue and runs a handler for each. Created by [`Queue::worker`].
+/// Claims jobs from a queue and runs a handler for each. Created by [`Client::worker`], which
+/// outlasts outages, or by [`Queue::worker`], which ends with its session.
 ///
 /// A claim lasts as long as the session, unless the job is cancelled or its attempt times out. Then
 /// [`Job::cancelled`] resolves, and the handler is dropped after a [grace period](Worker::grace).
 /// If the session is lost, the jobs are reassigned, so the worker drops all running handlers at
-/// their next `await`.
+/// their next `await`. A handler that blocks its thread cannot be dropped; the worker replaces it
+/// for as long as the runtime has other threads.
 ///
 /// ```no_run
 /// # async fn example(session: conclave_client::Session) -> Result<(), conclave_client::Error> {
@@ -61,10 +67,29 @@ const TRANSIENT_REASONS: [&str; 4] = [
 /// ```
 #[must_use = "a worker claims no jobs until it is run"]
 pub struct Worker {
-    queue: Queue,
+    source: Source,
     jobs: usize,
     grace: Duration,
-    stop: Pin<Box<dyn Future<Output = ()> + Send>>,
+    /// Resolves with the stop timeout.
+    stop: Pin<Box<dyn Future<Output = Duration> + Send>>,
+    is_stopped: bool,
+}
+
+/// Where a worker claims jobs.
+#[derive(Clone, Debug)]
+enum Source {
+    Queue(Queue),
+    /// The queue with this name, in sessions that the worker opens.
+    OwnSessions(Client, String, SessionOptions),
+}
+
+/// How far a worker is from returning.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Claiming,
+    Stopping,
+    /// The stop timeout has elapsed.
+    Overdue,
 }
 
 /// The outcome of a job whose handler returned `Ok`. `()` completes the job; one or more
@@ -137,11 +162,24 @@ impl From<Vec<NewJob>> for Next {
 
 impl Worker {
     pub(crate) fn new(queue: Queue) -> Worker {
+        Worker::of(Source::Queue(queue))
+    }
+
+    pub(crate) fn with_own_sessions(
+        client: Client,
+        queue: String,
+        options: SessionOptions,
+    ) -> Worker {
+        Worker::of(Source::OwnSessions(client, queue, options))
+    }
+
+    fn of(source: Source) -> Worker {
         Worker {
-            queue,
+            source,
             jobs: 1,
             grace: GRACE,
             stop: Box::pin(future::pending()),
+            is_stopped: false,
         }
     }
 
@@ -166,18 +204,31 @@ impl Worker {
     /// Stops claiming jobs when this future resolves. [`Worker::run`] returns once the running jobs
     /// finish. If a follow-up job's queue is full at that point, the original job is requeued and
     /// runs again.
-    pub fn until(mut self, stop: impl Future<Output = ()> + Send + 'static) -> Worker {
+    pub fn until(self, stop: impl Future<Output = ()> + Send + 'static) -> Worker {
+        self.until_with_timeout(async {
+            stop.await;
+            Duration::MAX
+        })
+    }
+
+    /// Like [`Worker::until`], but the future returns how long running jobs may take to finish.
+    /// Their handlers are then dropped and the jobs released, without using an attempt.
+    /// [`Worker::run`] returns at most a second later, even if no server responds.
+    pub fn until_with_timeout(
+        mut self,
+        stop: impl Future<Output = Duration> + Send + 'static,
+    ) -> Worker {
         self.stop = Box::pin(stop);
         self
     }
 
     /// Runs until stopped, retrying while the cluster cannot provide jobs. A job is acknowledged
-    /// when the handler succeeds. If the handler fails or panics, the job is retried after its
-    /// backoff.
+    /// when the handler succeeds. If the handler fails or panics, that is logged, and the job is
+    /// retried after its backoff.
     ///
     /// # Errors
-    /// [`Error::SessionLost`], and non-retryable errors such as an invalid queue name or a missing
-    /// permission. For the latter, running jobs finish first.
+    /// [`Error::SessionLost`] for a worker from [`Queue::worker`], and non-retryable errors such as
+    /// an invalid queue name or a missing permission. For the latter, running jobs finish first.
     pub async fn run<F, W, N, E>(mut self, work: F) -> Result<(), Error>
     where
         F: Fn(Job) -> W,
@@ -185,18 +236,48 @@ impl Worker {
         N: Into<Next> + Send + 'static,
         E: fmt::Display + Send + 'static,
     {
+        let mut start = move |job| Handler::start(|| work(job));
+        let (client, name, options) = match self.source.clone() {
+            Source::Queue(queue) => return self.serve(&queue, &mut start).await,
+            Source::OwnSessions(client, name, options) => (client, name, options),
+        };
+        loop {
+            let session = tokio::select! {
+                biased;
+                _ = &mut self.stop => return Ok(()),
+                opened = client.session_when_available(options.clone()) => opened?,
+            };
+            match self.serve(&session.queue(&name), &mut start).await {
+                Err(Error::SessionLost(_)) if self.is_stopped => return Ok(()),
+                Err(error @ Error::SessionLost(_)) => {
+                    tracing::warn!(%error, queue = name, "continuing in a new session");
+                }
+                served => {
+                    timeout(CLOSE_TIMEOUT, session.close()).await.ok();
+                    return served;
+                }
+            }
+        }
+    }
+
+    /// Runs jobs in one session.
+    async fn serve(
+        &mut self,
+        queue: &Queue,
+        start: &mut impl FnMut(Job) -> Handler,
+    ) -> Result<(), Error> {
         let mut running = JoinSet::new();
         let mut taking = None;
-        let (stopped, stops) = watch::channel(false);
+        let (phase, phases) = watch::channel(Phase::Claiming);
         let result = loop {
             let free = self.jobs - running.len();
             let taken = match free {
                 0 => None,
-                _ => Some(taking.get_or_insert_with(|| Box::pin(take(self.queue.clone(), free)))),
+                _ => Some(taking.get_or_insert_with(|| Box::pin(take(queue.clone(), free)))),
             };
             tokio::select! {
                 biased;
-                () = &mut self.stop => break Ok(()),
+                limit = &mut self.stop => break Ok(limit),
                 Some(done) = running.join_next() => over(done)?,
                 claims = async { taken.expect("a slot is free").await }, if free > 0 => {
                     taking = None;
@@ -205,21 +286,42 @@ impl Worker {
                         Err(error) => break Err(error),
                     };
                     for claim in claims {
-                        let work = work(claim.job().clone());
-                        running.spawn(finish(claim, work, self.grace, stops.clone()));
+                        let handler = start(claim.job().clone());
+                        running.spawn(finish(claim, handler, self.grace, phases.clone()));
                     }
                 }
             }
         };
         drop(taking);
-        stopped.send_replace(true);
-        while let Some(done) = running.join_next().await {
-            over(done)?;
+        self.is_stopped = result.is_ok();
+        phase.send_replace(Phase::Stopping);
+        let stopping = async {
+            let limit = match result {
+                Ok(limit) => limit,
+                Err(_) => (&mut self.stop).await,
+            };
+            self.is_stopped = true;
+            sleep(limit).await;
+        };
+        tokio::select! {
+            biased;
+            drained = drain(queue, &mut running) => return drained.and(result.map(drop)),
+            () = stopping => {}
         }
-        // The process may exit now, which must not cost unstarted jobs an attempt.
-        self.queue.withdrawn().await;
-        result
+        phase.send_replace(Phase::Overdue);
+        let released = timeout(RELEASE_TIMEOUT, drain(queue, &mut running)).await;
+        released.unwrap_or(Ok(())).and(result.map(drop))
     }
+}
+
+/// Waits until all jobs are reported.
+async fn drain(queue: &Queue, running: &mut JoinSet<Result<(), Error>>) -> Result<(), Error> {
+    while let Some(done) = running.join_next().await {
+        over(done)?;
+    }
+    // The process may exit now, which must not cost unstarted jobs an attempt.
+    queue.withdrawn().await;
+    Ok(())
 }
 
 /// Claims up to `free` jobs, retrying on transient errors.
@@ -248,38 +350,63 @@ fn over(done: Result<Result<(), Error>, JoinError>) -> Result<(), Error> {
     done.unwrap_or(Ok(()))
 }
 
-/// Runs one job's handler and reports the result. Fails only if the session is lost.
-async fn finish<N: Into<Next>, E: fmt::Display>(
+/// Waits for one job's handler and reports the result. Fails only if the session is lost.
+async fn finish(
     claim: Claim,
-    work: impl Future<Output = Result<N, E>>,
+    mut handler: Handler,
     grace: Duration,
-    stops: watch::Receiver<bool>,
+    mut phases: watch::Receiver<Phase>,
 ) -> Result<(), Error> {
-    let mut work = pin!(work);
     let done = tokio::select! {
         biased;
-        done = &mut work => Ok(done),
-        end = claim.cancelled() => Err(end),
-    };
-    let Next { verdict, jobs } = match done {
-        Ok(Ok(next)) => next.into(),
-        Ok(Err(error)) => return unless_lost(claim.nack(error.to_string()).await),
-        Err(ClaimEnd::SessionLost(reason)) => return Err(Error::SessionLost(reason)),
-        Err(end) => {
-            tracing::warn!(job = claim.number(), %end, "stopped the job");
-            let session = claim.session();
-            claim.end();
-            return tokio::select! {
-                _ = timeout(grace, work) => Ok(()),
-                reason = session.lost() => Err(Error::SessionLost(reason)),
-            };
+        done = handler.ended() => done,
+        end = claim.cancelled() => return outlived(claim, end, handler, grace).await,
+        () = async { drop(phases.wait_for(|it| *it == Phase::Overdue).await) } => {
+            tracing::warn!(job = claim.number(), "the stop timeout has elapsed; releasing the job");
+            drop(handler);
+            return unless_lost(claim.release().await);
         }
     };
+    let Next { verdict, jobs } = match done {
+        Ok(next) => next,
+        Err(error) => return fail(claim, error).await,
+    };
     match verdict {
-        Verdict::Done(result) => complete(claim, result, jobs, stops).await,
+        Verdict::Done(result) => complete(claim, result, jobs, phases).await,
         Verdict::Snoozed(delay) => unless_lost(claim.snooze(delay).await),
-        Verdict::Buried(error) => unless_lost(claim.bury(error).await),
+        Verdict::Buried(error) => {
+            let (job, queue) = (claim.number(), claim.queue());
+            tracing::warn!(job, queue, error, "the job failed permanently");
+            unless_lost(claim.bury(error).await)
+        }
     }
+}
+
+async fn fail(claim: Claim, error: String) -> Result<(), Error> {
+    let (job, queue, attempt) = (claim.number(), claim.queue(), claim.attempt());
+    tracing::warn!(job, queue, attempt, error, "the job failed");
+    unless_lost(claim.nack(error).await)
+}
+
+/// Gives a handler whose claim has ended its grace period, and then drops it.
+async fn outlived(
+    claim: Claim,
+    end: ClaimEnd,
+    mut handler: Handler,
+    grace: Duration,
+) -> Result<(), Error> {
+    if let ClaimEnd::SessionLost(reason) = end {
+        return Err(Error::SessionLost(reason));
+    }
+    let (job, session) = (claim.number(), claim.session());
+    tracing::warn!(job, %end, "stopped the job");
+    claim.end();
+    tokio::select! {
+        _ = handler.ended() => {}
+        () = sleep(grace) => tracing::warn!(job, "dropping a handler that outlived its claim"),
+        reason = session.lost() => return Err(Error::SessionLost(reason)),
+    }
+    Ok(())
 }
 
 /// Completes a job, waiting while the queue of a follow-up job is full.
@@ -287,7 +414,7 @@ async fn complete(
     mut claim: Claim,
     result: Bytes,
     jobs: Vec<NewJob>,
-    mut stops: watch::Receiver<bool>,
+    mut phases: watch::Receiver<Phase>,
 ) -> Result<(), Error> {
     loop {
         match claim.complete(result.clone(), jobs.clone()).await {
@@ -296,7 +423,7 @@ async fn complete(
                     queue,
                     "the queue is full; waiting to enqueue the follow-up jobs"
                 );
-                let stops = timeout(PAUSE, stops.wait_for(|stops| *stops));
+                let stops = timeout(PAUSE, phases.wait_for(|it| *it != Phase::Claiming));
                 let is_over = stops.await.is_ok();
                 if is_over {
                     return unless_lost(claim.release().await);
@@ -304,7 +431,7 @@ async fn complete(
             }
             Err(error) if !matches!(error, Error::SessionLost(_) | Error::ClaimLost { .. }) => {
                 // A retry would fail in the same way.
-                return unless_lost(claim.nack(error.to_string()).await);
+                return fail(claim, error.to_string()).await;
             }
             finished => return unless_lost(finished.map(drop)),
         }
@@ -326,7 +453,7 @@ fn unless_lost(finished: Result<(), Error>) -> Result<(), Error> {
 impl fmt::Debug for Worker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Worker")
-            .field("queue", &self.queue)
+            .field("source", &self.source)
             .field("jobs", &self.jobs)
             .finish_non_exhaustive()
     }

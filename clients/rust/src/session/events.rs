@@ -73,10 +73,10 @@ impl Events {
     async fn run(self: Arc<Self>, transport: Arc<Transport>) {
         let mut backoff = Backoff::default();
         while let Some(requests) = self.requests_of_new_stream() {
-            let (index, channel) = transport.server(Api::Native);
+            let (index, connection, channel) = transport.connection(Api::Native);
             let client = SessionClient::new(channel);
             let streamed = self.stream(&transport, index, client, requests, &mut backoff);
-            let Err(status) = streamed.await else {
+            let Some(Err(status)) = connection.abandoned.run_until_cancelled(streamed).await else {
                 backoff = Backoff::default();
                 continue;
             };

@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
 use crate::{
+    clock,
     error::{Error, Failure},
     session::{
         Core,
@@ -44,6 +45,18 @@ pub(crate) async fn ask<T, F>(core: &Core, attempt: impl Fn(RequestNumber) -> F)
 where
     F: Future<Output = Result<T, Failed>>,
 {
+    let _room = core.window.call().await;
+    ask_now(core, attempt).await
+}
+
+/// Like [`ask`], for a request that frees something and so must not queue behind others.
+pub(crate) async fn ask_now<T, F>(
+    core: &Core,
+    attempt: impl Fn(RequestNumber) -> F,
+) -> Result<T, Error>
+where
+    F: Future<Output = Result<T, Failed>>,
+{
     let asked = RequestIdGuard {
         core,
         request: core.begin_request()?,
@@ -63,7 +76,7 @@ impl Drop for RequestIdGuard<'_> {
     }
 }
 
-/// Like [`ask`], for a request that waits in the cluster for up to `wait`. `call` builds it from
+/// Like [`ask_now`], for a request that waits in the cluster for up to `wait`. `call` builds it from
 /// its ID and the remaining milliseconds. Dropping the future withdraws it in the background.
 pub(crate) async fn ask_and_wait<C: Call<Response: WithHeader>>(
     core: &Arc<Core>,
@@ -172,21 +185,26 @@ pub(crate) async fn long_poll<C: Call<Response: WithHeader>>(
         return transport.call(ATTEMPT_TIMEOUT, request).await;
     }
     let (index, calls) = transport.calls::<C>();
+    let sent = clock::now();
+    let settle = |result| {
+        let settled = transport.settle(index, result);
+        settled.inspect_err(|failed| failed.suspect(sent, |it| calls.suspect(it)))
+    };
     let mut call = pin!(calls.call(request));
     let limit = left.map(|left| left.saturating_add(RESPONSE_TIMEOUT));
     let mut late = pin!(sleep(limit.unwrap_or(Duration::MAX)));
     loop {
         tokio::select! {
             biased;
-            result = &mut call => return transport.settle(index, result),
+            result = &mut call => return settle(result),
             () = transport.left(index) => {}
             () = &mut late, if limit.is_some() => {
                 let silent = Status::deadline_exceeded("no response");
-                return transport.settle(index, Err(silent));
+                return settle(Err(silent));
             }
         }
         match timeout(FAILOVER_LINGER, &mut call).await {
-            Ok(result) => return transport.settle(index, result),
+            Ok(result) => return settle(result),
             Err(_) if transport.is_current(index) => {}
             Err(_) => {
                 return Err(Failed {

@@ -1,5 +1,5 @@
 //! Keeps a session or lease alive. [`SessionState`] decides when to renew; this module chooses the
-//! server for each renewal, so that a hung server does not cost a session its locks.
+//! server and connection for each renewal, so that a hung server does not cost a session its locks.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,12 +12,15 @@ use tokio::{
 use crate::{
     clock,
     error::{Error, Failure},
-    session_state::{Attempt, LossReason, SessionState, Status},
-    transport::{Failed, Transport},
+    session_state::{Attempt, LossReason, Micros, SessionState, Status},
+    transport::{Failed, Transport, connections::Api},
 };
 
 /// A session or a lease, which is renewed until it is lost.
 pub(crate) trait Renewable: Send + Sync + 'static {
+    /// The API that renewals use.
+    const API: Api;
+
     fn transport(&self) -> &Arc<Transport>;
 
     fn with_state<T>(&self, look: impl FnOnce(&mut SessionState) -> T) -> T;
@@ -74,26 +77,30 @@ pub(crate) trait Renewable: Send + Sync + 'static {
     }
 }
 
-/// The renewals in flight and their servers, oldest first.
+/// The renewals in flight, their servers and when they were sent, oldest first.
 #[derive(Default)]
-struct Unanswered(Vec<(Attempt, usize)>);
+struct Unanswered(Vec<(Attempt, usize, Micros)>);
 
 impl Unanswered {
-    /// Chooses the server for another renewal.
-    fn begin(&mut self, attempt: Attempt, transport: &Transport) -> usize {
-        let silent: Vec<usize> = self.0.iter().map(|(_, server)| *server).collect();
+    /// Chooses the server for another renewal. A silent one gets a new connection, since its address
+    /// may be that of a load balancer.
+    fn begin(&mut self, attempt: Attempt, transport: &Transport, api: Api) -> usize {
+        let silent: Vec<usize> = self.0.iter().map(|(_, server, _)| *server).collect();
         let server = transport.hedge_server(&silent);
-        self.0.push((attempt, server));
+        if let Some((.., sent)) = self.0.iter().rfind(|(_, silent, _)| *silent == server) {
+            transport.renewal_is_late(server, api, *sent);
+        }
+        self.0.push((attempt, server, clock::now()));
         server
     }
 
     /// Handles the end of a renewal. If its server responded, servers with older outstanding
     /// renewals are probably hung, so the entire client fails over from them.
     fn end(&mut self, attempt: Attempt, is_answered: bool, transport: &Transport) {
-        let position = self.0.iter().position(|(other, _)| *other == attempt);
+        let position = self.0.iter().position(|(other, ..)| *other == attempt);
         let position = position.expect("each attempt ends once");
-        let (_, answered) = self.0.remove(position);
-        let earlier = self.0[..position].iter().map(|(_, server)| *server);
+        let (_, answered, _) = self.0.remove(position);
+        let earlier = self.0[..position].iter().map(|(_, server, _)| *server);
         if is_answered {
             earlier
                 .filter(|silent| *silent != answered)
@@ -109,7 +116,7 @@ pub(crate) async fn keep_alive<R: Renewable>(kept: &Arc<R>) {
         let poll = kept.with_state(|state| state.poll(clock::now()));
         kept.publish();
         if let Some(attempt) = poll.renew {
-            let server = unanswered.begin(attempt, kept.transport());
+            let server = unanswered.begin(attempt, kept.transport(), R::API);
             let limit = kept.with_state(|state| state.answer_timeout());
             let kept = Arc::clone(kept);
             renewals.spawn(async move {

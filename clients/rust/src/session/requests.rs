@@ -17,6 +17,11 @@ use conclave_proto::v1::RequestNumber;
 const FINISHED_MAX: usize = 64;
 /// The maximum number of unfinished IDs that the cluster accepts in a request.
 const UNFINISHED_MAX: usize = 4_096;
+/// The cluster also retains that many requests at most. Above this number, finished ones are
+/// acknowledged however many are unfinished.
+const RETAINED_MAX: usize = 3_584;
+/// A list of unfinished IDs is sent at most once per its length divided by this.
+const LISTED_PER_REQUEST: usize = 16;
 
 /// The request IDs of one session.
 #[derive(Clone, Debug)]
@@ -24,6 +29,8 @@ pub struct Requests {
     attachment: u64,
     last: u64,
     in_flight: BTreeSet<u64>,
+    /// How many further requests are sent without a list.
+    unlisted: usize,
 }
 
 /// The outcome of one attempt to call the cluster.
@@ -90,6 +97,7 @@ impl Requests {
             attachment,
             last,
             in_flight: BTreeSet::new(),
+            unlisted: 0,
         }
     }
 
@@ -123,22 +131,38 @@ impl Requests {
     /// The ID to send with a request, which also acknowledges finished requests. It stays small
     /// unless a request takes much longer than those after it.
     pub fn number(&self, request: u64) -> RequestNumber {
-        let watermark = self.in_flight.first().map_or(self.last, |first| first - 1);
+        let mut number = self.with_watermark(request);
         let open = self.in_flight.len();
-        let over = usize::try_from(self.last - watermark).map_or(usize::MAX, |all| all - open);
-        let mut number = RequestNumber {
-            attachment: self.attachment,
-            request,
-            acknowledged: watermark,
-            unfinished: Vec::new(),
-        };
-        if over > FINISHED_MAX.max(open) {
+        let all = usize::try_from(self.last - number.acknowledged).unwrap_or(usize::MAX);
+        let over = all - open;
+        if over > FINISHED_MAX.max(open) || (over > 0 && all > RETAINED_MAX) {
             let beyond = self.in_flight.iter().nth(UNFINISHED_MAX);
             number.acknowledged = beyond.map_or(self.last, |beyond| beyond - 1);
             let unfinished = self.in_flight.iter().take(UNFINISHED_MAX);
             number.unfinished = unfinished.copied().collect();
         }
         number
+    }
+
+    /// Like [`Requests::number`], but sends a long list only now and then. Thousands of waits that
+    /// each carry a list of all the others would take megabytes.
+    pub(crate) fn next_number(&mut self, request: u64) -> RequestNumber {
+        if self.unlisted > 0 {
+            self.unlisted -= 1;
+            return self.with_watermark(request);
+        }
+        let number = self.number(request);
+        self.unlisted = number.unfinished.len() / LISTED_PER_REQUEST;
+        number
+    }
+
+    fn with_watermark(&self, request: u64) -> RequestNumber {
+        RequestNumber {
+            attachment: self.attachment,
+            request,
+            acknowledged: self.in_flight.first().map_or(self.last, |first| first - 1),
+            unfinished: Vec::new(),
+        }
     }
 }
 
@@ -228,6 +252,24 @@ mod tests {
         let number = requests.number(next);
         assert_eq!(number.acknowledged, next);
         assert_eq!(number.unfinished, [long, next]);
+    }
+
+    #[test]
+    fn many_long_requests_leave_the_cluster_room_and_are_rarely_listed() {
+        let mut requests = Requests::default();
+        for _ in 0..3_000 {
+            requests.begin();
+        }
+        let (mut acknowledged, mut lists) = (3_000, 0);
+        for _ in 0..3_000 {
+            let short = requests.begin();
+            let number = requests.next_number(short);
+            lists += usize::from(!number.unfinished.is_empty());
+            acknowledged = number.acknowledged.max(acknowledged);
+            assert!(3_000 + short - acknowledged < UNFINISHED_MAX as u64);
+            requests.end(short);
+        }
+        assert!(lists < 30, "{lists}");
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! The connections to one server. Each is opened on first use, and tonic reconnects it when it
-//! breaks.
+//! The connections to one server. Each is opened on first use, tonic reconnects it when it breaks,
+//! and its [`Link`] replaces it when it is crowded or unresponsive.
 //!
 //! There are two: one for the native API and one for etcd's. Session renewals use the first. It is
 //! pinged every 2 s, so the client detects a dead server within seconds, and large etcd API
@@ -18,7 +18,8 @@ use tower::{Service as _, service_fn};
 
 use crate::transport::{
     contact::{Contact, ContactStream},
-    login::{Channel, Login},
+    link::{Link, Suspicion},
+    login::Login,
     multiplexer::{Call, Calls},
     routes::TLS,
 };
@@ -79,12 +80,12 @@ impl Default for Timeouts {
 /// Both connections to one server.
 #[derive(Debug)]
 pub(crate) struct Connections {
-    native: Channel,
+    native: Arc<Link>,
     /// The stream on `native` for small session calls.
     calls: Arc<Calls>,
     /// The stream on `native` for calls that can be large.
     long_calls: Arc<Calls>,
-    etcd: Channel,
+    etcd: Arc<Link>,
 }
 
 impl Connections {
@@ -95,33 +96,46 @@ impl Connections {
         timeouts: Timeouts,
         runtime: &Handle,
     ) -> Connections {
-        let channel = |ping_interval| {
+        let link = |ping_interval| {
             let timeouts = Timeouts {
                 ping_interval,
                 ..timeouts
             };
-            let contact = Contact::default();
-            let server = connect(address, security.tls.as_ref(), timeouts, contact.clone());
-            Channel::new(server, contact, security.login.clone())
+            let (address, tls) = (address.to_owned(), security.tls.clone());
+            let (contact, runtime) = (Contact::default(), runtime.clone());
+            let shared = contact.clone();
+            let dial = move || {
+                let _within = runtime.enter();
+                connect(&address, tls.as_ref(), timeouts, shared.clone())
+            };
+            Arc::new(Link::new(dial, contact, security.login.clone()))
         };
-        let native = channel(timeouts.ping_interval);
+        let native = link(timeouts.ping_interval);
         Connections {
-            calls: Arc::new(Calls::new(native.clone(), runtime.clone())),
-            long_calls: Arc::new(Calls::new(native.clone(), runtime.clone())),
+            calls: Arc::new(Calls::new(Arc::clone(&native), runtime.clone())),
+            long_calls: Arc::new(Calls::new(Arc::clone(&native), runtime.clone())),
             native,
-            etcd: channel(timeouts.ping_interval.max(ETCD_PINGS)),
+            etcd: link(timeouts.ping_interval.max(ETCD_PINGS)),
         }
     }
 
     pub(crate) fn rejection_since(&self, since: Instant) -> Option<String> {
-        let of = |channel: &Channel| channel.contact().rejection_since(since);
+        let of = |link: &Link| link.current().channel.contact().rejection_since(since);
         of(&self.native).or_else(|| of(&self.etcd))
     }
 
-    pub(crate) fn channel(&self, api: Api) -> Channel {
+    pub(crate) fn link(&self, api: Api) -> &Arc<Link> {
         match api {
-            Api::Native => self.native.clone(),
-            Api::Etcd => self.etcd.clone(),
+            Api::Native => &self.native,
+            Api::Etcd => &self.etcd,
+        }
+    }
+
+    /// Replaces the connection that renewals of this API use, unless other calls succeed on it.
+    pub(crate) fn suspect_renewals(&self, api: Api, suspicion: Suspicion) {
+        match api {
+            Api::Native => self.calls.suspect(suspicion),
+            Api::Etcd => self.etcd.suspect(suspicion),
         }
     }
 

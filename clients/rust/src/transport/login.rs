@@ -5,6 +5,8 @@
 //! again.
 
 use std::{
+    fs, io,
+    path::{Path, PathBuf},
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
@@ -14,7 +16,7 @@ use std::{
 use conclave_proto::etcd::etcdserverpb::{AuthenticateRequest, auth_client::AuthClient};
 use futures_util::future::Either;
 use tokio::{
-    sync::{Mutex, watch},
+    sync::{Mutex, OwnedSemaphorePermit, watch},
     time::{sleep, timeout},
 };
 use tonic::{
@@ -26,7 +28,7 @@ use tonic::{
 
 use crate::{
     error::{AUTH_FAILURE_HEADER, AuthFailure, describe},
-    transport::contact::Contact,
+    transport::{contact::Contact, proxy},
 };
 
 /// Password verification is deliberately slow.
@@ -40,8 +42,10 @@ const NOT_NEEDED: &str = "etcdserver: authentication is not enabled";
 
 /// A user's credentials and current token.
 pub(crate) struct Login {
-    /// `None` if a token was supplied, which cannot be refreshed.
+    /// `None` if a token was supplied.
     password: Option<Password>,
+    /// Where a supplied token is reloaded from.
+    token_file: Option<PathBuf>,
     token: watch::Sender<Token>,
 }
 
@@ -51,7 +55,7 @@ struct Password {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum Token {
+pub(crate) enum Token {
     Unknown,
     /// Authentication is disabled.
     NotNeeded,
@@ -77,9 +81,19 @@ impl Login {
         Some(Login::with(None, Token::Known(token.parse().ok()?)))
     }
 
+    /// Uses the externally issued token in this file, and reloads it when it is rejected.
+    pub(crate) fn with_token_file(file: PathBuf) -> io::Result<Arc<Login>> {
+        Ok(Arc::new(Login {
+            password: None,
+            token: watch::Sender::new(read_token(&file)?),
+            token_file: Some(file),
+        }))
+    }
+
     fn with(password: Option<Password>, token: Token) -> Arc<Login> {
         Arc::new(Login {
             password,
+            token_file: None,
             token: watch::Sender::new(token),
         })
     }
@@ -128,6 +142,7 @@ impl Login {
         let mut server = AuthClient::new(Channel {
             server: server.clone(),
             login: None,
+            _room: None,
         });
         let answered = timeout(LOGIN_TIMEOUT, server.authenticate(request)).await;
         let silent = |_| {
@@ -150,7 +165,13 @@ impl Login {
     /// Records that a server rejected this token.
     fn refused(&self, used: &Token) -> AuthFailure {
         if self.password.is_none() {
-            return AuthFailure::Refused;
+            return match self.token_file.as_deref().map(read_token) {
+                Some(Ok(token)) if token != *used => {
+                    self.token.send_replace(token);
+                    AuthFailure::Again
+                }
+                _ => AuthFailure::Refused,
+            };
         }
         self.token.send_if_modified(|token| {
             let is_current = *token == *used;
@@ -161,6 +182,11 @@ impl Login {
         });
         AuthFailure::Again
     }
+}
+
+fn read_token(file: &Path) -> io::Result<Token> {
+    let token = fs::read_to_string(file)?.trim().parse();
+    Ok(Token::Known(token.map_err(io::Error::other)?))
 }
 
 #[derive(Clone, Debug)]
@@ -197,7 +223,7 @@ impl Future for ResponseFuture {
                 AuthFailure::Unreached.mark(&mut status);
                 Ok(status.into_http())
             }
-            None => answer,
+            None => answer.map(|it| proxy::status_of(&it).map_or(it, Status::into_http)),
         })
     }
 }
@@ -207,6 +233,8 @@ impl Future for ResponseFuture {
 pub(crate) struct Channel {
     server: Server,
     login: Option<Arc<Login>>,
+    /// Room on the connection for a long-lived stream.
+    _room: Option<Arc<OwnedSemaphorePermit>>,
 }
 
 impl Channel {
@@ -223,6 +251,22 @@ impl Channel {
                 login_turn,
             },
             login,
+            _room: None,
+        }
+    }
+
+    /// The same server and login on another connection.
+    pub(crate) fn over(&self, connection: transport::Channel) -> Channel {
+        let mut other = self.clone();
+        other.server.channel = connection;
+        other
+    }
+
+    /// A clone that holds this room until it is dropped.
+    pub(crate) fn reserving(&self, room: OwnedSemaphorePermit) -> Channel {
+        Channel {
+            _room: Some(Arc::new(room)),
+            ..self.clone()
         }
     }
 
@@ -236,13 +280,22 @@ impl Channel {
         self
     }
 
-    /// Inspects the error of a call on an open stream. If the login is no longer valid, tags the
-    /// error and returns whether the next stream logs in again.
-    pub(crate) fn note_refusal(&self, status: &mut Status) -> bool {
+    /// The token that a stream opened now would carry.
+    pub(crate) fn token(&self) -> Token {
+        self.login.as_ref().map_or(Token::Unknown, |it| it.known())
+    }
+
+    /// Inspects the error of a call on a stream that was opened with the token `opened`. If the
+    /// login is no longer valid, tags the error and returns whether the next stream logs in again.
+    pub(crate) fn note_refusal(&self, opened: &Token, status: &mut Status) -> bool {
         let Some(login) = self.login.as_ref().filter(|_| is_login_needed(status)) else {
             return false;
         };
-        let trouble = login.refused(&login.known());
+        let trouble = match opened {
+            // Opening the stream logged in.
+            Token::Unknown => login.refused(&login.known()),
+            opened => login.refused(opened),
+        };
         trouble.mark(status);
         trouble == AuthFailure::Again
     }
@@ -298,5 +351,25 @@ fn is_login_needed(status: &Status) -> bool {
             "etcdserver: user name is empty" | "etcdserver: revision of auth store is old"
         ),
         _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use conclave_testkit::Scratch;
+
+    use super::*;
+
+    #[test]
+    fn a_rejected_token_is_reloaded_from_its_file() {
+        let directory = Scratch::new("token-file");
+        let file = directory.join("token");
+        fs::write(&file, "old\n").unwrap();
+        let login = Login::with_token_file(file.clone()).unwrap();
+        let old = login.known();
+        assert_eq!(login.refused(&old), AuthFailure::Refused);
+        fs::write(&file, "new\n").unwrap();
+        assert_eq!(login.refused(&old), AuthFailure::Again);
+        assert_eq!(login.known(), Token::Known("new".parse().unwrap()));
     }
 }

@@ -1,5 +1,9 @@
 //! Multiplexes the calls to one server on a shared stream (`Channel.Connect`), batching concurrent
 //! calls into one message. The stream is opened on demand, and again after it breaks.
+//!
+//! A proxy may limit the size of a request, and count a whole stream as one. So a stream is replaced
+//! before it reaches nginx's default limit, and a large call is sent alone: if the proxy rejects
+//! that, the call fails with the reason, and no other does.
 
 use std::{
     collections::BTreeMap,
@@ -7,25 +11,40 @@ use std::{
     pin::Pin,
     sync::{Arc, Mutex, MutexGuard},
     task::{Context, Poll, Waker},
+    time::Duration,
 };
 
 use conclave_proto::v1::{
     self, ClientFrame, ServerFrame, call::Request, channel_client::ChannelClient, reply::Outcome,
 };
 use prost::Message as _;
-use tokio::{runtime::Handle, sync::oneshot};
+use tokio::{runtime::Handle, sync::oneshot, time::sleep};
 use tokio_stream::Stream;
 use tonic::{Code, Status};
 
 use crate::{
+    clock,
     error::{AuthFailure, describe},
-    transport::login::Channel,
+    session_state::Micros,
+    transport::{
+        link::{Connection, Link, Suspicion},
+        login::{Channel, Token},
+        unary,
+    },
 };
 
-/// The maximum calls per message. A server accepts 2 MiB; most calls are a few KiB at most.
+/// The maximum calls per message.
 const FRAME_CALLS_MAX: usize = 256;
-/// The maximum message size, unless a single call is larger.
-const FRAME_BYTES_MAX: usize = 1 << 20;
+/// The bytes after which a stream accepts no more calls. The last one may add 64 KiB.
+const STREAM_BYTES_MAX: usize = 900 << 10;
+/// The most bytes that framing adds to a call.
+const FRAMING_BYTES: usize = 9;
+/// A named call with more bytes is sent alone.
+const SHARED_BYTES_MAX: usize = 32 << 10;
+/// How long calls stay on an abandoned connection, whose server may only be slow.
+const LINGER: Duration = Duration::from_secs(2);
+/// The message for calls that must then be repeated on the new connection.
+pub(super) const MOVED: &str = "the client switched to another connection";
 
 /// A request that can be sent on the stream.
 pub(crate) trait Call {
@@ -33,6 +52,8 @@ pub(crate) trait Call {
 
     /// Whether the call can be large. Such calls use a separate stream, to not delay renewals.
     const IS_LONG: bool = false;
+    /// Whether the call is sent alone, whatever its size.
+    const IS_ALONE: bool = false;
 
     fn into_request(self) -> Request;
 
@@ -118,6 +139,24 @@ impl<C: Call + prost::Message> Call for Renamed<C> {
     }
 }
 
+/// A named call that is sent alone, so that dropping it also ends it on the server.
+pub(crate) struct Alone<C>(pub(crate) C);
+
+impl<C: Call> Call for Alone<C> {
+    type Response = C::Response;
+
+    const IS_LONG: bool = C::IS_LONG;
+    const IS_ALONE: bool = true;
+
+    fn into_request(self) -> Request {
+        self.0.into_request()
+    }
+
+    fn answer(outcome: Outcome) -> Option<C::Response> {
+        C::answer(outcome)
+    }
+}
+
 pub(crate) fn named(method: &str, request: &impl prost::Message) -> Request {
     Request::Method(v1::MethodCall {
         name: method.to_owned(),
@@ -134,18 +173,26 @@ pub(crate) fn answer<T: prost::Message + Default>(outcome: Outcome) -> Option<T>
 
 /// The multiplexed calls to one server.
 pub(crate) struct Calls {
-    channel: Channel,
+    link: Arc<Link>,
     runtime: Handle,
-    line: Mutex<Arc<CallStream>>,
+    line: Mutex<Option<Arc<CallStream>>>,
 }
 
 /// One stream, from its first call to its end.
-#[derive(Default)]
-struct CallStream(Mutex<State>);
+struct CallStream {
+    state: Mutex<State>,
+    /// The login that the stream was opened with.
+    token: Token,
+}
 
 #[derive(Default)]
 struct State {
-    phase: Phase,
+    /// Whether the stream accepts no more calls.
+    has_ended: bool,
+    /// The size of all calls so far.
+    bytes: usize,
+    /// When a call last succeeded.
+    heard: Micros,
     last_tag: u64,
     /// The callers awaiting a response, by call tag.
     waiting: BTreeMap<u64, oneshot::Sender<Result<Outcome, Status>>>,
@@ -154,19 +201,10 @@ struct State {
     sender: Option<Waker>,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Phase {
-    #[default]
-    Unused,
-    Open,
-    /// The stream accepts no more calls.
-    Ended,
-}
-
 impl Calls {
-    pub(crate) fn new(channel: Channel, runtime: Handle) -> Calls {
+    pub(crate) fn new(link: Arc<Link>, runtime: Handle) -> Calls {
         Calls {
-            channel,
+            link,
             runtime,
             line: Mutex::default(),
         }
@@ -174,59 +212,105 @@ impl Calls {
 
     /// Sends a request and awaits its response. It may take effect even if the future is dropped.
     pub(crate) async fn call<C: Call>(&self, request: C) -> Result<C::Response, Status> {
-        let (tag, line, answer) = self.begin(request.into_request());
-        let waiting = Caller { line, tag };
-        let mut outcome = answer.await;
-        if let Ok(Err(status)) = &mut outcome
-            && self.channel.note_refusal(status)
-        {
-            waiting.line.state().end();
-        }
-        drop(waiting);
-        match outcome {
-            Ok(Ok(outcome)) => C::answer(outcome)
-                .ok_or_else(|| Status::internal("the response does not match the request type")),
-            Ok(Err(status)) => Err(status),
-            Err(_) => Err(Status::unavailable("the call stream ended")),
+        let outcome = match request.into_request() {
+            Request::Method(call) if C::IS_ALONE || is_large(&call) => {
+                Box::pin(self.call_alone(call)).await?
+            }
+            request => self.call_on_stream(request).await?,
+        };
+        C::answer(outcome)
+            .ok_or_else(|| Status::internal("the response does not match the request type"))
+    }
+
+    /// Replaces the connection, unless a call has succeeded on the stream in the meantime.
+    pub(crate) fn suspect(&self, suspicion: Suspicion) {
+        let line = self.line();
+        if let Some(line) = &*line {
+            let mut state = line.state();
+            if state.heard <= suspicion.sent && self.link.abandon(suspicion) {
+                state.end();
+            }
         }
     }
 
-    fn begin(
-        &self,
-        request: Request,
-    ) -> (
-        u64,
-        Arc<CallStream>,
-        oneshot::Receiver<Result<Outcome, Status>>,
-    ) {
-        let mut line = self.line.lock().expect("the mutex is not poisoned");
-        if line.state().phase == Phase::Ended {
-            *line = Arc::default();
+    async fn call_alone(&self, call: v1::MethodCall) -> Result<Outcome, Status> {
+        let (connection, channel) = self.link.for_stream();
+        let abandoned = async {
+            connection.abandoned.cancelled().await;
+            sleep(LINGER).await;
+        };
+        tokio::select! {
+            response = unary::call(channel, call) => response.map(Outcome::Method),
+            () = abandoned => Err(Status::unavailable(MOVED)),
         }
-        let mut state = line.state();
-        if state.phase == Phase::Unused {
-            state.phase = Phase::Open;
-            let client = ChannelClient::new(self.channel.clone());
-            self.runtime.spawn(Arc::clone(&line).run(client));
-        }
-        let (sender, answer) = oneshot::channel();
-        let tag = state.begin(request, sender);
-        drop(state);
-        (tag, Arc::clone(&line), answer)
     }
+
+    async fn call_on_stream(&self, request: Request) -> Result<Outcome, Status> {
+        let (sender, answer) = oneshot::channel();
+        let caller = self.begin(request, sender);
+        let ended = |_| Err(Status::unavailable("the call stream ended"));
+        let mut outcome = answer.await.unwrap_or_else(ended);
+        if let Err(status) = &mut outcome
+            && (self.link.current().channel).note_refusal(&caller.line.token, status)
+        {
+            caller.line.state().end();
+        }
+        outcome
+    }
+
+    fn begin(&self, request: Request, sender: oneshot::Sender<Result<Outcome, Status>>) -> Caller {
+        let mut current = self.line();
+        if let Some(line) = &*current {
+            let mut state = line.state();
+            if !state.has_ended {
+                let (line, tag) = (Arc::clone(line), state.begin(request, sender));
+                return Caller { line, tag };
+            }
+        }
+        let (connection, channel) = self.link.for_stream();
+        let line = Arc::new(CallStream {
+            state: Mutex::default(),
+            token: channel.token(),
+        });
+        let tag = line.state().begin(request, sender);
+        let running = Arc::clone(&line).run(connection, ChannelClient::new(channel));
+        self.runtime.spawn(running);
+        *current = Some(Arc::clone(&line));
+        Caller { line, tag }
+    }
+
+    fn line(&self) -> MutexGuard<'_, Option<Arc<CallStream>>> {
+        self.line.lock().expect("the mutex is not poisoned")
+    }
+}
+
+/// A name with a version, such as `Barrier/Wait@6`, exists only on the stream.
+fn is_large(call: &v1::MethodCall) -> bool {
+    call.request.len() > SHARED_BYTES_MAX && !call.name.contains('@')
 }
 
 impl Drop for Calls {
     fn drop(&mut self) {
-        let line = self.line.get_mut().expect("the mutex is not poisoned");
-        line.state().end();
+        if let Some(line) = self.line().take() {
+            line.state().end();
+        }
     }
 }
 
 impl CallStream {
     /// Runs the stream until it ends, and then fails the outstanding calls.
-    async fn run(self: Arc<Self>, client: ChannelClient<Channel>) {
-        let status = match self.carry(client).await {
+    async fn run(self: Arc<Self>, connection: Arc<Connection>, client: ChannelClient<Channel>) {
+        let abandoned = async {
+            connection.abandoned.cancelled().await;
+            self.state().end();
+            sleep(LINGER).await;
+        };
+        let ended = tokio::select! {
+            biased;
+            ended = self.carry(client) => ended,
+            () = abandoned => Err(Status::unavailable(MOVED)),
+        };
+        let status = match ended {
             Ok(()) => Status::unavailable("the server ended the call stream"),
             // No call was sent.
             Err(status) if AuthFailure::of(&status).is_some() => status,
@@ -260,7 +344,7 @@ impl CallStream {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("the mutex is not poisoned")
+        self.state.lock().expect("the mutex is not poisoned")
     }
 }
 
@@ -269,15 +353,22 @@ impl State {
         self.last_tag += 1;
         let tag = self.last_tag;
         self.waiting.insert(tag, caller);
-        self.unsent.push(v1::Call {
+        let call = v1::Call {
             tag,
             request: Some(request),
-        });
+        };
+        self.bytes += call.encoded_len() + FRAMING_BYTES;
+        self.has_ended |= self.bytes > STREAM_BYTES_MAX;
+        self.unsent.push(call);
         self.wake();
         tag
     }
 
     fn answered(&mut self, frame: ServerFrame) {
+        let is_success = |reply: &v1::Reply| !matches!(reply.outcome, Some(Outcome::Error(_)));
+        if frame.replies.iter().any(is_success) {
+            self.heard = clock::now();
+        }
         for v1::Reply { tag, outcome } in frame.replies {
             let Some(caller) = self.waiting.remove(&tag) else {
                 continue;
@@ -297,21 +388,15 @@ impl State {
         if self.unsent.is_empty() {
             return None;
         }
-        let (mut count, mut bytes) = (0, 0);
-        for call in self.unsent.iter().take(FRAME_CALLS_MAX) {
-            bytes += call.encoded_len();
-            if bytes > FRAME_BYTES_MAX && count > 0 {
-                break;
-            }
-            count += 1;
-        }
-        let rest = self.unsent.split_off(count);
+        let rest = self
+            .unsent
+            .split_off(self.unsent.len().min(FRAME_CALLS_MAX));
         let calls = std::mem::replace(&mut self.unsent, rest);
         Some(ClientFrame { calls })
     }
 
     fn end(&mut self) {
-        self.phase = Phase::Ended;
+        self.has_ended = true;
         self.wake();
     }
 
@@ -331,7 +416,7 @@ impl Stream for Sending {
         let mut state = self.0.state();
         match state.frame() {
             Some(frame) => Poll::Ready(Some(frame)),
-            None if state.phase == Phase::Ended => Poll::Ready(None),
+            None if state.has_ended => Poll::Ready(None),
             None => {
                 state.sender = Some(cx.waker().clone());
                 Poll::Pending

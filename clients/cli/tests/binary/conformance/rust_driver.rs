@@ -2,16 +2,17 @@
 
 use std::{
     collections::HashMap,
-    env,
+    env, future,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use conclave_client::{
-    Client, Error, Job, Leadership, LockGuard, LossReason, NewJob, Session, SessionOptions,
+    Client, Error, Job, Leadership, LockGuard, LossReason, NewJob, Next, Session, SessionOptions,
 };
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader, stdin},
+    sync::watch,
     task::AbortHandle,
     time::sleep,
 };
@@ -27,6 +28,8 @@ struct Driver {
     session: tokio::sync::Mutex<Option<Session>>,
     grants: Mutex<HashMap<String, Arc<Grant>>>,
     commands: Mutex<HashMap<String, AbortHandle>>,
+    /// For each `serve`: where to send its stop timeout. The worker drops the receiver on return.
+    workers: Mutex<HashMap<String, watch::Sender<Option<Duration>>>>,
 }
 
 #[tokio::test]
@@ -49,6 +52,7 @@ async fn process() {
         session: tokio::sync::Mutex::default(),
         grants: Mutex::default(),
         commands: Mutex::default(),
+        workers: Mutex::default(),
     });
     // Ends the test runner's line.
     println!();
@@ -76,7 +80,7 @@ async fn process() {
 }
 
 impl Driver {
-    async fn run(&self, words: &[&str]) -> Result<String, Error> {
+    async fn run(self: &Arc<Self>, words: &[&str]) -> Result<String, Error> {
         Ok(match *words {
             [id, "lock", name] => {
                 let lock = self.session().await?.lock(name).owner(id).await?;
@@ -123,19 +127,97 @@ impl Driver {
                 self.commands.lock().unwrap()[id].abort();
                 String::new()
             }
-            _ => panic!("unknown command {words:?}"),
+            _ => return self.run_in_outage(words).await,
         })
+    }
+
+    /// The commands for limits, outages and failing handlers.
+    async fn run_in_outage(self: &Arc<Self>, words: &[&str]) -> Result<String, Error> {
+        let millis = |text: &str| Duration::from_millis(text.parse().unwrap());
+        match *words {
+            [id, "serve", queue, jobs] => self.serve(id, queue, jobs.parse().unwrap()).await?,
+            [_, "stop", id, limit] => {
+                let worker = self.workers.lock().unwrap()[id].clone();
+                worker.send_replace(Some(millis(limit)));
+                worker.closed().await;
+            }
+            [id, "try", name, limit] => {
+                let tried = self.client.within(millis(limit), async {
+                    let lock = self.session().await?.lock(name).owner(id).try_now().await?;
+                    let token = lock.token();
+                    lock.release().await.map(|()| token.to_string())
+                });
+                return tried.await;
+            }
+            [_, "fill", queue, bytes] => {
+                let body = vec![b'x'; bytes.parse().unwrap()];
+                let put = self.session().await?.queue(queue).put(body).await;
+                return put.map(|put| put.number.to_string());
+            }
+            [_, "lead", name] => {
+                let campaign = |session: &Session| session.campaign(name);
+                let term = |leadership: Arc<Leadership>| async move {
+                    leadership.session().counter(name).add(1).await.ok();
+                    future::pending::<()>().await;
+                };
+                self.client.lead(self.options(), campaign, term).await?;
+            }
+            [id, "nest", first, second, counter] => {
+                let session = self.session().await?;
+                let outer = session.lock(first).owner(id).await?;
+                session.counter(counter).add(1).await?;
+                session.counter(counter).wait(2).await?;
+                outer.lock(second).await?.release().await?;
+                outer.release().await?;
+            }
+            _ => panic!("unknown command {words:?}"),
+        }
+        Ok(String::new())
+    }
+
+    fn options(&self) -> SessionOptions {
+        SessionOptions {
+            ttl: self.ttl,
+            ..SessionOptions::default()
+        }
+    }
+
+    async fn serve(self: &Arc<Self>, id: &str, queue: &str, jobs: usize) -> Result<(), Error> {
+        let (stop, stopped) = watch::channel(None);
+        self.workers.lock().unwrap().insert(id.to_owned(), stop);
+        let mut asked = stopped.clone();
+        let limit = async move { asked.wait_for(Option::is_some).await.unwrap().unwrap() };
+        let worker = self.client.worker(queue, self.options()).concurrency(jobs);
+        let worker = worker.until_with_timeout(limit);
+        worker.run(|job| Arc::clone(self).handle(job)).await
+    }
+
+    async fn handle(self: Arc<Self>, job: Job) -> Result<Next, String> {
+        let body = String::from_utf8_lossy(job.body()).into_owned();
+        let millis = match body.split_once(' ').unwrap_or((&body, "")) {
+            ("sleep", millis) => millis.parse().unwrap(),
+            ("crash", _) => panic!("the handler crashed"),
+            ("hang", _) => future::pending().await,
+            _ => return Err("the handler failed".to_owned()),
+        };
+        let name = format!("{}-ended", job.queue());
+        // In a task of its own, since a lost session drops the handler.
+        let watched = tokio::spawn(async move {
+            tokio::select! {
+                () = sleep(Duration::from_millis(millis)) => Ok(Next::result("done")),
+                _ = job.cancelled() => {
+                    self.session().await?.counter(name).add(1).await.map(|_| Next::default())
+                }
+            }
+        });
+        watched.await.unwrap().map_err(|error| error.to_string())
     }
 
     /// Unlike the other clients, the Rust client leaves it to the program to replace a session.
     async fn session(&self) -> Result<Session, Error> {
         let mut session = self.session.lock().await;
         if session.as_ref().is_none_or(|it| it.remaining().is_zero()) {
-            let options = SessionOptions {
-                ttl: self.ttl,
-                ..SessionOptions::default()
-            };
-            *session = Some(self.client.session(options).await?);
+            *session = Some(self.client.session(self.options()).await?);
         }
         Ok(session.clone().unwrap())
     }
@@ -202,6 +284,9 @@ fn reason(error: Error) -> String {
         Error::NotHolder { .. } => "NOT_HOLDER".to_owned(),
         Error::SessionLost(reason) => loss(reason),
         Error::Server { reason, .. } => reason,
+        Error::InvalidArgument { reason, message } => format!("{reason} {message}"),
+        Error::LockHeld => "LOCK_HELD".to_owned(),
+        Error::Unreachable { .. } | Error::OutcomeUnknown { .. } => format!("UNAVAILABLE {error}"),
         other => other.to_string(),
     }
 }

@@ -1,0 +1,125 @@
+//! Calls for when the cluster may be down: deadlines, and loops that replace a lost session.
+
+use std::{future::IntoFuture, sync::Arc, time::Duration};
+
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    client::Client,
+    clock,
+    error::Error,
+    primitives::election::{Campaign, Leadership, stand_by},
+    queue::work::Worker,
+    session::{Session, SessionOptions},
+};
+
+/// The pause between attempts to open a session, each of which retries for five seconds.
+const PAUSE: Duration = Duration::from_millis(250);
+/// How long a loop that has ended waits for its session to close. It expires otherwise.
+pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+
+impl Client {
+    /// Gives any call or sequence of calls a deadline, which holds even if no server responds. At
+    /// the deadline, the future is dropped: waits are cancelled, and guards released.
+    ///
+    /// ```no_run
+    /// # async fn example(client: conclave_client::Client, session: conclave_client::Session)
+    /// # -> Result<(), conclave_client::Error> {
+    /// let limit = std::time::Duration::from_secs(2);
+    /// let guard = client.within(limit, session.lock("report").try_now()).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// At the deadline, [`Error::OutcomeUnknown`] with the [last failure](Client::last_failure), if
+    /// there was one in that time.
+    pub async fn within<T>(
+        &self,
+        limit: Duration,
+        call: impl IntoFuture<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let began = clock::now();
+        timeout(limit, call).await.unwrap_or_else(|_| {
+            let cause = self.transport.failure_since(began);
+            let cause = cause.unwrap_or_else(|| self.transport.with_servers("no response"));
+            let message = format!("timed out after {limit:?}: {cause}");
+            Err(Error::OutcomeUnknown { message })
+        })
+    }
+
+    /// Why this client's latest attempt to reach a server failed, unless a server has responded
+    /// since. This explains a session that has expired.
+    pub fn last_failure(&self) -> Option<String> {
+        self.transport.failure_since(0)
+    }
+
+    /// Like [`Client::session`], but retries for as long as the cluster is unavailable, and logs
+    /// that once.
+    ///
+    /// # Errors
+    /// Those that a retry cannot change, such as an invalid option or a wrong password.
+    pub async fn session_when_available(&self, options: SessionOptions) -> Result<Session, Error> {
+        let mut is_logged = false;
+        loop {
+            match self.session(options.clone()).await {
+                Err(error) if error.is_retryable() || matches!(error, Error::SessionLost(_)) => {
+                    if !std::mem::replace(&mut is_logged, true) {
+                        tracing::warn!(%error, "failed to open a session; retrying");
+                    }
+                    sleep(PAUSE).await;
+                }
+                opened => return opened,
+            }
+        }
+    }
+
+    /// Creates a [`Worker`] for this queue that outlasts outages. It opens a session with these
+    /// options, and a new one whenever that is lost.
+    pub fn worker(&self, queue: impl Into<String>, options: SessionOptions) -> Worker {
+        Worker::with_own_sessions(self.clone(), queue.into(), options)
+    }
+
+    /// Like [`stand_by`], but outlasts outages. It opens a session with these options, and a new
+    /// one whenever that is lost; `campaign` creates the campaign for each.
+    ///
+    /// ```no_run
+    /// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {
+    /// use conclave_client::{Session, SessionOptions};
+    ///
+    /// let campaign = |session: &Session| session.campaign("primary").value("10.0.0.7:5432");
+    /// client
+    ///     .lead(SessionOptions::default(), campaign, |leadership| async move {
+    ///         println!("primary in term {}", leadership.term());
+    ///         std::future::pending::<()>().await
+    ///     })
+    ///     .await
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Those that a new session cannot change, such as an invalid name or a missing permission.
+    pub async fn lead<T, F>(
+        &self,
+        options: SessionOptions,
+        campaign: impl Fn(&Session) -> Campaign,
+        mut active: impl FnMut(Arc<Leadership>) -> F,
+    ) -> Result<T, Error>
+    where
+        F: Future<Output = T>,
+    {
+        loop {
+            let session = self.session_when_available(options.clone()).await?;
+            match stand_by(campaign(&session), &mut active).await {
+                Err(
+                    error @ (Error::SessionLost(_) | Error::PlaceLost { .. } | Error::Cancelled),
+                ) => {
+                    tracing::warn!(%error, "campaigning again in a new session");
+                }
+                done => {
+                    timeout(CLOSE_TIMEOUT, session.close()).await.ok();
+                    return done;
+                }
+            }
+        }
+    }
+}

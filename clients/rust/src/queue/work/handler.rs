@@ -1,0 +1,53 @@
+//! One run of a job's handler. It has a task of its own, so that neither a panic nor a blocked
+//! thread keeps the job from being reported.
+
+use std::{
+    any::Any,
+    fmt,
+    panic::{AssertUnwindSafe, catch_unwind},
+};
+
+use tokio::task::JoinHandle;
+
+use super::Next;
+
+/// A running handler, which is dropped with this value.
+pub(super) struct Handler(JoinHandle<Result<Next, String>>);
+
+impl Handler {
+    pub(super) fn start<W, N, E>(call: impl FnOnce() -> W) -> Handler
+    where
+        W: Future<Output = Result<N, E>> + Send + 'static,
+        N: Into<Next>,
+        E: fmt::Display,
+    {
+        // The handler may panic before it returns its future.
+        let work = catch_unwind(AssertUnwindSafe(call)).map_err(panicked);
+        Handler(tokio::spawn(async move {
+            work?.await.map(N::into).map_err(|error| error.to_string())
+        }))
+    }
+
+    /// Resolves with the handler's outcome or error message. Cancel safe.
+    pub(super) async fn ended(&mut self) -> Result<Next, String> {
+        match (&mut self.0).await {
+            Ok(done) => done,
+            Err(error) if error.is_panic() => Err(panicked(error.into_panic())),
+            Err(_) => Err("the worker's runtime shut down".to_owned()),
+        }
+    }
+}
+
+impl Drop for Handler {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+fn panicked(payload: Box<dyn Any + Send>) -> String {
+    let message = payload.downcast_ref::<String>().map(String::as_str);
+    match message.or_else(|| payload.downcast_ref::<&str>().copied()) {
+        Some(message) => format!("the worker panicked: {message}"),
+        None => "the worker panicked".to_owned(),
+    }
+}
