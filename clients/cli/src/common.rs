@@ -15,3 +15,4 @@ pub(crate) mod process;
 pub(crate) mod progress;
 pub(crate) mod runtime;
 pub(crate) mod session;
+pub(crate) mod waiting;

@@ -33,7 +33,7 @@ use bytes::Bytes;
 pub use self::{
     error::ConfigError,
     export::Export,
-    format::{FILE_BYTES_MAX, Format, FormatError},
+    format::{FILE_BYTES_MAX, Format, FormatError, VALUES_MAX},
     history::{History, HistoryEnd},
     import::Import,
     plan::{CHANGES_MAX, Changes, Plan},

@@ -16,15 +16,16 @@ use tokio::{
 };
 
 use crate::{
-    child::{group::Group, suspension::suspend, watchdog::Watchdog},
+    child::{blocker, group::Group, suspension::suspend, watchdog::Watchdog},
     common::{
-        connect::{connect, open},
+        connect::{connect, open_when_available, open_within},
         failure::{Failure, LOST, UNREACHABLE},
         global::Global,
         namespace,
         output::{self, Format},
-        process::{Signals, command, not_started, signal_code},
+        process::{Signals, command, is_termination, not_started, signal_code},
         session::{CLEANUP_TIMEOUT, GUARD_NAME, GUARD_TOKEN, process_name},
+        waiting,
     },
 };
 
@@ -152,80 +153,104 @@ impl Held {
     }
 }
 
+/// What to hold, and the command to run meanwhile.
+pub(crate) struct Hold<'a> {
+    pub(crate) names: &'a [&'a str],
+    pub(crate) ttl: Duration,
+    pub(crate) wait: Option<Duration>,
+    /// Whether to wait out outages, and to start over after a loss.
+    pub(crate) rejoins: bool,
+    pub(crate) command: &'a [OsString],
+}
+
+/// How one session ended, with the outcome to exit with.
+enum Ended {
+    Finally(Result<u8, Failure>),
+    /// The grant or the place in line was lost, so a new session could continue.
+    Lost(Result<u8, Failure>),
+}
+
 /// Opens a session, acquires the lock or leadership, and holds it while the command (if any) runs.
 pub(crate) async fn run<F>(
     global: &Global,
-    ttl: Duration,
-    names: &[&str],
-    args: &[OsString],
-    request: impl FnOnce(&Session) -> F,
+    what: &Hold<'_>,
+    request: impl Fn(&Session) -> F,
 ) -> Result<u8, Failure>
 where
     F: Future<Output = Result<Held, Error>>,
 {
     let mut signals = Signals::new()?;
-    if ttl < conclave_client::FAILOVER_TTL_MIN {
+    if what.ttl < conclave_client::FAILOVER_TTL_MIN {
         output::report_line("with a --ttl below 3s the command may be stopped when a server fails");
     }
     let client = connect(global)?;
-    let opened = tokio::select! {
-        opened = open_for(&client, ttl) => opened?,
-        signal = signals.end() => return Ok(signal_code(signal.as_raw())),
-    };
-    let outcome = async {
-        let held = tokio::select! {
-            granted = request(&opened) => match granted {
-                Ok(held) => held,
-                Err(error) => {
-                    let explained = async {
-                        for name in names {
-                            explain(&client, name, &error).await;
-                        }
-                    };
-                    timeout(DIAGNOSE_TIMEOUT, explained).await.ok();
-                    return Err(not_acquired(&names.join("` with `"), error));
-                }
-            },
+    loop {
+        let session = tokio::select! {
+            opened = open_for(&client, what) => opened?,
             signal = signals.end() => return Ok(signal_code(signal.as_raw())),
         };
-        hold(held, args, global, &mut signals).await
-    };
-    let outcome = outcome.await;
-    let patience = if outcome == Ok(0) {
-        RELEASE_TIMEOUT
-    } else {
-        CLEANUP_TIMEOUT
-    };
-    if let Ok(Err(error)) = timeout(patience, opened.close()).await {
-        tracing::debug!(%error, "failed to close the session; it will expire");
+        let acquired = tokio::select! {
+            acquired = acquire(&client, what.names, session.id(), request(&session)) => acquired,
+            signal = signals.end() => Err(Ended::Finally(Ok(signal_code(signal.as_raw())))),
+        };
+        let ended = match acquired {
+            Ok(held) => hold(held, what.command, global, &mut signals).await,
+            Err(ended) => Ok(ended),
+        };
+        let ended = ended.unwrap_or_else(|failure| Ended::Finally(Err(failure)));
+        let patience = match ended {
+            Ended::Finally(Ok(0)) => RELEASE_TIMEOUT,
+            _ => CLEANUP_TIMEOUT,
+        };
+        if let Ok(Err(error)) = timeout(patience, session.close()).await {
+            tracing::debug!(%error, "failed to close the session; it will expire");
+        }
+        match ended {
+            Ended::Lost(Err(failure)) if what.rejoins => output::report_line(&failure.message),
+            Ended::Lost(Ok(_)) if what.rejoins => {}
+            Ended::Lost(outcome) | Ended::Finally(outcome) => return outcome,
+        }
     }
-    outcome
 }
 
 /// Timeout for diagnosing a failed acquisition.
 const DIAGNOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Reports if the lock is blocked by a key without a session, which may never go away.
-async fn explain(client: &Client, name: &str, error: &Error) {
-    if !matches!(error, Error::LockHeld | Error::WaitTimedOut) {
-        return;
-    }
-    if let Ok(Some(lock)) = client.lock_info(name).await
-        && let Some(first) = lock.holder
-        && first.session_id == 0
+/// Awaits the request of this session, and explains a long wait or a failure.
+async fn acquire(
+    client: &Client,
+    names: &[&str],
+    session: i64,
+    request: impl Future<Output = Result<Held, Error>>,
+) -> Result<Held, Ended> {
+    let explain = async || blocker::describe(client, names, session).await;
+    let error = match waiting::explained(request, explain).await {
+        Ok(held) => return Ok(held),
+        Err(error) => error,
+    };
+    let failure = not_acquired(&names.join("` with `"), &error, client.last_failure());
+    if matches!(error, Error::LockHeld | Error::WaitTimedOut)
+        && let Ok(Some(message)) =
+            timeout(DIAGNOSE_TIMEOUT, blocker::plain_key(client, names)).await
     {
-        output::report_line(&blocking_key_message(name, &first.key));
+        output::report_line(&message);
     }
+    Err(match error {
+        Error::SessionLost(_) | Error::PlaceLost { .. } => Ended::Lost(Err(failure)),
+        _ => Ended::Finally(Err(failure)),
+    })
 }
 
-async fn open_for(client: &Client, ttl: Duration) -> Result<Session, Failure> {
-    let name = process_name();
+async fn open_for(client: &Client, what: &Hold<'_>) -> Result<Session, Failure> {
     let options = SessionOptions {
-        ttl,
-        name,
+        ttl: what.ttl,
+        name: process_name(),
         ..SessionOptions::default()
     };
-    open(client, options).await
+    match what.rejoins {
+        true => open_when_available(client, options).await,
+        false => open_within(client, options, what.wait).await,
+    }
 }
 
 /// Holds the lock until the command exits, a termination signal arrives, or the lock is lost.
@@ -234,15 +259,15 @@ async fn hold(
     args: &[OsString],
     global: &Global,
     signals: &mut Signals,
-) -> Result<u8, Failure> {
+) -> Result<Ended, Failure> {
     if !args.is_empty() {
         return supervise(held, args, signals).await;
     }
     held.announce(global.output)?;
-    tokio::select! {
-        reason = held.lost() => Err(lost(&held, &reason)),
-        _ = signals.end() => release_held(held, 0).await,
-    }
+    Ok(tokio::select! {
+        reason = held.lost() => Ended::Lost(Err(lost(&held, &reason))),
+        _ = signals.end() => Ended::Finally(release_held(held, 0).await),
+    })
 }
 
 /// Maps `LockHeld` to a timeout unless `--try` was given, since `--wait 0` also fails with it.
@@ -253,19 +278,22 @@ pub(crate) fn try_or_timeout_error(try_now: bool, error: Error) -> Error {
     }
 }
 
-fn not_acquired(name: &str, error: Error) -> Failure {
-    let failure = Failure::from(error.clone());
+/// `cause` is why no server has responded lately, if none has.
+fn not_acquired(name: &str, error: &Error, cause: Option<String>) -> Failure {
+    let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
+    let code = Failure::from(error.clone()).code;
     match error {
         Error::SessionLost(LossReason::SessionExpired) => Failure::new(
             UNREACHABLE,
-            format!("no contact with the cluster while waiting for `{name}`"),
+            format!("no contact with the cluster while waiting for `{name}`{cause}"),
         ),
-        _ => Failure::new(failure.code, format!("`{name}`: {error}")),
+        Error::WaitTimedOut => Failure::new(code, format!("`{name}`: {error}{cause}")),
+        _ => Failure::new(code, format!("`{name}`: {error}")),
     }
 }
 
 /// Runs the command, and terminates it if the lock is lost or about to be.
-async fn supervise(held: Held, args: &[OsString], signals: &mut Signals) -> Result<u8, Failure> {
+async fn supervise(held: Held, args: &[OsString], signals: &mut Signals) -> Result<Ended, Failure> {
     signals.hear(Signal::TSTP)?;
     let watchdog = Watchdog::start().await?;
     let group = watchdog.group();
@@ -281,18 +309,22 @@ async fn supervise(held: Held, args: &[OsString], signals: &mut Signals) -> Resu
     let margin = margin(held.session().ttl());
     let kept = format!("the {} is held until they exit", held.described());
     let mut finished = pin!(group.finished(&mut child, &kept));
+    let mut is_stopping = false;
     let danger = loop {
         tokio::select! {
-            code = &mut finished => {
-                watchdog.end().await;
-                return release_held(held, code?).await;
-            }
-            signal = signals.next() => match signal {
-                Signal::TSTP => suspend(group, || held.remaining() > margin),
-                signal => group.signal(signal),
-            },
-            reason = danger(&held, grace + margin) => break reason,
+                   code = &mut finished => {
+                       watchdog.end().await;
+                       return Ok(Ended::Finally(release_held(held, code?).await));
+                   }
+                   signal = signals.next() => match signal {
+                       Signal::TSTP => suspend(group, || held.remaining() > margin),
+                       signal => {
+        is_stopping |= is_termination(signal);
+        group.signal(signal);
         }
+                   },
+                   reason = danger(&held, grace + margin) => break reason,
+               }
     };
     let failure = match &danger {
         Some(reason) => lost(&held, reason),
@@ -324,7 +356,10 @@ async fn supervise(held: Held, args: &[OsString], signals: &mut Signals) -> Resu
     if danger.is_none() && timeout(CLEANUP_TIMEOUT, held.release_held()).await.is_err() {
         tracing::debug!("release timed out; the session will expire");
     }
-    Ok(failure.code)
+    Ok(match is_stopping {
+        true => Ended::Finally(Ok(failure.code)),
+        false => Ended::Lost(Ok(failure.code)),
+    })
 }
 
 fn start(held: &Held, args: &[OsString], group: Group) -> Result<Child, Failure> {
@@ -397,15 +432,6 @@ fn grace(ttl: Duration) -> Duration {
 
 fn margin(ttl: Duration) -> Duration {
     MARGIN_MAX.min(ttl / 20)
-}
-
-/// The message for an unrelated key that blocks the lock. It may hold data, so it is not deleted.
-pub(crate) fn blocking_key_message(name: &str, key: &[u8]) -> String {
-    let key = String::from_utf8_lossy(key);
-    format!(
-        "`{name}` is not held, but is blocked by the non-lock key `{key}`; if the key is not \
-         needed, delete it with `conclave kv del '{key}'`"
-    )
 }
 
 #[cfg(test)]

@@ -9,23 +9,25 @@ use serde_json::{Value, json};
 use crate::common::{
     connect::connect,
     duration,
-    failure::{Failure, UNREACHABLE},
+    failure::{Failure, GENERAL, UNREACHABLE},
     flags,
     global::Global,
     output::{self, Format},
     process::Signals,
-    session::{Ended, in_session, process_name},
+    session::{Ended, in_session_within, process_name},
+    waiting,
 };
 
 pub(crate) const HELP: &str = "\
 Exits when --parties processes wait at the barrier, and prints the generation: a number
 that is the same for all of them, and higher the next time. With -o json, `index` is this
 process's position in arrival order, from 0. A process that times out or is stopped leaves,
-and the others continue to wait. One that is killed is counted for up to 10s more.
+and the others continue to wait. One that is killed is counted for up to 10s more, unless
+it is restarted with the same --party.
 
 Examples:
   conclave barrier start --parties 3 && ./load-test.sh
-  conclave barrier phase-2 --parties 8 --wait 5m
+  conclave barrier phase-2 --parties 8 --party \"$HOSTNAME\" --wait 5m
 
 Exit codes:
   64 usage, or the waiting parties gave another --parties   69 cluster unreachable
@@ -42,6 +44,9 @@ pub(crate) struct BarrierArgs {
     /// How many parties must arrive, including this one: 1 to 10,000.
     #[arg(long, value_name = "N", value_parser = flags::positive)]
     parties: u32,
+    /// This party's name, at most 256 bytes. It replaces a waiting party of the same name.
+    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    party: Option<String>,
     /// Maximum time to wait.
     #[arg(long, value_parser = duration::parse)]
     wait: Option<Duration>,
@@ -52,12 +57,24 @@ pub(crate) async fn wait(args: BarrierArgs, global: Global) -> Result<u8, Failur
     let name = &args.name;
     let waiting = async |session: Session| {
         let barrier = session.barrier(name, args.parties);
-        match args.wait {
-            Some(limit) => barrier.wait_for(limit).await,
-            None => barrier.wait().await,
-        }
+        let barrier = barrier.party(args.party.clone().unwrap_or_default());
+        let opened = async {
+            match args.wait {
+                Some(limit) => barrier.wait_for(limit).await,
+                None => barrier.wait().await,
+            }
+        };
+        let parties = args.parties;
+        let explain = async || {
+            Some(format!(
+                "still waiting for {parties} parties at `{name}`; see `conclave barriers`"
+            ))
+        };
+        waiting::explained(opened, explain).await
     };
-    let ended = in_session(&global, &process_name(), &mut Signals::new()?, waiting).await?;
+    let mut signals = Signals::new()?;
+    let ended =
+        in_session_within(&global, &process_name(), args.wait, &mut signals, waiting).await?;
     let opened = match ended {
         Ended::Done(opened) => opened.map_err(|error| not_opened(name, error))?,
         Ended::Stopped(code) => return Ok(code),
@@ -78,6 +95,10 @@ fn not_opened(name: &str, error: Error) -> Failure {
     if let Error::SessionLost(LossReason::SessionExpired) = error {
         let text = format!("no contact with the cluster while waiting; `{name}` may have opened");
         return Failure::new(UNREACHABLE, text);
+    }
+    if let Error::Cancelled = error {
+        let text = format!("`{name}`: another process with the same --party has replaced this one");
+        return Failure::new(GENERAL, text);
     }
     let failure = Failure::from(error);
     Failure::new(failure.code, format!("`{name}`: {failure}"))

@@ -16,6 +16,7 @@ use crate::common::{
     output::{self, Format, session_hex, session_value},
     process::Signals,
     session::{Ended, Guard, in_session},
+    waiting::explained,
 };
 
 /// Extra time past a wait's timeout before the server is considered unresponsive.
@@ -245,6 +246,13 @@ async fn wait(args: WaitArgs, global: &Global) -> Result<u8, Failure> {
             waited.unwrap_or(Err(Error::WaitTimedOut))
         };
         let is_over = left == Some(Duration::ZERO) && has_begun;
+        let explain = async || {
+            Some(format!(
+                "still waiting for `{name}` to reach {}",
+                args.at_least
+            ))
+        };
+        let waiting = |session| explained(waiting(session), explain);
         match in_session(global, &purpose, &mut signals, waiting).await {
             Ok(Ended::Done(Ok(value))) => return show(name, value, global.output),
             Ok(Ended::Stopped(code)) => return Ok(code),

@@ -8,7 +8,7 @@ use conclave_client::Observed;
 use serde_json::json;
 
 use crate::{
-    child::hold::{self, Held},
+    child::hold::{self, Held, Hold},
     commands::list,
     common::{
         connect::connect,
@@ -33,8 +33,8 @@ Environment variables set for the command:
   CONCLAVE_SESSION        the session ID, in hexadecimal
 
 If leadership is lost, the command receives SIGTERM, then SIGKILL before another
-candidate can lead; the rules of `conclave lock` also apply. To campaign again after
-that, or after the command exits, run this in a loop.
+candidate can lead; the rules of `conclave lock` also apply. With --rejoin, this
+then campaigns again, and restarts the command when it is elected.
 Without a command, the key and the term are printed, and this leads until SIGINT or
 SIGTERM. `conclave unlock NAME --force --reason ...` deposes a leader.
 
@@ -71,6 +71,9 @@ pub(crate) struct ElectArgs {
     /// Fail immediately if there is a leader.
     #[arg(long = "try")]
     pub(crate) try_now: bool,
+    /// Outlast outages: wait for the cluster, and campaign again when leadership is lost.
+    #[arg(long, conflicts_with_all = ["observe", "wait", "try_now"])]
+    pub(crate) rejoin: bool,
     /// Command to run.
     #[arg(last = true, value_name = "COMMAND")]
     pub(crate) command: Vec<OsString>,
@@ -82,8 +85,15 @@ pub(crate) async fn run(args: ElectArgs, global: Global) -> Result<u8, Failure> 
         return observe(&args.name, &global).await;
     }
     let value = args.value.clone().unwrap_or_default();
-    hold::run(&global, args.ttl, &[&args.name], &args.command, |session| {
-        let campaign = session.campaign(&args.name).value(value);
+    let what = Hold {
+        names: &[&args.name],
+        ttl: args.ttl,
+        wait: args.wait,
+        rejoins: args.rejoin,
+        command: &args.command,
+    };
+    hold::run(&global, &what, |session| {
+        let campaign = session.campaign(&args.name).value(value.clone());
         let campaign = match (args.try_now, args.wait) {
             (true, _) => campaign.try_now(),
             (false, Some(limit)) => campaign.wait(limit),

@@ -1,7 +1,7 @@
 //! `conclave lock`: holds a lock while a command runs.
 
 use crate::{
-    child::hold::{self, Held},
+    child::hold::{self, Held, Hold},
     common::{duration, failure::Failure, flags, global::Global},
 };
 use clap::Args;
@@ -12,6 +12,7 @@ pub(crate) const LOCK_HELP: &str = "\
 Requests that conflict are granted in arrival order. --shared, --limit and --permits
 apply to NAME only. With --with, all locks are granted together and have one token; such
 requests cannot deadlock each other, as nested `conclave lock` commands can.
+After five seconds, a wait prints who holds the lock, or which key under NAME/ blocks it.
 
 Environment variables set for the command:
   CONCLAVE_LOCK_NAME   the lock name
@@ -118,7 +119,14 @@ pub(crate) async fn run(args: LockArgs, global: Global) -> Result<u8, Failure> {
         .chain(&args.with)
         .chain(&args.with_shared);
     let names: Vec<&str> = names.map(String::as_str).collect();
-    hold::run(&global, args.ttl, &names, &args.command, |session| {
+    let what = Hold {
+        names: &names,
+        ttl: args.ttl,
+        wait: args.wait,
+        rejoins: false,
+        command: &args.command,
+    };
+    hold::run(&global, &what, |session| {
         let request = args.request(session);
         async move {
             let granted = request.await.map(Held::Lock);

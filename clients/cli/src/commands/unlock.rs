@@ -1,7 +1,7 @@
 //! `conclave unlock`.
 
 use crate::{
-    child::hold::blocking_key_message,
+    child::blocker::blocking_key_message,
     commands::{list::contender, locks::contenders},
     common::{
         connect::connect,

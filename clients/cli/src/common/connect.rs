@@ -3,11 +3,14 @@
 use crate::common::{
     failure::{Failure, USAGE},
     global::{DEFAULT_ENDPOINT, Global},
-    namespace,
+    namespace, output,
     password::password,
 };
 use conclave_client::{Client, ClientBuilder, Error, Session, SessionOptions};
-use std::ffi::OsString;
+use std::{ffi::OsString, time::Duration};
+
+/// The least time for opening a session: enough to pass over one hung server.
+const OPEN_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
 fn endpoints(global: &Global) -> Result<Vec<String>, Failure> {
     // An empty environment variable counts as unset.
@@ -55,6 +58,12 @@ pub(crate) fn connect(global: &Global) -> Result<Client, Failure> {
     let token = access.auth_jwt_token.as_deref().map(str::trim);
     if let Some(token) = token.filter(|it| !it.is_empty()) {
         client = client.token(token)?;
+    } else if let Some(file) = access
+        .auth_jwt_token_file
+        .as_ref()
+        .filter(|it| !it.is_empty())
+    {
+        client = client.token_file(file)?;
     } else if let Some(user) = access.login.as_ref().filter(|user| !user.is_empty()) {
         let given = access.login_password.clone().filter(|it| !it.is_empty());
         let (name, password) = match (given, user.split_once(':')) {
@@ -69,10 +78,35 @@ pub(crate) fn connect(global: &Global) -> Result<Client, Failure> {
 
 /// Opens a session. If no server responds, the session may still exist; it then expires unused.
 pub(crate) async fn open(client: &Client, options: SessionOptions) -> Result<Session, Failure> {
-    let opened = client.session(options).await;
+    open_within(client, options, None).await
+}
+
+/// Like [`open`], for a command that must not wait longer than `wait`.
+pub(crate) async fn open_within(
+    client: &Client,
+    options: SessionOptions,
+    wait: Option<Duration>,
+) -> Result<Session, Failure> {
+    let limit = wait.map_or(Duration::MAX, |wait| wait.max(OPEN_TIMEOUT_MIN));
+    let opened = client.within(limit, client.session(options)).await;
     let opened = opened.map_err(|error| match error {
         Error::OutcomeUnknown { message } => Error::Unreachable { message },
         error => error,
     });
     Ok(opened?)
+}
+
+/// Like [`open`], but waits for as long as the cluster is unavailable, and says so.
+pub(crate) async fn open_when_available(
+    client: &Client,
+    options: SessionOptions,
+) -> Result<Session, Failure> {
+    match client.session(options.clone()).await {
+        Err(error) if error.is_retryable() => {
+            let cause = client.last_failure().unwrap_or_else(|| error.to_string());
+            output::report_line(&format!("waiting for the cluster: {cause}"));
+            Ok(client.session_when_available(options).await?)
+        }
+        opened => Ok(opened?),
+    }
 }

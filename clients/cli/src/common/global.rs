@@ -91,4 +91,7 @@ pub(crate) struct Access {
         hide_env_values = true
     )]
     pub(crate) auth_jwt_token: Option<String>,
+    /// Authenticate with the JWT in this file, which is read again when the token expires.
+    #[arg(long, global = true, env = "CONCLAVE_AUTH_JWT_TOKEN_FILE", value_name = "FILE", value_parser = OsStringValueParser::new(), hide_short_help = true, hide_env_values = true)]
+    pub(crate) auth_jwt_token_file: Option<OsString>,
 }

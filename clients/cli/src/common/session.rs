@@ -8,7 +8,7 @@ use conclave_client::{Error, Session, SessionOptions};
 use tokio::time::timeout;
 
 use crate::common::{
-    connect::{connect, open},
+    connect::{connect, open_within},
     failure::{Failure, USAGE},
     global::Global,
     namespace, output,
@@ -32,13 +32,27 @@ pub(crate) async fn in_session<T, F>(
 where
     F: Future<Output = Result<T, Error>>,
 {
+    in_session_within(global, purpose, None, signals, work).await
+}
+
+/// Like [`in_session`], for work with the timeout `wait`, which also limits opening the session.
+pub(crate) async fn in_session_within<T, F>(
+    global: &Global,
+    purpose: &str,
+    wait: Option<Duration>,
+    signals: &mut Signals,
+    work: impl FnOnce(Session) -> F,
+) -> Result<Ended<T>, Failure>
+where
+    F: Future<Output = Result<T, Error>>,
+{
     let options = SessionOptions {
         name: output::plain(purpose).chars().take(60).collect(),
         ..SessionOptions::default()
     };
     let client = connect(global)?;
     let session = tokio::select! {
-        opened = open(&client, options) => opened?,
+        opened = open_within(&client, options, wait) => opened?,
         // The call has not started, so a signal just exits.
         signal = signals.end() => return Err(Failure::new(signal_code(signal.as_raw()), "stopped")),
     };

@@ -87,3 +87,17 @@ async fn a_party_without_a_session_leaves_when_its_member_stops() {
     let is_gone = || async { client.barriers().await.ok()?.is_empty().then_some(()) };
     eventually("the party to leave", is_gone).await;
 }
+
+#[tokio::test]
+async fn a_named_party_that_is_restarted_counts_once() {
+    let cluster = Cluster::ready("barrier-party", 1).await;
+    let arrive = || cluster.begin("barrier start --parties 2 --party a".split(' '));
+    let first = arrive();
+    waiting(&cluster, 1).await;
+    let again = arrive();
+    let replaced = first.ended().await;
+    assert!(replaced.code == 1 && replaced.stderr.contains("replaced"));
+    waiting(&cluster, 1).await;
+    let other = run(&cluster, "barrier start --parties 2 --party b").await;
+    assert_eq!(again.ended().await.stdout, other.stdout);
+}

@@ -446,3 +446,44 @@ async fn the_commands_export_import_and_roll_back() {
     assert_eq!(run(&cluster, "rollback c/A --rev 3").await.code, 0);
     assert_eq!(kv.get("c/A").await.unwrap().kvs[0].value, "no");
 }
+
+#[tokio::test]
+async fn an_export_of_any_size_can_be_imported_and_undone_in_steps() {
+    let cluster = Cluster::ready("in-steps", 1).await;
+    let kv = cluster.client().kv();
+    let large = (0..300).map(|n| (format!("{n}").into(), vec![b'x'; 7_000].into()));
+    for entries in [large.collect(), numbered(CHANGES_MAX + 1, "1")] {
+        let import = Import::new("c/", entries.clone()).prune().in_steps();
+        kv.import(&import).await.unwrap();
+        let export = run(&cluster, "export c/ c.json").await;
+        assert!(export.stderr.contains("--in-steps"), "{export:?}");
+        let atomic = run(&cluster, "import d/ c.json").await;
+        assert!(atomic.code == 64 && atomic.stderr.contains("--in-steps"));
+        let done = run(&cluster, "import d/ c.json --in-steps -o json").await;
+        assert_eq!(kv.export("d/", None).await.unwrap().entries, entries);
+        let before = &done.json()["base_revision"];
+        let undo = format!("rollback d/ --prefix --prune --in-steps --rev {before}");
+        assert_eq!(run(&cluster, &undo).await.code, 0);
+        assert!(kv.export("d/", None).await.unwrap().entries.is_empty());
+    }
+
+    let import = Import::new("e/", numbered(100, "1")).in_steps();
+    let plan = kv.plan_import(&import).await.unwrap();
+    put(&kv, "e/00099", "theirs").await;
+    let error = plan.apply().await.unwrap_err();
+    assert!(matches!(error, ConfigError::Incomplete { changed: 64, .. }));
+    assert_eq!(kv.import(&import).await.unwrap().len(), 36);
+}
+
+#[tokio::test]
+async fn a_document_can_be_chosen_and_no_file_gets_a_misleading_name() {
+    let cluster = Cluster::ready("documents", 1).await;
+    fs::write(cluster.directory().join("a.yml"), "a: 1\n---\na: 2\n").unwrap();
+    let refused = run(&cluster, "import c/ a.yml").await;
+    assert!(refused.error_message().contains("--document"));
+    assert_eq!(run(&cluster, "import c/ a.yml --document 2").await.code, 0);
+    assert_eq!(run(&cluster, "export c/").await.json(), json!({ "a": "2" }));
+    assert_eq!(run(&cluster, "export c/ x.toml").await.code, 64);
+    assert!(!cluster.directory().join("x.toml").exists());
+    assert_eq!(run(&cluster, "export c/ x.toml --format env").await.code, 0);
+}

@@ -9,6 +9,7 @@ mod barrier_command;
 mod cache;
 mod certificates;
 mod check_data;
+mod client_limits;
 mod clocks;
 mod cluster;
 mod commands;

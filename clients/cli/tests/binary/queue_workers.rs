@@ -227,3 +227,28 @@ async fn a_worker_keeps_its_session_while_its_output_is_read_slowly() {
     );
     assert_eq!(stats(&cluster, "q").await["totals"]["done"], 1);
 }
+
+#[tokio::test]
+async fn a_result_is_stored_if_retention_is_set_while_the_job_runs() {
+    let cluster = Cluster::ready("late-retention", 1).await;
+    let run = async |line: &str| cluster.run(line.split(' ')).await;
+    let number = run("queue put q body").await.stdout;
+    let script = r#""$0" queue work q --drain -- sh -c \
+        'conclave queue create q --keep-result 1h >/dev/null; cat'"#;
+    let script = format!("PATH=$(dirname \"$0\"):$PATH; {script}");
+    assert_eq!(shell(&cluster, &script).ended().await.code, 0);
+    let waited = run(&format!("queue wait {}", number.trim())).await;
+    assert_eq!(waited.stdout, "body", "{waited:?}");
+}
+
+#[tokio::test]
+async fn waiting_for_a_job_does_not_shorten_its_retention() {
+    let cluster = Cluster::ready("wait-retention", 1).await;
+    let run = async |line: &str| cluster.run(line.split(' ')).await;
+    run("queue create q --keep-result 24h").await;
+    assert_eq!(run("queue put q body --wait=1ms").await.code, 124);
+    let take = run("queue take q -o json").await.json();
+    let job = cluster.client().queues();
+    let job = job.job(take["number"].as_u64().unwrap()).await.unwrap();
+    assert_eq!(job.unwrap().job.unwrap().result_kept_ms, 24 * 3_600_000);
+}

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::{config::CHANGES_MAX, error::Error};
 
 /// Why a configuration call failed. Nothing was changed, unless the error is
-/// [`ConfigError::Client`] and [`Error::may_have_applied`].
+/// [`ConfigError::Incomplete`], or [`ConfigError::Client`] and [`Error::may_have_applied`].
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
@@ -77,6 +77,16 @@ pub enum ConfigError {
     TooLarge {
         /// The size of the transaction.
         bytes: usize,
+    },
+    /// A change in steps failed after some were made. Repeating it makes the rest.
+    #[error("stopped after changing {changed} keys: {cause}")]
+    Incomplete {
+        /// The number of keys that the finished steps changed.
+        changed: usize,
+        /// The revision to roll back to in order to undo them.
+        base_revision: i64,
+        /// Why the next step failed.
+        cause: Box<ConfigError>,
     },
 }
 

@@ -22,7 +22,7 @@ use crate::config::{Entries, error::text};
 /// The maximum size of a file, and of its entries once nested keys and aliases are expanded.
 pub const FILE_BYTES_MAX: usize = 64 << 20;
 /// The maximum number of values in a file.
-const VALUES_MAX: usize = 1_000_000;
+pub const VALUES_MAX: usize = 1_000_000;
 
 /// A file format for [`Entries`].
 ///
@@ -50,6 +50,7 @@ pub enum Format {
 pub struct FormatError {
     line: Option<usize>,
     message: String,
+    has_several_documents: bool,
 }
 
 impl Format {
@@ -73,15 +74,29 @@ impl Format {
     /// If the file is malformed or ambiguous, defines a key twice, or has more than
     /// [`FILE_BYTES_MAX`] bytes or a million values.
     pub fn parse(self, file: &[u8]) -> Result<Entries, FormatError> {
+        self.read(file, None)
+    }
+
+    /// Like [`Format::parse`], for one of the documents that `---` separates in a YAML file. They
+    /// are numbered from 1, not counting empty ones. A file in another format is one document.
+    ///
+    /// # Errors
+    /// As [`Format::parse`], and if there is no such document.
+    pub fn parse_document(self, file: &[u8], number: usize) -> Result<Entries, FormatError> {
+        self.read(file, Some(number))
+    }
+
+    fn read(self, file: &[u8], document: Option<usize>) -> Result<Entries, FormatError> {
         if file.len() > FILE_BYTES_MAX {
             return Err(FormatError::new("the file is larger than 64 MiB"));
         }
         let text = encoding::decode(file)?;
-        match self {
-            Format::Json => json::parse(&text),
+        match (self, document) {
             #[cfg(feature = "yaml")]
-            Format::Yaml => yaml::parse(&text),
-            Format::Env => env::parse(&text),
+            (Format::Yaml, _) => yaml::parse(&text, document),
+            (_, Some(number @ (0 | 2..))) => Err(FormatError::no_document(number, 1)),
+            (Format::Json, _) => json::parse(&text),
+            (Format::Env, _) => env::parse(&text),
         }
     }
 
@@ -104,6 +119,7 @@ impl FormatError {
         FormatError {
             line: None,
             message: message.into(),
+            has_several_documents: false,
         }
     }
 
@@ -117,6 +133,17 @@ impl FormatError {
     fn duplicate(key: &[u8], first: usize, second: usize) -> FormatError {
         let message = format!("duplicate key `{}`, also on line {first}", text(key));
         FormatError::at(second, message)
+    }
+
+    fn no_document(number: usize, count: usize) -> FormatError {
+        FormatError::new(format!(
+            "there is no document {number}; the file has {count}"
+        ))
+    }
+
+    /// Whether the file has several documents, of which [`Format::parse_document`] can read one.
+    pub fn has_several_documents(&self) -> bool {
+        self.has_several_documents
     }
 
     /// The line of the file that the error is on, starting at 1.

@@ -25,6 +25,7 @@ pub struct Import {
     entries: Entries,
     prunes: bool,
     keeps_leases: bool,
+    is_in_steps: bool,
 }
 
 impl Import {
@@ -35,6 +36,7 @@ impl Import {
             entries,
             prunes: false,
             keeps_leases: false,
+            is_in_steps: false,
         }
     }
 
@@ -47,6 +49,14 @@ impl Import {
     /// Allows changing the values of keys that are bound to a lease. They keep their leases.
     pub fn keep_lease(mut self) -> Import {
         self.keeps_leases = true;
+        self
+    }
+
+    /// Makes the changes in several transactions, deletions last, so that their number and total
+    /// size are unlimited. Readers may then see some changes without the others, and concurrent
+    /// imports may mix.
+    pub fn in_steps(mut self) -> Import {
+        self.is_in_steps = true;
         self
     }
 }
@@ -89,6 +99,7 @@ impl Kv {
             entries,
             others,
             were_leased: BTreeSet::new(),
+            is_in_steps: import.is_in_steps,
             leased: match import.keeps_leases {
                 true => Leased::Write,
                 false => Leased::Fail,

@@ -1,4 +1,4 @@
-//! Plans: the writes of an import or rollback, as one conditional transaction.
+//! Plans: the writes of an import or rollback, as one conditional transaction or several steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,13 +17,16 @@ use crate::{
     },
 };
 
-/// The maximum number of keys that one import or rollback can change. Unchanged keys do not count.
+/// The maximum number of keys that one import or rollback can change, unless it is made in steps.
+/// Unchanged keys do not count.
 pub const CHANGES_MAX: usize = 4_000;
 /// The maximum length of a list in the transaction. By default, servers allow a list and one nested
 /// in it 128 items together, and the transaction 4,096 in total.
 const LIST_MAX: usize = 64;
 /// The highest `--max-request-bytes`.
 const REQUEST_BYTES_MAX: usize = 32 << 20;
+/// The size of a step with several changes: below the default limits of servers and proxies.
+const STEP_BYTES_MAX: usize = 512 << 10;
 
 // There may be one more put. The outer list also counts the keys, and there is one condition.
 const _: () = assert!(CHANGES_MAX / LIST_MAX + 1 < LIST_MAX && CHANGES_MAX + LIST_MAX + 1 < 4_096);
@@ -34,7 +37,7 @@ const _: () = assert!(CHANGES_MAX / LIST_MAX + 1 < LIST_MAX && CHANGES_MAX + LIS
 pub struct Changes {
     /// The revision that the changes are based on. Roll back to it to undo them.
     pub base_revision: i64,
-    /// The revision that made the changes; `None` if there are none or they are only planned.
+    /// The revision that made the changes, or the last step; `None` if there are none or they are only planned.
     pub revision: Option<i64>,
     /// Keys that did not exist.
     pub created: Vec<Bytes>,
@@ -61,7 +64,8 @@ pub struct Changes {
 pub struct Plan {
     kv: Kv,
     changes: Changes,
-    txn: Txn,
+    /// The transactions, each with the number of keys that it changes.
+    steps: Vec<(Txn, usize)>,
     /// The number of keys in the range, if the transaction counts them again.
     count: Option<usize>,
 }
@@ -75,6 +79,7 @@ pub(super) struct Target {
     /// Keys that were bound to a lease at the revision to restore. They are left alone.
     pub(super) were_leased: BTreeSet<Bytes>,
     pub(super) leased: Leased,
+    pub(super) is_in_steps: bool,
 }
 
 /// What to do with keys that are in the range, but not among the entries.
@@ -93,15 +98,41 @@ pub(super) enum Leased {
     Write,
 }
 
+/// The put or deletion of one key.
+struct Write {
+    key: Bytes,
+    value_bytes: usize,
+    op: Op,
+}
+
 impl Plan {
+    fn new(
+        kv: &Kv,
+        changes: Changes,
+        steps: Vec<(Txn, usize)>,
+        count: Option<usize>,
+    ) -> Result<Plan, ConfigError> {
+        let plan = Plan {
+            kv: kv.clone(),
+            changes,
+            steps,
+            count,
+        };
+        match plan.bytes() {
+            bytes if bytes > REQUEST_BYTES_MAX => Err(ConfigError::TooLarge { bytes }),
+            _ => Ok(plan),
+        }
+    }
+
     /// What applying this plan would change.
     pub fn changes(&self) -> &Changes {
         &self.changes
     }
 
-    /// The size of the transaction, which the servers' `--max-request-bytes` limits.
+    /// The size of the largest transaction, which the servers' `--max-request-bytes` limits.
     pub fn bytes(&self) -> usize {
-        self.txn.encoded_len()
+        let sizes = self.steps.iter().map(|(txn, _)| txn.encoded_len());
+        sizes.max().unwrap_or(0)
     }
 
     /// Makes all changes in one revision, or none. Sends nothing if there are no changes.
@@ -109,21 +140,33 @@ impl Plan {
     /// # Errors
     /// [`ConfigError::Conflict`] if a key that the plan depends on was written since planning;
     /// [`ConfigError::TooLarge`] and [`ConfigError::TooManyOperations`] at the servers' limits.
+    /// A plan in steps fails with [`ConfigError::Incomplete`] once a step was made.
     pub async fn apply(self) -> Result<Changes, ConfigError> {
-        let bytes = self.bytes();
-        let mut changes = self.changes;
+        let (mut changes, mut changed) = (self.changes, 0);
         if changes.is_empty() {
             return Ok(changes);
         }
-        let done = self.kv.txn(self.txn).await;
-        let done = done.map_err(|error| at_limit(error, changes.len(), bytes))?;
-        if !done.succeeded {
-            return Err(ConfigError::Conflict);
+        for (txn, keys) in self.steps {
+            let bytes = txn.encoded_len();
+            let done = match self.kv.txn(txn).await {
+                Ok(done) if done.succeeded => Ok(done),
+                Ok(_) => Err(ConfigError::Conflict),
+                Err(error) => Err(at_limit(error, keys, bytes)),
+            };
+            let done = done.map_err(|cause| match changed {
+                0 => cause,
+                _ => ConfigError::Incomplete {
+                    changed,
+                    base_revision: changes.base_revision,
+                    cause: Box::new(cause),
+                },
+            })?;
+            if let (Some(before), Some(OpResult::Found(now))) = (self.count, done.results.first()) {
+                changes.concurrently_deleted = before.saturating_sub(now.count as usize);
+            }
+            changes.revision = Some(done.revision);
+            changed += keys;
         }
-        if let (Some(before), Some(OpResult::Found(now))) = (self.count, done.results.first()) {
-            changes.concurrently_deleted = before.saturating_sub(now.count as usize);
-        }
-        changes.revision = Some(done.revision);
         Ok(changes)
     }
 }
@@ -161,6 +204,12 @@ impl Target {
         changes.base_revision = base_revision;
         changes.leased += self.were_leased.len();
         let mut ops = self.writes(&current, &mut changes)?;
+        if self.is_in_steps {
+            // Deletions come last, so that readers miss no key that has only been renamed.
+            ops.rotate_left(changes.deleted.len());
+            return Plan::new(kv, changes, steps(ops, base_revision), None);
+        }
+        let mut ops = Vec::from_iter(ops.into_iter().map(|write| write.op));
         if ops.len() > CHANGES_MAX {
             return Err(ConfigError::TooManyChanges { changes: ops.len() });
         }
@@ -183,15 +232,8 @@ impl Target {
                     .map(|ops| Txn::default().then(ops.to_vec())),
             ),
         };
-        match txn.encoded_len() {
-            bytes if bytes > REQUEST_BYTES_MAX => Err(ConfigError::TooLarge { bytes }),
-            _ => Ok(Plan {
-                kv: kv.clone(),
-                changes,
-                txn,
-                count,
-            }),
-        }
+        let steps = vec![(txn, changes.len())];
+        Plan::new(kv, changes, steps, count)
     }
 
     /// Returns the puts and deletes, and records the puts in `changes`.
@@ -199,20 +241,29 @@ impl Target {
         &self,
         current: &BTreeMap<Bytes, KeyValue>,
         changes: &mut Changes,
-    ) -> Result<Vec<Op>, ConfigError> {
-        let mut ops = Vec::from_iter(changes.deleted.iter().map(|key| Delete::new(key).into()));
+    ) -> Result<Vec<Write>, ConfigError> {
+        let mut ops = Vec::from_iter(changes.deleted.iter().map(|key| Write {
+            key: key.clone(),
+            value_bytes: 0,
+            op: Delete::new(key).into(),
+        }));
         for (key, value) in &self.entries {
             let (key, put) = (key.clone(), Put::new(key.clone(), value.clone()));
+            let write = |put: Put| Write {
+                key: key.clone(),
+                value_bytes: value.len(),
+                op: put.into(),
+            };
             match current.get(&key) {
                 None => {
-                    ops.push(put.into());
+                    ops.push(write(put));
                     changes.created.push(key);
                 }
                 Some(now) if now.value == value => changes.unchanged += 1,
                 Some(now)
                     if !is_transient(now) || (now.lease != 0 && self.leased == Leased::Write) =>
                 {
-                    ops.push(put.lease(now.lease).into());
+                    ops.push(write(put.lease(now.lease)));
                     changes.updated.push(key);
                 }
                 Some(_) if self.leased == Leased::Skip => changes.leased += 1,
@@ -238,6 +289,26 @@ impl Target {
         let unwritten = Compare::mod_revision(self.range.clone()).is_below(revision + 1);
         Txn::when([unwritten]).then([Get::new(self.range.clone()).count_only()])
     }
+}
+
+/// Splits writes into transactions, each of which requires that its keys are unwritten since
+/// `revision`.
+fn steps(writes: Vec<Write>, revision: i64) -> Vec<(Txn, usize)> {
+    let size = |write: &Write| 2 * write.key.len() + write.value_bytes;
+    let unwritten = |write: &Write| Compare::mod_revision(&write.key).is_below(revision + 1);
+    let (mut writes, mut steps) = (writes.into_iter().peekable(), Vec::new());
+    while let Some(first) = writes.next() {
+        let (mut bytes, mut step) = (size(&first), vec![first]);
+        while step.len() < LIST_MAX
+            && let Some(next) = writes.next_if(|next| bytes + size(next) <= STEP_BYTES_MAX)
+        {
+            bytes += size(&next);
+            step.push(next);
+        }
+        let (txn, keys) = (Txn::when(step.iter().map(unwritten)), step.len());
+        steps.push((txn.then(step.into_iter().map(|write| write.op)), keys));
+    }
+    steps
 }
 
 /// Recognizes the servers' limits by etcd's messages, since its API has no error reasons.

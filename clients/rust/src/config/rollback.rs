@@ -24,6 +24,7 @@ pub struct Rollback {
     revision: i64,
     others: Others,
     leased: Leased,
+    is_in_steps: bool,
 }
 
 impl Rollback {
@@ -35,6 +36,7 @@ impl Rollback {
             revision,
             others: Others::Count,
             leased: Leased::Fail,
+            is_in_steps: false,
         }
     }
 
@@ -46,6 +48,7 @@ impl Rollback {
             revision,
             others: Others::Count,
             leased: Leased::Skip,
+            is_in_steps: false,
         }
     }
 
@@ -61,6 +64,12 @@ impl Rollback {
         if self.is_single() {
             self.leased = Leased::Write;
         }
+        self
+    }
+
+    /// Makes the changes in several transactions; see [`Import::in_steps`](super::Import::in_steps).
+    pub fn in_steps(mut self) -> Rollback {
+        self.is_in_steps = true;
         self
     }
 
@@ -83,6 +92,7 @@ impl Kv {
             range: range.clone(),
             entries: Entries::new(),
             others: rollback.others,
+            is_in_steps: rollback.is_in_steps,
             were_leased: BTreeSet::new(),
             leased: rollback.leased,
         };

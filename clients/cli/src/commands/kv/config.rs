@@ -65,6 +65,9 @@ pub(super) async fn rollback(
     if args.write.keep_lease {
         rollback = rollback.keep_lease();
     }
+    if args.write.in_steps {
+        rollback = rollback.in_steps();
+    }
     let plan = kv.plan_rollback(&rollback).await.map_err(failure)?;
     match args.write.dry_run {
         true => report::plan(&plan, format)?,
@@ -95,6 +98,7 @@ pub(super) async fn export(
         Format::Table => output::text(&format!("{keys} exported, revision {revision}\n"))?,
     }
     report::leased(export.leased);
+    report::import_limits(&export.entries);
     if keys == 0 {
         output::report_line("no keys were exported; check the prefix and the namespace");
     }
@@ -108,7 +112,7 @@ pub(super) async fn import(
 ) -> Result<u8, Failure> {
     let kv = guarded(client.kv(), args.write.guard)?;
     let prefix = prefix(args.prefix)?;
-    let entries = files::read(&args.file, args.format)?;
+    let entries = files::read(&args.file, args.format, args.document)?;
     // An empty file is more often the output of a failed command than intended.
     if args.prune && entries.is_empty() {
         let message = "the file has no keys, so --prune would delete the entire prefix; \
@@ -121,6 +125,9 @@ pub(super) async fn import(
     }
     if args.write.keep_lease {
         import = import.keep_lease();
+    }
+    if args.write.in_steps {
+        import = import.in_steps();
     }
     match args.write.dry_run {
         true => report::plan(&kv.plan_import(&import).await.map_err(failure)?, format)?,
@@ -148,10 +155,19 @@ fn failure(error: ConfigError) -> Failure {
     let (code, hint) = match &error {
         ConfigError::Client(error) if error.may_have_applied() => {
             let Failure { code, message } = error.clone().into();
-            let hint = "all changes were made or none; check with --dry-run";
+            let hint = "a transaction makes all its changes or none; check with --dry-run";
             return Failure::new(code, format!("{message}; {hint}"));
         }
         ConfigError::Client(error) => return write_failure(error.clone()),
+        ConfigError::Incomplete {
+            base_revision,
+            cause,
+            ..
+        } => {
+            let hint = format!("run it again to finish, or roll back to revision {base_revision}");
+            let code = failure((**cause).clone()).code;
+            return Failure::new(code, format!("{error}; {hint}"));
+        }
         ConfigError::Conflict => (GENERAL, "; nothing was written: check them and try again"),
         ConfigError::Compacted { .. } => (GENERAL, report::RETENTION_HINT),
         ConfigError::NotFound { .. } => (
@@ -168,12 +184,12 @@ fn failure(error: ConfigError) -> Failure {
         ),
         ConfigError::TooManyChanges { .. } => (
             USAGE,
-            "; nothing was written. Split the work into narrower prefixes or smaller files",
+            "; nothing was written. Use --in-steps, which is not atomic",
         ),
         ConfigError::TooLarge { .. } | ConfigError::TooManyOperations { .. } => (
             USAGE,
-            "; nothing was written. Raise it on all servers, or split the work into narrower \
-             prefixes or smaller files",
+            "; nothing was written. Raise it on all servers, or use --in-steps, which is not \
+             atomic",
         ),
         _ => (GENERAL, ""),
     };

@@ -191,6 +191,9 @@ pub(crate) struct WorkArgs {
     /// Exit once no job is ready or in progress.
     #[arg(long)]
     pub(crate) drain: bool,
+    /// Outlast outages: wait for the cluster, and continue in a new session when one is lost.
+    #[arg(long, conflicts_with = "drain")]
+    pub(crate) rejoin: bool,
     /// How long jobs stay claimed if this machine fails: 500ms to 24h.
     #[arg(long, default_value = "10s", value_parser = duration::parse)]
     pub(crate) ttl: Duration,

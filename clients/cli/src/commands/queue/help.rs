@@ -30,8 +30,8 @@ Exit codes:
   73 queue full, or the --guard lock was lost; nothing was enqueued
   64 usage   69 cluster unreachable   1 any other failure
   75 session lost, or 128+n on signal n; stderr says whether jobs may have been enqueued
-With --wait, the result is retained for an hour unless --keep-result is given, and the exit codes
-of `conclave queue wait` also apply.";
+With --wait, the result is retained for an hour or the queue's retention, whichever is longer,
+unless --keep-result is given. The exit codes of `conclave queue wait` also apply.";
 
 pub(super) const WAIT: &str = "\
 A finished job and its result are retained only if the job or its queue has --keep-result.
@@ -63,7 +63,7 @@ The command keeps its job for as long as the session is alive. Its entire proces
 if the session is lost or `conclave` itself is killed. If the job is cancelled or exceeds its
 --attempt-timeout, the group receives SIGTERM, then SIGKILL after --grace. On SIGINT or SIGTERM,
 the worker takes no more jobs and lets running ones finish. A second signal is forwarded to the
-commands.
+commands. With --rejoin, a lost session does not end the worker.
 
 Examples:
   conclave queue work thumbnails -- sh -c 'convert \"$(cat)\" -resize 200 ...'

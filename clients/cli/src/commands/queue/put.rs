@@ -29,7 +29,7 @@ use crate::common::{
 
 /// Maximum protobuf framing overhead per header.
 const FRAMING_BYTES: usize = 12;
-/// Result retention for `--wait`, unless `--keep-result` is given.
+/// Result retention for `--wait`, unless `--keep-result` is given or the queue's is longer.
 const RESULT_KEPT: Duration = Duration::from_secs(60 * 60);
 /// Maximum jobs per call.
 const JOBS_MAX: usize = 1_000;
@@ -38,7 +38,7 @@ const JOBS_MAX: usize = 1_000;
 pub(super) async fn run(mut args: PutArgs, global: &Global) -> Result<u8, Failure> {
     let guard = args.guard.grant()?;
     let queue = args.queue.queue.clone();
-    prepare_wait(&mut args);
+    prepare_wait(&mut args, global).await?;
     let mut bodies = match args.lines {
         true => Bodies::Lines {
             input: Lines::new(stdin()),
@@ -104,15 +104,31 @@ pub(super) async fn run(mut args: PutArgs, global: &Global) -> Result<u8, Failur
 }
 
 /// With `--wait`, ensures that the result is retained.
-fn prepare_wait(args: &mut PutArgs) {
-    let Some(limit) = args.wait else { return };
+async fn prepare_wait(args: &mut PutArgs, global: &Global) -> Result<(), Failure> {
+    let Some(limit) = args.wait else {
+        return Ok(());
+    };
     if args.job.keep_result.is_none_or(|time| time.is_zero()) {
-        args.job.keep_result = Some(RESULT_KEPT);
+        let of_queue = retention(&args.queue.queue, global).await?;
+        args.job.keep_result = Some(RESULT_KEPT.max(of_queue));
     }
     let body = args.body.as_ref().and_then(|it| it.to_str()).unwrap_or("");
     if limit.is_none() && body.ends_with(char::is_alphabetic) && duration::parse(body).is_ok() {
         output::report_line("the body looks like a duration; to set a timeout, use --wait=TIME");
     }
+    Ok(())
+}
+
+/// How long the queue retains results; zero if the cluster refuses to say.
+async fn retention(queue: &str, global: &Global) -> Result<Duration, Failure> {
+    let policy = match connect(global)?.queues().queue(queue).await {
+        Ok(found) => found.and_then(|queue| queue.policy),
+        Err(error) if error.is_retryable() => return Err(error.into()),
+        Err(_) => None,
+    };
+    Ok(Duration::from_millis(
+        policy.unwrap_or_default().result_kept_ms(),
+    ))
 }
 
 async fn results(put: &[PutJob], limit: Option<Duration>, global: &Global) -> Result<u8, Failure> {

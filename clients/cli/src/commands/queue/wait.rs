@@ -1,6 +1,6 @@
 //! `conclave queue wait` and `put --wait`: wait for jobs and print their results.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{cell::Cell, collections::VecDeque, time::Duration};
 
 use conclave_client::{Error, JobInfo, JobOutcome, JobStatus, QueueAdmin};
 use serde_json::json;
@@ -10,6 +10,7 @@ use crate::common::{
     failure::{CORRUPT, Failure, GENERAL, TIMED_OUT, UNREACHABLE},
     output::{self, Format, put_bytes},
     process::{Signals, signal_code},
+    waiting::explained,
 };
 
 /// Maximum concurrent waits. A job that is not retained must already be awaited when it finishes.
@@ -31,6 +32,7 @@ pub(super) async fn run(
         tokio::spawn(async move { outcome(&queues, number, left).await })
     });
     let mut waits = VecDeque::from_iter(spawned.by_ref().take(WAITS_MAX));
+    let is_explained = Cell::new(false);
     for (at, number) in numbers.iter().enumerate() {
         let wait = waits.pop_front().expect("each job has a wait task");
         waits.extend(spawned.next());
@@ -41,8 +43,19 @@ pub(super) async fn run(
                 format!("{why}; to keep waiting: conclave queue wait {left}"),
             )
         };
+        let explain = async || {
+            if is_explained.get() {
+                return None;
+            }
+            let job = queues.job(*number).await.ok()??;
+            let (status, queue) = (job.status().as_str_name().to_lowercase(), job.job?.queue);
+            is_explained.set(true);
+            Some(format!(
+                "still waiting for job {number} in `{queue}`, which is {status}"
+            ))
+        };
         let outcome = tokio::select! {
-            waited = wait => match waited.expect("the task does not panic and is not aborted") {
+            waited = explained(wait, explain) => match waited.expect("the task does not panic and is not aborted") {
                 Ok(Some(outcome)) => outcome,
                 Ok(None) => return Err(unfinished(TIMED_OUT, "timed out waiting for the job")),
                 Err(error) if error.is_retryable() => return Err(unfinished(UNREACHABLE, &error.to_string())),

@@ -10,7 +10,7 @@ mod run;
 
 use std::{cell::Cell, future::IntoFuture as _, pin::Pin, rc::Rc, time::Duration};
 
-use conclave_client::{Claim, Error, Queue, QueueAdmin, SessionOptions};
+use conclave_client::{Claim, Error, Queue, QueueAdmin, Session, SessionOptions};
 use rustix::process::{Resource, Signal, getrlimit, setrlimit};
 use tokio::{
     sync::watch,
@@ -26,8 +26,8 @@ use super::{args::WorkArgs, show};
 use crate::{
     child::watchdog::Watchdog,
     common::{
-        connect::{connect, open},
-        failure::{Failure, GENERAL},
+        connect::{connect, open, open_when_available},
+        failure::{Failure, GENERAL, LOST, UNREACHABLE},
         global::Global,
         output,
         process::{Signals, is_termination},
@@ -56,31 +56,61 @@ struct SignalState {
 
 /// Runs the command for each job until a signal arrives or the queue is drained.
 pub(super) async fn run(args: WorkArgs, global: &Global) -> Result<u8, Failure> {
-    let signals = Signals::new()?;
+    let mut signals = Signals::new()?;
     let client = connect(global)?;
-    let name = args.queue.queue.clone();
+    let args = Rc::new(args);
     let options = SessionOptions {
         ttl: args.ttl,
-        name: format!("queue {}", output::plain(&name))
+        name: format!("queue {}", output::plain(&args.queue.queue))
             .chars()
             .take(60)
             .collect(),
         ..SessionOptions::default()
     };
-    let queues = client.queues();
-    if let Some(next) = &args.then {
-        // Validate the queue name before any command runs.
-        queues.queue(next).await?;
-    }
     allow_descriptors(args.jobs);
-    let session = open(&client, options).await?;
+    loop {
+        let session = match args.rejoin {
+            true => tokio::select! {
+                opened = open_when_available(&client, options.clone()) => opened?,
+                _ = signals.end() => return Ok(0),
+            },
+            false => open(&client, options.clone()).await?,
+        };
+        let worker = serve(&args, client.queues(), session, &mut signals).await;
+        let rejoins = args.rejoin && !worker.is_signalled;
+        match worker.failure {
+            Some(failure) if rejoins && matches!(failure.code, LOST | UNREACHABLE) => {
+                output::report_line(&format!("{failure}; continuing in a new session"));
+            }
+            Some(failure) => return Err(failure),
+            None if args.drain => {
+                drained(
+                    &worker.queues,
+                    &args.queue.queue,
+                    worker.runner.failures.get(),
+                )
+                .await?;
+                return Ok(0);
+            }
+            None => return Ok(0),
+        }
+    }
+}
+
+/// Runs jobs in one session, and returns the worker once that is closed.
+async fn serve(
+    args: &Rc<WorkArgs>,
+    queues: QueueAdmin,
+    session: Session,
+    signals: &mut Signals,
+) -> Worker {
     let (ask, asked) = watch::channel(SignalState::default());
     let mut worker = Worker {
-        queue: session.queue(&name),
-        queues: queues.clone(),
+        queue: session.queue(&args.queue.queue),
+        queues,
         slots: args.jobs.into(),
         runner: Rc::new(Runner {
-            args,
+            args: Rc::clone(args),
             asked,
             orphans: Orphans::adopt(),
             failures: Cell::new(0),
@@ -90,21 +120,22 @@ pub(super) async fn run(args: WorkArgs, global: &Global) -> Result<u8, Failure> 
         idle: Vec::new(),
         exhausted: None,
         failure: None,
+        is_signalled: false,
     };
+    // Validate the queue name before any command runs.
+    if let Some(next) = &args.then
+        && let Err(error) = worker.queues.queue(next).await
+    {
+        worker.fail(error.into());
+    }
     LocalSet::new().run_until(worker.run(signals)).await;
     worker.queue.withdrawn().await;
     timeout(CLEANUP_TIMEOUT, session.close()).await.ok();
     worker.idle.iter().for_each(|it| it.group().end());
-    for watchdog in worker.idle {
+    for watchdog in worker.idle.drain(..) {
         watchdog.end().await;
     }
-    if let Some(failure) = worker.failure {
-        return Err(failure);
-    }
-    if worker.runner.args.drain {
-        drained(&queues, &name, worker.runner.failures.get()).await?;
-    }
-    Ok(0)
+    worker
 }
 
 /// Raises the soft limit on open files as needed, up to the hard limit.
@@ -133,10 +164,12 @@ struct Worker {
     idle: Vec<Watchdog>,
     /// Why the worker is exiting early. Running commands finish first, so no attempts are wasted.
     failure: Option<Failure>,
+    /// Whether a termination signal has arrived.
+    is_signalled: bool,
 }
 
 impl Worker {
-    async fn run(&mut self, mut signals: Signals) {
+    async fn run(&mut self, signals: &mut Signals) {
         let mut taking: Option<Taking> = None;
         let mut reaping = interval(REAP_EVERY);
         loop {
@@ -156,7 +189,10 @@ impl Worker {
             }
             tokio::select! {
                 biased;
-                signal = signals.next() => self.ask.send_modify(|asked| handle_signal(asked, signal)),
+                signal = signals.next() => {
+                    self.is_signalled |= is_termination(signal);
+                    self.ask.send_modify(|asked| handle_signal(asked, signal));
+                }
                 _ = reaping.tick() => self.runner.orphans.reap(),
                 taken = async { taking.as_mut().expect("checked by `if`").await }, if taking.is_some() => {
                     taking = None;

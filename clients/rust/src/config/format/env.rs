@@ -67,6 +67,8 @@ fn assignment(text: &str) -> Result<(&str, String, &str), &'static str> {
         (unescape(&inside[..end])?, &inside[end + 1..])
     } else if start.starts_with('`') {
         return Err("ambiguous backtick; use single or double quotes");
+    } else if is_continued(right, next_lines) {
+        return Err("a backslash does not continue a line; put the whole value in single quotes");
     } else {
         return Ok((name, unquoted(right).to_owned(), next_lines));
     };
@@ -74,6 +76,19 @@ fn assignment(text: &str) -> Result<(&str, String, &str), &'static str> {
         (rest, next_lines) if is_blank_or_comment(rest) => Ok((name, value, next_lines)),
         _ => Err("text follows the closing quote; is a quote missing or unescaped?"),
     }
+}
+
+/// Whether an unquoted value ends in a backslash that a shell would take as a continuation, and that
+/// is not evidently the end of a Windows path. Other readers make the next line a key.
+fn is_continued(text: &str, next_lines: &str) -> bool {
+    let Some(before) = unquoted(text).strip_suffix('\\') else {
+        return false;
+    };
+    let next = split_line(next_lines).0;
+    let is_path = before.contains('\\') || matches!(before.as_bytes(), [_, b':'] | [b'.']);
+    let looks_continued =
+        before.ends_with([' ', '\t', ',', ';']) || next.starts_with([' ', '\t', '-']);
+    !is_blank_or_comment(next) && (!is_path || looks_continued)
 }
 
 /// Removes blanks and a comment. As in a shell, `#` starts a comment only after a blank.

@@ -129,9 +129,24 @@ L={"a": "b#c"}"#;
         (r#"A="C:\new""#, 1, "ambiguous"),
         (r#"A="..\Users\tom""#, 1, "ambiguous"),
         (r#"A="\\srv\share""#, 1, "ambiguous"),
+        ("A=1\nOPTS=-Xmx1g \\\n  -Dkey=value", 2, "continue"),
+        ("URL=db?a=1&\\\nb=2", 1, "continue"),
+        ("P=C:\\a;\\\nb=2", 1, "continue"),
         ("A=`a # b`", 1, "ambiguous"),
         ("# old Mac\rA=1\r", 1, "carriage return"),
     ]);
+}
+
+#[cfg(feature = "yaml")]
+#[test]
+fn one_of_several_documents_can_be_chosen() {
+    let file = b"---\na: [1, {b: !x 2}]\n---\n---\na: 2\n---\ntext";
+    let second = Format::Yaml.parse_document(file, 2);
+    assert_eq!(second, Ok([("a".into(), "2".into())].into()));
+    for (format, number) in [(Format::Yaml, 0), (Format::Yaml, 4), (Format::Env, 2)] {
+        let error = format.parse_document(file, number).unwrap_err();
+        assert!(error.to_string().contains("no document"), "{error}");
+    }
 }
 
 #[test]

@@ -18,7 +18,8 @@ const IMPLICIT_KEY_BYTES_MAX: usize = 1_000;
 /// Words that some parsers do not read as strings.
 const KEYWORDS: [&str; 9] = ["y", "n", "yes", "no", "on", "off", "true", "false", "null"];
 
-pub(super) fn parse(text: &str) -> Result<Entries, FormatError> {
+/// Parses the document with this number, or else the only one.
+pub(super) fn parse(text: &str, document: Option<usize>) -> Result<Entries, FormatError> {
     // A block scalar at the end of a file without a final line break must not gain one.
     let options = granit_parser::options! { block_scalar_eof_without_line_feed: true };
     let mut parser = Parser {
@@ -26,18 +27,28 @@ pub(super) fn parse(text: &str) -> Result<Entries, FormatError> {
         anchors: BTreeMap::new(),
         tree: Tree::default(),
     };
-    let mut root = None;
+    let (mut root, mut count, mut second_line) = (None, 0, None);
     while let Some((event, span)) = parser.next()? {
         if !event.is_node() || is_omitted(&event) {
             continue;
         }
-        if root.is_some() {
-            let message = "a second document; import one document at a time";
-            return Err(FormatError::at(span.start.line(), message));
+        count += 1;
+        if count == document.unwrap_or(1) {
+            root = Some(parser.node(event, span, 0)?);
+        } else {
+            second_line.get_or_insert_with(|| span.start.line());
+            parser.skip(&event)?;
         }
-        root = Some(parser.node(event, span, 0)?);
     }
-    root.map_or_else(|| Ok(Entries::new()), |root| parser.tree.flatten(root))
+    match (root, document, second_line) {
+        (_, None, Some(line)) => Err(FormatError {
+            has_several_documents: true,
+            ..FormatError::at(line, format!("a second document, of {count} in the file"))
+        }),
+        (Some(root), ..) => parser.tree.flatten(root),
+        (None, Some(number), _) => Err(FormatError::no_document(number, count)),
+        (None, None, None) => Ok(Entries::new()),
+    }
 }
 
 pub(super) fn write(entries: &Entries) -> String {
@@ -104,6 +115,19 @@ impl<'a> Parser<'a> {
                 Some(_) => {}
             }
         }
+    }
+
+    /// Skips the rest of the node that starts with this event.
+    fn skip(&mut self, event: &Event<'a>) -> Result<(), FormatError> {
+        let opens = |event: &Event<'_>| event.scalar().is_none() && event.alias_id().is_none();
+        let mut depth = usize::from(opens(event));
+        while depth > 0 {
+            match self.child()? {
+                Some((event, _)) => depth += usize::from(opens(&event)),
+                None => depth -= 1,
+            }
+        }
+        Ok(())
     }
 
     fn node(&mut self, event: Event<'a>, span: Span, depth: usize) -> Result<Id, FormatError> {

@@ -40,7 +40,8 @@ Examples:
 pub(crate) const IMPORT_HELP: &str = "\
 All changes are made in one transaction, or none. Keys that already have their value are
 not written, except for one if all changes are deletions.
-At most 4,000 keys can change, within the server's --max-request-bytes.
+At most 4,000 keys can change, within the server's --max-request-bytes. --in-steps lifts
+both limits, but is not atomic.
 Values keep their text: 01, no, null and $HOME are not interpreted. Nested maps and lists
 become keys such as db/hosts/0. Files may be UTF-8 or UTF-16.
 
@@ -111,6 +112,9 @@ pub(crate) struct ImportArgs {
     /// File format; by default from the file name, or else JSON.
     #[arg(long, value_enum, ignore_case = true)]
     pub(crate) format: Option<FileFormat>,
+    /// Import only this document of a YAML file with several, counted from 1.
+    #[arg(long, value_name = "N", value_parser = flags::positive)]
+    pub(crate) document: Option<u32>,
     /// Delete keys with the prefix that are not in the file, unless they are bound to a lease.
     #[arg(long)]
     pub(crate) prune: bool,
@@ -124,6 +128,9 @@ pub(crate) struct WriteOptions {
     /// List the changes without making them.
     #[arg(long)]
     pub(crate) dry_run: bool,
+    /// Use several transactions, for any number of changes. Readers may see only some of them.
+    #[arg(long)]
+    pub(crate) in_steps: bool,
     /// Allow changing a key that is bound to a lease; it keeps the lease.
     #[arg(long)]
     pub(crate) keep_lease: bool,

@@ -7,7 +7,7 @@ use std::{
     path::Path,
 };
 
-use conclave_client::config::{Entries, FILE_BYTES_MAX, Format};
+use conclave_client::config::{Entries, FILE_BYTES_MAX, Format, VALUES_MAX};
 use tempfile::NamedTempFile;
 
 use super::args::FileFormat;
@@ -16,11 +16,35 @@ use crate::common::{
     output,
 };
 
+/// Extensions that promise a format which exports cannot write.
+const OTHER_FORMATS: [&str; 16] = [
+    "toml",
+    "ini",
+    "cfg",
+    "conf",
+    "properties",
+    "xml",
+    "plist",
+    "csv",
+    "tsv",
+    "hcl",
+    "tf",
+    "tfvars",
+    "sh",
+    "py",
+    "js",
+    "sql",
+];
+
 pub(super) fn is_stdio(path: &Path) -> bool {
     path == Path::new("-") || path == Path::new("/dev/stdout")
 }
 
-pub(super) fn read(path: &Path, given: Option<FileFormat>) -> Result<Entries, Failure> {
+pub(super) fn read(
+    path: &Path,
+    given: Option<FileFormat>,
+    document: Option<u32>,
+) -> Result<Entries, Failure> {
     let (name, file) = match is_stdio(path) {
         true => {
             if io::stdin().is_terminal() {
@@ -35,16 +59,21 @@ pub(super) fn read(path: &Path, given: Option<FileFormat>) -> Result<Entries, Fa
     };
     let file = file.map_err(|error| Failure::new(USAGE, format!("cannot read {name}: {error}")))?;
     let format = format_of(path, given);
-    format
-        .unwrap_or(Format::Json)
-        .parse(&file)
-        .map_err(|error| {
-            let hint = match format.is_none() && error.line().is_some() {
-                true => "; if it is not JSON, set --format",
-                false => "",
-            };
-            Failure::new(USAGE, format!("{name}: {error}{hint}"))
-        })
+    let parser = format.unwrap_or(Format::Json);
+    let parsed = match document {
+        Some(number) => parser.parse_document(&file, number as usize),
+        None => parser.parse(&file),
+    };
+    parsed.map_err(|error| {
+        let hint = if error.has_several_documents() {
+            "; choose one with --document N"
+        } else if format.is_none() && error.line().is_some() {
+            "; if it is not JSON, set --format"
+        } else {
+            ""
+        };
+        Failure::new(USAGE, format!("{name}: {error}{hint}"))
+    })
 }
 
 pub(super) fn write(
@@ -52,10 +81,22 @@ pub(super) fn write(
     given: Option<FileFormat>,
     entries: &Entries,
 ) -> Result<(), Failure> {
+    let extension = path.extension().unwrap_or_default();
+    let is_other = |other: &&str| extension.eq_ignore_ascii_case(other);
+    if let (None, Some(other)) = (given, OTHER_FORMATS.into_iter().find(is_other)) {
+        let message =
+            format!("cannot write .{other} files; use .json, .yaml or .env, or set --format");
+        return Err(Failure::new(USAGE, message));
+    }
     let text = format_of(path, given)
         .unwrap_or(Format::Json)
         .write(entries);
     let text = text.map_err(|error| Failure::new(GENERAL, error.to_string()))?;
+    if text.len() > FILE_BYTES_MAX || entries.len() > VALUES_MAX {
+        output::report_line(
+            "an import reads at most 64 MiB and a million keys; export narrower prefixes",
+        );
+    }
     if is_stdio(path) {
         return Ok(output::text(&text)?);
     }

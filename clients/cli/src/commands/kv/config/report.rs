@@ -4,7 +4,7 @@ use std::io;
 
 use conclave_client::{
     Bytes, Event, EventKind,
-    config::{Changes, History, HistoryEnd, Plan},
+    config::{CHANGES_MAX, Changes, Entries, History, HistoryEnd, Plan},
 };
 use serde_json::{Value, json};
 
@@ -17,6 +17,8 @@ pub(super) const RETENTION_HINT: &str =
     "; to keep history longer, set --auto-compaction-retention on the servers";
 /// The default of `--max-request-bytes`. Clients cannot query the actual limit.
 const REQUEST_BYTES_DEFAULT: usize = 3 << 19;
+/// Generous bytes for a key's prefix and framing in a transaction.
+const KEY_OVERHEAD_BYTES: usize = 64;
 
 pub(super) fn history(history: &History, format: Format) -> io::Result<()> {
     if format == Format::Json {
@@ -112,6 +114,17 @@ pub(super) fn changes(changes: &Changes, is_dry_run: bool, format: Format) -> io
         "that another client deleted at the same time",
     );
     Ok(())
+}
+
+/// Says so if exported entries are too many or too large to be imported atomically.
+pub(super) fn import_limits(entries: &Entries) {
+    let sizes = entries.iter().map(|(key, value)| key.len() + value.len());
+    let bytes = sizes.sum::<usize>() + entries.len() * KEY_OVERHEAD_BYTES;
+    if entries.len() > CHANGES_MAX || bytes > REQUEST_BYTES_DEFAULT {
+        output::report_line(
+            "this may exceed the limits of one transaction; import it with --in-steps",
+        );
+    }
 }
 
 pub(super) fn leased(count: usize) {

@@ -1,6 +1,6 @@
 //! Runs the command for one job, and reports the result.
 
-use std::{cell::Cell, io, pin::pin, process::Stdio, time::Duration};
+use std::{cell::Cell, io, pin::pin, process::Stdio, rc::Rc, time::Duration};
 
 use conclave_client::{Claim, ClaimEnd, Error, Job, NewJob};
 use rustix::{
@@ -50,7 +50,7 @@ const EXIT_SNOOZE: u8 = 75;
 
 /// State shared by all jobs of a worker.
 pub(super) struct Runner {
-    pub(super) args: WorkArgs,
+    pub(super) args: Rc<WorkArgs>,
     pub(super) asked: watch::Receiver<SignalState>,
     pub(super) orphans: Orphans,
     pub(super) failures: Cell<u64>,
@@ -123,10 +123,9 @@ impl Runner {
             .env("CONCLAVE_JOB_HEADERS", headers)
             .env("CONCLAVE_JOB_SCHEDULED", scheduled)
             .stdin(Stdio::piped())
+            // Also for a job that is not retained now: its queue may change while it runs.
+            .stdout(Stdio::piped())
             .stderr(Stdio::piped());
-        if self.args.then.is_some() || job.keeps_result() {
-            command.stdout(Stdio::piped());
-        }
         Ok((group, command.spawn()?))
     }
 
@@ -279,6 +278,11 @@ impl Runner {
                         output::report_line(&format!("{error}: job {number} is waiting for space"));
                     }
                     is_told = true;
+                }
+                // A proxy may find this job too large, and accept others.
+                Err(error @ Error::InvalidArgument { .. }) => {
+                    self.record_failure(&claim, &error.to_string());
+                    return claim.nack(error.to_string()).await;
                 }
                 finished => return finished.map(drop),
             }

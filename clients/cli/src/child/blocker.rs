@@ -1,0 +1,53 @@
+//! Explains why a lock or leadership is not granted.
+
+use conclave_client::{Client, Contender};
+
+use crate::common::output;
+
+/// Says who or what is first in line for one of these names, other than the `own` session.
+pub(super) async fn describe(client: &Client, names: &[&str], own: i64) -> Option<String> {
+    if let Some(message) = plain_key(client, names).await {
+        return Some(message);
+    }
+    for name in names {
+        let holder = client.lock_info(name).await.ok()?.and_then(|it| it.holder);
+        if let Some(holder) = holder.filter(|holder| holder.session_id != own) {
+            return Some(format!("still waiting for `{name}`: {}", role(&holder)));
+        }
+    }
+    None
+}
+
+/// Names a key without a session that is in line for one of these names. It may never go away.
+pub(super) async fn plain_key(client: &Client, names: &[&str]) -> Option<String> {
+    for name in names {
+        let lock = client.lock_info(name).await.ok()?.unwrap_or_default();
+        let mut line = lock.holder.iter().chain(&lock.waiters);
+        if let Some(plain) = line.find(|it| it.session_id == 0 && it.delay_left_ms.is_none()) {
+            return Some(blocking_key_message(name, &plain.key));
+        }
+    }
+    None
+}
+
+fn role(first: &Contender) -> String {
+    let session = output::session_hex(first.session_id);
+    let who = match first.session_name.as_str() {
+        "" => format!("session {session}"),
+        name => format!("{name} (session {session})"),
+    };
+    match first.delay_left_ms {
+        Some(ms) => format!("its lock-delay ends in {}s", ms.div_ceil(1_000)),
+        None if first.reserved => format!("reserved by {who}, which waits for another lock"),
+        None => format!("held by {who}"),
+    }
+}
+
+/// The message for an unrelated key that blocks the lock. It may hold data, so it is not deleted.
+pub(crate) fn blocking_key_message(name: &str, key: &[u8]) -> String {
+    let key = String::from_utf8_lossy(key);
+    format!(
+        "`{name}` is blocked by the non-lock key `{key}`; use another name, or if the key is not \
+         needed, delete it with `conclave kv del '{key}'`"
+    )
+}
