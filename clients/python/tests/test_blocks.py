@@ -60,9 +60,9 @@ def test_an_ambiguous_exit_robs_nobody(client: Client, name: str) -> None:
     permits = client.lock(name, limit=3)
     grants = [Context().run(permits.__enter__) for _ in range(2)] + [permits.__enter__()]
     permits.__exit__(None)
-    Context().run(permits.__exit__, None)
+    Context().run(lambda: permits.__exit__(None))
     assert [bool(it.lost) for it in grants] == [False, False, True]
-    Context().run(permits.__exit__, None)
+    Context().run(lambda: permits.__exit__(None))
     assert all(it.lost for it in grants)
 
 

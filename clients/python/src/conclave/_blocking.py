@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
 
 from . import aio
-from ._blocks import Block, begin, paired
+from ._blocks import begin, paired
 from ._deadlines import no_deadline
 from ._elections import Candidacy
 from ._engine import Remote
@@ -151,8 +151,8 @@ class Contention(Generic[T]):
             raise
 
     @paired
-    def __exit__(self, block: Block[Any], kind: type[BaseException] | None, *_: object) -> None:
-        with self._inner._leaving(block, kind) as grants:
+    def __exit__(self, kind: type[BaseException] | None, *_: object, _block: Any = None) -> None:
+        with self._inner._leaving(_block, kind) as grants:
             for held in grants:
                 held._engine.block(held.release())
 

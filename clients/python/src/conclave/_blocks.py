@@ -16,10 +16,9 @@ import threading
 import weakref
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast
 
-M = TypeVar("M")
-P = ParamSpec("P")
+Exit = TypeVar("Exit", bound=Callable[..., object])
 T = TypeVar("T")
 
 _latest = threading.local()
@@ -41,24 +40,16 @@ class _PairedExit:
 
     def __get__(self, manager: object, _: object = None) -> Callable[..., object]:
         block: Block[object] = Block()
-        leave: Callable[..., object]
-        if manager is None:
-            leave = functools.partial(self._unbound, block)
-        else:
-            # Not a closure, which the traceback of a Ctrl-C would keep alive.
-            leave = functools.partial(self._method, manager, block)
+        bound = () if manager is None else (manager,)
+        # Not a closure, which the traceback of a Ctrl-C would keep alive.
+        leave = functools.partial(self._method, *bound, _block=block)
         _latest.lookup = weakref.ref(leave), block, id(manager), sys._getframe(1).f_code
         return leave
 
-    def _unbound(self, block: Block[object], manager: object, *arguments: object) -> object:
-        return self._method(manager, block, *arguments)
 
-
-def paired(
-    method: Callable[Concatenate[M, Block[Any], P], T],
-) -> Callable[Concatenate[M, P], T]:
-    """Decorates an `__exit__` or `__aexit__`, which then also receives a block."""
-    return cast(Any, _PairedExit(method))  # type: ignore[no-any-return]
+def paired(method: Exit) -> Exit:
+    """Decorates an `__exit__` or `__aexit__`, which then receives the argument `_block`."""
+    return cast(Exit, _PairedExit(method))
 
 
 def begin(manager: object, when_left: Callable[[Block[Any]], None] | None = None) -> Block[Any]:

@@ -59,6 +59,8 @@ class Candidacy(Contention[Leadership]):
         """Whether to go on after a campaign, or a term that ended with `loss`, raised `error`."""
         if loss in (None, Loss("released"), Loss("forked")) and not is_transient(error):
             return False
+        if isinstance(error, Error) and error.reason == "CLIENT_CLOSED":
+            return False
         if not self.is_stopped:
             details = None if isinstance(error, Error) else error
             message = "not leading %r; campaigning again: %s"

@@ -4,7 +4,7 @@ import asyncio
 import secrets
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import ClassVar, Generic, TypeVar
+from typing import Any, ClassVar, Generic, TypeVar
 
 from ._blocks import Block, Blocks, begin, enclosing, paired
 from ._engine import Engine, Link, Remote, Resource, remote
@@ -165,9 +165,9 @@ class Contention(Remote, Generic[H]):
 
     @paired
     async def __aexit__(
-        self, block: Block[H], kind: type[BaseException] | None, *_: object
+        self, kind: type[BaseException] | None, *_: object, _block: Any = None
     ) -> None:
-        with self._leaving(block, kind) as grants:
+        with self._leaving(_block, kind) as grants:
             for held in grants:
                 await held.release()
 

@@ -28,6 +28,8 @@ class Outcome(NamedTuple):
 
 CANCELLED = Outcome(error="the handler was cancelled")
 Report = Callable[[Outcome], object]
+# A handler may outlive its worker, and loops refer to their tasks only weakly.
+_alive: set[asyncio.Task[None]] = set()
 
 
 class Handlers(Protocol):
@@ -123,12 +125,13 @@ class TaskHandlers:
                     raise
 
         def finish(_: object) -> None:
-            del self._tasks[job]
+            _alive.remove(self._tasks.pop(job))
             self._interrupted.discard(job)
             report(outcome)
 
-        self._tasks[job] = self._loop.create_task(run())
-        self._tasks[job].add_done_callback(finish)
+        task = self._tasks[job] = self._loop.create_task(run())
+        task.add_done_callback(finish)
+        _alive.add(task)
 
     def _cancel(self, job: Job) -> None:
         # A second cancellation would interrupt the handler's cleanup.
