@@ -51,9 +51,10 @@ func (w *worker) process(job *Job) {
 		supervision.Stop()
 		close(a.returned)
 		if !a.isSettling.Swap(true) {
-			w.note(job, w.conclude(job, failure, context.Cause(a.ctx)))
-			w.settle()
+			defer w.settle()
 		}
+		// A handler that was abandoned at the stop timeout still has its claim.
+		w.note(job, w.conclude(job, failure, context.Cause(a.ctx)))
 	}()
 	failure = judge(w.handler(a.ctx, job))
 }
@@ -98,7 +99,7 @@ func (a *attempt) supervise() {
 		case w.abandoned <- struct{}{}:
 		case <-a.returned:
 			return
-		case <-w.overdue.Done():
+		case <-w.stopped.Done(): // No other job would take the slot.
 			a.abandon()
 			return
 		}
@@ -108,13 +109,10 @@ func (a *attempt) supervise() {
 	<-w.abandoned
 }
 
-// abandon settles the attempt without its handler, whose outcome is then ignored.
+// abandon settles the attempt without its handler. It does not requeue the job, which could then run
+// beside that handler.
 func (a *attempt) abandon() {
-	if a.isSettling.Swap(true) {
-		return
+	if !a.isSettling.Swap(true) {
+		a.worker.settle()
 	}
-	if errors.Is(context.Cause(a.ctx), ErrWorkerStopped) {
-		a.worker.note(a.job, a.job.release())
-	}
-	a.worker.settle()
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -63,14 +64,66 @@ func TestHandlerThatOutlivesItsClaimIsLoggedAndReplaced(t *testing.T) {
 	equal(t, log.count("a handler still runs"), 1)
 }
 
-func TestStopTimeoutHoldsForAHungHandlerAndRequeuesItsJob(t *testing.T) {
+func TestHandlerThatOutlivesTheStopTimeoutKeepsItsClaimAndReportsLate(t *testing.T) {
 	ctx, name := begin(t)
-	q, started := shared.Client(t).Queue(name), make(chan struct{}, 1)
-	stop := work(t, ctx, q, hanging(t, started), conclave.StopTimeout(0))
-	put(t, ctx, q, "hang")
-	receive(t, started)
+	client := shared.Client(t)
+	q, started, proceed := client.Queue(name), make(chan struct{}, 3), make(chan struct{})
+	stop := work(t, ctx, q, func(ctx context.Context, job *conclave.Job) error {
+		if string(job.Body) == "hang" {
+			return hanging(t, started)(ctx, job)
+		}
+		started <- struct{}{}
+		if <-proceed; string(job.Body) == "fail" {
+			return ctx.Err()
+		}
+		return nil
+	}, conclave.StopTimeout(0), conclave.Concurrency(3))
+	var last uint64
+	for _, body := range []string{"hang", "fail", "succeed"} {
+		last = put(t, ctx, q, body)
+		receive(t, started)
+	}
 	ok(t, receive(t, spawn(stop)))
+	equal(t, must(q.Info(ctx))(t).Claimed, 3)
+	close(proceed)
+	must(q.Result(ctx, last))(t)
 	eventually(t, func() bool { return must(q.Info(ctx))(t).Ready == 1 })
+	ok(t, client.Close())
+	equal(t, must(shared.Client(t).Queue(name).Info(ctx))(t).Claimed, 0)
+}
+
+func TestStoppedWorkerDoesNotWaitForHandlersWithoutAClaim(t *testing.T) {
+	ctx, name := begin(t)
+	const limit = 100
+	client, log := logging(t, shared.Config)
+	q, started := client.Queue(name), make(chan struct{}, limit)
+	stop := work(t, ctx, q, hanging(t, started), conclave.Concurrency(limit))
+	// The last handler is one more than the worker abandons.
+	for _, count := range []int{limit, 1} {
+		numbers := must(q.PutAll(ctx, slices.Repeat([]conclave.NewJob{{Body: []byte("hang")}}, count)...))(t)
+		for range numbers {
+			receive(t, started)
+		}
+		for _, number := range numbers {
+			must(q.Cancel(ctx, number))(t)
+		}
+	}
+	eventually(t, func() bool { return log.count("too many handlers hang") == 1 })
+	ok(t, receive(t, spawn(stop)))
+}
+
+func TestBusyWorkerKeepsNoticingCancellations(t *testing.T) {
+	ctx, name := begin(t)
+	q, contexts := shared.Client(t).Queue(name), make(chan context.Context, 1)
+	work(t, ctx, q, blocked(contexts), conclave.Concurrency(2), conclave.StopTimeout(0))
+	for range 12 {
+		number := put(t, ctx, q, "")
+		running := receive(t, contexts)
+		must(q.Cancel(ctx, number))(t)
+		cancelled := time.Now()
+		is(t, causeOf(t, running), conclave.ErrJobCancelled)
+		t.Log("noticed after", time.Since(cancelled))
+	}
 }
 
 func TestAbortedWorkerReturnsWithoutACluster(t *testing.T) {

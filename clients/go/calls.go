@@ -158,8 +158,9 @@ func (c caller) attempt(ctx context.Context, limit time.Duration, method string,
 
 func (c *Client) noteSuccess() {
 	// Reading first keeps concurrent calls from contending for the cache line.
-	if c.trouble.Load() != nil || !c.wasServed.Load() {
+	if c.trouble.Load() != nil || c.isInOutage.Load() || !c.wasServed.Load() {
 		c.trouble.Store(nil)
+		c.isInOutage.Store(false)
 		c.wasServed.Store(true)
 	}
 }
@@ -172,7 +173,9 @@ func (c *Client) noteFailure(l *link, tenure context.Context, failure *Error) {
 	c.trouble.Store(failure)
 	// Leaving a member that is merely busy would repeat all waits, and make that worse.
 	isBusy := failure.code == codes.DeadlineExceeded && l.isBacklogged()
-	if failure.blamesMember() && !isBusy && tenure.Err() == nil {
+	isAtFault := failure.blamesMember() && !isBusy
+	c.isInOutage.Store(isAtFault)
+	if isAtFault && tenure.Err() == nil {
 		c.members.leave(l)
 	}
 }

@@ -13,10 +13,8 @@ import (
 const (
 	// claimsMax is the cluster's limit for the claims in one call.
 	claimsMax = 1000
-	// roundMin is the time between calls while claims keep joining. Every slowRound-th round in a
-	// row lasts slowRound times as long, so that a slow response arrives too.
-	roundMin  = 300 * time.Millisecond
-	slowRound = 8
+	// roundMs is the duration of a call while claims keep joining or ending.
+	roundMs = 300
 	// sweepCalls limits the concurrent calls to a member without WaitClaims.
 	sweepCalls = 32
 	// sweepMs is the duration of a sweep, in which each claim has its turn.
@@ -26,9 +24,8 @@ const (
 // claims tells a worker's handlers when their claims end, with one call for all of them.
 type claims struct {
 	client *Client
-	// changed has an item if the calls in progress are outdated.
-	changed  slots
-	sweeping sync.Mutex
+	// joined signals that a claim may be missing from the call in progress.
+	joined chan struct{}
 
 	mu      sync.Mutex
 	watched map[claimID]watchedClaim
@@ -42,7 +39,7 @@ type watchedClaim struct {
 }
 
 func newClaims(client *Client) *claims {
-	return &claims{client: client, changed: make(slots, 1), watched: map[claimID]watchedClaim{}}
+	return &claims{client: client, joined: make(chan struct{}, 1), watched: map[claimID]watchedClaim{}}
 }
 
 // watch calls end if the job's claim ends before unwatch is called.
@@ -51,7 +48,10 @@ func (cs *claims) watch(job *Job, end context.CancelCauseFunc) (unwatch func()) 
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
 	cs.watched[id] = watchedClaim{job.attempt, end}
-	cs.changed.tryTake()
+	select {
+	case cs.joined <- struct{}{}:
+	default:
+	}
 	return func() {
 		cs.mu.Lock()
 		defer cs.mu.Unlock()
@@ -68,56 +68,59 @@ func (cs *claims) list() (listed []*pb.JobClaim) {
 	return listed
 }
 
-// run keeps calls open for the watched claims until ctx ends.
+// run watches the claims until ctx ends. Each change is followed by a short call that further changes
+// do not interrupt, which limits the rate of calls and lets a slow response arrive.
 func (cs *claims) run(ctx context.Context) {
-	for busyRounds := 1; ctx.Err() == nil; busyRounds++ {
-		round, stop := context.WithCancel(ctx)
-		for part := range slices.Chunk(cs.list(), claimsMax) {
-			go cs.poll(round, part)
+	for cs.awaitChange(ctx); ctx.Err() == nil; cs.awaitChange(ctx) {
+		next := time.Now().Add(roundMs * time.Millisecond)
+		if err := cs.poll(ctx, cs.list(), roundMs); errors.Is(err, errUnimplemented) {
+			cs.sweep(ctx)
+		} else if err != nil {
+			sleep(ctx, retryPause) // A revoked permission does not end the claims.
 		}
-		if sleep(ctx, roundMin); busyRounds%slowRound == 0 {
-			sleep(ctx, (slowRound-1)*roundMin)
-		}
-		if len(cs.changed) == 0 {
-			busyRounds = 0
-		}
-		select {
-		case <-cs.changed:
-		case <-ctx.Done():
-		}
-		stop()
+		sleep(ctx, time.Until(next))
 	}
 }
 
-// poll waits until one of the claims ends, and then asks for the next round.
-func (cs *claims) poll(ctx context.Context, part []*pb.JobClaim) {
-	request := &pb.WaitClaimsRequest{Claims: part, WaitMs: pollMs}
-	// Behind a proxy, only the missing response shows that a member hangs.
-	bounded, cancel := context.WithTimeout(ctx, pollMs*time.Millisecond+pingPause)
+// awaitChange watches the claims with a long call, until that returns or another claim joins.
+func (cs *claims) awaitChange(ctx context.Context) {
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	response, err := pb.NewQueueClient(cs.client.polling()).WaitClaims(bounded, request)
-	for _, ended := range response.GetEnded() {
-		cs.end(ended.GetClaim(), ended.State)
+	if listed := cs.list(); len(listed) > 0 && len(cs.joined) == 0 {
+		go func() {
+			defer cancel()
+			_ = cs.poll(ctx, listed, pollMs) // The short call meets a lasting failure too.
+		}()
 	}
-	if errors.Is(err, errUnimplemented) {
-		// A sweep that started anew with each round might never reach its last claims.
-		cs.sweep(context.WithoutCancel(ctx))
-		cs.changed.tryTake()
-		return
-	} else if err != nil {
-		sleep(ctx, retryPause) // A revoked permission does not end the claims.
-	}
-	if ctx.Err() == nil {
-		cs.changed.tryTake()
+	select {
+	case <-cs.joined:
+	case <-ctx.Done():
 	}
 }
 
-// sweep watches all claims for a while with WaitClaim, unless another sweep does.
-func (cs *claims) sweep(ctx context.Context) {
-	if !cs.sweeping.TryLock() {
-		return
+// poll waits up to waitMs until one of the claims ends.
+func (cs *claims) poll(ctx context.Context, listed []*pb.JobClaim, waitMs uint64) error {
+	if len(listed) == 0 {
+		return nil
 	}
-	defer cs.sweeping.Unlock()
+	// Behind a proxy, only the missing response shows that a member hangs.
+	ctx, cancel := context.WithTimeout(ctx, time.Duration(waitMs)*time.Millisecond+pingPause)
+	defer cancel()
+	stub, outcomes := pb.NewQueueClient(cs.client.polling()), make(chan error, len(listed)/claimsMax+1)
+	for part := range slices.Chunk(listed, claimsMax) {
+		go func() {
+			response, err := stub.WaitClaims(ctx, &pb.WaitClaimsRequest{Claims: part, WaitMs: waitMs})
+			for _, ended := range response.GetEnded() {
+				cs.end(ended.GetClaim(), ended.State)
+			}
+			outcomes <- err
+		}()
+	}
+	return <-outcomes
+}
+
+// sweep watches all claims for a while with WaitClaim.
+func (cs *claims) sweep(ctx context.Context) {
 	listed, stub := cs.list(), pb.NewQueueClient(cs.client.reading())
 	turns := len(listed)/sweepCalls + 1
 	var calls sync.WaitGroup

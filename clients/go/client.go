@@ -25,6 +25,8 @@ type Client struct {
 	close   func() error // runs once
 	// trouble is the last temporary failure of an attempt; nil after a success.
 	trouble atomic.Pointer[Error]
+	// isInOutage: the last attempt that ran its course failed through its member's fault.
+	isInOutage atomic.Bool
 	// wasServed: some attempt has succeeded, so the configuration has been right.
 	wasServed atomic.Bool
 	notices   sync.Map // the subjects of waits that were logged

@@ -166,3 +166,38 @@ func TestWorkerAndLeaderLoopOutlastAnOutage(t *testing.T) {
 	q := shared.Client(t).Queue(name)
 	must(q.Result(ctx, put(t, ctx, q, "")))(t)
 }
+
+func TestWorkerTakesAgainIfAClaimEndsBeforeItsResponseIsRepeated(t *testing.T) {
+	ctx, name := begin(t)
+	p, q := startProxy(t), shared.Client(t).Queue(name)
+	p.config.Session.TTL = 10 * patience
+	stop := work(t, ctx, connect(t, p.config).Queue(name), func(context.Context, *conclave.Job) error { return nil })
+	eventually(t, func() bool { return must(q.Info(ctx))(t).Waiting == 1 })
+	p.isMute.Store(true)
+	lost := put(t, ctx, q, "")
+	eventually(t, func() bool { return must(q.Info(ctx))(t).Claimed == 1 })
+	must(q.Cancel(ctx, lost))(t)
+	p.cut()
+	must(q.Result(ctx, put(t, ctx, q, "")))(t)
+	ok(t, stop())
+}
+
+func TestOnlyAnOutageShortensCleanups(t *testing.T) {
+	ctx, _ := begin(t)
+	p := startProxy(t)
+	p.config.Timeout = 2 * time.Second
+	client := connect(t, p.config)
+	isServed := func() bool { return errOf(client.Timestamp(ctx)) == nil }
+	eventually(t, isServed)
+	p.isMute.Store(true)
+	short, cancel := context.WithTimeout(ctx, 50*time.Millisecond)
+	defer cancel()
+	is(t, errOf(client.Timestamp(short)), context.DeadlineExceeded)
+	equal(t, conclave.ShortensCleanups(client), false)
+	p.disconnect()
+	is(t, errOf(client.Timestamp(ctx)), conclave.ErrUnavailable)
+	equal(t, conclave.ShortensCleanups(client), true)
+	p.isDown.Store(false)
+	eventually(t, isServed)
+	equal(t, conclave.ShortensCleanups(client), false)
+}

@@ -16,6 +16,8 @@ type grant struct {
 	name, owner string
 	// party stands for the holder in the deadlock report, if that is not the owner.
 	party string
+	// nestedParty is the party of the locks that are acquired with the grant's context.
+	nestedParty string
 	// entry is the ID of the request that was granted.
 	entry uint64
 	// The grant was made at or before revision.
@@ -32,8 +34,8 @@ type grant struct {
 func (g *grant) Token() uint64 { return g.token }
 
 // Context returns a context that ends when the grant is lost or given up; [context.Cause] tells
-// why. It does not depend on the context of the call that acquired the grant. Pass it to
-// nested Lock calls, so that the cluster can report a deadlock.
+// why. It does not depend on the context of the call that acquired the grant. Pass a lock's context
+// to nested Lock calls, so that the cluster can report a deadlock; see WithLock.
 func (g *grant) Context() context.Context { return g.life }
 
 // Guard returns a guard that passes only while this grant is held exclusively.
@@ -51,7 +53,7 @@ type holderKey struct{ session *Session }
 // partyIn returns the party of a request that is nested in one of the session's grants, or else "".
 func (s *Session) partyIn(ctx context.Context) string {
 	if g, _ := ctx.Value(holderKey{s}).(*grant); g != nil && g.life.Err() == nil {
-		return cmp.Or(g.party, g.owner)
+		return g.nestedParty
 	}
 	return ""
 }
@@ -98,8 +100,10 @@ func (r request) contend(ctx context.Context, wanted subject, call func(request,
 		owner = "go-" + strconv.FormatUint(r.number.Request, 10)
 	}
 	g := &grant{session: s, name: wanted.name, owner: owner, entry: r.number.Request}
-	if wanted.kind == kindLock { // A campaign cannot name a party.
+	// A campaign cannot name a party, and a leader's goroutines are independent of each other.
+	if wanted.kind == kindLock {
 		g.party = s.partyIn(ctx)
+		g.nestedParty = cmp.Or(g.party, owner)
 	}
 	if err := call(r, g); MayHaveApplied(err) {
 		s.heard(err)

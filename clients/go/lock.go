@@ -62,6 +62,10 @@ func (sc scope) TryLock(ctx context.Context, name string, options ...LockOption)
 
 // WithLock runs work while it holds a lock. The context of work ends with ctx, or when the lock is
 // lost. The error includes a loss even if work did not notice it.
+//
+// For the deadlock report, all locks that are acquired with that context belong to one party. If work
+// starts goroutines that contend with each other, give their Lock calls ctx instead, or else their
+// waits are reported as a deadlock. They are granted either way.
 func (sc scope) WithLock(ctx context.Context, name string, work func(context.Context, *Lock) error, options ...LockOption) error {
 	lock, err := sc.Lock(ctx, name, options...)
 	if err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -180,7 +181,7 @@ func TestBadInputIsRejected(t *testing.T) {
 		errOf(client.Barrier(name, 0).Wait(ctx)),
 		errOf(client.Timestamps(ctx, 0)),
 		errOf(client.Queue(name).Put(ctx, conclave.NewJob{Body: make([]byte, 1<<20+1)})),
-		errOf(client.Queue(name).Put(ctx, conclave.NewJob{Body: make([]byte, 8<<20)})),
+		errOf(client.Queue(name).Put(ctx, conclave.NewJob{Body: make([]byte, 2<<20+1)})),
 		errOf(client.Queue(name).Schedule(ctx, conclave.Schedule{Name: name, Cron: "often"})),
 		client.Queue(name).Work(ctx, nil),
 		client.Queue("").Work(ctx, func(context.Context, *conclave.Job) error { return nil }),
@@ -232,6 +233,22 @@ func TestDeadlockOfNestedLocksIsReported(t *testing.T) {
 	equal(t, slices.ContainsFunc(report.Deadlocks, func(d *pb.Deadlock) bool {
 		return d.Waits[0].Lock == name+"-a" || d.Waits[0].Lock == name+"-b"
 	}), true)
+}
+
+func TestContentionUnderALeadershipIsNoDeadlock(t *testing.T) {
+	ctx, name := begin(t)
+	client := shared.Client(t)
+	ok(t, client.Election(name+"-election").Lead(ctx, nil, func(ctx context.Context, l *conclave.Leadership) error {
+		for i, leading := range []context.Context{ctx, l.Context()} {
+			name := name + strconv.Itoa(i)
+			must(client.Lock(leading, name))(t)
+			spawn(func() error { return errOf(client.Lock(leading, name)) })
+			awaitWaiters(t, ctx, client, name, 1)
+			report := must(pb.NewLockClient(client.Conn()).Deadlocks(ctx, &pb.DeadlocksRequest{}))(t)
+			equal(t, slices.ContainsFunc(report.Deadlocks, func(d *pb.Deadlock) bool { return d.Waits[0].Lock == name }), false)
+		}
+		return nil
+	}))
 }
 
 func TestLongWaitIsLoggedWithTheHolder(t *testing.T) {

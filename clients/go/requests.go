@@ -194,7 +194,7 @@ func awaitRequest[T any](ctx context.Context, r request, call func(context.Conte
 }
 
 func (c *Client) cleanupWait() time.Duration {
-	if c.trouble.Load() != nil {
+	if c.isInOutage.Load() {
 		return outageCleanupWait
 	}
 	return cleanupWait

@@ -16,6 +16,16 @@ import (
 // HasNoRoomForWaits lets tests wait for a state that the cluster does not show.
 func HasNoRoomForWaits(s *Session) bool { return len(s.room.waits) == waitsMax }
 
+// ShortensCleanups spares tests from measuring a duration.
+func ShortensCleanups(c *Client) bool { return c.cleanupWait() < cleanupWait }
+
+func TestOverloadDoesNotShortenCleanups(t *testing.T) {
+	var c Client
+	if c.noteFailure(nil, t.Context(), newError("OVERLOADED", "busy")); ShortensCleanups(&c) {
+		t.Fatal("an overload counts as an outage")
+	}
+}
+
 func TestOneLongWaitDoesNotBlockAcknowledgements(t *testing.T) {
 	var r requests
 	var number pb.RequestNumber

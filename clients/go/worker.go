@@ -42,9 +42,9 @@ func Concurrency(jobs int) WorkOption { return func(w *worker) { w.concurrency =
 func HeartbeatTimeout(d time.Duration) WorkOption { return func(w *worker) { w.heartbeat = d } }
 
 // StopTimeout ends the handlers' contexts with [ErrWorkerStopped] this long after the worker is
-// stopped. Jobs that then fail, or still run 0.5 s later, are requeued without using an attempt.
-// Work returns within 1.5 s of the timeout, whatever the handlers and the cluster do. By default there
-// is no limit.
+// stopped. Jobs that then fail are requeued without using an attempt. Work returns within 1.5 s of the
+// timeout, whatever the handlers and the cluster do. A handler that still runs keeps its claim until
+// it returns and its outcome is reported, or until the session ends. By default there is no limit.
 func StopTimeout(d time.Duration) WorkOption { return func(w *worker) { w.stopTimeout = &d } }
 
 // AbortOn stops the worker when ctx ends, as if its [StopTimeout] had passed. Use it for a deadline
@@ -68,13 +68,13 @@ type worker struct {
 	claims   *claims
 	// busy has a slot for each job that is unsettled or asked for, abandoned for each such handler.
 	busy, abandoned slots
-	// running counts the handlers, and unsettled their attempts.
-	running, unsettled sync.WaitGroup
+	// unsettled counts the attempts that Work waits for.
+	unsettled sync.WaitGroup
 }
 
 // Work claims jobs and runs handler for each. When ctx ends, it stops claiming, waits for the
-// running handlers and returns nil. A [Client]'s worker continues through outages in a new session;
-// a [Session]'s fails with [ErrSessionLost]. Both fail if the cluster rejects them for good.
+// handlers that are not abandoned and returns nil. A [Client]'s worker continues through outages in a
+// new session; a [Session]'s fails with [ErrSessionLost]. Both fail if the cluster rejects them for good.
 func (q Queue) Work(ctx context.Context, handler Handler, options ...WorkOption) error {
 	w := &worker{queue: q, handler: handler, log: q.scope.client.config.Logger.With("queue", q.name), concurrency: 1}
 	for _, option := range options {
@@ -117,13 +117,13 @@ func (w *worker) abortWhenDue(abort context.CancelCauseFunc) {
 	abort(newError(ErrWorkerStopped, "the worker was stopped"))
 }
 
-// drain waits for the handlers, but after the stop timeout only briefly for their jobs' outcomes.
+// drain waits until all attempts are settled, but only briefly after the stop timeout.
 func (w *worker) drain() {
-	select {
-	case <-whenDone(&w.running):
-	case <-w.overdue.Done():
-	}
-	settled := whenDone(&w.unsettled)
+	settled := make(chan struct{})
+	go func() {
+		w.unsettled.Wait()
+		close(settled)
+	}()
 	select {
 	case <-settled:
 		return
@@ -134,15 +134,6 @@ func (w *worker) drain() {
 	case <-time.After(w.queue.scope.client.cleanupWait()):
 		w.log.Warn("conclave: the worker stops before the cluster has confirmed all outcomes", "jobs", len(w.busy))
 	}
-}
-
-func whenDone(group *sync.WaitGroup) <-chan struct{} {
-	done := make(chan struct{})
-	go func() {
-		group.Wait()
-		close(done)
-	}()
-	return done
 }
 
 // settle frees the slot of an attempt.
@@ -163,7 +154,7 @@ func (w *worker) claimJobs() error {
 		}
 		for _, job := range jobs {
 			w.unsettled.Add(1)
-			w.running.Go(func() { w.process(job) })
+			go w.process(job)
 		}
 		if err != nil && w.stopped.Err() == nil {
 			if !w.queue.scope.outlasts(err) {
@@ -201,7 +192,8 @@ func (w *worker) take(free int) ([]*Job, error) {
 		response, err := pb.NewQueueClient(r).Take(ctx, &pb.TakeJobsRequest{
 			Queue: q.name, SessionId: s.id, Number: r.number, Max: uint32(free), TimeoutMs: millis(w.heartbeat), WaitMs: r.waitMs,
 		})
-		if err == nil && len(response.Jobs) == 0 {
+		// A take that waits has no jobs if their claims ended before its retry. The worker takes again.
+		if err == nil && len(response.Jobs) == 0 && r.waitMs != nil {
 			return nil, newError(errWaitTimedOut, "no job is ready")
 		}
 		for _, taken := range response.GetJobs() {
