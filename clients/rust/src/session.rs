@@ -64,7 +64,8 @@ pub struct SessionOptions {
 /// the last [`crate::LockGuard`] are dropped.
 ///
 /// Any number of calls may be in progress. Beyond 1,024 waits, further ones may queue in the client,
-/// where other clients can overtake them. Renewals, releases and reports on jobs never queue.
+/// where other clients can overtake them, and they miss a counter's momentary values.
+/// Renewals, releases and reports on jobs never queue.
 ///
 /// ```no_run
 /// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {

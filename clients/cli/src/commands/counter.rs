@@ -15,7 +15,7 @@ use crate::common::{
     global::Global,
     output::{self, Format, session_hex, session_value},
     process::Signals,
-    session::{Ended, Guard, in_session},
+    session::{Ended, Guard, in_session, in_session_within},
     waiting::explained,
 };
 
@@ -253,7 +253,7 @@ async fn wait(args: WaitArgs, global: &Global) -> Result<u8, Failure> {
             ))
         };
         let waiting = |session| explained(waiting(session), explain);
-        match in_session(global, &purpose, &mut signals, waiting).await {
+        match in_session_within(global, &purpose, left, &mut signals, waiting).await {
             Ok(Ended::Done(Ok(value))) => return show(name, value, global.output),
             Ok(Ended::Stopped(code)) => return Ok(code),
             Ok(Ended::Done(Err(Error::SessionLost(LossReason::SessionExpired)))) if !is_over => {

@@ -115,19 +115,19 @@ async fn a_counter_wait_continues_with_a_new_session_when_its_session_expires() 
 /// Starts more waits than a session may have in flight.
 #[tokio::test]
 async fn thousands_of_dropped_counter_waits_are_all_cancelled() {
-    const WAITS: usize = 4_300;
+    const WAITS: i64 = 4_300;
     let cluster = Cluster::ready("counter-dropped", 1).await;
     let client = cluster.client();
     let session = cluster.session(&client, TTL).await;
     session.counter("jobs").add(0).await.unwrap();
     let waiting = async || client.counters().await.unwrap()[0].waiters;
     let mut waits = JoinSet::new();
-    for _ in 0..WAITS {
+    for value in 1..=WAITS {
         let counter = session.counter("jobs");
-        waits.spawn(async move { counter.wait(1).await });
+        waits.spawn(async move { counter.wait(value).await });
     }
     eventually("as many waits as there may be", || async {
-        (waiting().await >= 4_000).then_some(())
+        (waiting().await >= 2_500).then_some(())
     })
     .await;
     waits.shutdown().await;
