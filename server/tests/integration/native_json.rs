@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::{
     etcd_json::post_with,
-    harness::{Node, TIMEOUT, get},
+    harness::{Node, TIMEOUT, exchange, get, three},
 };
 
 struct Api {
@@ -47,6 +47,12 @@ impl Api {
         let (code, lines) = self.lines(path, body);
         let reason = lines[0]["reason"].as_str().unwrap_or_default();
         format!("{code} {reason} {}", lines[0]["may_have_applied"])
+    }
+
+    fn document(&self) -> Value {
+        let (code, document) = get(self.address, "/v1/openapi.json");
+        assert_eq!(code, 200);
+        document.parse().unwrap()
     }
 
     fn session(&self) -> Value {
@@ -120,6 +126,105 @@ fn every_error_has_a_reason_and_says_whether_it_may_have_applied() {
 }
 
 #[test]
+fn an_unknown_outcome_has_no_status_that_libraries_retry() {
+    let directory = Scratch::new("native-json");
+    let mut members = three(&directory);
+    for options in &mut members {
+        // The leader must still lead when the request arrives.
+        options.election_timeout_ms = 1_000;
+    }
+    let mut nodes = Node::start_all(&members);
+    nodes.iter().for_each(Node::await_ready);
+    nodes.retain(|node| {
+        let (_, body) = post_with(node.client(), "/v1/queue/list", "", "{}");
+        let header = &body.parse::<Value>().unwrap()["header"];
+        header["member_id"] == header["leader_id"]
+    });
+    let api = Api {
+        address: nodes[0].client(),
+        headers: String::new(),
+        _server: (nodes.remove(0), directory),
+    };
+    let failure = api.fails("/v1/counter/add", r#"{"name":"c","amount":1}"#);
+    assert_eq!(failure, "500 OUTCOME_UNKNOWN true");
+}
+
+#[test]
+fn streams_ask_proxies_not_to_buffer_them() {
+    let api = Api::start();
+    for path in ["/v1/oracle/stream", "/v3/lease/keepalive"] {
+        let request = format!("POST {path} HTTP/1.0\r\nContent-Length: 2\r\n\r\n{{}}");
+        let response = String::from_utf8(exchange(api.address, request.as_bytes())).unwrap();
+        assert!(response.contains("x-accel-buffering: no"), "{response}");
+    }
+}
+
+/// Asserts that a value has the type and the required fields of its schema.
+fn assert_matches(document: &Value, schema: &Value, value: &Value) {
+    let target = schema["$ref"].as_str();
+    let schema = target.map_or(schema, |it| document.pointer(&it[1..]).unwrap());
+    let kind = match value {
+        Value::Object(fields) => {
+            for name in schema["required"].as_array().into_iter().flatten() {
+                let name = name.as_str().unwrap();
+                assert!(fields.contains_key(name), "{target:?} lacks {name}");
+            }
+            for (name, field) in fields {
+                let of = schema["properties"].get(name);
+                assert_matches(
+                    document,
+                    of.unwrap_or(&schema["additionalProperties"]),
+                    field,
+                );
+            }
+            "object"
+        }
+        Value::Array(items) => {
+            for item in items {
+                assert_matches(document, &schema["items"], item);
+            }
+            "array"
+        }
+        Value::String(_) => "string",
+        Value::Bool(_) => "boolean",
+        Value::Number(_) if schema["type"] == "number" => "number",
+        Value::Number(_) => "integer",
+        Value::Null => "null",
+    };
+    assert_eq!(schema["type"], kind, "{value}");
+}
+
+#[test]
+fn responses_have_the_types_and_required_fields_of_the_document() {
+    let api = Api::start();
+    let document = api.document();
+    let schemas = &document["components"]["schemas"];
+    let required = &schemas["conclave.v1.AcquireResponse"]["required"];
+    assert!(required.as_array().unwrap().contains(&json!("token")));
+    assert_eq!(schemas["conclave.v1.Guard"].get("required"), None);
+
+    let session = api.session();
+    api.ok("/v1/queue/put", &json!({"jobs": [{"queue": "q"}]}));
+    let known = json!({"name": "n", "queue": "q", "session_id": session, "wait_ms": 0});
+    let mut checked = 0;
+    for (path, item) in document["paths"].as_object().unwrap() {
+        let schema = |of: &Value| of["content"]["application/json"]["schema"].clone();
+        let input = schema(&item["post"]["requestBody"]);
+        let input = document.pointer(&input["$ref"].as_str().unwrap()[1..]);
+        let output = schema(&item["post"]["responses"]["200"]);
+        let mut request = known.as_object().unwrap().clone();
+        request.retain(|name, _| input.unwrap()["properties"].get(name).is_some());
+        if !output.is_null()
+            && let (200, lines) = api.lines(path, &Value::from(request).to_string())
+        {
+            assert_matches(&document, &output, &lines[0]);
+            checked += 1;
+        }
+    }
+    assert!(checked > 20, "{checked}");
+}
+
+#[test]
 fn a_job_is_put_and_taken_with_only_its_queue_given() {
     let api = Api::start();
     api.ok(
@@ -154,9 +259,7 @@ fn streams_are_json_lines_and_report_a_malformed_request() {
 #[test]
 fn every_documented_path_exists_and_needs_a_login() {
     let mut api = Api::start();
-    let (code, document) = get(api.address, "/v1/openapi.json");
-    let document: Value = document.parse().unwrap();
-    assert_eq!(code, 200);
+    let document = api.document();
     let described = &document["paths"]["/v1/lock/check"]["post"]["description"];
     assert!(described.as_str().unwrap().starts_with("Whether the grant"));
     for name in ["root", "nobody"] {

@@ -30,6 +30,8 @@ use crate::{
 
 /// Headers with this prefix become gRPC metadata, without the prefix.
 const METADATA_PREFIX: &str = "grpc-metadata-";
+/// Without this header, nginx holds back a response until its buffer is full.
+const UNBUFFERED: [(&str, &str); 1] = [("x-accel-buffering", "no")];
 
 #[derive(Clone)]
 pub(super) struct Call<S> {
@@ -141,8 +143,8 @@ impl<S: Services> Call<S> {
         let mut responses = self.send(head, body).await?;
         streams::wait(&mut responses, &mut malformed).await?;
         let (kind, holds) = (method.dialect.stream_type(), responses.holds);
-        let lines = streams::lines(method.dialect, responses, malformed);
-        Ok(respond(kind, holds, Body::from_stream(lines)))
+        let lines = streams::lines(method, responses, malformed);
+        Ok((UNBUFFERED, respond(kind, holds, Body::from_stream(lines))).into_response())
     }
 
     /// The gRPC request with the caller's metadata, certificate and address.

@@ -14,6 +14,16 @@ const MAY_HAVE_APPLIED: &str = "may_have_applied";
 const PACKAGE: &str = "conclave.v1";
 /// It only multiplexes the other services, in binary.
 const CHANNEL: &str = "Channel";
+/// HTTP libraries take these to mean that nothing happened, and repeat even a POST.
+const REPEATED: [StatusCode; 2] = [
+    StatusCode::TOO_MANY_REQUESTS,
+    StatusCode::SERVICE_UNAVAILABLE,
+];
+/// The streams that only report events. They never end in silence.
+pub(super) const SUBSCRIPTIONS: [&str; 2] = [
+    "/conclave.v1.Election/Observe",
+    "/conclave.v1.Session/Watch",
+];
 
 /// Each method with its path, such as `/v1/lock/force_release`.
 pub(super) fn methods(schemas: &DescriptorPool) -> Vec<(String, MethodDescriptor)> {
@@ -49,14 +59,18 @@ pub(super) fn error(status: &Status) -> (StatusCode, Value) {
         }
     };
     let may_have_applied = metadata.remove(MAY_HAVE_APPLIED);
+    let may_have_applied = may_have_applied.is_some_and(|it| it == "true");
     let body = json!({
         "code": i32::from(status.code()),
         "reason": reason,
         "message": status.message(),
-        MAY_HAVE_APPLIED: may_have_applied.is_some_and(|it| it == "true"),
+        MAY_HAVE_APPLIED: may_have_applied,
         "metadata": metadata,
     });
-    (http, body)
+    match may_have_applied && REPEATED.contains(&http) {
+        true => (StatusCode::INTERNAL_SERVER_ERROR, body),
+        false => (http, body),
+    }
 }
 
 /// Marks an error in a later message of a request stream: earlier ones may have been applied.

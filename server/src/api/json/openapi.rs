@@ -1,6 +1,6 @@
 //! Generates the OpenAPI document of the native API from its schemas and their comments.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use prost_reflect::{FieldDescriptor, FileDescriptor, Kind, MessageDescriptor, MethodDescriptor};
 use serde_json::{Map, Value, json};
@@ -8,18 +8,25 @@ use serde_json::{Map, Value, json};
 use super::dialect::{JSON, JSON_LINES};
 
 const DESCRIPTION: &str = "Every method is a POST with a JSON body. Unknown fields are rejected, \
-    and omitted ones have their default. In responses, 64-bit integers are strings. With \
-    authentication enabled, get a token from POST /v3/auth/authenticate.";
+    and omitted ones have their default. 64-bit integers are strings. With authentication \
+    enabled, get a token from POST /v3/auth/authenticate.";
 const ERROR: &str = "Error";
 
 /// The named schemas that the document refers to.
 #[derive(Default)]
-struct Schemas(BTreeMap<String, Value>);
+struct Schemas {
+    named: BTreeMap<String, Value>,
+    /// The messages that occur in a request.
+    requested: BTreeSet<String>,
+}
 
 /// The OpenAPI 3.1 document for these paths.
 pub(super) fn document(methods: &[(String, MethodDescriptor)]) -> Value {
     let mut schemas = Schemas::default();
-    schemas.0.insert(ERROR.to_owned(), error());
+    schemas.named.insert(ERROR.to_owned(), error());
+    for (_, method) in methods {
+        schemas.mark_requested(&method.input());
+    }
     let paths = methods.iter().map(|(path, method)| {
         let operation = operation(method, &mut schemas);
         (path.clone(), json!({ "post": operation }))
@@ -35,7 +42,7 @@ pub(super) fn document(methods: &[(String, MethodDescriptor)]) -> Value {
         "security": [{}, { "token": [] }],
         "paths": paths,
         "components": {
-            "schemas": schemas.0,
+            "schemas": schemas.named,
             "securitySchemes": { "token": { "type": "http", "scheme": "bearer" } },
         },
     })
@@ -72,21 +79,35 @@ fn operation(method: &MethodDescriptor, schemas: &mut Schemas) -> Value {
 }
 
 impl Schemas {
+    fn mark_requested(&mut self, message: &MessageDescriptor) {
+        if self.requested.insert(message.full_name().to_owned()) {
+            for field in message.fields() {
+                if let Kind::Message(inner) = field.kind() {
+                    self.mark_requested(&inner);
+                }
+            }
+        }
+    }
+
     /// Adds a message and those that it contains, and returns a reference to it.
     fn of(&mut self, message: &MessageDescriptor) -> Value {
         let name = message.full_name();
-        if !self.0.contains_key(name) {
+        if !self.named.contains_key(name) {
             // Transactions contain themselves.
-            self.0.insert(name.to_owned(), Value::Null);
+            self.named.insert(name.to_owned(), Value::Null);
             let fields = message.fields();
             let fields = fields.map(|field| (field.name().to_owned(), self.field(&field)));
-            let schema = json!({
+            let mut schema = json!({
                 "type": "object",
                 "description": comment(&message.parent_file(), message.path()),
                 "properties": fields.collect::<Map<_, _>>(),
-                "additionalProperties": false,
             });
-            self.0.insert(name.to_owned(), schema);
+            // A request may omit any field. A response may gain fields in a later release.
+            match self.requested.contains(name) {
+                true => schema["additionalProperties"] = false.into(),
+                false => schema["required"] = always_present(message).into(),
+            }
+            self.named.insert(name.to_owned(), schema);
         }
         reference(name)
     }
@@ -112,14 +133,16 @@ impl Schemas {
     }
 
     fn kind(&mut self, kind: &Kind) -> Value {
-        let wide = |format, pattern| json!({ "type": ["string", "integer"], "format": format, "pattern": pattern });
+        // Requests may also have numbers, but generators make a class of each field with two types.
+        let wide =
+            |format, pattern| json!({ "type": "string", "format": format, "pattern": pattern });
         match kind {
-            Kind::Double | Kind::Float => json!({ "type": "number" }),
+            Kind::Double | Kind::Float => json!({ "type": "number", "format": "double" }),
             Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => {
-                json!({ "type": "integer", "minimum": i32::MIN, "maximum": i32::MAX })
+                json!({ "type": "integer", "format": "int32" })
             }
             Kind::Uint32 | Kind::Fixed32 => {
-                json!({ "type": "integer", "minimum": 0, "maximum": u32::MAX })
+                json!({ "type": "integer", "format": "int64", "minimum": 0, "maximum": u32::MAX })
             }
             Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => wide("int64", "^-?[0-9]{1,19}$"),
             Kind::Uint64 | Kind::Fixed64 => wide("uint64", "^[0-9]{1,20}$"),
@@ -135,6 +158,12 @@ impl Schemas {
             }
         }
     }
+}
+
+/// The names of the fields that are printed even if they have their default.
+fn always_present(message: &MessageDescriptor) -> Vec<String> {
+    let fields = message.fields().filter(|field| !field.supports_presence());
+    fields.map(|field| field.name().to_owned()).collect()
 }
 
 fn error() -> Value {

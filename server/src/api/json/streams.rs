@@ -1,10 +1,10 @@
 //! Streams as HTTP bodies: a sequence of JSON objects in, and one per line out.
 
-use std::{convert::Infallible, future::ready, sync::Arc};
+use std::{convert::Infallible, future::ready, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time::timeout};
 use tonic::Status;
 
 use super::{Dialect, INLINE_BYTES_MAX, Method, native, responses::Responses, splitter::Splitter};
@@ -13,6 +13,11 @@ use crate::{
     budget::{Budget, SMALL_BYTES},
     worker,
 };
+
+/// Proxies close a response that is silent for a minute, and some after 30 s.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// JSON allows it before the next message. An empty line would break readers that parse each line.
+const PADDING: &[u8] = b" ";
 
 /// Receives the error of a malformed message in the request stream.
 type Malformed = oneshot::Receiver<Status>;
@@ -115,12 +120,13 @@ pub(super) async fn wait(
 }
 
 /// The lines of a streamed response. An error is always the last line; one within a line aborts
-/// the response.
+/// the response. A silent subscription is padded.
 pub(super) fn lines(
-    dialect: Dialect,
+    method: &'static Method,
     responses: Responses,
     malformed: Malformed,
 ) -> impl Stream<Item = Result<Bytes, Status>> {
+    let is_padded = native::SUBSCRIPTIONS.contains(&method.path.as_str());
     stream::unfold(
         Some(Box::new((responses, malformed))),
         move |state| async move {
@@ -131,13 +137,20 @@ pub(super) fn lines(
                 let state = piece.is_ok().then_some(state);
                 return Some((piece, state));
             }
-            let piece = match wait(responses, malformed).await.transpose()? {
+            let next = match is_padded {
+                true => timeout(SILENCE_MAX, wait(responses, malformed)).await,
+                false => Ok(wait(responses, malformed).await),
+            };
+            let Ok(next) = next else {
+                return Some((Ok(Bytes::from_static(PADDING)), Some(state)));
+            };
+            let piece = match next.transpose()? {
                 Ok(len) => responses.begin(len).await,
                 Err(status) => Err(status),
             };
             Some(match piece {
                 Ok(piece) => (Ok(piece), Some(state)),
-                Err(status) => (Ok(dialect.error_line(&status)), None),
+                Err(status) => (Ok(method.dialect.error_line(&status)), None),
             })
         },
     )
