@@ -15,6 +15,7 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{sync::oneshot, time::timeout};
 
+use super::way::Protocol;
 use crate::support::{TIMEOUT, conclave_at};
 
 /// The value after `ok`, or the reason after `error`.
@@ -23,11 +24,12 @@ pub type Reply = Result<String, String>;
 /// A driver's command line.
 pub struct Program {
     pub language: &'static str,
+    pub protocol: Protocol,
     path: PathBuf,
     arguments: Vec<OsString>,
 }
 
-fn in_repository(path: &str) -> PathBuf {
+pub fn in_repository(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../..")
         .join(path)
@@ -35,13 +37,16 @@ fn in_repository(path: &str) -> PathBuf {
 
 impl Program {
     /// `CONCLAVE_DRIVER` replaces it with the driver of a client from outside this repository.
+    /// Set `CONCLAVE_DRIVER_JSON` if that uses JSON, for which nginx has a port of its own.
     pub fn rust() -> Option<Self> {
         if let Some(path) = env::var_os("CONCLAVE_DRIVER").map(PathBuf::from) {
             assert!(
                 path.is_absolute() && path.is_file(),
                 "CONCLAVE_DRIVER must be the absolute path of a file"
             );
-            return Self::new("yours", path, []);
+            let json = env::var_os("CONCLAVE_DRIVER_JSON");
+            let protocol = json.map_or(Protocol::Grpc, |_| Protocol::Json);
+            return Self::new("yours", protocol, path, []);
         }
         let arguments = [
             "conformance::rust_driver::process",
@@ -51,6 +56,7 @@ impl Program {
         ];
         Self::new(
             "rust",
+            Protocol::Grpc,
             env::current_exe().unwrap(),
             arguments.map(Into::into),
         )
@@ -60,17 +66,24 @@ impl Program {
         let driver = in_repository("clients/python/tests/driver.py").into();
         Self::new(
             "python",
+            Protocol::Json,
             in_repository("target/tools/aiohttp/bin/python3"),
             [driver],
         )
     }
 
     pub fn go() -> Option<Self> {
-        Self::new("go", in_repository("target/tools/go-driver"), [])
+        Self::new(
+            "go",
+            Protocol::Grpc,
+            in_repository("target/tools/go-driver"),
+            [],
+        )
     }
 
     fn new(
         language: &'static str,
+        protocol: Protocol,
         path: PathBuf,
         arguments: impl Into<Vec<OsString>>,
     ) -> Option<Self> {
@@ -81,6 +94,7 @@ impl Program {
         let arguments = arguments.into();
         Some(Self {
             language,
+            protocol,
             path,
             arguments,
         })

@@ -1,5 +1,7 @@
 //! A TCP proxy between a client and a server that loses traffic on demand.
 
+use std::future::pending;
+
 use tokio::{
     io::{self, AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
@@ -14,6 +16,8 @@ pub enum Link {
     Mute,
     /// Closes all connections.
     Down,
+    /// Connections that are open stay open and silent. New ones work.
+    Hung,
 }
 
 pub struct Proxy {
@@ -51,26 +55,46 @@ async fn forward(
     server: String,
     mut changes: watch::Receiver<Link>,
 ) -> io::Result<()> {
-    if *changes.borrow() == Link::Down {
+    if *changes.borrow_and_update() == Link::Down {
         return Ok(());
     }
     let mut server = TcpStream::connect(server).await?;
+    client.set_nodelay(true)?;
+    server.set_nodelay(true)?;
+    let link = changes.clone();
+    let cut = async { while changes.changed().await.is_ok() && *link.borrow() == Link::Mute {} };
+    tokio::select! {
+        biased;
+        () = cut => {}
+        copied = copy(&mut client, &mut server, &link) => return copied,
+    }
+    if *link.borrow() == Link::Hung {
+        pending::<()>().await;
+    }
+    Ok(())
+}
+
+async fn copy(
+    client: &mut TcpStream,
+    server: &mut TcpStream,
+    link: &watch::Receiver<Link>,
+) -> io::Result<()> {
+    // HAProxy would stop forwarding requests if its health checks got no response.
+    let mut method = [0; 3];
+    client.peek(&mut method).await?;
+    let is_health_check = method == *b"GET";
     let ((mut requests, mut to_client), (mut responses, mut to_server)) =
         (client.split(), server.split());
-    let link = changes.clone();
     let respond = async {
         let mut buffer = vec![0; 1 << 16];
         while let read @ 1.. = responses.read(&mut buffer).await? {
-            if *link.borrow() == Link::Up {
+            if is_health_check || *link.borrow() != Link::Mute {
                 to_client.write_all(&buffer[..read]).await?;
             }
         }
         Ok(())
     };
-    let cut = async { while changes.changed().await.is_ok() && *link.borrow() == Link::Mute {} };
     tokio::select! {
-        biased;
-        () = cut => Ok(()),
         copied = io::copy(&mut requests, &mut to_server) => copied.map(drop),
         responded = respond => responded,
     }

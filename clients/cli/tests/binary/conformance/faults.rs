@@ -1,99 +1,46 @@
 //! The faults that every client must handle.
 
-use std::time::Duration;
-
-use conclave_client::{Access, Client, KeyRange, Resource, Session};
+use conclave_client::{Access, Client, Resource};
 use rustix::process::Signal;
 use tokio::time::sleep;
 
 use super::{
-    driver::{Driver, Grant, Program},
-    proxy::{Link, Proxy},
+    driver::{Driver, Grant},
+    proxy::Link,
+    scene::{LONG, MEDIUM, SHORT, Scene, Subject, contenders, jobs},
 };
-use crate::support::{Cluster, eventually};
+use crate::support::Cluster;
 
-/// A TTL for sessions that are meant to expire.
-const SHORT: Duration = Duration::from_secs(4);
-/// A TTL that outlasts a failover, and that a scenario can wait for.
-const MEDIUM: Duration = Duration::from_secs(12);
-/// A TTL that outlasts the scenario, so that no expiry can hide a leaked lock or job.
-const LONG: Duration = Duration::from_secs(600);
 const CONTESTS: [&str; 2] = ["lock", "campaign"];
-
-/// A server with a proxy, and a client that bypasses the proxy.
-struct Scene {
-    cluster: Cluster,
-    proxy: Proxy,
-    client: Client,
-    session: Session,
-}
-
-impl Scene {
-    async fn new() -> Self {
-        let cluster = Cluster::ready("conformance", 1).await;
-        let client = cluster.client();
-        Self {
-            proxy: Proxy::start(cluster.endpoints().remove(0)).await,
-            session: cluster.session(&client, LONG).await,
-            cluster,
-            client,
-        }
-    }
-
-    /// Starts a driver that has its session and connection.
-    async fn driver(&self, program: &Program, ttl: Duration) -> Driver {
-        let mut driver = program.start(&self.proxy.endpoints, ttl);
-        driver.ok("add started").await;
-        driver
-    }
-}
-
-/// Waits until a lock or election has this many holders and waiters.
-async fn contenders(client: &Client, name: &str, count: i64) {
-    eventually(&format!("{count} contenders for {name}"), || async {
-        let keys = client
-            .kv()
-            .get(KeyRange::prefix(format!("{name}/")))
-            .await
-            .ok()?;
-        (keys.count == count).then_some(())
-    })
-    .await;
-}
-
-/// Waits until a queue has these numbers of unclaimed and claimed jobs.
-async fn jobs(client: &Client, queue: &str, expected: (u64, u64)) {
-    eventually(&format!("{expected:?} jobs in {queue}"), || async {
-        let it = client.queues().stats(queue).await.ok()?.unwrap_or_default();
-        ((it.ready + it.retrying, it.claimed) == expected).then_some(())
-    })
-    .await;
-}
 
 async fn assert_fenced(driver: &mut Driver, name: &str, grant: &Grant) {
     let write = format!("put writes stale {name} {}", grant.token);
     assert_eq!(driver.fails(write).await, "NOT_HOLDER");
 }
 
-pub async fn leader_killed(program: &Program) {
-    survive(program, true, Signal::KILL).await;
+pub async fn leader_killed(subject: &Subject) {
+    survive(subject, true, Signal::KILL).await;
 }
 
-pub async fn member_hung(program: &Program) {
-    survive(program, true, Signal::STOP).await;
-    survive(program, false, Signal::STOP).await;
+pub async fn member_hung(subject: &Subject) {
+    tokio::join!(
+        survive(subject, true, Signal::STOP),
+        survive(subject, false, Signal::STOP)
+    );
 }
 
 /// Signals the first member of a holder, a waiter, an idle worker and a client with calls in flight.
-async fn survive(program: &Program, is_leader: bool, signal: Signal) {
+async fn survive(subject: &Subject, is_leader: bool, signal: Signal) {
     const ADDITIONS: u64 = 60;
     let cluster = Cluster::ready("conformance", 3).await;
     let victim = (cluster.leader().await + usize::from(!is_leader)) % 3;
     let mut endpoints = cluster.endpoints();
     endpoints.rotate_left(victim);
     let client = Client::connect(&endpoints[1..]).unwrap();
+    let front = subject.front(&endpoints).await;
     // The holder and the waiter make no calls, so only their renewals can notice a hung member.
-    let [mut holder, mut waiter, mut busy] = [(); 3].map(|()| program.start(&endpoints, MEDIUM));
+    let [mut holder, mut waiter, mut busy] =
+        [(); 3].map(|()| subject.program.start(&front.endpoints, MEDIUM));
     let held = holder.send("lock a").granted().await;
     let (waiting, _working) = (waiter.send("lock a"), waiter.send("work in out 0"));
     contenders(&client, "a", 2).await;
@@ -119,13 +66,13 @@ async fn survive(program: &Program, is_leader: bool, signal: Signal) {
     assert_eq!(waiter.ok(format!("lost {}", next.id)).await, "FORCED test");
 }
 
-pub async fn response_lost(program: &Program) {
-    let scene = Scene::new().await;
-    let (client, mut driver) = (&scene.client, scene.driver(program, LONG).await);
+pub async fn response_lost(subject: &Subject) {
+    let (scene, proxy) = Scene::with_proxy(subject).await;
+    let (client, mut driver) = (&scene.client, scene.driver(LONG).await);
     let old = driver.send("lock old").granted().await;
     scene.session.queue("in").put("job").await.unwrap();
 
-    scene.proxy.set(Link::Mute);
+    proxy.set(Link::Mute);
     let [add, put, lock, campaign] =
         ["add c", "put q job", "lock a", "campaign e"].map(|it| driver.send(it));
     let (release, _working) = (
@@ -138,7 +85,7 @@ pub async fn response_lost(program: &Program) {
     for (name, count) in [("a", 1), ("e", 1), ("old", 0)] {
         contenders(client, name, count).await;
     }
-    scene.proxy.set(Link::Up);
+    proxy.set(Link::Up);
 
     assert_eq!(add.ok().await, "1");
     put.ok().await;
@@ -154,33 +101,33 @@ pub async fn response_lost(program: &Program) {
     jobs(client, "out", (1, 0)).await;
 }
 
-pub async fn session_expired(program: &Program) {
-    let scene = Scene::new().await;
-    let mut driver = scene.driver(program, SHORT).await;
+pub async fn session_expired(subject: &Subject) {
+    let (scene, proxy) = Scene::with_proxy(subject).await;
+    let mut driver = scene.driver(SHORT).await;
     let held = driver.send("lock a").granted().await;
-    scene.proxy.set(Link::Down);
+    proxy.set(Link::Down);
     let next = scene.session.lock("a").await.unwrap();
     // It has heard nothing, and must know anyway.
     assert_eq!(
         driver.ok(format!("status {}", held.id)).await,
         "SESSION_EXPIRED"
     );
-    scene.proxy.set(Link::Up);
+    proxy.set(Link::Up);
     assert_fenced(&mut driver, "a", &held).await;
     driver.fails(format!("release {}", held.id)).await;
     next.release().await.unwrap();
     assert!(driver.send("lock a").granted().await.token > held.token);
 }
 
-pub async fn forced_release(program: &Program) {
-    let scene = Scene::new().await;
-    let mut driver = scene.driver(program, LONG).await;
+pub async fn forced_release(subject: &Subject) {
+    let (scene, proxy) = Scene::with_proxy(subject).await;
+    let mut driver = scene.driver(LONG).await;
     let other = driver.send("lock other").granted().await;
     for contest in CONTESTS {
         for is_disconnected in [false, true] {
             let held = driver.send(format!("{contest} a")).granted().await;
             if is_disconnected {
-                scene.proxy.set(Link::Down);
+                proxy.set(Link::Down);
             }
             scene
                 .client
@@ -188,7 +135,7 @@ pub async fn forced_release(program: &Program) {
                 .await
                 .unwrap();
             if is_disconnected {
-                scene.proxy.set(Link::Up);
+                proxy.set(Link::Up);
             }
             assert_eq!(
                 driver.ok(format!("lost {}", held.id)).await,
@@ -201,11 +148,11 @@ pub async fn forced_release(program: &Program) {
     driver.ok(format!("release {}", other.id)).await;
 }
 
-pub async fn wait_cancelled(program: &Program) {
-    let scene = Scene::new().await;
-    let (client, mut driver) = (&scene.client, scene.driver(program, LONG).await);
+pub async fn wait_cancelled(subject: &Subject) {
+    let (scene, proxy) = Scene::with_proxy(subject).await;
+    let (client, mut driver) = (&scene.client, scene.driver(LONG).await);
     for contest in CONTESTS {
-        let mut other = program.start(&scene.cluster.endpoints(), LONG);
+        let mut other = subject.program.start(&scene.cluster.endpoints(), LONG);
         let held = other.send(format!("{contest} a")).granted().await;
         let waiting = driver.send(format!("{contest} a"));
         contenders(client, "a", 2).await;
@@ -216,19 +163,19 @@ pub async fn wait_cancelled(program: &Program) {
         // This one is granted during an outage, and aborted before the client can learn that.
         let waiting = driver.send(format!("{contest} a"));
         contenders(client, "a", 2).await;
-        scene.proxy.set(Link::Down);
+        proxy.set(Link::Down);
         other.ok(format!("release {}", held.id)).await;
         driver.ok(format!("abort {}", waiting.id)).await;
         assert_eq!(waiting.reply().await.unwrap_err(), "ABORTED");
         contenders(client, "a", 1).await;
-        scene.proxy.set(Link::Up);
+        proxy.set(Link::Up);
         contenders(client, "a", 0).await;
     }
 }
 
-pub async fn client_paused(program: &Program) {
-    let scene = Scene::new().await;
-    let (client, mut driver) = (&scene.client, scene.driver(program, SHORT).await);
+pub async fn client_paused(subject: &Subject) {
+    let (scene, proxy) = Scene::with_proxy(subject).await;
+    let (client, mut driver) = (&scene.client, scene.driver(SHORT).await);
     let held = driver.send("lock a").granted().await;
     scene.session.queue("in").put("job").await.unwrap();
     let _working = driver.send("work in out 0 gate");
@@ -239,23 +186,24 @@ pub async fn client_paused(program: &Program) {
     scene.session.counter("gate").add(1).await.unwrap();
     // The command is there when it wakes up, and no server can tell it first.
     let status = driver.send(format!("status {}", held.id));
-    scene.proxy.set(Link::Down);
+    proxy.set(Link::Down);
     driver.signal(Signal::CONT);
     assert_eq!(status.ok().await, "SESSION_EXPIRED");
-    scene.proxy.set(Link::Up);
+    proxy.set(Link::Up);
     assert_fenced(&mut driver, "a", &held).await;
     jobs(client, "in", (0, 0)).await;
     jobs(client, "out", (1, 0)).await;
 }
 
-pub async fn permission_revoked(program: &Program) {
+pub async fn permission_revoked(subject: &Subject) {
     let cluster = Cluster::ready("conformance", 1).await;
     let root = Client::builder(cluster.endpoints())
         .user("root", "pw")
         .connect()
         .unwrap();
     add_users(&cluster.client()).await;
-    let mut ann = program.start_as("ann:pw", &cluster.endpoints(), LONG);
+    let front = subject.front(&cluster.endpoints()).await;
+    let mut ann = subject.program.start_as("ann:pw", &front.endpoints, LONG);
     let (held, led) = (
         ann.send("lock a").granted().await,
         ann.send("campaign e").granted().await,
