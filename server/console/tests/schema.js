@@ -7,6 +7,9 @@ import { Cluster } from "./cluster.js";
 const cluster = await Cluster.start();
 const document = await (await fetch(`${cluster.url}/v1/openapi.json`)).json();
 await cluster.stop();
-// A message that is also used in requests has no required fields, but a response has all of them.
+// The console also relies on nested messages, such as `header`, which the document does not require.
+for (const schema of Object.values(document.components.schemas)) {
+  schema.required = undefined;
+}
 const types = await openapiTS(document, { propertiesRequiredByDefault: true });
 writeFileSync("schema.d.ts", astToString(types));

@@ -1,13 +1,18 @@
 //! Tests of the native API over HTTP and JSON, against a real server.
 
-use std::{net::SocketAddr, thread, time::Instant};
+use std::{
+    io::{self, Write as _},
+    net::{SocketAddr, TcpStream},
+    thread,
+    time::Instant,
+};
 
 use conclave_testkit::Scratch;
 use serde_json::{Value, json};
 
 use crate::{
     etcd_json::post_with,
-    harness::{Node, TIMEOUT, exchange, get, three},
+    harness::{Node, TIMEOUT, eventually, exchange, get},
 };
 
 struct Api {
@@ -47,6 +52,21 @@ impl Api {
         let (code, lines) = self.lines(path, body);
         let reason = lines[0]["reason"].as_str().unwrap_or_default();
         format!("{code} {reason} {}", lines[0]["may_have_applied"])
+    }
+
+    fn enable_authentication(&self) {
+        for name in ["root", "nobody"] {
+            self.ok("/v3/auth/user/add", &json!({"name": name, "password": "p"}));
+        }
+        let grant = json!({"user": "root", "role": "root"});
+        self.ok("/v3/auth/user/grant", &grant);
+        self.ok("/v3/auth/enable", &json!({}));
+    }
+
+    fn log_in(&mut self, name: &str) {
+        let login = json!({"name": name, "password": "p"});
+        let token = self.ok("/v3/auth/authenticate", &login)["token"].take();
+        self.headers = format!("Authorization: Bearer {}\r\n", token.as_str().unwrap());
     }
 
     fn document(&self) -> Value {
@@ -127,26 +147,26 @@ fn every_error_has_a_reason_and_says_whether_it_may_have_applied() {
 
 #[test]
 fn an_unknown_outcome_has_no_status_that_libraries_retry() {
-    let directory = Scratch::new("native-json");
-    let mut members = three(&directory);
-    for options in &mut members {
-        // The leader must still lead when the request arrives.
-        options.election_timeout_ms = 1_000;
-    }
-    let mut nodes = Node::start_all(&members);
-    nodes.iter().for_each(Node::await_ready);
-    nodes.retain(|node| {
-        let (_, body) = post_with(node.client(), "/v1/queue/list", "", "{}");
-        let header = &body.parse::<Value>().unwrap()["header"];
-        header["member_id"] == header["leader_id"]
+    let mut api = Api::start();
+    api.enable_authentication();
+    api.log_in("root");
+    let (headers, wait) = (&api.headers, r#"{"name":"c","at_least":1}"#);
+    let head = format!("Content-Length: {}\r\n{headers}", wait.len());
+    let mut call = TcpStream::connect(api.address).unwrap();
+    call.set_read_timeout(Some(TIMEOUT)).unwrap();
+    write!(call, "POST /v1/counter/wait HTTP/1.0\r\n{head}\r\n{wait}").unwrap();
+    eventually("the wait's temporary session", || {
+        api.ok("/v1/session/list", &json!({}))["sessions"] != json!([])
     });
-    let api = Api {
-        address: nodes[0].client(),
-        headers: String::new(),
-        _server: (nodes.remove(0), directory),
-    };
-    let failure = api.fails("/v1/counter/add", r#"{"name":"c","amount":1}"#);
-    assert_eq!(failure, "500 OUTCOME_UNKNOWN true");
+
+    // The outcome of a call is unknown if its login ends first.
+    let password = json!({"name": "root", "password": "p"});
+    api.ok("/v3/auth/user/changepw", &password);
+    api.log_in("root");
+    api.ok("/v1/counter/add", &json!({"name": "c", "amount": 1}));
+    let response = io::read_to_string(call).unwrap();
+    assert!(response.contains("OUTCOME_UNKNOWN"), "{response}");
+    assert!(response.starts_with("HTTP/1.0 500"), "{response}");
 }
 
 #[test]
@@ -262,14 +282,7 @@ fn every_documented_path_exists_and_needs_a_login() {
     let document = api.document();
     let described = &document["paths"]["/v1/lock/check"]["post"]["description"];
     assert!(described.as_str().unwrap().starts_with("Whether the grant"));
-    for name in ["root", "nobody"] {
-        api.ok("/v3/auth/user/add", &json!({"name": name, "password": "p"}));
-    }
-    api.ok(
-        "/v3/auth/user/grant",
-        &json!({"user": "root", "role": "root"}),
-    );
-    api.ok("/v3/auth/enable", &json!({}));
+    api.enable_authentication();
     assert_eq!(api.fails("/v1/oracle/get", ""), "401 LOGIN_NEEDED false");
 
     api.headers = "Authorization: Bearer wrong\r\n".to_owned();
@@ -278,14 +291,7 @@ fn every_documented_path_exists_and_needs_a_login() {
     for path in paths.keys() {
         assert_eq!(api.fails(path, "{}"), "401 LOGIN_OVER false", "{path}");
     }
-    let login = api.ok(
-        "/v3/auth/authenticate",
-        &json!({"name": "nobody", "password": "p"}),
-    );
-    api.headers = format!(
-        "Authorization: Bearer {}\r\n",
-        login["token"].as_str().unwrap()
-    );
+    api.log_in("nobody");
     api.ok("/v1/oracle/get", &json!({}));
     let denied = api.fails("/v1/counter/add", r#"{"name":"c"}"#);
     assert_eq!(denied, "403 PERMISSION_DENIED false");
