@@ -305,12 +305,12 @@ impl Worker {
         };
         tokio::select! {
             biased;
-            drained = drain(queue, &mut running) => return drained.and(result.map(drop)),
+            drained = drain(queue, &mut running) => return drained.and_then(|()| result.map(drop)),
             () = stopping => {}
         }
         phase.send_replace(Phase::Overdue);
         let released = timeout(RELEASE_TIMEOUT, drain(queue, &mut running)).await;
-        released.unwrap_or(Ok(())).and(result.map(drop))
+        released.unwrap_or(Ok(())).and_then(|()| result.map(drop))
     }
 }
 
