@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from contextvars import Context
 
 import pytest
@@ -95,6 +95,45 @@ def test_the_tasks_of_a_block_are_no_deadlock(cluster: Cluster, name: str) -> No
             assert not deadlocks(cluster, name)
             await held.release()
             await waiting
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("is_task", [False, True], ids=["thread", "task"])
+def test_what_a_block_starts_may_wait_for_it(
+    client: Client, cluster: Cluster, name: str, is_task: bool
+) -> None:
+    def check() -> None:
+        until(lambda: contenders(cluster, name) == 2)
+        assert not deadlocks(cluster, name)
+
+    async def main() -> None:
+        async with aio.connect(cluster.endpoints) as tasks, AsyncExitStack() as block:
+            waiting: asyncio.Task[object]
+            if is_task:
+                await block.enter_async_context(tasks.lock(name))
+                waiting = asyncio.create_task(tasks.lock(name).acquire())
+            else:
+                block.enter_context(client.lock(name))
+                waiting = asyncio.create_task(asyncio.to_thread(client.lock(name).acquire))
+            await asyncio.to_thread(check)
+            await block.aclose()
+            await waiting
+
+    asyncio.run(main())
+
+
+def test_a_deadlock_is_reported_after_other_acquires(cluster: Cluster, name: str) -> None:
+    async def nest(client: aio.Client) -> None:
+        async with client.lock(name):
+            await client.lock(name + "b").acquire()
+            await client.lock(name).acquire()
+
+    async def main() -> None:
+        async with aio.connect(cluster.endpoints) as client:
+            stuck = asyncio.create_task(nest(client))
+            await asyncio.to_thread(until, lambda: deadlocks(cluster, name))
+            stuck.cancel()
 
     asyncio.run(main())
 

@@ -10,10 +10,22 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import WAIT, Balancer, Proxy, contenders, free_port, leader, response, server, until
+from harness import (
+    WAIT,
+    Balancer,
+    Proxy,
+    contenders,
+    free_port,
+    leader,
+    refusal,
+    response,
+    server,
+    until,
+)
 
 import conclave
 from conclave import Client, DeadlineExceeded, Leadership, aio
+from conclave._tasks import Backoff
 from conclave.testing import Cluster
 
 
@@ -128,6 +140,62 @@ def test_a_watch_leaves_a_hung_member_behind_one_address(monkeypatch: pytest.Mon
             with conclave.connect(cluster.endpoints[healthy]) as direct:
                 direct.keys.put("k", "after")
             assert events.next(WAIT).value == b"after"
+
+
+def test_a_take_that_the_client_ends_is_repeated_at_once(
+    cluster: Cluster, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pauses: list[Backoff] = []
+
+    class Recorded(Backoff):
+        async def pause(self) -> None:
+            pauses.append(self)
+
+    monkeypatch.setattr("conclave._transport.SILENCE_MAX", 0.5)
+    monkeypatch.setattr("conclave._transport.Backoff", Recorded)
+    with ThreadPoolExecutor() as threads, conclave.connect(cluster.endpoints[0]) as client:
+        take = threads.submit(client.queue(name).take)
+        until(lambda: len(set(pauses)) >= 3)
+        number = client.queue(name).put("x")
+        assert [(job.number, job.attempt) for job in take.result(WAIT)] == [(number, 1)]
+
+
+def test_a_wait_for_a_result_is_retried_at_its_end(cluster: Cluster, name: str) -> None:
+    with (
+        Proxy(cluster.endpoints[0]) as proxy,
+        conclave.connect(proxy.endpoint, timeout=3) as client,
+    ):
+        number = client.queue(name).put("x", keep_result=60)
+        proxy.lose.add(b"/v1/queue/wait")
+        with pytest.raises(conclave.WaitTimeout):
+            client.queue(name).result(number, wait=3)
+
+
+@pytest.mark.parametrize("leads", [False, True], ids=["worker", "leader"])
+def test_loops_outlast_a_late_token_file(
+    cluster: Cluster, name: str, tmp_path: Path, caplog: pytest.LogCaptureFixture, leads: bool
+) -> None:
+    file, stop = tmp_path / "token", threading.Event()
+    file.write_text("expiring")
+    with (
+        ThreadPoolExecutor() as threads,
+        Proxy(cluster.endpoints[0]) as proxy,
+        conclave.connect(proxy.endpoint, token_file=str(file)) as client,
+    ):
+        run = client.election(name).lead if leads else client.queue(name).work
+        proxy.refusal = refusal(401, 16, "UNAUTHENTICATED", "the token expired")
+        proxy.refuse_text.add(b"expiring")
+        # A file that has never worked is a mistake.
+        with pytest.raises(conclave.Unauthenticated):
+            run(print)
+        proxy.refuse_text.clear()
+        client.queue(name).put("x")
+        proxy.refuse_text.add(b"expiring")
+        loop = threads.submit(lambda: run(lambda _: stop.set(), stop=stop))
+        until(lambda: loop.done() or "the token expired" in caplog.text)
+        file.write_text("fresh")
+        loop.result(WAIT)
+        assert stop.is_set()
 
 
 @pytest.mark.parametrize("page", ["<html>", {"message": "too large"}], ids=["html", "json"])

@@ -135,7 +135,7 @@ def test_hung_handlers_are_left_behind_up_to_a_limit(
         assert queue.result(number, wait=WAIT) == b"y"
 
 
-def test_a_stop_timeout_gives_jobs_back(client: Client, name: str) -> None:
+def test_a_stop_timeout_gives_back_only_ended_jobs(client: Client, name: str) -> None:
     queue, stop, resume = client.queue(name), threading.Event(), threading.Event()
     together = threading.Barrier(2, stop.set, WAIT)
 
@@ -145,9 +145,10 @@ def test_a_stop_timeout_gives_jobs_back(client: Client, name: str) -> None:
 
     client.put_jobs([NewJob(name, "hangs"), NewJob(name, "notices")])
     queue.work(handle, concurrency=2, stop=stop, stop_timeout=0.1)
-    until(lambda: queue.stats().ready == 2)
-    assert [job.attempt for job in queue.take(2)] == [1, 1]
+    (noticed,) = queue.take(2, wait=WAIT)
+    assert noticed.body == b"notices" and not queue.take(wait=0.3)
     resume.set()
+    assert [job.attempt for job in (noticed, *queue.take(wait=WAIT))] == [1, 1]
 
 
 def test_a_stop_timeout_holds_without_a_server() -> None:

@@ -2,11 +2,12 @@
 
 import functools
 import inspect
+import threading
 from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
 
 from . import aio
-from ._blocks import begin, paired
+from ._blocks import begin, enclosing, paired
 from ._deadlines import no_deadline
 from ._elections import Candidacy
 from ._engine import Remote
@@ -138,13 +139,13 @@ class Contention(Generic[T]):
 
     def acquire(self) -> T:
         """Waits for the grant, in FIFO order. An interrupted call leaves nothing behind."""
-        return self._wrap(self._inner._engine.block(self._inner.acquire()))
+        return self._wrap(self._acquire())
 
     def __enter__(self) -> T:
         block = begin(self, when_left=self._inner._drop)
         try:
-            block.value = self._inner._engine.block(self._inner.acquire())
-            self._inner._blocks.add(block)
+            block.value = self._acquire()
+            self._inner._blocks.add(block, threading.get_ident())
             return self._wrap(block.value)
         except BaseException:
             self._inner._drop(block)
@@ -155,6 +156,9 @@ class Contention(Generic[T]):
         with self._inner._leaving(_block, kind) as grants:
             for held in grants:
                 held._engine.block(held.release())
+
+    def _acquire(self) -> Any:
+        return self._inner._engine.block(self._inner._acquire(enclosing(threading.get_ident())))
 
 
 def _check_blocking(handler: object) -> None:
@@ -176,7 +180,8 @@ class Election(Blocking[aio.Election]):
         """Campaigns, and calls `serve` in each term that it wins. Outlasts outages.
 
         `serve` must return once its leadership is `lost`. If it returns or raises earlier, this
-        resigns and does the same. Once `stop` is set, no further term begins.
+        resigns and does the same, except that it campaigns again after an error of an outage, such
+        as `Unavailable`. Once `stop` is set, no further term begins.
         """
         _check_blocking(serve)
         candidacy = Candidacy(self._inner._link, self._inner.name, value, stop)
@@ -241,8 +246,8 @@ class Queue(Blocking[aio.Queue]):
 
         Returning completes the job, and any exception fails it. Bytes or text become the result,
         and other values do as JSON. Threads cannot be interrupted, so a long handler should check
-        `job.cancelled`. After `stop_timeout` that is set, the running jobs are given back, and
-        this returns within 2 seconds, even without a server.
+        `job.cancelled`. After `stop_timeout` that is set, and this returns within 2 seconds, even
+        without a server. Each of those jobs is given back once its handler has ended.
         """
         _check_blocking(handler)
         engine, handlers = self._inner._engine, ThreadHandlers(lambda job: handler(Job(job)))

@@ -30,6 +30,8 @@ class Block(Generic[T]):
     """One use of a context manager, which holds `value` while it is open."""
 
     value: T | None = None
+    # The ID of the thread or task that entered it.
+    runner = 0
     is_paired = False
     watcher: object = None
 
@@ -65,9 +67,12 @@ def begin(manager: object, when_left: Callable[[Block[Any]], None] | None = None
     return Block()
 
 
-def enclosing() -> list[Any]:
-    """The values of the open blocks around the caller, innermost first."""
-    return [value for block in reversed(_entered.get()) if (value := block.value)]
+def enclosing(runner: int) -> list[Any]:
+    """The values of the open blocks that this thread or task has entered, outermost first.
+
+    One that merely inherits the context does not keep the block from ending.
+    """
+    return [value for it in _entered.get() if it.runner == runner and (value := it.value)]
 
 
 class Blocks(Generic[T]):
@@ -78,9 +83,9 @@ class Blocks(Generic[T]):
         self._unmatched = 0
         self._matching = _thread.RLock()
 
-    def add(self, block: Block[T]) -> None:
-        self._open[block] = None
-        _entered.set((*(it for it in _entered.get() if it.value), block))
+    def add(self, block: Block[T], runner: int) -> None:
+        self._open[block], block.runner = None, runner
+        _entered.set((*[it for it in _entered.get() if it.value], block))
 
     def remove(self, block: Block[T]) -> T | None:
         """Returns the value, unless the block was removed before."""

@@ -11,7 +11,7 @@ from ._grants import Contention, Held
 from ._handlers import check_handler, check_ran
 from ._streams import Emit, Stream
 from ._tasks import RETRY_PAUSE, STOP_POLL, Interrupted, Stop, log, until
-from ._wire import Data, Json, decode, encode, is_transient
+from ._wire import Data, Json, decode, encode
 from .errors import Error, Loss
 
 
@@ -48,18 +48,19 @@ class Candidacy(Contention[Leadership]):
         return self._stop is not None and self._stop.is_set()
 
     @remote
-    async def acquire(self) -> Leadership:
+    async def _acquire(self, outer: list[Held]) -> Leadership:
         with suppress(Interrupted):
             async with until(self._stopped):
                 await sleep(self._pause)
-                return await super().acquire()
+                return await super()._acquire(outer)
         raise Error("the leader loop was stopped", "CANCELLED")
 
     def outlasts(self, error: Exception, loss: Loss | None) -> bool:
         """Whether to go on after a campaign, or a term that ended with `loss`, raised `error`."""
-        if loss in (None, Loss("released"), Loss("forked")) and not is_transient(error):
-            return False
         if isinstance(error, Error) and error.reason == "CLIENT_CLOSED":
+            return False
+        was_lost = loss not in (None, Loss("released"), Loss("forked"))
+        if not was_lost and not self._engine.is_transient(error):
             return False
         if not self.is_stopped:
             details = None if isinstance(error, Error) else error
@@ -97,7 +98,8 @@ class Election(Remote):
         """Campaigns, and runs `serve` in each term that it wins. Outlasts outages.
 
         `serve` is cancelled when its term ends. If it returns or raises earlier, this resigns and
-        does the same. Once `stop` is set, no further term begins.
+        does the same, except that it campaigns again after an error of an outage, such as
+        `Unavailable`. Once `stop` is set, no further term begins.
         """
         check_handler(serve)
         candidacy = Candidacy(self._link, self.name, value, stop)

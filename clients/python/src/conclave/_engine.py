@@ -29,7 +29,8 @@ from ._tasks import Tasks, log
 from ._threads import NativeThread, from_any_thread
 from ._transport import Transport
 from ._waits import Waits
-from .errors import Error
+from ._wire import is_transient
+from .errors import Error, Unauthenticated
 
 T = TypeVar("T")
 Method = TypeVar("Method", bound=Callable[..., Coroutine[Any, Any, Any]])
@@ -69,6 +70,7 @@ class Engine:
         self.handles: WeakSet[Remote] = WeakSet()
         self._claims: WeakValueDictionary[tuple[Session, str], Claims] = WeakValueDictionary()
         self._session: asyncio.Task[Session] | None = None
+        self._has_opened = False
         self._closing = asyncio.Event()
         self.loop = Loop()
         # Queued first, so that the transport exists before any call starts.
@@ -94,6 +96,13 @@ class Engine:
         if (claims := self._claims.get((session, queue))) is None:
             claims = self._claims[session, queue] = Claims(session, self.transport, self.waits)
         return claims
+
+    def is_transient(self, error: Exception) -> bool:
+        """Whether a worker or a leader loop tries again after this error."""
+        if isinstance(error, Unauthenticated) and self.settings.token_file:
+            # A file that has worked before may merely be replaced late.
+            return self._has_opened
+        return is_transient(error)
 
     def post(self, callback: Callable[..., object], *arguments: object) -> bool:
         """Runs a callback on the loop, unless the client is closed."""
@@ -176,10 +185,12 @@ class Engine:
 
     async def _open(self) -> Session:
         try:
-            return await Session.open(self.transport, self.cleanups, self.settings.ttl)
+            session = await Session.open(self.transport, self.cleanups, self.settings.ttl)
         except BaseException:
             self._session = None
             raise
+        self._has_opened = True
+        return session
 
     def _run(self) -> None:
         try:

@@ -32,8 +32,6 @@ class Held(Resource):
         self._releasing: asyncio.Task[None] | None = None
         # Who holds it, as far as the deadlock report is concerned.
         self._party: str = contender["owner"]
-        self._is_lent = False
-        self._lender: Held | None = None
 
     @property
     def lost(self) -> Loss | None:
@@ -68,8 +66,6 @@ class Held(Resource):
     def _start_release(self) -> asyncio.Task[None]:
         if self._releasing is None:
             self._releasing = self._engine.cleanups.spawn(self._release(self.lost))
-            if self._lender:
-                self._lender._is_lent, self._lender = False, None
             self._session.holdings.discard(self._holding)
             self._holding.lose(self.lost or Loss("released"))
         return self._releasing
@@ -128,9 +124,13 @@ class Contention(Remote, Generic[H]):
         self._owner, self._wait = owner, wait
         self._blocks: Blocks[H] = Blocks()
 
-    @remote
     async def acquire(self) -> H:
         """Waits for the grant, in FIFO order. An interrupted call leaves nothing behind."""
+        return await self._acquire(enclosing(id(asyncio.current_task())))
+
+    @remote
+    async def _acquire(self, outer: list[Held]) -> H:
+        """`outer` has the grants that the caller cannot release while it waits."""
         session, service = await self._engine.session(), self._kind._SERVICE
         # Distinct owners make the threads and tasks of one session exclude each other.
         owner = secrets.token_hex(8) if self._owner is None else self._owner
@@ -143,24 +143,26 @@ class Contention(Remote, Generic[H]):
                 await session.repeat(f"/v1/{service}/cancel", lambda: body)
 
         path, body = f"/v1/{service}/{self._method}", self._body | {"owner": owner}
-        with _borrowed_party(session, service) as outer:
-            advice = {"party": outer._party} if outer and outer._party != owner else None
-            response = await self._engine.waits.run(
-                lambda wait: session.wait(path, body, wait, cancel, advice=advice),
-                self._wait,
-                # A reentrant acquire overtakes the waiters.
-                line="" if body.get("reentrant") else repr(self._body),
-                subject=f"the {service} {self._name!r}",
-            )
+        party = owner
+        for grant in outer:
+            if grant._session is session and service == "lock":
+                party = grant._party
+        advice = None if party == owner else {"party": party}
+        response = await self._engine.waits.run(
+            lambda wait: session.wait(path, body, wait, cancel, advice=advice),
+            self._wait,
+            # A reentrant acquire overtakes the waiters.
+            line="" if body.get("reentrant") else repr(self._body),
+            subject=f"the {service} {self._name!r}",
+        )
         held = self._kind(self._engine, session, contender, response)
-        if outer:
-            held._party, held._lender = outer._party, outer
+        held._party = party
         return held
 
     async def __aenter__(self) -> H:
         block = begin(self)
         held = block.value = await self.acquire()
-        self._blocks.add(block)
+        self._blocks.add(block, id(asyncio.current_task()))
         return held
 
     @paired
@@ -193,22 +195,3 @@ class Contention(Remote, Generic[H]):
         held = self._blocks.remove(block)
         if held and not held._is_inherited and held._releasing is None:
             held._engine.post(held._abandon)
-
-
-@contextmanager
-def _borrowed_party(session: Session, service: str) -> Iterator[Held | None]:
-    """Yields the enclosing grant whose party an acquire joins; a failure gives it back.
-
-    Each grant has one borrower at a time. Tasks that a block starts may well wait for each other,
-    which would look like a deadlock if they were one party.
-    """
-    outer: Held | None = next((it for it in enclosing() if it._session is session), None)
-    if outer is None or outer._is_lent or service != "lock":
-        yield None
-        return
-    outer._is_lent = True
-    try:
-        yield outer
-    except BaseException:
-        outer._is_lent = False
-        raise

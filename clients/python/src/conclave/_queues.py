@@ -102,8 +102,8 @@ class Queue(Remote):
 
         Returning completes the job, and any exception fails it. Bytes or text become the result,
         and other values do as JSON. A handler is cancelled with its job. Cancelling this call
-        gives the running jobs back. So does `stop_timeout` passing, after which this returns
-        within 2 seconds, even without a server.
+        cancels the handlers, and gives each job back once its handler has ended. So does
+        `stop_timeout` passing, after which this returns within 2 seconds, even without a server.
         """
         check_handler(handler)
         engine, done, caller = self._engine, asyncio.Event(), asyncio.current_task()
@@ -141,7 +141,7 @@ class Queue(Remote):
                 return {"number": number, "wait_ms": millis(left)}
 
             while True:
-                patience = max(end - now(), transport.settings.timeout)
+                patience = max(end - now(), 0) + transport.settings.timeout
                 path = "/v1/queue/wait"
                 job = await transport.call(path, request, waits=wait != 0, patience=patience)
                 if job["outcome"] != "PENDING":

@@ -218,6 +218,9 @@ class Transport:
                 if not isinstance(error, Unavailable) or is_unsafe or now() >= deadline:
                     raise
                 log.debug("retrying %s: %s", path, error)
+                if isinstance(error.__cause__, Interrupted):
+                    # The client ended this wait itself, and a take gets no jobs until it is back.
+                    backoff = Backoff()
             if now() - started >= limit:
                 limit = min(limit * 1.5, 30)
             failures += 1

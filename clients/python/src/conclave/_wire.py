@@ -130,7 +130,7 @@ def invalid(message: str, reason: str = "INVALID_ARGUMENT") -> errors.InvalidArg
 
 
 def is_transient(error: BaseException) -> bool:
-    """Whether a worker or a leader loop tries again after this error."""
+    """Whether the cause of this error usually ends by itself."""
     if isinstance(error, errors.Unavailable | errors.SessionLost):
         return True
     return isinstance(error, errors.Error) and error.reason in _TRANSIENT

@@ -11,7 +11,7 @@ from ._engine import CLEANUP_TIMEOUT, Engine
 from ._handlers import CANCELLED, Handlers, Outcome, describe
 from ._jobs import Job
 from ._tasks import RETRY_PAUSE, STOP_POLL, Stop, Tasks, log
-from ._wire import invalid, is_transient, millis
+from ._wire import invalid, millis
 from .errors import ClaimLost, Error, SessionLost
 
 # How long a handler has to end after its job was cancelled.
@@ -97,7 +97,7 @@ class Worker:
             try:
                 jobs = await self._take(free)
             except Error as error:
-                if not is_transient(error):
+                if not self._engine.is_transient(error):
                     raise
                 log.warning("failed to claim jobs; retrying: %s", error)
                 await sleep(RETRY_PAUSE)
@@ -131,8 +131,9 @@ class Worker:
         self._running.discard(job)
         if not outcome.done():
             self._leave_behind(job, outcome)
+            return
         try:
-            await self._report(job, outcome.result() if outcome.done() else CANCELLED)
+            await self._report(job, outcome.result())
         except (ClaimLost, SessionLost) as error:
             log.warning("the outcome of %s was discarded: %s", repr(job), str(error))
         except Error as error:
@@ -143,7 +144,10 @@ class Worker:
         self._stragglers.add(outcome)
         outcome.add_done_callback(self._stragglers.discard)
         outcome.add_done_callback(self._made_room)
-        log.warning("the handler of %s still runs, although its claim has ended", repr(job))
+        if self._is_overdue:
+            # The claim may be live, and no other worker must get the job while it runs here.
+            outcome.add_done_callback(lambda _: self._engine.cleanups.spawn(_give_back(job)))
+        log.warning("the handler of %s still runs, although it was cancelled", repr(job))
         if len(self._stragglers) > STRAGGLERS_MAX:
             log.error("%d such handlers run, so the worker takes fewer jobs", len(self._stragglers))
 
@@ -164,6 +168,11 @@ class Worker:
             await job.fail(outcome.error)
         else:
             await _complete(job, outcome.result)
+
+
+async def _give_back(job: Job) -> None:
+    if not await job._is_reported():
+        await job.snooze()
 
 
 async def _complete(job: Job, result: bytes | None) -> None:
