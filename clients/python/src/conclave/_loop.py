@@ -20,15 +20,14 @@ Ts = TypeVarTuple("Ts")
 class Loop(asyncio.SelectorEventLoop):
     """Unaffected by patched clocks, by gevent, and by the end of the main thread."""
 
+    time = staticmethod(now)
+
     def __init__(self) -> None:
         # An epoll or kqueue object would be shared with forked children.
         selector: Any = getattr(selectors, "PollSelector", selectors.SelectSelector)()
         if "gevent.monkey" in sys.modules and hasattr(selector, "_selector"):
             selector._selector = native(select, "poll")()
         super().__init__(selector)
-
-    def time(self) -> float:
-        return now()
 
     async def getaddrinfo(self, host: Any, port: Any, **options: Any) -> Any:
         resolve = functools.partial(native(socket, "getaddrinfo"), host, port, **options)

@@ -66,26 +66,32 @@ class Scopes:
     def __init__(self) -> None:
         self.open: set[asyncio.Timeout] = set()
 
-    @asynccontextmanager
-    async def enter(self, limit: float | None = None) -> AsyncIterator[None]:
+    def enter(self, limit: float | None = None) -> "_Scope":
         """The block is also interrupted after `limit` seconds."""
-        scope = asyncio.timeout(limit)
-        try:
-            async with scope:
-                self.open.add(scope)
-                yield
-        except TimeoutError:
-            if scope.expired():
-                raise Interrupted from None
-            raise
-        finally:
-            self.open.discard(scope)
+        return _Scope(self.open, asyncio.timeout(limit))
 
     def interrupt(self, after: float = 0) -> None:
         when = asyncio.get_running_loop().time() + after
         while self.open:
             if not (scope := self.open.pop()).expired():
                 scope.reschedule(when)
+
+
+class _Scope:
+    """A class, since each call enters one and a generator costs several times as much."""
+
+    def __init__(self, scopes: set[asyncio.Timeout], timeout: asyncio.Timeout) -> None:
+        self._scopes, self._timeout = scopes, timeout
+
+    async def __aenter__(self) -> None:
+        self._scopes.add(await self._timeout.__aenter__())
+
+    async def __aexit__(self, *exception: Any) -> None:
+        self._scopes.discard(self._timeout)
+        try:
+            await self._timeout.__aexit__(*exception)
+        except TimeoutError:
+            raise Interrupted from None
 
 
 @asynccontextmanager
