@@ -15,7 +15,7 @@ use prost::Message as _;
 
 use super::stored;
 
-/// Beyond this, the oldest call is taken to have ended.
+/// Beyond this, a wait forgets its calls and is never parked, since any of them may be open.
 const CALLS_MAX: usize = 8;
 
 /// The open calls of a new wait. Without any, it is never parked.
@@ -28,9 +28,10 @@ pub(super) fn first_calls(context: &Context<'_>, request: u64, tag: u64) -> Vec<
 pub(super) fn call_began(context: &mut Context<'_>, place: &WaiterId, tag: u64) {
     change(context, place, |wait| {
         if (wait.is_parked || !wait.calls.is_empty()) && !wait.calls.contains(&tag) {
-            wait.calls
-                .drain(..usize::from(wait.calls.len() == CALLS_MAX));
-            wait.calls.push(tag);
+            match wait.calls.len() {
+                CALLS_MAX => wait.calls.clear(),
+                _ => wait.calls.push(tag),
+            }
             wait.is_parked = false;
         }
     });

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use conclave_core::PARKING_SINCE;
+use conclave_core::{PARKING_SINCE, replica::Failure};
 use conclave_primitives::{self as primitives, Reply};
 use conclave_proto::internal::{QueueCommand, QueuePark, QueueTake, queue_command::Command};
 
@@ -31,7 +31,7 @@ pub(super) async fn take(
         park: (take.wait_ms != Some(0)).then_some(park),
     };
     let outcome = execute(context, caller, Command::Take(QueueTake { tag, ..take })).await;
-    if !matches!(outcome, Err(Refusal::Failed(_))) {
+    if outcome != Err(Failure::OutcomeUnknown.into()) {
         call.park = None;
     }
     outcome
