@@ -138,7 +138,7 @@ fn key_of(name: &str, session_id: i64, owner: &str) -> Result<Bytes, Invalid> {
 /// Rejects the stored response to another acquire, whose request ID the client has reused.
 fn granted_as(key: &Bytes, outcome: (Header, Reply)) -> Result<v1::AcquireResponse, Refusal> {
     let response = Some(granted(outcome)?).filter(|it| it.key == key);
-    response.ok_or(REQUEST_ID_REUSED.into())
+    response.ok_or_else(|| REQUEST_ID_REUSED.into())
 }
 
 fn granted((header, reply): (Header, Reply)) -> Result<v1::AcquireResponse, Refusal> {
