@@ -11,6 +11,7 @@ use crate::session_state::LossReason;
 pub(crate) const ERROR_DOMAIN: &str = "conclave.dev";
 /// The reason for a call that needs a newer version than some member runs.
 pub(crate) const UPGRADE_UNFINISHED: &str = "UPGRADE_UNFINISHED";
+const OLDER_SERVER: &str = "the server is too old for this call; upgrade it";
 
 /// The error returned by a failed call.
 ///
@@ -206,9 +207,15 @@ impl Error {
     fn older_server() -> Error {
         Error::Server {
             reason: UPGRADE_UNFINISHED.to_owned(),
-            message: "the server is too old for this call; upgrade it".to_owned(),
+            message: OLDER_SERVER.to_owned(),
         }
     }
+}
+
+/// The status for a method that the server does not know.
+pub(crate) fn older_server_status() -> Status {
+    let details = tonic_types::ErrorDetails::with_error_info(UPGRADE_UNFINISHED, ERROR_DOMAIN, []);
+    Status::with_error_details(Code::FailedPrecondition, OLDER_SERVER, details)
 }
 
 /// How one attempt failed.

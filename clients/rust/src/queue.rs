@@ -350,9 +350,17 @@ impl Take {
         core.namespace.allow_queues()?;
         let line = || format!("queue {}", self.queue.name);
         let request = |wait| self.request(wait);
-        match core.window.wait(line, self.wait, request).await {
-            Err(Error::WaitTimedOut) => Ok(Vec::new()),
-            claims => claims,
+        let (started, mut left) = (Instant::now(), self.wait);
+        loop {
+            match core.window.wait(line, left, request).await {
+                // A retried request also gets no jobs if its claims have ended in the meantime.
+                Err(Error::WaitTimedOut) => {}
+                claims => return claims,
+            }
+            left = self.wait.map(|wait| wait.saturating_sub(started.elapsed()));
+            if left.is_some_and(|left| left.as_millis() == 0) {
+                return Ok(Vec::new());
+            }
         }
     }
 

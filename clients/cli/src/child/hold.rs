@@ -312,19 +312,19 @@ async fn supervise(held: Held, args: &[OsString], signals: &mut Signals) -> Resu
     let mut is_stopping = false;
     let danger = loop {
         tokio::select! {
-                   code = &mut finished => {
-                       watchdog.end().await;
-                       return Ok(Ended::Finally(release_held(held, code?).await));
-                   }
-                   signal = signals.next() => match signal {
-                       Signal::TSTP => suspend(group, || held.remaining() > margin),
-                       signal => {
-        is_stopping |= is_termination(signal);
-        group.signal(signal);
+            code = &mut finished => {
+                watchdog.end().await;
+                return Ok(Ended::Finally(release_held(held, code?).await));
+            }
+            signal = signals.next() => match signal {
+                Signal::TSTP => suspend(group, || held.remaining() > margin),
+                signal => {
+                    is_stopping |= is_termination(signal);
+                    group.signal(signal);
+                }
+            },
+            reason = danger(&held, grace + margin) => break reason,
         }
-                   },
-                   reason = danger(&held, grace + margin) => break reason,
-               }
     };
     let failure = match &danger {
         Some(reason) => lost(&held, reason),

@@ -32,8 +32,7 @@ pub(crate) fn text(text: &str) -> io::Result<()> {
 
 /// Writes bytes to stdout and flushes.
 pub(crate) fn bytes(bytes: &[u8]) -> io::Result<()> {
-    let mut stdout = io::stdout().lock();
-    match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
+    match pass_on_output(bytes) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         result => result,
     }
@@ -67,6 +66,12 @@ pub(crate) fn table(header: &[&str], rows: &[Vec<String>]) -> io::Result<()> {
 pub(crate) fn report_line(message: &str) {
     let lines = Vec::from_iter(message.split('\n').map(plain));
     report_verbatim(&format!("conclave: {}\n", lines.join("\n")));
+}
+
+/// Forwards a child process's stdout. Unlike [`bytes`], fails if the pipe has no reader.
+pub(crate) fn pass_on_output(bytes: &[u8]) -> io::Result<()> {
+    let mut stdout = io::stdout().lock();
+    stdout.write_all(bytes).and_then(|()| stdout.flush())
 }
 
 /// Forwards a child process's stderr output.

@@ -154,6 +154,34 @@ async fn a_stop_timeout_releases_running_jobs_and_holds_without_a_server() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_handler_that_blocks_its_thread_keeps_its_job_after_the_stop_timeout() {
+    let cluster = Cluster::ready("stop-blocked", 1).await;
+    let client = cluster.client();
+    let queue = cluster.session(&client, TTL).await.queue("q");
+    queue.put("job").await.unwrap();
+    let (start, mut started) = mpsc::channel(1);
+    let worker = client.worker("q", SessionOptions::default());
+    let (stop, stopped) = oneshot::channel();
+    let worker = worker.until_with_timeout(async { stopped.await.unwrap() });
+    let worker = tokio::spawn(worker.run(move |_| {
+        let start = start.clone();
+        async move {
+            let (unblock, blocked) = oneshot::channel::<()>();
+            start.try_send(unblock).unwrap();
+            tokio::task::block_in_place(|| blocked.blocking_recv().ok());
+            future::pending::<Result<(), Error>>().await
+        }
+    }));
+    let unblock = soon(started.recv()).await.unwrap();
+    stop.send(Duration::ZERO).unwrap();
+    soon(worker).await.unwrap().unwrap();
+    let early = queue.take().wait(Duration::from_millis(200)).await;
+    assert!(early.unwrap().is_empty());
+    drop(unblock);
+    assert_eq!(soon(queue.take()).await.unwrap()[0].attempt(), 1);
+}
+
 #[tokio::test]
 async fn a_leader_loop_outlasts_its_session() {
     let cluster = Cluster::ready("lead", 1).await;

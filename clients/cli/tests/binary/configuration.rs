@@ -462,8 +462,9 @@ async fn an_export_of_any_size_can_be_imported_and_undone_in_steps() {
         let done = run(&cluster, "import d/ c.json --in-steps -o json").await;
         assert_eq!(kv.export("d/", None).await.unwrap().entries, entries);
         let before = &done.json()["base_revision"];
-        let undo = format!("rollback d/ --prefix --prune --in-steps --rev {before}");
-        assert_eq!(run(&cluster, &undo).await.code, 0);
+        let undo = format!("rollback 'd/' --prefix --prune --in-steps --rev {before}");
+        assert!(done.stderr.contains(&undo), "{done:?}");
+        assert_eq!(run(&cluster, &undo.replace('\'', "")).await.code, 0);
         assert!(kv.export("d/", None).await.unwrap().entries.is_empty());
     }
 
@@ -486,4 +487,8 @@ async fn a_document_can_be_chosen_and_no_file_gets_a_misleading_name() {
     assert_eq!(run(&cluster, "export c/ x.toml").await.code, 64);
     assert!(!cluster.directory().join("x.toml").exists());
     assert_eq!(run(&cluster, "export c/ x.toml --format env").await.code, 0);
+    for name in ["x.conf", "x.cfg"] {
+        assert_eq!(run(&cluster, &format!("export c/ {name}")).await.code, 0);
+        assert_eq!(run(&cluster, &format!("import d/ {name}")).await.code, 0);
+    }
 }

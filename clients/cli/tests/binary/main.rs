@@ -36,6 +36,7 @@ mod memory;
 mod monitoring;
 mod namespaces;
 mod overload;
+mod proxy_errors;
 mod queue_command;
 mod queue_policies;
 mod queue_workers;

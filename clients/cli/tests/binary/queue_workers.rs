@@ -252,3 +252,27 @@ async fn waiting_for_a_job_does_not_shorten_its_retention() {
     let job = job.job(take["number"].as_u64().unwrap()).await.unwrap();
     assert_eq!(job.unwrap().job.unwrap().result_kept_ms, 24 * 3_600_000);
 }
+
+#[tokio::test]
+async fn a_job_fails_if_its_output_is_neither_written_nor_stored() {
+    let cluster = Cluster::ready("lost-output", 1).await;
+    let run = async |line: String| cluster.run(line.split(' ')).await;
+    // More than a pipe holds, so that the reader is gone before the end.
+    let work = "--drain -- head -c 300000 /dev/zero";
+    for (queue, settings, output, done) in [
+        ("full", "", "> /dev/full", 0),
+        ("unread", "", "| true", 0),
+        ("kept", " --keep-result 1h", "> /dev/full", 1),
+    ] {
+        run(format!("queue create {queue} --attempts 1{settings}")).await;
+        run(format!("queue put {queue} body")).await;
+        let script = format!(r#""$0" queue work {queue} {work} {output}"#);
+        let ended = shell(&cluster, &script).ended().await;
+        assert_eq!(
+            ended.stderr.contains("cannot write"),
+            done == 0,
+            "{ended:?}"
+        );
+        assert_eq!(stats(&cluster, queue).await["totals"]["done"], done);
+    }
+}

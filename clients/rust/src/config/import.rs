@@ -110,7 +110,8 @@ impl Kv {
 
     /// Writes the entries that differ from the current keys, all in one revision or none. After a
     /// concurrent write, it compares again, so concurrent imports never mix; but see
-    /// [`Changes::concurrently_deleted`]. Safe to repeat.
+    /// [`Changes::concurrently_deleted`]. Safe to repeat. An import [in steps](Import::in_steps) is
+    /// not atomic, and may mix with others.
     ///
     /// # Errors
     /// As [`Kv::plan_import`] and [`Plan::apply`]. [`ConfigError::Conflict`] only if other clients

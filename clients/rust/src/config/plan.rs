@@ -135,7 +135,8 @@ impl Plan {
         sizes.max().unwrap_or(0)
     }
 
-    /// Makes all changes in one revision, or none. Sends nothing if there are no changes.
+    /// Makes all changes in one revision, or none. A plan in steps makes one revision per step, and
+    /// a failure leaves the earlier steps in place. Sends nothing if there are no changes.
     ///
     /// # Errors
     /// [`ConfigError::Conflict`] if a key that the plan depends on was written since planning;

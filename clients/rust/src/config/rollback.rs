@@ -138,8 +138,9 @@ impl Kv {
         Ok(plan)
     }
 
-    /// Writes the values that keys had at an earlier revision as one new revision. Keys that
-    /// already have their old value are not written; but see [`Changes::unchanged`].
+    /// Writes the values that keys had at an earlier revision as one new revision, or as several
+    /// [in steps](Rollback::in_steps). Keys that already have their old value are not written; but
+    /// see [`Changes::unchanged`].
     ///
     /// # Errors
     /// As [`Kv::plan_rollback`] and [`Plan::apply`]. A [`ConfigError::Conflict`] is not retried,

@@ -287,7 +287,8 @@ impl LockGuard {
     }
 
     /// Requests another lock while holding this one. The request has this lock's owner by default,
-    /// and even with another, [`Client::deadlocks`] knows that this lock's holder is waiting.
+    /// so [`Client::deadlocks`] knows that this lock's holder is waiting. If you set another owner,
+    /// it knows that only if the outermost lock has a non-empty [owner](LockRequest::owner).
     pub fn lock(&self, name: impl Into<String>) -> LockRequest {
         LockRequest::nested(&self.0, name)
     }

@@ -73,6 +73,8 @@ pub struct Worker {
     /// Resolves with the stop timeout.
     stop: Pin<Box<dyn Future<Output = Duration> + Send>>,
     is_stopped: bool,
+    /// Whether jobs were still claimed when the worker stopped waiting for them.
+    has_left_jobs: bool,
 }
 
 /// Where a worker claims jobs.
@@ -180,6 +182,7 @@ impl Worker {
             grace: GRACE,
             stop: Box::pin(future::pending()),
             is_stopped: false,
+            has_left_jobs: false,
         }
     }
 
@@ -213,7 +216,8 @@ impl Worker {
 
     /// Like [`Worker::until`], but the future returns how long running jobs may take to finish.
     /// Their handlers are then dropped and the jobs released, without using an attempt.
-    /// [`Worker::run`] returns at most a second later, even if no server responds.
+    /// [`Worker::run`] returns at most a second later, even if no server responds. A handler that
+    /// blocks its thread keeps its job claimed until it yields or the session ends.
     pub fn until_with_timeout(
         mut self,
         stop: impl Future<Output = Duration> + Send + 'static,
@@ -252,6 +256,8 @@ impl Worker {
                 Err(error @ Error::SessionLost(_)) => {
                     tracing::warn!(%error, queue = name, "continuing in a new session");
                 }
+                // Their claims keep the session open, and the last one closes it.
+                served if self.has_left_jobs => return served,
                 served => {
                     timeout(CLOSE_TIMEOUT, session.close()).await.ok();
                     return served;
@@ -310,6 +316,7 @@ impl Worker {
         }
         phase.send_replace(Phase::Overdue);
         let released = timeout(RELEASE_TIMEOUT, drain(queue, &mut running)).await;
+        self.has_left_jobs = !running.is_empty();
         released.unwrap_or(Ok(())).and_then(|()| result.map(drop))
     }
 }
@@ -362,15 +369,32 @@ async fn finish(
         done = handler.ended() => done,
         end = claim.cancelled() => return outlived(claim, end, handler, grace).await,
         () = async { drop(phases.wait_for(|it| *it == Phase::Overdue).await) } => {
-            tracing::warn!(job = claim.number(), "the stop timeout has elapsed; releasing the job");
-            drop(handler);
-            return unless_lost(claim.release().await);
+            tracing::warn!(job = claim.number(), "the stop timeout has elapsed; dropping the handler");
+            // A task of its own, since a handler that blocks its thread outlasts the worker.
+            return over(tokio::spawn(abort(claim, handler, phases)).await);
         }
     };
-    let Next { verdict, jobs } = match done {
-        Ok(next) => next,
-        Err(error) => return fail(claim, error).await,
-    };
+    match done {
+        Ok(next) => report(claim, next, phases).await,
+        Err(error) => fail(claim, error).await,
+    }
+}
+
+/// Drops a handler, and releases its job only once it has ended, unless it succeeded after all.
+async fn abort(
+    claim: Claim,
+    mut handler: Handler,
+    phases: watch::Receiver<Phase>,
+) -> Result<(), Error> {
+    handler.abort();
+    match handler.ended().await {
+        Ok(next) => report(claim, next, phases).await,
+        Err(_) => unless_lost(claim.release().await),
+    }
+}
+
+async fn report(claim: Claim, next: Next, phases: watch::Receiver<Phase>) -> Result<(), Error> {
+    let Next { verdict, jobs } = next;
     match verdict {
         Verdict::Done(result) => complete(claim, result, jobs, phases).await,
         Verdict::Snoozed(delay) => unless_lost(claim.snooze(delay).await),

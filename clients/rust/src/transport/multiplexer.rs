@@ -29,7 +29,7 @@ use crate::{
     transport::{
         link::{Connection, Link, Suspicion},
         login::{Channel, Token},
-        unary,
+        proxy, unary,
     },
 };
 
@@ -314,6 +314,11 @@ impl CallStream {
             Ok(()) => Status::unavailable("the server ended the call stream"),
             // No call was sent.
             Err(status) if AuthFailure::of(&status).is_some() => status,
+            // The size is that of all calls together, so each may succeed on another stream.
+            Err(status) if proxy::is_too_large(&status) && self.state().last_tag > 1 => {
+                Status::unavailable(status.message())
+            }
+            Err(status) if proxy::is_rejection(&status) => status,
             // The status is about the stream, so it must not look like a rejection of the calls.
             Err(status) if status.code() != Code::Unavailable => {
                 Status::unavailable(format!("the call stream failed: {}", describe(&status)))

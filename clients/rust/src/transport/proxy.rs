@@ -3,10 +3,14 @@
 use tonic::{
     Code, Status,
     codegen::http::{Response, StatusCode},
+    metadata::MetadataValue,
 };
 use tonic_types::{ErrorDetails, StatusExt as _};
 
 use crate::error::{AuthFailure, ERROR_DOMAIN};
+
+/// Marks a status as a proxy's permanent rejection.
+const REJECTED_HEADER: &str = "conclave-proxy-rejected";
 
 /// The status for an HTTP error that does not come from a gRPC server.
 pub(super) fn status_of<B>(response: &Response<B>) -> Option<Status> {
@@ -15,7 +19,11 @@ pub(super) fn status_of<B>(response: &Response<B>) -> Option<Status> {
         return None;
     }
     let message = format!("a proxy responded with HTTP {code}");
-    Some(match code {
+    let is_transient = [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS].contains(&code);
+    if is_transient || !code.is_client_error() {
+        return Some(Status::unavailable(message));
+    }
+    let mut status = match code {
         StatusCode::PAYLOAD_TOO_LARGE => Status::with_error_details(
             Code::InvalidArgument,
             format!("the request is too large: {message}"),
@@ -27,6 +35,19 @@ pub(super) fn status_of<B>(response: &Response<B>) -> Option<Status> {
             status
         }
         StatusCode::NOT_FOUND => Status::unimplemented(message),
-        _ => Status::unavailable(message),
-    })
+        _ => Status::failed_precondition(message),
+    };
+    let mark = MetadataValue::from_static("true");
+    status.metadata_mut().insert(REJECTED_HEADER, mark);
+    Some(status)
+}
+
+/// Whether a proxy rejected the request, and would reject a retry too.
+pub(super) fn is_rejection(status: &Status) -> bool {
+    status.metadata().contains_key(REJECTED_HEADER)
+}
+
+/// Whether a proxy rejected the request for its size.
+pub(super) fn is_too_large(status: &Status) -> bool {
+    is_rejection(status) && status.code() == Code::InvalidArgument
 }

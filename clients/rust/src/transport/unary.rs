@@ -3,12 +3,15 @@
 use bytes::{Buf as _, BufMut as _, Bytes};
 use conclave_proto::v1::MethodCall;
 use tonic::{
-    Request, Status,
+    Code, Request, Status,
     client::Grpc,
     codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
 };
 
-use crate::transport::login::Channel;
+use crate::{
+    error::older_server_status,
+    transport::{login::Channel, proxy},
+};
 
 /// Returns the encoded response. Dropping the future cancels the call on the server.
 pub(super) async fn call(channel: Channel, call: MethodCall) -> Result<Bytes, Status> {
@@ -18,7 +21,14 @@ pub(super) async fn call(channel: Channel, call: MethodCall) -> Result<Bytes, St
     let ready = grpc.ready().await;
     ready.map_err(|error| Status::from_error(error.into()))?;
     let response = grpc.unary(Request::new(call.request), path, Verbatim).await;
-    Ok(response?.into_inner())
+    match response {
+        Ok(response) => Ok(response.into_inner()),
+        // The same error as for an unknown name on the stream.
+        Err(status) if status.code() == Code::Unimplemented && !proxy::is_rejection(&status) => {
+            Err(older_server_status())
+        }
+        Err(status) => Err(status),
+    }
 }
 
 /// The codec for messages that are already encoded.

@@ -8,7 +8,7 @@ use std::{ffi::OsString, os::unix::ffi::OsStringExt as _};
 
 use conclave_client::{
     Client,
-    config::{ConfigError, Import, Rollback},
+    config::{Changes, ConfigError, Import, Plan, Rollback},
 };
 use serde_json::json;
 
@@ -55,9 +55,13 @@ pub(super) async fn rollback(
     format: Format,
 ) -> Result<u8, Failure> {
     let kv = guarded(client.kv(), args.write.guard)?;
+    let key = match args.prefix {
+        true => prefix(args.key)?,
+        false => args.key.into_vec(),
+    };
     let mut rollback = match args.prefix {
-        true => Rollback::prefix(prefix(args.key)?, args.rev),
-        false => Rollback::key(args.key.into_vec(), args.rev),
+        true => Rollback::prefix(key.clone(), args.rev),
+        false => Rollback::key(key.clone(), args.rev),
     };
     if args.prune {
         rollback = rollback.prune();
@@ -71,6 +75,9 @@ pub(super) async fn rollback(
     let plan = kv.plan_rollback(&rollback).await.map_err(failure)?;
     match args.write.dry_run {
         true => report::plan(&plan, format)?,
+        false if args.write.in_steps && args.prefix => {
+            report::changes(&apply_in_steps(plan, &key).await?, false, format)?;
+        }
         false => report::changes(&plan.apply().await.map_err(failure)?, false, format)?,
     }
     Ok(0)
@@ -119,7 +126,7 @@ pub(super) async fn import(
                        if that is intended, use `conclave kv del --prefix`";
         return Err(Failure::new(USAGE, message));
     }
-    let mut import = Import::new(prefix, entries);
+    let mut import = Import::new(prefix.clone(), entries);
     if args.prune {
         import = import.prune();
     }
@@ -131,9 +138,38 @@ pub(super) async fn import(
     }
     match args.write.dry_run {
         true => report::plan(&kv.plan_import(&import).await.map_err(failure)?, format)?,
+        false if args.write.in_steps => {
+            let plan = kv.plan_import(&import).await.map_err(failure)?;
+            report::changes(&apply_in_steps(plan, &prefix).await?, false, format)?;
+        }
         false => report::changes(&kv.import(&import).await.map_err(failure)?, false, format)?,
     }
     Ok(0)
+}
+
+/// Says how to undo the steps before making any, since this process may be killed between them.
+async fn apply_in_steps(plan: Plan, prefix: &[u8]) -> Result<Changes, Failure> {
+    let undo = undo_command(prefix, plan.changes().base_revision);
+    if !plan.changes().is_empty() {
+        output::report_line(&format!("writing in steps; to undo them: {undo}"));
+    }
+    plan.apply().await.map_err(|error| match &error {
+        ConfigError::Incomplete { cause, .. } => Failure::new(
+            failure((**cause).clone()).code,
+            format!("{error}; run it again to finish, or undo it: {undo}"),
+        ),
+        _ => failure(error),
+    })
+}
+
+fn undo_command(prefix: &[u8], revision: i64) -> String {
+    let quoted = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
+    let namespace = match namespace::get() {
+        "" => String::new(),
+        namespace => format!(" --namespace {}", quoted(namespace)),
+    };
+    let prefix = quoted(&String::from_utf8_lossy(prefix));
+    format!("conclave kv rollback {prefix} --prefix --prune --in-steps --rev {revision}{namespace}")
 }
 
 /// Rejects a prefix without a separator: `app` would create `appcolor` and prune `apple/`.
@@ -159,15 +195,6 @@ fn failure(error: ConfigError) -> Failure {
             return Failure::new(code, format!("{message}; {hint}"));
         }
         ConfigError::Client(error) => return write_failure(error.clone()),
-        ConfigError::Incomplete {
-            base_revision,
-            cause,
-            ..
-        } => {
-            let hint = format!("run it again to finish, or roll back to revision {base_revision}");
-            let code = failure((**cause).clone()).code;
-            return Failure::new(code, format!("{error}; {hint}"));
-        }
         ConfigError::Conflict => (GENERAL, "; nothing was written: check them and try again"),
         ConfigError::Compacted { .. } => (GENERAL, report::RETENTION_HINT),
         ConfigError::NotFound { .. } => (

@@ -28,6 +28,11 @@ impl Handler {
         }))
     }
 
+    /// Drops the handler at its next `await`.
+    pub(super) fn abort(&self) {
+        self.0.abort();
+    }
+
     /// Resolves with the handler's outcome or error message. Cancel safe.
     pub(super) async fn ended(&mut self) -> Result<Next, String> {
         match (&mut self.0).await {
@@ -40,7 +45,7 @@ impl Handler {
 
 impl Drop for Handler {
     fn drop(&mut self) {
-        self.0.abort();
+        self.abort();
     }
 }
 

@@ -17,11 +17,9 @@ use crate::common::{
 };
 
 /// Extensions that promise a format which exports cannot write.
-const OTHER_FORMATS: [&str; 16] = [
+const OTHER_FORMATS: [&str; 14] = [
     "toml",
     "ini",
-    "cfg",
-    "conf",
     "properties",
     "xml",
     "plist",

@@ -1,6 +1,6 @@
 //! Feeds the job body to a command's stdin and captures its output.
 
-use std::os::fd::AsFd;
+use std::{io, os::fd::AsFd};
 
 use conclave_client::Bytes;
 use tokio::{
@@ -21,13 +21,15 @@ const CHUNK_BYTES: usize = 8 << 10;
 const CHUNKS_LEFT_MAX: usize = 256;
 
 /// Copies a command's output to that of this process.
-type Echo = fn(&[u8]);
+type Echo = fn(&[u8]) -> io::Result<()>;
 
 #[derive(Debug, Default)]
 pub(super) struct Printed {
     /// Longer than [`OUTPUT_BYTES_MAX`] if truncated.
     pub(super) output: Vec<u8>,
     pub(super) errors: Vec<u8>,
+    /// Why some of the output could not be echoed.
+    pub(super) echo_error: Option<io::Error>,
 }
 
 /// A command's standard streams.
@@ -70,31 +72,38 @@ impl Pipes {
                 () = is_over.wait() => {}
             }
         };
-        let echo_output: Echo = |bytes| drop(output::bytes(bytes));
+        let echo_output: Echo = output::pass_on_output;
         let echo_output = self.shows_output.then_some(echo_output);
         let output = pump(self.stdout, &is_over, echo_output, |bytes| {
             if printed.output.len() <= OUTPUT_BYTES_MAX {
                 printed.output.extend_from_slice(bytes);
             }
         });
-        let errors = pump(self.stderr, &is_over, Some(output::pass_on), |bytes| {
+        let echo_errors: Echo = |bytes| {
+            output::pass_on(bytes);
+            Ok(())
+        };
+        let errors = pump(self.stderr, &is_over, Some(echo_errors), |bytes| {
             let errors = &mut printed.errors;
             errors.extend_from_slice(bytes);
             errors.drain(..errors.len().saturating_sub(ERRORS_BYTES_MAX));
         });
-        let (result, (), (), ()) = tokio::join!(finished, write, output, errors);
+        let (result, (), echoed, _) = tokio::join!(finished, write, output, errors);
+        printed.echo_error = echoed.err();
         (result, printed)
     }
 }
 
-/// Reads a pipe until EOF, or until it is empty after the command has exited.
+/// Reads a pipe until EOF, or until it is empty after the command has exited. Returns the
+/// first error of `echo`.
 async fn pump(
     pipe: Option<impl AsyncRead + AsFd + Unpin + 'static>,
     is_over: &SetOnce<()>,
     echo: Option<Echo>,
     mut keep: impl FnMut(&[u8]),
-) {
-    let Some(mut pipe) = pipe else { return };
+) -> io::Result<()> {
+    let Some(mut pipe) = pipe else { return Ok(()) };
+    let mut echoed = Ok(());
     let (mut chunk, mut chunks_left) = (vec![0; CHUNK_BYTES], CHUNKS_LEFT_MAX);
     while chunks_left > 0 {
         let read = tokio::select! {
@@ -107,10 +116,10 @@ async fn pump(
             read = pipe.read(&mut chunk) => read.ok(),
         };
         match read {
-            Some(0) => return,
+            Some(0) => return echoed,
             Some(length) => {
                 keep(&chunk[..length]);
-                pass_on(echo, &chunk[..length]).await;
+                echoed = echoed.and(pass_on(echo, &chunk[..length]).await);
             }
             None => break,
         }
@@ -118,15 +127,15 @@ async fn pump(
     // A daemon holds the write end; closing the pipe would kill it with SIGPIPE.
     spawn_local(async move {
         while let Ok(length @ 1..) = pipe.read(&mut chunk).await {
-            pass_on(echo, &chunk[..length]).await;
+            pass_on(echo, &chunk[..length]).await.ok();
         }
     });
+    echoed
 }
 
 /// Writes on another thread, so that a slow reader blocks the command but not the session.
-async fn pass_on(echo: Option<Echo>, bytes: &[u8]) {
-    if let Some(echo) = echo {
-        let bytes = bytes.to_vec();
-        spawn_blocking(move || echo(&bytes)).await.ok();
-    }
+async fn pass_on(echo: Option<Echo>, bytes: &[u8]) -> io::Result<()> {
+    let Some(echo) = echo else { return Ok(()) };
+    let bytes = bytes.to_vec();
+    spawn_blocking(move || echo(&bytes)).await?
 }

@@ -230,7 +230,15 @@ impl Runner {
 
     async fn report(&self, claim: Claim, code: u8, printed: Printed) -> Result<(), Failure> {
         let reported = match (code, self.args.snooze) {
-            (0, _) => self.done(claim, printed.output).await,
+            (0, _) => match printed.echo_error {
+                // The output would be lost.
+                Some(error) if !claim.keeps_result() => {
+                    let why = format!("cannot write the command's output: {error}");
+                    self.record_failure(&claim, &why);
+                    claim.nack(why).await
+                }
+                _ => self.done(claim, printed.output).await,
+            },
             (EXIT_SNOOZE, Some(delay)) => claim.snooze(delay).await,
             (EXIT_PERMANENT_FAILURE, _) => {
                 self.record_failure(&claim, &format!("exit code {code}; the job is dead"));

@@ -1,0 +1,122 @@
+//! Tests the Rust client behind an nginx that rejects calls or loses responses.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
+
+use conclave_client::{Client, Error, SessionOptions};
+use conclave_testkit::{free_ports, skip};
+use rustix::process::Signal;
+use tokio::{net::TcpStream, time::timeout};
+
+use crate::{
+    queue_command::{stats, until},
+    support::{Cluster, Directory, Process, TIMEOUT, eventually},
+};
+
+const TTL: Duration = Duration::from_secs(60);
+
+struct Nginx {
+    program: PathBuf,
+    directory: Directory,
+    endpoint: String,
+}
+
+impl Nginx {
+    /// Reports the test as skipped if nginx is missing.
+    fn find() -> Option<Nginx> {
+        let tools = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tools");
+        let program = tools.join("nginx/usr/sbin/nginx");
+        if !program.exists() {
+            skip(&format!("{} (.ci/tools)", program.display()));
+            return None;
+        }
+        Some(Nginx {
+            program,
+            directory: Directory::new("nginx"),
+            endpoint: format!("127.0.0.1:{}", free_ports(1)[0]),
+        })
+    }
+
+    /// Handles every request with these directives.
+    async fn start(&self, directives: &str) -> Process {
+        let (path, endpoint) = (self.directory.path(), &self.endpoint);
+        let configuration = format!(
+            "daemon off; master_process off; pid nginx.pid; events {{}}
+            http {{
+                access_log off; client_body_temp_path body; proxy_temp_path proxy;
+                fastcgi_temp_path fastcgi; uwsgi_temp_path uwsgi; scgi_temp_path scgi;
+                server {{ listen {endpoint} http2; location / {{ {directives} }} }}
+            }}"
+        );
+        fs::write(path.join("nginx.conf"), configuration).unwrap();
+        let mut command = Command::new(&self.program);
+        command.arg("-p").arg(path);
+        let process = Process::start(path, command.args(["-e", "stderr", "-c", "nginx.conf"]));
+        eventually("nginx", || async {
+            TcpStream::connect(endpoint).await.ok()
+        })
+        .await;
+        process
+    }
+
+    fn client(&self) -> Client {
+        Client::connect(vec![self.endpoint.clone()]).unwrap()
+    }
+}
+
+fn pass_to(cluster: &Cluster) -> String {
+    format!("grpc_pass grpc://{};", cluster.endpoints()[0])
+}
+
+#[tokio::test]
+async fn a_permanent_rejection_is_not_retried() {
+    let Some(nginx) = Nginx::find() else { return };
+    for code in [400, 404, 405, 414, 431] {
+        let _process = nginx.start(&format!("return {code};")).await;
+        let client = nginx.client();
+        let on_stream = client.session(SessionOptions::default()).await.map(drop);
+        let alone = client.kv().get("k").await.map(drop);
+        for error in [on_stream.unwrap_err(), alone.unwrap_err()] {
+            assert!(matches!(error, Error::Server { .. }), "{error:?}");
+            assert!(error.to_string().contains(&format!("HTTP {code}")));
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_large_optional_result_becomes_an_ack_if_the_server_lacks_the_method() {
+    let Some(nginx) = Nginx::find() else { return };
+    let cluster = Cluster::ready("unknown-method", 1).await;
+    let rename = "rewrite /Complete$ /conclave.v1.Queue/Unknown break;";
+    let _process = nginx.start(&(pass_to(&cluster) + rename)).await;
+    let queue = cluster.session(&nginx.client(), TTL).await.queue("q");
+    queue.put("job").await.unwrap();
+    let claim = queue.take().await.unwrap().remove(0);
+    claim.ack_with(vec![b'x'; 40 << 10]).await.unwrap();
+    assert_eq!(stats(&cluster, "q").await["totals"]["done"], 1);
+}
+
+#[tokio::test]
+async fn a_take_keeps_waiting_if_the_claims_of_a_lost_response_have_ended() {
+    let Some(nginx) = Nginx::find() else { return };
+    let cluster = Cluster::ready("lost-claims", 1).await;
+    let (client, pass) = (cluster.client(), pass_to(&cluster));
+    let direct = cluster.session(&client, TTL).await.queue("q");
+    let process = nginx.start(&pass).await;
+    let queue = cluster.session(&nginx.client(), TTL).await.queue("q");
+    let take = tokio::spawn(queue.take().into_future());
+    until(&cluster, "q", "waiting", 1).await;
+    process.signal(Signal::STOP);
+    let first = direct.put("first").await.unwrap().number;
+    until(&cluster, "q", "claimed", 1).await;
+    client.queues().cancel(&[first]).await.unwrap();
+    direct.put("second").await.unwrap();
+    drop(process);
+    let _process = nginx.start(&pass).await;
+    let claims = timeout(TIMEOUT, take).await.unwrap().unwrap().unwrap();
+    assert_eq!(claims[0].body(), "second");
+}
