@@ -168,6 +168,8 @@ impl HttpBody for Bounded {
         }
         let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
         let data = frame.iter().flatten().find_map(Frame::data_ref);
+        // The padding of a silent stream begins no message.
+        let data = data.filter(|data| !data.trim_ascii().is_empty());
         self.is_within_line = data.is_some_and(|data| !data.ends_with(b"\n"));
         Poll::Ready(frame)
     }

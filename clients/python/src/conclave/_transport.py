@@ -26,6 +26,7 @@ LOGIN_TIMEOUT = 20.0
 # How long a waiting call stays on a server that the client has left, in case it responds.
 LINGER = 0.5
 PROBE_AFTER = 2.0
+PROBE = {"name": "probe", "token": 1}
 # Proxies commonly end a silent request after a minute.
 SILENCE_MAX = 50.0
 # When to look for a silent member behind a load balancer, and when to assume that it is hung.
@@ -200,6 +201,9 @@ class Transport:
             # A write that cannot be repeated gains nothing from giving up early.
             allowed = min(limit, left) if idempotent else left
             try:
+                if waits and failures and len(self.settings.urls) == 1:
+                    # Leaves a connection to a live member in the pool, which the wait then uses.
+                    await self._find_live_connection()
                 return await self.attempt(
                     self.current,
                     path,
@@ -226,11 +230,20 @@ class Transport:
             failures += 1
             await backoff.pause()
 
+    async def _find_live_connection(self) -> None:
+        try:
+            await self.attempt(self.current, "/v1/lock/check", PROBE, ATTEMPT_TIMEOUT)
+        except Unavailable:
+            raise
+        except Error:
+            pass
+
     def _silence_limit(self, failures: int) -> float | None:
         """When to repeat a wait, since probes may not reach the member that has it."""
-        if self._is_balanced:
-            return min(MEMBER_MISSED * (failures + 1), SILENCE_MAX)
-        return SILENCE_MAX if len(self.settings.urls) == 1 else None
+        if len(self.settings.urls) > 1:
+            return None
+        # The address may be a balancer's even if only one member has responded so far.
+        return min(MEMBER_MISSED * (failures + 1), SILENCE_MAX)
 
     def _note_member(self, message: Json) -> Json:
         if len(self.settings.urls) == 1 and (member := message.get("header", {}).get("member_id")):
@@ -353,7 +366,7 @@ class Transport:
                 continue
             is_missing = self._is_balanced and self._misses_a_member()
             if is_missing or now() - self._heard >= PROBE_AFTER:
-                body, pool = {"name": "probe", "token": 1}, self.unused if is_missing else None
+                body, pool = PROBE, self.unused if is_missing else None
                 with suppress(Error):
                     path = "/v1/lock/check"
                     await self.attempt(self.current, path, body, ATTEMPT_TIMEOUT, pool=pool)
