@@ -31,7 +31,10 @@ func behindNginx(t *testing.T, directives string) *conclave.Client {
 	ok(t, os.WriteFile(filepath.Join(directory, "nginx.conf"), []byte(config), 0o600))
 	binary, err := exec.LookPath("nginx")
 	if err != nil {
-		binary = "/usr/sbin/nginx"
+		if os.Getenv("CI") != "" {
+			t.Fatal(err)
+		}
+		t.Skip("needs nginx on the PATH")
 	}
 	nginx := exec.Command(binary, "-p", directory, "-e", "stderr", "-c", "nginx.conf")
 	nginx.Stderr = t.Output()
