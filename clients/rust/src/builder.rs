@@ -117,8 +117,8 @@ impl ClientBuilder {
         Ok(self)
     }
 
-    /// Sets how long connecting to one server may take, including the TLS handshake. The default
-    /// is 500 ms, and the maximum one day.
+    /// Sets how long connecting to one server may take, including the DNS lookup and the TLS
+    /// handshake. The default is 500 ms, and the maximum one day.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.timeouts.connect = timeout.min(TIMEOUT_MAX);
         self

@@ -11,6 +11,7 @@ pub(crate) mod multiplexer;
 pub(crate) mod pages;
 pub(crate) mod polled;
 mod proxy;
+mod resolver;
 pub(crate) mod routes;
 mod unary;
 

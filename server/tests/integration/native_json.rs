@@ -193,7 +193,7 @@ fn assert_matches(document: &Value, schema: &Value, value: &Value) {
                 let of = schema["properties"].get(name);
                 assert_matches(
                     document,
-                    of.unwrap_or(&schema["additionalProperties"]),
+                    of.unwrap_or_else(|| &schema["additionalProperties"]),
                     field,
                 );
             }

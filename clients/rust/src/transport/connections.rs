@@ -21,10 +21,11 @@ use crate::transport::{
     link::{Link, Suspicion},
     login::Login,
     multiplexer::{Call, Calls},
+    resolver::Resolver,
     routes::TLS,
 };
 
-/// The default timeout for connecting, including the TLS handshake.
+/// The default timeout for connecting, including the DNS lookup and the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// While calls wait on a connection, it is pinged after this long without incoming data.
 const NATIVE_PINGS: Duration = Duration::from_secs(2);
@@ -103,10 +104,16 @@ impl Connections {
             };
             let (address, tls) = (address.to_owned(), security.tls.clone());
             let (contact, runtime) = (Contact::default(), runtime.clone());
-            let shared = contact.clone();
+            let (shared, resolver) = (contact.clone(), Resolver::default());
             let dial = move || {
                 let _within = runtime.enter();
-                connect(&address, tls.as_ref(), timeouts, shared.clone())
+                connect(
+                    &address,
+                    tls.as_ref(),
+                    timeouts,
+                    shared.clone(),
+                    resolver.clone(),
+                )
             };
             Arc::new(Link::new(dial, contact, security.login.clone()))
         };
@@ -152,6 +159,7 @@ fn connect(
     tls: Option<&Arc<Connector>>,
     timeouts: Timeouts,
     contact: Contact,
+    resolver: Resolver,
 ) -> transport::Channel {
     let has_tls = address.starts_with(TLS);
     let is_path = address.starts_with("unix://");
@@ -175,7 +183,7 @@ fn connect(
         endpoint = endpoint.origin(origin.expect("a normalized address is a valid URL"));
     }
     let tls = tls.filter(|_| has_tls).cloned();
-    let mut dial = HttpConnector::new();
+    let mut dial = HttpConnector::new_with_resolver(resolver);
     dial.enforce_http(false);
     dial.set_nodelay(true);
     let connect = move |url: Uri| {
