@@ -18,6 +18,8 @@ const (
 	searchPause = time.Second
 	// redialPause is how long a link counts as new. It limits the connections made in an outage.
 	redialPause = 500 * time.Millisecond
+	// anyAddress lets a new connection reach any address of a name, since the first one may hang.
+	anyAddress = `{"loadBalancingConfig": [{"pick_first": {"shuffleAddressList": true}}]}`
 )
 
 // member is one endpoint. If that is a load balancer, any member of the cluster may be behind it.
@@ -36,7 +38,7 @@ func (m *member) dial() *grpc.ClientConn {
 }
 
 func (m *member) tryDial() (*grpc.ClientConn, error) {
-	return grpc.NewClient("passthrough:///"+m.address, m.options...)
+	return grpc.NewClient("dns:///"+m.address, m.options...)
 }
 
 // members chooses the link that serves a client's calls. Links that it returns must be released.
@@ -60,6 +62,8 @@ func newMembers(config *Config) (*members, error) {
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: reconnect, MinConnectTimeout: 5 * time.Second}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 3 * time.Second}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(responseBytesMax)),
+		grpc.WithDisableServiceConfig(), // It would be looked up in DNS.
+		grpc.WithDefaultServiceConfig(anyAddress),
 	}
 	ms := &members{}
 	for index, address := range config.Endpoints {
