@@ -4,6 +4,7 @@ import asyncio
 import os
 import queue
 import signal
+import socket
 import threading
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
@@ -117,6 +118,21 @@ def test_a_session_leaves_hung_connections(cluster: Cluster, name: str) -> None:
         front.hung |= set(front.connections)
         assert grant.wait_lost(4.5) is None
         grant.release()
+
+
+def test_calls_leave_the_hung_first_address_of_a_name(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as hung:
+        addresses = [hung.getsockname(), ("127.0.0.1", int(cluster.endpoints[0].split(":")[1]))]
+
+        async def resolve(*_: object, **__: object) -> object:
+            return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", it) for it in addresses]
+
+        monkeypatch.setattr("conclave._loop.Loop.getaddrinfo", resolve)
+        monkeypatch.setattr("conclave._transport.ATTEMPT_TIMEOUT", 0.5)
+        with conclave.connect(f"localhost:{addresses[0][1]}") as client:
+            assert client.timestamp()
 
 
 def test_a_watch_leaves_a_hung_member_behind_one_address(monkeypatch: pytest.MonkeyPatch) -> None:

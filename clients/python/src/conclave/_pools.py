@@ -2,11 +2,13 @@
 
 import socket
 import weakref
+from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 import aiohttp
+from aiohttp.abc import ResolveResult
 
 from ._tasks import Tasks
 from ._threads import native
@@ -17,6 +19,22 @@ CONNECT_TIMEOUT = 1.5
 KEEPALIVE = {"TCP_KEEPIDLE": 10, "TCP_KEEPALIVE": 10, "TCP_KEEPINTVL": 3, "TCP_KEEPCNT": 3}
 
 
+class _Rotating(aiohttp.ThreadedResolver):
+    """Starts each lookup of a name at its next address, since the first one may hang."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._lookups: Counter[tuple[str, int]] = Counter()
+
+    async def resolve(
+        self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_INET
+    ) -> list[ResolveResult]:
+        addresses = await super().resolve(host, port, family)
+        first = self._lookups[host, port] % max(len(addresses), 1)
+        self._lookups[host, port] += 1
+        return addresses[first:] + addresses[:first]
+
+
 class Pool:
     """Connections, which are added to `sockets`. Without `reuse`, each request gets a new one."""
 
@@ -24,6 +42,7 @@ class Pool:
         self._sockets, self._reuse = sockets, reuse
         self._current: aiohttp.ClientSession | None = None
         self._requests: dict[aiohttp.ClientSession, int] = {}
+        self._resolver = _Rotating()
         self._tasks = Tasks()
 
     @asynccontextmanager
@@ -50,7 +69,10 @@ class Pool:
     def _open(self) -> aiohttp.ClientSession:
         http = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(
-                limit=0, force_close=not self._reuse, socket_factory=self._socket
+                limit=0,
+                force_close=not self._reuse,
+                resolver=self._resolver,
+                socket_factory=self._socket,
             ),
             timeout=aiohttp.ClientTimeout(sock_connect=CONNECT_TIMEOUT),
             cookie_jar=aiohttp.DummyCookieJar(),
