@@ -105,7 +105,8 @@ func (c caller) Invoke(outer context.Context, method string, request, response a
 		final := *failure // Concurrent calls share the failure of a login.
 		final.MayHaveApplied = mayHaveApplied
 		// A release that failed for good would leave its grant or job with a live session.
-		if !failure.isTemporary() && !(failure.isStaleToken && c.lane == laneReleases) {
+		mustPersist := c.lane == laneReleases && (failure.isStaleToken || failure.isUnrouted)
+		if !failure.isTemporary() && !mustPersist {
 			return &final
 		}
 		if ctx.Err() == nil && (c.isOnce && mayHaveApplied || retries.giveUp(sent, failure)) {

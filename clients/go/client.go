@@ -179,6 +179,8 @@ func (sc scope) outlasts(err error) bool {
 		return false
 	case slices.Contains(passingReasons, failure.Reason):
 		return true
+	case failure.isUnrouted:
+		return sc.client.wasServed.Load() // Then the route will probably return.
 	case sc.fixed != nil:
 		return false
 	case failure.isCertificate() || failure.isStaleToken:

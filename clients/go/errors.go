@@ -100,6 +100,8 @@ type Error struct {
 	brokeChannel, refusedChannel bool
 	// isStaleToken: the token source has no valid token at present.
 	isStaleToken bool
+	// isUnrouted: a proxy has no route for the request, as during a deployment.
+	isUnrouted bool
 }
 
 func (e *Error) Error() string {
@@ -196,7 +198,7 @@ func fromProxy(httpCode int, code codes.Code, sent bool) *Error {
 	case http.StatusForbidden:
 		failure.Reason = ErrPermissionDenied
 	case http.StatusNotFound:
-		failure.Reason = errUnimplemented
+		failure.Reason, failure.isUnrouted = errUnimplemented, true
 	case http.StatusRequestEntityTooLarge:
 		failure.Reason = ErrTooLarge
 	case http.StatusNotImplemented, http.StatusHTTPVersionNotSupported:

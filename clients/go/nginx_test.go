@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"conclave.example/conclave"
 )
@@ -24,6 +25,10 @@ http {
 // behindNginx returns a client that reaches the shared member through nginx, whose limits are the
 // default ones except for directives.
 func behindNginx(t *testing.T, directives string) *conclave.Client {
+	return connect(t, startNginx(t, directives))
+}
+
+func startNginx(t *testing.T, directives string) conclave.Config {
 	listener := must(net.Listen("tcp", "127.0.0.1:0"))(t)
 	ok(t, listener.Close()) // It only chose a free port.
 	address, directory := listener.Addr().String(), t.TempDir()
@@ -40,7 +45,7 @@ func behindNginx(t *testing.T, directives string) *conclave.Client {
 	nginx.Stderr = t.Output()
 	ok(t, nginx.Start())
 	t.Cleanup(func() { _, _ = nginx.Process.Kill(), nginx.Wait() })
-	return connect(t, conclave.Config{Endpoints: []string{address}})
+	return conclave.Config{Endpoints: []string{address}}
 }
 
 func TestLongCallsDoNotUseUpAProxysStreams(t *testing.T) {
@@ -98,4 +103,31 @@ func TestOnlyTheRequestThatAProxyRefusesFails(t *testing.T) {
 		ok(t, lock.Unlock(ctx))
 		ok(t, receive(t, waited))
 	}
+}
+
+func TestLoopsOutlastAProxys404(t *testing.T) {
+	ctx, name := begin(t)
+	flag := filepath.Join(t.TempDir(), "unrouted")
+	config := startNginx(t, fmt.Sprintf("if (-f %s) { return 404; }", flag))
+	config.Session.TTL = 2 * time.Second
+	client, log := logging(t, config)
+	q, started := client.Queue(name), make(chan struct{}, 1)
+	handler := func(context.Context, *conclave.Job) error { started <- struct{}{}; return nil }
+	session := must(client.Session(ctx))(t)
+
+	ok(t, os.WriteFile(flag, nil, 0o600))
+	unimplemented := conclave.Reason("UNIMPLEMENTED")
+	is(t, connect(t, config).Queue(name).Work(ctx, handler), unimplemented)
+	is(t, errOf(q.Info(ctx)), unimplemented)
+	receive(t, session.Context().Done())
+	work(t, ctx, q, handler)
+	led := spawn(func() error {
+		return client.Election(name).Lead(ctx, nil, func(context.Context, *conclave.Leadership) error { return nil })
+	})
+	eventually(t, func() bool { return log.count("cannot claim jobs") > 0 && log.count("campaigning again") > 0 })
+
+	ok(t, os.Remove(flag))
+	ok(t, receive(t, led))
+	put(t, ctx, q, "")
+	receive(t, started)
 }

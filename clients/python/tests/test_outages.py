@@ -214,6 +214,52 @@ def test_loops_outlast_a_late_token_file(
         assert stop.is_set()
 
 
+@pytest.mark.parametrize("leads", [False, True], ids=["worker", "leader"])
+def test_loops_outlast_a_proxys_404(
+    cluster: Cluster, name: str, caplog: pytest.LogCaptureFixture, leads: bool
+) -> None:
+    stop = threading.Event()
+    with (
+        ThreadPoolExecutor() as threads,
+        Proxy(cluster.endpoints[0]) as proxy,
+        conclave.connect(proxy.endpoint) as client,
+    ):
+        run = client.election(name).lead if leads else client.queue(name).work
+        proxy.refusal = response(404, "<html>")
+        proxy.refuse_text.add(b"POST")
+        # An address that has never worked is a mistake.
+        with pytest.raises(conclave.Error, match="HTTP 404"):
+            run(print)
+        proxy.refuse_text.clear()
+        client.queue(name).put("x")
+        proxy.refuse_text.add(b"POST")
+        with pytest.raises(conclave.Error, match="HTTP 404"):
+            client.queue(name).put("y")
+        loop = threads.submit(lambda: run(lambda _: stop.set(), stop=stop))
+        until(lambda: loop.done() or "HTTP 404" in caplog.text)
+        proxy.refuse_text.clear()
+        loop.result(WAIT)
+        assert stop.is_set()
+
+
+def test_a_release_outlasts_a_proxys_404(
+    cluster: Cluster, name: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("DEBUG", "conclave")
+    with (
+        ThreadPoolExecutor() as threads,
+        Proxy(cluster.endpoints[0]) as proxy,
+        conclave.connect(proxy.endpoint) as client,
+    ):
+        proxy.refusal = response(404, "<html>")
+        proxy.refuse.add(b"/v1/lock/release")
+        release = threads.submit(client.lock(name).acquire().release)
+        until(lambda: release.done() or "HTTP 404" in caplog.text)
+        proxy.refuse.clear()
+        release.result(WAIT)
+        assert contenders(cluster, name) == 0
+
+
 @pytest.mark.parametrize("page", ["<html>", {"message": "too large"}], ids=["html", "json"])
 def test_a_proxys_413_is_final(cluster: Cluster, name: str, page: object) -> None:
     with Proxy(cluster.endpoints[0]) as proxy, conclave.connect(proxy.endpoint) as client:

@@ -29,7 +29,7 @@ from ._tasks import Tasks, log
 from ._threads import NativeThread, from_any_thread
 from ._transport import Transport
 from ._waits import Waits
-from ._wire import is_transient
+from ._wire import Unrouted, is_transient
 from .errors import Error, Unauthenticated
 
 T = TypeVar("T")
@@ -102,7 +102,7 @@ class Engine:
         if isinstance(error, Unauthenticated) and self.settings.token_file:
             # A file that has worked before may merely be replaced late.
             return self._has_opened
-        return is_transient(error)
+        return self._has_opened if isinstance(error, Unrouted) else is_transient(error)
 
     def post(self, callback: Callable[..., object], *arguments: object) -> bool:
         """Runs a callback on the loop, unless the client is closed."""

@@ -6,7 +6,7 @@ from contextlib import suppress
 
 import aiohttp
 
-from ._wire import Json, decode_error, invalid
+from ._wire import Json, Unrouted, decode_error, invalid
 from .errors import Error, Unavailable
 
 
@@ -31,7 +31,7 @@ async def refusal(response: aiohttp.ClientResponse) -> Error:
     if response.status == 413:
         return invalid(message, "REQUEST_TOO_LARGE")
     if response.status == 404:
-        message += " (the server may be too old for the HTTP API)"
+        return Unrouted(f"{message} (the server may be too old for the HTTP API)")
     is_transient = response.status in (408, 429) or response.status >= 500
     if is_transient and response.status not in (501, 505):
         return Unavailable(message, "", True)

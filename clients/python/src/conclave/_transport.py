@@ -4,6 +4,7 @@ import asyncio
 import errno
 import io
 import json
+import math
 import socket
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
@@ -17,7 +18,7 @@ from ._pools import Pool
 from ._responses import lines, parse, refusal
 from ._settings import Settings
 from ._tasks import Backoff, Interrupted, Scopes, Tasks, acquire, log
-from ._wire import Json, decode_error
+from ._wire import Json, Unrouted, decode_error
 from .errors import DeadlineExceeded, Error, Unauthenticated, Unavailable
 
 ATTEMPT_TIMEOUT = 3.0
@@ -219,7 +220,10 @@ class Transport:
                     may_have_applied or error.may_have_applied
                 )
                 is_unsafe = may_have_applied and not idempotent
-                if not isinstance(error, Unavailable) or is_unsafe or now() >= deadline:
+                # A release that failed for good would cost the session.
+                persists = isinstance(error, Unrouted) and path in URGENT and deadline == math.inf
+                is_temporary = persists or isinstance(error, Unavailable)
+                if not is_temporary or is_unsafe or now() >= deadline:
                     raise
                 log.debug("retrying %s: %s", path, error)
                 if isinstance(error.__cause__, Interrupted):

@@ -59,6 +59,10 @@ _BY_ETCD_MESSAGE: dict[str, tuple[type[errors.Error], str]] = {
 }
 
 
+class Unrouted(errors.Error):
+    """A 404 that is not Conclave's: a proxy may have no route, as during a deployment."""
+
+
 class Fence(Protocol):
     """Anything that can guard a write: a grant, a leadership or a `Guard`."""
 
