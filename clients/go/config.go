@@ -13,9 +13,9 @@ import (
 
 // Config describes how to reach a cluster.
 type Config struct {
-	// Endpoints are the members, as HOST:PORT or as http or https URLs. The client fails over only
-	// between these. If empty, they and any unset TLS settings and credentials come from the
-	// variables that the conclave command reads, such as CONCLAVE_ENDPOINTS.
+	// Endpoints are the members, as HOST:PORT or as http or https URLs; the default port is 2379.
+	// The client fails over only between these. If empty, they and any unset TLS settings and
+	// credentials come from the variables that the conclave command reads, such as CONCLAVE_ENDPOINTS.
 	Endpoints []string
 	// TLS enables TLS; see [LoadTLS]. Without it, https endpoints use the system's CAs.
 	TLS *tls.Config
@@ -83,9 +83,12 @@ func (c *Config) parseEndpoints() error {
 		} else if rest, ok := strings.CutPrefix(address, "http://"); ok {
 			address, plain = rest, endpoint
 		}
+		if !strings.ContainsAny(address, ":/") || strings.HasSuffix(address, "]") {
+			address += ":2379"
+		}
 		host, port, _ := net.SplitHostPort(address)
 		if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 || host == "" {
-			return newError(ErrInvalid, "the endpoint %q is not HOST:PORT or an http or https URL with a port", endpoint)
+			return newError(ErrInvalid, "the endpoint %q is not HOST[:PORT] or an http or https URL", endpoint)
 		}
 		addresses = append(addresses, address)
 	}

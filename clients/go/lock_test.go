@@ -185,7 +185,7 @@ func TestBadInputIsRejected(t *testing.T) {
 		errOf(client.Queue(name).Schedule(ctx, conclave.Schedule{Name: name, Cron: "often"})),
 		client.Queue(name).Work(ctx, nil),
 		client.Queue("").Work(ctx, func(context.Context, *conclave.Job) error { return nil }),
-		errOf(conclave.Connect(conclave.Config{Endpoints: []string{"localhost"}})),
+		errOf(conclave.Connect(conclave.Config{Endpoints: []string{"localhost:"}})),
 		errOf(conclave.Connect(conclave.Config{Endpoints: []string{"http://127.0.0.1:1", "https://127.0.0.1:1"}})),
 	} {
 		if !errors.Is(err, conclave.ErrInvalid) || conclave.MayHaveApplied(err) {

@@ -7,6 +7,7 @@ from harness import WAIT, contenders, until
 
 import conclave
 from conclave import Client, Conflict, Guard, LockLost, LockSpec, Loss, WaitTimeout
+from conclave._settings import resolve
 from conclave.testing import Cluster
 
 
@@ -150,9 +151,16 @@ def test_sequences_and_timestamps_increase(client: Client, name: str) -> None:
     assert client.timestamp() < client.timestamps(10)[-1] < client.timestamp()
 
 
+def test_endpoints_have_a_default_port() -> None:
+    urls = resolve("[::1],https://node/,[::1]:1", {}).urls
+    assert urls == ["http://[::1]:2379", "https://node:2379", "http://[::1]:1"]
+
+
 def test_bad_input_is_rejected(client: Client, name: str) -> None:
     for call in (
-        lambda: conclave.connect("no-port"),
+        lambda: conclave.connect("no-port:"),
+        lambda: conclave.connect("host/path"),
+        lambda: conclave.connect("::1"),
         lambda: conclave.connect([]),
         lambda: conclave.connect(ttl=0),
         lambda: client.lock("").acquire(),

@@ -124,6 +124,8 @@ def _split(endpoints: Endpoints) -> Sequence[str]:
 def _url(endpoint: str, scheme: str) -> str:
     endpoint = endpoint.strip().removesuffix("/")
     url = endpoint if "://" in endpoint else f"{scheme}://{endpoint}"
+    if url.endswith("]") or ":" not in url.partition("://")[2]:
+        url += ":2379"
     try:
         parts = urlsplit(url)
         is_valid = parts.scheme in ("http", "https") and parts.hostname and parts.port
@@ -131,7 +133,7 @@ def _url(endpoint: str, scheme: str) -> str:
             return url
     except ValueError:
         pass
-    raise invalid(f"the endpoint {endpoint!r} is not HOST:PORT or http(s)://HOST:PORT")
+    raise invalid(f"the endpoint {endpoint!r} is not HOST[:PORT] or http(s)://HOST[:PORT]")
 
 
 def _tls(cacert: str, cert: str, key: str) -> ssl.SSLContext:

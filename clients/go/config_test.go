@@ -1,0 +1,18 @@
+package conclave
+
+import "testing"
+
+func TestEndpointsHaveADefaultPort(t *testing.T) {
+	for endpoint, want := range map[string]string{
+		"[::1]": "[::1]:2379", "http://[::1]/": "[::1]:2379", "[::1]:1": "[::1]:1", "https://node": "node:2379",
+		"": "", "::1": "", "node:": "", "node/path": "", "http://": "",
+	} {
+		config, got := Config{Endpoints: []string{endpoint}}, ""
+		if config.parseEndpoints() == nil {
+			got = config.Endpoints[0]
+		}
+		if got != want {
+			t.Errorf("%q: got %q, want %q", endpoint, got, want)
+		}
+	}
+}
