@@ -158,8 +158,9 @@ def test_a_watch_leaves_a_hung_member_behind_one_address(monkeypatch: pytest.Mon
             assert events.next(WAIT).value == b"after"
 
 
+@pytest.mark.parametrize("endpoints", [1, 2])
 def test_a_take_that_the_client_ends_is_repeated_at_once(
-    cluster: Cluster, name: str, monkeypatch: pytest.MonkeyPatch
+    cluster: Cluster, name: str, monkeypatch: pytest.MonkeyPatch, endpoints: int
 ) -> None:
     pauses: list[Backoff] = []
 
@@ -169,7 +170,8 @@ def test_a_take_that_the_client_ends_is_repeated_at_once(
 
     monkeypatch.setattr("conclave._transport.SILENCE_MAX", 0.5)
     monkeypatch.setattr("conclave._transport.Backoff", Recorded)
-    with ThreadPoolExecutor() as threads, conclave.connect(cluster.endpoints[0]) as client:
+    addresses = cluster.endpoints[:1] * endpoints
+    with ThreadPoolExecutor() as threads, conclave.connect(addresses) as client:
         take = threads.submit(client.queue(name).take)
         until(lambda: len(set(pauses)) >= 3)
         number = client.queue(name).put("x")

@@ -242,10 +242,11 @@ class Transport:
         except Error:
             pass
 
-    def _silence_limit(self, failures: int) -> float | None:
+    def _silence_limit(self, failures: int) -> float:
         """When to repeat a wait, since probes may not reach the member that has it."""
         if len(self.settings.urls) > 1:
-            return None
+            # A relay may have dropped the connection, and still respond to TCP's keepalives.
+            return SILENCE_MAX
         # The address may be a balancer's even if only one member has responded so far.
         return min(MEMBER_MISSED * (failures + 1), SILENCE_MAX)
 
