@@ -699,6 +699,7 @@ fn commands_that_scan_many_keys_let_later_ones_run_in_between() {
     for _ in 0..3 {
         ask(&member, command::Body::Txn(scan.clone()), true);
     }
+    assert_eq!(wait_for(&mut member, 1), [true]);
     ask(&member, letter(b"a"), false);
-    assert_eq!(wait_for(&mut member, 4), [true, false, true, true]);
+    assert_eq!(wait_for(&mut member, 3), [true, false, true]);
 }
