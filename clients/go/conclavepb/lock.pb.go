@@ -45,7 +45,8 @@ type AcquireRequest struct {
 	Reentrant bool `protobuf:"varint,7,opt,name=reentrant,proto3" json:"reentrant,omitempty"`
 	// Who waits, for Lock.Deadlocks only; empty: the owner. A task that holds a lock of this session
 	// under another owner names that grant's party. At most 256 bytes. Ignored until all members of a
-	// cluster are upgraded to apply version 6.
+	// cluster are upgraded to apply version 6. With a party, the lock is a set of one: overwriting its
+	// key ends the grant, and etcd's Lock cannot join it.
 	Party         string `protobuf:"bytes,8,opt,name=party,proto3" json:"party,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
