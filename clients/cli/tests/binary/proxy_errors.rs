@@ -75,7 +75,7 @@ fn pass_to(cluster: &Cluster) -> String {
 #[tokio::test]
 async fn a_permanent_rejection_is_not_retried() {
     let Some(nginx) = Nginx::find() else { return };
-    for code in [400, 404, 405, 414, 431] {
+    for code in [400, 405, 414, 431] {
         let _process = nginx.start(&format!("return {code};")).await;
         let client = nginx.client();
         let on_stream = client.session(SessionOptions::default()).await.map(drop);
@@ -85,6 +85,22 @@ async fn a_permanent_rejection_is_not_retried() {
             assert!(error.to_string().contains(&format!("HTTP {code}")));
         }
     }
+}
+
+#[tokio::test]
+async fn a_release_outlasts_a_missing_route() {
+    let Some(nginx) = Nginx::find() else { return };
+    let cluster = Cluster::ready("missing-route", 1).await;
+    let process = nginx.start(&pass_to(&cluster)).await;
+    let session = cluster.session(&nginx.client(), TTL).await;
+    let held = session.lock("a").await.unwrap();
+    drop(process);
+    let process = nginx.start("return 404;").await;
+    let mut release = tokio::spawn(held.release());
+    assert!(timeout(Duration::from_secs(2), &mut release).await.is_err());
+    drop(process);
+    let _process = nginx.start(&pass_to(&cluster)).await;
+    timeout(TIMEOUT, release).await.unwrap().unwrap().unwrap();
 }
 
 #[tokio::test]

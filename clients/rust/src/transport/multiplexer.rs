@@ -318,7 +318,10 @@ impl CallStream {
             Err(status) if proxy::is_too_large(&status) && self.state().last_tag > 1 => {
                 Status::unavailable(status.message())
             }
-            Err(status) if proxy::is_rejection(&status) => status,
+            // A route may be missing briefly, and a release that failed would leak its grant.
+            Err(status) if proxy::is_rejection(&status) && status.code() != Code::Unimplemented => {
+                status
+            }
             // The status is about the stream, so it must not look like a rejection of the calls.
             Err(status) if status.code() != Code::Unavailable => {
                 Status::unavailable(format!("the call stream failed: {}", describe(&status)))
