@@ -20,7 +20,7 @@ const (
 )
 
 // attempt is one run of a handler. It is settled when its outcome is reported or it is abandoned,
-// which frees its slot.
+// which frees its slot unless the sending of its ack already has.
 type attempt struct {
 	worker     *worker
 	job        *Job
@@ -34,7 +34,7 @@ type attempt struct {
 func (w *worker) process(job *Job) {
 	if w.stopped.Err() != nil {
 		w.note(job, job.release())
-		w.settle()
+		w.settle(job)
 		return
 	}
 	a := &attempt{worker: w, job: job, returned: make(chan struct{})}
@@ -51,7 +51,7 @@ func (w *worker) process(job *Job) {
 		supervision.Stop()
 		close(a.returned)
 		if !a.isSettling.Swap(true) {
-			defer w.settle()
+			defer w.settle(job)
 		}
 		// A handler that was abandoned at the stop timeout still has its claim.
 		w.note(job, w.conclude(job, failure, context.Cause(a.ctx)))
@@ -113,6 +113,6 @@ func (a *attempt) supervise() {
 // beside that handler.
 func (a *attempt) abandon() {
 	if !a.isSettling.Swap(true) {
-		a.worker.settle()
+		a.worker.settle(a.job)
 	}
 }

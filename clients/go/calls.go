@@ -32,6 +32,8 @@ type caller struct {
 	lane  lane
 	// prepare runs before each attempt, with the failure of the previous one.
 	prepare func(*Error)
+	// onSent, if set, runs whenever an attempt is queued on a channel. Later calls are sent after it.
+	onSent func()
 }
 
 func (c *Client) idempotent() caller {

@@ -77,7 +77,7 @@ func (c caller) multiplex(ctx context.Context, l *link, token, method string, re
 	call := channelCall{err: errRetired}
 	for call.err == errRetired && ctx.Err() == nil {
 		ch = l.channelFor(token)
-		call = ch.call(ctx, named)
+		call = ch.call(ctx, named, c.onSent)
 	}
 	if call.err == errRetired {
 		call.err = status.FromContextError(ctx.Err()).Err()
@@ -138,7 +138,7 @@ func (l *link) isBacklogged() bool {
 }
 
 // call returns when there is a response, the stream has failed, or ctx has ended.
-func (ch *channel) call(ctx context.Context, request *pb.MethodCall) channelCall {
+func (ch *channel) call(ctx context.Context, request *pb.MethodCall, onSent func()) channelCall {
 	call := &channelCall{done: make(chan struct{})}
 	ch.mu.Lock()
 	if ch.isRetired {
@@ -148,6 +148,9 @@ func (ch *channel) call(ctx context.Context, request *pb.MethodCall) channelCall
 	tag := ch.enqueue(request, call)
 	ch.mu.Unlock()
 	ch.notify()
+	if onSent != nil {
+		onSent()
+	}
 	select {
 	case <-call.done:
 	case <-ctx.Done():

@@ -142,6 +142,14 @@ func withoutEffect(err error) error {
 	return err
 }
 
+// copyOf returns an error that its receiver may change.
+func copyOf(err error) error {
+	if failure, ok := err.(*Error); ok {
+		return new(*failure)
+	}
+	return err
+}
+
 func newError(reason Reason, format string, args ...any) *Error {
 	return &Error{Reason: reason, Message: fmt.Sprintf(format, args...)}
 }

@@ -2,18 +2,10 @@ package conclave
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	pb "conclave.example/conclave/conclavepb"
-)
-
-// The sizes that the cluster stores.
-const (
-	errorBytesMax  = 1024
-	resultBytesMax = 64 << 10
 )
 
 // Job is a claimed job. Only Heartbeat is safe for concurrent use.
@@ -37,6 +29,8 @@ type Job struct {
 	keepsResult bool
 	result      []byte
 	next        []NewJob
+	// freeSlot lets the worker take another job. Only its first call counts.
+	freeSlot func()
 }
 
 func newJob(q Queue, taken *pb.TakenJob, heartbeat time.Duration) *Job {
@@ -65,7 +59,7 @@ func (j *Job) Heartbeat(ctx context.Context) error {
 		return nil
 	}
 	extension := &pb.JobExtension{Claim: j.claim, TimeoutMs: millis(j.heartbeat)}
-	return j.report(ctx, &pb.FinishJobsRequest{Extensions: []*pb.JobExtension{extension}}, false)
+	return j.report(ctx, &pb.FinishJobsRequest{Extensions: []*pb.JobExtension{extension}}, featureBasic)
 }
 
 // verdict is a handler's error that says what becomes of the job.
@@ -97,60 +91,4 @@ func RetryAfter(delay time.Duration, err error) error {
 // attempt.
 func Snooze(delay time.Duration) error {
 	return &verdict{error: fmt.Errorf("snoozed for %v", delay), delay: new(millis(delay)), isSnoozed: true}
-}
-
-// complete acknowledges the job, with its result and the jobs that follow it.
-func (j *Job) complete() error {
-	jobs, isNewer, err := j.queue.messages(j.next...)
-	if err != nil {
-		return err
-	}
-	finish := &pb.FinishJobsRequest{Jobs: jobs, Guard: j.queue.guard}
-	switch {
-	case len(j.result) == 0:
-		finish.Acks = []*pb.JobClaim{j.claim}
-	case len(j.result) > resultBytesMax:
-		finish.Results = []*pb.JobResult{{Claim: j.claim, Dropped: true}}
-	default:
-		finish.Results = []*pb.JobResult{{Claim: j.claim, Result: j.result}}
-	}
-	// The result is sent even if the job had no retention, since the queue's may have been set since.
-	err = j.report(context.Background(), finish, isNewer || finish.Results != nil)
-	if finish.Results != nil && !j.keepsResult && (errors.Is(err, errUnimplemented) || errors.Is(err, errUpgradeUnfinished)) {
-		j.result = nil // The cluster is too old to keep results.
-		return j.complete()
-	}
-	return err
-}
-
-func (j *Job) fail(v *verdict) error {
-	if v.isSnoozed {
-		snooze := &pb.JobSnooze{Claim: j.claim, DelayMs: *v.delay}
-		return j.report(context.Background(), &pb.FinishJobsRequest{Snoozes: []*pb.JobSnooze{snooze}}, true)
-	}
-	// Invalid UTF-8 could not be sent, which would leave the job claimed.
-	text := v.Error()
-	text = strings.ToValidUTF8(text[:min(len(text), errorBytesMax)], "?")
-	nack := &pb.JobNack{Claim: j.claim, Error: text, DelayMs: v.delay, Dead: v.isDead}
-	return j.report(context.Background(), &pb.FinishJobsRequest{Nacks: []*pb.JobNack{nack}}, false)
-}
-
-// release requeues the job as if it had never been claimed.
-func (j *Job) release() error {
-	return j.report(context.Background(), &pb.FinishJobsRequest{Releases: []*pb.JobClaim{j.claim}}, false)
-}
-
-// report sends an update of the claim. For isNewer, see [Queue.messages].
-func (j *Job) report(ctx context.Context, finish *pb.FinishJobsRequest, isNewer bool) error {
-	response, err := askIn(ctx, j.queue.scope, laneReleases, func(r request) (*pb.FinishJobsResponse, error) {
-		finish.SessionId, finish.Number = r.session.id, r.number
-		if isNewer {
-			return pb.NewQueueClient(r).Complete(ctx, finish)
-		}
-		return pb.NewQueueClient(r).Finish(ctx, finish)
-	})
-	if len(response.GetStale()) > 0 {
-		return newError(ErrClaimLost, "the claim of job %d has ended", j.claim.Number)
-	}
-	return err
 }

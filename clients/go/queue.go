@@ -1,10 +1,8 @@
 package conclave
 
 import (
-	"cmp"
 	"context"
 	"strconv"
-	"time"
 
 	pb "conclave.example/conclave/conclavepb"
 )
@@ -17,30 +15,6 @@ type Queue struct {
 	scope scope
 	name  string
 	guard *pb.Guard
-}
-
-// NewJob is a job to enqueue. All fields are optional.
-type NewJob struct {
-	// Queue overrides the queue of the handle.
-	Queue string
-	// Body is at most 1 MiB.
-	Body    []byte
-	Headers map[string]string
-	// Priority orders ready jobs, highest first.
-	Priority int32
-	// Delay or Due, but not both, postpones the job.
-	Delay time.Duration
-	Due   time.Time
-	// Group makes jobs run one at a time, in the order of their enqueuing.
-	Group string
-	// Key deduplicates: while a job with this key is unfinished, and for KeepKey after it is done,
-	// its number is returned and nothing is enqueued.
-	Key     string
-	KeepKey time.Duration
-	// AttemptTimeout fails an attempt that takes longer. The default is the queue's.
-	AttemptTimeout time.Duration
-	// KeepResult retains the finished job for [Queue.Result]. The default is the queue's.
-	KeepResult time.Duration
 }
 
 // Queue returns a handle to the queue with this name.
@@ -60,55 +34,6 @@ func (q Queue) rejectGuard(method string) error {
 		return newError(ErrInvalid, "%s cannot be guarded; use a handle without a guard", method)
 	}
 	return nil
-}
-
-// Put enqueues a job and returns its number. It enqueues it once, even if responses are lost.
-func (q Queue) Put(ctx context.Context, job NewJob) (uint64, error) {
-	numbers, err := q.PutAll(ctx, job)
-	if err != nil {
-		return 0, err
-	}
-	return numbers[0], nil
-}
-
-// PutAll atomically enqueues up to 1,000 jobs and returns their numbers.
-func (q Queue) PutAll(ctx context.Context, jobs ...NewJob) ([]uint64, error) {
-	if len(jobs) == 0 {
-		return nil, nil
-	}
-	messages, isNewer, err := q.messages(jobs...)
-	if err != nil {
-		return nil, err
-	}
-	response, err := ask(ctx, q.scope, func(r request) (*pb.PutJobsResponse, error) {
-		put := pb.NewQueueClient(r).Put
-		if isNewer {
-			put = pb.NewQueueClient(r).Submit
-		}
-		return put(ctx, &pb.PutJobsRequest{SessionId: r.session.id, Number: r.number, Jobs: messages, Guard: q.guard})
-	})
-	return response.GetNumbers(), err
-}
-
-// messages converts jobs. isNewer tells that they have fields which an old member would silently
-// drop, and so need a method that it rejects.
-func (q Queue) messages(jobs ...NewJob) (messages []*pb.NewJob, isNewer bool, err error) {
-	for _, job := range jobs {
-		if min(job.KeepKey, job.AttemptTimeout, job.KeepResult) < 0 {
-			return nil, false, newError(ErrInvalid, "KeepKey, AttemptTimeout or KeepResult is negative")
-		}
-		message := &pb.NewJob{
-			Queue: cmp.Or(job.Queue, q.name), Body: job.Body, Headers: job.Headers, Priority: job.Priority,
-			DelayMs: millis(job.Delay), Group: job.Group, Key: job.Key, KeyKeptMs: millis(job.KeepKey),
-			AttemptTimeoutMs: millis(job.AttemptTimeout), ResultKeptMs: millis(job.KeepResult),
-		}
-		if !job.Due.IsZero() {
-			message.DueMs = uint64(max(job.Due.UnixMilli(), 1))
-		}
-		messages = append(messages, message)
-		isNewer = isNewer || job.AttemptTimeout > 0 || job.KeepResult > 0
-	}
-	return messages, isNewer, nil
 }
 
 // Result waits until a job is done and returns its result, which needs [NewJob.KeepResult]. It fails

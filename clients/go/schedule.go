@@ -26,13 +26,13 @@ func (q Queue) Schedule(ctx context.Context, schedule Schedule) ([]time.Time, er
 	if err := q.rejectGuard("Schedule"); err != nil {
 		return nil, err
 	}
-	jobs, isNewer, err := q.messages(schedule.Job)
+	jobs, needs, err := q.messages(schedule.Job)
 	if err != nil {
 		return nil, err
 	}
 	stub := pb.NewQueueClient(q.scope.client.idempotent())
 	declare := stub.Schedule
-	if isNewer {
+	if needs == featureResults {
 		declare = stub.Declare
 	}
 	response, err := declare(ctx, &pb.ScheduleJobRequest{

@@ -34,6 +34,8 @@ type Session struct {
 	life     context.Context
 	end      context.CancelCauseFunc
 	room     *room
+	puts     *merger[*pb.NewJob, *pb.PutJobsResponse]
+	acks     *merger[*pb.JobResult, *pb.FinishJobsResponse]
 	// failedRenewal is the last failure since a renewal was confirmed.
 	failedRenewal atomic.Pointer[Error]
 
@@ -61,6 +63,7 @@ func (c *Client) newSession(ctx context.Context, conn caller, options SessionOpt
 		return nil, err
 	}
 	s.scope, s.room = scope{client: c, fixed: s}, newRoom()
+	s.puts, s.acks = newPutMerger(s), newAckMerger(s)
 	s.confirm(sent)
 	life, end := context.WithCancelCause(c.life)
 	s.life, s.end = &checked{life, s.checkDeadline}, end

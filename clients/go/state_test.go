@@ -19,6 +19,22 @@ func HasNoRoomForWaits(s *Session) bool { return len(s.room.waits) == waitsMax }
 // ShortensCleanups spares tests from measuring a duration.
 func ShortensCleanups(c *Client) bool { return c.cleanupWait() < cleanupWait }
 
+// MergedCallsMax is how many calls of a kind must be in flight for items to gather.
+const MergedCallsMax = mergedCallsMax
+
+// UnsentPuts and UnsentAcks count the items that have gathered.
+func UnsentPuts(s *Session) int { return s.puts.countUnsent() }
+func UnsentAcks(s *Session) int { return s.acks.countUnsent() }
+
+func (m *merger[Item, Response]) countUnsent() (count int) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, b := range m.backlogs {
+		count += len(b.unsent)
+	}
+	return count
+}
+
 func TestOverloadDoesNotShortenCleanups(t *testing.T) {
 	var c Client
 	if c.noteFailure(nil, t.Context(), newError("OVERLOADED", "busy")); ShortensCleanups(&c) {

@@ -66,10 +66,12 @@ type worker struct {
 	handlers context.Context       // ends at the stop timeout
 	overdue  context.Context       // ends abortWait later
 	claims   *claims
-	// busy has a slot for each job that is unsettled or asked for, abandoned for each such handler.
+	// busy has a slot for each job that is asked for or whose outcome is still to be sent, and
+	// abandoned for each such handler.
 	busy, abandoned slots
 	// unsettled counts the attempts that Work waits for.
-	unsettled sync.WaitGroup
+	unsettled      sync.WaitGroup
+	unsettledCount atomic.Int64 // for the log
 }
 
 // Work claims jobs and runs handler for each. When ctx ends, it stops claiming, waits for the
@@ -132,13 +134,22 @@ func (w *worker) drain() {
 	select {
 	case <-settled:
 	case <-time.After(w.queue.scope.client.cleanupWait()):
-		w.log.Warn("conclave: the worker stops before the cluster has confirmed all outcomes", "jobs", len(w.busy))
+		w.log.Warn("conclave: the worker stops before the cluster has confirmed all outcomes", "jobs", w.unsettledCount.Load())
 	}
 }
 
-// settle frees the slot of an attempt.
-func (w *worker) settle() {
-	<-w.busy
+// start runs a job in a slot that was reserved.
+func (w *worker) start(job *Job) {
+	job.freeSlot = sync.OnceFunc(func() { <-w.busy })
+	w.unsettled.Add(1)
+	w.unsettledCount.Add(1)
+	go w.process(job)
+}
+
+// settle ends the worker's wait for an attempt.
+func (w *worker) settle(job *Job) {
+	job.freeSlot()
+	w.unsettledCount.Add(-1)
 	w.unsettled.Done()
 }
 
@@ -153,8 +164,7 @@ func (w *worker) claimJobs() error {
 			<-w.busy
 		}
 		for _, job := range jobs {
-			w.unsettled.Add(1)
-			go w.process(job)
+			w.start(job)
 		}
 		if err != nil && w.stopped.Err() == nil {
 			if !w.queue.scope.outlasts(err) {

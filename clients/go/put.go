@@ -1,0 +1,121 @@
+package conclave
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	pb "conclave.example/conclave/conclavepb"
+)
+
+// NewJob is a job to enqueue. All fields are optional.
+type NewJob struct {
+	// Queue overrides the queue of the handle.
+	Queue string
+	// Body is at most 1 MiB.
+	Body    []byte
+	Headers map[string]string
+	// Priority orders ready jobs, highest first.
+	Priority int32
+	// Delay or Due, but not both, postpones the job.
+	Delay time.Duration
+	Due   time.Time
+	// Group makes jobs run one at a time, in the order of their enqueuing.
+	Group string
+	// Key deduplicates: while a job with this key is unfinished, and for KeepKey after it is done,
+	// its number is returned and nothing is enqueued.
+	Key     string
+	KeepKey time.Duration
+	// AttemptTimeout fails an attempt that takes longer. The default is the queue's.
+	AttemptTimeout time.Duration
+	// KeepResult retains the finished job for [Queue.Result]. The default is the queue's.
+	KeepResult time.Duration
+}
+
+// Put enqueues a job and returns its number. It enqueues it once, even if responses are lost.
+// Concurrent calls may share a request, but each has its own outcome.
+func (q Queue) Put(ctx context.Context, job NewJob) (uint64, error) {
+	numbers, err := q.PutAll(ctx, job)
+	if err != nil {
+		return 0, err
+	}
+	return numbers[0], nil
+}
+
+// PutAll atomically enqueues up to 1,000 jobs and returns their numbers.
+func (q Queue) PutAll(ctx context.Context, jobs ...NewJob) ([]uint64, error) {
+	if len(jobs) == 0 {
+		return nil, nil
+	}
+	messages, needs, err := q.messages(jobs...)
+	if err != nil {
+		return nil, err
+	} else if len(messages) == 1 && q.guard == nil && isMergeable(messages[0]) {
+		return q.putMerged(ctx, messages[0], needs)
+	}
+	response, err := ask(ctx, q.scope, func(r request) (*pb.PutJobsResponse, error) {
+		return sendPut(ctx, r, &pb.PutJobsRequest{Jobs: messages, Guard: q.guard}, needs)
+	})
+	return response.GetNumbers(), err
+}
+
+// isMergeable reports whether a job is small, and unaffected by the other jobs of its request.
+func isMergeable(job *pb.NewJob) bool {
+	return job.Key == "" && proto.Size(job) <= itemBytesMax
+}
+
+func (q Queue) putMerged(ctx context.Context, job *pb.NewJob, needs feature) ([]uint64, error) {
+	s, err := q.scope.session(ctx)
+	if err != nil {
+		return nil, err
+	}
+	// The request may outlive this call, after which the caller may reuse the body and headers.
+	response, i, err := s.puts.ask(ctx, mergeKind{job.Queue, needs}, proto.CloneOf(job), proto.Size(job), nil)
+	if err != nil {
+		return nil, err
+	}
+	return []uint64{response.Numbers[i]}, nil
+}
+
+func newPutMerger(s *Session) *merger[*pb.NewJob, *pb.PutJobsResponse] {
+	send := func(ctx context.Context, r request, kind mergeKind, jobs []*pb.NewJob) (*pb.PutJobsResponse, error) {
+		return sendPut(ctx, r, &pb.PutJobsRequest{Jobs: jobs}, kind.needs)
+	}
+	return newMerger(s, laneCalls, send, func(job *pb.NewJob) *pb.NewJob { return &pb.NewJob{Queue: job.Queue} })
+}
+
+func sendPut(ctx context.Context, r request, put *pb.PutJobsRequest, needs feature) (*pb.PutJobsResponse, error) {
+	put.SessionId, put.Number = r.session.id, r.number
+	if needs == featureResults {
+		return pb.NewQueueClient(r).Submit(ctx, put)
+	}
+	return pb.NewQueueClient(r).Put(ctx, put)
+}
+
+// messages converts jobs, and tells what they need of a member.
+func (q Queue) messages(jobs ...NewJob) (messages []*pb.NewJob, needs feature, err error) {
+	for _, job := range jobs {
+		if min(job.KeepKey, job.AttemptTimeout, job.KeepResult) < 0 {
+			return nil, 0, newError(ErrInvalid, "KeepKey, AttemptTimeout or KeepResult is negative")
+		}
+		message := &pb.NewJob{
+			Queue: cmp.Or(job.Queue, q.name), Body: job.Body, Headers: job.Headers, Priority: job.Priority,
+			DelayMs: millis(job.Delay), Group: job.Group, Key: job.Key, KeyKeptMs: millis(job.KeepKey),
+			AttemptTimeoutMs: millis(job.AttemptTimeout), ResultKeptMs: millis(job.KeepResult),
+		}
+		if !job.Due.IsZero() {
+			message.DueMs = uint64(max(job.Due.UnixMilli(), 1))
+		}
+		messages, needs = append(messages, message), max(needs, job.needs())
+	}
+	return messages, needs, nil
+}
+
+func (job NewJob) needs() feature {
+	if job.AttemptTimeout > 0 || job.KeepResult > 0 {
+		return featureResults
+	}
+	return featureBasic
+}

@@ -1,0 +1,115 @@
+package conclave
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	pb "conclave.example/conclave/conclavepb"
+)
+
+// The sizes that the cluster stores.
+const (
+	errorBytesMax  = 1024
+	resultBytesMax = 64 << 10
+)
+
+// complete acknowledges the job, with its result and the jobs that follow it.
+func (j *Job) complete() error {
+	jobs, needs, err := j.queue.messages(j.next...)
+	if err != nil {
+		return err
+	}
+	ack := &pb.JobResult{Claim: j.claim, Result: j.result}
+	if len(j.result) > resultBytesMax {
+		ack.Result, ack.Dropped = nil, true
+	}
+	// The result is sent even if the job had no retention, since the queue's may have been set since.
+	if hasResult(ack) {
+		needs = max(needs, featureResults)
+	}
+	if len(jobs) == 0 && j.queue.guard == nil {
+		err = j.acknowledge(ack, needs)
+	} else {
+		// It may be rejected as a whole, so it is not merged, and the worker waits for its response.
+		finish := finishOf(ack)
+		finish.Jobs, finish.Guard = jobs, j.queue.guard
+		err = j.report(context.Background(), finish, needs)
+	}
+	if hasResult(ack) && !j.keepsResult && (errors.Is(err, errUnimplemented) || errors.Is(err, errUpgradeUnfinished)) {
+		j.result = nil // The cluster is too old to keep results.
+		return j.complete()
+	}
+	return err
+}
+
+func hasResult(ack *pb.JobResult) bool { return len(ack.Result) > 0 || ack.Dropped }
+
+func finishOf(acks ...*pb.JobResult) *pb.FinishJobsRequest {
+	finish := &pb.FinishJobsRequest{}
+	for _, ack := range acks {
+		if hasResult(ack) {
+			finish.Results = append(finish.Results, ack)
+		} else {
+			finish.Acks = append(finish.Acks, ack.Claim)
+		}
+	}
+	return finish
+}
+
+// acknowledge completes the job along with others. Its slot is free once the ack is on its way, so
+// the worker's next take does not wait for the response.
+func (j *Job) acknowledge(ack *pb.JobResult, needs feature) error {
+	kind := mergeKind{j.queue.name, needs}
+	response, _, err := j.queue.scope.fixed.acks.ask(context.Background(), kind, ack, len(ack.Result), j.freeSlot)
+	return j.outcome(response, err)
+}
+
+func newAckMerger(s *Session) *merger[*pb.JobResult, *pb.FinishJobsResponse] {
+	send := func(ctx context.Context, r request, kind mergeKind, acks []*pb.JobResult) (*pb.FinishJobsResponse, error) {
+		return sendFinish(ctx, r, finishOf(acks...), kind.needs)
+	}
+	return newMerger(s, laneReleases, send, func(ack *pb.JobResult) *pb.JobResult { return &pb.JobResult{Claim: ack.Claim} })
+}
+
+func (j *Job) fail(v *verdict) error {
+	if v.isSnoozed {
+		snooze := &pb.JobSnooze{Claim: j.claim, DelayMs: *v.delay}
+		return j.report(context.Background(), &pb.FinishJobsRequest{Snoozes: []*pb.JobSnooze{snooze}}, featureResults)
+	}
+	// Invalid UTF-8 could not be sent, which would leave the job claimed.
+	text := v.Error()
+	text = strings.ToValidUTF8(text[:min(len(text), errorBytesMax)], "?")
+	nack := &pb.JobNack{Claim: j.claim, Error: text, DelayMs: v.delay, Dead: v.isDead}
+	return j.report(context.Background(), &pb.FinishJobsRequest{Nacks: []*pb.JobNack{nack}}, featureBasic)
+}
+
+// release requeues the job as if it had never been claimed.
+func (j *Job) release() error {
+	return j.report(context.Background(), &pb.FinishJobsRequest{Releases: []*pb.JobClaim{j.claim}}, featureBasic)
+}
+
+// report sends an update of the claim in a request of its own.
+func (j *Job) report(ctx context.Context, finish *pb.FinishJobsRequest, needs feature) error {
+	return j.outcome(askIn(ctx, j.queue.scope, laneReleases, func(r request) (*pb.FinishJobsResponse, error) {
+		return sendFinish(ctx, r, finish, needs)
+	}))
+}
+
+// outcome returns what the result of a call means for this job.
+func (j *Job) outcome(response *pb.FinishJobsResponse, err error) error {
+	isOwn := func(stale *pb.JobClaim) bool { return stale.Number == j.claim.Number && stale.Token == j.claim.Token }
+	if slices.ContainsFunc(response.GetStale(), isOwn) {
+		return newError(ErrClaimLost, "the claim of job %d has ended", j.claim.Number)
+	}
+	return err
+}
+
+func sendFinish(ctx context.Context, r request, finish *pb.FinishJobsRequest, needs feature) (*pb.FinishJobsResponse, error) {
+	finish.SessionId, finish.Number = r.session.id, r.number
+	if needs == featureResults {
+		return pb.NewQueueClient(r).Complete(ctx, finish)
+	}
+	return pb.NewQueueClient(r).Finish(ctx, finish)
+}
