@@ -11,6 +11,8 @@ use crate::session_state::LossReason;
 pub(crate) const ERROR_DOMAIN: &str = "conclave.dev";
 /// The reason for a call that needs a newer version than some member runs.
 pub(crate) const UPGRADE_UNFINISHED: &str = "UPGRADE_UNFINISHED";
+/// How the message begins if a proxy rejects a request for its size.
+pub(crate) const TOO_LARGE: &str = "the request is too large";
 const OLDER_SERVER: &str = "the server is too old for this call; upgrade it";
 
 /// The error returned by a failed call.

@@ -3,6 +3,7 @@
 pub(crate) mod admin;
 pub(crate) mod claim_watch;
 pub(crate) mod job;
+pub(crate) mod merge;
 pub(crate) mod outcome;
 pub(crate) mod work;
 
@@ -16,7 +17,7 @@ use std::{
 
 use bytes::Bytes;
 use conclave_proto::v1::{
-    self, FinishJobsRequest, Guard, JobClaim, PutJobsRequest, TakeJobsRequest,
+    self, FinishJobsRequest, Guard, JobClaim, PutJobsRequest, RequestNumber, TakeJobsRequest,
 };
 use prost::Message;
 use tokio::time::Instant;
@@ -221,11 +222,16 @@ impl Queue {
 
     /// Enqueues a job.
     ///
+    /// Concurrent calls of one session share requests, if their jobs are small and have no key or
+    /// guard. Each still gets its own result, and a lone call is sent at once. If the future is
+    /// dropped, the job may or may not be enqueued.
+    ///
     /// # Errors
     /// [`Error::QueueFull`].
     pub async fn put(&self, job: impl Into<NewJob>) -> Result<PutJob, Error> {
-        let put = self.put_all([job]).await?;
-        put.first().copied().ok_or_else(no_number)
+        self.session.core().namespace.allow_queues()?;
+        let mut jobs = in_queues(std::iter::once(job.into()), &self.name)?;
+        merge::put(self, jobs.remove(0)).await
     }
 
     /// Atomically enqueues up to 1,000 jobs, 1.25 MiB in total. Returns a result for each job, in
@@ -240,17 +246,13 @@ impl Queue {
         let core = self.session.core();
         core.namespace.allow_queues()?;
         let jobs = in_queues(jobs.into_iter().map(Into::into), &self.name)?;
-        let method = jobs.iter().any(has_options).then_some("Queue/Submit");
-        let attempt = |number| {
-            let call = PutJobsRequest {
-                session_id: core.id(),
-                number: Some(number),
-                jobs: jobs.clone(),
-                guard: self.guard.clone(),
-            };
-            let call = Renamed(method, call);
-            long_poll(core.transport(), Some(LONG_CALL), Some(LONG_CALL), call)
-        };
+        self.send(&jobs).await
+    }
+
+    /// Enqueues jobs that name their queues, in a call of their own.
+    async fn send(&self, jobs: &[v1::NewJob]) -> Result<Vec<PutJob>, Error> {
+        let core = self.session.core();
+        let attempt = |number| attempt_put(core, number, jobs.to_vec(), self.guard.clone());
         let put = ask(core, attempt).await?;
         Ok(PutJob::all(put.numbers, &put.known))
     }
@@ -296,6 +298,24 @@ impl Queue {
     pub fn worker(&self) -> Worker {
         Worker::new(self.clone())
     }
+}
+
+/// Makes one attempt to enqueue jobs.
+async fn attempt_put(
+    core: &Core,
+    number: RequestNumber,
+    jobs: Vec<v1::NewJob>,
+    guard: Option<Guard>,
+) -> Result<v1::PutJobsResponse, Failed> {
+    let method = jobs.iter().any(has_options).then_some("Queue/Submit");
+    let call = PutJobsRequest {
+        session_id: core.id(),
+        number: Some(number),
+        jobs,
+        guard,
+    };
+    let call = Renamed(method, call);
+    long_poll(core.transport(), Some(LONG_CALL), Some(LONG_CALL), call).await
 }
 
 /// A request for jobs. Await it to claim them. Created by [`Queue::take`].
@@ -559,10 +579,6 @@ pub(crate) fn has_options(job: &v1::NewJob) -> bool {
 /// Rounds up, since 0 often means "never" or "the default".
 pub(crate) fn ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
-}
-
-fn no_number() -> Error {
-    crate::error::incomplete("numbers")
 }
 
 /// The headers of a job.

@@ -43,7 +43,7 @@ use crate::{
         barrier::Barrier, contention::Contended, counter::Counter, election::Campaign,
         lock::LockRequest, sequence::Sequence,
     },
-    queue::{Queue, claim_watch::ClaimWatch},
+    queue::{Queue, claim_watch::ClaimWatch, merge::Merger},
     session_state::{LossReason, SessionState, Status},
     transport::{CALL_TIMEOUT, Failed, Transport, connections::Api},
 };
@@ -104,6 +104,7 @@ pub(crate) struct Core {
     pub(crate) namespace: Namespace,
     pub(crate) window: Window,
     pub(crate) claims: ClaimWatch,
+    pub(crate) merger: Merger,
     life: Mutex<SessionInner>,
     status: watch::Sender<Status>,
     /// Wakes tasks that wait for the loss of the session or of a grant.
@@ -228,6 +229,7 @@ impl Session {
             namespace: client.namespace.clone(),
             window: Window::default(),
             claims: ClaimWatch::default(),
+            merger: Merger::default(),
             life: Mutex::new(SessionInner {
                 state,
                 requests,

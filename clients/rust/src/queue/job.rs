@@ -15,7 +15,7 @@ use conclave_proto::v1::{self, Guard, JobClaim, JobExtension, JobNack, JobResult
 use crate::{
     error::Error,
     queue::{
-        Headers, NewJob, PutJob, Queue, in_queues, ms,
+        Headers, NewJob, PutJob, Queue, in_queues, merge, ms,
         outcome::{self, ClaimEnd},
     },
     session::{Core, renewals::Renewable as _},
@@ -174,7 +174,7 @@ impl Claim {
         self.queue.session.lost().await
     }
 
-    /// Acknowledges the job, which deletes it.
+    /// Acknowledges the job, which deletes it. Concurrent acks of one session share requests.
     ///
     /// # Errors
     /// [`Error::ClaimLost`] if the claim had already ended; another worker may have the job.
@@ -219,7 +219,7 @@ impl Claim {
         };
         // From here on, the request completes even if this future is dropped.
         self.is_over = true;
-        let finished = finish.send(&self.queue.session).await;
+        let finished = self.send(finish).await;
         self.is_over = matches!(
             finished,
             Ok(_) | Err(Error::ClaimLost { .. } | Error::SessionLost(_))
@@ -315,7 +315,17 @@ impl Claim {
     /// Ends the claim with this report.
     async fn say(&mut self, finish: Finish) -> Result<(), Error> {
         self.is_over = true;
-        lost(&finish.send(&self.queue.session).await?)
+        lost(&self.send(finish).await?)
+    }
+
+    /// Sends a report on this claim alone. A plain ack may share its call with others.
+    async fn send(&self, finish: Finish) -> Result<v1::FinishJobsResponse, Error> {
+        match finish.acks[..] {
+            [claim] if finish.jobs.is_empty() && finish.guard.is_none() => {
+                merge::ack(&self.queue, claim).await
+            }
+            _ => finish.send(&self.queue.session).await,
+        }
     }
 
     fn acked(&self, result: Bytes) -> Finish {

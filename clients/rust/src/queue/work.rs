@@ -1,17 +1,22 @@
 //! A worker, which claims jobs from a queue and runs a handler for each.
 
 mod handler;
+mod running;
 
 use std::{fmt, future, pin::Pin, time::Duration};
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use tokio::{
     sync::watch,
-    task::{JoinError, JoinSet},
+    task::JoinError,
     time::{sleep, timeout},
 };
 
-use self::handler::Handler;
+use self::{
+    handler::Handler,
+    running::{Ack, Running},
+};
 use crate::{
     client::Client,
     error::{Error, UPGRADE_UNFINISHED},
@@ -186,7 +191,8 @@ impl Worker {
         }
     }
 
-    /// Runs up to this many jobs concurrently; the default is one.
+    /// Runs up to this many jobs concurrently; the default is one. A slot is free once its job's
+    /// ack is under way, so the worker may briefly hold up to twice as many claims.
     pub fn concurrency(mut self, jobs: usize) -> Worker {
         self.jobs = jobs.max(1);
         self
@@ -272,20 +278,20 @@ impl Worker {
         queue: &Queue,
         start: &mut impl FnMut(Job) -> Handler,
     ) -> Result<(), Error> {
-        let mut running = JoinSet::new();
+        let mut running = Running::new(self.jobs);
         let mut taking = None;
         let (phase, phases) = watch::channel(Phase::Claiming);
         let result = loop {
-            let free = self.jobs - running.len();
-            let taken = match free {
-                0 => None,
-                _ => Some(taking.get_or_insert_with(|| Box::pin(take(queue.clone(), free)))),
-            };
+            if taking.is_none() && running.free() > 0 {
+                running.settle().await?;
+                let free = running.free();
+                taking = (free > 0).then(|| Box::pin(take(queue.clone(), free)));
+            }
             tokio::select! {
                 biased;
                 limit = &mut self.stop => break Ok(limit),
-                Some(done) = running.join_next() => over(done)?,
-                claims = async { taken.expect("a slot is free").await }, if free > 0 => {
+                Some(progress) = running.next() => progress?,
+                claims = async { taking.as_mut().expect("checked by `if`").await }, if taking.is_some() => {
                     taking = None;
                     let claims = match claims {
                         Ok(claims) => claims,
@@ -322,9 +328,9 @@ impl Worker {
 }
 
 /// Waits until all jobs are reported.
-async fn drain(queue: &Queue, running: &mut JoinSet<Result<(), Error>>) -> Result<(), Error> {
-    while let Some(done) = running.join_next().await {
-        over(done)?;
+async fn drain(queue: &Queue, running: &mut Running) -> Result<(), Error> {
+    while let Some(progress) = running.next().await {
+        progress?;
     }
     // The process may exit now, which must not cost unstarted jobs an attempt.
     queue.withdrawn().await;
@@ -353,30 +359,43 @@ fn passes(error: &Error) -> bool {
 }
 
 /// Ignores a panic: dropping the claim has failed the job, and other jobs continue.
-fn over(done: Result<Result<(), Error>, JoinError>) -> Result<(), Error> {
-    done.unwrap_or(Ok(()))
+fn over<T: Default>(done: Result<Result<T, Error>, JoinError>) -> Result<T, Error> {
+    done.unwrap_or_else(|_| Ok(T::default()))
 }
 
-/// Waits for one job's handler and reports the result. Fails only if the session is lost.
+/// Waits for one job's handler and reports the result. Returns an ack that is still under way.
+/// Fails only if the session is lost.
 async fn finish(
     claim: Claim,
     mut handler: Handler,
     grace: Duration,
     mut phases: watch::Receiver<Phase>,
-) -> Result<(), Error> {
+) -> Result<Option<Ack>, Error> {
     let done = tokio::select! {
         biased;
         done = handler.ended() => done,
-        end = claim.cancelled() => return outlived(claim, end, handler, grace).await,
+        end = claim.cancelled() => return outlived(claim, end, handler, grace).await.map(|()| None),
         () = async { drop(phases.wait_for(|it| *it == Phase::Overdue).await) } => {
             tracing::warn!(job = claim.number(), "the stop timeout has elapsed; dropping the handler");
             // A task of its own, since a handler that blocks its thread outlasts the worker.
-            return over(tokio::spawn(abort(claim, handler, phases)).await);
+            return over(tokio::spawn(abort(claim, handler, phases)).await).map(|()| None);
         }
     };
     match done {
-        Ok(next) => report(claim, next, phases).await,
-        Err(error) => fail(claim, error).await,
+        // Follow-up jobs may have to wait for room, which must hold up the worker.
+        Ok(Next {
+            verdict: Verdict::Done(result),
+            jobs,
+        }) if jobs.is_empty() => {
+            let mut ack: Ack = Box::pin(complete(claim, result, jobs, phases));
+            // The first poll sends it, even if the worker is then dropped.
+            match (&mut ack).now_or_never() {
+                Some(acked) => acked.map(|()| None),
+                None => Ok(Some(ack)),
+            }
+        }
+        Ok(next) => report(claim, next, phases).await.map(|()| None),
+        Err(error) => fail(claim, error).await.map(|()| None),
     }
 }
 

@@ -7,7 +7,7 @@ use tonic::{
 };
 use tonic_types::{ErrorDetails, StatusExt as _};
 
-use crate::error::{AuthFailure, ERROR_DOMAIN};
+use crate::error::{AuthFailure, ERROR_DOMAIN, TOO_LARGE};
 
 /// Marks a status as a proxy's permanent rejection.
 const REJECTED_HEADER: &str = "conclave-proxy-rejected";
@@ -26,7 +26,7 @@ pub(super) fn status_of<B>(response: &Response<B>) -> Option<Status> {
     let mut status = match code {
         StatusCode::PAYLOAD_TOO_LARGE => Status::with_error_details(
             Code::InvalidArgument,
-            format!("the request is too large: {message}"),
+            format!("{TOO_LARGE}: {message}"),
             ErrorDetails::with_error_info("INVALID_ARGUMENT", ERROR_DOMAIN, []),
         ),
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {

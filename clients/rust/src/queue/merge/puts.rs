@@ -1,0 +1,178 @@
+//! Merges small puts whose results do not depend on the other jobs of their call.
+
+use std::{
+    slice,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use conclave_proto::v1::NewJob;
+use futures_util::future::join_all;
+use prost::Message as _;
+use tokio::{sync::oneshot, task::yield_now};
+
+use super::{Entry, received};
+use crate::{
+    error::{Error, Failure, TOO_LARGE, incomplete},
+    queue::{JOBS_MAX, PutJob, Queue, attempt_put},
+    session::{Core, numbered::ask_now, renewals::Renewable as _},
+};
+
+/// A larger job gets a call of its own.
+const JOB_BYTES_MAX: usize = 8_000;
+/// The size of a merged call, which is small enough for the shared stream.
+const CALL_BYTES_MAX: usize = 30 << 10;
+/// The most bytes that framing adds to a job.
+const FRAMING_BYTES: usize = 3;
+
+type Put = Entry<NewJob, PutJob>;
+
+/// Enqueues a job that names its queue. Dropping the future drops the job if it is still unsent.
+pub(crate) async fn put(queue: &Queue, job: NewJob) -> Result<PutJob, Error> {
+    let core = queue.session.core();
+    if queue.guard.is_some() || !may_merge(&job) {
+        return alone(queue, &job).await;
+    }
+    match join(core, job) {
+        Place::First(job) => {
+            let _turn = Turn(core, &job.queue);
+            alone(queue, &job).await
+        }
+        Place::NextRound(result) => received(result).await,
+    }
+}
+
+fn may_merge(job: &NewJob) -> bool {
+    job.key.is_empty() && job.encoded_len() <= JOB_BYTES_MAX
+}
+
+async fn alone(queue: &Queue, job: &NewJob) -> Result<PutJob, Error> {
+    let put = queue.send(slice::from_ref(job)).await?;
+    put.first().copied().ok_or_else(|| incomplete("numbers"))
+}
+
+#[expect(clippy::large_enum_variant, reason = "it is matched at once")]
+enum Place {
+    /// The lane was idle, so the caller sends its job itself.
+    First(NewJob),
+    NextRound(oneshot::Receiver<Result<PutJob, Error>>),
+}
+
+fn join(core: &Core, job: NewJob) -> Place {
+    let mut lanes = core.merger.puts.lock();
+    let Some(round) = lanes.get_mut(&job.queue) else {
+        lanes.insert(job.queue.clone(), Vec::new());
+        return Place::First(job);
+    };
+    // During an outage, callers with deadlines must not pile up jobs.
+    if round.len() == round.capacity() {
+        round.retain(is_awaited);
+        round.reserve(round.len());
+    }
+    let (caller, result) = oneshot::channel();
+    round.push(Entry { item: job, caller });
+    Place::NextRound(result)
+}
+
+fn is_awaited(put: &Put) -> bool {
+    !put.caller.is_closed()
+}
+
+/// The first caller's hold on a queue's lane. Dropping it starts the next round, if there is one.
+struct Turn<'a>(&'a Arc<Core>, &'a str);
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        let Turn(core, queue) = *self;
+        let mut lanes = core.merger.puts.lock();
+        if lanes.get(queue).is_none_or(Vec::is_empty) {
+            lanes.remove(queue);
+            return;
+        }
+        drop(lanes);
+        let serving = serve(Arc::clone(core), queue.to_owned());
+        core.transport().runtime().spawn(serving);
+    }
+}
+
+/// Sends rounds until the lane is idle.
+async fn serve(core: Arc<Core>, queue: String) {
+    while let Some(round) = core.merger.puts.next_round(&queue) {
+        join_all(
+            calls(round)
+                .into_iter()
+                .map(|puts| send_or_split(&core, puts)),
+        )
+        .await;
+        // Let the callers that were just woken join the next round.
+        yield_now().await;
+    }
+}
+
+/// Divides a round into calls.
+fn calls(round: Vec<Put>) -> Vec<Vec<Put>> {
+    let (mut calls, mut room) = (Vec::<Vec<Put>>::new(), 0);
+    for put in round {
+        let bytes = put.item.encoded_len() + FRAMING_BYTES;
+        match calls.last_mut() {
+            Some(call) if bytes <= room && call.len() < JOBS_MAX => call.push(put),
+            _ => {
+                calls.push(vec![put]);
+                room = CALL_BYTES_MAX;
+            }
+        }
+        room -= bytes;
+    }
+    calls
+}
+
+async fn send_or_split(core: &Core, puts: Vec<Put>) {
+    let rejected = send(core, puts).await;
+    join_all(rejected.into_iter().map(|put| send(core, vec![put]))).await;
+}
+
+/// Makes one call and responds to its callers. If several puts were definitely rejected, perhaps
+/// for only one of them, returns them instead.
+async fn send(core: &Core, mut puts: Vec<Put>) -> Vec<Put> {
+    let _room = core.window.call().await;
+    puts.retain(is_awaited);
+    if puts.is_empty() {
+        return puts;
+    }
+    let is_uncertain = AtomicBool::new(false);
+    let attempt = |number| {
+        let jobs = puts.iter().map(|put| put.item.clone()).collect();
+        let attempt = attempt_put(core, number, jobs, None);
+        async {
+            attempt.await.inspect_err(|failed| {
+                let is_unknown = matches!(failed.failure, Failure::Unknown { .. });
+                is_uncertain.fetch_or(is_unknown, Ordering::Relaxed);
+            })
+        }
+    };
+    let results = match ask_now(core, attempt).await {
+        Err(error) if puts.len() > 1 && is_definite(&error, is_uncertain.into_inner()) => {
+            return puts;
+        }
+        response => response.map(|it| PutJob::all(it.numbers, &it.known)),
+    };
+    for (index, put) in puts.into_iter().enumerate() {
+        put.respond(match &results {
+            Ok(all) => all.get(index).copied().ok_or_else(|| incomplete("numbers")),
+            Err(error) => Err(error.clone()),
+        });
+    }
+    Vec::new()
+}
+
+/// Whether no attempt was applied. `is_uncertain`: an earlier attempt had no known outcome.
+fn is_definite(error: &Error, is_uncertain: bool) -> bool {
+    match error {
+        // A retry of an applied call would have succeeded, unless a proxy stopped it.
+        Error::QueueFull { .. } => true,
+        Error::InvalidArgument { message, .. } if !message.starts_with(TOO_LARGE) => true,
+        error => !is_uncertain && !error.may_have_applied(),
+    }
+}
