@@ -10,6 +10,7 @@ mod queue;
 mod sessions;
 mod tally;
 mod tso;
+mod workers;
 
 use std::time::Duration;
 
@@ -36,7 +37,10 @@ pub(crate) async fn run(args: BenchArgs, global: Global) -> Result<u8, Failure> 
         BenchCommand::Lock(load) => contention::run(load.into(), global).await,
         BenchCommand::Election(load) => contention::run(load.into(), global).await,
         BenchCommand::Kv(load) => kv::run(load, global).await,
-        BenchCommand::Queue(load) => queue::run(load, global).await,
+        BenchCommand::Queue(load) => match load.workers {
+            Some(workers) => workers::run(load, workers, global).await,
+            None => queue::run(load, global).await,
+        },
         BenchCommand::Tso(load) => tso::run(load, global).await,
         BenchCommand::Sessions(load) => sessions::run(load, global).await,
     }

@@ -38,6 +38,7 @@ mod namespaces;
 mod overload;
 mod proxy_errors;
 mod queue_command;
+mod queue_merging;
 mod queue_policies;
 mod queue_workers;
 mod readiness;

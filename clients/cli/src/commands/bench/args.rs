@@ -31,7 +31,7 @@ pub(crate) enum BenchCommand {
     Kv(BenchKv),
     /// Enqueue, claim and acknowledge jobs.
     #[command(
-        after_help = "One operation is a batch of jobs enqueued, claimed and acknowledged, by clients that\nshare a queue. Verifies that claims are exclusive and that none ends\nunexpectedly. Exit 0 only if ops > 0 and violations = 0.\n\nExamples:\n  conclave bench queue --clients 64 --seconds 10\n  conclave bench queue --batch 64 --size 1000 -o json\n  conclave bench queue --waiting 1000000          (while a million jobs wait)"
+        after_help = "One operation is a batch of jobs enqueued, claimed and acknowledged, by clients that\nshare a queue. Verifies that claims are exclusive and that none ends\nunexpectedly. Exit 0 only if ops > 0 and violations = 0.\n\nWith --workers, producers and a worker share one client and session, as in an\napplication, so the client merges their calls. One operation is a job, timed from\nits put to its run. Verifies that each job runs once and is acknowledged.\n\nExamples:\n  conclave bench queue --clients 64 --seconds 10\n  conclave bench queue --clients 64 --workers 64\n  conclave bench queue --batch 64 --size 1000 -o json\n  conclave bench queue --waiting 1000000          (while a million jobs wait)"
     )]
     Queue(BenchQueue),
     /// Get timestamps.
@@ -118,6 +118,9 @@ pub(crate) struct BenchQueue {
     /// Run duration.
     #[arg(long, default_value = "10", value_parser = duration::parse)]
     pub(crate) seconds: Duration,
+    /// Run one worker with this concurrency; --clients are then producers that put one job per call.
+    #[arg(long, value_name = "N", conflicts_with_all = ["batch", "waiting", "delayed", "connections"], value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    pub(crate) workers: Option<u32>,
     /// Jobs per request.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub(crate) batch: u32,
