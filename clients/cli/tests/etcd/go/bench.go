@@ -21,12 +21,16 @@ import (
 const clientsPerConnection = 8
 
 // benchQueue prints the throughput, in jobs per second, of etcd's queue recipe, beanstalkd or NATS
-// JetStream. Each client enqueues, claims and acknowledges a job in a loop.
+// JetStream. Each client enqueues, claims and acknowledges a job in a loop; see also benchPipeline.
 //
 //	go-client bench-queue etcd|beanstalkd ADDRESS[,ADDRESS] CLIENTS SECONDS
 //	go-client bench-queue jetstream ADDRESS,ADDRESS,ADDRESS CLIENTS SECONDS [-connections N] [-next] [-spread]
 func benchQueue(arguments []string) {
 	system, addresses := arguments[0], strings.Split(arguments[1], ",")
+	if system == "jetstream-workers" || system == "rabbitmq-workers" {
+		benchPipeline(system, addresses, arguments[2:])
+		os.Exit(0)
+	}
 	if system == "jetstream" {
 		jobs := benchJetStream(addresses, arguments[2], arguments[3], arguments[4:])
 		fmt.Printf("%s: %.0f jobs a second\n", system, jobs)

@@ -10,6 +10,8 @@ require (
 	google.golang.org/grpc v1.83.2
 )
 
+require github.com/rabbitmq/amqp091-go v1.17.0
+
 require (
 	github.com/VividCortex/ewma v1.2.0 // indirect
 	github.com/beorn7/perks v1.0.1 // indirect

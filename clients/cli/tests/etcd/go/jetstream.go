@@ -4,7 +4,6 @@ import (
 	"context"
 	"flag"
 	"fmt"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -34,7 +33,6 @@ func benchJetStream(addresses []string, clients, seconds string, options []strin
 	delivered := make(chan jetstream.Msg, 1<<16)
 	var taken sync.Map
 	var acknowledged atomic.Uint64
-	body := []byte(strings.Repeat("x", 100))
 	cycles := make([]func() bool, *connections)
 	for at := range cycles {
 		js := connectJetStream(addresses[at%len(addresses)])
@@ -47,7 +45,7 @@ func benchJetStream(addresses []string, clients, seconds string, options []strin
 			take = func() (jetstream.Msg, error) { return <-delivered, nil }
 		}
 		cycles[at] = func() bool {
-			_, err := js.Publish(ctx, workQueue, body)
+			_, err := js.Publish(ctx, workQueue, jobBody)
 			must(err)
 			job, err := take()
 			must(err)
@@ -72,6 +70,34 @@ func benchJetStream(addresses []string, clients, seconds string, options []strin
 		return err
 	})
 	return jobs
+}
+
+// prefetchedStream is that work queue, used through one connection to its leader.
+type prefetchedStream struct {
+	js        jetstream.JetStream
+	delivered chan jetstream.Msg
+}
+
+func newPrefetchedStream(addresses []string) prefetchedStream {
+	_, leader := createWorkQueue(addresses)
+	s := prefetchedStream{connectJetStream(leader), make(chan jetstream.Msg)}
+	consumer, err := s.js.Consumer(context.Background(), workQueue, workQueue)
+	must(err)
+	_, err = consumer.Consume(func(job jetstream.Msg) { s.delivered <- job })
+	must(err)
+	return s
+}
+
+func (s prefetchedStream) put() {
+	_, err := s.js.Publish(context.Background(), workQueue, jobBody)
+	must(err)
+}
+
+func (s prefetchedStream) work(done func()) {
+	for job := range s.delivered {
+		must(job.DoubleAck(context.Background()))
+		done()
+	}
 }
 
 // createWorkQueue creates the stream and its consumer, and lets one server lead both. It returns
