@@ -184,8 +184,12 @@ impl Process {
     }
 
     /// Waits for the process to exit.
-    pub async fn ended(mut self) -> Ended {
-        let status = ended(&mut self.child).await;
+    pub async fn ended(self) -> Ended {
+        self.ended_within(TIMEOUT).await
+    }
+
+    pub async fn ended_within(mut self, timeout: Duration) -> Ended {
+        let status = ended(&mut self.child, timeout).await;
         Ended {
             code: status,
             stdout: fs::read_to_string(&self.stdout).unwrap(),
@@ -205,8 +209,8 @@ fn pid(child: &Child) -> Pid {
     Pid::from_raw(child.id().try_into().unwrap()).unwrap()
 }
 
-async fn ended(child: &mut Child) -> i32 {
-    let until = Instant::now() + TIMEOUT;
+async fn ended(child: &mut Child, timeout: Duration) -> i32 {
+    let until = Instant::now() + timeout;
     loop {
         if let Some(status) = child.try_wait().unwrap() {
             return status
@@ -461,7 +465,7 @@ impl Cluster {
     /// Waits for a server to exit and returns its exit code.
     pub async fn ended(&mut self, node: usize) -> i32 {
         let mut server = self.servers[node].take().expect("it runs");
-        ended(&mut server).await
+        ended(&mut server, TIMEOUT).await
     }
 
     pub fn pid(&self, node: usize) -> u32 {

@@ -4,6 +4,7 @@
 use std::{
     path::Path,
     process::{Command, Stdio},
+    time::Duration,
 };
 
 use conclave_testkit::Etcd;
@@ -19,6 +20,9 @@ pub const PROGRAM: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/../../target/tools/etcd-3.7/go-client"
 );
+
+/// The program detects hangs itself. It makes several hundred writes in sequence, each with a sync.
+const RUN_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub fn is_installed() -> bool {
     let is_installed = Path::new(PROGRAM).exists();
@@ -43,7 +47,9 @@ pub async fn printed_with(endpoints: &[String], variables: &Variables) -> String
         .arg(endpoints.join(","))
         .envs(variables.iter().cloned())
         .stdin(Stdio::null());
-    let ended = Process::start(directory.path(), &mut command).ended().await;
+    let ended = Process::start(directory.path(), &mut command)
+        .ended_within(RUN_TIMEOUT)
+        .await;
     assert_eq!(ended.code, 0, "{ended:?}");
     assert!(ended.stdout.ends_with("\ndone\n"), "{ended:?}");
     ended.stdout

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"runtime/debug"
 	"strings"
 	"time"
 
@@ -14,7 +15,7 @@ import (
 	"go.etcd.io/etcd/client/v3/concurrency"
 )
 
-// A run takes a few seconds. After this timeout it counts as hung, and stack traces show where.
+// A step that takes this long counts as hung, and stack traces show where.
 const patience = 25 * time.Second
 
 // run is one run against a cluster.
@@ -23,6 +24,8 @@ type run struct {
 	client *clientv3.Client
 	// The revision before the first write.
 	start int64
+	// Reset after each step, so that a slow machine is not taken for a hang.
+	watchdog *time.Timer
 }
 
 func main() {
@@ -44,7 +47,8 @@ func main() {
 	if os.Args[1] == "namespace" {
 		inNamespace(os.Args[2:])
 	}
-	time.AfterFunc(patience, func() { panic("it hangs") })
+	debug.SetTraceback("all")
+	watchdog := time.AfterFunc(patience, func() { panic("it hangs") })
 	if os.Args[1] == "naming" {
 		naming(os.Args[2:])
 		return
@@ -66,7 +70,7 @@ func main() {
 	}
 	client, err := clientv3.New(config)
 	must(err)
-	r := run{ctx: context.Background(), client: client}
+	r := run{ctx: context.Background(), client: client, watchdog: watchdog}
 	r.start = r.revision()
 	for _, part := range []func(){
 		r.mutex, r.lostSession, r.election, r.memory,
@@ -74,6 +78,7 @@ func main() {
 		r.remains,
 	} {
 		part()
+		watchdog.Reset(patience)
 	}
 	must(client.Close())
 	fmt.Println("done")
