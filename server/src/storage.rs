@@ -430,6 +430,19 @@ mod tests {
         ));
     }
 
+    /// Another test's child process shares this process's file locks until it calls `exec`.
+    fn reopen(settings: &Settings) -> Result<Storage, StorageError> {
+        for _ in 0..1_000 {
+            match Storage::open(settings) {
+                Err(StorageError::InUse { .. }) => {
+                    std::thread::sleep(std::time::Duration::from_millis(10))
+                }
+                opened => return opened,
+            }
+        }
+        panic!("the data directory stays locked");
+    }
+
     #[test]
     fn a_data_directory_is_locked_and_tied_to_its_cluster_token() {
         let scratch = Scratch::new("storage");
@@ -446,7 +459,7 @@ mod tests {
         ));
         let identity = first.recovered.identity.clone();
         drop(first);
-        let again = Storage::open(&settings).unwrap();
+        let again = reopen(&settings).unwrap();
         assert_eq!(again.recovered.identity, identity);
         drop(again);
         let initial_cluster_token = "other".to_owned();
@@ -457,7 +470,7 @@ mod tests {
         .validate()
         .unwrap();
         assert!(matches!(
-            Storage::open(&other),
+            reopen(&other),
             Err(StorageError::OtherCluster { .. })
         ));
     }
