@@ -84,6 +84,9 @@ pub const PARTIES_SINCE: u32 = 6;
 /// From this apply version on, a wait for jobs is parked while no call is open for it.
 pub const PARKING_SINCE: u32 = 6;
 
+/// The apply version that added queue ordering, batches, replacing jobs, and attempts per job.
+pub const ORDERING_SINCE: u32 = 6;
+
 /// The highest apply version that this binary supports. The version determines command semantics:
 /// code branches on the one that the cluster has agreed on in the log.
 ///
@@ -94,8 +97,8 @@ pub const PARKING_SINCE: u32 = 6;
 /// - 5: one permission rule for leases and sessions, short revisions after a restore, large
 ///   commands, queue policies and results, opening sessions at the quota, shared locks, sets of
 ///   locks, barriers, and counter updates without a session.
-/// - 6: parked waits for jobs, parties of locks and barriers, a changed rate keeps the spent tokens,
-///   and a grant that an etcd call has joined cannot be downgraded.
+/// - 6: parked waits for jobs, ordered queues, parties of locks and barriers, a changed rate keeps
+///   the spent tokens, and a grant that an etcd call has joined cannot be downgraded.
 ///
 /// Versions 1 to 5 are frozen: 0.1.0 has 1, 0.1.1 has 4 and 0.1.2 has 5. A change to what applying
 /// does, even a bug fix, must take effect only from version 6.

@@ -229,6 +229,8 @@ pub const JOBS_PUT_BYTES_MAX: usize = 5 << 18;
 pub const JOB_HEADERS_BYTES_MAX: usize = 16 << 10;
 /// Bytes of a job's group, key or error message.
 pub const JOB_LABEL_BYTES_MAX: usize = 1_024;
+/// Batches that one job awaits.
+pub const JOB_AWAITED_MAX: usize = 16;
 /// Bytes of a job's result. A longer one is dropped.
 pub const JOB_RESULT_BYTES_MAX: usize = 64 << 10;
 /// Retained jobs and results may use 1/n of the quota: a quarter of the share for all records.

@@ -12,6 +12,7 @@ use crate::name::percent_encode;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Kind {
     Barrier,
+    Batch,
     Counter,
     Queue,
     Schedule,
@@ -21,6 +22,7 @@ impl Kind {
     fn prefix(self) -> &'static str {
         match self {
             Self::Barrier => "_conclave/barrier/",
+            Self::Batch => "_conclave/batch/",
             Self::Counter => "_conclave/counter/",
             Self::Queue => "_conclave/queue/",
             Self::Schedule => "_conclave/schedule/",

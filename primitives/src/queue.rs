@@ -1,8 +1,11 @@
 //! Job queues. Each job is delivered to one worker at a time until it is completed.
 //!
 //! **Rules.**
-//! - Jobs run by descending priority, and in FIFO order within a priority. Jobs of one group run
-//!   sequentially in FIFO order, regardless of priority.
+//! - Jobs run by descending priority, and in FIFO order within a priority. Jobs of one group start
+//!   in FIFO order, regardless of priority, and by default one at a time. A queue can make groups
+//!   take turns, and a dead job halt its group.
+//! - A job can be held until batches of other jobs have finished. A job with a unique key can be
+//!   replaced, and then runs again even if it was claimed.
 //! - A claim has a token. A worker can complete, fail or extend a job only while its claim is
 //!   valid. The claim ends with the worker's session, on timeout, or when the job is completed or
 //!   failed.
@@ -20,14 +23,22 @@
 //! waits while the limits allow a job to be claimed. A job stays until it is completed or deleted.
 
 mod access;
+mod batch_index;
+mod batches;
 mod calendar;
+mod claim_order;
 mod claims;
 mod commands;
+mod conflict;
+mod entry;
+mod group;
 mod index;
 mod one;
 mod parking;
+mod progress;
 mod queries;
 mod rate;
+mod replace;
 mod reports;
 mod results;
 mod retries;
@@ -39,7 +50,7 @@ mod totals;
 
 use bytes::Bytes;
 use conclave_core::{
-    PARKING_SINCE,
+    ORDERING_SINCE, PARKING_SINCE,
     auth::{Denied, Permit},
     ids::{LogTime, Revision, SessionId},
     keyspace::{Keyspace, Record},
@@ -58,6 +69,7 @@ pub(crate) use self::stored::is_well_formed;
 pub use self::{
     calendar::{Calendar, Interval, more_dates, upcoming},
     commands::Numbers,
+    conflict::Conflict,
     index::JobNumber,
     queries::{JobInfo, Query, QueryResult, QueueInfo, Which},
     retries::TIMED_OUT,
@@ -80,6 +92,9 @@ use crate::{
 /// The apply version that adds queue policies, results and totals. It also makes schedules keep
 /// their run times when redeclared, and respect the limits of their queues.
 const POLICIES_SINCE: u32 = 5;
+
+/// The due time of releasing held jobs: overdue, but not 0, which would release all in one entry.
+const RELEASE_DUE: LogTime = 1;
 
 /// The index of all queues.
 #[derive(Debug, PartialEq)]
@@ -127,7 +142,7 @@ pub enum Rejection {
     SessionEnded(EndReason),
     /// These claims are stale, so the new jobs were not enqueued and nothing else was applied.
     StaleClaims(Vec<JobClaim>),
-    /// This queue is full.
+    /// This queue is full, unless [`Rejection::conflict`] returns another reason.
     Full(String),
     /// The queue already has `limits::QUEUE_WAITS_MAX` waiting requests.
     TooManyWaits,
@@ -211,6 +226,9 @@ impl Primitive for Queues {
     }
 
     fn known_since(command: &QueueCommand) -> u32 {
+        if command.command.as_ref().is_some_and(uses_ordering) {
+            return ORDERING_SINCE;
+        }
         let has_options = |job: &NewJob| job.attempt_timeout_ms != 0 || job.result_kept_ms != 0;
         let is_newer = match &command.command {
             Some(Command::Put(put)) => put.jobs.iter().any(has_options),
@@ -258,10 +276,11 @@ impl Primitive for Queues {
 
     fn reach(command: &QueueCommand) -> usize {
         match &command.command {
-            Some(Command::Put(put)) => put.jobs.len(),
+            Some(Command::Put(put)) => put.jobs.iter().map(records_of).sum(),
             Some(Command::Finish(finish)) => {
                 // Most reports change two records: the job and its state.
-                2 * reports::reported(finish).count() + finish.jobs.len()
+                2 * reports::reported(finish).count()
+                    + finish.jobs.iter().map(records_of).sum::<usize>()
             }
             Some(Command::Reschedule(reschedule)) => reschedule.numbers.len(),
             Some(Command::Delete(delete)) => 2 * delete.numbers.len(),
@@ -408,6 +427,7 @@ impl Primitive for Queues {
     fn next_due(&self) -> Option<LogTime> {
         match self.0.first_match() {
             Some(_) => Some(0),
+            None if self.0.batches.next_release().is_some() => Some(RELEASE_DUE),
             None => self.0.first_timer().map(|(due, _)| *due),
         }
     }
@@ -436,10 +456,18 @@ impl Primitive for Queues {
             Some((_, Timer::Rest(queue))) => {
                 context.records.delete(&stored::throttle_key(queue));
             }
-            None => {
-                let (_, dated) = index.first_date().expect("fired only when a timer is due");
-                Commands::run(index, context, |it| it.dated(dated));
-            }
+            // Releases come last, so that many of them delay no other timer.
+            None => match index
+                .first_date()
+                .filter(|(date, _)| *date <= context.date_ms())
+            {
+                Some((_, dated)) => Commands::run(index, context, |it| it.dated(dated)),
+                None => {
+                    let held = index.batches.next_release();
+                    let held = held.expect("fired only when a timer is due");
+                    Commands::run(index, context, |it| it.release(held));
+                }
+            },
         }
         Note::TimedOut
     }
@@ -500,6 +528,9 @@ impl Primitive for Queues {
 impl Rejection {
     /// Describes the rejection for clients.
     pub fn describe(&self) -> Described {
+        if let Some((conflict, subject)) = self.conflict() {
+            return conflict.describe(subject);
+        }
         match self {
             Self::Invalid(invalid) => invalid.describe(),
             Self::SessionEnded(end) => session_ended(*end),
@@ -542,6 +573,24 @@ impl Rejection {
             ),
         }
     }
+}
+
+fn uses_ordering(command: &Command) -> bool {
+    let is_ordered = |job: &NewJob| {
+        !job.batch.is_empty() || !job.after.is_empty() || job.replace || job.attempts_max != 0
+    };
+    match command {
+        Command::Put(put) => put.jobs.iter().any(is_ordered),
+        Command::Finish(finish) => finish.jobs.iter().any(is_ordered),
+        Command::Schedule(it) => it.schedule.iter().flat_map(|it| &it.job).any(is_ordered),
+        Command::Configure(it) => it.settings.is_some_and(|it| it.ordering.is_some()),
+        _ => false,
+    }
+}
+
+/// Roughly how many records enqueuing a job reads or changes.
+fn records_of(job: &NewJob) -> usize {
+    1 + job.after.len() + usize::from(job.replace)
 }
 
 fn dispatch(

@@ -200,6 +200,7 @@ macro_rules! with_methods {
                 QueueWait "Queue/Wait" => queue::wait,
                 QueueWaitClaim "Queue/WaitClaim" => queue::wait_claim,
                 QueueWaitClaims "Queue/WaitClaims" => queue::wait_claims,
+                QueueShowBatch "Queue/ShowBatch" => queue::show_batch,
                 KeysWrite "Keys/Write" => keys::write,
                 KeysNext "Keys/Next" => keys::next,
                 OracleGet "Oracle/Get" => oracle::get,

@@ -419,6 +419,19 @@ fn render_queues(page: &mut Page, queues: &[QueueInfo]) {
         let labels = [("queue", &queue.name[..])];
         page.series(QUEUE_OLDEST, &labels, oldest.as_secs_f64());
     }
+    let obstacles = |queue: &QueueInfo| queue.settings.obstacles.unwrap_or_default();
+    page.begin(QUEUE_HELD);
+    for queue in queues {
+        page.series(QUEUE_HELD, &[("queue", &queue.name)], obstacles(queue).held);
+    }
+    page.begin(QUEUE_HALTED);
+    for queue in queues {
+        page.series(
+            QUEUE_HALTED,
+            &[("queue", &queue.name)],
+            obstacles(queue).halted_groups,
+        );
+    }
     page.begin(QUEUE_WORKERS);
     for queue in queues {
         page.series(QUEUE_WORKERS, &[("queue", &queue.name)], queue.waits);

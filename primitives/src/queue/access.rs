@@ -12,7 +12,7 @@ use conclave_proto::internal::{
     JobClaim, NewJob, QueueCommand, job_state::State, queue_command::Command,
 };
 
-use super::{JobNumber, Queues, queries::Query, reports::reported, stored};
+use super::{JobNumber, Queues, progress::batch_of, queries::Query, reports::reported, stored};
 use crate::permissions::Kind;
 
 impl Queues {
@@ -66,7 +66,11 @@ impl Queues {
         query: &Query,
     ) -> Result<(), Denied> {
         match query {
-            Query::Queue(queue) | Query::Jobs { queue, .. } => Kind::Queue.read(permit, queue),
+            Query::Queue(name) => match batch_of(name) {
+                Some(batch) => Kind::Batch.read(permit, batch),
+                None => Kind::Queue.read(permit, name),
+            },
+            Query::Jobs { queue, .. } => Kind::Queue.read(permit, queue),
             // Lists omit what the caller may not read.
             Query::Queues { .. } | Query::Schedules { .. } | Query::ClaimedBy { .. } => Ok(()),
             Query::Numbers(numbers) => numbers.iter().try_for_each(|number| {
@@ -122,6 +126,12 @@ pub(super) fn see_jobs(permit: &Permit<'_>, queue: &str) -> Result<(), Denied> {
 }
 
 fn may_put(permit: &Permit<'_>, jobs: &[NewJob]) -> Result<(), Denied> {
-    let mut jobs = jobs.iter();
-    jobs.try_for_each(|job| Kind::Queue.write(permit, &job.queue))
+    jobs.iter().try_for_each(|job| {
+        Kind::Queue.write(permit, &job.queue)?;
+        if !job.batch.is_empty() {
+            Kind::Batch.write(permit, &job.batch)?;
+        }
+        let mut awaited = job.after.iter();
+        awaited.try_for_each(|batch| Kind::Batch.read(permit, batch))
+    })
 }

@@ -13,8 +13,8 @@ use prost::Message as _;
 
 use super::{
     Rejection, Reply, Taken,
+    claim_order::{Pick, picks},
     commands::{Commands, after},
-    index::JobNumber,
     one::QueueIndex,
     parking,
     rate::Bucket,
@@ -111,7 +111,10 @@ impl Commands<'_, '_> {
         let Some(index) = self.index.queue(queue).filter(|index| !index.is_paused()) else {
             return Vec::new();
         };
-        let ready = index.ready();
+        // Only turns need the newest number.
+        let newest = index.ordering().fair().then(|| self.newest());
+        let now = (newest.unwrap_or(0), self.context.records.revision());
+        let ready = picks(self.index, index, now);
         #[cfg(feature = "plants")]
         let ready = {
             let mut ready: Vec<_> = ready.collect();
@@ -134,7 +137,8 @@ impl Commands<'_, '_> {
             .min(self.room(session));
         let mut bytes = 0;
         let mut taken = Vec::new();
-        for number in ready.take(max) {
+        for pick in ready.take(max) {
+            let number = pick.number;
             let job = self.context.records.get(&stored::job_key(number));
             let job = job.expect("every indexed job has a record").clone();
             bytes += job.value.len();
@@ -142,7 +146,7 @@ impl Commands<'_, '_> {
                 break;
             }
             let job = with_defaults(stored::job(&job), policy);
-            let state = self.claim(number, &job, session, timeout_ms);
+            let state = self.claim(&pick, &job, session, timeout_ms);
             taken.push(Taken {
                 number,
                 token: self.context.records.revision(),
@@ -165,15 +169,10 @@ impl Commands<'_, '_> {
         limits::SESSION_JOBS_MAX.saturating_sub(has)
     }
 
-    fn claim(
-        &mut self,
-        number: JobNumber,
-        job: &Job,
-        session: SessionId,
-        timeout_ms: u64,
-    ) -> JobState {
-        let before = self.state(number);
+    fn claim(&mut self, pick: &Pick, job: &Job, session: SessionId, timeout_ms: u64) -> JobState {
+        let before = self.state(pick.number);
         let state = JobState {
+            turn: pick.turn,
             attempts: before.attempts.saturating_add(1),
             state: Some(State::Claimed(Claimed {
                 token: self.context.records.revision(),
@@ -182,7 +181,14 @@ impl Commands<'_, '_> {
             })),
             ..before
         };
-        self.write(number, &state, bound(session));
+        self.write(pick.number, &state, bound(session));
+        if let Some(successor) = pick.successor.filter(|_| pick.turn.is_some()) {
+            let stamped = JobState {
+                turn: pick.turn,
+                ..self.state(successor)
+            };
+            self.rewrite_unclaimed(successor, stamped);
+        }
         state
     }
 }

@@ -17,8 +17,12 @@ use prost::Message as _;
 
 use super::{
     POLICIES_SINCE, Rejection, Reply,
+    batches::{BatchChanges, Exit},
+    conflict::check_job,
+    entry::Entry,
     index::{Index, JobNumber},
     one::QueueIndex,
+    replace::restarted,
     results::ResultChanges,
     retries::{Retries, TIMED_OUT},
     settings::{JOBS_MAX, with_defaults},
@@ -34,6 +38,7 @@ pub(super) struct Commands<'a, 'b> {
     pub(super) context: &'a mut Context<'b>,
     pub(super) totals: TotalsDeltas<'a>,
     pub(super) turnover: ResultChanges,
+    pub(super) batches: BatchChanges,
 }
 
 /// The numbers of the enqueued jobs, in order.
@@ -103,9 +108,11 @@ impl<'a, 'b> Commands<'a, 'b> {
             context,
             totals: TotalsDeltas::new(),
             turnover: ResultChanges::default(),
+            batches: BatchChanges::default(),
         };
         let result = work(&mut commands);
         commands.write_totals();
+        commands.write_batches();
         result
     }
 
@@ -119,19 +126,28 @@ impl<'a, 'b> Commands<'a, 'b> {
         jobs: Vec<NewJob>,
         growth: &mut Growth,
     ) -> Result<Numbers, Rejection> {
-        let before = self.context.records.get(stored::NEWEST);
-        let before = before.map_or(0, stored::newest);
         // Even a snapshot without jobs may predate job numbers that the old cluster issued.
-        let before = before.max(self.context.restored_after(0).unwrap_or(0));
+        let before = self
+            .newest()
+            .max(self.context.restored_after(0).unwrap_or(0));
         let mut newest = before;
         let mut numbers = Numbers::default();
-        for job in jobs {
-            validate_name(&job.queue).map_err(Rejection::Invalid)?;
-            if let Some(number) = self.with_key(&job.queue, &job.key, growth) {
+        self.join_batches(&jobs, before);
+        for mut job in jobs {
+            check_job(&job)?;
+            let holder = self.with_key(&job.queue, &job.key, growth);
+            let is_done =
+                |number: &JobNumber| matches!(Status::of(&self.state(*number)), Status::Done(_));
+            let superseded = holder.filter(|number| job.replace && is_done(number));
+            if let Some(number) = holder.filter(|_| superseded.is_none()) {
+                if job.replace {
+                    self.replace(number, self.job(job, growth.scheduled_ms), growth)?;
+                }
                 numbers.all.push(number);
                 numbers.known.push(number);
                 continue;
             }
+            self.hold(&mut job)?;
             newest += 1;
             if !job.key.is_empty() {
                 let key = (job.queue.clone(), job.key.clone());
@@ -139,7 +155,11 @@ impl<'a, 'b> Commands<'a, 'b> {
             }
             let job = self.job(job, growth.scheduled_ms);
             let value = Bytes::from(job.encode_to_vec());
-            self.make_room(&job.queue, value.len(), growth)?;
+            // This comes first, since a schedule's timer must fail before it writes.
+            self.make_room(&job.queue, (1, value.len() as i64), growth)?;
+            if let Some(number) = superseded {
+                self.delete_one(number, growth);
+            }
             numbers.all.push(newest);
             if numbers.all.len() > 1 && planted!(PutOnlyTheFirstJob) {
                 continue;
@@ -172,6 +192,11 @@ impl<'a, 'b> Commands<'a, 'b> {
             false => new,
         };
         let now = self.context.now();
+        let queue = self
+            .index
+            .queue(&new.queue)
+            .filter(|_| !new.group.is_empty());
+        let ordering = queue.map(QueueIndex::ordering).unwrap_or_default();
         Job {
             expires_ms: self.expires(&new.queue, new.delay_ms, new.due_ms),
             queue: new.queue,
@@ -187,7 +212,19 @@ impl<'a, 'b> Commands<'a, 'b> {
             attempt_timeout_ms: new.attempt_timeout_ms,
             result_kept_ms: new.result_kept_ms,
             scheduled_ms,
+            batch: new.batch,
+            after: new.after,
+            attempts_max: new.attempts_max,
+            halt_on_dead: ordering.halt_on_dead(),
+            group_concurrency: ordering.group_concurrency(),
+            obstacles: None,
         }
+    }
+
+    /// The highest job number issued.
+    pub(super) fn newest(&self) -> JobNumber {
+        let record = self.context.records.get(stored::NEWEST);
+        record.map_or(0, stored::newest)
     }
 
     /// When a job that starts waiting now expires; 0 means never. A job that is due at a wall-clock
@@ -199,7 +236,7 @@ impl<'a, 'b> Commands<'a, 'b> {
         }
     }
 
-    /// The job with this key. Dead jobs give up their keys.
+    /// The job with this key. Dead jobs give up their keys, unless they halt their group.
     fn with_key(&self, queue: &str, key: &str, growth: &Growth) -> Option<JobNumber> {
         if key.is_empty() {
             return None;
@@ -209,18 +246,24 @@ impl<'a, 'b> Commands<'a, 'b> {
         // The index does not yet reflect jobs that the current command has ended.
         let has_it_still = |number: &JobNumber| {
             let job = self.context.records.get(&stored::job_key(*number));
-            job.is_some() && !Status::of(&self.state(*number)).is_dead()
+            let halts = self.index.entry(*number).is_some_and(Entry::halts);
+            job.is_some() && (halts || !Status::of(&self.state(*number)).is_dead())
         };
         taken.copied().or_else(|| known().filter(has_it_still))
     }
 
-    /// Counts one more job, if the queue has room for it.
-    fn make_room(&self, queue: &str, bytes: usize, growth: &mut Growth) -> Result<(), Rejection> {
+    /// Counts more jobs and bytes, if the queue has room for them.
+    pub(super) fn make_room(
+        &self,
+        queue: &str,
+        (added, bytes): (i64, i64),
+        growth: &mut Growth,
+    ) -> Result<(), Rejection> {
         let settings = self.index.settings(queue);
         let index = self.index.queue(queue);
         let jobs = index.map_or(0, QueueIndex::len) as u64;
         let old_bytes = index.map_or(0, |index| index.bytes);
-        let (more, more_bytes) = growth.add(queue, 1, bytes as i64);
+        let (more, more_bytes) = growth.add(queue, added, bytes);
         let jobs_max = or(settings.jobs_max(), JOBS_MAX);
         let bytes_max = or(settings.bytes_max(), u64::MAX);
         let is_over = |old: u64, more: i64, max| more > 0 && old.saturating_add_signed(more) > max;
@@ -263,21 +306,30 @@ impl<'a, 'b> Commands<'a, 'b> {
             Status::Done(_) => return false,
             Status::Dead(_) => {
                 let key = self.index.key_of(number);
-                if self.with_key(queue, key, growth).is_some() {
+                if self
+                    .with_key(queue, key, growth)
+                    .is_some_and(|it| it != number)
+                {
                     return false;
                 }
                 let key = (queue.to_owned(), key.to_owned());
                 growth.keys.insert(key, number);
                 let JobState {
-                    failures, deaths, ..
+                    failures,
+                    deaths,
+                    released,
+                    turn,
+                    ..
                 } = self.state(number);
                 JobState {
                     failures,
                     deaths,
+                    released,
+                    turn,
                     ..JobState::default()
                 }
             }
-            _ => self.state(number),
+            _ => restarted(self.state(number)),
         };
         let state = JobState {
             state: Some(match (due_ms, delay_ms) {
@@ -334,6 +386,7 @@ impl<'a, 'b> Commands<'a, 'b> {
             };
             self.keep_finished(number, &job, end);
         }
+        self.leave_batch(number, Exit::Cancelled);
         // This writes less than it deletes.
         self.context.gives_back();
         self.delete_one(number, &mut Growth::default());
@@ -372,8 +425,7 @@ impl<'a, 'b> Commands<'a, 'b> {
         mut change: impl FnMut(&mut Self, JobNumber) -> bool,
     ) -> Result<Reply, Rejection> {
         validate_name(queue).map_err(Rejection::Invalid)?;
-        let newest = self.context.records.get(stored::NEWEST);
-        let up_to = or(up_to, newest.map_or(0, stored::newest));
+        let up_to = or(up_to, self.newest());
         // Leaves time for the other commands of this entry.
         let max = match self.context.is_busy() {
             true => 1,
@@ -479,6 +531,16 @@ impl<'a, 'b> Commands<'a, 'b> {
     pub(super) fn state(&self, number: JobNumber) -> JobState {
         let found = self.context.records.get(&stored::state_key(number));
         found.map(stored::state).unwrap_or_default()
+    }
+
+    /// Writes the state of an unclaimed job, which keeps the delay that it was enqueued with.
+    pub(super) fn rewrite_unclaimed(&mut self, number: JobNumber, mut state: JobState) {
+        state.state = state.state.or(match self.index.find(number) {
+            Some((_, Status::Delayed(until))) => Some(State::WaitsUntilMs(until)),
+            Some((_, Status::Due(date))) => Some(State::DueMs(date)),
+            _ => None,
+        });
+        self.write(number, &state, None);
     }
 
     pub(super) fn write(

@@ -20,21 +20,26 @@ use conclave_core::{
 use conclave_proto::internal::{Horizon, JobSchedule, JobState, Queue, QueuePolicy};
 
 use super::{
-    one::{Entry, Extras, QueueIndex},
+    batch_index::Batches,
+    entry::Entry,
+    one::QueueIndex,
     results::Results,
     status::Status,
-    stored::{self, JOBS, QUEUES, RESULTS, SCHEDULES, STATES, THROTTLES, TOTALS, WAITS},
+    stored::{self, BATCHES, JOBS, QUEUES, RESULTS, SCHEDULES, STATES, THROTTLES, TOTALS, WAITS},
 };
 
 /// A job's number, never reused within the cluster.
 pub type JobNumber = u64;
+
+pub(super) type Entries = DenseMap<(JobNumber, Entry)>;
 
 /// A schedule with fewer known run times needs more.
 pub(super) const DATES_MIN: usize = 8;
 
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Index {
-    jobs: DenseMap<(JobNumber, Entry)>,
+    jobs: Entries,
+    pub(super) batches: Batches,
     queues: BTreeMap<Arc<str>, QueueIndex>,
     timers: BTreeSet<(LogTime, Timer)>,
     dates: BTreeSet<(u64, WallClockTimer)>,
@@ -91,7 +96,9 @@ impl Index {
             // Add the state together with the job: a dead job may have the same key as a live one.
             index.add_job(record, state.map(stored::state));
         }
-        for prefix in [QUEUES, WAITS, SCHEDULES, THROTTLES, TOTALS, RESULTS] {
+        for prefix in [
+            QUEUES, WAITS, SCHEDULES, THROTTLES, TOTALS, RESULTS, BATCHES,
+        ] {
             let range = KeyRange::prefix(prefix);
             records.range(&range).for_each(|record| index.write(record));
         }
@@ -130,6 +137,9 @@ impl Index {
         } else if key.starts_with(RESULTS) {
             self.timers.insert(result_timer(record));
             self.results.insert(record);
+        } else if let Some(name) = stored::name_after(BATCHES, key) {
+            self.batches
+                .set_since(&name, Some(stored::batch(record).since));
         } else if key.starts_with(WAITS) {
             let wait = stored::wait(record);
             let (revision, until) = (record.create_revision, wait.wait_until_ms);
@@ -161,6 +171,8 @@ impl Index {
         } else if key.starts_with(RESULTS) {
             self.timers.remove(&result_timer(record));
             self.results.remove(record);
+        } else if let Some(name) = stored::name_after(BATCHES, key) {
+            self.batches.set_since(&name, None);
         } else if let Some(name) = stored::name_after(TOTALS, key) {
             self.change_queue(&name, |queue| queue.totals_revision = None);
         } else if key.starts_with(SCHEDULES) {
@@ -186,37 +198,18 @@ impl Index {
 
     fn add_job(&mut self, record: &Record, state: Option<JobState>) {
         let (number, job) = (stored::number(&record.key), stored::job(record));
-        let status = state.as_ref().map(Status::of);
-        let status = status.unwrap_or_else(|| Status::of_new(&job));
-        let state = state.unwrap_or_default();
-        let extras = Extras {
-            group: job.group,
-            key: job.key,
-            expires: match state.expires_ms {
-                0 => job.expires_ms,
-                expires => expires,
-            },
-            failures: state.failures,
-            deaths: state.deaths,
-        };
-        let entry = Entry {
-            queue: self.name_of(&job.queue),
-            priority: job.priority,
-            status,
-            extras: (extras != Extras::default()).then(|| Box::new(extras)),
-        };
-        self.set_timers(number, &entry);
-        self.change_queue(&job.queue, |queue| {
-            queue.bytes += record.value.len() as u64;
-            queue.insert(number, &entry);
-        });
-        self.jobs.insert((number, entry));
+        let entry = Entry::new(self.name_of(&job.queue), job, state.as_ref());
+        self.link(number, entry, record.value.len() as u64);
     }
 
-    /// Accounts for a completed job that was stripped down to retain its key.
+    /// Accounts for a job that was replaced, or stripped down to retain its key.
     fn rewrite_job(&mut self, before: &Record, after: &Record) {
-        let queue = stored::job(after).queue;
-        self.change_queue(&queue, |queue| {
+        let (number, job) = (stored::number(&after.key), stored::job(after));
+        if let Some((_, mut entry)) = self.jobs.remove(&number) {
+            entry.rewrite(&job);
+            self.jobs.insert((number, entry));
+        }
+        self.change_queue(&job.queue, |queue| {
             queue.bytes += after.value.len() as u64;
             queue.bytes -= before.value.len() as u64;
         });
@@ -226,9 +219,10 @@ impl Index {
         let number = stored::number(&record.key);
         let (_, entry) = self.jobs.remove(&number)?;
         self.end_timers(number, &entry);
-        self.change_queue(&entry.queue, |queue| {
+        self.batches.remove(number, &entry);
+        self.change_jobs(&entry.queue, |queue, jobs| {
             queue.bytes -= record.value.len() as u64;
-            queue.remove(number, &entry);
+            queue.remove(number, &entry, jobs);
         });
         Some(Effect::Removed(number, entry.status))
     }
@@ -237,23 +231,29 @@ impl Index {
         let (_, mut entry) = self.jobs.remove(&number)?;
         let (before, status) = (entry.status, Status::of(state));
         self.end_timers(number, &entry);
-        let name = Arc::clone(&entry.queue);
-        self.change_queue(&name, |queue| {
-            queue.remove(number, &entry);
-            entry.status = status;
-            if state.expires_ms != 0 {
-                entry.extras.get_or_insert_default().expires = state.expires_ms;
-            }
-            if state.failures != 0 || state.deaths != 0 {
-                let extras = entry.extras.get_or_insert_default();
-                (extras.failures, extras.deaths) = (state.failures, state.deaths);
-            }
-            queue.insert(number, &entry);
-        });
-        self.set_timers(number, &entry);
-        self.jobs.insert((number, entry));
+        self.batches.remove(number, &entry);
+        // Not through `change_queue`, which would remove the queue with its last job.
+        let queue = self.queues.get_mut(&entry.queue);
+        queue
+            .expect("a job's queue is indexed")
+            .remove(number, &entry, &self.jobs);
+        entry.set_state(state);
+        self.link(number, entry, 0);
         let has_ended = before.is_claimed() && !status.is_claimed() || !status.is_live();
         has_ended.then_some(Effect::Changed(number))
+    }
+
+    /// Adds a job to all indexes, and `bytes` to the size of its queue.
+    fn link(&mut self, number: JobNumber, entry: Entry, bytes: u64) {
+        self.set_timers(number, &entry);
+        self.batches.insert(number, &entry);
+        let name = Arc::clone(&entry.queue);
+        self.jobs.insert((number, entry));
+        self.change_jobs(&name, |queue, jobs| {
+            let (_, entry) = jobs.get(&number).expect("just inserted");
+            queue.bytes += bytes;
+            queue.insert(number, entry, jobs);
+        });
     }
 
     fn set_timers(&mut self, number: JobNumber, entry: &Entry) {
@@ -307,15 +307,20 @@ impl Index {
         known.map_or_else(|| name.into(), |(name, _)| Arc::clone(name))
     }
 
+    fn change_queue(&mut self, name: &str, change: impl FnOnce(&mut QueueIndex)) {
+        self.change_jobs(name, |queue, _| change(queue));
+    }
+
     /// Modifies a queue and updates `matched`. Creates the queue if needed and removes it if empty.
-    fn change_queue<R>(&mut self, name: &str, change: impl FnOnce(&mut QueueIndex) -> R) {
+    fn change_jobs(&mut self, name: &str, change: impl FnOnce(&mut QueueIndex, &Entries)) {
         if !self.queues.contains_key(name) {
             self.queues.insert(name.into(), QueueIndex::default());
         }
         let queue = self.queues.get_mut(name).expect("just inserted");
-        let was_idle = queue.idle_since();
-        change(queue);
+        let was_idle = queue.was_idle;
+        change(queue, &self.jobs);
         let (is_idle, is_matched) = (queue.idle_since(), queue.is_matched());
+        queue.was_idle = is_idle;
         let is_gone = queue.is_unused() && is_idle.is_none();
         if is_matched != queue.was_matched {
             queue.was_matched = is_matched;
@@ -402,7 +407,7 @@ impl Index {
             .unwrap_or_default()
     }
 
-    fn entry(&self, number: JobNumber) -> Option<&Entry> {
+    pub(super) fn entry(&self, number: JobNumber) -> Option<&Entry> {
         self.jobs.get(&number).map(|(_, entry)| entry)
     }
 
@@ -416,11 +421,11 @@ impl Index {
         Some((&entry.queue, entry.status))
     }
 
-    /// Whether a job is ready but blocked by other jobs of its group.
+    /// Whether a job is ready but held, or blocked by other jobs of its group.
     pub(super) fn is_blocked(&self, number: JobNumber) -> bool {
         let entry = self.entry(number);
         let entry = entry.filter(|entry| entry.status == Status::Ready);
-        entry.is_some_and(|entry| !self.queues[&entry.queue].is_next(number, entry.priority))
+        entry.is_some_and(|entry| !self.queues[&entry.queue].is_next(entry.rank(number)))
     }
 
     /// The key of a job; empty if it has none.

@@ -1,84 +1,35 @@
 //! The index over the jobs of one queue.
 
 use std::{
-    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     ops::Bound,
-    sync::Arc,
 };
 
-use conclave_core::{
-    ids::{LogTime, Revision},
-    limits, planted,
-};
-use conclave_proto::internal::{Queue, QueuePolicy};
+use conclave_core::{ids::Revision, limits, planted};
+use conclave_proto::internal::{Queue, QueueObstacles, QueueOrdering, QueuePolicy};
 
 use super::{
-    index::JobNumber,
+    entry::{Entry, Rank},
+    group::Group,
+    index::{Entries, JobNumber},
     status::{Counts, Stage, Status},
 };
 
 /// How many priorities are examined to find a queue's oldest ready job.
 const PRIORITIES_SCANNED_MAX: usize = 64;
 
-/// The index entry of a job.
-#[derive(Debug, PartialEq)]
-pub(super) struct Entry {
-    pub(super) queue: Arc<str>,
-    pub(super) priority: i32,
-    pub(super) status: Status,
-    /// `None` for most jobs.
-    pub(super) extras: Option<Box<Extras>>,
-}
-
-/// Rarely used job fields. Empty or 0 means unset.
-#[derive(Debug, Default, PartialEq)]
-pub(super) struct Extras {
-    pub(super) group: String,
-    pub(super) key: String,
-    /// The job dies if it is still waiting at this log time.
-    pub(super) expires: LogTime,
-    pub(super) failures: u32,
-    pub(super) deaths: u32,
-}
-
-impl Entry {
-    pub(super) fn key(&self) -> &str {
-        self.extras.as_ref().map_or("", |extras| &extras.key)
-    }
-
-    fn group(&self) -> &str {
-        self.extras.as_ref().map_or("", |extras| &extras.group)
-    }
-
-    /// When the job dies if it is still waiting; 0 means never.
-    pub(super) fn expires(&self) -> LogTime {
-        self.extras.as_ref().map_or(0, |extras| extras.expires)
-    }
-
-    pub(super) fn failures_and_deaths(&self) -> (u64, u64) {
-        let extras = self.extras.as_ref();
-        extras.map_or((0, 0), |it| (it.failures.into(), it.deaths.into()))
-    }
-
-    /// When the job's status next changes by timer.
-    pub(super) fn due(&self) -> Option<LogTime> {
-        let expires = match self.status.is_waiting() {
-            true => Some(self.expires()).filter(|expires| *expires != 0),
-            false => None,
-        };
-        self.status.end().into_iter().chain(expires).min()
-    }
-}
-
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct QueueIndex {
     /// `None` if the queue was never configured.
     pub(super) settings: Option<Queue>,
     jobs: BTreeSet<JobNumber>,
-    ready: BTreeSet<(Reverse<i32>, JobNumber)>,
+    /// The jobs that can be claimed, of each group only the next.
+    ready: BTreeSet<Rank>,
     groups: BTreeMap<String, Group>,
-    /// Jobs by key, excluding dead jobs.
+    halted_groups: u64,
+    /// Live jobs that wait for a batch.
+    held: u64,
+    /// Jobs by key, excluding dead jobs unless they halt their group.
     keys: BTreeMap<String, JobNumber>,
     /// The jobs of each [`Stage`].
     stages: [BTreeSet<JobNumber>; 4],
@@ -92,6 +43,8 @@ pub(super) struct QueueIndex {
     pub(super) rests: bool,
     /// The last result of `is_matched`, and so whether the queue is in `Index::matched`.
     pub(super) was_matched: bool,
+    /// The last result of `idle_since`, and so the queue's position in `Index::idle`.
+    pub(super) was_idle: Option<Revision>,
     /// Sums over the current jobs.
     pub(super) failures: u64,
     pub(super) deaths: u64,
@@ -99,24 +52,9 @@ pub(super) struct QueueIndex {
     pub(super) totals_revision: Option<Revision>,
 }
 
-/// The live jobs of a group in FIFO order, with their priority if they are ready.
-#[derive(Debug, Default, PartialEq)]
-struct Group {
-    members: BTreeMap<JobNumber, Option<i32>>,
-    claimed: usize,
-}
-
-impl Group {
-    /// The first job, if it is ready and no other job of the group is claimed.
-    fn head(&self) -> Option<(Reverse<i32>, JobNumber)> {
-        let (number, ready) = self.members.first_key_value()?;
-        let priority = ready.filter(|_| self.claimed == 0)?;
-        Some((Reverse(priority), *number))
-    }
-}
-
 impl QueueIndex {
-    pub(super) fn insert(&mut self, number: JobNumber, entry: &Entry) {
+    /// Adds a job, which `entries` must contain.
+    pub(super) fn insert(&mut self, number: JobNumber, entry: &Entry, entries: &Entries) {
         *self.counts.of(entry.status) += 1;
         self.jobs.insert(number);
         let (failures, deaths) = entry.failures_and_deaths();
@@ -125,31 +63,19 @@ impl QueueIndex {
         if let Some(stage) = entry.status.stage() {
             self.stages[stage as usize].insert(number);
         }
-        if entry.status.is_dead() {
-            return;
-        }
-        let forgets_keys = planted!(ForgetTheKeysOfJobs);
-        if !entry.key().is_empty() && !forgets_keys {
+        let has_key = !entry.key().is_empty() && (!entry.status.is_dead() || entry.halts());
+        if has_key && !planted!(ForgetTheKeysOfJobs) {
             self.keys.insert(entry.key().to_owned(), number);
         }
-        if !entry.status.is_live() {
-            return;
-        }
-        let ready = (entry.status == Status::Ready).then_some(entry.priority);
-        if entry.status.is_claimed() && planted!(PassOverAClaimedJob) {
-            return;
-        }
-        if !entry.group().is_empty() {
-            self.change_group(entry.group(), |group| {
-                group.members.insert(number, ready);
-                group.claimed += usize::from(entry.status.is_claimed());
-            });
-        } else if let Some(priority) = ready {
-            self.ready.insert((Reverse(priority), number));
+        self.held += u64::from(entry.is_held() && entry.status.is_live());
+        if Group::includes(entry) {
+            self.change_group(entry.group(), entries, |group| group.insert(number, entry));
+        } else if entry.status == Status::Ready && !entry.is_held() {
+            self.ready.insert(entry.rank(number));
         }
     }
 
-    pub(super) fn remove(&mut self, number: JobNumber, entry: &Entry) {
+    pub(super) fn remove(&mut self, number: JobNumber, entry: &Entry, entries: &Entries) {
         *self.counts.of(entry.status) -= 1;
         self.jobs.remove(&number);
         let (failures, deaths) = entry.failures_and_deaths();
@@ -158,39 +84,52 @@ impl QueueIndex {
         if let Some(stage) = entry.status.stage() {
             self.stages[stage as usize].remove(&number);
         }
-        if entry.status.is_dead() {
-            return;
-        }
         if self.keys.get(entry.key()) == Some(&number) {
             self.keys.remove(entry.key());
         }
-        if entry.group().is_empty() {
-            self.ready.remove(&(Reverse(entry.priority), number));
-        } else if entry.status.is_live() {
-            self.change_group(entry.group(), |group| {
-                if group.members.remove(&number).is_some() {
-                    group.claimed -= usize::from(entry.status.is_claimed());
-                }
-            });
+        self.held -= u64::from(entry.is_held() && entry.status.is_live());
+        if Group::includes(entry) {
+            self.change_group(entry.group(), entries, |group| group.remove(number, entry));
+        } else if entry.status == Status::Ready {
+            self.ready.remove(&entry.rank(number));
         }
     }
 
     /// Modifies a group, keeping only its head among the queue's ready jobs.
-    fn change_group(&mut self, name: &str, change: impl FnOnce(&mut Group)) {
+    fn change_group(&mut self, name: &str, entries: &Entries, change: impl FnOnce(&mut Group)) {
         if !self.groups.contains_key(name) {
             self.groups.insert(name.to_owned(), Group::default());
         }
         let group = self.groups.get_mut(name).expect("just inserted");
-        let before = group.head();
+        self.halted_groups -= u64::from(group.halted_by().is_some());
         change(group);
-        let after = group.head();
-        if group.members.is_empty() {
-            self.groups.remove(name);
-        }
-        if let Some(before) = before {
+        self.halted_groups += u64::from(group.halted_by().is_some());
+        if let Some(before) = group.listed {
             self.ready.remove(&before);
         }
-        self.ready.extend(after);
+        let head = group.head().and_then(|number| entries.get(&number));
+        group.listed = head.map(|(number, entry)| entry.rank(*number));
+        self.ready.extend(group.listed);
+        if group.is_empty() {
+            self.groups.remove(name);
+        }
+    }
+
+    pub(super) fn group(&self, name: &str) -> Option<&Group> {
+        self.groups.get(name)
+    }
+
+    pub(super) fn ordering(&self) -> QueueOrdering {
+        let ordering = self.settings.as_ref().and_then(|it| it.ordering);
+        ordering.unwrap_or_default()
+    }
+
+    pub(super) fn obstacles(&self) -> QueueObstacles {
+        QueueObstacles {
+            held: self.held,
+            halted_groups: self.halted_groups,
+            first_dead: 0,
+        }
     }
 
     pub(super) fn set_wait(&mut self, wait: Revision, is_parked: bool) {
@@ -247,9 +186,9 @@ impl QueueIndex {
         self.settings.is_some_and(|settings| settings.paused())
     }
 
-    /// The jobs that can be claimed now, in order.
-    pub(super) fn ready(&self) -> impl Iterator<Item = JobNumber> {
-        self.ready.iter().map(|(_, number)| *number)
+    /// The jobs that can be claimed now, in order. Of each group it has only the next.
+    pub(super) fn ready(&self) -> impl Iterator<Item = Rank> {
+        self.ready.iter().copied()
     }
 
     pub(super) fn with_key(&self, key: &str) -> Option<JobNumber> {
@@ -265,9 +204,9 @@ impl QueueIndex {
         }
     }
 
-    /// Whether a ready job can be claimed, rather than being blocked by its group.
-    pub(super) fn is_next(&self, number: JobNumber, priority: i32) -> bool {
-        self.ready.contains(&(Reverse(priority), number))
+    /// Whether a ready job can be claimed, rather than being blocked by its group or held.
+    pub(super) fn is_next(&self, rank: Rank) -> bool {
+        self.ready.contains(&rank)
     }
 
     /// The number of jobs of any status.
@@ -295,17 +234,16 @@ impl QueueIndex {
         jobs.range(behind).copied()
     }
 
-    /// The oldest ready job among the highest priorities.
+    /// The oldest of the jobs that are next in the highest priorities.
     pub(super) fn oldest_ready(&self) -> Option<JobNumber> {
         let mut first = self.ready.first().copied();
         let mut oldest = None;
         for _ in 0..PRIORITIES_SCANNED_MAX {
-            let Some((Reverse(priority), number)) = first else {
+            let Some(rank @ Rank { number, .. }) = first else {
                 break;
             };
             oldest = Some(oldest.map_or(number, |oldest: JobNumber| oldest.min(number)));
-            let behind = (Reverse(priority), JobNumber::MAX);
-            first = self.ready.range(behind..).next().copied();
+            first = self.ready.range(rank.end_of_priority()..).next().copied();
         }
         oldest
     }

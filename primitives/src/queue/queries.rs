@@ -13,8 +13,10 @@ use prost::Message as _;
 
 use super::{
     access::see_jobs,
+    claim_order::picks,
     index::{Index, JobNumber},
     one::QueueIndex,
+    progress::{batch_info, batch_of, obstacles},
     rate::Bucket,
     settings::{effective_settings, with_defaults},
     status::{Counts, Stage, Status},
@@ -124,7 +126,7 @@ pub struct QueueInfo {
     pub waits: usize,
     /// The age of the oldest ready job.
     pub oldest_ready_ms: Option<u64>,
-    /// The effective settings, including defaults.
+    /// The effective settings, including defaults, and the obstacles of its jobs.
     pub settings: Queue,
     /// The cumulative counters.
     pub totals: Totals,
@@ -155,11 +157,11 @@ pub struct JobInfo {
     pub attempts: u32,
     /// The error that the last failed attempt reported.
     pub error: String,
-    /// The job as enqueued, except that the body may be truncated.
+    /// The job as enqueued, with its obstacles. The body may be truncated.
     pub job: Job,
     /// The full length of the body.
     pub body_bytes: usize,
-    /// Whether it is ready but blocked by other jobs of its group.
+    /// Whether it is ready but held, or blocked by other jobs of its group.
     pub is_blocked: bool,
     /// How it finished, if it is retained and was queried by number.
     pub finished: Option<FinishedJob>,
@@ -168,12 +170,12 @@ pub struct JobInfo {
 pub(super) fn answer(index: &Index, view: View<'_>, query: Query) -> QueryResult {
     match query {
         Query::Queue(name) => {
-            let found = index.queue(&name);
+            let found = match batch_of(&name) {
+                Some(batch) => batch_info(index, view, batch),
+                None => index.queue(&name).map(|it| queue_info(view, &name, it)),
+            };
             QueryResult::Queues {
-                queues: found
-                    .map(|queue| queue_info(view, &name, queue))
-                    .into_iter()
-                    .collect(),
+                queues: Vec::from_iter(found),
                 next: None,
                 skipped: 0,
             }
@@ -239,10 +241,13 @@ fn queue_info(view: View<'_>, name: &str, queue: &QueueIndex) -> QueueInfo {
         bytes: queue.bytes,
         waits: queue.waits.len(),
         oldest_ready_ms: queue.oldest_ready().and_then(age_ms),
-        settings: effective_settings(
-            queue.settings.unwrap_or_default(),
-            view.system.apply_version(),
-        ),
+        settings: Queue {
+            obstacles: Some(queue.obstacles()),
+            ..effective_settings(
+                queue.settings.unwrap_or_default(),
+                view.system.apply_version(),
+            )
+        },
     }
 }
 
@@ -255,14 +260,14 @@ fn jobs(
 ) -> QueryResult {
     let limit = at_most(limit, limits::JOBS_TAKEN_MAX);
     let (mut jobs, mut more) = (Vec::new(), false);
+    let newest = view.records.get(stored::NEWEST).map_or(0, stored::newest);
+    let next = |queue| picks(index, queue, (newest, Revision::MAX)).map(|pick| pick.number);
     let numbers: Box<dyn Iterator<Item = JobNumber>> = match (index.queue(queue), which) {
         (None, _) => Box::new(std::iter::empty()),
-        (Some(queue), Which::Next) => Box::new(queue.ready()),
-        (Some(queue), Which::NextAndRetrying) => Box::new(
-            queue
-                .ready()
-                .chain(queue.jobs_after(0, Some(Stage::Retrying))),
-        ),
+        (Some(queue), Which::Next) => Box::new(next(queue)),
+        (Some(queue), Which::NextAndRetrying) => {
+            Box::new(next(queue).chain(queue.jobs_after(0, Some(Stage::Retrying))))
+        }
         (Some(queue), Which::All(after)) => Box::new(queue.jobs_after(after, None)),
         (Some(queue), Which::Dead(after)) => Box::new(queue.jobs_after(after, Some(Stage::Dead))),
         (Some(queue), Which::Of(stage, after)) => Box::new(queue.jobs_after(after, Some(stage))),
@@ -302,9 +307,12 @@ fn claimed_by(index: &Index, view: View<'_>, session: SessionId, limit: usize) -
 fn job_info(index: &Index, view: View<'_>, number: JobNumber) -> Option<JobInfo> {
     let (queue, status) = index.find(number)?;
     let job = stored::job(view.records.get(&stored::job_key(number))?);
-    let job = with_defaults(job, index.policy(queue));
     let record = view.records.get(&stored::state_key(number));
     let state = record.map(stored::state).unwrap_or_default();
+    let job = Job {
+        obstacles: obstacles(index, number, &state),
+        ..with_defaults(job, index.policy(queue))
+    };
     let token = match &state.state {
         Some(State::Claimed(claimed)) => claimed.token,
         _ => 0,

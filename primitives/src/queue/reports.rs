@@ -10,8 +10,10 @@ use prost::Message as _;
 
 use super::{
     Rejection, Reply,
+    batches::Exit,
     commands::{Commands, Growth, after},
     index::JobNumber,
+    replace::restarted,
     stored,
 };
 
@@ -74,9 +76,14 @@ impl Commands<'_, '_> {
     /// Deletes a completed job. If its key must be retained, drops only the body and headers.
     fn ack(&mut self, ack: JobResult, growth: &mut Growth) -> Reported {
         let (number, state, _) = self.claimed(ack.claim)?;
+        if state.restart.is_some() {
+            self.write(number, &restarted(state), None);
+            return Ok(());
+        }
         let Some((queue, job)) = self.effective_job(number) else {
             return Ok(());
         };
+        self.leave_batch(number, Exit::Done);
         self.totals.entry(queue).or_default().done += 1;
         let end = FinishedJob {
             result: ack.result,
@@ -141,7 +148,7 @@ impl Commands<'_, '_> {
             state: Some(State::WaitsUntilMs(self.after_or_zero(snooze.delay_ms))),
             ..state
         };
-        self.write(number, &state, None);
+        self.write(number, &restarted(state), None);
         Ok(())
     }
 

@@ -10,6 +10,7 @@ use super::{
     POLICIES_SINCE,
     commands::after,
     index::{Index, JobNumber},
+    replace::restarted,
     settings::effective_settings,
 };
 
@@ -27,10 +28,21 @@ pub(super) struct Retries<'a> {
 
 impl<'a> Retries<'a> {
     pub(super) fn of(index: &Index, number: JobNumber, system: &'a System) -> Self {
-        let queue = index.find(number).map_or("", |(queue, _)| queue);
+        let entry = index.entry(number);
+        let queue = entry.map_or("", |entry| &entry.queue);
+        let mut settings = effective_settings(index.settings(queue), system.apply_version());
+        if let Some(entry) = entry {
+            if entry.attempts_max() != 0 {
+                settings.attempts_max = Some(entry.attempts_max());
+            }
+            // Deleting it would start the jobs that wait for it.
+            if entry.halts() || !entry.batch().is_empty() {
+                settings.dead_ms_max = None;
+            }
+        }
         Self {
             number,
-            settings: effective_settings(index.settings(queue), system.apply_version()),
+            settings,
             system,
         }
     }
@@ -38,8 +50,8 @@ impl<'a> Retries<'a> {
     /// The state after a failed attempt. Without `delay_ms`, the queue's backoff applies.
     pub(super) fn failed(&self, state: JobState, error: &str, delay_ms: Option<u64>) -> JobState {
         let max = self.settings.attempts_max();
-        let max = max + u32::from(planted!(RunAJobOnceMore));
-        if state.attempts >= max {
+        let max = max.saturating_add(planted!(RunAJobOnceMore).into());
+        if state.attempts >= max || state.restart.is_some() {
             return self.buried(state, error);
         }
         let until_ms = match delay_ms.unwrap_or_else(|| self.jittered_ms(state.attempts)) {
@@ -72,10 +84,14 @@ impl<'a> Retries<'a> {
         self.failed(state, error, Some(delay_ms))
     }
 
-    /// The state after the final failed attempt.
+    /// The state after the final failed attempt of the job's current body.
     pub(super) fn buried(&self, state: JobState, error: &str) -> JobState {
         let failures = self.counted(state.failures);
-        self.dead(JobState { failures, ..state }, error)
+        let state = JobState { failures, ..state };
+        match state.restart {
+            Some(_) => restarted(state),
+            None => self.dead(state, error),
+        }
     }
 
     /// The state of a job that is dead-lettered now.

@@ -4,12 +4,13 @@
 //! apply, since their time zone rules may differ.
 
 use bytes::Bytes;
-use conclave_proto::internal::{Horizon, JobSchedule, QueueDates, QueueSchedule};
+use conclave_proto::internal::{Horizon, JobSchedule, NewJob, QueueDates, QueueSchedule};
 use prost::Message as _;
 
 use super::{
     Rejection,
     commands::{Commands, Growth, or},
+    conflict::{Conflict, check_job},
     index::WallClockTimer,
     stored,
 };
@@ -26,8 +27,12 @@ impl Commands<'_, '_> {
             self.context.records.delete(&key);
             return Ok(());
         };
-        let queue = schedule.job.as_ref().map_or("", |job| &job.queue);
-        validate_name(queue).map_err(Rejection::Invalid)?;
+        let no_job = NewJob::default();
+        let job = schedule.job.as_ref().unwrap_or(&no_job);
+        check_job(job)?;
+        if !job.batch.is_empty() || !job.after.is_empty() {
+            return Err(Conflict::ScheduledBatch.about(&job.queue));
+        }
         let date_ms = self.context.date_ms();
         let before = self.context.records.get(&key).map(stored::schedule);
         let schedule = match before {

@@ -1,11 +1,12 @@
 //! The settings of a queue: their defaults, and the command that changes them.
 
-use conclave_proto::internal::{Job, Queue, QueueConfigure, QueuePolicy};
+use conclave_proto::internal::{Job, Queue, QueueConfigure, QueueOrdering, QueuePolicy};
 use prost::Message as _;
 
 use super::{
     POLICIES_SINCE, Rejection,
     commands::{Commands, or},
+    conflict::check_settings,
     rate::Bucket,
     stored,
 };
@@ -26,6 +27,7 @@ pub(super) fn effective_settings(settings: Queue, apply_version: u32) -> Queue {
     };
     let policy = settings.policy.unwrap_or_default();
     let bucket = Bucket::of(policy);
+    let ordering = settings.ordering.unwrap_or_default();
     Queue {
         attempts_max: Some(or(settings.attempts_max(), ATTEMPTS_MAX)),
         backoff_ms: Some(backoff_ms),
@@ -44,6 +46,12 @@ pub(super) fn effective_settings(settings: Queue, apply_version: u32) -> Queue {
             rate_period_ms: Some(bucket.map_or(0, |bucket| bucket.period_ms)),
             burst_max: Some(bucket.map_or(0, |bucket| bucket.burst)),
         }),
+        ordering: Some(QueueOrdering {
+            halt_on_dead: Some(ordering.halt_on_dead()),
+            group_concurrency: Some(ordering.group_concurrency().max(1)),
+            fair: Some(ordering.fair()),
+        }),
+        obstacles: None,
     }
 }
 
@@ -66,6 +74,7 @@ impl Commands<'_, '_> {
         if (1..or(settings.backoff_ms(), BACKOFF_MS)).contains(&policy.backoff_ms_max()) {
             return Err(Rejection::BackoffAboveMax);
         }
+        check_settings(queue, &settings)?;
         if self.index.queue(queue).is_some() {
             // Allowed above the quota: a paused queue may fill it, and must be resumed to drain.
             self.context.gives_back();
@@ -93,6 +102,14 @@ fn merged(new: Queue, old: Queue) -> Queue {
             burst_max: new.burst_max.or(old.burst_max),
         }
     };
+    let ordering = |new: QueueOrdering| {
+        let old = old.ordering.unwrap_or_default();
+        QueueOrdering {
+            halt_on_dead: new.halt_on_dead.or(old.halt_on_dead),
+            group_concurrency: new.group_concurrency.or(old.group_concurrency),
+            fair: new.fair.or(old.fair),
+        }
+    };
     Queue {
         attempts_max: new.attempts_max.or(old.attempts_max),
         backoff_ms: new.backoff_ms.or(old.backoff_ms),
@@ -102,5 +119,7 @@ fn merged(new: Queue, old: Queue) -> Queue {
         waiting_ms_max: new.waiting_ms_max.or(old.waiting_ms_max),
         dead_ms_max: new.dead_ms_max.or(old.dead_ms_max),
         policy: new.policy.map(policy).or(old.policy),
+        ordering: new.ordering.map(ordering).or(old.ordering),
+        obstacles: None,
     }
 }

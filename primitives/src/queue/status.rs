@@ -32,7 +32,7 @@ pub enum Stage {
     Dead,
 }
 
-/// A queue's job counts per status. Blocked jobs are ready but wait for others in their group.
+/// A queue's job counts per status. Blocked jobs are ready but wait for their group or a batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[expect(missing_docs, reason = "one field per status")]
 pub struct Counts {

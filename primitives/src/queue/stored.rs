@@ -11,6 +11,7 @@
 //! | `job-rate/NAME` | when the token bucket of a queue is full again, in nanoseconds of log time |
 //! | `job-totals/NAME` | counters for the jobs that have left a queue |
 //! | `job-result/NUMBER` | a retained finished job, with its result |
+//! | `job-batch/NAME` | the progress of a batch that has unfinished jobs |
 //! | `job-number` | the highest job number issued |
 //!
 //! Numbers, revisions and times are 8 bytes, big-endian.
@@ -19,9 +20,10 @@ use bytes::Bytes;
 use conclave_core::{
     ids::{LogTime, Revision},
     keyspace::Record,
+    limits,
 };
 use conclave_proto::internal::{
-    FinishedJob, Job, JobNumber, JobSchedule, JobState, JobWaiter, Queue, QueueTotals,
+    FinishedJob, Job, JobBatch, JobNumber, JobSchedule, JobState, JobWaiter, Queue, QueueTotals,
     job_state::State,
 };
 use prost::Message;
@@ -39,6 +41,7 @@ pub(super) const SCHEDULES_END: &[u8] = b"job-schedule0";
 const RATES: &[u8] = b"job-rate/";
 pub(super) const TOTALS: &[u8] = b"job-totals/";
 pub(super) const RESULTS: &[u8] = b"job-result/";
+pub(super) const BATCHES: &[u8] = b"job-batch/";
 pub(super) const NEWEST: &[u8] = b"job-number";
 
 pub(super) fn queue_key(name: &str) -> Bytes {
@@ -75,6 +78,10 @@ pub(super) fn totals_key(queue: &str) -> Bytes {
 
 pub(super) fn result_key(number: u64) -> Bytes {
     [RESULTS, &number.to_be_bytes()].concat().into()
+}
+
+pub(super) fn batch_key(name: &str) -> Bytes {
+    [BATCHES, name.as_bytes()].concat().into()
 }
 
 /// The number at the end of a key.
@@ -120,6 +127,10 @@ pub(super) fn finished(record: &Record) -> FinishedJob {
     decoded(record)
 }
 
+pub(super) fn batch(record: &Record) -> JobBatch {
+    decoded(record)
+}
+
 pub(super) fn newest(record: &Record) -> u64 {
     decoded::<JobNumber>(record).newest
 }
@@ -134,7 +145,8 @@ pub(crate) fn is_well_formed(record: &Record) -> bool {
             .is_some_and(|it| str::from_utf8(it).is_ok())
     };
     if numbered(JOBS) {
-        Job::decode(value).is_ok_and(|job| is_name(&job.queue))
+        Job::decode(value)
+            .is_ok_and(|job| is_name(&job.queue) && job.after.len() <= limits::JOB_AWAITED_MAX)
     } else if numbered(STATES) {
         JobState::decode(value)
             .is_ok_and(|it| record.lease.is_none() || matches!(it.state, Some(State::Claimed(_))))
@@ -146,6 +158,8 @@ pub(crate) fn is_well_formed(record: &Record) -> bool {
         Queue::decode(value).is_ok()
     } else if numbered(RESULTS) {
         FinishedJob::decode(value).is_ok()
+    } else if named(BATCHES) {
+        JobBatch::decode(value).is_ok()
     } else if named(TOTALS) {
         QueueTotals::decode(value).is_ok()
     } else if named(THROTTLES) || named(RATES) {

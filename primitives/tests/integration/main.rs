@@ -11,6 +11,7 @@ mod crowds;
 mod elections;
 mod harness;
 mod model;
+mod ordering;
 mod policies;
 mod queues;
 mod replay;

@@ -671,6 +671,7 @@ impl World {
                     burst_max: Some(BURST_MAX as u32),
                     ..QueuePolicy::default()
                 }),
+                ..Queue::default()
             }),
         });
         let (outcome, applied) = self.run(session, configure);
@@ -970,7 +971,7 @@ proptest! {
 
     #[test]
     fn queues_match_a_model_with_a_list_of_jobs(
-        version in prop::sample::select(vec![4, 5, 5]),
+        version in prop::sample::select(vec![4, 5, 5, 6]),
         actions in prop::collection::vec(
             (prop::sample::select(QUEUES.to_vec()), 0..SESSIONS, action()),
             1..80,

@@ -79,6 +79,8 @@ catalog! {
     QUEUE_OLDEST = gauge "conclave_queue_oldest_ready_seconds"
         "Time since the oldest ready job was enqueued, by queue; 0 if there is none.";
     QUEUE_WORKERS = gauge "conclave_queue_waiting" "Take requests waiting for jobs, by queue.";
+    QUEUE_HELD = gauge "conclave_queue_held_jobs" "Jobs that wait for a batch, by queue.";
+    QUEUE_HALTED = gauge "conclave_queue_halted_groups" "Groups that a dead job blocks, by queue.";
     QUEUE_EVENTS = counter "conclave_queue_events_total"
         "Jobs enqueued, done, dead or cancelled, and failed attempts, by queue and event.";
     MEMBERS = gauge "conclave_members" "Cluster members, by voting status.";

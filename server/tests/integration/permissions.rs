@@ -237,6 +237,7 @@ const CALLS: &[(&str, &str, Outcomes)] = &[
     ),
     ("conclave.v1.Queue/List", r#"{"queue":"NAME"}"#, BY_NAME),
     ("conclave.v1.Queue/Show", r#"{"queue":"NAME"}"#, BY_NAME),
+    ("conclave.v1.Queue/ShowBatch", r#"{"name":"NAME"}"#, BY_NAME),
     (
         "conclave.v1.Queue/Submit",
         r#"{"jobs":[{"queue":"NAME","result_kept_ms":9}]}"#,
@@ -564,7 +565,7 @@ async fn add_users(client: &Client) {
     }
     let name = "of a".to_owned();
     auth.role_add(AuthRoleAddRequest { name }).await.unwrap();
-    let kinds = ["barrier", "counter", "queue", "schedule"];
+    let kinds = ["barrier", "batch", "counter", "queue", "schedule"];
     let primitives = kinds.map(|kind| format!("_conclave/{kind}/a"));
     for prefix in primitives.iter().map(String::as_str).chain(["a"]) {
         let end = &prefix[..prefix.len() - 1];

@@ -157,6 +157,7 @@ impl QueueAdmin {
         settings: QueueSettings,
     ) -> Result<(), Error> {
         let request = v1::SetQueuePolicyRequest {
+            ordering: None,
             queue: queue.to_owned(),
             policy: Some(policy),
             settings: Some(settings),

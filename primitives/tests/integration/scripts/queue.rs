@@ -237,6 +237,7 @@ fn operator_command(verb: &str, subject: &str, words: &Args<'_>) -> Command {
                     burst_max: Some(number_or_0(words, "burst") as u32),
                     ..QueuePolicy::default()
                 }),
+                ..Queue::default()
             }),
         }),
         "reschedule" => Command::Reschedule(QueueReschedule {

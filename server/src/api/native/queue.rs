@@ -29,7 +29,7 @@ pub(crate) use self::{
     largest::largest,
     operate::{
         cancel, claimed_by, configure, delete, in_stage, list, purge, redrive, reschedule,
-        set_policy, show,
+        set_policy, show, show_batch,
     },
     put as submit,
     schedule::{list_schedules, schedule, schedule as declare, unschedule},
@@ -78,6 +78,7 @@ service! {
         submit(PutJobsRequest) -> PutJobsResponse: QueueSubmit,
         complete(FinishJobsRequest) -> FinishJobsResponse: QueueComplete,
         declare(ScheduleJobRequest) -> ScheduleJobResponse: QueueDeclare,
+        show_batch(ShowBatchRequest) -> ShowBatchResponse: QueueShowBatch,
     }
 
     type WorkStream = Placeholder<v1::WorkResponse>;

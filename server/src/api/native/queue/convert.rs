@@ -64,6 +64,10 @@ pub(super) fn new_job(job: v1::NewJob) -> Result<internal::NewJob, Invalid> {
         due_ms: job.due_ms,
         attempt_timeout_ms: job.attempt_timeout_ms,
         result_kept_ms: job.result_kept_ms,
+        batch: job.batch,
+        after: job.after,
+        replace: job.replace,
+        attempts_max: job.attempts_max,
     })
 }
 
@@ -164,6 +168,8 @@ pub(super) fn as_job(job: internal::Job) -> v1::Job {
         attempt_timeout_ms: job.attempt_timeout_ms,
         result_kept_ms: job.result_kept_ms,
         scheduled_ms: job.scheduled_ms,
+        batch: job.batch,
+        attempts_max: job.attempts_max,
     }
 }
 
@@ -181,7 +187,15 @@ pub(super) fn settings(settings: v1::QueueSettings) -> internal::Queue {
         bytes_max: settings.bytes_max,
         waiting_ms_max: settings.waiting_ms_max,
         dead_ms_max: settings.dead_ms_max,
-        policy: None,
+        ..internal::Queue::default()
+    }
+}
+
+pub(super) fn ordering(ordering: v1::QueueOrdering) -> internal::QueueOrdering {
+    internal::QueueOrdering {
+        halt_on_dead: ordering.halt_on_dead,
+        group_concurrency: ordering.group_concurrency,
+        fair: ordering.fair,
     }
 }
 
@@ -208,6 +222,7 @@ pub(super) fn policy(policy: v1::QueuePolicy) -> Result<internal::QueuePolicy, I
 
 pub(super) fn queue_info(queue: QueueInfo) -> v1::QueueInfo {
     let (counts, settings, totals) = (queue.counts, queue.settings, queue.totals);
+    let obstacles = settings.obstacles.unwrap_or_default();
     v1::QueueInfo {
         name: queue.name,
         ready: counts.ready as u64,
@@ -248,10 +263,35 @@ pub(super) fn queue_info(queue: QueueInfo) -> v1::QueueInfo {
         }),
         at_concurrency_limit: queue.at_concurrency_limit,
         at_rate_limit: queue.at_rate_limit,
+        ordering: settings.ordering.map(|ordering| v1::QueueOrdering {
+            halt_on_dead: ordering.halt_on_dead,
+            group_concurrency: ordering.group_concurrency,
+            fair: ordering.fair,
+        }),
+        held: obstacles.held,
+        halted_groups: obstacles.halted_groups,
     }
 }
 
-pub(super) fn job_info(info: JobInfo) -> v1::JobInfo {
+/// Converts the result of [`Query::batch`](conclave_primitives::queue::Query::batch).
+pub(super) fn batch_progress(batch: QueueInfo) -> v1::ShowBatchResponse {
+    let (counts, totals) = (batch.counts, batch.totals);
+    v1::ShowBatchResponse {
+        header: None,
+        finished: counts.sum() == 0,
+        total: totals.put,
+        done: totals.done,
+        cancelled: totals.cancelled,
+        waiting: (counts.sum() - counts.claimed - counts.dead) as u64,
+        claimed: counts.claimed as u64,
+        dead: counts.dead as u64,
+        first_dead: batch.settings.obstacles.unwrap_or_default().first_dead,
+        awaited_by: batch.waits as u64,
+    }
+}
+
+pub(super) fn job_info(mut info: JobInfo) -> v1::JobInfo {
+    let obstacles = info.job.obstacles.take().unwrap_or_default();
     let finished = info.finished.unwrap_or_default();
     let status = match info.status {
         _ if finished.cancelled => v1::job_info::Status::Unknown,
@@ -276,6 +316,10 @@ pub(super) fn job_info(info: JobInfo) -> v1::JobInfo {
         cancelled: finished.cancelled,
         result: finished.result,
         result_dropped: finished.result_dropped,
+        held_for: obstacles.held_for,
+        behind: obstacles.behind,
+        halted_by: obstacles.halted_by,
+        replaced: obstacles.replaced,
     }
 }
 
@@ -299,6 +343,10 @@ pub(super) fn schedule_info((name, schedule): (String, JobSchedule)) -> v1::Sche
                 due_ms: 0,
                 attempt_timeout_ms: job.attempt_timeout_ms,
                 result_kept_ms: job.result_kept_ms,
+                batch: job.batch,
+                after: job.after,
+                replace: job.replace,
+                attempts_max: job.attempts_max,
             }),
             cron,
             zone: schedule.zone,

@@ -15,7 +15,7 @@ use conclave_proto::{
 
 use super::{
     NOBODY, TOO_MANY, UNEXPECTED_RESPONSE, ask,
-    convert::{job_info, policy, queue_info, settings},
+    convert::{batch_progress, job_info, ordering, policy, queue_info, settings},
     execute, jobs, numbers,
 };
 use crate::{
@@ -37,6 +37,7 @@ pub(crate) async fn configure(
     let request = v1::SetQueuePolicyRequest {
         queue: request.queue,
         policy: None,
+        ordering: None,
         settings: request.settings,
     };
     set_policy(context, request).await
@@ -55,6 +56,7 @@ pub(crate) async fn set_policy(
         queue: request.queue,
         settings: Some(Queue {
             policy: request.policy.map(policy).transpose()?,
+            ordering: request.ordering.map(ordering),
             ..settings(request.settings.unwrap_or_default())
         }),
     });
@@ -237,6 +239,23 @@ pub(crate) async fn show(
         Query::Numbers(vec![request.number])
     };
     shown(context, query).await
+}
+
+pub(crate) async fn show_batch(
+    context: &ServiceContext,
+    request: v1::ShowBatchRequest,
+) -> Result<v1::ShowBatchResponse, Refusal> {
+    validate::lock_name(&request.name)?;
+    let (header, found) = ask(context, Query::batch(&request.name)).await?;
+    let QueryResult::Queues { mut queues, .. } = found else {
+        return Err(UNEXPECTED_RESPONSE);
+    };
+    let finished = v1::ShowBatchResponse {
+        finished: true,
+        ..v1::ShowBatchResponse::default()
+    };
+    let progress = queues.pop().map_or(finished, batch_progress);
+    Ok(v1::ShowBatchResponse { header, ..progress })
 }
 
 pub(crate) async fn in_stage(

@@ -1,0 +1,125 @@
+//! Settings and job options that exclude each other.
+
+use conclave_core::limits::JOB_AWAITED_MAX;
+use conclave_proto::internal::{NewJob, Queue};
+
+use super::Rejection;
+use crate::{
+    described::{Described, Kind},
+    name::validate_name,
+};
+
+/// [`Rejection`] is exhaustive and released, so it cannot gain a variant. A conflict travels as
+/// `Rejection::Full` of a reserved name, which no queue can have: this prefix, the conflict's index
+/// in [`ALL`], a slash and the subject.
+const PREFIX: &str = "_conclave/conflict/";
+
+/// Why an ordering command is rejected; see [`Rejection::conflict`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Conflict {
+    #[error("a queue that halts on dead jobs cannot have a maximum time for waiting or dead jobs")]
+    HaltWithExpiry,
+    #[error("a queue that halts on dead jobs cannot have a group concurrency above 1")]
+    HaltWithConcurrency,
+    #[error("a job that waits for a batch cannot have a group")]
+    AfterWithGroup,
+    #[error("a job in a batch cannot have a unique key")]
+    BatchWithKey,
+    #[error("replacing a job needs its unique key")]
+    ReplaceWithoutKey,
+    #[error("a job that replaces another cannot wait for a batch")]
+    ReplaceWithAfter,
+    #[error("a job can wait for at most {JOB_AWAITED_MAX} batches")]
+    TooManyBatches,
+    #[error("a scheduled job cannot join or wait for a batch")]
+    ScheduledBatch,
+    #[error("a job cannot wait for its own batch")]
+    OwnBatch,
+    #[error(
+        "jobs could wait for each other: this job's batch is awaited, and it waits for a batch \
+         that has held jobs; enqueue earlier stages first"
+    )]
+    Cycle,
+}
+
+/// Append only: stored responses hold an index into this table.
+const ALL: [Conflict; 10] = [
+    Conflict::HaltWithExpiry,
+    Conflict::HaltWithConcurrency,
+    Conflict::AfterWithGroup,
+    Conflict::BatchWithKey,
+    Conflict::ReplaceWithoutKey,
+    Conflict::ReplaceWithAfter,
+    Conflict::TooManyBatches,
+    Conflict::ScheduledBatch,
+    Conflict::OwnBatch,
+    Conflict::Cycle,
+];
+
+impl Conflict {
+    /// The rejection of a command. `subject` is the batch of a cycle, and otherwise the queue.
+    pub(super) fn about(self, subject: &str) -> Rejection {
+        let code = ALL.iter().position(|it| *it == self);
+        let code = code.expect("every conflict is in the table");
+        Rejection::Full(format!("{PREFIX}{code}/{subject}"))
+    }
+
+    pub(super) fn describe(self, subject: &str) -> Described {
+        let (kind, reason, name) = match self {
+            Self::OwnBatch | Self::Cycle => (Kind::FailedPrecondition, "DEPENDENCY_CYCLE", "batch"),
+            _ => (Kind::InvalidArgument, "INVALID_ARGUMENT", "queue"),
+        };
+        Described::new(kind, reason, format!("{name} `{subject}`: {self}")).with(name, subject)
+    }
+}
+
+impl Rejection {
+    /// The conflict and the batch or queue that it is about, if that caused the rejection. Check
+    /// this before matching on [`Rejection::Full`], which then does not name a queue.
+    pub fn conflict(&self) -> Option<(Conflict, &str)> {
+        let Self::Full(name) = self else {
+            return None;
+        };
+        let (code, subject) = name.strip_prefix(PREFIX)?.split_once('/')?;
+        Some((*ALL.get(code.parse::<usize>().ok()?)?, subject))
+    }
+}
+
+pub(super) fn check_settings(queue: &str, settings: &Queue) -> Result<(), Rejection> {
+    let ordering = settings.ordering.unwrap_or_default();
+    let conflict = if !ordering.halt_on_dead() {
+        return Ok(());
+    } else if settings.waiting_ms_max() != 0 || settings.dead_ms_max() != 0 {
+        Conflict::HaltWithExpiry
+    } else if ordering.group_concurrency() > 1 {
+        Conflict::HaltWithConcurrency
+    } else {
+        return Ok(());
+    };
+    Err(conflict.about(queue))
+}
+
+/// Checks a job's names, and that its options fit together.
+pub(super) fn check_job(job: &NewJob) -> Result<(), Rejection> {
+    let batch = Some(&job.batch).filter(|batch| !batch.is_empty());
+    let mut names = [&job.queue].into_iter().chain(batch).chain(&job.after);
+    names.try_for_each(|name| validate_name(name).map_err(Rejection::Invalid))?;
+    let conflict = if job.after.len() > JOB_AWAITED_MAX {
+        Conflict::TooManyBatches
+    } else if job.after.contains(&job.batch) {
+        return Err(Conflict::OwnBatch.about(&job.batch));
+    } else if !job.after.is_empty() && !job.group.is_empty() {
+        Conflict::AfterWithGroup
+    } else if batch.is_some() && !job.key.is_empty() {
+        Conflict::BatchWithKey
+    } else if job.replace && !job.after.is_empty() {
+        Conflict::ReplaceWithAfter
+    } else if job.replace && job.key.is_empty() {
+        Conflict::ReplaceWithoutKey
+    } else {
+        return Ok(());
+    };
+    Err(conflict.about(&job.queue))
+}

@@ -1,0 +1,192 @@
+//! The index entry of a job.
+
+use std::{cmp::Reverse, sync::Arc};
+
+use conclave_core::ids::LogTime;
+use conclave_proto::internal::{Job, JobState, job_state::Turn};
+
+use super::{index::JobNumber, status::Status};
+
+#[derive(Debug, PartialEq)]
+pub(super) struct Entry {
+    pub(super) queue: Arc<str>,
+    pub(super) priority: i32,
+    pub(super) status: Status,
+    /// `None` for most jobs.
+    extras: Option<Box<Extras>>,
+}
+
+/// Rarely used job fields. Empty or 0 means unset.
+#[derive(Debug, Default, PartialEq)]
+struct Extras {
+    group: Box<str>,
+    key: Box<str>,
+    batch: Box<str>,
+    /// As in the job's record. Bit n of `released` stands for `after[n]`.
+    after: Box<[String]>,
+    released: u32,
+    /// The job dies if it is still waiting at this log time.
+    expires: LogTime,
+    failures: u32,
+    deaths: u32,
+    attempts_max: u32,
+    group_concurrency: u32,
+    halts: bool,
+    turn: Option<Box<Turn>>,
+}
+
+/// A ready job's position in the claim order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rank {
+    priority: Reverse<i32>,
+    /// The job's number, or the newest number at its group's last turn.
+    since: JobNumber,
+    token: u64,
+    position: u32,
+    pub(super) number: JobNumber,
+}
+
+impl Rank {
+    /// The later of the job's creation and its group's last turn.
+    pub(super) fn new(number: JobNumber, priority: i32, turn: Option<Turn>) -> Self {
+        let turn = turn.filter(|turn| turn.newest >= number);
+        let turn = turn.unwrap_or(Turn {
+            newest: number,
+            ..Turn::default()
+        });
+        Self {
+            priority: Reverse(priority),
+            since: turn.newest,
+            token: turn.token,
+            position: turn.position,
+            number,
+        }
+    }
+
+    /// Sorts after all jobs of this priority.
+    pub(super) fn end_of_priority(self) -> Self {
+        Self {
+            since: JobNumber::MAX,
+            ..self
+        }
+    }
+}
+
+impl Entry {
+    pub(super) fn new(queue: Arc<str>, job: Job, state: Option<&JobState>) -> Self {
+        let status = Status::of_new(&job);
+        let extras = Extras {
+            group: job.group.into(),
+            key: job.key.into(),
+            batch: job.batch.into(),
+            after: job.after.into(),
+            expires: job.expires_ms,
+            attempts_max: job.attempts_max,
+            group_concurrency: job.group_concurrency,
+            halts: job.halt_on_dead,
+            ..Extras::default()
+        };
+        let mut entry = Self {
+            queue,
+            priority: job.priority,
+            status,
+            extras: (extras != Extras::default()).then(|| Box::new(extras)),
+        };
+        if let Some(state) = state {
+            entry.set_state(state);
+        }
+        entry
+    }
+
+    pub(super) fn set_state(&mut self, state: &JobState) {
+        self.status = Status::of(state);
+        if state.expires_ms != 0 || state.failures != 0 || state.deaths != 0 {
+            self.extras.get_or_insert_default();
+        }
+        // Only jobs with a group have turns, and only those with `after` are released.
+        if let Some(extras) = &mut self.extras {
+            if state.expires_ms != 0 {
+                extras.expires = state.expires_ms;
+            }
+            (extras.failures, extras.deaths) = (state.failures, state.deaths);
+            extras.released = state.released;
+            extras.turn = state.turn.map(Box::new);
+        }
+    }
+
+    /// Only a job with a key is ever rewritten, so it has extras.
+    pub(super) fn rewrite(&mut self, job: &Job) {
+        if let Some(extras) = &mut self.extras {
+            extras.attempts_max = job.attempts_max;
+        }
+    }
+
+    pub(super) fn key(&self) -> &str {
+        self.extras.as_ref().map_or("", |extras| &extras.key)
+    }
+
+    pub(super) fn group(&self) -> &str {
+        self.extras.as_ref().map_or("", |extras| &extras.group)
+    }
+
+    pub(super) fn batch(&self) -> &str {
+        self.extras.as_ref().map_or("", |extras| &extras.batch)
+    }
+
+    /// The batches that the job still waits for, each with its bit in `JobState::released`.
+    pub(super) fn held_for(&self) -> impl Iterator<Item = (u32, &str)> {
+        self.extras.iter().flat_map(|extras| {
+            let all = extras.after.iter().enumerate();
+            let all = all.map(|(at, name)| (1 << at, name.as_str()));
+            all.filter(|(bit, _)| extras.released & bit == 0)
+        })
+    }
+
+    pub(super) fn is_held(&self) -> bool {
+        self.held_for().next().is_some()
+    }
+
+    /// The job's own limit; 0 means its queue's.
+    pub(super) fn attempts_max(&self) -> u32 {
+        self.extras.as_ref().map_or(0, |extras| extras.attempts_max)
+    }
+
+    /// The job starts only while its group has fewer claims.
+    pub(super) fn group_concurrency(&self) -> u32 {
+        let stored = self.extras.as_ref().map_or(0, |it| it.group_concurrency);
+        stored.max(1)
+    }
+
+    /// Whether the job blocks its group and keeps its key when it is dead.
+    pub(super) fn halts(&self) -> bool {
+        self.extras.as_ref().is_some_and(|extras| extras.halts)
+    }
+
+    pub(super) fn is_halting(&self) -> bool {
+        self.status.is_dead() && self.halts()
+    }
+
+    pub(super) fn rank(&self, number: JobNumber) -> Rank {
+        let turn = self.extras.as_ref().and_then(|it| it.turn.as_deref());
+        Rank::new(number, self.priority, turn.copied())
+    }
+
+    /// When the job dies if it is still waiting; 0 means never.
+    pub(super) fn expires(&self) -> LogTime {
+        self.extras.as_ref().map_or(0, |extras| extras.expires)
+    }
+
+    pub(super) fn failures_and_deaths(&self) -> (u64, u64) {
+        let extras = self.extras.as_ref();
+        extras.map_or((0, 0), |it| (it.failures.into(), it.deaths.into()))
+    }
+
+    /// When the job's status next changes by timer.
+    pub(super) fn due(&self) -> Option<LogTime> {
+        let expires = match self.status.is_waiting() {
+            true => Some(self.expires()).filter(|expires| *expires != 0),
+            false => None,
+        };
+        self.status.end().into_iter().chain(expires).min()
+    }
+}

@@ -1,0 +1,82 @@
+//! Replacing the job that has a unique key.
+//!
+//! The job's record is overwritten at once, even during a claim, whose worker has the old body
+//! already. The claim's state only notes a restart. So the end of a session, which can rewrite
+//! nothing but that state, adopts the new body like any other end of a claim.
+
+use conclave_core::ids::LogTime;
+use conclave_proto::internal::{
+    Job, JobState,
+    job_state::{Restart, State},
+};
+use prost::Message as _;
+
+use super::{
+    Rejection,
+    commands::{Commands, Growth, or},
+    index::JobNumber,
+    status::Status,
+    stored,
+};
+
+impl Commands<'_, '_> {
+    /// Gives an unfinished job the contents of `new`. Fails before it writes.
+    pub(super) fn replace(
+        &mut self,
+        number: JobNumber,
+        new: Job,
+        growth: &mut Growth,
+    ) -> Result<(), Rejection> {
+        let key = stored::job_key(number);
+        let record = self.context.records.get(&key);
+        let record = record.expect("a job that holds a key has a record");
+        let (old, old_bytes) = (stored::job(record), record.value.len());
+        let job = Job {
+            priority: old.priority,
+            group: old.group,
+            put_ms: old.put_ms,
+            after: old.after,
+            halt_on_dead: old.halt_on_dead,
+            group_concurrency: old.group_concurrency,
+            // Earlier callers may be waiting for the result.
+            result_kept_ms: old.result_kept_ms.max(new.result_kept_ms),
+            ..new
+        };
+        let value = job.encode_to_vec();
+        let more_bytes = value.len() as i64 - old_bytes as i64;
+        self.make_room(&job.queue, (0, more_bytes), growth)?;
+        self.context.records.put(key, value.into(), None);
+        let state = JobState {
+            expires_ms: or(job.expires_ms, LogTime::MAX),
+            restart: Some(Restart {
+                not_before_ms: job.not_before_ms,
+                due_ms: job.due_ms,
+            }),
+            ..self.state(number)
+        };
+        if !Status::of(&state).is_claimed() {
+            self.write(number, &restarted(state), None);
+        } else {
+            let claim = self.context.records.get(&stored::state_key(number));
+            self.write(number, &state, claim.and_then(|claim| claim.lease));
+        }
+        Ok(())
+    }
+}
+
+/// The state in which a replaced job starts anew. Other states are unchanged.
+pub(super) fn restarted(state: JobState) -> JobState {
+    let Some(restart) = state.restart else {
+        return state;
+    };
+    JobState {
+        attempts: 0,
+        error: String::new(),
+        state: Some(match restart.due_ms {
+            0 => State::WaitsUntilMs(restart.not_before_ms),
+            due_ms => State::DueMs(due_ms),
+        }),
+        restart: None,
+        ..state
+    }
+}
