@@ -75,7 +75,7 @@ func (x WaitJobResponse_Outcome) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use WaitJobResponse_Outcome.Descriptor instead.
 func (WaitJobResponse_Outcome) EnumDescriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{24, 0}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{25, 0}
 }
 
 type WaitClaimResponse_State int32
@@ -134,7 +134,7 @@ func (x WaitClaimResponse_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use WaitClaimResponse_State.Descriptor instead.
 func (WaitClaimResponse_State) EnumDescriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{26, 0}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{27, 0}
 }
 
 type ShowJobsRequest_Which int32
@@ -186,7 +186,7 @@ func (x ShowJobsRequest_Which) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ShowJobsRequest_Which.Descriptor instead.
 func (ShowJobsRequest_Which) EnumDescriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{50, 0}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{53, 0}
 }
 
 type JobInfo_Status int32
@@ -204,7 +204,7 @@ const (
 	JobInfo_DEAD     JobInfo_Status = 5
 	// Only its key or result remains.
 	JobInfo_DONE JobInfo_Status = 6
-	// Blocked only by others in its group.
+	// Due, but see `held_for`, `behind` and `halted_by`.
 	JobInfo_BLOCKED JobInfo_Status = 7
 )
 
@@ -256,7 +256,7 @@ func (x JobInfo_Status) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use JobInfo_Status.Descriptor instead.
 func (JobInfo_Status) EnumDescriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{52, 0}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{55, 0}
 }
 
 type NewJob struct {
@@ -271,10 +271,10 @@ type NewJob struct {
 	Priority int32 `protobuf:"zigzag32,4,opt,name=priority,proto3" json:"priority,omitempty"`
 	// Delay before the job can be claimed.
 	DelayMs uint64 `protobuf:"varint,5,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`
-	// Jobs in a group run one at a time, in enqueue order.
+	// Jobs in a group start in enqueue order, by default one at a time; see QueueOrdering.
 	Group string `protobuf:"bytes,6,opt,name=group,proto3" json:"group,omitempty"`
 	// Deduplication key: while a job with this key is neither done nor dead, its number is returned
-	// and nothing is enqueued.
+	// and nothing is enqueued. A dead job that halts its group keeps its key.
 	Key string `protobuf:"bytes,7,opt,name=key,proto3" json:"key,omitempty"`
 	// How long the key is retained once done.
 	KeyKeptMs uint64 `protobuf:"varint,8,opt,name=key_kept_ms,json=keyKeptMs,proto3" json:"key_kept_ms,omitempty"`
@@ -283,8 +283,21 @@ type NewJob struct {
 	// Per-job overrides of QueuePolicy; 0: the queue's value.
 	AttemptTimeoutMs uint64 `protobuf:"varint,10,opt,name=attempt_timeout_ms,json=attemptTimeoutMs,proto3" json:"attempt_timeout_ms,omitempty"`
 	ResultKeptMs     uint64 `protobuf:"varint,11,opt,name=result_kept_ms,json=resultKeptMs,proto3" json:"result_kept_ms,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// Adds the job to this batch, which other jobs can await: 1 to 1,024 bytes. Not with `key`, and
+	// not in a schedule.
+	Batch string `protobuf:"bytes,12,opt,name=batch,proto3" json:"batch,omitempty"`
+	// Holds the job until each of these batches, at most 16, has no unfinished job. That is first
+	// judged after the whole call. Not with `group`, and not in a schedule. Fails with
+	// DEPENDENCY_CYCLE if jobs could wait for each other.
+	After []string `protobuf:"bytes,13,rep,name=after,proto3" json:"after,omitempty"`
+	// If a job has this `key`, it gets this job's body, headers, delay and options, and starts its
+	// attempts anew. It keeps its number, group and priority. If it is claimed, it runs again however
+	// that claim ends. A key that a completed job retains is taken over by a new job. Not with `after`.
+	Replace bool `protobuf:"varint,14,opt,name=replace,proto3" json:"replace,omitempty"`
+	// Overrides QueueSettings.attempts_max; 0: the queue's value.
+	AttemptsMax   uint32 `protobuf:"varint,15,opt,name=attempts_max,json=attemptsMax,proto3" json:"attempts_max,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NewJob) Reset() {
@@ -394,6 +407,34 @@ func (x *NewJob) GetResultKeptMs() uint64 {
 	return 0
 }
 
+func (x *NewJob) GetBatch() string {
+	if x != nil {
+		return x.Batch
+	}
+	return ""
+}
+
+func (x *NewJob) GetAfter() []string {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+func (x *NewJob) GetReplace() bool {
+	if x != nil {
+		return x.Replace
+	}
+	return false
+}
+
+func (x *NewJob) GetAttemptsMax() uint32 {
+	if x != nil {
+		return x.AttemptsMax
+	}
+	return 0
+}
+
 // A job as seen by workers and operators.
 type Job struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -407,7 +448,11 @@ type Job struct {
 	AttemptTimeoutMs uint64 `protobuf:"varint,7,opt,name=attempt_timeout_ms,json=attemptTimeoutMs,proto3" json:"attempt_timeout_ms,omitempty"`
 	ResultKeptMs     uint64 `protobuf:"varint,8,opt,name=result_kept_ms,json=resultKeptMs,proto3" json:"result_kept_ms,omitempty"`
 	// The scheduled run time, in Unix milliseconds; 0: not from a schedule.
-	ScheduledMs   uint64 `protobuf:"varint,9,opt,name=scheduled_ms,json=scheduledMs,proto3" json:"scheduled_ms,omitempty"`
+	ScheduledMs uint64 `protobuf:"varint,9,opt,name=scheduled_ms,json=scheduledMs,proto3" json:"scheduled_ms,omitempty"`
+	// The batch that it belongs to; empty: none.
+	Batch string `protobuf:"bytes,10,opt,name=batch,proto3" json:"batch,omitempty"`
+	// The job's own limit; 0: the queue's.
+	AttemptsMax   uint32 `protobuf:"varint,11,opt,name=attempts_max,json=attemptsMax,proto3" json:"attempts_max,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -505,6 +550,20 @@ func (x *Job) GetScheduledMs() uint64 {
 	return 0
 }
 
+func (x *Job) GetBatch() string {
+	if x != nil {
+		return x.Batch
+	}
+	return ""
+}
+
+func (x *Job) GetAttemptsMax() uint32 {
+	if x != nil {
+		return x.AttemptsMax
+	}
+	return 0
+}
+
 type PutJobsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 0: no session, so the call has no request ID and is not safe to retry.
@@ -580,7 +639,7 @@ type PutJobsResponse struct {
 	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	// One per job, in order; never reused in the cluster.
 	Numbers []uint64 `protobuf:"varint,2,rep,packed,name=numbers,proto3" json:"numbers,omitempty"`
-	// The numbers of existing jobs with the same key; nothing was enqueued for these.
+	// The numbers of existing jobs with the same key. They were replaced, or else left unchanged.
 	Known         []uint64 `protobuf:"varint,3,rep,packed,name=known,proto3" json:"known,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1861,9 +1920,11 @@ func (x *QueueSettings) GetDeadMsMax() uint64 {
 type SetQueuePolicyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Queue string                 `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
-	// In both, absent fields are unchanged.
-	Policy        *QueuePolicy   `protobuf:"bytes,2,opt,name=policy,proto3" json:"policy,omitempty"`
-	Settings      *QueueSettings `protobuf:"bytes,3,opt,name=settings,proto3" json:"settings,omitempty"`
+	// In all three, absent fields are unchanged.
+	Policy   *QueuePolicy   `protobuf:"bytes,2,opt,name=policy,proto3" json:"policy,omitempty"`
+	Settings *QueueSettings `protobuf:"bytes,3,opt,name=settings,proto3" json:"settings,omitempty"`
+	// Needs apply version 6, like NewJob.batch.
+	Ordering      *QueueOrdering `protobuf:"bytes,4,opt,name=ordering,proto3" json:"ordering,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1919,6 +1980,79 @@ func (x *SetQueuePolicyRequest) GetSettings() *QueueSettings {
 	return nil
 }
 
+func (x *SetQueuePolicyRequest) GetOrdering() *QueueOrdering {
+	if x != nil {
+		return x.Ordering
+	}
+	return nil
+}
+
+// How the groups of a queue are run.
+type QueueOrdering struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A dead job blocks its group and keeps its key until it is redriven, replaced or deleted. Applies
+	// to jobs enqueued from now on. Not with `waiting_ms_max`, `dead_ms_max` or a `group_concurrency`
+	// above 1.
+	HaltOnDead *bool `protobuf:"varint,1,opt,name=halt_on_dead,json=haltOnDead,proto3,oneof" json:"halt_on_dead,omitempty"`
+	// Maximum concurrent claims per group, for jobs enqueued from now on; 0: one.
+	GroupConcurrency *uint32 `protobuf:"varint,2,opt,name=group_concurrency,json=groupConcurrency,proto3,oneof" json:"group_concurrency,omitempty"`
+	// Within a priority, groups take turns.
+	Fair          *bool `protobuf:"varint,3,opt,name=fair,proto3,oneof" json:"fair,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *QueueOrdering) Reset() {
+	*x = QueueOrdering{}
+	mi := &file_conclave_v1_queue_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *QueueOrdering) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*QueueOrdering) ProtoMessage() {}
+
+func (x *QueueOrdering) ProtoReflect() protoreflect.Message {
+	mi := &file_conclave_v1_queue_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use QueueOrdering.ProtoReflect.Descriptor instead.
+func (*QueueOrdering) Descriptor() ([]byte, []int) {
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *QueueOrdering) GetHaltOnDead() bool {
+	if x != nil && x.HaltOnDead != nil {
+		return *x.HaltOnDead
+	}
+	return false
+}
+
+func (x *QueueOrdering) GetGroupConcurrency() uint32 {
+	if x != nil && x.GroupConcurrency != nil {
+		return *x.GroupConcurrency
+	}
+	return 0
+}
+
+func (x *QueueOrdering) GetFair() bool {
+	if x != nil && x.Fair != nil {
+		return *x.Fair
+	}
+	return false
+}
+
 // Limits and defaults of a queue, applied across all workers.
 type QueuePolicy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1945,7 +2079,7 @@ type QueuePolicy struct {
 
 func (x *QueuePolicy) Reset() {
 	*x = QueuePolicy{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[22]
+	mi := &file_conclave_v1_queue_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1957,7 +2091,7 @@ func (x *QueuePolicy) String() string {
 func (*QueuePolicy) ProtoMessage() {}
 
 func (x *QueuePolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[22]
+	mi := &file_conclave_v1_queue_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1970,7 +2104,7 @@ func (x *QueuePolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueuePolicy.ProtoReflect.Descriptor instead.
 func (*QueuePolicy) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{22}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *QueuePolicy) GetBackoffMsMax() uint64 {
@@ -2040,7 +2174,7 @@ type WaitJobRequest struct {
 
 func (x *WaitJobRequest) Reset() {
 	*x = WaitJobRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[23]
+	mi := &file_conclave_v1_queue_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2052,7 +2186,7 @@ func (x *WaitJobRequest) String() string {
 func (*WaitJobRequest) ProtoMessage() {}
 
 func (x *WaitJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[23]
+	mi := &file_conclave_v1_queue_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2065,7 +2199,7 @@ func (x *WaitJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitJobRequest.ProtoReflect.Descriptor instead.
 func (*WaitJobRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{23}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *WaitJobRequest) GetNumber() uint64 {
@@ -2098,7 +2232,7 @@ type WaitJobResponse struct {
 
 func (x *WaitJobResponse) Reset() {
 	*x = WaitJobResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[24]
+	mi := &file_conclave_v1_queue_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2110,7 +2244,7 @@ func (x *WaitJobResponse) String() string {
 func (*WaitJobResponse) ProtoMessage() {}
 
 func (x *WaitJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[24]
+	mi := &file_conclave_v1_queue_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2123,7 +2257,7 @@ func (x *WaitJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitJobResponse.ProtoReflect.Descriptor instead.
 func (*WaitJobResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{24}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *WaitJobResponse) GetHeader() *ResponseHeader {
@@ -2172,7 +2306,7 @@ type WaitClaimRequest struct {
 
 func (x *WaitClaimRequest) Reset() {
 	*x = WaitClaimRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[25]
+	mi := &file_conclave_v1_queue_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2184,7 +2318,7 @@ func (x *WaitClaimRequest) String() string {
 func (*WaitClaimRequest) ProtoMessage() {}
 
 func (x *WaitClaimRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[25]
+	mi := &file_conclave_v1_queue_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2197,7 +2331,7 @@ func (x *WaitClaimRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitClaimRequest.ProtoReflect.Descriptor instead.
 func (*WaitClaimRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{25}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *WaitClaimRequest) GetClaim() *JobClaim {
@@ -2224,7 +2358,7 @@ type WaitClaimResponse struct {
 
 func (x *WaitClaimResponse) Reset() {
 	*x = WaitClaimResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[26]
+	mi := &file_conclave_v1_queue_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2236,7 +2370,7 @@ func (x *WaitClaimResponse) String() string {
 func (*WaitClaimResponse) ProtoMessage() {}
 
 func (x *WaitClaimResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[26]
+	mi := &file_conclave_v1_queue_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2249,7 +2383,7 @@ func (x *WaitClaimResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitClaimResponse.ProtoReflect.Descriptor instead.
 func (*WaitClaimResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{26}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *WaitClaimResponse) GetHeader() *ResponseHeader {
@@ -2278,7 +2412,7 @@ type WaitClaimsRequest struct {
 
 func (x *WaitClaimsRequest) Reset() {
 	*x = WaitClaimsRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[27]
+	mi := &file_conclave_v1_queue_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2290,7 +2424,7 @@ func (x *WaitClaimsRequest) String() string {
 func (*WaitClaimsRequest) ProtoMessage() {}
 
 func (x *WaitClaimsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[27]
+	mi := &file_conclave_v1_queue_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2303,7 +2437,7 @@ func (x *WaitClaimsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitClaimsRequest.ProtoReflect.Descriptor instead.
 func (*WaitClaimsRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{27}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *WaitClaimsRequest) GetClaims() []*JobClaim {
@@ -2331,7 +2465,7 @@ type WaitClaimsResponse struct {
 
 func (x *WaitClaimsResponse) Reset() {
 	*x = WaitClaimsResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[28]
+	mi := &file_conclave_v1_queue_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2343,7 +2477,7 @@ func (x *WaitClaimsResponse) String() string {
 func (*WaitClaimsResponse) ProtoMessage() {}
 
 func (x *WaitClaimsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[28]
+	mi := &file_conclave_v1_queue_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2356,7 +2490,7 @@ func (x *WaitClaimsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitClaimsResponse.ProtoReflect.Descriptor instead.
 func (*WaitClaimsResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{28}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *WaitClaimsResponse) GetHeader() *ResponseHeader {
@@ -2384,7 +2518,7 @@ type EndedClaim struct {
 
 func (x *EndedClaim) Reset() {
 	*x = EndedClaim{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[29]
+	mi := &file_conclave_v1_queue_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2396,7 +2530,7 @@ func (x *EndedClaim) String() string {
 func (*EndedClaim) ProtoMessage() {}
 
 func (x *EndedClaim) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[29]
+	mi := &file_conclave_v1_queue_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2409,7 +2543,7 @@ func (x *EndedClaim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndedClaim.ProtoReflect.Descriptor instead.
 func (*EndedClaim) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{29}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *EndedClaim) GetClaim() *JobClaim {
@@ -2435,7 +2569,7 @@ type ConfigureQueueResponse struct {
 
 func (x *ConfigureQueueResponse) Reset() {
 	*x = ConfigureQueueResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[30]
+	mi := &file_conclave_v1_queue_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2447,7 +2581,7 @@ func (x *ConfigureQueueResponse) String() string {
 func (*ConfigureQueueResponse) ProtoMessage() {}
 
 func (x *ConfigureQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[30]
+	mi := &file_conclave_v1_queue_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2460,7 +2594,7 @@ func (x *ConfigureQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigureQueueResponse.ProtoReflect.Descriptor instead.
 func (*ConfigureQueueResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{30}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ConfigureQueueResponse) GetHeader() *ResponseHeader {
@@ -2486,7 +2620,7 @@ type RescheduleJobsRequest struct {
 
 func (x *RescheduleJobsRequest) Reset() {
 	*x = RescheduleJobsRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[31]
+	mi := &file_conclave_v1_queue_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2498,7 +2632,7 @@ func (x *RescheduleJobsRequest) String() string {
 func (*RescheduleJobsRequest) ProtoMessage() {}
 
 func (x *RescheduleJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[31]
+	mi := &file_conclave_v1_queue_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2511,7 +2645,7 @@ func (x *RescheduleJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RescheduleJobsRequest.ProtoReflect.Descriptor instead.
 func (*RescheduleJobsRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{31}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RescheduleJobsRequest) GetNumbers() []uint64 {
@@ -2553,7 +2687,7 @@ type RescheduleJobsResponse struct {
 
 func (x *RescheduleJobsResponse) Reset() {
 	*x = RescheduleJobsResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[32]
+	mi := &file_conclave_v1_queue_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2565,7 +2699,7 @@ func (x *RescheduleJobsResponse) String() string {
 func (*RescheduleJobsResponse) ProtoMessage() {}
 
 func (x *RescheduleJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[32]
+	mi := &file_conclave_v1_queue_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2578,7 +2712,7 @@ func (x *RescheduleJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RescheduleJobsResponse.ProtoReflect.Descriptor instead.
 func (*RescheduleJobsResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{32}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RescheduleJobsResponse) GetHeader() *ResponseHeader {
@@ -2607,7 +2741,7 @@ type RedriveQueueRequest struct {
 
 func (x *RedriveQueueRequest) Reset() {
 	*x = RedriveQueueRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[33]
+	mi := &file_conclave_v1_queue_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2619,7 +2753,7 @@ func (x *RedriveQueueRequest) String() string {
 func (*RedriveQueueRequest) ProtoMessage() {}
 
 func (x *RedriveQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[33]
+	mi := &file_conclave_v1_queue_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2632,7 +2766,7 @@ func (x *RedriveQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveQueueRequest.ProtoReflect.Descriptor instead.
 func (*RedriveQueueRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{33}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RedriveQueueRequest) GetQueue() string {
@@ -2669,7 +2803,7 @@ type RedriveQueueResponse struct {
 
 func (x *RedriveQueueResponse) Reset() {
 	*x = RedriveQueueResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[34]
+	mi := &file_conclave_v1_queue_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2681,7 +2815,7 @@ func (x *RedriveQueueResponse) String() string {
 func (*RedriveQueueResponse) ProtoMessage() {}
 
 func (x *RedriveQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[34]
+	mi := &file_conclave_v1_queue_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2694,7 +2828,7 @@ func (x *RedriveQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveQueueResponse.ProtoReflect.Descriptor instead.
 func (*RedriveQueueResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{34}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RedriveQueueResponse) GetHeader() *ResponseHeader {
@@ -2735,7 +2869,7 @@ type DeleteJobsRequest struct {
 
 func (x *DeleteJobsRequest) Reset() {
 	*x = DeleteJobsRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[35]
+	mi := &file_conclave_v1_queue_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2747,7 +2881,7 @@ func (x *DeleteJobsRequest) String() string {
 func (*DeleteJobsRequest) ProtoMessage() {}
 
 func (x *DeleteJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[35]
+	mi := &file_conclave_v1_queue_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2760,7 +2894,7 @@ func (x *DeleteJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteJobsRequest.ProtoReflect.Descriptor instead.
 func (*DeleteJobsRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{35}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DeleteJobsRequest) GetNumbers() []uint64 {
@@ -2781,7 +2915,7 @@ type DeleteJobsResponse struct {
 
 func (x *DeleteJobsResponse) Reset() {
 	*x = DeleteJobsResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[36]
+	mi := &file_conclave_v1_queue_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2793,7 +2927,7 @@ func (x *DeleteJobsResponse) String() string {
 func (*DeleteJobsResponse) ProtoMessage() {}
 
 func (x *DeleteJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[36]
+	mi := &file_conclave_v1_queue_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2806,7 +2940,7 @@ func (x *DeleteJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteJobsResponse.ProtoReflect.Descriptor instead.
 func (*DeleteJobsResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{36}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DeleteJobsResponse) GetHeader() *ResponseHeader {
@@ -2839,7 +2973,7 @@ type PurgeQueueRequest struct {
 
 func (x *PurgeQueueRequest) Reset() {
 	*x = PurgeQueueRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[37]
+	mi := &file_conclave_v1_queue_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2851,7 +2985,7 @@ func (x *PurgeQueueRequest) String() string {
 func (*PurgeQueueRequest) ProtoMessage() {}
 
 func (x *PurgeQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[37]
+	mi := &file_conclave_v1_queue_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2864,7 +2998,7 @@ func (x *PurgeQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeQueueRequest.ProtoReflect.Descriptor instead.
 func (*PurgeQueueRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{37}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *PurgeQueueRequest) GetQueue() string {
@@ -2915,7 +3049,7 @@ type PurgeQueueResponse struct {
 
 func (x *PurgeQueueResponse) Reset() {
 	*x = PurgeQueueResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[38]
+	mi := &file_conclave_v1_queue_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2927,7 +3061,7 @@ func (x *PurgeQueueResponse) String() string {
 func (*PurgeQueueResponse) ProtoMessage() {}
 
 func (x *PurgeQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[38]
+	mi := &file_conclave_v1_queue_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2940,7 +3074,7 @@ func (x *PurgeQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeQueueResponse.ProtoReflect.Descriptor instead.
 func (*PurgeQueueResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{38}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *PurgeQueueResponse) GetHeader() *ResponseHeader {
@@ -2991,7 +3125,7 @@ type ScheduleJobRequest struct {
 
 func (x *ScheduleJobRequest) Reset() {
 	*x = ScheduleJobRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[39]
+	mi := &file_conclave_v1_queue_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3003,7 +3137,7 @@ func (x *ScheduleJobRequest) String() string {
 func (*ScheduleJobRequest) ProtoMessage() {}
 
 func (x *ScheduleJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[39]
+	mi := &file_conclave_v1_queue_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3016,7 +3150,7 @@ func (x *ScheduleJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleJobRequest.ProtoReflect.Descriptor instead.
 func (*ScheduleJobRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{39}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ScheduleJobRequest) GetName() string {
@@ -3072,7 +3206,7 @@ type ScheduleJobResponse struct {
 
 func (x *ScheduleJobResponse) Reset() {
 	*x = ScheduleJobResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[40]
+	mi := &file_conclave_v1_queue_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3084,7 +3218,7 @@ func (x *ScheduleJobResponse) String() string {
 func (*ScheduleJobResponse) ProtoMessage() {}
 
 func (x *ScheduleJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[40]
+	mi := &file_conclave_v1_queue_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3097,7 +3231,7 @@ func (x *ScheduleJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleJobResponse.ProtoReflect.Descriptor instead.
 func (*ScheduleJobResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{40}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ScheduleJobResponse) GetHeader() *ResponseHeader {
@@ -3123,7 +3257,7 @@ type UnscheduleJobRequest struct {
 
 func (x *UnscheduleJobRequest) Reset() {
 	*x = UnscheduleJobRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[41]
+	mi := &file_conclave_v1_queue_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3135,7 +3269,7 @@ func (x *UnscheduleJobRequest) String() string {
 func (*UnscheduleJobRequest) ProtoMessage() {}
 
 func (x *UnscheduleJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[41]
+	mi := &file_conclave_v1_queue_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3148,7 +3282,7 @@ func (x *UnscheduleJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnscheduleJobRequest.ProtoReflect.Descriptor instead.
 func (*UnscheduleJobRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{41}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *UnscheduleJobRequest) GetName() string {
@@ -3167,7 +3301,7 @@ type UnscheduleJobResponse struct {
 
 func (x *UnscheduleJobResponse) Reset() {
 	*x = UnscheduleJobResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[42]
+	mi := &file_conclave_v1_queue_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3179,7 +3313,7 @@ func (x *UnscheduleJobResponse) String() string {
 func (*UnscheduleJobResponse) ProtoMessage() {}
 
 func (x *UnscheduleJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[42]
+	mi := &file_conclave_v1_queue_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3192,7 +3326,7 @@ func (x *UnscheduleJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnscheduleJobResponse.ProtoReflect.Descriptor instead.
 func (*UnscheduleJobResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{42}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *UnscheduleJobResponse) GetHeader() *ResponseHeader {
@@ -3214,7 +3348,7 @@ type ListSchedulesRequest struct {
 
 func (x *ListSchedulesRequest) Reset() {
 	*x = ListSchedulesRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[43]
+	mi := &file_conclave_v1_queue_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3226,7 +3360,7 @@ func (x *ListSchedulesRequest) String() string {
 func (*ListSchedulesRequest) ProtoMessage() {}
 
 func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[43]
+	mi := &file_conclave_v1_queue_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3239,7 +3373,7 @@ func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesRequest.ProtoReflect.Descriptor instead.
 func (*ListSchedulesRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{43}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ListSchedulesRequest) GetAfter() string {
@@ -3269,7 +3403,7 @@ type ListSchedulesResponse struct {
 
 func (x *ListSchedulesResponse) Reset() {
 	*x = ListSchedulesResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[44]
+	mi := &file_conclave_v1_queue_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3281,7 +3415,7 @@ func (x *ListSchedulesResponse) String() string {
 func (*ListSchedulesResponse) ProtoMessage() {}
 
 func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[44]
+	mi := &file_conclave_v1_queue_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3294,7 +3428,7 @@ func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesResponse.ProtoReflect.Descriptor instead.
 func (*ListSchedulesResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{44}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ListSchedulesResponse) GetHeader() *ResponseHeader {
@@ -3331,7 +3465,7 @@ type ScheduleInfo struct {
 
 func (x *ScheduleInfo) Reset() {
 	*x = ScheduleInfo{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[45]
+	mi := &file_conclave_v1_queue_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3343,7 +3477,7 @@ func (x *ScheduleInfo) String() string {
 func (*ScheduleInfo) ProtoMessage() {}
 
 func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[45]
+	mi := &file_conclave_v1_queue_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3356,7 +3490,7 @@ func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleInfo.ProtoReflect.Descriptor instead.
 func (*ScheduleInfo) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{45}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ScheduleInfo) GetSchedule() *ScheduleJobRequest {
@@ -3396,7 +3530,7 @@ type ListQueuesRequest struct {
 
 func (x *ListQueuesRequest) Reset() {
 	*x = ListQueuesRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[46]
+	mi := &file_conclave_v1_queue_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3408,7 +3542,7 @@ func (x *ListQueuesRequest) String() string {
 func (*ListQueuesRequest) ProtoMessage() {}
 
 func (x *ListQueuesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[46]
+	mi := &file_conclave_v1_queue_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3421,7 +3555,7 @@ func (x *ListQueuesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueuesRequest.ProtoReflect.Descriptor instead.
 func (*ListQueuesRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{46}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ListQueuesRequest) GetAfter() string {
@@ -3465,7 +3599,7 @@ type ListQueuesResponse struct {
 
 func (x *ListQueuesResponse) Reset() {
 	*x = ListQueuesResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[47]
+	mi := &file_conclave_v1_queue_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3477,7 +3611,7 @@ func (x *ListQueuesResponse) String() string {
 func (*ListQueuesResponse) ProtoMessage() {}
 
 func (x *ListQueuesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[47]
+	mi := &file_conclave_v1_queue_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3490,7 +3624,7 @@ func (x *ListQueuesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueuesResponse.ProtoReflect.Descriptor instead.
 func (*ListQueuesResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{47}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ListQueuesResponse) GetHeader() *ResponseHeader {
@@ -3536,7 +3670,7 @@ type QueueInfo struct {
 	Retrying uint64 `protobuf:"varint,10,opt,name=retrying,proto3" json:"retrying,omitempty"`
 	// Completed jobs whose keys are still retained.
 	Done uint64 `protobuf:"varint,11,opt,name=done,proto3" json:"done,omitempty"`
-	// Jobs blocked only by others in their group.
+	// Jobs that are due, but behind others in their group or held for a batch.
 	Blocked uint64 `protobuf:"varint,12,opt,name=blocked,proto3" json:"blocked,omitempty"`
 	// The full effective policy.
 	Policy *QueuePolicy `protobuf:"bytes,13,opt,name=policy,proto3" json:"policy,omitempty"`
@@ -3544,13 +3678,19 @@ type QueueInfo struct {
 	// Ready jobs are held back by this limit.
 	AtConcurrencyLimit bool `protobuf:"varint,15,opt,name=at_concurrency_limit,json=atConcurrencyLimit,proto3" json:"at_concurrency_limit,omitempty"`
 	AtRateLimit        bool `protobuf:"varint,16,opt,name=at_rate_limit,json=atRateLimit,proto3" json:"at_rate_limit,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// The full effective ordering.
+	Ordering *QueueOrdering `protobuf:"bytes,17,opt,name=ordering,proto3" json:"ordering,omitempty"`
+	// Jobs that wait for a batch. They also count as blocked or delayed.
+	Held uint64 `protobuf:"varint,18,opt,name=held,proto3" json:"held,omitempty"`
+	// Groups that a dead job blocks.
+	HaltedGroups  uint64 `protobuf:"varint,19,opt,name=halted_groups,json=haltedGroups,proto3" json:"halted_groups,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *QueueInfo) Reset() {
 	*x = QueueInfo{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[48]
+	mi := &file_conclave_v1_queue_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3562,7 +3702,7 @@ func (x *QueueInfo) String() string {
 func (*QueueInfo) ProtoMessage() {}
 
 func (x *QueueInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[48]
+	mi := &file_conclave_v1_queue_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3575,7 +3715,7 @@ func (x *QueueInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueInfo.ProtoReflect.Descriptor instead.
 func (*QueueInfo) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{48}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *QueueInfo) GetName() string {
@@ -3690,6 +3830,195 @@ func (x *QueueInfo) GetAtRateLimit() bool {
 	return false
 }
 
+func (x *QueueInfo) GetOrdering() *QueueOrdering {
+	if x != nil {
+		return x.Ordering
+	}
+	return nil
+}
+
+func (x *QueueInfo) GetHeld() uint64 {
+	if x != nil {
+		return x.Held
+	}
+	return 0
+}
+
+func (x *QueueInfo) GetHaltedGroups() uint64 {
+	if x != nil {
+		return x.HaltedGroups
+	}
+	return 0
+}
+
+type ShowBatchRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShowBatchRequest) Reset() {
+	*x = ShowBatchRequest{}
+	mi := &file_conclave_v1_queue_proto_msgTypes[50]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShowBatchRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShowBatchRequest) ProtoMessage() {}
+
+func (x *ShowBatchRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_conclave_v1_queue_proto_msgTypes[50]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShowBatchRequest.ProtoReflect.Descriptor instead.
+func (*ShowBatchRequest) Descriptor() ([]byte, []int) {
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{50}
+}
+
+func (x *ShowBatchRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+// A batch exists while it has unfinished jobs. Afterwards, and for an unknown name, `finished` is set
+// and its jobs are not counted.
+type ShowBatchResponse struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Header   *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Finished bool                   `protobuf:"varint,2,opt,name=finished,proto3" json:"finished,omitempty"`
+	// All jobs that were added: the sum of the next five fields.
+	Total uint64 `protobuf:"varint,3,opt,name=total,proto3" json:"total,omitempty"`
+	Done  uint64 `protobuf:"varint,4,opt,name=done,proto3" json:"done,omitempty"`
+	// Cancelled or purged; these count as finished.
+	Cancelled uint64 `protobuf:"varint,5,opt,name=cancelled,proto3" json:"cancelled,omitempty"`
+	// Ready, blocked, delayed or retrying.
+	Waiting uint64 `protobuf:"varint,6,opt,name=waiting,proto3" json:"waiting,omitempty"`
+	Claimed uint64 `protobuf:"varint,7,opt,name=claimed,proto3" json:"claimed,omitempty"`
+	// Each keeps the batch unfinished until it is redriven or deleted.
+	Dead uint64 `protobuf:"varint,8,opt,name=dead,proto3" json:"dead,omitempty"`
+	// The lowest number of a dead job; 0: none.
+	FirstDead uint64 `protobuf:"varint,9,opt,name=first_dead,json=firstDead,proto3" json:"first_dead,omitempty"`
+	// Jobs that are held for this batch. After it has finished, those that are not yet released.
+	AwaitedBy     uint64 `protobuf:"varint,10,opt,name=awaited_by,json=awaitedBy,proto3" json:"awaited_by,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShowBatchResponse) Reset() {
+	*x = ShowBatchResponse{}
+	mi := &file_conclave_v1_queue_proto_msgTypes[51]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShowBatchResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShowBatchResponse) ProtoMessage() {}
+
+func (x *ShowBatchResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_conclave_v1_queue_proto_msgTypes[51]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShowBatchResponse.ProtoReflect.Descriptor instead.
+func (*ShowBatchResponse) Descriptor() ([]byte, []int) {
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{51}
+}
+
+func (x *ShowBatchResponse) GetHeader() *ResponseHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *ShowBatchResponse) GetFinished() bool {
+	if x != nil {
+		return x.Finished
+	}
+	return false
+}
+
+func (x *ShowBatchResponse) GetTotal() uint64 {
+	if x != nil {
+		return x.Total
+	}
+	return 0
+}
+
+func (x *ShowBatchResponse) GetDone() uint64 {
+	if x != nil {
+		return x.Done
+	}
+	return 0
+}
+
+func (x *ShowBatchResponse) GetCancelled() uint64 {
+	if x != nil {
+		return x.Cancelled
+	}
+	return 0
+}
+
+func (x *ShowBatchResponse) GetWaiting() uint64 {
+	if x != nil {
+		return x.Waiting
+	}
+	return 0
+}
+
+func (x *ShowBatchResponse) GetClaimed() uint64 {
+	if x != nil {
+		return x.Claimed
+	}
+	return 0
+}
+
+func (x *ShowBatchResponse) GetDead() uint64 {
+	if x != nil {
+		return x.Dead
+	}
+	return 0
+}
+
+func (x *ShowBatchResponse) GetFirstDead() uint64 {
+	if x != nil {
+		return x.FirstDead
+	}
+	return 0
+}
+
+func (x *ShowBatchResponse) GetAwaitedBy() uint64 {
+	if x != nil {
+		return x.AwaitedBy
+	}
+	return 0
+}
+
 // Cumulative counts since the queue was created.
 type QueueTotals struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3707,7 +4036,7 @@ type QueueTotals struct {
 
 func (x *QueueTotals) Reset() {
 	*x = QueueTotals{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[49]
+	mi := &file_conclave_v1_queue_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3719,7 +4048,7 @@ func (x *QueueTotals) String() string {
 func (*QueueTotals) ProtoMessage() {}
 
 func (x *QueueTotals) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[49]
+	mi := &file_conclave_v1_queue_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3732,7 +4061,7 @@ func (x *QueueTotals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueTotals.ProtoReflect.Descriptor instead.
 func (*QueueTotals) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{49}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *QueueTotals) GetPut() uint64 {
@@ -3790,7 +4119,7 @@ type ShowJobsRequest struct {
 
 func (x *ShowJobsRequest) Reset() {
 	*x = ShowJobsRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[50]
+	mi := &file_conclave_v1_queue_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3802,7 +4131,7 @@ func (x *ShowJobsRequest) String() string {
 func (*ShowJobsRequest) ProtoMessage() {}
 
 func (x *ShowJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[50]
+	mi := &file_conclave_v1_queue_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3815,7 +4144,7 @@ func (x *ShowJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowJobsRequest.ProtoReflect.Descriptor instead.
 func (*ShowJobsRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{50}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ShowJobsRequest) GetNumber() uint64 {
@@ -3879,7 +4208,7 @@ type ShowJobsResponse struct {
 
 func (x *ShowJobsResponse) Reset() {
 	*x = ShowJobsResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[51]
+	mi := &file_conclave_v1_queue_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3891,7 +4220,7 @@ func (x *ShowJobsResponse) String() string {
 func (*ShowJobsResponse) ProtoMessage() {}
 
 func (x *ShowJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[51]
+	mi := &file_conclave_v1_queue_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3904,7 +4233,7 @@ func (x *ShowJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowJobsResponse.ProtoReflect.Descriptor instead.
 func (*ShowJobsResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{51}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ShowJobsResponse) GetHeader() *ResponseHeader {
@@ -3950,13 +4279,22 @@ type JobInfo struct {
 	// Set for a retained, completed job requested by number.
 	Result        []byte `protobuf:"bytes,11,opt,name=result,proto3" json:"result,omitempty"`
 	ResultDropped bool   `protobuf:"varint,12,opt,name=result_dropped,json=resultDropped,proto3" json:"result_dropped,omitempty"`
+	// The batches that it still waits for.
+	HeldFor []string `protobuf:"bytes,13,rep,name=held_for,json=heldFor,proto3" json:"held_for,omitempty"`
+	// For a blocked job of a group: the group's first job that has not started, or else its oldest
+	// claimed job; 0: none.
+	Behind uint64 `protobuf:"varint,14,opt,name=behind,proto3" json:"behind,omitempty"`
+	// The dead job that halts its group, which is its own number for that job; 0: none.
+	HaltedBy uint64 `protobuf:"varint,15,opt,name=halted_by,json=haltedBy,proto3" json:"halted_by,omitempty"`
+	// It was replaced during this claim, so `job` is what runs next.
+	Replaced      bool `protobuf:"varint,16,opt,name=replaced,proto3" json:"replaced,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *JobInfo) Reset() {
 	*x = JobInfo{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[52]
+	mi := &file_conclave_v1_queue_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3968,7 +4306,7 @@ func (x *JobInfo) String() string {
 func (*JobInfo) ProtoMessage() {}
 
 func (x *JobInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[52]
+	mi := &file_conclave_v1_queue_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3981,7 +4319,7 @@ func (x *JobInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobInfo.ProtoReflect.Descriptor instead.
 func (*JobInfo) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{52}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *JobInfo) GetNumber() uint64 {
@@ -4068,11 +4406,39 @@ func (x *JobInfo) GetResultDropped() bool {
 	return false
 }
 
+func (x *JobInfo) GetHeldFor() []string {
+	if x != nil {
+		return x.HeldFor
+	}
+	return nil
+}
+
+func (x *JobInfo) GetBehind() uint64 {
+	if x != nil {
+		return x.Behind
+	}
+	return 0
+}
+
+func (x *JobInfo) GetHaltedBy() uint64 {
+	if x != nil {
+		return x.HaltedBy
+	}
+	return 0
+}
+
+func (x *JobInfo) GetReplaced() bool {
+	if x != nil {
+		return x.Replaced
+	}
+	return false
+}
+
 var File_conclave_v1_queue_proto protoreflect.FileDescriptor
 
 const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\n" +
-	"\x17conclave/v1/queue.proto\x12\vconclave.v1\x1a\x19conclave/v1/session.proto\"\x94\x03\n" +
+	"\x17conclave/v1/queue.proto\x12\vconclave.v1\x1a\x19conclave/v1/session.proto\"\xfd\x03\n" +
 	"\x06NewJob\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x12\n" +
 	"\x04body\x18\x02 \x01(\fR\x04body\x12:\n" +
@@ -4085,10 +4451,14 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x06due_ms\x18\t \x01(\x04R\x05dueMs\x12,\n" +
 	"\x12attempt_timeout_ms\x18\n" +
 	" \x01(\x04R\x10attemptTimeoutMs\x12$\n" +
-	"\x0eresult_kept_ms\x18\v \x01(\x04R\fresultKeptMs\x1a:\n" +
+	"\x0eresult_kept_ms\x18\v \x01(\x04R\fresultKeptMs\x12\x14\n" +
+	"\x05batch\x18\f \x01(\tR\x05batch\x12\x14\n" +
+	"\x05after\x18\r \x03(\tR\x05after\x12\x18\n" +
+	"\areplace\x18\x0e \x01(\bR\areplace\x12!\n" +
+	"\fattempts_max\x18\x0f \x01(\rR\vattemptsMax\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xdf\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x98\x03\n" +
 	"\x03Job\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x12\n" +
 	"\x04body\x18\x02 \x01(\fR\x04body\x127\n" +
@@ -4098,7 +4468,10 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x03key\x18\x06 \x01(\tR\x03key\x12,\n" +
 	"\x12attempt_timeout_ms\x18\a \x01(\x04R\x10attemptTimeoutMs\x12$\n" +
 	"\x0eresult_kept_ms\x18\b \x01(\x04R\fresultKeptMs\x12!\n" +
-	"\fscheduled_ms\x18\t \x01(\x04R\vscheduledMs\x1a:\n" +
+	"\fscheduled_ms\x18\t \x01(\x04R\vscheduledMs\x12\x14\n" +
+	"\x05batch\x18\n" +
+	" \x01(\tR\x05batch\x12!\n" +
+	"\fattempts_max\x18\v \x01(\rR\vattemptsMax\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb6\x01\n" +
@@ -4213,11 +4586,20 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\n" +
 	"_bytes_maxB\x11\n" +
 	"\x0f_waiting_ms_maxB\x0e\n" +
-	"\f_dead_ms_max\"\x97\x01\n" +
+	"\f_dead_ms_max\"\xcf\x01\n" +
 	"\x15SetQueuePolicyRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x120\n" +
 	"\x06policy\x18\x02 \x01(\v2\x18.conclave.v1.QueuePolicyR\x06policy\x126\n" +
-	"\bsettings\x18\x03 \x01(\v2\x1a.conclave.v1.QueueSettingsR\bsettings\"\xef\x03\n" +
+	"\bsettings\x18\x03 \x01(\v2\x1a.conclave.v1.QueueSettingsR\bsettings\x126\n" +
+	"\bordering\x18\x04 \x01(\v2\x1a.conclave.v1.QueueOrderingR\bordering\"\xb1\x01\n" +
+	"\rQueueOrdering\x12%\n" +
+	"\fhalt_on_dead\x18\x01 \x01(\bH\x00R\n" +
+	"haltOnDead\x88\x01\x01\x120\n" +
+	"\x11group_concurrency\x18\x02 \x01(\rH\x01R\x10groupConcurrency\x88\x01\x01\x12\x17\n" +
+	"\x04fair\x18\x03 \x01(\bH\x02R\x04fair\x88\x01\x01B\x0f\n" +
+	"\r_halt_on_deadB\x14\n" +
+	"\x12_group_concurrencyB\a\n" +
+	"\x05_fair\"\xef\x03\n" +
 	"\vQueuePolicy\x12)\n" +
 	"\x0ebackoff_ms_max\x18\x01 \x01(\x04H\x00R\fbackoffMsMax\x88\x01\x01\x12*\n" +
 	"\x0ejitter_percent\x18\x02 \x01(\rH\x01R\rjitterPercent\x88\x01\x01\x121\n" +
@@ -4344,7 +4726,7 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x12ListQueuesResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12.\n" +
 	"\x06queues\x18\x02 \x03(\v2\x16.conclave.v1.QueueInfoR\x06queues\x12\x12\n" +
-	"\x04more\x18\x03 \x01(\bR\x04more\"\xaa\x04\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\"\x9b\x05\n" +
 	"\tQueueInfo\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05ready\x18\x02 \x01(\x04R\x05ready\x12\x18\n" +
@@ -4362,8 +4744,27 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x06policy\x18\r \x01(\v2\x18.conclave.v1.QueuePolicyR\x06policy\x120\n" +
 	"\x06totals\x18\x0e \x01(\v2\x18.conclave.v1.QueueTotalsR\x06totals\x120\n" +
 	"\x14at_concurrency_limit\x18\x0f \x01(\bR\x12atConcurrencyLimit\x12\"\n" +
-	"\rat_rate_limit\x18\x10 \x01(\bR\vatRateLimitB\x12\n" +
-	"\x10_oldest_ready_ms\"}\n" +
+	"\rat_rate_limit\x18\x10 \x01(\bR\vatRateLimit\x126\n" +
+	"\bordering\x18\x11 \x01(\v2\x1a.conclave.v1.QueueOrderingR\bordering\x12\x12\n" +
+	"\x04held\x18\x12 \x01(\x04R\x04held\x12#\n" +
+	"\rhalted_groups\x18\x13 \x01(\x04R\fhaltedGroupsB\x12\n" +
+	"\x10_oldest_ready_ms\"&\n" +
+	"\x10ShowBatchRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\xb2\x02\n" +
+	"\x11ShowBatchResponse\x123\n" +
+	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12\x1a\n" +
+	"\bfinished\x18\x02 \x01(\bR\bfinished\x12\x14\n" +
+	"\x05total\x18\x03 \x01(\x04R\x05total\x12\x12\n" +
+	"\x04done\x18\x04 \x01(\x04R\x04done\x12\x1c\n" +
+	"\tcancelled\x18\x05 \x01(\x04R\tcancelled\x12\x18\n" +
+	"\awaiting\x18\x06 \x01(\x04R\awaiting\x12\x18\n" +
+	"\aclaimed\x18\a \x01(\x04R\aclaimed\x12\x12\n" +
+	"\x04dead\x18\b \x01(\x04R\x04dead\x12\x1d\n" +
+	"\n" +
+	"first_dead\x18\t \x01(\x04R\tfirstDead\x12\x1d\n" +
+	"\n" +
+	"awaited_by\x18\n" +
+	" \x01(\x04R\tawaitedBy\"}\n" +
 	"\vQueueTotals\x12\x10\n" +
 	"\x03put\x18\x01 \x01(\x04R\x03put\x12\x12\n" +
 	"\x04done\x18\x02 \x01(\x04R\x04done\x12\x16\n" +
@@ -4385,7 +4786,7 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x10ShowJobsResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12(\n" +
 	"\x04jobs\x18\x02 \x03(\v2\x14.conclave.v1.JobInfoR\x04jobs\x12\x12\n" +
-	"\x04more\x18\x03 \x01(\bR\x04more\"\xf3\x03\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\"\xdf\x04\n" +
 	"\aJobInfo\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x123\n" +
 	"\x06status\x18\x02 \x01(\x0e2\x1b.conclave.v1.JobInfo.StatusR\x06status\x12\x1a\n" +
@@ -4401,7 +4802,11 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\tcancelled\x18\n" +
 	" \x01(\bR\tcancelled\x12\x16\n" +
 	"\x06result\x18\v \x01(\fR\x06result\x12%\n" +
-	"\x0eresult_dropped\x18\f \x01(\bR\rresultDropped\"i\n" +
+	"\x0eresult_dropped\x18\f \x01(\bR\rresultDropped\x12\x19\n" +
+	"\bheld_for\x18\r \x03(\tR\aheldFor\x12\x16\n" +
+	"\x06behind\x18\x0e \x01(\x04R\x06behind\x12\x1b\n" +
+	"\thalted_by\x18\x0f \x01(\x04R\bhaltedBy\x12\x1a\n" +
+	"\breplaced\x18\x10 \x01(\bR\breplaced\"i\n" +
 	"\x06Status\x12\v\n" +
 	"\aUNKNOWN\x10\x00\x12\t\n" +
 	"\x05READY\x10\x01\x12\v\n" +
@@ -4412,7 +4817,7 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x04DONE\x10\x06\x12\v\n" +
 	"\aBLOCKED\x10\aB\n" +
 	"\n" +
-	"\b_left_ms2\x95\r\n" +
+	"\b_left_ms2\xe1\r\n" +
 	"\x05Queue\x12@\n" +
 	"\x03Put\x12\x1b.conclave.v1.PutJobsRequest\x1a\x1c.conclave.v1.PutJobsResponse\x12C\n" +
 	"\x04Take\x12\x1c.conclave.v1.TakeJobsRequest\x1a\x1d.conclave.v1.TakeJobsResponse\x12I\n" +
@@ -4438,7 +4843,8 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"WaitClaims\x12\x1e.conclave.v1.WaitClaimsRequest\x1a\x1f.conclave.v1.WaitClaimsResponse\x12C\n" +
 	"\x06Submit\x12\x1b.conclave.v1.PutJobsRequest\x1a\x1c.conclave.v1.PutJobsResponse\x12K\n" +
 	"\bComplete\x12\x1e.conclave.v1.FinishJobsRequest\x1a\x1f.conclave.v1.FinishJobsResponse\x12L\n" +
-	"\aDeclare\x12\x1f.conclave.v1.ScheduleJobRequest\x1a .conclave.v1.ScheduleJobResponseb\x06proto3"
+	"\aDeclare\x12\x1f.conclave.v1.ScheduleJobRequest\x1a .conclave.v1.ScheduleJobResponse\x12J\n" +
+	"\tShowBatch\x12\x1d.conclave.v1.ShowBatchRequest\x1a\x1e.conclave.v1.ShowBatchResponseb\x06proto3"
 
 var (
 	file_conclave_v1_queue_proto_rawDescOnce sync.Once
@@ -4453,7 +4859,7 @@ func file_conclave_v1_queue_proto_rawDescGZIP() []byte {
 }
 
 var file_conclave_v1_queue_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_conclave_v1_queue_proto_msgTypes = make([]protoimpl.MessageInfo, 55)
+var file_conclave_v1_queue_proto_msgTypes = make([]protoimpl.MessageInfo, 58)
 var file_conclave_v1_queue_proto_goTypes = []any{
 	(WaitJobResponse_Outcome)(0),   // 0: conclave.v1.WaitJobResponse.Outcome
 	(WaitClaimResponse_State)(0),   // 1: conclave.v1.WaitClaimResponse.State
@@ -4481,60 +4887,63 @@ var file_conclave_v1_queue_proto_goTypes = []any{
 	(*ConfigureQueueRequest)(nil),  // 23: conclave.v1.ConfigureQueueRequest
 	(*QueueSettings)(nil),          // 24: conclave.v1.QueueSettings
 	(*SetQueuePolicyRequest)(nil),  // 25: conclave.v1.SetQueuePolicyRequest
-	(*QueuePolicy)(nil),            // 26: conclave.v1.QueuePolicy
-	(*WaitJobRequest)(nil),         // 27: conclave.v1.WaitJobRequest
-	(*WaitJobResponse)(nil),        // 28: conclave.v1.WaitJobResponse
-	(*WaitClaimRequest)(nil),       // 29: conclave.v1.WaitClaimRequest
-	(*WaitClaimResponse)(nil),      // 30: conclave.v1.WaitClaimResponse
-	(*WaitClaimsRequest)(nil),      // 31: conclave.v1.WaitClaimsRequest
-	(*WaitClaimsResponse)(nil),     // 32: conclave.v1.WaitClaimsResponse
-	(*EndedClaim)(nil),             // 33: conclave.v1.EndedClaim
-	(*ConfigureQueueResponse)(nil), // 34: conclave.v1.ConfigureQueueResponse
-	(*RescheduleJobsRequest)(nil),  // 35: conclave.v1.RescheduleJobsRequest
-	(*RescheduleJobsResponse)(nil), // 36: conclave.v1.RescheduleJobsResponse
-	(*RedriveQueueRequest)(nil),    // 37: conclave.v1.RedriveQueueRequest
-	(*RedriveQueueResponse)(nil),   // 38: conclave.v1.RedriveQueueResponse
-	(*DeleteJobsRequest)(nil),      // 39: conclave.v1.DeleteJobsRequest
-	(*DeleteJobsResponse)(nil),     // 40: conclave.v1.DeleteJobsResponse
-	(*PurgeQueueRequest)(nil),      // 41: conclave.v1.PurgeQueueRequest
-	(*PurgeQueueResponse)(nil),     // 42: conclave.v1.PurgeQueueResponse
-	(*ScheduleJobRequest)(nil),     // 43: conclave.v1.ScheduleJobRequest
-	(*ScheduleJobResponse)(nil),    // 44: conclave.v1.ScheduleJobResponse
-	(*UnscheduleJobRequest)(nil),   // 45: conclave.v1.UnscheduleJobRequest
-	(*UnscheduleJobResponse)(nil),  // 46: conclave.v1.UnscheduleJobResponse
-	(*ListSchedulesRequest)(nil),   // 47: conclave.v1.ListSchedulesRequest
-	(*ListSchedulesResponse)(nil),  // 48: conclave.v1.ListSchedulesResponse
-	(*ScheduleInfo)(nil),           // 49: conclave.v1.ScheduleInfo
-	(*ListQueuesRequest)(nil),      // 50: conclave.v1.ListQueuesRequest
-	(*ListQueuesResponse)(nil),     // 51: conclave.v1.ListQueuesResponse
-	(*QueueInfo)(nil),              // 52: conclave.v1.QueueInfo
-	(*QueueTotals)(nil),            // 53: conclave.v1.QueueTotals
-	(*ShowJobsRequest)(nil),        // 54: conclave.v1.ShowJobsRequest
-	(*ShowJobsResponse)(nil),       // 55: conclave.v1.ShowJobsResponse
-	(*JobInfo)(nil),                // 56: conclave.v1.JobInfo
-	nil,                            // 57: conclave.v1.NewJob.HeadersEntry
-	nil,                            // 58: conclave.v1.Job.HeadersEntry
-	(*RequestNumber)(nil),          // 59: conclave.v1.RequestNumber
-	(*Guard)(nil),                  // 60: conclave.v1.Guard
-	(*ResponseHeader)(nil),         // 61: conclave.v1.ResponseHeader
+	(*QueueOrdering)(nil),          // 26: conclave.v1.QueueOrdering
+	(*QueuePolicy)(nil),            // 27: conclave.v1.QueuePolicy
+	(*WaitJobRequest)(nil),         // 28: conclave.v1.WaitJobRequest
+	(*WaitJobResponse)(nil),        // 29: conclave.v1.WaitJobResponse
+	(*WaitClaimRequest)(nil),       // 30: conclave.v1.WaitClaimRequest
+	(*WaitClaimResponse)(nil),      // 31: conclave.v1.WaitClaimResponse
+	(*WaitClaimsRequest)(nil),      // 32: conclave.v1.WaitClaimsRequest
+	(*WaitClaimsResponse)(nil),     // 33: conclave.v1.WaitClaimsResponse
+	(*EndedClaim)(nil),             // 34: conclave.v1.EndedClaim
+	(*ConfigureQueueResponse)(nil), // 35: conclave.v1.ConfigureQueueResponse
+	(*RescheduleJobsRequest)(nil),  // 36: conclave.v1.RescheduleJobsRequest
+	(*RescheduleJobsResponse)(nil), // 37: conclave.v1.RescheduleJobsResponse
+	(*RedriveQueueRequest)(nil),    // 38: conclave.v1.RedriveQueueRequest
+	(*RedriveQueueResponse)(nil),   // 39: conclave.v1.RedriveQueueResponse
+	(*DeleteJobsRequest)(nil),      // 40: conclave.v1.DeleteJobsRequest
+	(*DeleteJobsResponse)(nil),     // 41: conclave.v1.DeleteJobsResponse
+	(*PurgeQueueRequest)(nil),      // 42: conclave.v1.PurgeQueueRequest
+	(*PurgeQueueResponse)(nil),     // 43: conclave.v1.PurgeQueueResponse
+	(*ScheduleJobRequest)(nil),     // 44: conclave.v1.ScheduleJobRequest
+	(*ScheduleJobResponse)(nil),    // 45: conclave.v1.ScheduleJobResponse
+	(*UnscheduleJobRequest)(nil),   // 46: conclave.v1.UnscheduleJobRequest
+	(*UnscheduleJobResponse)(nil),  // 47: conclave.v1.UnscheduleJobResponse
+	(*ListSchedulesRequest)(nil),   // 48: conclave.v1.ListSchedulesRequest
+	(*ListSchedulesResponse)(nil),  // 49: conclave.v1.ListSchedulesResponse
+	(*ScheduleInfo)(nil),           // 50: conclave.v1.ScheduleInfo
+	(*ListQueuesRequest)(nil),      // 51: conclave.v1.ListQueuesRequest
+	(*ListQueuesResponse)(nil),     // 52: conclave.v1.ListQueuesResponse
+	(*QueueInfo)(nil),              // 53: conclave.v1.QueueInfo
+	(*ShowBatchRequest)(nil),       // 54: conclave.v1.ShowBatchRequest
+	(*ShowBatchResponse)(nil),      // 55: conclave.v1.ShowBatchResponse
+	(*QueueTotals)(nil),            // 56: conclave.v1.QueueTotals
+	(*ShowJobsRequest)(nil),        // 57: conclave.v1.ShowJobsRequest
+	(*ShowJobsResponse)(nil),       // 58: conclave.v1.ShowJobsResponse
+	(*JobInfo)(nil),                // 59: conclave.v1.JobInfo
+	nil,                            // 60: conclave.v1.NewJob.HeadersEntry
+	nil,                            // 61: conclave.v1.Job.HeadersEntry
+	(*RequestNumber)(nil),          // 62: conclave.v1.RequestNumber
+	(*Guard)(nil),                  // 63: conclave.v1.Guard
+	(*ResponseHeader)(nil),         // 64: conclave.v1.ResponseHeader
 }
 var file_conclave_v1_queue_proto_depIdxs = []int32{
-	57, // 0: conclave.v1.NewJob.headers:type_name -> conclave.v1.NewJob.HeadersEntry
-	58, // 1: conclave.v1.Job.headers:type_name -> conclave.v1.Job.HeadersEntry
-	59, // 2: conclave.v1.PutJobsRequest.number:type_name -> conclave.v1.RequestNumber
+	60, // 0: conclave.v1.NewJob.headers:type_name -> conclave.v1.NewJob.HeadersEntry
+	61, // 1: conclave.v1.Job.headers:type_name -> conclave.v1.Job.HeadersEntry
+	62, // 2: conclave.v1.PutJobsRequest.number:type_name -> conclave.v1.RequestNumber
 	4,  // 3: conclave.v1.PutJobsRequest.jobs:type_name -> conclave.v1.NewJob
-	60, // 4: conclave.v1.PutJobsRequest.guard:type_name -> conclave.v1.Guard
-	61, // 5: conclave.v1.PutJobsResponse.header:type_name -> conclave.v1.ResponseHeader
-	59, // 6: conclave.v1.TakeJobsRequest.number:type_name -> conclave.v1.RequestNumber
-	61, // 7: conclave.v1.TakeJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	63, // 4: conclave.v1.PutJobsRequest.guard:type_name -> conclave.v1.Guard
+	64, // 5: conclave.v1.PutJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	62, // 6: conclave.v1.TakeJobsRequest.number:type_name -> conclave.v1.RequestNumber
+	64, // 7: conclave.v1.TakeJobsResponse.header:type_name -> conclave.v1.ResponseHeader
 	10, // 8: conclave.v1.TakeJobsResponse.jobs:type_name -> conclave.v1.TakenJob
 	5,  // 9: conclave.v1.TakenJob.job:type_name -> conclave.v1.Job
-	59, // 10: conclave.v1.FinishJobsRequest.number:type_name -> conclave.v1.RequestNumber
+	62, // 10: conclave.v1.FinishJobsRequest.number:type_name -> conclave.v1.RequestNumber
 	11, // 11: conclave.v1.FinishJobsRequest.acks:type_name -> conclave.v1.JobClaim
 	15, // 12: conclave.v1.FinishJobsRequest.nacks:type_name -> conclave.v1.JobNack
 	16, // 13: conclave.v1.FinishJobsRequest.extensions:type_name -> conclave.v1.JobExtension
 	4,  // 14: conclave.v1.FinishJobsRequest.jobs:type_name -> conclave.v1.NewJob
-	60, // 15: conclave.v1.FinishJobsRequest.guard:type_name -> conclave.v1.Guard
+	63, // 15: conclave.v1.FinishJobsRequest.guard:type_name -> conclave.v1.Guard
 	11, // 16: conclave.v1.FinishJobsRequest.releases:type_name -> conclave.v1.JobClaim
 	13, // 17: conclave.v1.FinishJobsRequest.results:type_name -> conclave.v1.JobResult
 	14, // 18: conclave.v1.FinishJobsRequest.snoozes:type_name -> conclave.v1.JobSnooze
@@ -4542,7 +4951,7 @@ var file_conclave_v1_queue_proto_depIdxs = []int32{
 	11, // 20: conclave.v1.JobSnooze.claim:type_name -> conclave.v1.JobClaim
 	11, // 21: conclave.v1.JobNack.claim:type_name -> conclave.v1.JobClaim
 	11, // 22: conclave.v1.JobExtension.claim:type_name -> conclave.v1.JobClaim
-	61, // 23: conclave.v1.FinishJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	64, // 23: conclave.v1.FinishJobsResponse.header:type_name -> conclave.v1.ResponseHeader
 	11, // 24: conclave.v1.FinishJobsResponse.stale:type_name -> conclave.v1.JobClaim
 	19, // 25: conclave.v1.WorkRequest.start:type_name -> conclave.v1.WorkStart
 	12, // 26: conclave.v1.WorkRequest.finish:type_name -> conclave.v1.FinishJobsRequest
@@ -4553,88 +4962,93 @@ var file_conclave_v1_queue_proto_depIdxs = []int32{
 	22, // 31: conclave.v1.WorkResponse.refused:type_name -> conclave.v1.WorkRefusal
 	11, // 32: conclave.v1.LostClaims.claims:type_name -> conclave.v1.JobClaim
 	24, // 33: conclave.v1.ConfigureQueueRequest.settings:type_name -> conclave.v1.QueueSettings
-	26, // 34: conclave.v1.SetQueuePolicyRequest.policy:type_name -> conclave.v1.QueuePolicy
+	27, // 34: conclave.v1.SetQueuePolicyRequest.policy:type_name -> conclave.v1.QueuePolicy
 	24, // 35: conclave.v1.SetQueuePolicyRequest.settings:type_name -> conclave.v1.QueueSettings
-	61, // 36: conclave.v1.WaitJobResponse.header:type_name -> conclave.v1.ResponseHeader
-	0,  // 37: conclave.v1.WaitJobResponse.outcome:type_name -> conclave.v1.WaitJobResponse.Outcome
-	11, // 38: conclave.v1.WaitClaimRequest.claim:type_name -> conclave.v1.JobClaim
-	61, // 39: conclave.v1.WaitClaimResponse.header:type_name -> conclave.v1.ResponseHeader
-	1,  // 40: conclave.v1.WaitClaimResponse.state:type_name -> conclave.v1.WaitClaimResponse.State
-	11, // 41: conclave.v1.WaitClaimsRequest.claims:type_name -> conclave.v1.JobClaim
-	61, // 42: conclave.v1.WaitClaimsResponse.header:type_name -> conclave.v1.ResponseHeader
-	33, // 43: conclave.v1.WaitClaimsResponse.ended:type_name -> conclave.v1.EndedClaim
-	11, // 44: conclave.v1.EndedClaim.claim:type_name -> conclave.v1.JobClaim
-	1,  // 45: conclave.v1.EndedClaim.state:type_name -> conclave.v1.WaitClaimResponse.State
-	61, // 46: conclave.v1.ConfigureQueueResponse.header:type_name -> conclave.v1.ResponseHeader
-	61, // 47: conclave.v1.RescheduleJobsResponse.header:type_name -> conclave.v1.ResponseHeader
-	61, // 48: conclave.v1.RedriveQueueResponse.header:type_name -> conclave.v1.ResponseHeader
-	61, // 49: conclave.v1.DeleteJobsResponse.header:type_name -> conclave.v1.ResponseHeader
-	61, // 50: conclave.v1.PurgeQueueResponse.header:type_name -> conclave.v1.ResponseHeader
-	4,  // 51: conclave.v1.ScheduleJobRequest.job:type_name -> conclave.v1.NewJob
-	61, // 52: conclave.v1.ScheduleJobResponse.header:type_name -> conclave.v1.ResponseHeader
-	61, // 53: conclave.v1.UnscheduleJobResponse.header:type_name -> conclave.v1.ResponseHeader
-	61, // 54: conclave.v1.ListSchedulesResponse.header:type_name -> conclave.v1.ResponseHeader
-	49, // 55: conclave.v1.ListSchedulesResponse.schedules:type_name -> conclave.v1.ScheduleInfo
-	43, // 56: conclave.v1.ScheduleInfo.schedule:type_name -> conclave.v1.ScheduleJobRequest
-	61, // 57: conclave.v1.ListQueuesResponse.header:type_name -> conclave.v1.ResponseHeader
-	52, // 58: conclave.v1.ListQueuesResponse.queues:type_name -> conclave.v1.QueueInfo
-	24, // 59: conclave.v1.QueueInfo.settings:type_name -> conclave.v1.QueueSettings
-	26, // 60: conclave.v1.QueueInfo.policy:type_name -> conclave.v1.QueuePolicy
-	53, // 61: conclave.v1.QueueInfo.totals:type_name -> conclave.v1.QueueTotals
-	2,  // 62: conclave.v1.ShowJobsRequest.which:type_name -> conclave.v1.ShowJobsRequest.Which
-	61, // 63: conclave.v1.ShowJobsResponse.header:type_name -> conclave.v1.ResponseHeader
-	56, // 64: conclave.v1.ShowJobsResponse.jobs:type_name -> conclave.v1.JobInfo
-	3,  // 65: conclave.v1.JobInfo.status:type_name -> conclave.v1.JobInfo.Status
-	5,  // 66: conclave.v1.JobInfo.job:type_name -> conclave.v1.Job
-	6,  // 67: conclave.v1.Queue.Put:input_type -> conclave.v1.PutJobsRequest
-	8,  // 68: conclave.v1.Queue.Take:input_type -> conclave.v1.TakeJobsRequest
-	12, // 69: conclave.v1.Queue.Finish:input_type -> conclave.v1.FinishJobsRequest
-	18, // 70: conclave.v1.Queue.Work:input_type -> conclave.v1.WorkRequest
-	23, // 71: conclave.v1.Queue.Configure:input_type -> conclave.v1.ConfigureQueueRequest
-	35, // 72: conclave.v1.Queue.Reschedule:input_type -> conclave.v1.RescheduleJobsRequest
-	37, // 73: conclave.v1.Queue.Redrive:input_type -> conclave.v1.RedriveQueueRequest
-	39, // 74: conclave.v1.Queue.Delete:input_type -> conclave.v1.DeleteJobsRequest
-	41, // 75: conclave.v1.Queue.Purge:input_type -> conclave.v1.PurgeQueueRequest
-	43, // 76: conclave.v1.Queue.Schedule:input_type -> conclave.v1.ScheduleJobRequest
-	45, // 77: conclave.v1.Queue.Unschedule:input_type -> conclave.v1.UnscheduleJobRequest
-	47, // 78: conclave.v1.Queue.ListSchedules:input_type -> conclave.v1.ListSchedulesRequest
-	50, // 79: conclave.v1.Queue.List:input_type -> conclave.v1.ListQueuesRequest
-	54, // 80: conclave.v1.Queue.Show:input_type -> conclave.v1.ShowJobsRequest
-	25, // 81: conclave.v1.Queue.SetPolicy:input_type -> conclave.v1.SetQueuePolicyRequest
-	39, // 82: conclave.v1.Queue.Cancel:input_type -> conclave.v1.DeleteJobsRequest
-	27, // 83: conclave.v1.Queue.Wait:input_type -> conclave.v1.WaitJobRequest
-	29, // 84: conclave.v1.Queue.WaitClaim:input_type -> conclave.v1.WaitClaimRequest
-	31, // 85: conclave.v1.Queue.WaitClaims:input_type -> conclave.v1.WaitClaimsRequest
-	6,  // 86: conclave.v1.Queue.Submit:input_type -> conclave.v1.PutJobsRequest
-	12, // 87: conclave.v1.Queue.Complete:input_type -> conclave.v1.FinishJobsRequest
-	43, // 88: conclave.v1.Queue.Declare:input_type -> conclave.v1.ScheduleJobRequest
-	7,  // 89: conclave.v1.Queue.Put:output_type -> conclave.v1.PutJobsResponse
-	9,  // 90: conclave.v1.Queue.Take:output_type -> conclave.v1.TakeJobsResponse
-	17, // 91: conclave.v1.Queue.Finish:output_type -> conclave.v1.FinishJobsResponse
-	20, // 92: conclave.v1.Queue.Work:output_type -> conclave.v1.WorkResponse
-	34, // 93: conclave.v1.Queue.Configure:output_type -> conclave.v1.ConfigureQueueResponse
-	36, // 94: conclave.v1.Queue.Reschedule:output_type -> conclave.v1.RescheduleJobsResponse
-	38, // 95: conclave.v1.Queue.Redrive:output_type -> conclave.v1.RedriveQueueResponse
-	40, // 96: conclave.v1.Queue.Delete:output_type -> conclave.v1.DeleteJobsResponse
-	42, // 97: conclave.v1.Queue.Purge:output_type -> conclave.v1.PurgeQueueResponse
-	44, // 98: conclave.v1.Queue.Schedule:output_type -> conclave.v1.ScheduleJobResponse
-	46, // 99: conclave.v1.Queue.Unschedule:output_type -> conclave.v1.UnscheduleJobResponse
-	48, // 100: conclave.v1.Queue.ListSchedules:output_type -> conclave.v1.ListSchedulesResponse
-	51, // 101: conclave.v1.Queue.List:output_type -> conclave.v1.ListQueuesResponse
-	55, // 102: conclave.v1.Queue.Show:output_type -> conclave.v1.ShowJobsResponse
-	34, // 103: conclave.v1.Queue.SetPolicy:output_type -> conclave.v1.ConfigureQueueResponse
-	40, // 104: conclave.v1.Queue.Cancel:output_type -> conclave.v1.DeleteJobsResponse
-	28, // 105: conclave.v1.Queue.Wait:output_type -> conclave.v1.WaitJobResponse
-	30, // 106: conclave.v1.Queue.WaitClaim:output_type -> conclave.v1.WaitClaimResponse
-	32, // 107: conclave.v1.Queue.WaitClaims:output_type -> conclave.v1.WaitClaimsResponse
-	7,  // 108: conclave.v1.Queue.Submit:output_type -> conclave.v1.PutJobsResponse
-	17, // 109: conclave.v1.Queue.Complete:output_type -> conclave.v1.FinishJobsResponse
-	44, // 110: conclave.v1.Queue.Declare:output_type -> conclave.v1.ScheduleJobResponse
-	89, // [89:111] is the sub-list for method output_type
-	67, // [67:89] is the sub-list for method input_type
-	67, // [67:67] is the sub-list for extension type_name
-	67, // [67:67] is the sub-list for extension extendee
-	0,  // [0:67] is the sub-list for field type_name
+	26, // 36: conclave.v1.SetQueuePolicyRequest.ordering:type_name -> conclave.v1.QueueOrdering
+	64, // 37: conclave.v1.WaitJobResponse.header:type_name -> conclave.v1.ResponseHeader
+	0,  // 38: conclave.v1.WaitJobResponse.outcome:type_name -> conclave.v1.WaitJobResponse.Outcome
+	11, // 39: conclave.v1.WaitClaimRequest.claim:type_name -> conclave.v1.JobClaim
+	64, // 40: conclave.v1.WaitClaimResponse.header:type_name -> conclave.v1.ResponseHeader
+	1,  // 41: conclave.v1.WaitClaimResponse.state:type_name -> conclave.v1.WaitClaimResponse.State
+	11, // 42: conclave.v1.WaitClaimsRequest.claims:type_name -> conclave.v1.JobClaim
+	64, // 43: conclave.v1.WaitClaimsResponse.header:type_name -> conclave.v1.ResponseHeader
+	34, // 44: conclave.v1.WaitClaimsResponse.ended:type_name -> conclave.v1.EndedClaim
+	11, // 45: conclave.v1.EndedClaim.claim:type_name -> conclave.v1.JobClaim
+	1,  // 46: conclave.v1.EndedClaim.state:type_name -> conclave.v1.WaitClaimResponse.State
+	64, // 47: conclave.v1.ConfigureQueueResponse.header:type_name -> conclave.v1.ResponseHeader
+	64, // 48: conclave.v1.RescheduleJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	64, // 49: conclave.v1.RedriveQueueResponse.header:type_name -> conclave.v1.ResponseHeader
+	64, // 50: conclave.v1.DeleteJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	64, // 51: conclave.v1.PurgeQueueResponse.header:type_name -> conclave.v1.ResponseHeader
+	4,  // 52: conclave.v1.ScheduleJobRequest.job:type_name -> conclave.v1.NewJob
+	64, // 53: conclave.v1.ScheduleJobResponse.header:type_name -> conclave.v1.ResponseHeader
+	64, // 54: conclave.v1.UnscheduleJobResponse.header:type_name -> conclave.v1.ResponseHeader
+	64, // 55: conclave.v1.ListSchedulesResponse.header:type_name -> conclave.v1.ResponseHeader
+	50, // 56: conclave.v1.ListSchedulesResponse.schedules:type_name -> conclave.v1.ScheduleInfo
+	44, // 57: conclave.v1.ScheduleInfo.schedule:type_name -> conclave.v1.ScheduleJobRequest
+	64, // 58: conclave.v1.ListQueuesResponse.header:type_name -> conclave.v1.ResponseHeader
+	53, // 59: conclave.v1.ListQueuesResponse.queues:type_name -> conclave.v1.QueueInfo
+	24, // 60: conclave.v1.QueueInfo.settings:type_name -> conclave.v1.QueueSettings
+	27, // 61: conclave.v1.QueueInfo.policy:type_name -> conclave.v1.QueuePolicy
+	56, // 62: conclave.v1.QueueInfo.totals:type_name -> conclave.v1.QueueTotals
+	26, // 63: conclave.v1.QueueInfo.ordering:type_name -> conclave.v1.QueueOrdering
+	64, // 64: conclave.v1.ShowBatchResponse.header:type_name -> conclave.v1.ResponseHeader
+	2,  // 65: conclave.v1.ShowJobsRequest.which:type_name -> conclave.v1.ShowJobsRequest.Which
+	64, // 66: conclave.v1.ShowJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	59, // 67: conclave.v1.ShowJobsResponse.jobs:type_name -> conclave.v1.JobInfo
+	3,  // 68: conclave.v1.JobInfo.status:type_name -> conclave.v1.JobInfo.Status
+	5,  // 69: conclave.v1.JobInfo.job:type_name -> conclave.v1.Job
+	6,  // 70: conclave.v1.Queue.Put:input_type -> conclave.v1.PutJobsRequest
+	8,  // 71: conclave.v1.Queue.Take:input_type -> conclave.v1.TakeJobsRequest
+	12, // 72: conclave.v1.Queue.Finish:input_type -> conclave.v1.FinishJobsRequest
+	18, // 73: conclave.v1.Queue.Work:input_type -> conclave.v1.WorkRequest
+	23, // 74: conclave.v1.Queue.Configure:input_type -> conclave.v1.ConfigureQueueRequest
+	36, // 75: conclave.v1.Queue.Reschedule:input_type -> conclave.v1.RescheduleJobsRequest
+	38, // 76: conclave.v1.Queue.Redrive:input_type -> conclave.v1.RedriveQueueRequest
+	40, // 77: conclave.v1.Queue.Delete:input_type -> conclave.v1.DeleteJobsRequest
+	42, // 78: conclave.v1.Queue.Purge:input_type -> conclave.v1.PurgeQueueRequest
+	44, // 79: conclave.v1.Queue.Schedule:input_type -> conclave.v1.ScheduleJobRequest
+	46, // 80: conclave.v1.Queue.Unschedule:input_type -> conclave.v1.UnscheduleJobRequest
+	48, // 81: conclave.v1.Queue.ListSchedules:input_type -> conclave.v1.ListSchedulesRequest
+	51, // 82: conclave.v1.Queue.List:input_type -> conclave.v1.ListQueuesRequest
+	57, // 83: conclave.v1.Queue.Show:input_type -> conclave.v1.ShowJobsRequest
+	25, // 84: conclave.v1.Queue.SetPolicy:input_type -> conclave.v1.SetQueuePolicyRequest
+	40, // 85: conclave.v1.Queue.Cancel:input_type -> conclave.v1.DeleteJobsRequest
+	28, // 86: conclave.v1.Queue.Wait:input_type -> conclave.v1.WaitJobRequest
+	30, // 87: conclave.v1.Queue.WaitClaim:input_type -> conclave.v1.WaitClaimRequest
+	32, // 88: conclave.v1.Queue.WaitClaims:input_type -> conclave.v1.WaitClaimsRequest
+	6,  // 89: conclave.v1.Queue.Submit:input_type -> conclave.v1.PutJobsRequest
+	12, // 90: conclave.v1.Queue.Complete:input_type -> conclave.v1.FinishJobsRequest
+	44, // 91: conclave.v1.Queue.Declare:input_type -> conclave.v1.ScheduleJobRequest
+	54, // 92: conclave.v1.Queue.ShowBatch:input_type -> conclave.v1.ShowBatchRequest
+	7,  // 93: conclave.v1.Queue.Put:output_type -> conclave.v1.PutJobsResponse
+	9,  // 94: conclave.v1.Queue.Take:output_type -> conclave.v1.TakeJobsResponse
+	17, // 95: conclave.v1.Queue.Finish:output_type -> conclave.v1.FinishJobsResponse
+	20, // 96: conclave.v1.Queue.Work:output_type -> conclave.v1.WorkResponse
+	35, // 97: conclave.v1.Queue.Configure:output_type -> conclave.v1.ConfigureQueueResponse
+	37, // 98: conclave.v1.Queue.Reschedule:output_type -> conclave.v1.RescheduleJobsResponse
+	39, // 99: conclave.v1.Queue.Redrive:output_type -> conclave.v1.RedriveQueueResponse
+	41, // 100: conclave.v1.Queue.Delete:output_type -> conclave.v1.DeleteJobsResponse
+	43, // 101: conclave.v1.Queue.Purge:output_type -> conclave.v1.PurgeQueueResponse
+	45, // 102: conclave.v1.Queue.Schedule:output_type -> conclave.v1.ScheduleJobResponse
+	47, // 103: conclave.v1.Queue.Unschedule:output_type -> conclave.v1.UnscheduleJobResponse
+	49, // 104: conclave.v1.Queue.ListSchedules:output_type -> conclave.v1.ListSchedulesResponse
+	52, // 105: conclave.v1.Queue.List:output_type -> conclave.v1.ListQueuesResponse
+	58, // 106: conclave.v1.Queue.Show:output_type -> conclave.v1.ShowJobsResponse
+	35, // 107: conclave.v1.Queue.SetPolicy:output_type -> conclave.v1.ConfigureQueueResponse
+	41, // 108: conclave.v1.Queue.Cancel:output_type -> conclave.v1.DeleteJobsResponse
+	29, // 109: conclave.v1.Queue.Wait:output_type -> conclave.v1.WaitJobResponse
+	31, // 110: conclave.v1.Queue.WaitClaim:output_type -> conclave.v1.WaitClaimResponse
+	33, // 111: conclave.v1.Queue.WaitClaims:output_type -> conclave.v1.WaitClaimsResponse
+	7,  // 112: conclave.v1.Queue.Submit:output_type -> conclave.v1.PutJobsResponse
+	17, // 113: conclave.v1.Queue.Complete:output_type -> conclave.v1.FinishJobsResponse
+	45, // 114: conclave.v1.Queue.Declare:output_type -> conclave.v1.ScheduleJobResponse
+	55, // 115: conclave.v1.Queue.ShowBatch:output_type -> conclave.v1.ShowBatchResponse
+	93, // [93:116] is the sub-list for method output_type
+	70, // [70:93] is the sub-list for method input_type
+	70, // [70:70] is the sub-list for extension type_name
+	70, // [70:70] is the sub-list for extension extendee
+	0,  // [0:70] is the sub-list for field type_name
 }
 
 func init() { file_conclave_v1_queue_proto_init() }
@@ -4657,16 +5071,17 @@ func file_conclave_v1_queue_proto_init() {
 	}
 	file_conclave_v1_queue_proto_msgTypes[20].OneofWrappers = []any{}
 	file_conclave_v1_queue_proto_msgTypes[22].OneofWrappers = []any{}
-	file_conclave_v1_queue_proto_msgTypes[45].OneofWrappers = []any{}
-	file_conclave_v1_queue_proto_msgTypes[48].OneofWrappers = []any{}
-	file_conclave_v1_queue_proto_msgTypes[52].OneofWrappers = []any{}
+	file_conclave_v1_queue_proto_msgTypes[23].OneofWrappers = []any{}
+	file_conclave_v1_queue_proto_msgTypes[46].OneofWrappers = []any{}
+	file_conclave_v1_queue_proto_msgTypes[49].OneofWrappers = []any{}
+	file_conclave_v1_queue_proto_msgTypes[55].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_conclave_v1_queue_proto_rawDesc), len(file_conclave_v1_queue_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   55,
+			NumMessages:   58,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -41,6 +41,7 @@ const (
 	Queue_Submit_FullMethodName        = "/conclave.v1.Queue/Submit"
 	Queue_Complete_FullMethodName      = "/conclave.v1.Queue/Complete"
 	Queue_Declare_FullMethodName       = "/conclave.v1.Queue/Declare"
+	Queue_ShowBatch_FullMethodName     = "/conclave.v1.Queue/ShowBatch"
 )
 
 // QueueClient is the client API for Queue service.
@@ -108,6 +109,8 @@ type QueueClient interface {
 	Complete(ctx context.Context, in *FinishJobsRequest, opts ...grpc.CallOption) (*FinishJobsResponse, error)
 	// Like Schedule, but old members reject it. Use it for the jobs that need Submit.
 	Declare(ctx context.Context, in *ScheduleJobRequest, opts ...grpc.CallOption) (*ScheduleJobResponse, error)
+	// Returns the progress of a batch. Linearizable. Members before 0.1.3 reject it as unimplemented.
+	ShowBatch(ctx context.Context, in *ShowBatchRequest, opts ...grpc.CallOption) (*ShowBatchResponse, error)
 }
 
 type queueClient struct {
@@ -341,6 +344,16 @@ func (c *queueClient) Declare(ctx context.Context, in *ScheduleJobRequest, opts 
 	return out, nil
 }
 
+func (c *queueClient) ShowBatch(ctx context.Context, in *ShowBatchRequest, opts ...grpc.CallOption) (*ShowBatchResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ShowBatchResponse)
+	err := c.cc.Invoke(ctx, Queue_ShowBatch_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // QueueServer is the server API for Queue service.
 // All implementations must embed UnimplementedQueueServer
 // for forward compatibility.
@@ -406,6 +419,8 @@ type QueueServer interface {
 	Complete(context.Context, *FinishJobsRequest) (*FinishJobsResponse, error)
 	// Like Schedule, but old members reject it. Use it for the jobs that need Submit.
 	Declare(context.Context, *ScheduleJobRequest) (*ScheduleJobResponse, error)
+	// Returns the progress of a batch. Linearizable. Members before 0.1.3 reject it as unimplemented.
+	ShowBatch(context.Context, *ShowBatchRequest) (*ShowBatchResponse, error)
 	mustEmbedUnimplementedQueueServer()
 }
 
@@ -481,6 +496,9 @@ func (UnimplementedQueueServer) Complete(context.Context, *FinishJobsRequest) (*
 }
 func (UnimplementedQueueServer) Declare(context.Context, *ScheduleJobRequest) (*ScheduleJobResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method Declare not implemented")
+}
+func (UnimplementedQueueServer) ShowBatch(context.Context, *ShowBatchRequest) (*ShowBatchResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method ShowBatch not implemented")
 }
 func (UnimplementedQueueServer) mustEmbedUnimplementedQueueServer() {}
 func (UnimplementedQueueServer) testEmbeddedByValue()               {}
@@ -888,6 +906,24 @@ func _Queue_Declare_Handler(srv interface{}, ctx context.Context, dec func(inter
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Queue_ShowBatch_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ShowBatchRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(QueueServer).ShowBatch(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Queue_ShowBatch_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(QueueServer).ShowBatch(ctx, req.(*ShowBatchRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Queue_ServiceDesc is the grpc.ServiceDesc for Queue service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -978,6 +1014,10 @@ var Queue_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Declare",
 			Handler:    _Queue_Declare_Handler,
+		},
+		{
+			MethodName: "ShowBatch",
+			Handler:    _Queue_ShowBatch_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{
