@@ -19,7 +19,9 @@ import (
 )
 
 const (
-	// A member accepts frames of 2 MiB.
+	// frameBytesMax is the largest frame that a member accepts.
+	frameBytesMax = 2 << 20
+	// channelCallBytesMax is the largest request that is multiplexed, unless it has an alias.
 	channelCallBytesMax = 4 << 10
 	frameCallsMax       = 256
 	// channelBytesMax keeps a stream below nginx's default limit for the body of a request, 1 MiB.
@@ -73,6 +75,9 @@ func (c caller) multiplex(ctx context.Context, l *link, token, method string, re
 		return nil, false // An RPC cannot be encoded either, and reports that.
 	}
 	named := &pb.MethodCall{Name: cmp.Or(c.alias, strings.TrimPrefix(method, "/conclave.v1.")), Request: encoded}
+	if sizeOf(named) > frameBytesMax { // It would end the stream without a verdict.
+		return newError(ErrInvalid, "the request has more than %d bytes", frameBytesMax), true
+	}
 	var ch *channel
 	call := channelCall{err: errRetired}
 	for call.err == errRetired && ctx.Err() == nil {
@@ -95,7 +100,7 @@ func (c caller) multiplex(ctx context.Context, l *link, token, method string, re
 		failure.Reason = errRejected
 	case strings.HasSuffix(failure.Message, "there is none that this server knows"):
 		// An old member may not know the method by name.
-		return newError(errUpgradeUnfinished, "the member is too old for this request"), c.alias != ""
+		return memberTooOld(), c.alias != ""
 	}
 	return failure, true
 }
@@ -141,8 +146,11 @@ func (l *link) isBacklogged() bool {
 func (ch *channel) call(ctx context.Context, request *pb.MethodCall, onSent func()) channelCall {
 	call := &channelCall{done: make(chan struct{})}
 	ch.mu.Lock()
-	if ch.isRetired {
+	// A large call starts a new stream, so that a limit on size cannot fail other calls with it.
+	isTooFull := len(request.Request) > channelCallBytesMax && ch.bytes > 0 && ch.bytes+sizeOf(request) > channelBytesMax
+	if ch.isRetired || isTooFull {
 		ch.mu.Unlock()
+		ch.retire()
 		return channelCall{err: errRetired}
 	}
 	tag := ch.enqueue(request, call)
@@ -164,10 +172,12 @@ func (ch *channel) enqueue(request *pb.MethodCall, call *channelCall) (tag uint6
 	ch.lastTag++
 	ch.pending[ch.lastTag], call.successes = call, ch.successes
 	ch.unsent = append(ch.unsent, &pb.Call{Tag: ch.lastTag, Request: &pb.Call_Method{Method: request}})
-	ch.bytes += len(request.Name) + len(request.Request) + callOverhead
+	ch.bytes += sizeOf(request)
 	ch.isRetired = ch.isRetired || ch.bytes >= channelBytesMax
 	return ch.lastTag
 }
+
+func sizeOf(call *pb.MethodCall) int { return len(call.Name) + len(call.Request) + callOverhead }
 
 // abandon ends a call whose caller has left, unless it has ended.
 func (ch *channel) abandon(tag uint64, cause error) {

@@ -168,7 +168,7 @@ func (sc scope) session(ctx context.Context) (*Session, error) {
 
 // passingReasons are rejections that need no change to the program or its permissions.
 var passingReasons = []Reason{
-	"TOO_MANY_WAITS", "TOO_MANY_JOBS", "TOO_MANY_LOCKS", "NO_SPACE", "PLACE_LOST", errUpgradeUnfinished, errCancelled,
+	"TOO_MANY_WAITS", "TOO_MANY_JOBS", "TOO_MANY_LOCKS", "NO_SPACE", "PLACE_LOST", ErrUpgradeUnfinished, errCancelled,
 }
 
 // outlasts reports whether a worker or leader loop that failed with err should try again.

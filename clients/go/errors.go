@@ -26,6 +26,10 @@ const (
 	ErrNotExpected      Reason = "NOT_EXPECTED"
 	ErrPermissionDenied Reason = "PERMISSION_DENIED"
 	ErrLoginNeeded      Reason = "LOGIN_NEEDED"
+	// ErrDependencyCycle means that jobs could wait for each other. The metadata names the "batch".
+	ErrDependencyCycle Reason = "DEPENDENCY_CYCLE"
+	// ErrUpgradeUnfinished means that the request uses a feature that not all members have.
+	ErrUpgradeUnfinished Reason = "UPGRADE_UNFINISHED"
 )
 
 // Reasons that match a family of errors.
@@ -75,12 +79,11 @@ const (
 )
 
 const (
-	errCancelled         Reason = "CANCELLED"
-	errRejected          Reason = "REJECTED"
-	errTooManyRequests   Reason = "TOO_MANY_REQUESTS"
-	errUnimplemented     Reason = "UNIMPLEMENTED"
-	errUpgradeUnfinished Reason = "UPGRADE_UNFINISHED"
-	errWaitTimedOut      Reason = "WAIT_TIMED_OUT"
+	errCancelled       Reason = "CANCELLED"
+	errRejected        Reason = "REJECTED"
+	errTooManyRequests Reason = "TOO_MANY_REQUESTS"
+	errUnimplemented   Reason = "UNIMPLEMENTED"
+	errWaitTimedOut    Reason = "WAIT_TIMED_OUT"
 )
 
 // Error is a failed call, or the end of a session, grant or claim.
@@ -140,6 +143,11 @@ func withoutEffect(err error) error {
 		failure.MayHaveApplied = false
 	}
 	return err
+}
+
+// memberTooOld returns the error for a request that a member does not know.
+func memberTooOld() *Error {
+	return newError(ErrUpgradeUnfinished, "the member is too old for this request; finish the upgrade")
 }
 
 // copyOf returns an error that its receiver may change.

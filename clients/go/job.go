@@ -19,6 +19,9 @@ type Job struct {
 	Body       []byte
 	Headers    map[string]string
 	Group, Key string
+	// Batch is the batch that the job belongs to, if any. Jobs from [Job.Then] join it only if they
+	// name it.
+	Batch string
 	// ScheduledFor is the run time for which a schedule enqueued the job; otherwise zero.
 	ScheduledFor time.Time
 
@@ -37,6 +40,7 @@ func newJob(q Queue, taken *pb.TakenJob, heartbeat time.Duration) *Job {
 	job := &Job{
 		Number: taken.Number, Token: taken.Token, Attempt: taken.Attempt,
 		Body: taken.Job.GetBody(), Headers: taken.Job.GetHeaders(), Group: taken.Job.GetGroup(), Key: taken.Job.GetKey(),
+		Batch: taken.Job.GetBatch(),
 		queue: q, claim: &pb.JobClaim{Number: taken.Number, Token: taken.Token},
 		attempt: taken.Attempt, heartbeat: heartbeat, keepsResult: taken.Job.GetResultKeptMs() > 0,
 	}

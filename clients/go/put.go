@@ -22,7 +22,8 @@ type NewJob struct {
 	// Delay or Due, but not both, postpones the job.
 	Delay time.Duration
 	Due   time.Time
-	// Group makes jobs run one at a time, in the order of their enqueuing.
+	// Group makes jobs start in the order of their enqueuing, by default one at a time; see
+	// [Queue.SetOrdering].
 	Group string
 	// Key deduplicates: while a job with this key is unfinished, and for KeepKey after it is done,
 	// its number is returned and nothing is enqueued.
@@ -32,6 +33,21 @@ type NewJob struct {
 	AttemptTimeout time.Duration
 	// KeepResult retains the finished job for [Queue.Result]. The default is the queue's.
 	KeepResult time.Duration
+
+	// Until all members run 0.1.3, a job with any further field fails with [ErrUpgradeUnfinished].
+
+	// Batch adds the job to a batch, which may span queues. Not with Key, and not in a schedule.
+	Batch string
+	// After holds the job until each of these batches, at most 16, has no unfinished job. An empty
+	// batch is finished, so enqueue this job last or in the same call. If jobs could wait for each
+	// other, the call fails with [ErrDependencyCycle]. Not with Group, and not in a schedule.
+	After []string
+	// Replace gives the job that has this Key the new body, headers, delay and options, and starts
+	// its attempts anew. It keeps its number, group and priority. If it is claimed, it runs again
+	// however that claim ends. Not with After.
+	Replace bool
+	// Attempts limits the job's attempts. The default is the queue's.
+	Attempts uint32
 }
 
 // Put enqueues a job and returns its number. It enqueues it once, even if responses are lost.
@@ -63,7 +79,7 @@ func (q Queue) PutAll(ctx context.Context, jobs ...NewJob) ([]uint64, error) {
 
 // isMergeable reports whether a job is small, and unaffected by the other jobs of its request.
 func isMergeable(job *pb.NewJob) bool {
-	return job.Key == "" && proto.Size(job) <= itemBytesMax
+	return job.Key == "" && !job.Replace && job.Batch == "" && len(job.After) == 0 && proto.Size(job) <= itemBytesMax
 }
 
 func (q Queue) putMerged(ctx context.Context, job *pb.NewJob, needs feature) ([]uint64, error) {
@@ -88,7 +104,10 @@ func newPutMerger(s *Session) *merger[*pb.NewJob, *pb.PutJobsResponse] {
 
 func sendPut(ctx context.Context, r request, put *pb.PutJobsRequest, needs feature) (*pb.PutJobsResponse, error) {
 	put.SessionId, put.Number = r.session.id, r.number
-	if needs == featureResults {
+	switch needs {
+	case featureOrdering:
+		r.caller = r.withOrdering("Put")
+	case featureResults:
 		return pb.NewQueueClient(r).Submit(ctx, put)
 	}
 	return pb.NewQueueClient(r).Put(ctx, put)
@@ -104,6 +123,7 @@ func (q Queue) messages(jobs ...NewJob) (messages []*pb.NewJob, needs feature, e
 			Queue: cmp.Or(job.Queue, q.name), Body: job.Body, Headers: job.Headers, Priority: job.Priority,
 			DelayMs: millis(job.Delay), Group: job.Group, Key: job.Key, KeyKeptMs: millis(job.KeepKey),
 			AttemptTimeoutMs: millis(job.AttemptTimeout), ResultKeptMs: millis(job.KeepResult),
+			Batch: job.Batch, After: job.After, Replace: job.Replace, AttemptsMax: job.Attempts,
 		}
 		if !job.Due.IsZero() {
 			message.DueMs = uint64(max(job.Due.UnixMilli(), 1))
@@ -114,7 +134,9 @@ func (q Queue) messages(jobs ...NewJob) (messages []*pb.NewJob, needs feature, e
 }
 
 func (job NewJob) needs() feature {
-	if job.AttemptTimeout > 0 || job.KeepResult > 0 {
+	if job.Batch != "" || len(job.After) > 0 || job.Replace || job.Attempts > 0 {
+		return featureOrdering
+	} else if job.AttemptTimeout > 0 || job.KeepResult > 0 {
 		return featureResults
 	}
 	return featureBasic

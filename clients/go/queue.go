@@ -22,7 +22,7 @@ func (sc scope) Queue(name string) Queue { return Queue{scope: sc, name: name} }
 
 // Guarded returns a handle that enqueues and completes jobs only while the guard passes. Its
 // worker stops with [ErrNotHolder] once a completion fails the guard. The cluster cannot guard
-// Cancel, Configure, Schedule and Unschedule, so the handle rejects them.
+// Cancel, Configure, SetOrdering, Schedule and Unschedule, so the handle rejects them.
 func (q Queue) Guarded(guard Guard) Queue {
 	q.guard = guard.message()
 	return q
@@ -84,7 +84,20 @@ func (q Queue) Configure(ctx context.Context, settings *pb.QueueSettings, policy
 	return err
 }
 
-// Info returns the queue's counts and settings. Those of an unused queue are zero.
+// SetOrdering atomically changes the fields that are set. HaltOnDead and GroupConcurrency apply to
+// jobs that are enqueued from now on. Conflicting settings fail with [ErrInvalid]. Until all members
+// run 0.1.3, it fails with [ErrUpgradeUnfinished].
+func (q Queue) SetOrdering(ctx context.Context, ordering *pb.QueueOrdering) error {
+	if err := q.rejectGuard("SetOrdering"); err != nil {
+		return err
+	}
+	request := &pb.SetQueuePolicyRequest{Queue: q.name, Ordering: ordering}
+	_, err := pb.NewQueueClient(q.scope.client.once().withOrdering("SetPolicy")).SetPolicy(ctx, request)
+	return err
+}
+
+// Info returns the queue's counts and settings. Those of an unused queue are zero. Held and
+// HaltedGroups tell why jobs do not run.
 func (q Queue) Info(ctx context.Context) (*pb.QueueInfo, error) {
 	if q.name == "" { // The cluster would list all queues.
 		return nil, newError("INVALID_NAME", "the queue's name is empty")

@@ -37,7 +37,7 @@ func (j *Job) complete() error {
 		finish.Jobs, finish.Guard = jobs, j.queue.guard
 		err = j.report(context.Background(), finish, needs)
 	}
-	if hasResult(ack) && !j.keepsResult && (errors.Is(err, errUnimplemented) || errors.Is(err, errUpgradeUnfinished)) {
+	if hasResult(ack) && !j.keepsResult && (errors.Is(err, errUnimplemented) || errors.Is(err, ErrUpgradeUnfinished)) {
 		j.result = nil // The cluster is too old to keep results.
 		return j.complete()
 	}
@@ -108,7 +108,10 @@ func (j *Job) outcome(response *pb.FinishJobsResponse, err error) error {
 
 func sendFinish(ctx context.Context, r request, finish *pb.FinishJobsRequest, needs feature) (*pb.FinishJobsResponse, error) {
 	finish.SessionId, finish.Number = r.session.id, r.number
-	if needs == featureResults {
+	switch needs {
+	case featureOrdering:
+		r.caller = r.withOrdering("Finish")
+	case featureResults:
 		return pb.NewQueueClient(r).Complete(ctx, finish)
 	}
 	return pb.NewQueueClient(r).Finish(ctx, finish)

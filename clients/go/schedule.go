@@ -30,10 +30,13 @@ func (q Queue) Schedule(ctx context.Context, schedule Schedule) ([]time.Time, er
 	if err != nil {
 		return nil, err
 	}
-	stub := pb.NewQueueClient(q.scope.client.idempotent())
-	declare := stub.Schedule
-	if needs == featureResults {
-		declare = stub.Declare
+	conn := q.scope.client.idempotent()
+	declare := pb.NewQueueClient(conn).Schedule
+	switch needs {
+	case featureOrdering:
+		declare = pb.NewQueueClient(conn.withOrdering("Schedule")).Schedule
+	case featureResults:
+		declare = pb.NewQueueClient(conn).Declare
 	}
 	response, err := declare(ctx, &pb.ScheduleJobRequest{
 		Name: schedule.Name, Job: jobs[0], Cron: schedule.Cron, Zone: schedule.Zone,
