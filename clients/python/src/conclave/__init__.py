@@ -25,7 +25,7 @@ from ._elections import Leader
 from ._jobs import JobOptions, NewJob
 from ._keys import Event, KeyValue
 from ._locks import LockSpec
-from ._queues import QueueStats
+from ._queues import BatchProgress, QueueStats
 from ._services import Instance
 from ._settings import Options
 from ._wire import Guard
@@ -33,6 +33,7 @@ from .errors import (
     ClaimLost,
     Conflict,
     DeadlineExceeded,
+    DependencyCycle,
     Error,
     InvalidArgument,
     JobFailed,
@@ -48,12 +49,14 @@ from .errors import (
 
 __all__ = [
     "Barrier",
+    "BatchProgress",
     "ClaimLost",
     "Client",
     "Conflict",
     "Contention",
     "Counter",
     "DeadlineExceeded",
+    "DependencyCycle",
     "Election",
     "Error",
     "Event",

@@ -360,6 +360,7 @@ class Client(Blocking[aio.Client]):
     timestamp = blocking(aio.Client.timestamp)
     timestamps = blocking(aio.Client.timestamps)
     put_jobs = blocking(aio.Client.put_jobs)
+    batch_progress = blocking(aio.Client.batch_progress)
     is_held = blocking(aio.Client.is_held)
     force_release = blocking(aio.Client.force_release)
 

@@ -11,7 +11,7 @@ from ._grants import Contention
 from ._jobs import NewJob
 from ._keys import Keys
 from ._locks import Grant, LockSpec, encode_spec
-from ._queues import Queue, put_jobs
+from ._queues import BatchProgress, Queue, batch_progress, put_jobs
 from ._services import Service
 from ._session import Session as SessionState
 from ._settings import Endpoints, Options, resolve
@@ -126,6 +126,11 @@ class Client(Remote):
     async def put_jobs(self, jobs: Iterable[NewJob], *, guard: Fence | None = None) -> list[int]:
         """Enqueues up to 1,000 jobs in any queues atomically, and returns their numbers."""
         return await put_jobs(self._engine, jobs, guard)
+
+    @remote
+    async def batch_progress(self, name: str) -> BatchProgress:
+        """Counts the jobs that were put with this `batch`. Linearizable."""
+        return await batch_progress(self._engine, name)
 
     @remote
     async def is_held(self, name: str, token: int) -> bool:

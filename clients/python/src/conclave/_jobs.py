@@ -16,6 +16,7 @@ from ._wire import (
     encode,
     encode_guard,
     millis,
+    needing_upgrade,
     present,
     to_bytes,
     unix_millis,
@@ -34,13 +35,29 @@ class JobOptions(TypedDict, total=False):
     delay: float
     due: datetime
     group: str
-    """Jobs in a group run one at a time, in order."""
+    """Jobs in a group start in order, by default one at a time."""
     key: str
     """While a job with this key is unfinished, no other is enqueued."""
     keep_key: float
     attempt_timeout: float
     keep_result: float
     """How long `Queue.result` can read the result; by default the queue's setting."""
+    batch: str
+    """Adds the job to a batch, which may span queues. Not with `key`, and not in a schedule."""
+    after: str | Iterable[str]
+    """Holds the job until these batches, at most 16, have no unfinished job.
+
+    An empty batch is finished, so enqueue this job last or in the same call. Raises
+    `DependencyCycle` if jobs could wait for each other. Not with `group`, and not in a schedule.
+    """
+    replace: bool
+    """The job with this `key` gets the new body, headers, delay and options, and new attempts.
+
+    It keeps its number, group and priority. If it is claimed, it runs again however that claim
+    ends. Not with `after`.
+    """
+    attempts: int
+    """The limit of attempts; by default the queue's setting."""
 
 
 class NewJob:
@@ -49,6 +66,7 @@ class NewJob:
     def __init__(self, queue: str, body: Data, **options: Unpack[JobOptions]) -> None:
         if unknown := options.keys() - JobOptions.__annotations__.keys():
             raise TypeError(f"unknown job options: {', '.join(sorted(unknown))}")
+        after = options.get("after") or ()
         self._encoded = present(
             queue=queue,
             body=encode(body),
@@ -61,11 +79,21 @@ class NewJob:
             key_kept_ms=millis(options.get("keep_key")),
             attempt_timeout_ms=millis(options.get("attempt_timeout")),
             result_kept_ms=millis(options.get("keep_result")),
+            # Defaults are omitted, since an old member rejects these fields whatever their value.
+            batch=options.get("batch") or None,
+            after=([after] if isinstance(after, str) else list(after)) or None,
+            replace=options.get("replace") or None,
+            attempts_max=options.get("attempts") or None,
         )
+
+    @property
+    def _is_mergeable(self) -> bool:
+        """Batches and replacements depend on the other jobs of their request."""
+        return self._encoded.keys().isdisjoint(("batch", "after", "replace"))
 
 
 class JobFields:
-    """The content of a claimed job. `attempt` counts from 1."""
+    """The content of a claimed job. `attempt` counts from 1. `batch` is empty if it is in none."""
 
     def __init__(self, taken: Json) -> None:
         job = taken["job"]
@@ -78,6 +106,7 @@ class JobFields:
         self.priority: int = job["priority"]
         self.group: str = job["group"]
         self.key: str = job["key"]
+        self.batch: str = job.get("batch", "")
 
     def __repr__(self) -> str:
         return f"<Job {self.number} of {self.queue!r}, attempt {self.attempt}>"
@@ -187,7 +216,8 @@ class Job(Resource, JobFields):
         if body.keys() == {"results"} and self._reports == 1:
             response, _ = await self._session.results.ask(self.queue, body["results"][0])
         else:
-            response = await self._session.ask("/v1/queue/complete", body)
+            with needing_upgrade("these job options"):
+                response = await self._session.ask("/v1/queue/complete", body)
         if self._id in map(claim_of, response["stale"]):
             raise self._lost()
 

@@ -16,7 +16,17 @@ from ._handlers import TaskHandlers, check_handler
 from ._jobs import Job, JobOptions, NewJob
 from ._tasks import Stop
 from ._transport import SILENCE_MAX
-from ._wire import Data, Fence, Json, decode, encode_guard, invalid, millis, present
+from ._wire import (
+    Data,
+    Fence,
+    Json,
+    decode,
+    encode_guard,
+    invalid,
+    millis,
+    needing_upgrade,
+    present,
+)
 from ._worker import GRACE, Worker
 from .errors import Error, JobFailed, PermissionDenied, WaitTimeout
 
@@ -31,6 +41,30 @@ class QueueStats:
     claimed: int
     retrying: int
     dead: int
+    held: int = 0
+    """Jobs that wait for a batch. They also count as blocked or delayed."""
+    halted_groups: int = 0
+    """Groups that a dead job blocks."""
+
+
+@dataclass(frozen=True)
+class BatchProgress:
+    """The jobs of a batch. `total` is the sum of the next five numbers."""
+
+    finished: bool
+    """It has no unfinished job, or never had one. Its jobs are then not counted."""
+    total: int
+    done: int
+    cancelled: int
+    """These count as finished."""
+    waiting: int
+    claimed: int
+    dead: int
+    """Each keeps the batch unfinished until it is redriven or deleted."""
+    first_dead: int | None
+    """The lowest number of a dead job."""
+    awaited_by: int
+    """The jobs that are held for the batch."""
 
 
 class Queue(Remote):
@@ -46,9 +80,10 @@ class Queue(Remote):
     ) -> int:
         """Enqueues a job exactly once, and returns its number."""
         job = NewJob(self.name, body, **options)
-        if guard is not None:
+        if guard is not None or not job._is_mergeable:
             return (await put_jobs(self._engine, [job], guard))[0]
-        response, index = await (await self._engine.session()).puts.ask(self.name, job._encoded)
+        with needing_upgrade("these job options"):
+            response, index = await (await self._engine.session()).puts.ask(self.name, job._encoded)
         return int(response["numbers"][index])
 
     @remote
@@ -177,7 +212,8 @@ class Queue(Remote):
         """
         request = present(name=name, cron=cron, zone=zone, every_ms=millis(every))
         request |= {"run_missed": run_missed, "job": NewJob(self.name, body, **options)._encoded}
-        response = await self._engine.transport.call("/v1/queue/declare", request)
+        with needing_upgrade("these job options"):
+            response = await self._engine.transport.call("/v1/queue/declare", request)
         return [datetime.fromtimestamp(int(ms) / 1000, UTC) for ms in response["next_ms"]]
 
     @remote
@@ -198,8 +234,16 @@ class Queue(Remote):
         concurrency: int | None = None,
         rate: int | None = None,
         rate_period: float | None = None,
+        halt_on_dead: bool | None = None,
+        group_concurrency: int | None = None,
+        fair: bool | None = None,
     ) -> None:
-        """Changes the given settings for all workers. Zero restores a default."""
+        """Changes the given settings for all workers. Zero restores a default.
+
+        With `halt_on_dead`, a dead job blocks its group until it is redriven, replaced or deleted.
+        `group_concurrency` jobs of a group may run at a time. Both apply to jobs that are enqueued
+        from now on, and they exclude each other. In a `fair` queue, groups take turns.
+        """
         settings = present(
             attempts_max=attempts, backoff_ms=millis(backoff), jobs_max=max_jobs, paused=paused
         )
@@ -210,8 +254,12 @@ class Queue(Remote):
             rate_max=rate,
             rate_period_ms=millis(rate_period),
         )
-        body = {"queue": self.name, "settings": settings, "policy": policy}
-        await self._engine.transport.call("/v1/queue/set_policy", body)
+        ordering = present(
+            halt_on_dead=halt_on_dead, group_concurrency=group_concurrency, fair=fair
+        )
+        body = present(queue=self.name, settings=settings, policy=policy, ordering=ordering or None)
+        with needing_upgrade("these queue settings"):
+            await self._engine.transport.call("/v1/queue/set_policy", body)
 
     @remote
     async def stats(self) -> QueueStats:
@@ -223,8 +271,20 @@ class Queue(Remote):
 
 async def put_jobs(engine: Engine, jobs: Iterable[NewJob], guard: Fence | None) -> list[int]:
     body = present(jobs=[job._encoded for job in jobs], guard=encode_guard(guard))
-    response = await (await engine.session()).ask("/v1/queue/submit", body)
+    with needing_upgrade("these job options"):
+        response = await (await engine.session()).ask("/v1/queue/submit", body)
     return [int(number) for number in response["numbers"]]
+
+
+async def batch_progress(engine: Engine, name: str) -> BatchProgress:
+    with needing_upgrade("batches"):
+        batch = await engine.transport.call("/v1/queue/show_batch", {"name": name})
+    counts = ("total", "done", "cancelled", "waiting", "claimed", "dead", "awaited_by")
+    return BatchProgress(
+        finished=batch["finished"],
+        first_dead=int(batch["first_dead"]) or None,
+        **{count: int(batch[count]) for count in counts},
+    )
 
 
 def _result(number: int, job: Json) -> bytes:

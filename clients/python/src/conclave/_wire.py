@@ -2,6 +2,8 @@
 
 import base64
 import math
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Protocol
@@ -26,6 +28,7 @@ _BY_REASON: dict[str, type[errors.Error]] = {
     "OUT_OF_BOUNDS": errors.Conflict,
     "NOT_EXPECTED": errors.Conflict,
     "QUEUE_FULL": errors.QueueFull,
+    "DEPENDENCY_CYCLE": errors.DependencyCycle,
     "STALE_CLAIMS": errors.ClaimLost,
     "OVERLOADED": errors.Unavailable,
     "TOO_MANY_REQUESTS": errors.Unavailable,
@@ -144,6 +147,18 @@ def is_unknown_field(error: errors.Error, field: str = "") -> bool:
     """Whether a member rejected a request because it is too old for a field."""
     text = f"unrecognized field name '{field}"
     return isinstance(error, errors.InvalidArgument) and text in str(error)
+
+
+@contextmanager
+def needing_upgrade(feature: str) -> Iterator[None]:
+    """Turns a member's rejection of a field or method that it lacks into `UPGRADE_UNFINISHED`."""
+    try:
+        yield
+    except errors.Error as error:
+        if is_unknown_field(error) or error.reason == "UNKNOWN_METHOD":
+            message = f"a member is too old for {feature}; finish the upgrade"
+            raise errors.Error(message, "UPGRADE_UNFINISHED", error.may_have_applied) from error
+        raise
 
 
 def decode_error(body: Json) -> errors.Error:

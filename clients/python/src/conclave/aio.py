@@ -8,7 +8,7 @@ from ._grants import Contention
 from ._jobs import Job, JobOptions, NewJob
 from ._keys import Event, Keys, KeyValue
 from ._locks import Grant, LockSpec
-from ._queues import Queue, QueueStats
+from ._queues import BatchProgress, Queue, QueueStats
 from ._services import Instance, Registration, Service
 from ._settings import Options
 from ._streams import Stream
@@ -16,6 +16,7 @@ from ._wire import Guard
 
 __all__ = [
     "Barrier",
+    "BatchProgress",
     "Client",
     "Contention",
     "Counter",

@@ -77,6 +77,10 @@ class QueueFull(Error):
     """The queue has reached its limit of jobs or bytes."""
 
 
+class DependencyCycle(Error):
+    """Jobs could wait for each other, so none was enqueued. `metadata` names the `batch`."""
+
+
 class ClaimLost(Error):
     """The job is no longer claimed by this worker."""
 

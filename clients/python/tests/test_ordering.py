@@ -1,0 +1,125 @@
+import asyncio
+from collections.abc import Callable
+
+import pytest
+from harness import WAIT, Proxy, refusal
+from test_queues import requests, together
+
+import conclave
+from conclave import BatchProgress, Client, DependencyCycle, InvalidArgument, NewJob
+from conclave.testing import Cluster
+
+
+def test_a_job_is_held_for_a_batch_that_grows(client: Client, name: str) -> None:
+    queue = client.queue(name)
+    waiter, _ = client.put_jobs([NewJob(name, "last", after=name), NewJob(name, "1", batch=name)])
+    assert queue.stats().held == 1
+    (first,) = queue.take(2)
+    assert first.batch == name
+    first.complete(then=[NewJob(name, "2", batch=first.batch, attempts=1)])
+    (second,) = queue.take(2)
+    second.fail("its only attempt")
+    assert client.batch_progress(name) == BatchProgress(
+        finished=False,
+        total=2,
+        done=1,
+        cancelled=0,
+        waiting=0,
+        claimed=0,
+        dead=1,
+        first_dead=second.number,
+        awaited_by=1,
+    )
+    assert queue.take(wait=0) == []
+    queue.cancel(second.number)
+    assert [(job.number, job.batch) for job in queue.take(wait=WAIT)] == [(waiter, "")]
+    assert client.batch_progress(name).finished
+
+
+def test_a_job_awaits_several_batches_under_asyncio(cluster: Cluster, name: str) -> None:
+    async def main() -> None:
+        async with conclave.aio.connect(cluster.endpoints) as client:
+            queue, batches = client.queue(name), [name + "a", name + "b"]
+            for batch in batches:
+                await queue.put("part", batch=batch)
+            waiter = await queue.put("last", after=iter(batches))
+            first, second = await queue.take(3)
+            await first.complete()
+            progress = await client.batch_progress(second.batch)
+            assert (progress.claimed, progress.awaited_by, progress.first_dead) == (1, 1, None)
+            assert await queue.take(wait=0) == []
+            await second.complete()
+            assert (await queue.take(wait=WAIT))[0].number == waiter
+
+    asyncio.run(main())
+
+
+def test_cycles_and_conflicts_are_rejected(client: Client, name: str) -> None:
+    queue = client.queue(name)
+    with pytest.raises(DependencyCycle) as raised:
+        queue.put("x", batch=name, after=name)
+    assert raised.value.metadata["batch"] == name
+    with pytest.raises(InvalidArgument):
+        queue.put("x", batch=name, key="k")
+    with pytest.raises(InvalidArgument):
+        queue.configure(halt_on_dead=True, group_concurrency=2)
+    assert queue.take(wait=0) == []
+
+
+def test_a_dead_job_halts_its_group_until_it_is_replaced(client: Client, name: str) -> None:
+    queue = client.queue(name)
+    queue.configure(halt_on_dead=True)
+    credit = queue.put("credit", group="g", key="k")
+    queue.put("debit", group="g")
+    queue.take()[0].fail("broken", dead=True)
+    assert queue.stats().halted_groups == 1 and queue.take(wait=0) == []
+    assert queue.put("fixed", group="g", key="k", replace=True) == credit
+    assert [job.body for job in queue.take(2, wait=WAIT)] == [b"fixed"]
+
+
+def test_groups_take_turns_up_to_their_concurrency(client: Client, name: str) -> None:
+    queue = client.queue(name)
+    queue.configure(fair=True, group_concurrency=2)
+    client.put_jobs(NewJob(name, "x", group=group) for group in "aaab")
+    assert [job.group for _ in range(4) for job in queue.take(wait=0)] == ["a", "b", "a"]
+
+
+def test_a_schedule_replaces_and_limits_attempts(client: Client, name: str) -> None:
+    queue = client.queue(name)
+    number = queue.put("old", key="k", delay=3600)
+    queue.schedule(name, "new", every=1, key="k", replace=True, attempts=1)
+    (job,) = queue.take(wait=WAIT)
+    queue.unschedule(name)
+    assert (job.number, job.body) == (number, b"new")
+
+
+def test_batches_and_replacements_share_no_request(client: Client, name: str) -> None:
+    put, before = client.queue(name)._inner.put, requests(client)
+    alone = [put("x", batch=name), put("x", after=name), put("x", key="k", replace=True)]
+    numbers = together(client, [*alone, put("x", attempts=1), put("x")])
+    assert {type(number) for number in numbers} == {int}
+    assert requests(client) == before + 4
+
+
+def test_an_old_member_gets_only_the_options_in_use(cluster: Cluster, name: str) -> None:
+    def expect_rejection(call: Callable[[], object]) -> None:
+        with pytest.raises(conclave.Error, match="finish the upgrade") as raised:
+            call()
+        assert raised.value.reason == "UPGRADE_UNFINISHED"
+
+    with Proxy(cluster.endpoints[0]) as proxy, conclave.connect(proxy.endpoint) as client:
+        proxy.refuse_text |= {b'"batch"', b'"after"', b'"replace"', b'"attempts_', b'"ordering"'}
+        message = "invalid request: unrecognized field name 'batch' at line 1 column 69"
+        proxy.refusal = refusal(400, 3, "INVALID_ARGUMENT", message)
+        queue = client.queue(name)
+        queue.configure(concurrency=5)
+        queue.put("x", batch="", after=[], replace=False, attempts=0)
+        (job,) = queue.take()
+        expect_rejection(lambda: queue.put("x", batch=name))
+        expect_rejection(lambda: queue.put("x", attempts=1))
+        expect_rejection(lambda: queue.schedule(name, "x", every=60, attempts=1))
+        expect_rejection(lambda: queue.configure(fair=True))
+        expect_rejection(lambda: job.complete(then=[NewJob(name, "x", after=name)]))
+        proxy.refuse.add(b"/v1/queue/show_batch")
+        proxy.refusal = refusal(404, 12, "UNKNOWN_METHOD")
+        expect_rejection(lambda: client.batch_progress(name))
