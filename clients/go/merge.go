@@ -75,7 +75,7 @@ type part[Item, Response any] struct {
 }
 
 // ask sends an item, and returns the response with the item's index in the request. The item must
-// not change afterwards. If ctx ends before the item is sent, it never is.
+// not change afterwards. If ctx ends before the item joins a call, it is never sent.
 func (m *merger[Item, Response]) ask(ctx context.Context, kind mergeKind, item Item, bytes int, onSent func()) (response Response, index int, err error) {
 	p := &part[Item, Response]{ctx: ctx, item: item, bytes: bytes, onSent: onSent, done: make(chan struct{})}
 	if bytes <= itemBytesMax {

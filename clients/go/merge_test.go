@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"sync"
 	"testing"
+	"time"
 
 	"conclave.example/conclave"
 	pb "conclave.example/conclave/conclavepb"
@@ -180,7 +181,7 @@ func TestInvalidJobFailsOnlyItsOwnPut(t *testing.T) {
 	s.stallPuts(s.ctx)
 	jobs := numbered(5)
 	puts := s.gather(s.ctx, jobs...)
-	invalid := s.gather(s.ctx, conclave.NewJob{Group: string(make([]byte, 2000))})
+	invalid := s.gather(s.ctx, conclave.NewJob{Delay: time.Second, Due: time.Now()})
 	s.proxy.cut()
 	is(t, receive(t, invalid[0].done), conclave.ErrInvalid)
 	s.expectBodies(puts, jobs)

@@ -78,8 +78,10 @@ func (q Queue) PutAll(ctx context.Context, jobs ...NewJob) ([]uint64, error) {
 }
 
 // isMergeable reports whether a job is small, and unaffected by the other jobs of its request.
+// A merged job is retried after its caller has left, so it could overtake a later one of its group.
 func isMergeable(job *pb.NewJob) bool {
-	return job.Key == "" && !job.Replace && job.Batch == "" && len(job.After) == 0 && proto.Size(job) <= itemBytesMax
+	isOrdered := job.Group != "" || job.Batch != "" || len(job.After) > 0
+	return job.Key == "" && !job.Replace && !isOrdered && proto.Size(job) <= itemBytesMax
 }
 
 func (q Queue) putMerged(ctx context.Context, job *pb.NewJob, needs feature) ([]uint64, error) {
