@@ -93,9 +93,6 @@ use crate::{
 /// their run times when redeclared, and respect the limits of their queues.
 const POLICIES_SINCE: u32 = 5;
 
-/// The due time of releasing held jobs: overdue, but not 0, which would release all in one entry.
-const RELEASE_DUE: LogTime = 1;
-
 /// The index of all queues.
 #[derive(Debug, PartialEq)]
 pub struct Queues(Index);
@@ -427,13 +424,15 @@ impl Primitive for Queues {
     fn next_due(&self) -> Option<LogTime> {
         match self.0.first_match() {
             Some(_) => Some(0),
-            None if self.0.batches.next_release().is_some() => Some(RELEASE_DUE),
             None => self.0.first_timer().map(|(due, _)| *due),
         }
     }
 
     fn next_date(&self) -> Option<u64> {
-        self.0.first_date().map(|(date, _)| *date)
+        // A release is an overdue wall-clock timer: those yield to the log-time timers of all
+        // primitives, and only a limited number fire per entry.
+        let release = self.0.batches.next_release().map(|_| 0);
+        release.or_else(|| self.0.first_date().map(|(date, _)| *date))
     }
 
     fn fire(&self, context: &mut Context<'_>) -> Note {

@@ -20,7 +20,7 @@ pub(super) struct Batch {
     pub(super) counts: Counts,
     pub(super) dead: BTreeSet<JobNumber>,
     /// The members that wait for other batches.
-    pub(super) held: usize,
+    pub(super) held_members: usize,
     pub(super) waiters: BTreeSet<JobNumber>,
 }
 
@@ -51,7 +51,7 @@ impl Batches {
             self.change(entry.batch(), |batch| {
                 *batch.counts.of(entry.status) += 1;
                 batch.dead.extend(entry.status.is_dead().then_some(number));
-                batch.held += usize::from(entry.is_held());
+                batch.held_members += usize::from(entry.is_held());
             });
         }
         for (_, name) in entry.held_for() {
@@ -64,7 +64,7 @@ impl Batches {
             self.change(entry.batch(), |batch| {
                 *batch.counts.of(entry.status) -= 1;
                 batch.dead.remove(&number);
-                batch.held -= usize::from(entry.is_held());
+                batch.held_members -= usize::from(entry.is_held());
             });
         }
         for (_, name) in entry.held_for() {

@@ -65,7 +65,8 @@ impl Commands<'_, '_> {
             let is_awaited = changes.awaited.contains(&job.batch)
                 || indexed.get(&job.batch).is_some_and(Batch::is_awaited);
             let has_held = |name: &String| {
-                changes.with_held.contains(name) || indexed.get(name).is_some_and(|it| it.held > 0)
+                changes.with_held.contains(name)
+                    || indexed.get(name).is_some_and(|it| it.held_members > 0)
             };
             if is_awaited && job.after.iter().any(has_held) {
                 return Err(Conflict::Cycle.about(&job.batch));

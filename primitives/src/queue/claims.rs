@@ -113,8 +113,8 @@ impl Commands<'_, '_> {
         };
         // Only turns need the newest number.
         let newest = index.ordering().fair().then(|| self.newest());
-        let now = (newest.unwrap_or(0), self.context.records.revision());
-        let ready = picks(self.index, index, now);
+        let token = self.context.records.revision();
+        let ready = picks(self.index, index, (newest.unwrap_or(0), token));
         #[cfg(feature = "plants")]
         let ready = {
             let mut ready: Vec<_> = ready.collect();

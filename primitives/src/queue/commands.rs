@@ -10,8 +10,8 @@ use conclave_core::{
     planted,
 };
 use conclave_proto::internal::{
-    FinishedJob, Job, JobNumber as Newest, JobState, NewJob, QueueDelete, QueuePurge, QueuePut,
-    QueueRedrive, QueueReschedule, job_state::State,
+    FinishedJob, Job, JobNumber as Newest, JobState, NewJob, QueueDelete, QueueObstacles,
+    QueuePurge, QueuePut, QueueRedrive, QueueReschedule, job_state::State,
 };
 use prost::Message as _;
 
@@ -198,7 +198,11 @@ impl<'a, 'b> Commands<'a, 'b> {
             .filter(|_| !new.group.is_empty());
         let ordering = queue.map(QueueIndex::ordering).unwrap_or_default();
         Job {
-            expires_ms: self.expires(&new.queue, new.delay_ms, new.due_ms),
+            // A batch may take any time, and its waiters must outlast it.
+            expires_ms: match new.after.is_empty() {
+                true => self.expires(&new.queue, new.delay_ms, new.due_ms),
+                false => 0,
+            },
             queue: new.queue,
             body: new.body,
             headers: new.headers,
@@ -223,8 +227,7 @@ impl<'a, 'b> Commands<'a, 'b> {
 
     /// The highest job number issued.
     pub(super) fn newest(&self) -> JobNumber {
-        let record = self.context.records.get(stored::NEWEST);
-        record.map_or(0, stored::newest)
+        stored::newest(self.context.records.get(stored::NEWEST))
     }
 
     /// When a job that starts waiting now expires; 0 means never. A job that is due at a wall-clock
@@ -337,7 +340,10 @@ impl<'a, 'b> Commands<'a, 'b> {
                 (0, delay_ms) => State::WaitsUntilMs(after(self.context.now(), delay_ms)),
                 (due_ms, _) => State::DueMs(due_ms),
             }),
-            expires_ms: or(self.expires(queue, delay_ms, due_ms), LogTime::MAX),
+            expires_ms: match self.index.entry(number).is_some_and(Entry::is_held) {
+                true => LogTime::MAX,
+                false => or(self.expires(queue, delay_ms, due_ms), LogTime::MAX),
+            },
             ..before
         };
         self.write(number, &state, None);
@@ -348,7 +354,7 @@ impl<'a, 'b> Commands<'a, 'b> {
     pub(super) fn redrive(&mut self, redrive: &QueueRedrive) -> Result<Reply, Rejection> {
         let mut growth = Growth::default();
         let which = (redrive.after, redrive.up_to, true);
-        self.step(&redrive.queue, which, |this, number| {
+        self.step(&redrive.queue, which, false, |this, number| {
             this.requeue(number, (0, 0), &mut growth)
         })
     }
@@ -397,7 +403,10 @@ impl<'a, 'b> Commands<'a, 'b> {
     /// claimed jobs and, after the last step, the queue itself.
     pub(super) fn purge(&mut self, purge: &QueuePurge) -> Result<Reply, Rejection> {
         let which = (purge.after, purge.up_to, purge.dead_only);
-        let reply = self.step(&purge.queue, which, |this, number| {
+        // Jobs run between steps. So delete them before the jobs that hold them back.
+        let index = self.index.queue(&purge.queue);
+        let newest_first = index.is_some_and(|it| it.obstacles() != QueueObstacles::default());
+        let reply = self.step(&purge.queue, which, newest_first, |this, number| {
             // Retaining so many jobs would evict the results of other queues.
             this.cancel(number, purge.with_settings, false)
         })?;
@@ -416,12 +425,13 @@ impl<'a, 'b> Commands<'a, 'b> {
         Ok(reply)
     }
 
-    /// Calls `change` on a batch of a queue's jobs with numbers in `(after, up_to]`, and returns
-    /// where to resume. An `up_to` of 0 means the newest job across all queues.
+    /// Calls `change` on some of a queue's jobs with numbers in `(after, up_to]`, and returns the
+    /// remaining range. An `up_to` of 0 means the newest job across all queues.
     fn step(
         &mut self,
         queue: &str,
         (after, up_to, dead_only): (JobNumber, JobNumber, bool),
+        newest_first: bool,
         mut change: impl FnMut(&mut Self, JobNumber) -> bool,
     ) -> Result<Reply, Rejection> {
         validate_name(queue).map_err(Rejection::Invalid)?;
@@ -431,13 +441,16 @@ impl<'a, 'b> Commands<'a, 'b> {
             true => 1,
             false => limits::JOBS_PURGED_MAX,
         };
+        let stage = dead_only.then_some(Stage::Dead);
         let index = self.index.queue(queue).into_iter();
-        let jobs =
-            index.flat_map(|index| index.jobs_after(after, dead_only.then_some(Stage::Dead)));
-        let mut jobs = jobs.take_while(|number| *number <= up_to);
-        let (mut changed, mut after) = (0, after);
-        for number in jobs.by_ref().take(max) {
-            after = number;
+        let mut jobs = index.flat_map(|index| index.jobs_between(after, up_to, stage));
+        let (mut changed, mut after, mut up_to) = (0, after, up_to);
+        for _ in 0..max {
+            let number = match newest_first {
+                true => jobs.next_back().inspect(|number| up_to = number - 1),
+                false => jobs.next().inspect(|number| after = *number),
+            };
+            let Some(number) = number else { break };
             changed += usize::from(change(self, number));
         }
         if jobs.next().is_none() {

@@ -1,6 +1,6 @@
 //! The index over queue records: the status of each job, and the waiting requests.
 //!
-//! Only the first live job of a group is indexed as ready. So a claim costs O(log n) however many
+//! Only the next job of a group is indexed as ready. So a claim costs O(log n) however many
 //! jobs are queued, and a stalled group does not block others.
 
 use std::{

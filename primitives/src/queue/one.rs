@@ -229,9 +229,20 @@ impl QueueIndex {
         number: JobNumber,
         stage: Option<Stage>,
     ) -> impl Iterator<Item = JobNumber> {
+        self.jobs_between(number, JobNumber::MAX, stage)
+    }
+
+    /// The same for the numbers in `(after, up_to]`.
+    pub(super) fn jobs_between(
+        &self,
+        after: JobNumber,
+        up_to: JobNumber,
+        stage: Option<Stage>,
+    ) -> impl DoubleEndedIterator<Item = JobNumber> {
         let jobs = stage.map_or(&self.jobs, |stage| &self.stages[stage as usize]);
-        let behind = (Bound::Excluded(number), Bound::Unbounded);
-        jobs.range(behind).copied()
+        // An inverted range would panic.
+        let range = (Bound::Excluded(after), Bound::Included(up_to.max(after)));
+        jobs.range(range).copied()
     }
 
     /// The oldest of the jobs that are next in the highest priorities.

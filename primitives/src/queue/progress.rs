@@ -44,7 +44,7 @@ pub(super) fn batch_info(index: &Index, view: View<'_>, name: &str) -> Option<Qu
         waits: batch.waiters.len(),
         settings: Queue {
             obstacles: Some(QueueObstacles {
-                held: batch.held as u64,
+                held: batch.held_members as u64,
                 halted_groups: 0,
                 first_dead: batch.dead.first().copied().unwrap_or(0),
             }),

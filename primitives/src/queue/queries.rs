@@ -260,7 +260,7 @@ fn jobs(
 ) -> QueryResult {
     let limit = at_most(limit, limits::JOBS_TAKEN_MAX);
     let (mut jobs, mut more) = (Vec::new(), false);
-    let newest = view.records.get(stored::NEWEST).map_or(0, stored::newest);
+    let newest = stored::newest(view.records.get(stored::NEWEST));
     let next = |queue| picks(index, queue, (newest, Revision::MAX)).map(|pick| pick.number);
     let numbers: Box<dyn Iterator<Item = JobNumber>> = match (index.queue(queue), which) {
         (None, _) => Box::new(std::iter::empty()),

@@ -1,8 +1,8 @@
 //! Replacing the job that has a unique key.
 //!
-//! The job's record is overwritten at once, even during a claim, whose worker has the old body
-//! already. The claim's state only notes a restart. So the end of a session, which can rewrite
-//! nothing but that state, adopts the new body like any other end of a claim.
+//! The job's record is overwritten at once, even during a claim, whose state only notes a restart.
+//! So the end of a session, which can rewrite nothing but that state, adopts the new body like any
+//! other end of a claim. A worker that repeats its take meanwhile gets the new body one run early.
 
 use conclave_core::ids::LogTime;
 use conclave_proto::internal::{
@@ -46,7 +46,7 @@ impl Commands<'_, '_> {
         let more_bytes = value.len() as i64 - old_bytes as i64;
         self.make_room(&job.queue, (0, more_bytes), growth)?;
         self.context.records.put(key, value.into(), None);
-        let state = JobState {
+        let mut state = JobState {
             expires_ms: or(job.expires_ms, LogTime::MAX),
             restart: Some(Restart {
                 not_before_ms: job.not_before_ms,
@@ -57,6 +57,8 @@ impl Commands<'_, '_> {
         if !Status::of(&state).is_claimed() {
             self.write(number, &restarted(state), None);
         } else {
+            // It cannot start before the claim ends, however long that takes.
+            state.expires_ms = LogTime::MAX;
             let claim = self.context.records.get(&stored::state_key(number));
             self.write(number, &state, claim.and_then(|claim| claim.lease));
         }

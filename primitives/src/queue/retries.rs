@@ -52,7 +52,7 @@ impl<'a> Retries<'a> {
         let max = self.settings.attempts_max();
         let max = max.saturating_add(planted!(RunAJobOnceMore).into());
         if state.attempts >= max || state.restart.is_some() {
-            return self.buried(state, error);
+            return self.failed_for_good(state, error);
         }
         let until_ms = match delay_ms.unwrap_or_else(|| self.jittered_ms(state.attempts)) {
             0 => 0,
@@ -84,8 +84,8 @@ impl<'a> Retries<'a> {
         self.failed(state, error, Some(delay_ms))
     }
 
-    /// The state after the final failed attempt of the job's current body.
-    pub(super) fn buried(&self, state: JobState, error: &str) -> JobState {
+    /// The state after the final failed attempt of a body: dead, unless it was replaced.
+    pub(super) fn failed_for_good(&self, state: JobState, error: &str) -> JobState {
         let failures = self.counted(state.failures);
         let state = JobState { failures, ..state };
         match state.restart {

@@ -6,7 +6,7 @@ use conclave_proto::internal::{Job, JobState, job_state::State};
 /// The status of a job, which determines the allowed operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// Can be claimed once it is first in its group.
+    /// Can be claimed once it is next in its group and not held.
     Ready,
     /// Becomes ready at this log time.
     Delayed(LogTime),

@@ -131,8 +131,8 @@ pub(super) fn batch(record: &Record) -> JobBatch {
     decoded(record)
 }
 
-pub(super) fn newest(record: &Record) -> u64 {
-    decoded::<JobNumber>(record).newest
+pub(super) fn newest(record: Option<&Record>) -> u64 {
+    record.map_or(0, |record| decoded::<JobNumber>(record).newest)
 }
 
 /// See [`crate::is_well_formed`].

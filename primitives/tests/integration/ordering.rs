@@ -9,7 +9,7 @@ use conclave_primitives::{
 };
 use conclave_proto::internal::{
     JobClaim, JobNack, JobSchedule, NewJob, Queue, QueueCommand, QueueConfigure, QueueFinish,
-    QueueOrdering, QueuePut, QueueSchedule, QueueTake, queue_command::Command,
+    QueueOrdering, QueuePurge, QueuePut, QueueSchedule, QueueTake, queue_command::Command,
 };
 
 use crate::harness::Driver;
@@ -259,6 +259,53 @@ fn a_dead_member_never_expires_and_keeps_its_waiter_held() {
         driver.job(2).unwrap().job.obstacles.unwrap().held_for,
         ["a"]
     );
+}
+
+#[test]
+fn a_purge_lets_no_job_overtake_a_dead_one_between_its_steps() {
+    let mut driver = Driver::at_version(6);
+    driver.queue(configure(ordered(true, 1, false))).unwrap();
+    driver
+        .queue(put(vec![grouped("a"); limits::JOBS_PURGED_MAX + 2]))
+        .unwrap();
+    let first = take(&mut driver, 1);
+    bury(&mut driver, &first[0]);
+    let mut purge = QueuePurge {
+        queue: QUEUE.to_owned(),
+        ..QueuePurge::default()
+    };
+    for left in [2, 0] {
+        let step = driver.queue(Command::Purge(purge.clone())).unwrap();
+        let Reply::Stepped { after, up_to, .. } = step else {
+            panic!("{step:?}");
+        };
+        assert_eq!(after == up_to, left == 0);
+        assert_eq!(driver.queue_info(QUEUE).unwrap().counts.sum(), left);
+        assert_eq!(take(&mut driver, 1), []);
+        (purge.after, purge.up_to) = (after, up_to);
+    }
+}
+
+#[test]
+fn neither_a_held_job_nor_a_pending_replacement_waits_too_long() {
+    let mut driver = Driver::at_version(6);
+    let settings = Queue {
+        waiting_ms_max: Some(10),
+        ..Queue::default()
+    };
+    driver.queue(configure(settings)).unwrap();
+    driver
+        .queue(put([
+            staged("a", &[]),
+            replacing("old"),
+            staged("", &["a"]),
+        ]))
+        .unwrap();
+    let running = take(&mut driver, 9);
+    driver.queue(put([replacing("new")])).unwrap();
+    driver.pass(100);
+    ack(&mut driver, &running);
+    assert!(take(&mut driver, 9).iter().map(|it| it.number).eq([2, 3]));
 }
 
 #[test]

@@ -15,7 +15,8 @@ const QUEUES_MAX: usize = 50;
 /// Maximum pages of queues to consider, in name order.
 const PAGES_MAX: usize = 20;
 
-/// The queues with the most jobs, then with the most jobs ever enqueued, from a local read.
+/// The queues with halted groups, which alerts must see, then those with the most jobs, then with the
+/// most jobs ever enqueued, from a local read.
 pub(crate) async fn largest(context: &ServiceContext) -> Vec<QueueInfo> {
     let mut largest: Vec<QueueInfo> = Vec::new();
     let mut after = String::new();
@@ -33,7 +34,13 @@ pub(crate) async fn largest(context: &ServiceContext) -> Vec<QueueInfo> {
             break;
         };
         largest.extend(queues);
-        largest.sort_by_key(|queue| Reverse((queue.counts.sum(), queue.totals.put)));
+        largest.sort_by_key(|queue| {
+            let is_halted = queue
+                .settings
+                .obstacles
+                .is_some_and(|it| it.halted_groups > 0);
+            Reverse((is_halted, queue.counts.sum(), queue.totals.put))
+        });
         largest.truncate(QUEUES_MAX);
         let Some(next) = next else {
             break;
