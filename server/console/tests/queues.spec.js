@@ -92,6 +92,43 @@ test("a queue says which limit holds it back, and charts its depth and rates", a
   await expect(ui.main.locator(".chart").last().locator(".info .line").first()).toHaveAttribute("d", /,(?!100)\d/);
 });
 
+test("a job says which dead job, batch or earlier job it waits for", async ({ ui, cluster }) => {
+  const put = async (queue, body, more) =>
+    (await cluster.call("v1/queue/put", { jobs: [{ queue, body: base64(body), ...more }] })).numbers[0];
+  await cluster.call("v1/queue/set_policy", { queue: "ledger", ordering: { halt_on_dead: true, fair: true } });
+  await put("ledger", "body-open", { batch: "<b>day</b>" });
+  const credit = await put("ledger", "body-credit", { group: "ann", batch: "<b>day</b>" });
+  await put("ledger", "body-debit", { group: "ann" });
+  await put("reports", "body-report", { after: ["<b>day</b>"] });
+  await cluster.call("v1/queue/complete", { acks: [await cluster.claim("ledger")] });
+  await cluster.call("v1/queue/complete", { nacks: [{ claim: await cluster.claim("ledger"), dead: true }] });
+
+  await ui.open("queues");
+  await expect(ui.row("ledger")).toContainText(/halts on dead jobs, fair\s*halted/);
+  await expect(ui.row("ledger")).toContainText("1 halted group");
+  await expect(ui.row("reports")).toContainText("1 held job");
+  await ui.audit();
+
+  await ui.follow("reports");
+  await expect(ui.main).toContainText("reports has 1 job held for a batch");
+  await expect(ui.main).not.toContainText("others in their group");
+  await expect(ui.row("body-report")).toContainText("Held for the batch <b>day</b>: 1 of 2 finished, 1 dead");
+  await ui.row("body-report").getByRole("link").click();
+  await expect(ui.main).toContainText(`retry or cancel its dead jobs, starting with job ${credit}`);
+  await ui.audit();
+
+  await ui.open("queue", { name: "ledger" });
+  await expect(ui.main).toContainText(/ledger has 1 halted group.*Ordering\s*halts on dead jobs, fair/s);
+  await expect(ui.row("body-debit")).toContainText(`Halted by dead job ${credit}`);
+  await ui.audit();
+  await ui.follow(`job ${credit}`);
+  await expect(ui.main).toContainText("Halts the group ann");
+  await ui.act(`Retry job ${credit}`, `job ${credit} of ledger`);
+  await ui.open("queue", { name: "ledger" });
+  await expect(ui.row("body-debit")).toContainText(`Behind job ${credit}`);
+  await expect(ui.main).not.toContainText("halted group");
+});
+
 test.describe("in another time zone", () => {
   test.use({ timezoneId: "Asia/Tokyo", locale: "en-GB" });
 

@@ -2,8 +2,9 @@ import { call } from "../api.js";
 import { html } from "../html.js";
 import { count, dateTime, duration } from "../text/format.js";
 import { badge, link, name, named, prose, sessionLink } from "../widgets/basics.js";
-import { card, empty, facts, header, panel } from "../widgets/layout.js";
+import { card, empty, facts, findings, header, panel } from "../widgets/layout.js";
 import { valueView } from "../widgets/value.js";
+import { loadBatches, obstacles } from "./job-obstacles.js";
 import { jobButtons } from "./queue-actions.js";
 
 /** Each status's tone and label, and what `left_ms` means for it. @type {Record<Api<"JobInfo">["status"], [Tone, string, string]>} */
@@ -21,22 +22,23 @@ const STATES = {
 /** @type {(job: Api<"JobInfo">) => View} */
 export const jobState = ({ status }) => badge(STATES[status][0], STATES[status][1]);
 
-/** @type {Page<{info?: Api<"JobInfo">}>} */
+/** @type {Page<{info?: Api<"JobInfo">, batches: import("./job-obstacles.js").Batches}>} */
 export const job = {
   section: "queues",
   title: ({ number }) => `Job ${number ?? ""}`,
   async load({ number = "" }) {
     if (!/^[1-9]\d*$/.test(number)) throw new Error("a job's number is a positive integer");
-    return { info: (await call("queue/show", { number })).jobs[0] };
+    const { jobs } = await call("queue/show", { number });
+    return { info: jobs[0], batches: await loadBatches(jobs) };
   },
-  view: ({ info }, { number }) => [
+  view: ({ info, batches }, { number }) => [
     header({
       title: `Job ${number}`,
       trail: [link("queues", {}, "Queues"), ...(info ? [named("queue", info.job.queue)] : [])],
       actions: info && jobButtons(info),
     }),
     info
-      ? details(info)
+      ? [findings(obstacles(info, batches)), details(info)]
       : panel(
           empty(
             "No such job",
@@ -56,11 +58,13 @@ const details = (info) => {
       facts([
         ["State", jobState(info)],
         ["Worker", info.status === "CLAIMED" && sessionLink(info.session_id)],
-        ["Attempts", count(info.attempts)],
+        ["Attempts", count(info.attempts) + (job.attempts_max > 0 ? ` of ${count(job.attempts_max)}` : "")],
+        ["Replaced", info.replaced && "Runs again with the body below"],
         ["Age", duration(info.age_ms)],
         [STATES[info.status][2], info.left_ms && duration(info.left_ms)],
         ["Priority", job.priority !== 0 && count(job.priority)],
         ["Group", job.group && name(job.group)],
+        ["Batch", job.batch && name(job.batch)],
         ["Key", job.key && name(job.key)],
         ["Scheduled for", job.scheduled_ms !== "0" && dateTime(job.scheduled_ms)],
       ]),

@@ -2,7 +2,7 @@
 
 import { escaped, fromBase64, keyText, prefixEnd, toBase64, unescaped, utf8 } from "../text/bytes.js";
 
-const KEYLESS = ["queue", "schedule", "counter", "barrier"];
+const KEYLESS = ["queue", "batch", "schedule", "counter", "barrier"];
 
 /** @type {[string, string][]} */
 export const RESOURCES = [

@@ -22,7 +22,9 @@ const sizeOf = (it) =>
 
 /** The worst comes first. @type {(queue: Api<"QueueInfo">) => QueueFinding[]} */
 export const queueFindings = (queue) =>
-  [fullness(queue), delivery(queue), deaths(queue), failures(queue)].filter((it) => it !== undefined);
+  [fullness(queue), halts(queue), delivery(queue), deaths(queue), failures(queue), holds(queue)].filter(
+    (it) => it !== undefined,
+  );
 
 /** @type {(queue: Api<"QueueInfo">, label: string, tone: Tone, title: string, detail: View, fix?: View) => QueueFinding} */
 const finding = (queue, label, tone, title, detail, fix) => ({
@@ -43,6 +45,21 @@ const fullness = (queue) => {
   if (sizeOf(queue) < Number(jobs_max) && !isNearBytes) return undefined;
   const detail = html`New jobs are rejected at its limit. Add workers, purge jobs, or raise the limit with <code>conclave queue create</code>.`;
   return finding(queue, "full", "danger", isNearBytes ? "is nearly out of space" : "is full", detail);
+};
+
+/** @type {(queue: Api<"QueueInfo">) => QueueFinding | undefined} */
+const halts = (queue) => {
+  if (queue.halted_groups === "0") return undefined;
+  const title = `has ${counted(queue.halted_groups, "halted group")}`;
+  const detail = "A dead job blocks the later jobs of its group until you retry or cancel it.";
+  return finding(queue, "halted", "danger", title, detail, showJobs(queue, "dead"));
+};
+
+/** @type {(queue: Api<"QueueInfo">) => QueueFinding | undefined} */
+const holds = (queue) => {
+  if (queue.held === "0" || queue.ready !== "0" || queue.claimed !== "0") return undefined;
+  const title = `has ${counted(queue.held, "job")} held for a batch`;
+  return finding(queue, "held", "info", title, "Each shows its batch's progress.", showJobs(queue, "all"));
 };
 
 /** Why ready jobs do not run. @type {(queue: Api<"QueueInfo">) => QueueFinding | undefined} */
@@ -86,13 +103,15 @@ const delivery = (queue) => {
       showJobs(queue, "running"),
     );
   }
-  if (queue.blocked !== "0" && queue.ready === "0") {
+  // A held job counts as blocked unless it is delayed, so this is a lower bound.
+  const inGroups = Number(queue.blocked) - Number(queue.held);
+  if (inGroups > 0 && queue.ready === "0" && queue.halted_groups === "0") {
     const detail = "A group's jobs run in order, so one that runs or awaits a retry holds up the rest.";
     return finding(
       queue,
       "blocked",
       "info",
-      `has ${counted(queue.blocked, "job")} waiting for others in their group`,
+      `has ${queue.held === "0" ? "" : "at least "}${counted(inGroups, "job")} waiting for others in their group`,
       detail,
     );
   }

@@ -8,9 +8,12 @@ import { chart } from "../widgets/chart.js";
 import { card, columns, empty, facts, findings, header, pager, panel, table } from "../widgets/layout.js";
 import { preview } from "../widgets/value.js";
 import { jobState } from "./job.js";
+import { loadBatches, obstacleSummary } from "./job-obstacles.js";
 import { jobButtons, pause, purge, putJob } from "./queue-actions.js";
 import { queueFindings } from "./queue-findings.js";
-import { remember, samplesOf } from "./queues.js";
+import { orderingText, remember, samplesOf } from "./queues.js";
+
+/** @typedef {import("./job-obstacles.js").Batches} Batches */
 
 /** Each tab's name in URLs, its label, and its field of the queue's counts. */
 const TABS = /** @type {const} */ ([
@@ -22,7 +25,7 @@ const TABS = /** @type {const} */ ([
   ["dead", "Dead", "dead"],
 ]);
 
-/** @type {Page<{info?: Api<"QueueInfo">, list: Api<"ShowJobsResponse">}>} */
+/** @type {Page<{info?: Api<"QueueInfo">, list: Api<"ShowJobsResponse">, batches: Batches}>} */
 export const queue = {
   section: "queues",
   title: (params) => params.name ?? "Queue",
@@ -33,9 +36,9 @@ export const queue = {
       loadJobs(queue, state, after),
     ]);
     remember(queues);
-    return { info: queues[0], list };
+    return { info: queues[0], list, batches: await loadBatches(list.jobs) };
   },
-  view({ info, list }, { name: id = "", state = "all" }) {
+  view({ info, list, batches }, { name: id = "", state = "all" }) {
     const controls = info && [
       info.settings.paused ? undefined : button("Pause", () => pause(id)),
       button("Purge", () => purge(id), { kind: "risky" }),
@@ -52,7 +55,7 @@ export const queue = {
       heading,
       findings(queueFindings(info)),
       charts(id),
-      panel([tabs(info, state), jobList(list, state)]),
+      panel([tabs(info, state), jobList(list, state, batches)]),
       pager(next),
       card("Settings", settings(info)),
     ];
@@ -98,21 +101,17 @@ const tabs = (info, current) => html`
     ${TABS.map(([state, label, field]) => html`<a href=${changed({ state, after: undefined })} aria-current=${state === current ? "page" : nothing}>${label} ${field && html`<span>${count(info[field])}</span>`}</a>`)}
   </nav>`;
 
-/** @type {(list: Api<"ShowJobsResponse">, state: string) => View} */
-const jobList = ({ jobs, more }, state) => {
+/** @type {(list: Api<"ShowJobsResponse">, state: string, batches: Batches) => View} */
+const jobList = ({ jobs, more }, state, batches) => {
   if (jobs.length === 0)
     return empty(state === "all" ? "No jobs" : `No ${state} jobs`, "A job is listed until it is done.");
   return [
     table(jobs, [
       ["Job", (it) => [link("job", { number: it.number }, mono(it.number)), " ", jobState(it)], "medium"],
       ["Body", (it) => preview(it.job.body)],
-      [
-        state === "running" ? "Worker" : "Last error",
-        (it) =>
-          state === "running"
-            ? sessionLink(it.session_id)
-            : it.error && html`<span class="error">${name(it.error)}</span>`,
-      ],
+      state === "running"
+        ? ["Worker", (it) => sessionLink(it.session_id)]
+        : ["Details", (it) => [obstacleSummary(it, batches), lastError(it)]],
       ["Attempts", (it) => count(it.attempts), "number"],
       ["Age", (it) => duration(it.age_ms), "number"],
       ["Actions", jobButtons, "buttons"],
@@ -121,8 +120,11 @@ const jobList = ({ jobs, more }, state) => {
   ];
 };
 
+/** @type {(job: Api<"JobInfo">) => View} */
+const lastError = ({ error }) => error && html`<span class="error">${name(error)}</span>`;
+
 /** @type {(info: Api<"QueueInfo">) => View} */
-const settings = ({ settings, policy, totals, bytes, waiting, blocked }) => {
+const settings = ({ settings, policy, ordering, totals, bytes, waiting, blocked, held, halted_groups }) => {
   /** @type {(millis: string) => View} */
   const time = (millis) => Number(millis) > 0 && duration(millis);
   return facts([
@@ -133,7 +135,10 @@ const settings = ({ settings, policy, totals, bytes, waiting, blocked }) => {
     ["Concurrency limit", policy.concurrency_max > 0 && count(policy.concurrency_max)],
     ["Rate limit", policy.rate_max > 0 && `${count(policy.rate_max)} per ${duration(policy.rate_period_ms)}`],
     ["Jobs die after waiting", time(settings.waiting_ms_max)],
-    ["Blocked by their group", blocked !== "0" && counted(blocked, "job")],
+    ["Ordering", orderingText(ordering)],
+    ["Halted", halted_groups !== "0" && counted(halted_groups, "group")],
+    ["Held for a batch", held !== "0" && counted(held, "job")],
+    [`Blocked by their group${held === "0" ? "" : " or a batch"}`, blocked !== "0" && counted(blocked, "job")],
     ["Capacity", counted(settings.jobs_max, "job")],
     ["Size", size(bytes) + (Number(settings.bytes_max) ? ` of ${size(settings.bytes_max)}` : "")],
     ["Idle workers", count(waiting)],

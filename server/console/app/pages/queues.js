@@ -1,8 +1,9 @@
 import { call } from "../api.js";
+import { html } from "../html.js";
 import { loadNames } from "../paging.js";
 import { href } from "../route.js";
 import { HISTORY_MS, Samples } from "../samples.js";
-import { count, rounded } from "../text/format.js";
+import { count, counted, rounded } from "../text/format.js";
 import { badge, button, muted, named } from "../widgets/basics.js";
 import { emptyList, header, pager, panel, search, table } from "../widgets/layout.js";
 import { putJob } from "./queue-actions.js";
@@ -26,6 +27,16 @@ export const remember = (queues) => {
 
 /** @type {(name: string) => Samples<Api<"QueueInfo">>} */
 export const samplesOf = (name) => histories.get(name)?.samples ?? new Samples();
+
+/** The settings that differ from the defaults; empty if none does. @type {(ordering: Api<"QueueOrdering">) => string} */
+export const orderingText = ({ halt_on_dead, fair, group_concurrency }) =>
+  [
+    halt_on_dead && "halts on dead jobs",
+    fair && "fair",
+    group_concurrency > 1 && `${count(group_concurrency)} per group`,
+  ]
+    .filter(Boolean)
+    .join(", ");
 
 /** @type {Page<{rows: Api<"QueueInfo">[], next?: string}>} */
 export const queues = {
@@ -69,8 +80,8 @@ const jobs = (jobs) => (jobs === "0" ? muted("0") : count(jobs));
 /** @type {(rows: Api<"QueueInfo">[]) => View} */
 const queueTable = (rows) =>
   table(rows, [
-    ["Name", (it) => named("queue", it.name)],
-    ["State", state, "medium"],
+    ["Name", (it) => [named("queue", it.name), remark(orderingText(it.ordering))]],
+    ["State", (it) => [state(it), stopped(it)], "medium"],
     ["Ready", (it) => jobs(it.ready), "number"],
     ["Running", (it) => jobs(it.claimed), "number"],
     ["Delayed", (it) => jobs(it.delayed), "number"],
@@ -79,12 +90,21 @@ const queueTable = (rows) =>
     ["Done/s", doneRate, "number"],
   ]);
 
+/** A second line in a cell. @type {(text: string | false) => View} */
+const remark = (text) => text && html`<div class="remark muted">${text}</div>`;
+
 /** @type {(queue: Api<"QueueInfo">) => View} */
 const state = (queue) => {
   const [worst] = queueFindings(queue);
   if (worst) return badge(worst.tone, worst.label);
   return queue.claimed === "0" ? badge("neutral", queue.ready === "0" ? "idle" : "waiting") : badge("good", "working");
 };
+
+/** @type {(queue: Api<"QueueInfo">) => View} */
+const stopped = ({ halted_groups, held }) => [
+  remark(halted_groups !== "0" && counted(halted_groups, "halted group")),
+  remark(held !== "0" && counted(held, "held job")),
+];
 
 /** @type {(queue: Api<"QueueInfo">) => View} */
 const doneRate = ({ name }) => {

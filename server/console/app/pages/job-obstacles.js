@@ -1,0 +1,72 @@
+// Why a job does not run: a dead job in its group, an unfinished batch, or an earlier job.
+
+import { ApiError, call } from "../api.js";
+import { html } from "../html.js";
+import { count, counted } from "../text/format.js";
+import { link, name } from "../widgets/basics.js";
+
+/** Each batch costs a call per update. This many cover all that one job can await. */
+const BATCHES_MAX = 16;
+
+/** @typedef {Map<string, Api<"ShowBatchResponse"> | undefined>} Batches */
+
+/** The progress of the first batches that these jobs await. @type {(jobs: Api<"JobInfo">[]) => Promise<Batches>} */
+export const loadBatches = async (jobs) => {
+  const names = [...new Set(jobs.flatMap((it) => it.held_for))].slice(0, BATCHES_MAX);
+  const found = await Promise.all(names.map(loadBatch));
+  return new Map(names.map((batch, index) => [batch, found[index]]));
+};
+
+/** A user may read a queue but not the batches of its jobs. @type {(batch: string) => Promise<Api<"ShowBatchResponse"> | undefined>} */
+const loadBatch = (batch) =>
+  call("queue/show_batch", { name: batch }).catch((error) => {
+    if (error instanceof ApiError && error.status === 403) return undefined;
+    throw error;
+  });
+
+/** For a job's page. @type {(info: Api<"JobInfo">, batches: Batches) => Finding[]} */
+export const obstacles = (info, batches) =>
+  [inGroup(info), ...info.held_for.map((batch) => held(batch, batches.get(batch)))].filter((it) => it !== undefined);
+
+/** The first obstacle, for a job's row. @type {(info: Api<"JobInfo">, batches: Batches) => View} */
+export const obstacleSummary = (info, batches) => {
+  const [first, ...others] = obstacles(info, batches);
+  return first && html`<div class="obstacle">${first.title}${others.length > 0 && `, and ${others.length} more`}</div>`;
+};
+
+/** @type {(number: string) => View} */
+const jobLink = (number) => link("job", { number }, `job ${number}`);
+
+/** @type {(info: Api<"JobInfo">) => Finding | undefined} */
+const inGroup = ({ number, halted_by, behind, job }) => {
+  if (halted_by === number) {
+    const detail = "No later job of the group runs. Retry this job once the cause is fixed, or cancel it to skip it.";
+    return { tone: "danger", title: html`Halts the group ${name(job.group, 40)}`, detail };
+  }
+  if (halted_by !== "0") {
+    const detail = html`The group ${name(job.group)} continues when you retry or cancel that job.`;
+    return { tone: "danger", title: html`Halted by dead ${jobLink(halted_by)}`, detail };
+  }
+  if (behind === "0") return undefined;
+  const detail = html`The jobs of the group ${name(job.group)} start in order.`;
+  return { tone: "info", title: html`Behind ${jobLink(behind)}`, detail };
+};
+
+/** @type {(batch: string, progress?: Api<"ShowBatchResponse">) => Finding} */
+const held = (batch, progress) => {
+  const title = html`Held for the batch ${name(batch, 40)}`;
+  if (!progress) return { tone: "info", title, detail: "Its progress needs permission to read the batch." };
+  if (progress.finished)
+    return { tone: "info", title, detail: "The batch has finished, and is releasing its waiters." };
+  const { total, done, cancelled, claimed, waiting, dead, first_dead } = progress;
+  const hasDead = dead !== "0";
+  return {
+    tone: hasDead ? "danger" : "info",
+    title: html`${title}: ${count(BigInt(done) + BigInt(cancelled))} of ${count(total)} finished${hasDead && `, ${count(dead)} dead`}`,
+    detail: [
+      `${counted(claimed, "job")} running, ${count(waiting)} waiting.`,
+      hasDead &&
+        html` The batch cannot finish until you retry or cancel its dead jobs, starting with ${jobLink(first_dead)}.`,
+    ],
+  };
+};
