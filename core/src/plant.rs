@@ -136,6 +136,10 @@ plants! {
     ;
     ReadOverwrittenEntries "read-overwritten-entries" 2,
     IgnoreASlowDisk "ignore-a-slow-disk" 15,
+    OvertakeADeadJob "overtake-a-dead-job" 1,
+    ExceedTheGroupConcurrency "exceed-the-group-concurrency" 1,
+    ReleaseAHeldJobEarly "release-a-held-job-early" 1,
+    LoseAReplacement "lose-a-replacement" 1,
 }
 
 /// The planted bugs that show only during membership changes.
@@ -152,6 +156,14 @@ pub const OF_SHARING: [&str; 5] = [
     "let-readers-pass-a-waiter",
     "grant-part-of-a-set",
     "open-a-barrier-early",
+];
+
+/// The planted bugs of ordered queues.
+pub const OF_ORDERING: &[&str] = &[
+    "overtake-a-dead-job",
+    "exceed-the-group-concurrency",
+    "release-a-held-job-early",
+    "lose-a-replacement",
 ];
 
 #[cfg(feature = "plants")]

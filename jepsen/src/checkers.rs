@@ -21,6 +21,7 @@ pub(crate) mod model;
 pub(crate) mod observed;
 pub(crate) mod once;
 pub(crate) mod one_holder;
+pub(crate) mod ordering;
 pub(crate) mod policies;
 pub(crate) mod read_back;
 pub(crate) mod scheduled;

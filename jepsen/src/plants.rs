@@ -8,7 +8,7 @@ use std::{
     time::Instant,
 };
 
-use conclave_core::plant::{OF_MEMBERS, OF_SHARING, PLANTED};
+use conclave_core::plant::{OF_MEMBERS, OF_ORDERING, OF_SHARING, PLANTED};
 
 use crate::output::{say, warn};
 
@@ -139,6 +139,7 @@ fn simulate(
     command
         .args(arguments)
         .args(OF_MEMBERS.contains(&name).then_some("--members"))
+        .args(OF_ORDERING.contains(&name).then_some("--ordering"))
         .stdin(Stdio::null())
         .stderr(Stdio::inherit());
     warn(&format!("searching for {name}\n"));

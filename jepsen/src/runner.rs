@@ -48,6 +48,9 @@ pub(crate) struct Options {
     /// Add, promote and remove members during the other faults.
     #[arg(long)]
     pub(crate) members: bool,
+    /// Add clients of ordered queues.
+    #[arg(long)]
+    pub(crate) ordering: bool,
     /// Activate a planted bug; needs the feature `plants`.
     #[arg(long, value_name = "NAME")]
     pub(crate) plant: Option<String>,
@@ -101,6 +104,9 @@ fn simulate(options: &Options, next: &AtomicU64, stop: &AtomicBool, report: &Mut
         if options.plant.as_deref().is_none_or(plants::needs_sharing) {
             world = world.with_sharing();
         }
+        if options.ordering {
+            world = world.with_ordering();
+        }
         let outcome = world.run();
         SEED.set(None);
         let mut report = report.lock().unwrap_or_else(PoisonError::into_inner);
@@ -141,10 +147,11 @@ fn replay(options: &Options, seed: u64) -> String {
         .map(|name| format!(" --plant {name}"))
         .unwrap_or_default();
     let members = if options.members { " --members" } else { "" };
+    let ordering = if options.ordering { " --ordering" } else { "" };
     let users = if options.users { " --users" } else { "" };
     format!(
         "replay: cargo run --release -p conclave-jepsen -- sim --seeds 1 --start {seed} \
-         --sim-seconds {}{plant}{users}{members} --trace\n",
+         --sim-seconds {}{plant}{users}{members}{ordering} --trace\n",
         options.sim_seconds
     )
 }

@@ -19,8 +19,9 @@ use super::{
     workloads::{
         barrier::BarrierClient, client::LockClient, counter::CounterClient, jobs::JobClient,
         kv::KvClient, lease::LeaseClient, limited::LimitedClient, meddler::Meddler,
-        operator::Operator, pace::Paced, plain::PlainClient, register::RegisterClient,
-        scheduler::Scheduler, sets::SetClient, timestamps::TimestampClient, watch::WatchClient,
+        operator::Operator, ordered::OrderedClient, pace::Paced, plain::PlainClient,
+        register::RegisterClient, scheduler::Scheduler, sets::SetClient,
+        timestamps::TimestampClient, watch::WatchClient,
     },
 };
 use crate::{
@@ -206,6 +207,16 @@ impl World {
             (1, |at, c| Box::new(SetClient::new(at, true, c))),
             (1, |at, c| Box::new(Meddler::new(at, c))),
             (4, |at, c| Box::new(BarrierClient::new(at, c))),
+        ];
+        add_actors(&mut self.actors, &groups, &mut self.context);
+        self
+    }
+
+    /// Adds the workloads for ordered queues.
+    pub(crate) fn with_ordering(mut self) -> Self {
+        let groups: [Group; 2] = [
+            (1, |at, c| Box::new(OrderedClient::new(at, true, c))),
+            (1, |at, c| Box::new(OrderedClient::new(at, false, c))),
         ];
         add_actors(&mut self.actors, &groups, &mut self.context);
         self

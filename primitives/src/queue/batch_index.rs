@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use conclave_core::planted;
+
 use super::{entry::Entry, index::JobNumber, status::Counts};
 
 #[derive(Debug, Default, PartialEq)]
@@ -27,7 +29,8 @@ pub(super) struct Batch {
 impl Batch {
     /// Whether the batch that this job awaited under the name has finished.
     fn is_finished_for(&self, waiter: JobNumber) -> bool {
-        self.since.is_none_or(|since| waiter <= since)
+        let is_early = planted!(ReleaseAHeldJobEarly) && self.counts.sum() == 1;
+        self.since.is_none_or(|since| waiter <= since) || is_early
     }
 
     /// Whether any job waits for the current batch.

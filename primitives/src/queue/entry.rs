@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, sync::Arc};
 
-use conclave_core::ids::LogTime;
+use conclave_core::{ids::LogTime, planted};
 use conclave_proto::internal::{Job, JobState, job_state::Turn};
 
 use super::{index::JobNumber, status::Status};
@@ -159,7 +159,7 @@ impl Entry {
 
     /// Whether the job blocks its group and keeps its key when it is dead.
     pub(super) fn halts(&self) -> bool {
-        self.extras.as_ref().is_some_and(|extras| extras.halts)
+        self.extras.as_ref().is_some_and(|extras| extras.halts) && !planted!(OvertakeADeadJob)
     }
 
     pub(super) fn is_halting(&self) -> bool {

@@ -66,6 +66,8 @@ impl Group {
     pub(super) fn startable_after(&self, last: JobNumber, started: usize) -> Option<JobNumber> {
         let number = self.waiting_after(last)?;
         let concurrency = self.waiting[&number]? as usize;
+        let is_exceeded = concurrency > 1 && planted!(ExceedTheGroupConcurrency);
+        let concurrency = concurrency + usize::from(is_exceeded);
         let claims = self.claimed.len() + started;
         (self.exclusive == 0 && claims < concurrency).then_some(number)
     }

@@ -4,7 +4,7 @@
 //! So the end of a session, which can rewrite nothing but that state, adopts the new body like any
 //! other end of a claim. A worker that repeats its take meanwhile gets the new body one run early.
 
-use conclave_core::ids::LogTime;
+use conclave_core::{ids::LogTime, planted};
 use conclave_proto::internal::{
     Job, JobState,
     job_state::{Restart, State},
@@ -56,7 +56,7 @@ impl Commands<'_, '_> {
         };
         if !Status::of(&state).is_claimed() {
             self.write(number, &restarted(state), None);
-        } else {
+        } else if !planted!(LoseAReplacement) {
             // It cannot start before the claim ends, however long that takes.
             state.expires_ms = LogTime::MAX;
             let claim = self.context.records.get(&stored::state_key(number));
