@@ -98,6 +98,15 @@ pub enum Error {
         /// The name of the queue.
         queue: String,
     },
+    /// Jobs could wait for each other through their batches; nothing was enqueued.
+    #[error("{message}")]
+    #[non_exhaustive]
+    DependencyCycle {
+        /// The batch of the rejected job.
+        batch: String,
+        /// A human-readable message.
+        message: String,
+    },
     /// The claims on these jobs are stale: the jobs were completed, deleted or reassigned.
     #[error("{}: stale claim: completed, deleted or reassigned", listed(.jobs))]
     ClaimLost {
@@ -178,6 +187,7 @@ impl Error {
             | Error::NotHeld
             | Error::OutOfBounds { .. }
             | Error::NotExpected { .. }
+            | Error::DependencyCycle { .. }
             | Error::ClaimLost { .. }
             | Error::SessionLost(_)
             | Error::LeaseNotFound
@@ -319,6 +329,10 @@ fn refusal(reason: &str, message: String, details: &HashMap<String, String>) -> 
         "NOT_EXPECTED" => Error::NotExpected { value: value() },
         "QUEUE_FULL" => Error::QueueFull {
             queue: detail("queue").to_owned(),
+        },
+        "DEPENDENCY_CYCLE" => Error::DependencyCycle {
+            batch: detail("batch").to_owned(),
+            message,
         },
         "STALE_CLAIMS" => Error::ClaimLost {
             jobs: detail("jobs")

@@ -100,8 +100,8 @@ pub use client::{Client, ServerStatus};
 pub use conclave_proto::v1::job_info::Status as JobStatus;
 pub use conclave_proto::v1::{
     BarrierInfo, Clock, Contender, CounterInfo, Deadlock, DeadlockWait, ElectionInfo, JobInfo,
-    Leader, LockInfo, Member, QueueInfo, QueuePolicy, QueueSettings, QueueTotals, ScheduleInfo,
-    SessionInfo, StatusResponse, TakenJob,
+    Leader, LockInfo, Member, QueueInfo, QueueOrdering, QueuePolicy, QueueSettings, QueueTotals,
+    ScheduleInfo, SessionInfo, StatusResponse, TakenJob,
 };
 #[cfg(feature = "discovery")]
 pub use discovery::{
@@ -124,7 +124,7 @@ pub use primitives::election::{Campaign, Leadership, stand_by};
 pub use primitives::lock::{Deadlocks, LockGuard, LockRequest, LockSpec};
 pub use primitives::observe::{Observed, Observer};
 pub use primitives::sequence::{Numbered, Sequence};
-pub use queue::admin::{QueueAdmin, Rule};
+pub use queue::admin::{BatchProgress, QueueAdmin, Rule};
 pub use queue::job::{Claim, Job};
 pub use queue::outcome::{ClaimEnd, JobOutcome};
 pub use queue::work::{Next, Worker};

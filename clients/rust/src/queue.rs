@@ -4,26 +4,22 @@ pub(crate) mod admin;
 pub(crate) mod claim_watch;
 pub(crate) mod job;
 pub(crate) mod merge;
+mod new_job;
 pub(crate) mod outcome;
 pub(crate) mod work;
 
-use std::{
-    collections::HashMap,
-    future::IntoFuture,
-    pin::Pin,
-    sync::Arc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::{collections::HashMap, future::IntoFuture, pin::Pin, sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use conclave_proto::v1::{
     self, FinishJobsRequest, Guard, JobClaim, PutJobsRequest, RequestNumber, TakeJobsRequest,
 };
 use prost::Message;
 use tokio::time::Instant;
 
+pub use self::new_job::NewJob;
 use self::{
     job::{Claim, Finish},
+    new_job::{has_options, needs_version_6},
     work::Worker,
 };
 use crate::{
@@ -87,7 +83,8 @@ pub struct Queue {
 pub struct PutJob {
     /// The job number, never reused in the cluster.
     pub number: u64,
-    /// `false` if a job with the same key existed, so nothing was enqueued.
+    /// `false` if a job with the same key existed. That job was left unchanged, or else
+    /// [replaced](NewJob::replace).
     pub is_new: bool,
 }
 
@@ -99,102 +96,6 @@ impl PutJob {
             is_new: !known.contains(&number),
         };
         numbers.into_iter().map(put).collect()
-    }
-}
-
-/// A job to enqueue.
-///
-/// ```
-/// use std::time::Duration;
-///
-/// use conclave_client::NewJob;
-///
-/// let job = NewJob::new("cat.jpg")
-///     .priority(3)
-///     .delay(Duration::from_secs(60))
-///     .header("size", "200x200");
-/// ```
-#[derive(Clone, Debug)]
-pub struct NewJob(pub(crate) v1::NewJob);
-
-impl NewJob {
-    /// Creates a job with this body, of at most 1 MiB.
-    pub fn new(body: impl Into<Bytes>) -> NewJob {
-        NewJob(v1::NewJob {
-            body: body.into(),
-            ..v1::NewJob::default()
-        })
-    }
-
-    /// Enqueues the job in this queue instead of the one the call is made on.
-    pub fn queue(mut self, name: impl Into<String>) -> NewJob {
-        self.0.queue = name.into();
-        self
-    }
-
-    /// Jobs with a higher priority run first. The default is 0; negative priorities are allowed.
-    pub fn priority(mut self, priority: i32) -> NewJob {
-        self.0.priority = priority;
-        self
-    }
-
-    /// Delays the job for this long, by the cluster's clock.
-    pub fn delay(mut self, delay: Duration) -> NewJob {
-        self.0.delay_ms = ms(delay);
-        self
-    }
-
-    /// Delays the job until this wall-clock time.
-    pub fn due(mut self, date: SystemTime) -> NewJob {
-        let since_1970 = date.duration_since(UNIX_EPOCH).unwrap_or_default();
-        self.0.due_ms = ms(since_1970);
-        self
-    }
-
-    /// Jobs in the same group run one at a time, in FIFO order, regardless of priority. At most
-    /// 1,024 bytes.
-    pub fn group(mut self, group: impl Into<String>) -> NewJob {
-        self.0.group = group.into();
-        self
-    }
-
-    /// Sets a deduplication key: while a job with this key is neither completed nor dead, no other
-    /// is enqueued, and the call returns that job's number. At most 1,024 bytes.
-    pub fn key(mut self, key: impl Into<String>) -> NewJob {
-        self.0.key = key.into();
-        self
-    }
-
-    /// Keeps the key reserved for this long after the job completes.
-    pub fn keep_key(mut self, time: Duration) -> NewJob {
-        self.0.key_kept_ms = ms(time);
-        self
-    }
-
-    /// Fails an attempt that takes longer, even if its claim is extended. The worker is notified
-    /// through [`Job::cancelled`](crate::Job::cancelled). Defaults to the queue's policy.
-    pub fn attempt_timeout(mut self, timeout: Duration) -> NewJob {
-        self.0.attempt_timeout_ms = ms(timeout);
-        self
-    }
-
-    /// Retains the job and its result for this long after it is completed or cancelled, for
-    /// [`QueueAdmin::wait`](crate::QueueAdmin::wait). Defaults to the queue's policy.
-    pub fn keep_result(mut self, time: Duration) -> NewJob {
-        self.0.result_kept_ms = ms(time);
-        self
-    }
-
-    /// Adds a header for the worker. A job's headers are limited to 16 KiB in total.
-    pub fn header(mut self, name: impl Into<String>, value: impl Into<String>) -> NewJob {
-        self.0.headers.insert(name.into(), value.into());
-        self
-    }
-}
-
-impl<T: Into<Bytes>> From<T> for NewJob {
-    fn from(body: T) -> NewJob {
-        NewJob::new(body)
     }
 }
 
@@ -222,12 +123,12 @@ impl Queue {
 
     /// Enqueues a job.
     ///
-    /// Concurrent calls of one session share requests, if their jobs are small and have no key or
-    /// guard. Each still gets its own result, and a lone call is sent at once. If the future is
-    /// dropped, the job may or may not be enqueued.
+    /// Concurrent calls of one session share requests, if their jobs are small and have no key,
+    /// batch, dependency or guard. Each still gets its own result, and a lone call is sent at once.
+    /// If the future is dropped, the job may or may not be enqueued.
     ///
     /// # Errors
-    /// [`Error::QueueFull`].
+    /// As [`Queue::put_all`].
     pub async fn put(&self, job: impl Into<NewJob>) -> Result<PutJob, Error> {
         self.session.core().namespace.allow_queues()?;
         let mut jobs = in_queues(std::iter::once(job.into()), &self.name)?;
@@ -238,7 +139,8 @@ impl Queue {
     /// order.
     ///
     /// # Errors
-    /// [`Error::QueueFull`], and [`Error::InvalidArgument`] if a limit is exceeded.
+    /// [`Error::QueueFull`], [`Error::DependencyCycle`], and [`Error::InvalidArgument`] if a limit
+    /// is exceeded or a job's options conflict.
     pub async fn put_all<J: Into<NewJob>>(
         &self,
         jobs: impl IntoIterator<Item = J>,
@@ -307,7 +209,10 @@ async fn attempt_put(
     jobs: Vec<v1::NewJob>,
     guard: Option<Guard>,
 ) -> Result<v1::PutJobsResponse, Failed> {
-    let method = jobs.iter().any(has_options).then_some("Queue/Submit");
+    let method = match jobs.iter().any(needs_version_6) {
+        true => Some("Queue/Put@6"),
+        false => jobs.iter().any(has_options).then_some("Queue/Submit"),
+    };
     let call = PutJobsRequest {
         session_id: core.id(),
         number: Some(number),
@@ -528,6 +433,10 @@ impl Finish {
     async fn ask(&self, core: &Core) -> Result<v1::FinishJobsResponse, Error> {
         let is_newer =
             self.results.len() + self.snoozes.len() > 0 || self.jobs.iter().any(has_options);
+        let method = match self.jobs.iter().any(needs_version_6) {
+            true => Some("Queue/Finish@6"),
+            false => is_newer.then_some("Queue/Complete"),
+        };
         let attempt = |number| {
             let call = FinishJobsRequest {
                 session_id: core.id(),
@@ -541,7 +450,7 @@ impl Finish {
                 results: self.results.clone(),
                 snoozes: self.snoozes.clone(),
             };
-            let call = Renamed(is_newer.then_some("Queue/Complete"), call);
+            let call = Renamed(method, call);
             long_poll(core.transport(), Some(LONG_CALL), Some(LONG_CALL), call)
         };
         ask_now(core, attempt).await
@@ -569,11 +478,6 @@ pub(crate) fn in_queues(
             message: format!("the jobs total {bytes} bytes; the limit is 1.25 MiB"),
         }),
     }
-}
-
-/// Whether a job has fields that old members would drop.
-pub(crate) fn has_options(job: &v1::NewJob) -> bool {
-    job.attempt_timeout_ms != 0 || job.result_kept_ms != 0
 }
 
 /// Rounds up, since 0 often means "never" or "the default".

@@ -465,7 +465,7 @@ impl Transport {
         }
     }
 
-    async fn retry_until_response<T, F>(
+    pub(crate) async fn retry_until_response<T, F>(
         &self,
         patience: Duration,
         mut attempt: impl FnMut() -> F,

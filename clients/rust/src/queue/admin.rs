@@ -1,6 +1,7 @@
 //! Job queue calls that need no session: inspection, configuration, repair and schedules.
 
 mod claims;
+mod ordering;
 mod schedules;
 
 use std::{sync::Arc, time::Duration};
@@ -10,7 +11,7 @@ use conclave_proto::v1::{
     queue_client::QueueClient, show_jobs_request::Which,
 };
 
-pub use self::schedules::Rule;
+pub use self::{ordering::BatchProgress, schedules::Rule};
 use crate::{
     error::{Error, UPGRADE_UNFINISHED},
     namespace::Namespace,

@@ -109,6 +109,12 @@ impl Job {
         &self.job.group
     }
 
+    /// The batch of the job; empty if it has none. A follow-up job that is given this
+    /// [batch](NewJob::batch) joins it before it can finish.
+    pub fn batch(&self) -> &str {
+        &self.job.batch
+    }
+
     /// The time for which a schedule enqueued the job. It may run much later.
     pub fn scheduled_for(&self) -> Option<SystemTime> {
         let since_1970 = Some(self.job.scheduled_ms).filter(|ms| *ms != 0)?;
@@ -195,7 +201,7 @@ impl Claim {
     /// Atomically acknowledges the job and enqueues its follow-up jobs.
     ///
     /// # Errors
-    /// As [`Claim::ack`], and [`Error::QueueFull`]. If the new jobs are rejected, the claim stays.
+    /// As [`Claim::ack`], and as [`Queue::put_all`]. If the new jobs are rejected, the claim stays.
     pub async fn ack_and_put<J: Into<NewJob>>(
         &mut self,
         jobs: impl IntoIterator<Item = J>,

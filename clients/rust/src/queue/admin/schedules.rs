@@ -7,9 +7,17 @@ use conclave_proto::v1::{self, ScheduleInfo, queue_client::QueueClient};
 use super::QueueAdmin;
 use crate::{
     error::Error,
-    queue::{NewJob, has_options, ms},
-    transport::{ATTEMPT_TIMEOUT, CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, pages},
+    queue::{NewJob, has_options, ms, needs_version_6},
+    transport::{
+        ATTEMPT_TIMEOUT, CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, multiplexer::named_calls,
+        pages,
+    },
 };
+
+named_calls! {
+    long
+    "Queue/Schedule@6": ScheduleJobRequest => ScheduleJobResponse,
+}
 
 /// When a schedule enqueues its job.
 #[derive(Clone, Debug)]
@@ -63,7 +71,8 @@ impl QueueAdmin {
     /// ```
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] for an invalid cron expression or an unknown time zone.
+    /// [`Error::InvalidArgument`] for an invalid cron expression, an unknown time zone, or a job
+    /// that joins or awaits a batch.
     pub async fn schedule(
         &self,
         name: &str,
@@ -86,6 +95,26 @@ impl QueueAdmin {
             job: Some(job.into().0),
             ..rule.0
         };
+        let scheduled = self.send_schedule(&request).await;
+        let date = |ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms));
+        Ok(scheduled
+            .map_err(Error::of_newer_call)?
+            .next_ms
+            .into_iter()
+            .filter_map(date)
+            .collect())
+    }
+
+    /// Uses the oldest method that drops none of the job's fields.
+    async fn send_schedule(
+        &self,
+        request: &v1::ScheduleJobRequest,
+    ) -> Result<v1::ScheduleJobResponse, Error> {
+        let transport = self.transport()?;
+        if request.job.as_ref().is_some_and(needs_version_6) {
+            let attempt = || transport.call(LIST_TIMEOUT, request.clone());
+            return transport.retry_until_response(CALL_TIMEOUT, attempt).await;
+        }
         let call = |line| {
             let request = request.clone();
             async move {
@@ -95,17 +124,7 @@ impl QueueAdmin {
                 }
             }
         };
-        let scheduled = self
-            .transport()?
-            .repeat(CALL_TIMEOUT, LIST_TIMEOUT, call)
-            .await;
-        let date = |ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms));
-        Ok(scheduled
-            .map_err(Error::of_newer_call)?
-            .next_ms
-            .into_iter()
-            .filter_map(date)
-            .collect())
+        transport.repeat(CALL_TIMEOUT, LIST_TIMEOUT, call).await
     }
 
     /// Deletes a schedule; jobs it has already enqueued are kept.

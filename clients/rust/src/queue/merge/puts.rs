@@ -44,8 +44,11 @@ pub(crate) async fn put(queue: &Queue, job: NewJob) -> Result<PutJob, Error> {
     }
 }
 
+/// Keys and batches are judged per call, so other jobs in it could change the result.
 fn may_merge(job: &NewJob) -> bool {
-    job.key.is_empty() && job.encoded_len() <= JOB_BYTES_MAX
+    let is_keyed = !job.key.is_empty() || job.replace;
+    let has_batches = !job.batch.is_empty() || !job.after.is_empty();
+    !is_keyed && !has_batches && job.encoded_len() <= JOB_BYTES_MAX
 }
 
 async fn alone(queue: &Queue, job: &NewJob) -> Result<PutJob, Error> {

@@ -1,0 +1,110 @@
+//! How a queue runs its groups, and the progress of batches.
+
+use conclave_proto::v1::{
+    self, QueueOrdering, QueuePolicy, QueueSettings, queue_client::QueueClient,
+};
+
+use super::QueueAdmin;
+use crate::{
+    error::Error,
+    transport::{ATTEMPT_TIMEOUT, CALL_TIMEOUT, answers, multiplexer::named_calls},
+};
+
+named_calls! {
+    "Queue/SetPolicy@6": SetQueuePolicyRequest => ConfigureQueueResponse,
+}
+
+answers! {
+    Native, v1: ShowBatchResponse,
+}
+
+/// The progress of a batch. Returned by [`QueueAdmin::batch`].
+///
+/// A batch exists only while it has unfinished jobs. Afterwards, its jobs are not counted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BatchProgress {
+    /// Whether the batch has no unfinished job. Also `true` for a name that was never used.
+    pub is_finished: bool,
+    /// All jobs that were added: the sum of the next five fields.
+    pub total: u64,
+    /// Completed jobs.
+    pub done: u64,
+    /// Cancelled or purged jobs, which count as finished.
+    pub cancelled: u64,
+    /// Jobs that are ready, blocked, delayed or awaiting a retry.
+    pub waiting: u64,
+    /// Claimed jobs.
+    pub claimed: u64,
+    /// Dead jobs. Each keeps the batch unfinished until it is redriven or deleted.
+    pub dead: u64,
+    /// The lowest number of a dead job.
+    pub first_dead: Option<u64>,
+    /// Jobs that are held for this batch.
+    pub awaited_by: u64,
+}
+
+impl QueueAdmin {
+    /// Like [`QueueAdmin::set_policy`], and atomically updates how the queue runs its groups too.
+    /// Halting and group concurrency apply to jobs enqueued from now on.
+    ///
+    /// ```no_run
+    /// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {
+    /// use conclave_client::{QueueOrdering, QueuePolicy, QueueSettings};
+    ///
+    /// // No job overtakes a dead job of its group.
+    /// let strict = QueueOrdering {
+    ///     halt_on_dead: Some(true),
+    ///     ..QueueOrdering::default()
+    /// };
+    /// let (policy, settings) = (QueuePolicy::default(), QueueSettings::default());
+    /// client.queues().set_ordering("ledger", strict, policy, settings).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if the queue would halt on dead jobs, and also have a group
+    /// concurrency above 1 or a maximum time for waiting or dead jobs. Nothing is changed.
+    pub async fn set_ordering(
+        &self,
+        queue: &str,
+        ordering: QueueOrdering,
+        policy: QueuePolicy,
+        settings: QueueSettings,
+    ) -> Result<(), Error> {
+        let request = || v1::SetQueuePolicyRequest {
+            queue: queue.to_owned(),
+            policy: Some(policy),
+            settings: Some(settings),
+            ordering: Some(ordering),
+        };
+        let set = self.transport()?.retry_call(CALL_TIMEOUT, request).await;
+        set.map(drop)
+    }
+
+    /// Returns the progress of a [batch](crate::NewJob::batch). Linearizable.
+    pub async fn batch(&self, name: &str) -> Result<BatchProgress, Error> {
+        let call = |line| {
+            let request = v1::ShowBatchRequest {
+                name: name.to_owned(),
+            };
+            async move { QueueClient::new(line).show_batch(request).await }
+        };
+        let shown = self
+            .transport()?
+            .read(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call)
+            .await
+            .map_err(Error::of_newer_call)?;
+        Ok(BatchProgress {
+            is_finished: shown.finished,
+            total: shown.total,
+            done: shown.done,
+            cancelled: shown.cancelled,
+            waiting: shown.waiting,
+            claimed: shown.claimed,
+            dead: shown.dead,
+            first_dead: Some(shown.first_dead).filter(|number| *number != 0),
+            awaited_by: shown.awaited_by,
+        })
+    }
+}
