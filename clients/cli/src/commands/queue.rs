@@ -1,9 +1,11 @@
 //! `conclave queue`: job queues that deliver each job to one worker at a time.
 
 pub(crate) mod args;
+mod batch;
 mod help;
 mod lines;
 mod look;
+mod obstacles;
 mod operate;
 mod put;
 mod show;
@@ -67,11 +69,12 @@ pub(crate) async fn run(args: QueueArgs, global: Global) -> Result<u8, Failure> 
             let ClaimArgs { number, token } = args.claim;
             queues.extend(number, token, args.timeout).await?;
         }
-        QueueCommand::List => show::list(&queues.list().await?, format)?,
+        QueueCommand::List => look::list(&queues, format).await?,
         QueueCommand::Schedules => show::schedules(&queues.schedules().await?, format)?,
         QueueCommand::Stats(args) => look::stats(&queues, &args.queue, format).await?,
         QueueCommand::Peek(args) => look::peek(&queues, args, format).await?,
         QueueCommand::Show(args) => look::job(&queues, args.number, format).await?,
+        QueueCommand::Batch(args) => batch::run(&queues, &args.name, format).await?,
         QueueCommand::Dead(args) => look::dead(&queues, &args.queue, format).await?,
         other => return operate::run(&queues, other, format).await,
     }

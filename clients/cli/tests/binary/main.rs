@@ -39,6 +39,7 @@ mod overload;
 mod proxy_errors;
 mod queue_command;
 mod queue_merging;
+mod queue_ordering;
 mod queue_policies;
 mod queue_workers;
 mod readiness;

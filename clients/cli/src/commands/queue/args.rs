@@ -58,10 +58,13 @@ pub(crate) enum QueueCommand {
     Stats(OneQueue),
     /// Show the next jobs and those awaiting retry.
     Peek(PeekArgs),
-    /// Show one job.
+    /// Show one job, and why it does not run.
     Show(OneJob),
     /// List dead-letter jobs and why they failed.
     Dead(OneQueue),
+    /// Show the progress of a batch.
+    #[command(after_help = help::BATCH)]
+    Batch(BatchArgs),
     /// Requeue dead-letter jobs.
     #[command(after_help = help::REDRIVE)]
     Redrive(RedriveArgs),
@@ -103,6 +106,13 @@ pub(crate) struct OneJob {
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct BatchArgs {
+    /// The batch, as given to `conclave queue put --batch`.
+    #[arg(value_parser = flags::text)]
+    pub(crate) name: String,
+}
+
+#[derive(Debug, Args)]
 pub(crate) struct SomeJobs {
     /// Job numbers.
     #[arg(required = true)]
@@ -137,7 +147,7 @@ pub(crate) struct PutArgs {
     /// `2026-12-24 18:00 Asia/Tokyo`.
     #[arg(long, value_name = "DATE", conflicts_with = "delay", value_parser = date::parse)]
     pub(crate) at: Option<SystemTime>,
-    /// Jobs in a group run one at a time, in FIFO order.
+    /// Jobs in a group start in FIFO order, by default one at a time.
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     pub(crate) group: Option<String>,
     /// Deduplication key: if an unfinished job has it, print that job's number instead.
@@ -146,6 +156,18 @@ pub(crate) struct PutArgs {
     /// Keep the key reserved for this long after the job is done.
     #[arg(long = "unique-for", value_name = "TIME", requires = "key", value_parser = duration::parse)]
     pub(crate) keep_key: Option<Duration>,
+    /// If a job has the --unique key, give it this body and delay; if it is running, run it again.
+    #[arg(long, requires = "key", conflicts_with_all = ["after", "batch", "lines"])]
+    pub(crate) replace: bool,
+    /// Add the job to this batch, which other jobs can await with --after.
+    #[arg(long, value_name = "NAME", conflicts_with = "key", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) batch: Option<String>,
+    /// Hold the job until all jobs of this batch are done; repeatable.
+    #[arg(long, value_name = "NAME", conflicts_with = "group", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) after: Vec<String>,
+    /// Maximum attempts before the job is dead-lettered; by default the queue's.
+    #[arg(long, value_name = "N", value_parser = flags::positive)]
+    pub(crate) attempts: Option<u32>,
     /// A header for the worker.
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = header)]
     pub(crate) headers: Vec<(String, String)>,
@@ -331,6 +353,12 @@ pub(crate) struct ScheduleArgs {
     /// Deduplication key: skip while an unfinished job has it.
     #[arg(long = "unique", value_name = "KEY", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) key: Option<String>,
+    /// Replace the job with the --unique key instead of skipping; if it is running, run it again.
+    #[arg(long, requires = "key")]
+    pub(crate) replace: bool,
+    /// Maximum attempts before a job is dead-lettered; by default the queue's.
+    #[arg(long, value_name = "N", value_parser = flags::positive)]
+    pub(crate) attempts: Option<u32>,
     /// Enqueue a job for each run missed while the cluster was down.
     #[arg(long)]
     pub(crate) run_missed: bool,
@@ -385,6 +413,15 @@ pub(crate) struct CreateArgs {
     /// Delete newly dead-lettered jobs after this long; by default never.
     #[arg(long, value_parser = duration::parse)]
     pub(crate) dead_max: Option<Duration>,
+    /// A dead job blocks its group until it is redriven or cancelled.
+    #[arg(long, require_equals = true, num_args = 0..=1, default_missing_value = "true", value_parser = flags::switch, value_name = "BOOL")]
+    pub(crate) halt_on_dead: Option<bool>,
+    /// Maximum concurrent jobs per group; by default 1.
+    #[arg(long, value_name = "N")]
+    pub(crate) group_concurrency: Option<u32>,
+    /// Within a priority, groups take turns, so one group's backlog does not delay the others.
+    #[arg(long, require_equals = true, num_args = 0..=1, default_missing_value = "true", value_parser = flags::switch, value_name = "BOOL")]
+    pub(crate) fair: Option<bool>,
 }
 
 #[derive(Debug, Args)]

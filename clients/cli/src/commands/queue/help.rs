@@ -8,12 +8,18 @@ The last column shows a queue's problems:
   concurrency limit, rate limit
                  jobs are ready, but held back by a limit set with `conclave queue create`
   groups wait    workers are idle because all jobs are blocked by others in their groups
+  groups halted  dead jobs block their groups until they are redriven or cancelled
+  jobs held      some jobs wait for a batch; see `conclave queue batch`
   jobs fail      some jobs are waiting for a retry; `conclave queue peek` shows them
   dead jobs      some jobs have failed too often; see `conclave queue dead`
 
 WAITING counts workers that wait for a job.
-READY includes jobs that are blocked by others in their groups. OLDEST is the time since the
-oldest ready job was enqueued.";
+READY includes jobs that are blocked by others in their groups or held for a batch. OLDEST is the
+time since the oldest ready job was enqueued.
+
+Notes on stderr name the dead jobs that halt groups and the batches that hold jobs, as do
+`halted_by` and `held_for` in JSON. They cover up to 1,000 of a queue's oldest jobs, or of its
+dead ones. `conclave queue show` explains any one job.";
 
 pub(super) const PUT: &str = "\
 If BODY is omitted or `-`, all of stdin is used as the body, byte for byte. The first job creates
@@ -25,6 +31,16 @@ Examples:
   conclave queue put reports all --unique monthly --delay 10m   skipped if the key has a job
   conclave queue put reports all --attempt-timeout 10m --wait   prints the result
   find . -name '*.jpg' | conclave queue put thumbnails --lines
+
+Debouncing. Only the last body runs, once there has been no change for 5 seconds:
+  conclave queue put sync v8 --unique doc-17 --replace --delay 5s
+
+Fan-out and fan-in. The second job is held until every page is done:
+  seq 500 | conclave queue put pages --lines --batch book-7
+  conclave queue put bind book-7 --after book-7
+A batch without unfinished jobs is finished, so enqueue the --after job last. --lines enqueues in
+several calls, and workers may finish the batch between two of them: that releases the jobs that
+already await it, and restarts its counts. Jobs that could wait for each other are rejected.
 
 Exit codes:
   73 queue full, or the --guard lock was lost; nothing was enqueued
@@ -49,6 +65,7 @@ The command receives the job's body on stdin, and these environment variables:
   CONCLAVE_JOB          the job number
   CONCLAVE_JOB_TOKEN    the fencing token, which increases with each attempt
   CONCLAVE_JOB_ATTEMPT  1 for the first attempt, 2 for the second
+  CONCLAVE_JOB_BATCH    the batch set with --batch, or empty
   CONCLAVE_JOB_HEADERS  the headers set with --header, as JSON
   CONCLAVE_JOB_SCHEDULED  the run time of a scheduled job, such as 2026-12-24T18:00:00Z
 Exit code 0 completes the job, and 100 marks it dead immediately. Otherwise the job is retried
@@ -57,7 +74,8 @@ with exponential backoff, from one second up to an hour, and is dead after 25 at
 
 With --then, the command's stdout, even if empty, becomes a job in the next queue. It is enqueued
 atomically with the completion, so neither job is lost or duplicated. While the next queue is
-full, the job waits for space.
+full, the job waits for space. The new job joins no batch. To extend a batch before it finishes,
+let the command run `conclave queue put --batch \"$CONCLAVE_JOB_BATCH\"`.
 
 The command keeps its job for as long as the session is alive. Its entire process group is killed
 if the session is lost or `conclave` itself is killed. If the job is cancelled or exceeds its
@@ -89,6 +107,18 @@ Exit codes:
   75 stale claim: job completed, deleted or reassigned
   64 usage   69 cluster unreachable   1 any other failure";
 
+pub(super) const BATCH: &str = "\
+A batch exists while it has unfinished jobs, in any queues. Afterwards it is shown as finished,
+without counts, as is a name that was never used. Using the name again starts a new batch.
+
+Cancelled and purged jobs count as finished. A dead job does not: the jobs that await the batch
+stay held until it is redriven and done, or cancelled.
+
+Example:
+  seq 500 | conclave queue put pages --lines --batch book-7
+  conclave queue put bind book-7 --after book-7
+  conclave queue batch book-7";
+
 pub(super) const REDRIVE: &str = "\
 Examples:
   conclave queue redrive thumbnails          all dead jobs in the queue
@@ -113,4 +143,10 @@ before jobs are enqueued.
 Examples:
   conclave queue create thumbnails --attempts 5 --backoff 10s --backoff-max 10m --jitter 20
   conclave queue create mail --concurrency 5 --rate 100/s --attempt-timeout 1m
-  conclave queue create events --jobs-max 10000 --waiting-max 1d --dead-max 7d";
+  conclave queue create events --jobs-max 10000 --waiting-max 1d --dead-max 7d
+  conclave queue create ledger --halt-on-dead                   nothing overtakes a dead job
+  conclave queue create exports --fair --group-concurrency 4    tenants share the workers
+
+Groups are set with `conclave queue put --group`. --halt-on-dead and --group-concurrency apply to
+jobs enqueued from now on. --halt-on-dead excludes --waiting-max, --dead-max and a
+--group-concurrency above 1. To turn a switch off, use --halt-on-dead=false or --fair=false.";

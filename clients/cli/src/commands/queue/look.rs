@@ -2,11 +2,24 @@
 
 use conclave_client::{JobInfo, QueueAdmin, QueueInfo};
 
-use super::{args::PeekArgs, show, unknown};
+use super::{
+    args::PeekArgs,
+    obstacles::{self, Obstacles},
+    show, unknown,
+};
 use crate::common::{
     failure::{Failure, GENERAL},
     output::{self, Format},
 };
+
+pub(super) async fn list(queues: &QueueAdmin, format: Format) -> Result<(), Failure> {
+    let mut listed = Vec::new();
+    for info in queues.list().await? {
+        let obstacles = Obstacles::find(queues, &info).await?;
+        listed.push((info, obstacles));
+    }
+    Ok(show::list(&listed, format)?)
+}
 
 pub(super) async fn stats(queues: &QueueAdmin, queue: &str, format: Format) -> Result<(), Failure> {
     let found = queues.stats(queue).await?;
@@ -18,7 +31,9 @@ pub(super) async fn stats(queues: &QueueAdmin, queue: &str, format: Format) -> R
         name: queue.to_owned(),
         ..QueueInfo::default()
     };
-    Ok(show::stats(&found.unwrap_or_else(none), format)?)
+    let info = found.unwrap_or_else(none);
+    let obstacles = Obstacles::find(queues, &info).await?;
+    Ok(show::stats(&info, &obstacles, format)?)
 }
 
 pub(super) async fn peek(
@@ -86,5 +101,9 @@ async fn show_jobs(
             *info = whole;
         }
     }
-    Ok(show::jobs(&jobs, format)?)
+    show::jobs(&jobs, format)?;
+    if format == Format::Table {
+        obstacles::report_halts(queue, &obstacles::halting(&jobs));
+    }
+    Ok(())
 }

@@ -6,7 +6,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use conclave_client::{JobStatus, NewJob, QueueAdmin, QueuePolicy, QueueSettings, Rule};
+use conclave_client::{
+    JobStatus, NewJob, QueueAdmin, QueueOrdering, QueuePolicy, QueueSettings, Rule,
+};
 use serde_json::json;
 
 use super::{
@@ -126,6 +128,12 @@ async fn schedule(queues: &QueueAdmin, args: ScheduleArgs, format: Format) -> Re
     if let Some(key) = args.key {
         job = job.key(key);
     }
+    if args.replace {
+        job = job.replace();
+    }
+    if let Some(max) = args.attempts {
+        job = job.attempts(max);
+    }
     let dates = queues.declare(&args.name, rule, job).await?;
     let next_ms = Vec::from_iter(dates.into_iter().map(date::ms));
     Ok(match format {
@@ -192,7 +200,17 @@ async fn create(queues: &QueueAdmin, args: CreateArgs) -> Result<(), Failure> {
         rate_period_ms: args.rate.map(|(_, period)| ms(period)),
         burst_max: args.burst,
     };
+    let ordering = QueueOrdering {
+        halt_on_dead: args.halt_on_dead,
+        group_concurrency: args.group_concurrency,
+        fair: args.fair,
+    };
     let queue = &args.queue.queue;
+    if ordering != QueueOrdering::default() {
+        return Ok(queues
+            .set_ordering(queue, ordering, policy, settings)
+            .await?);
+    }
     // Without a policy, this also works in a cluster with older members.
     match policy == QueuePolicy::default() {
         true => Ok(queues.configure(queue, settings).await?),

@@ -27,7 +27,7 @@ use crate::common::{
     session::{Ended, in_session},
 };
 
-/// Maximum protobuf framing overhead per header.
+/// Maximum protobuf framing overhead per header or batch name.
 const FRAMING_BYTES: usize = 12;
 /// Result retention for `--wait`, unless `--keep-result` is given or the queue's is longer.
 const RESULT_KEPT: Duration = Duration::from_secs(60 * 60);
@@ -71,6 +71,7 @@ pub(super) async fn run(mut args: PutArgs, global: &Global) -> Result<u8, Failur
     let ended = in_session(global, &purpose, &mut signals, put_all).await;
     let (failure, is_known) = match ended? {
         Ended::Done(Ok(Ok(()))) => {
+            report_known(&put, &args, global.output);
             return match args.wait {
                 Some(limit) => results(&put, limit, global).await,
                 None => shown(&put, args.lines, global.output),
@@ -131,13 +132,21 @@ async fn retention(queue: &str, global: &Global) -> Result<Duration, Failure> {
     ))
 }
 
+/// Says what happened if a job with the same key existed.
+fn report_known(put: &[PutJob], args: &PutArgs, format: Format) {
+    let Some(PutJob { number, .. }) = put.iter().find(|put| !put.is_new) else {
+        return;
+    };
+    let skipped = format!("nothing was enqueued: job {number} has the same key");
+    output::report_line(&match args.wait {
+        None if format == Format::Json => return,
+        _ if args.replace => format!("replaced job {number}, which has the same key"),
+        None => skipped,
+        Some(_) => format!("{skipped}, and has a result only if its result is retained"),
+    });
+}
+
 async fn results(put: &[PutJob], limit: Option<Duration>, global: &Global) -> Result<u8, Failure> {
-    if let Some(PutJob { number, .. }) = put.iter().find(|put| !put.is_new) {
-        output::report_line(&format!(
-            "nothing was enqueued: job {number} has the same key, and has a result only if its \
-             result is retained"
-        ));
-    }
     let numbers = Vec::from_iter(put.iter().map(|put| put.number));
     wait::run(&connect(global)?.queues(), &numbers, limit, global.output).await
 }
@@ -154,10 +163,6 @@ fn shown(put: &[PutJob], is_many: bool, format: Format) -> Result<u8, Failure> {
             output::text(&format!("{} put\n", show::count(put.len() as u64)))?;
         }
         Format::Table => {
-            for number in known {
-                let text = format!("nothing was enqueued: job {number} has the same key");
-                output::report_line(&text);
-            }
             let numbers = put.iter().map(|put| format!("{}\n", put.number));
             output::text(&numbers.collect::<String>())?;
         }
@@ -209,7 +214,9 @@ fn overhead(args: &PutArgs) -> usize {
     let headers: usize = headers
         .map(|(name, value)| name.len() + value.len() + FRAMING_BYTES)
         .sum();
-    headers + args.queue.queue.len() + args.group.as_ref().map_or(0, String::len)
+    let batches = args.batch.iter().chain(&args.after);
+    let batches: usize = batches.map(|name| name.len() + FRAMING_BYTES).sum();
+    headers + batches + args.queue.queue.len() + args.group.as_ref().map_or(0, String::len)
 }
 
 /// Reads the body from the command line, a file or stdin.
@@ -258,6 +265,18 @@ fn job(body: Vec<u8>, args: &PutArgs) -> NewJob {
     }
     if let Some(time) = args.keep_key {
         job = job.keep_key(time);
+    }
+    if args.replace {
+        job = job.replace();
+    }
+    if let Some(name) = &args.batch {
+        job = job.batch(name);
+    }
+    for name in &args.after {
+        job = job.after(name);
+    }
+    if let Some(max) = args.attempts {
+        job = job.attempts(max);
     }
     for (name, value) in &args.headers {
         job = job.header(name, value);

@@ -3,10 +3,12 @@
 use std::{collections::HashMap, io};
 
 use conclave_client::{
-    JobInfo, JobStatus, QueueInfo, QueuePolicy, QueueSettings, QueueTotals, ScheduleInfo, TakenJob,
+    JobInfo, JobStatus, QueueInfo, QueueOrdering, QueuePolicy, QueueSettings, QueueTotals,
+    ScheduleInfo, TakenJob,
 };
 use serde_json::{Value, json};
 
+use super::obstacles::{self, Obstacles};
 use crate::common::{
     date, duration,
     output::{self, Format, put_bytes, session_hex, session_value, shown},
@@ -24,12 +26,15 @@ pub(super) fn count(jobs: u64) -> String {
     }
 }
 
-pub(super) fn list(queues: &[QueueInfo], format: Format) -> io::Result<()> {
+pub(super) fn list(queues: &[(QueueInfo, Obstacles)], format: Format) -> io::Result<()> {
     if format == Format::Json {
-        let queues: Vec<Value> = queues.iter().map(queue).collect();
+        let queues: Vec<Value> = queues
+            .iter()
+            .map(|(info, obstacles)| queue(info, obstacles))
+            .collect();
         return output::json(&json!({ "queues": queues }));
     }
-    let row = |queue: &QueueInfo| {
+    let row = |(queue, _): &(QueueInfo, Obstacles)| {
         let oldest = queue.oldest_ready_ms.map(duration::show);
         vec![
             queue.name.clone(),
@@ -47,7 +52,11 @@ pub(super) fn list(queues: &[QueueInfo], format: Format) -> io::Result<()> {
     let header = [
         "QUEUE", "READY", "DELAYED", "RETRYING", "CLAIMED", "DEAD", "WAITING", "OLDEST", "TROUBLE",
     ];
-    output::table(&header, &rows)
+    output::table(&header, &rows)?;
+    for (info, obstacles) in queues {
+        obstacles.report(info);
+    }
+    Ok(())
 }
 
 /// The number of unclaimed jobs that have yet to run.
@@ -73,9 +82,11 @@ pub(super) fn trouble(queue: &QueueInfo) -> Vec<&'static str> {
         (queue.at_concurrency_limit, "concurrency limit"),
         (queue.at_rate_limit, "rate limit"),
         (
-            queue.blocked > 0 && queue.waiting > 0 && !settings.paused(),
+            queue.blocked > queue.held && queue.waiting > 0 && !settings.paused(),
             "groups wait",
         ),
+        (queue.halted_groups > 0, "groups halted"),
+        (queue.held > 0, "jobs held"),
         (queue.retrying > 0, "jobs fail"),
         (queue.dead > 0, "dead jobs"),
     ]
@@ -84,9 +95,9 @@ pub(super) fn trouble(queue: &QueueInfo) -> Vec<&'static str> {
     .collect()
 }
 
-pub(super) fn stats(info: &QueueInfo, format: Format) -> io::Result<()> {
+pub(super) fn stats(info: &QueueInfo, obstacles: &Obstacles, format: Format) -> io::Result<()> {
     if format == Format::Json {
-        return output::json(&queue(info));
+        return output::json(&queue(info, obstacles));
     }
     let settings = info.settings.unwrap_or_default();
     let or_never = |ms| match ms {
@@ -113,6 +124,7 @@ pub(super) fn stats(info: &QueueInfo, format: Format) -> io::Result<()> {
         ("deleted when dead", or_never(settings.dead_ms_max())),
     ];
     lines.extend(info.policy.iter().flat_map(policy_lines));
+    lines.extend(ordering_lines(info));
     if let Some(totals) = info.totals {
         let QueueTotals {
             put,
@@ -135,7 +147,29 @@ pub(super) fn stats(info: &QueueInfo, format: Format) -> io::Result<()> {
     let lines = lines
         .iter()
         .map(|(name, value)| format!("{name:<18} {value}\n"));
-    output::text(&lines.collect::<String>())
+    output::text(&lines.collect::<String>())?;
+    obstacles.report(info);
+    Ok(())
+}
+
+/// The ordering settings and counts that differ from those of a plain queue.
+fn ordering_lines(info: &QueueInfo) -> impl Iterator<Item = (&'static str, String)> {
+    let ordering = info.ordering.unwrap_or_default();
+    let yes = |is_on: bool| is_on.then(|| "yes".to_owned());
+    let above = |number: u64, usual: u64| (number > usual).then(|| number.to_string());
+    let lines = [
+        ("halt on dead", yes(ordering.halt_on_dead())),
+        (
+            "group concurrency",
+            above(ordering.group_concurrency().into(), 1),
+        ),
+        ("fair", yes(ordering.fair())),
+        ("groups halted", above(info.halted_groups, 0)),
+        ("held", above(info.held, 0)),
+    ];
+    lines
+        .into_iter()
+        .filter_map(|(name, value)| Some((name, value?)))
 }
 
 /// The nonzero settings of a policy.
@@ -157,7 +191,7 @@ fn policy_lines(policy: &QueuePolicy) -> impl Iterator<Item = (&'static str, Str
         .filter_map(|(name, value)| Some((name, value?)))
 }
 
-fn queue(info: &QueueInfo) -> Value {
+fn queue(info: &QueueInfo, obstacles: &Obstacles) -> Value {
     let (policy, totals) = (
         info.policy.unwrap_or_default(),
         info.totals.unwrap_or_default(),
@@ -174,7 +208,12 @@ fn queue(info: &QueueInfo) -> Value {
         "waiting": info.waiting,
         "bytes": info.bytes,
         "oldest_ready_ms": info.oldest_ready_ms,
+        "held": info.held,
+        "held_for": obstacles.held_for,
+        "halted_groups": info.halted_groups,
+        "halted_by": obstacles.halted_by,
         "trouble": trouble(info),
+        "ordering": ordering(info.ordering.unwrap_or_default()),
         "settings": settings(&info.settings.unwrap_or_default()),
         "policy": {
             "backoff_ms_max": policy.backoff_ms_max(),
@@ -193,6 +232,14 @@ fn queue(info: &QueueInfo) -> Value {
             "dead": totals.dead,
             "cancelled": totals.cancelled,
         },
+    })
+}
+
+fn ordering(ordering: QueueOrdering) -> Value {
+    json!({
+        "halt_on_dead": ordering.halt_on_dead(),
+        "group_concurrency": ordering.group_concurrency().max(1),
+        "fair": ordering.fair(),
     })
 }
 
@@ -218,7 +265,7 @@ pub(super) fn jobs(jobs: &[JobInfo], format: Format) -> io::Result<()> {
         vec![
             info.number.to_string(),
             status(info),
-            info.attempts.to_string(),
+            attempts(info),
             duration::show(info.age_ms),
             job.priority.to_string(),
             short(&shown(&job.body), info.body_bytes),
@@ -241,13 +288,15 @@ pub(super) fn job(info: &JobInfo, format: Format) -> io::Result<()> {
         ("job", info.number.to_string()),
         ("queue", job.queue.clone()),
         ("status", status(info)),
+        ("advice", obstacles::advice(&job.queue, info)),
         ("session", session_hex(info.session_id)),
-        ("attempts", info.attempts.to_string()),
+        ("attempts", attempts(info)),
         ("error", shown(info.error.as_bytes())),
         ("age", duration::show(info.age_ms)),
         ("priority", job.priority.to_string()),
         ("group", job.group.clone()),
         ("key", job.key.clone()),
+        ("batch", job.batch.clone()),
         ("headers", listed(&job.headers)),
         ("scheduled", if_set(job.scheduled_ms, date::show)),
         ("timeout", if_set(job.attempt_timeout_ms, duration::exact)),
@@ -272,7 +321,23 @@ fn listed(headers: &HashMap<String, String>) -> String {
     headers.collect::<Vec<_>>().join(" ")
 }
 
+/// The attempts so far, with the job's own limit if it has one.
+fn attempts(info: &JobInfo) -> String {
+    match info.job.as_ref().map_or(0, |job| job.attempts_max) {
+        0 => info.attempts.to_string(),
+        max => format!("{} of {max}", info.attempts),
+    }
+}
+
 fn status(info: &JobInfo) -> String {
+    match obstacles::of_job(info) {
+        None => stage(info),
+        Some(why) if info.status() == JobStatus::Blocked => why,
+        Some(why) => format!("{}, {why}", stage(info)),
+    }
+}
+
+fn stage(info: &JobInfo) -> String {
     let left = info.left_ms.map(duration::show);
     match (info.status(), left) {
         _ if info.cancelled => "cancelled".to_owned(),
@@ -318,6 +383,12 @@ fn job_value(info: &JobInfo) -> Value {
         "scheduled_ms": job.scheduled_ms,
         "attempt_timeout_ms": job.attempt_timeout_ms,
         "result_dropped": info.result_dropped,
+        "batch": job.batch,
+        "attempts_max": job.attempts_max,
+        "held_for": info.held_for,
+        "behind": (info.behind != 0).then_some(info.behind),
+        "halted_by": (info.halted_by != 0).then_some(info.halted_by),
+        "replaced": info.replaced,
     });
     put_bytes(&mut value, "body", &job.body);
     if info.status() == JobStatus::Done {
@@ -335,6 +406,7 @@ pub(super) fn taken(taken: &TakenJob, format: Format) -> io::Result<()> {
             "token": taken.token,
             "attempt": taken.attempt,
             "queue": job.queue,
+            "batch": job.batch,
             "headers": job.headers,
             "scheduled_ms": job.scheduled_ms,
         });
@@ -378,6 +450,8 @@ pub(super) fn schedules(schedules: &[ScheduleInfo], format: Format) -> io::Resul
                 "every_ms": schedule.every_ms,
                 "run_missed": schedule.run_missed,
                 "key": job.key,
+                "replace": job.replace,
+                "attempts_max": job.attempts_max,
                 "next_ms": info.next_ms,
                 "overflows": info.overflows,
             });

@@ -120,6 +120,7 @@ impl Runner {
             .env("CONCLAVE_JOB", job.number().to_string())
             .env("CONCLAVE_JOB_TOKEN", job.token().to_string())
             .env("CONCLAVE_JOB_ATTEMPT", job.attempt().to_string())
+            .env("CONCLAVE_JOB_BATCH", job.batch())
             .env("CONCLAVE_JOB_HEADERS", headers)
             .env("CONCLAVE_JOB_SCHEDULED", scheduled)
             .stdin(Stdio::piped())

@@ -1,0 +1,129 @@
+//! Explains why jobs do not run, and what to do about it.
+
+use std::collections::BTreeSet;
+
+use conclave_client::{Error, JobInfo, JobStatus, QueueAdmin, QueueInfo};
+
+use super::show::count;
+use crate::common::output;
+
+/// Maximum jobs or batches named in one note.
+const NAMED_MAX: usize = 5;
+
+/// What holds back a queue's jobs, as far as one page of them shows.
+#[derive(Debug, Default)]
+pub(super) struct Obstacles {
+    /// The dead jobs that halt groups.
+    pub(super) halted_by: Vec<u64>,
+    /// The batches that jobs wait for.
+    pub(super) held_for: BTreeSet<String>,
+}
+
+impl Obstacles {
+    /// Makes no call for a queue without halted groups or held jobs.
+    pub(super) async fn find(queues: &QueueAdmin, queue: &QueueInfo) -> Result<Obstacles, Error> {
+        let queues = queues.clone().with_short_bodies(1);
+        let mut found = Obstacles::default();
+        if queue.halted_groups > 0 {
+            found.halted_by = halting(&queues.jobs_after(&queue.name, 0, true).await?);
+        }
+        if queue.held > 0 {
+            let jobs = queues.jobs_after(&queue.name, 0, false).await?;
+            found.held_for = jobs.into_iter().flat_map(|job| job.held_for).collect();
+        }
+        Ok(found)
+    }
+
+    /// Prints a note on stderr for each kind of obstacle.
+    pub(super) fn report(&self, queue: &QueueInfo) {
+        report_halts(&queue.name, &self.halted_by);
+        if let Some(first) = self.held_for.first() {
+            let (name, jobs) = (&queue.name, count(queue.held));
+            let (batches, advice) = (batches(self.held_for.iter()), see_batch(first));
+            let note = format!("`{name}` has {jobs} held for {batches}; {advice}");
+            output::report_line(&output::plain(&note));
+        }
+    }
+}
+
+/// The numbers of those jobs that halt their groups.
+pub(super) fn halting(jobs: &[JobInfo]) -> Vec<u64> {
+    let halting = jobs.iter().filter(|job| job.halted_by == job.number);
+    halting.map(|job| job.number).collect()
+}
+
+/// Prints a note on stderr if any dead jobs halt groups.
+pub(super) fn report_halts(queue: &str, dead: &[u64]) {
+    let note = match dead {
+        [] => return,
+        [job] => format!("a group halted by dead job {job}; {}", revive(queue, *job)),
+        [first, ..] => {
+            let jobs = some(dead.iter().map(u64::to_string));
+            format!(
+                "groups halted by dead jobs {jobs}; {}",
+                revive(queue, *first)
+            )
+        }
+    };
+    output::report_line(&output::plain(&format!("`{queue}` has {note}")));
+}
+
+/// Why a job does not run, or what else its status leaves out.
+pub(super) fn of_job(job: &JobInfo) -> Option<String> {
+    if job.halted_by != 0 && job.status() == JobStatus::Dead {
+        Some("halts its group".to_owned())
+    } else if job.halted_by != 0 {
+        Some(format!("halted by dead job {}", job.halted_by))
+    } else if !job.held_for.is_empty() {
+        Some(format!("held for {}", batches(job.held_for.iter())))
+    } else if job.behind != 0 {
+        Some(format!("behind job {}", job.behind))
+    } else {
+        job.replaced.then(|| "replaced: runs again".to_owned())
+    }
+}
+
+/// What to do about a job that is halted or held; otherwise empty.
+pub(super) fn advice(queue: &str, job: &JobInfo) -> String {
+    match (job.halted_by, job.held_for.first()) {
+        (0, None) => String::new(),
+        (0, Some(batch)) => see_batch(batch),
+        (dead, _) => revive(queue, dead),
+    }
+}
+
+fn revive(queue: &str, dead: u64) -> String {
+    let queue = shell_word(queue);
+    format!(
+        "retry with `conclave queue redrive {queue} {dead}`, or skip with \
+         `conclave queue cancel {dead}`"
+    )
+}
+
+fn see_batch(name: &str) -> String {
+    format!("see `conclave queue batch {}`", shell_word(name))
+}
+
+/// Quotes a name if necessary, so that a suggested command is safe to paste.
+fn shell_word(name: &str) -> String {
+    let is_safe = |c: char| c.is_alphanumeric() || "-_./:".contains(c);
+    match name.chars().all(is_safe) {
+        true => name.to_owned(),
+        false => format!("'{}'", name.replace('\'', r"'\''")),
+    }
+}
+
+fn batches<'a>(names: impl ExactSizeIterator<Item = &'a String>) -> String {
+    let noun = if names.len() == 1 { "batch" } else { "batches" };
+    format!("{noun} {}", some(names.map(|name| format!("`{name}`"))))
+}
+
+/// Lists the first few items.
+fn some(items: impl ExactSizeIterator<Item = String>) -> String {
+    let more = if items.len() > NAMED_MAX {
+        " and more"
+    } else {
+        ""
+    };
+    Vec::from_iter(items.take(NAMED_MAX)).join(", ") + more
+}
