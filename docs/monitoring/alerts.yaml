@@ -64,6 +64,10 @@ groups:
         expr: max by (job, queue) (conclave_queue_jobs{status="dead"}) > 0
         annotations:
           summary: "queue {{ $labels.queue }}: {{ $value }} jobs have failed too often"
+      - alert: ConclaveGroupsHalted
+        expr: max by (job, queue) (conclave_queue_halted_groups) > 0
+        annotations:
+          summary: "queue {{ $labels.queue }}: {{ $value }} groups are halted until their dead jobs are redriven or cancelled"
       - alert: ConclaveCertificateEnds
         expr: conclave_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         annotations:
