@@ -124,8 +124,8 @@ impl Queue {
     /// Enqueues a job.
     ///
     /// Concurrent calls of one session share requests, if their jobs are small and have no key,
-    /// batch, dependency or guard. Each still gets its own result, and a lone call is sent at once.
-    /// If the future is dropped, the job may or may not be enqueued.
+    /// group, batch, dependency or guard. Each still gets its own result, and a lone call is sent
+    /// at once. If the future is dropped, the job may or may not be enqueued.
     ///
     /// # Errors
     /// As [`Queue::put_all`].

@@ -52,7 +52,7 @@ async fn together<F: Future>(calls: impl IntoIterator<Item = F>) -> Vec<F::Outpu
 async fn concurrent_puts_share_a_call_and_each_gets_its_own_number() {
     let (cluster, queue) = start("merge-puts").await;
     let puts = together((0..50).map(|n| queue.put(n.to_string()))).await;
-    assert_eq!(calls(&cluster, "Put"), 2);
+    assert_eq!(calls(&cluster, "Put"), 1);
     let claims = queue.take().max(100).await.unwrap();
     assert_eq!(claims.len(), 50);
     for (n, (put, claim)) in puts.into_iter().zip(&claims).enumerate() {
@@ -61,7 +61,7 @@ async fn concurrent_puts_share_a_call_and_each_gets_its_own_number() {
     }
     let keyed = together((0..5).map(|_| queue.put(NewJob::new("x").key("k")))).await;
     assert_eq!(keyed.iter().flatten().filter(|it| it.is_new).count(), 1);
-    assert_eq!(calls(&cluster, "Put"), 7);
+    assert_eq!(calls(&cluster, "Put"), 6);
 }
 
 #[tokio::test]
@@ -89,8 +89,13 @@ async fn concurrent_producers_keep_their_order_across_several_calls_per_round() 
 async fn a_rejection_fails_only_the_puts_that_cause_it() {
     let (cluster, queue) = start("merge-full").await;
     ok(&cluster, "create q --jobs-max 10").await;
-    let group = |n| "g".repeat(if n == 2 { 2_000 } else { 1 });
-    let puts = together((0..4).map(|n| queue.put(NewJob::new("x").group(group(n))))).await;
+    let job = |n| match n {
+        2 => NewJob::new("x")
+            .delay(TIMEOUT)
+            .due(std::time::SystemTime::now()),
+        _ => NewJob::new("x"),
+    };
+    let puts = together((0..4).map(|n| queue.put(job(n)))).await;
     let is_expected = matches!(
         puts[..],
         [Ok(_), Ok(_), Err(Error::InvalidArgument { .. }), Ok(_)]
@@ -101,6 +106,17 @@ async fn a_rejection_fails_only_the_puts_that_cause_it() {
     assert_eq!(puts.iter().flatten().count(), 7);
     assert_eq!(puts.iter().filter(is_full).count(), 13);
     assert_eq!(stats(&cluster, "q").await["totals"]["put"], 10);
+}
+
+#[tokio::test]
+async fn a_put_that_is_not_polled_blocks_no_other() {
+    let (_cluster, queue) = start("merge-unpolled").await;
+    let first = begin(queue.put("first")).await;
+    timeout(TIMEOUT, queue.put("second"))
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(first.await.unwrap().number, 1);
 }
 
 #[tokio::test]
@@ -150,7 +166,7 @@ async fn a_lost_session_fails_all_merged_calls() {
 #[tokio::test]
 async fn a_worker_takes_and_acknowledges_many_jobs_per_call() {
     let (cluster, queue) = start("merge-worker").await;
-    queue.put_all(["x"; 1_000]).await.unwrap();
+    queue.put_all(vec!["x"; 1_000]).await.unwrap();
     let worker = queue.worker().concurrency(50);
     let _worker = tokio::spawn(worker.run(|_| async { Ok::<_, Infallible>(()) }));
     until(&cluster, "q", "waiting", 1).await;
@@ -167,6 +183,5 @@ async fn the_benchmark_with_workers_needs_less_than_a_call_per_job() {
     let report = cluster.run(line.split(' ')).await.json();
     assert_eq!(report["violations"], 0);
     let counts = ["Put", "Take", "Finish"].map(|method| calls(&cluster, method));
-    println!("{report} {counts:?}");
     assert!(counts.iter().sum::<u64>() < report["ops"].as_u64().unwrap());
 }

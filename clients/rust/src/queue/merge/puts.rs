@@ -35,20 +35,17 @@ pub(crate) async fn put(queue: &Queue, job: NewJob) -> Result<PutJob, Error> {
     if queue.guard.is_some() || !may_merge(&job) {
         return alone(queue, &job).await;
     }
-    match join(core, job) {
-        Place::First(job) => {
-            let _turn = Turn(core, &job.queue);
-            alone(queue, &job).await
-        }
-        Place::NextRound(result) => received(result).await,
-    }
+    let (caller, result) = oneshot::channel();
+    join(core, Entry { item: job, caller });
+    received(result).await
 }
 
-/// Keys and batches are judged per call, so other jobs in it could change the result.
+/// Keys and batches are judged per call, so other jobs in it could change the result. And a merged
+/// job is retried after its caller has left, so it could overtake a later one of its group.
 fn may_merge(job: &NewJob) -> bool {
     let is_keyed = !job.key.is_empty() || job.replace;
-    let has_batches = !job.batch.is_empty() || !job.after.is_empty();
-    !is_keyed && !has_batches && job.encoded_len() <= JOB_BYTES_MAX
+    let is_ordered = !job.group.is_empty() || !job.batch.is_empty() || !job.after.is_empty();
+    !is_keyed && !is_ordered && job.encoded_len() <= JOB_BYTES_MAX
 }
 
 async fn alone(queue: &Queue, job: &NewJob) -> Result<PutJob, Error> {
@@ -56,48 +53,29 @@ async fn alone(queue: &Queue, job: &NewJob) -> Result<PutJob, Error> {
     put.first().copied().ok_or_else(|| incomplete("numbers"))
 }
 
-#[expect(clippy::large_enum_variant, reason = "it is matched at once")]
-enum Place {
-    /// The lane was idle, so the caller sends its job itself.
-    First(NewJob),
-    NextRound(oneshot::Receiver<Result<PutJob, Error>>),
-}
-
-fn join(core: &Core, job: NewJob) -> Place {
+/// Adds a put to the next round. A task sends it, since a caller that is not polled would block
+/// the lane.
+fn join(core: &Arc<Core>, put: Put) {
     let mut lanes = core.merger.puts.lock();
-    let Some(round) = lanes.get_mut(&job.queue) else {
-        lanes.insert(job.queue.clone(), Vec::new());
-        return Place::First(job);
+    let Some(round) = lanes.get_mut(&put.item.queue) else {
+        let queue = put.item.queue.clone();
+        lanes.insert(queue.clone(), vec![put]);
+        drop(lanes);
+        core.transport()
+            .runtime()
+            .spawn(serve(Arc::clone(core), queue));
+        return;
     };
     // During an outage, callers with deadlines must not pile up jobs.
     if round.len() == round.capacity() {
         round.retain(is_awaited);
         round.reserve(round.len());
     }
-    let (caller, result) = oneshot::channel();
-    round.push(Entry { item: job, caller });
-    Place::NextRound(result)
+    round.push(put);
 }
 
 fn is_awaited(put: &Put) -> bool {
     !put.caller.is_closed()
-}
-
-/// The first caller's hold on a queue's lane. Dropping it starts the next round, if there is one.
-struct Turn<'a>(&'a Arc<Core>, &'a str);
-
-impl Drop for Turn<'_> {
-    fn drop(&mut self) {
-        let Turn(core, queue) = *self;
-        let mut lanes = core.merger.puts.lock();
-        if lanes.get(queue).is_none_or(Vec::is_empty) {
-            lanes.remove(queue);
-            return;
-        }
-        drop(lanes);
-        let serving = serve(Arc::clone(core), queue.to_owned());
-        core.transport().runtime().spawn(serving);
-    }
 }
 
 /// Sends rounds until the lane is idle.
@@ -145,9 +123,9 @@ async fn send(core: &Core, mut puts: Vec<Put>) -> Vec<Put> {
         return puts;
     }
     let is_uncertain = AtomicBool::new(false);
+    let jobs = Vec::from_iter(puts.iter().map(|put| put.item.clone()));
     let attempt = |number| {
-        let jobs = puts.iter().map(|put| put.item.clone()).collect();
-        let attempt = attempt_put(core, number, jobs, None);
+        let attempt = attempt_put(core, number, jobs.clone(), None);
         async {
             attempt.await.inspect_err(|failed| {
                 let is_unknown = matches!(failed.failure, Failure::Unknown { .. });
@@ -155,9 +133,16 @@ async fn send(core: &Core, mut puts: Vec<Put>) -> Vec<Put> {
             })
         }
     };
-    let results = match ask_now(core, attempt).await {
-        Err(error) if puts.len() > 1 && is_definite(&error, is_uncertain.into_inner()) => {
-            return puts;
+    let response = tokio::select! {
+        response = ask_now(core, attempt) => response,
+        () = abandoned(&mut puts) => return Vec::new(),
+    };
+    let is_uncertain = is_uncertain.into_inner();
+    let results = match response {
+        Err(error) if puts.len() > 1 && is_definite(&error, is_uncertain) => return puts,
+        // A proxy has rejected the retry of a call that may have been applied.
+        Err(Error::InvalidArgument { message, .. }) if puts.len() > 1 => {
+            Err(Error::OutcomeUnknown { message })
         }
         response => response.map(|it| PutJob::all(it.numbers, &it.known)),
     };
@@ -168,6 +153,13 @@ async fn send(core: &Core, mut puts: Vec<Put>) -> Vec<Put> {
         });
     }
     Vec::new()
+}
+
+/// Resolves once no caller waits any longer.
+async fn abandoned(puts: &mut [Put]) {
+    for put in puts {
+        put.caller.closed().await;
+    }
 }
 
 /// Whether no attempt was applied. `is_uncertain`: an earlier attempt had no known outcome.
