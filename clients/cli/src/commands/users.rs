@@ -168,6 +168,9 @@ struct ResourceArgs {
     /// A queue.
     #[arg(long, value_name = "NAME")]
     queue: Option<String>,
+    /// A batch of jobs: write to add jobs, read to wait for it.
+    #[arg(long, value_name = "NAME")]
+    batch: Option<String>,
     /// A barrier.
     #[arg(long, value_name = "NAME")]
     barrier: Option<String>,
@@ -196,6 +199,7 @@ impl ResourceArgs {
         let named = [
             (lock, Resource::lock as fn(&str) -> Resource),
             (self.queue, Resource::queue),
+            (self.batch, Resource::batch),
             (self.barrier, Resource::barrier),
             (self.counter, Resource::counter),
             (self.schedule, Resource::schedule),

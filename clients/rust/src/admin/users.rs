@@ -73,6 +73,11 @@ impl Resource {
         Resource::encoded("queue", name)
     }
 
+    /// The batch of jobs with this name.
+    pub fn batch(name: &str) -> Resource {
+        Resource::encoded("batch", name)
+    }
+
     /// The barrier with this name.
     pub fn barrier(name: &str) -> Resource {
         Resource::encoded("barrier", name)
