@@ -548,7 +548,7 @@ impl<'a, 'b> Commands<'a, 'b> {
 
     /// Writes the state of an unclaimed job, which keeps the delay that it was enqueued with.
     pub(super) fn rewrite_unclaimed(&mut self, number: JobNumber, mut state: JobState) {
-        state.state = state.state.or(match self.index.find(number) {
+        state.state = state.state.or_else(|| match self.index.find(number) {
             Some((_, Status::Delayed(until))) => Some(State::WaitsUntilMs(until)),
             Some((_, Status::Due(date))) => Some(State::DueMs(date)),
             _ => None,

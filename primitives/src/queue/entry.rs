@@ -50,7 +50,7 @@ impl Rank {
     /// The later of the job's creation and its group's last turn.
     pub(super) fn new(number: JobNumber, priority: i32, turn: Option<Turn>) -> Self {
         let turn = turn.filter(|turn| turn.newest >= number);
-        let turn = turn.unwrap_or(Turn {
+        let turn = turn.unwrap_or_else(|| Turn {
             newest: number,
             ..Turn::default()
         });
