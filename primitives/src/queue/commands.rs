@@ -10,8 +10,8 @@ use conclave_core::{
     planted,
 };
 use conclave_proto::internal::{
-    FinishedJob, Job, JobNumber as Newest, JobState, NewJob, QueueDelete, QueueObstacles,
-    QueuePurge, QueuePut, QueueRedrive, QueueReschedule, job_state::State,
+    FinishedJob, Job, JobNumber as Newest, JobState, NewJob, QueueDelete, QueuePurge, QueuePut,
+    QueueRedrive, QueueReschedule, job_state::State,
 };
 use prost::Message as _;
 
@@ -403,13 +403,29 @@ impl<'a, 'b> Commands<'a, 'b> {
     /// claimed jobs and, after the last step, the queue itself.
     pub(super) fn purge(&mut self, purge: &QueuePurge) -> Result<Reply, Rejection> {
         let which = (purge.after, purge.up_to, purge.dead_only);
+        // Retaining so many jobs would evict the results of other queues.
+        let cancel = |this: &mut Self, number| this.cancel(number, purge.with_settings, false);
         // Jobs run between steps. So delete them before the jobs that hold them back.
         let index = self.index.queue(&purge.queue);
-        let newest_first = index.is_some_and(|it| it.obstacles() != QueueObstacles::default());
-        let reply = self.step(&purge.queue, which, newest_first, |this, number| {
-            // Retaining so many jobs would evict the results of other queues.
-            this.cancel(number, purge.with_settings, false)
-        })?;
+        let up_to = or(purge.up_to, self.newest());
+        let held = index.filter(|_| !purge.dead_only && purge.after < up_to);
+        let held = held
+            .into_iter()
+            .flat_map(|it| it.held.range(purge.after + 1..=up_to).rev());
+        let changed = held
+            .take(self.step_max())
+            .filter(|it| cancel(self, **it))
+            .count();
+        if changed > 0 {
+            let after = purge.after;
+            return Ok(Reply::Stepped {
+                changed,
+                after,
+                up_to,
+            });
+        }
+        let newest_first = index.is_some_and(|it| it.obstacles().halted_groups > 0);
+        let reply = self.step(&purge.queue, which, newest_first, cancel)?;
         if let Reply::Stepped { after, up_to, .. } = reply
             && after == up_to
             && purge.with_settings
@@ -425,6 +441,14 @@ impl<'a, 'b> Commands<'a, 'b> {
         Ok(reply)
     }
 
+    /// How many jobs one step changes. Leaves time for the other commands of this entry.
+    fn step_max(&self) -> usize {
+        match self.context.is_busy() {
+            true => 1,
+            false => limits::JOBS_PURGED_MAX,
+        }
+    }
+
     /// Calls `change` on some of a queue's jobs with numbers in `(after, up_to]`, and returns the
     /// remaining range. An `up_to` of 0 means the newest job across all queues.
     fn step(
@@ -436,16 +460,11 @@ impl<'a, 'b> Commands<'a, 'b> {
     ) -> Result<Reply, Rejection> {
         validate_name(queue).map_err(Rejection::Invalid)?;
         let up_to = or(up_to, self.newest());
-        // Leaves time for the other commands of this entry.
-        let max = match self.context.is_busy() {
-            true => 1,
-            false => limits::JOBS_PURGED_MAX,
-        };
         let stage = dead_only.then_some(Stage::Dead);
         let index = self.index.queue(queue).into_iter();
         let mut jobs = index.flat_map(|index| index.jobs_between(after, up_to, stage));
         let (mut changed, mut after, mut up_to) = (0, after, up_to);
-        for _ in 0..max {
+        for _ in 0..self.step_max() {
             let number = match newest_first {
                 true => jobs.next_back().inspect(|number| up_to = number - 1),
                 false => jobs.next().inspect(|number| after = *number),

@@ -28,7 +28,7 @@ pub(super) struct QueueIndex {
     groups: BTreeMap<String, Group>,
     halted_groups: u64,
     /// Live jobs that wait for a batch.
-    held: u64,
+    pub(super) held: BTreeSet<JobNumber>,
     /// Jobs by key, excluding dead jobs unless they halt their group.
     keys: BTreeMap<String, JobNumber>,
     /// The jobs of each [`Stage`].
@@ -67,7 +67,9 @@ impl QueueIndex {
         if has_key && !planted!(ForgetTheKeysOfJobs) {
             self.keys.insert(entry.key().to_owned(), number);
         }
-        self.held += u64::from(entry.is_held() && entry.status.is_live());
+        if entry.is_held() && entry.status.is_live() {
+            self.held.insert(number);
+        }
         if Group::includes(entry) {
             self.change_group(entry.group(), entries, |group| group.insert(number, entry));
         } else if entry.status == Status::Ready && !entry.is_held() {
@@ -87,7 +89,7 @@ impl QueueIndex {
         if self.keys.get(entry.key()) == Some(&number) {
             self.keys.remove(entry.key());
         }
-        self.held -= u64::from(entry.is_held() && entry.status.is_live());
+        self.held.remove(&number);
         if Group::includes(entry) {
             self.change_group(entry.group(), entries, |group| group.remove(number, entry));
         } else if entry.status == Status::Ready {
@@ -126,7 +128,7 @@ impl QueueIndex {
 
     pub(super) fn obstacles(&self) -> QueueObstacles {
         QueueObstacles {
-            held: self.held,
+            held: self.held.len() as u64,
             halted_groups: self.halted_groups,
             first_dead: 0,
         }

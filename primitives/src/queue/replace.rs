@@ -35,6 +35,11 @@ impl Commands<'_, '_> {
             priority: old.priority,
             group: old.group,
             put_ms: old.put_ms,
+            expires_ms: if old.after.is_empty() {
+                new.expires_ms
+            } else {
+                0
+            },
             after: old.after,
             halt_on_dead: old.halt_on_dead,
             group_concurrency: old.group_concurrency,

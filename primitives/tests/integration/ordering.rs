@@ -287,6 +287,51 @@ fn a_purge_lets_no_job_overtake_a_dead_one_between_its_steps() {
 }
 
 #[test]
+fn a_purge_deletes_a_waiter_before_its_batch() {
+    let mut driver = Driver::at_version(6);
+    driver
+        .queue(put([
+            staged("a", &[]),
+            staged("", &["a"]),
+            staged("a", &[]),
+        ]))
+        .unwrap();
+    let purge = Command::Purge(QueuePurge {
+        queue: QUEUE.to_owned(),
+        ..QueuePurge::default()
+    });
+    let step = |changed, after| {
+        Ok(Reply::Stepped {
+            changed,
+            after,
+            up_to: 3,
+        })
+    };
+    assert_eq!(driver.queue(purge.clone()), step(1, 0));
+    assert_eq!(driver.job(2), None);
+    assert_eq!(driver.queue(purge), step(2, 3));
+}
+
+#[test]
+fn a_held_job_does_not_expire_after_it_is_replaced() {
+    let mut driver = Driver::at_version(6);
+    let settings = Queue {
+        waiting_ms_max: Some(10),
+        ..Queue::default()
+    };
+    driver.queue(configure(settings)).unwrap();
+    let waiter = NewJob {
+        key: "k".to_owned(),
+        ..staged("", &["a"])
+    };
+    driver
+        .queue(put([staged("a", &[]), waiter, replacing("new")]))
+        .unwrap();
+    driver.pass(100);
+    assert_eq!(driver.job(2).unwrap().status, Status::Ready);
+}
+
+#[test]
 fn neither_a_held_job_nor_a_pending_replacement_waits_too_long() {
     let mut driver = Driver::at_version(6);
     let settings = Queue {
