@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	// frameBytesMax is the largest frame that a member accepts.
+	// frameBytesMax is the largest frame that a member accepts by default.
 	frameBytesMax = 2 << 20
 	// channelCallBytesMax is the largest request that is multiplexed, unless it has an alias.
 	channelCallBytesMax = 4 << 10
@@ -30,6 +30,10 @@ const (
 	callOverhead = 32
 	// channelsMax limits the streams of a link that long waits keep open.
 	channelsMax = 8
+	// uploadsMax limits calls above uploadBytesMin. Each may start a stream, and more than channelsMax
+	// would abort each other.
+	uploadsMax     = 2
+	uploadBytesMin = 128 << 10
 	// pingPause is how long a channel with pending calls may be silent before it is pinged, and how
 	// long the response may then take.
 	pingPause = 3 * time.Second
@@ -77,6 +81,13 @@ func (c caller) multiplex(ctx context.Context, l *link, token, method string, re
 	named := &pb.MethodCall{Name: cmp.Or(c.alias, strings.TrimPrefix(method, "/conclave.v1.")), Request: encoded}
 	if sizeOf(named) > frameBytesMax { // It would end the stream without a verdict.
 		return newError(ErrInvalid, "the request has more than %d bytes", frameBytesMax), true
+	}
+	if len(encoded) > uploadBytesMin {
+		select {
+		case l.uploads <- struct{}{}:
+			defer func() { <-l.uploads }()
+		case <-ctx.Done(): // The loop below then sends nothing.
+		}
 	}
 	var ch *channel
 	call := channelCall{err: errRetired}

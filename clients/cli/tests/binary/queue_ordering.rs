@@ -272,10 +272,9 @@ async fn merged_puts_keep_their_attempts_and_jobs_of_batches_are_not_merged() {
     tokio::try_join!(member(), member(), member()).unwrap();
     assert_eq!(put_calls(&cluster), 3);
 
-    // The first is sent at once, and the other two share a call.
     let limited = |max| jobs.put(NewJob::new("x").attempts(max));
     let puts = tokio::try_join!(limited(0), limited(0), limited(7)).unwrap();
-    assert_eq!(put_calls(&cluster), 5);
+    assert_eq!(put_calls(&cluster), 4);
     for (put, max) in [(puts.1, 0), (puts.2, 7)] {
         let info = client.queues().job(put.number).await.unwrap();
         assert_eq!(info.unwrap().job.unwrap().attempts_max, max);

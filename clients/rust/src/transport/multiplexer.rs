@@ -35,7 +35,8 @@ use crate::{
 
 /// The maximum calls per message.
 const FRAME_CALLS_MAX: usize = 256;
-/// The bytes after which a stream accepts no more calls. The last one may add 64 KiB.
+/// The bytes after which a stream accepts no more calls. The last one may add 64 KiB, or
+/// be larger if it is the only one.
 const STREAM_BYTES_MAX: usize = 900 << 10;
 /// The most bytes that framing adds to a call.
 const FRAMING_BYTES: usize = 9;
@@ -262,6 +263,11 @@ impl Calls {
         let mut current = self.line();
         if let Some(line) = &*current {
             let mut state = line.state();
+            // A limit on size must not fail other calls along with a large one.
+            let bytes = request.encoded_len();
+            if bytes > SHARED_BYTES_MAX && state.bytes + bytes > STREAM_BYTES_MAX {
+                state.end();
+            }
             if !state.has_ended {
                 let (line, tag) = (Arc::clone(line), state.begin(request, sender));
                 return Caller { line, tag };

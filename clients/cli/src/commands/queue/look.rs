@@ -15,7 +15,7 @@ use crate::common::{
 pub(super) async fn list(queues: &QueueAdmin, format: Format) -> Result<(), Failure> {
     let mut listed = Vec::new();
     for info in queues.list().await? {
-        let obstacles = Obstacles::find(queues, &info).await?;
+        let obstacles = Obstacles::find(queues, &info).await;
         listed.push((info, obstacles));
     }
     Ok(show::list(&listed, format)?)
@@ -32,7 +32,7 @@ pub(super) async fn stats(queues: &QueueAdmin, queue: &str, format: Format) -> R
         ..QueueInfo::default()
     };
     let info = found.unwrap_or_else(none);
-    let obstacles = Obstacles::find(queues, &info).await?;
+    let obstacles = Obstacles::find(queues, &info).await;
     Ok(show::stats(&info, &obstacles, format)?)
 }
 

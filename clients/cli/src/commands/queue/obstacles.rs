@@ -20,8 +20,13 @@ pub(super) struct Obstacles {
 }
 
 impl Obstacles {
-    /// Makes no call for a queue without halted groups or held jobs.
-    pub(super) async fn find(queues: &QueueAdmin, queue: &QueueInfo) -> Result<Obstacles, Error> {
+    /// Makes no call for a queue without halted groups or held jobs. Finds none if a call fails,
+    /// since the queue's counts are still worth showing.
+    pub(super) async fn find(queues: &QueueAdmin, queue: &QueueInfo) -> Obstacles {
+        Obstacles::list(queues, queue).await.unwrap_or_default()
+    }
+
+    async fn list(queues: &QueueAdmin, queue: &QueueInfo) -> Result<Obstacles, Error> {
         let queues = queues.clone().with_short_bodies(1);
         let mut found = Obstacles::default();
         if queue.halted_groups > 0 {
