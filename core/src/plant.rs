@@ -1,7 +1,13 @@
 //! Deliberately planted bugs that prove the simulator finds them. Each is a plausible mistake of a
 //! line or two. They are compiled out without the `plants` feature; with it, at most one is active.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::{
+    env,
+    sync::{
+        LazyLock,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
 
 #[cfg(feature = "plants")]
 pub use active::choose;
@@ -52,8 +58,21 @@ macro_rules! plants {
     };
 }
 
-/// The index of the chosen bug.
-static CHOSEN: AtomicUsize = AtomicUsize::new(usize::MAX);
+/// The index of the chosen bug. Servers and model tests get its name from the environment.
+static CHOSEN: LazyLock<AtomicUsize> = LazyLock::new(|| {
+    let name = ENABLED.then(|| env::var("PLANTED_BUG").ok()).flatten();
+    AtomicUsize::new(name.and_then(|name| index_of(&name)).unwrap_or(NONE))
+});
+const NONE: usize = usize::MAX;
+
+fn index_of(name: &str) -> Option<usize> {
+    PLANTED.iter().position(|(known, _)| *known == name)
+}
+
+/// Whether a bug is active.
+pub fn is_any_chosen() -> bool {
+    ENABLED && CHOSEN.load(Ordering::Relaxed) != NONE
+}
 
 impl Bug {
     /// Whether the simulator has chosen this bug.
@@ -175,14 +194,14 @@ mod active {
     };
     use prost::Message as _;
 
-    use super::{CHOSEN, PLANTED};
+    use super::{CHOSEN, NONE, index_of};
     use crate::{ids::Term, log::LogEntry};
 
     /// Activates a bug in this process. Returns whether one of that name exists.
     pub fn choose(name: &str) -> bool {
-        let place = PLANTED.iter().position(|(known, _)| *known == name);
-        CHOSEN.store(place.unwrap_or(usize::MAX), Ordering::Relaxed);
-        place.is_some()
+        let index = index_of(name);
+        CHOSEN.store(index.unwrap_or(NONE), Ordering::Relaxed);
+        index.is_some()
     }
 
     thread_local! {

@@ -68,6 +68,10 @@ groups:
         expr: max by (job, queue) (conclave_queue_halted_groups) > 0
         annotations:
           summary: "queue {{ $labels.queue }}: {{ $value }} groups are halted until their dead jobs are redriven or cancelled"
+      - alert: ConclaveAssertionFailed
+        expr: conclave_assertion_failures_total > 0
+        annotations:
+          summary: "{{ $labels.instance }} has withheld a lock or job because of a bug"
       - alert: ConclaveCertificateEnds
         expr: conclave_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         annotations:

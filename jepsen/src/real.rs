@@ -6,7 +6,7 @@
 //! faults, including changes of [`members`]. [`client`] uses locks and keys, and [`store`] is the
 //! resource that the locks protect. [`crew`] enqueues jobs and spawns [`worker`] processes.
 //! [`bank`] audits their transfers. [`history`] records events, and [`world`] feeds the checkers.
-//! [`holders`] checks shared locks, and [`generations`] checks barriers.
+//! [`holders`] checks shared locks, [`generations`] barriers, and [`ordered`] the order of jobs.
 //! [`disasters`] is a separate run with lost disks and restores, which [`ledger`] checks.
 //!
 //! A run has the same phases as in the simulator: faults, recovery within a deadline, and a drain
@@ -28,6 +28,7 @@ mod holders;
 mod ledger;
 mod members;
 mod nemesis;
+mod ordered;
 mod proxy;
 mod shim;
 mod store;
@@ -74,7 +75,8 @@ over. Then the history is checked: locks and sessions are linearizable, a lock h
 holder at a time, tokens increase, and the protected store has lost no writes;
 timestamps are unique and increase in real time. Workers on two job queues are also
 killed and paused: each job is finished once, by a valid claim, atomically with its
-follow-up job. Workers also run bank transactions, whose total must stay constant.
+follow-up job. Two more queues check halted and concurrent groups, batches and
+replacements. Workers also run bank transactions, whose total must stay constant.
 Further clients take shared locks, semaphores and sets of locks, against etcd clients,
 and wait at barriers: a writer holds alone, permits stay within their limit, no request
 overtakes an earlier one, and no barrier opens early.
@@ -390,7 +392,8 @@ fn conclude(
         faults.join(" ")
     ));
     let mut missing = report.tally.missing();
-    missing.extend(world.missing(&REQUIRED));
+    let ordering = (options.workers > 0).then_some(ordered::OPERATION);
+    missing.extend(world.missing(&[&REQUIRED, ordering.as_slice()].concat()));
     if let Some(violation) = &report.violation {
         say(&format!(
             "violation seed={seed} checker={} {}\nhistory, logs and data: {}\n",

@@ -7,6 +7,7 @@
 //! - `permissions`: the key ranges that represent primitives in role permissions;
 //! - `primitive`: the `Primitive` trait, and the macro that combines all primitives into one
 //!   machine;
+//! - `invariant`: assertions that release builds keep;
 //! - [`contention`]: locks and elections;
 //! - `waits`: the waiting requests of counters and barriers;
 //! - [`counter`]: counters that clients can wait on;
@@ -23,6 +24,7 @@ pub mod barrier;
 pub mod contention;
 pub mod counter;
 pub mod described;
+mod invariant;
 pub mod name;
 mod permissions;
 mod primitive;
@@ -43,6 +45,7 @@ use conclave_core::{
 };
 use conclave_proto::internal::{self, Guard, Request};
 
+pub use invariant::invariant_failures;
 pub use name::Invalid;
 pub use permissions::see_grants;
 pub use wire::command;

@@ -34,6 +34,7 @@ mod entry;
 mod group;
 mod index;
 mod one;
+mod operator;
 mod parking;
 mod progress;
 mod queries;
@@ -89,6 +90,8 @@ use crate::{
     primitive::Primitive,
 };
 
+/// The apply version that adds queues.
+const QUEUES_SINCE: u32 = 3;
 /// The apply version that adds queue policies, results and totals. It also makes schedules keep
 /// their run times when redeclared, and respect the limits of their queues.
 const POLICIES_SINCE: u32 = 5;
@@ -223,23 +226,24 @@ impl Primitive for Queues {
     }
 
     fn known_since(command: &QueueCommand) -> u32 {
-        if command.command.as_ref().is_some_and(uses_ordering) {
-            return ORDERING_SINCE;
-        }
-        let has_options = |job: &NewJob| job.attempt_timeout_ms != 0 || job.result_kept_ms != 0;
-        let is_newer = match &command.command {
-            Some(Command::Put(put)) => put.jobs.iter().any(has_options),
-            Some(Command::Finish(finish)) => {
-                finish.results.len() + finish.snoozes.len() > 0
-                    || finish.jobs.iter().any(has_options)
+        let newest = |jobs: &[NewJob]| jobs.iter().map(job_known_since).max().unwrap_or(0);
+        let policies = |are_used: bool| if are_used { POLICIES_SINCE } else { 0 };
+        let since = match &command.command {
+            Some(Command::Put(put)) => newest(&put.jobs),
+            Some(Command::Finish(it)) => {
+                newest(&it.jobs).max(policies(it.results.len() + it.snoozes.len() > 0))
             }
-            Some(Command::Configure(it)) => it.settings.is_some_and(|it| it.policy.is_some()),
-            Some(Command::Delete(delete)) => delete.claimed,
+            Some(Command::Configure(it)) => match it.settings.unwrap_or_default() {
+                settings if settings.ordering.is_some() => ORDERING_SINCE,
+                settings => policies(settings.policy.is_some()),
+            },
+            Some(Command::Delete(delete)) => policies(delete.claimed),
             Some(Command::Schedule(it)) => {
-                it.schedule.iter().flat_map(|it| &it.job).any(has_options)
+                let job = it.schedule.as_ref().and_then(|it| it.job.as_ref());
+                job.map_or(0, job_known_since)
             }
-            Some(Command::Park(_)) => return PARKING_SINCE,
-            Some(Command::Dates(dates)) => dates.horizon() != Horizon::Unknown,
+            Some(Command::Park(_)) => PARKING_SINCE,
+            Some(Command::Dates(dates)) => policies(dates.horizon() != Horizon::Unknown),
             Some(
                 Command::Take(_)
                 | Command::Reschedule(_)
@@ -247,9 +251,9 @@ impl Primitive for Queues {
                 | Command::Redrive(_)
                 | Command::Gone(_),
             )
-            | None => false,
+            | None => 0,
         };
-        if is_newer { POLICIES_SINCE } else { 3 }
+        since.max(QUEUES_SINCE)
     }
 
     fn frees(command: &QueueCommand) -> bool {
@@ -574,16 +578,14 @@ impl Rejection {
     }
 }
 
-fn uses_ordering(command: &Command) -> bool {
-    let is_ordered = |job: &NewJob| {
-        !job.batch.is_empty() || !job.after.is_empty() || job.replace || job.attempts_max != 0
-    };
-    match command {
-        Command::Put(put) => put.jobs.iter().any(is_ordered),
-        Command::Finish(finish) => finish.jobs.iter().any(is_ordered),
-        Command::Schedule(it) => it.schedule.iter().flat_map(|it| &it.job).any(is_ordered),
-        Command::Configure(it) => it.settings.is_some_and(|it| it.ordering.is_some()),
-        _ => false,
+/// The first apply version that knows all options of this job.
+fn job_known_since(job: &NewJob) -> u32 {
+    if !job.batch.is_empty() || !job.after.is_empty() || job.replace || job.attempts_max != 0 {
+        ORDERING_SINCE
+    } else if job.attempt_timeout_ms != 0 || job.result_kept_ms != 0 {
+        POLICIES_SINCE
+    } else {
+        QUEUES_SINCE
     }
 }
 

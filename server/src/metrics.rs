@@ -272,6 +272,10 @@ impl Metrics {
             page.series(CERTIFICATE_ENDS, &[("port", port.name())], ends_at);
         }
         page.one(SLOW_READERS, load(&self.slow_readers));
+        page.one(
+            ASSERTION_FAILURES,
+            conclave_primitives::invariant_failures(),
+        );
         page.one(BACKUP_SAVED, load(&self.backup_saved));
         page.one(BACKUPS_FAILED, load(&self.backups_failed));
         self.render_process(&mut page);

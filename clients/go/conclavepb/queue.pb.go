@@ -274,7 +274,7 @@ type NewJob struct {
 	// Jobs in a group start in enqueue order, by default one at a time; see QueueOrdering.
 	Group string `protobuf:"bytes,6,opt,name=group,proto3" json:"group,omitempty"`
 	// Deduplication key: while a job with this key is neither done nor dead, its number is returned
-	// and nothing is enqueued. A dead job that halts its group keeps its key.
+	// and nothing is enqueued. A dead job keeps its key if it halts its group or had `replace`.
 	Key string `protobuf:"bytes,7,opt,name=key,proto3" json:"key,omitempty"`
 	// How long the key is retained once done.
 	KeyKeptMs uint64 `protobuf:"varint,8,opt,name=key_kept_ms,json=keyKeptMs,proto3" json:"key_kept_ms,omitempty"`

@@ -123,3 +123,8 @@ def test_an_old_member_gets_only_the_options_in_use(cluster: Cluster, name: str)
         proxy.refuse.add(b"/v1/queue/show_batch")
         proxy.refusal = refusal(404, 12, "UNKNOWN_METHOD")
         expect_rejection(lambda: client.batch_progress(name))
+
+
+def test_an_empty_batch_name_in_after_is_rejected(client: Client, name: str) -> None:
+    with pytest.raises(conclave.Error, match="empty"):
+        client.queue(name).put("x", after="")

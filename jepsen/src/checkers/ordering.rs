@@ -13,6 +13,11 @@ const HELD: &str = "jobs_held";
 /// A replaced job stays until a later claim has completed it.
 const REPLACE: &str = "jobs_replace";
 
+/// The group concurrency of a checked queue. One that halts allows no more than 1.
+pub(crate) fn concurrency(halts: bool) -> u32 {
+    if halts { 1 } else { 2 }
+}
+
 /// A job in a listing.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Listed {
@@ -26,9 +31,10 @@ pub(crate) struct Listed {
     pub(crate) is_held: bool,
 }
 
-/// The checker of one queue, which has one client.
+/// The checker of one queue, which has one client. Revisions and tokens can be any numbers that
+/// increase with the client's writes.
 #[derive(Debug)]
-pub(crate) struct Ordering {
+pub(crate) struct OrderChecker {
     halts: bool,
     concurrency: usize,
     /// The revision at which each job was first seen held for a finished batch.
@@ -37,11 +43,11 @@ pub(crate) struct Ordering {
     replaced: BTreeMap<u64, u64>,
 }
 
-impl Ordering {
-    pub(crate) fn new(halts: bool, concurrency: u32) -> Self {
+impl OrderChecker {
+    pub(crate) fn new(halts: bool) -> Self {
         Self {
             halts,
-            concurrency: concurrency as usize,
+            concurrency: concurrency(halts) as usize,
             releasable: BTreeMap::new(),
             replaced: BTreeMap::new(),
         }
@@ -113,7 +119,7 @@ mod tests {
             is_held: true,
             ..Listed::default()
         }];
-        let mut ordering = Ordering::new(false, 1);
+        let mut ordering = OrderChecker::new(false);
         assert_eq!(ordering.check(&jobs, 7), Ok(()));
         assert_eq!(ordering.check(&jobs, 7), Ok(()));
         assert_eq!(ordering.check(&jobs, 8).unwrap_err().checker, HELD);
@@ -121,7 +127,7 @@ mod tests {
 
     #[test]
     fn only_a_later_claim_may_complete_a_replaced_job() {
-        let mut ordering = Ordering::new(false, 1);
+        let mut ordering = OrderChecker::new(false);
         ordering.replaced(1, 10);
         ordering.acking(1, 9);
         assert_eq!(ordering.check(&[], 12).unwrap_err().checker, REPLACE);

@@ -20,6 +20,7 @@ use tokio::{
 use super::{
     bank,
     history::Completion,
+    ordered,
     worker::QUEUES,
     world::{Belief, World},
 };
@@ -42,7 +43,7 @@ const STOP_MS: (u64, u64) = (2_500, 5_000);
 /// Added to a job's number, so that the job is checked as a lock.
 const JOBS: u64 = 1 << 62;
 
-/// Starts the workers, the producer, and the bank audit.
+/// Starts the workers, the producer, the bank audit, and the clients of ordered queues.
 pub(crate) fn spawn_all(
     world: &Arc<World>,
     workers: u16,
@@ -54,6 +55,9 @@ pub(crate) fn spawn_all(
     }
     crew.spawn(put_jobs(Arc::clone(world), Rng::new(rng.next())));
     crew.spawn(bank::audit(Arc::clone(world)));
+    for halts in [true, false] {
+        crew.spawn(ordered::run(Arc::clone(world), halts, Rng::new(rng.next())));
+    }
     let (reader, writer) = io::pipe()?;
     let all = Arc::clone(world);
     crew.spawn(async move { complain(&all, listen(&all, reader).await) });

@@ -31,7 +31,7 @@ use super::{
     ticket::Ticket,
     value::{self, ContenderKind},
 };
-use crate::name;
+use crate::{invariant::holds, name};
 
 /// The index of all contenders.
 #[derive(Debug, Default, PartialEq)]
@@ -197,6 +197,10 @@ impl Contenders {
         let ContenderKind::Contends(wait) = kind else {
             return;
         };
+        let is_in_order = before.is_none_or(|before| *before <= first);
+        if !holds(is_in_order, "tokens increase", first.waiter.revision) || !self.is_alone(&first) {
+            return;
+        }
         self.stop_wait(&first, wait);
         let second = planted!(GrantSecond, self.queue(lock).nth(1).cloned(), None);
         let holder = second.unwrap_or(first);

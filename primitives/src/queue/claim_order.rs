@@ -18,7 +18,7 @@ pub(super) struct Pick {
     pub(super) number: JobNumber,
     /// Its group's new turn, in a fair queue.
     pub(super) turn: Option<Turn>,
-    /// The next job of its group.
+    /// The next job of its group, in a fair queue.
     pub(super) successor: Option<JobNumber>,
 }
 
@@ -58,7 +58,7 @@ pub(super) fn picks<'a>(
         Some(Pick {
             number,
             turn,
-            successor: group.and_then(|group| group.waiting_after(number)),
+            successor: turn.and(group).and_then(|it| it.waiting_after(number)),
         })
     })
 }

@@ -15,13 +15,16 @@ use super::{
     Rejection, Reply, Taken,
     claim_order::{Pick, picks},
     commands::{Commands, after},
+    group::Group,
+    index::JobNumber,
     one::QueueIndex,
     parking,
     rate::Bucket,
     settings::with_defaults,
+    status::Status,
     stored,
 };
-use crate::name::validate_name;
+use crate::{invariant::holds, name::validate_name};
 
 impl Commands<'_, '_> {
     /// Claims ready jobs, or starts waiting for some.
@@ -114,10 +117,10 @@ impl Commands<'_, '_> {
         // Only turns need the newest number.
         let newest = index.ordering().fair().then(|| self.newest());
         let token = self.context.records.revision();
-        let ready = picks(self.index, index, (newest.unwrap_or(0), token));
+        let mut ready = picks(self.index, index, (newest.unwrap_or(0), token));
         #[cfg(feature = "plants")]
-        let ready = {
-            let mut ready: Vec<_> = ready.collect();
+        let mut ready = {
+            let mut ready: Vec<_> = ready.by_ref().collect();
             if conclave_core::planted!(TakeTheNewestJob) {
                 ready.reverse();
             }
@@ -137,16 +140,19 @@ impl Commands<'_, '_> {
             .min(self.room(session));
         let mut bytes = 0;
         let mut taken = Vec::new();
-        for pick in ready.take(max) {
+        while taken.len() < max
+            && let Some(pick) = ready.next()
+        {
             let number = pick.number;
-            let job = self.context.records.get(&stored::job_key(number));
-            let job = job.expect("every indexed job has a record").clone();
-            bytes += job.value.len();
+            let Some((job, before, size)) = self.claimable(index, number) else {
+                continue;
+            };
+            bytes += size;
             if bytes > limits::JOBS_TAKEN_BYTES_MAX && !taken.is_empty() {
                 break;
             }
-            let job = with_defaults(stored::job(&job), policy);
-            let state = self.claim(&pick, &job, session, timeout_ms);
+            let job = with_defaults(job, policy);
+            let state = self.claim(&pick, (&job, before), session, timeout_ms);
             taken.push(Taken {
                 number,
                 token: self.context.records.revision(),
@@ -160,6 +166,15 @@ impl Commands<'_, '_> {
         taken
     }
 
+    /// The records and size of a job that the index offers, unless they contradict it.
+    fn claimable(&self, queue: &QueueIndex, number: JobNumber) -> Option<(Job, JobState, usize)> {
+        let record = self.context.records.get(&stored::job_key(number));
+        holds(record.is_some(), "an indexed job has a record", number);
+        let (job, size) = record.map(|it| (stored::job(it), it.value.len()))?;
+        let state = self.state(number);
+        may_start(number, &job, &state, queue.group(&job.group)).then_some((job, state, size))
+    }
+
     /// How many more jobs a session may claim. Bounded because its end releases them all at once.
     fn room(&self, session: SessionId) -> usize {
         let has = match session.0 {
@@ -169,8 +184,13 @@ impl Commands<'_, '_> {
         limits::SESSION_JOBS_MAX.saturating_sub(has)
     }
 
-    fn claim(&mut self, pick: &Pick, job: &Job, session: SessionId, timeout_ms: u64) -> JobState {
-        let before = self.state(pick.number);
+    fn claim(
+        &mut self,
+        pick: &Pick,
+        (job, before): (&Job, JobState),
+        session: SessionId,
+        timeout_ms: u64,
+    ) -> JobState {
         let state = JobState {
             turn: pick.turn,
             attempts: before.attempts.saturating_add(1),
@@ -182,7 +202,7 @@ impl Commands<'_, '_> {
             ..before
         };
         self.write(pick.number, &state, bound(session));
-        if let Some(successor) = pick.successor.filter(|_| pick.turn.is_some()) {
+        if let Some(successor) = pick.successor {
             let stamped = JobState {
                 turn: pick.turn,
                 ..self.state(successor)
@@ -193,6 +213,73 @@ impl Commands<'_, '_> {
     }
 }
 
+/// Asserts what the index promises about a job that it offers.
+fn may_start(number: JobNumber, job: &Job, state: &JobState, group: Option<&Group>) -> bool {
+    let status = match state.state {
+        Some(_) => Status::of(state),
+        None => Status::of_new(job),
+    };
+    let is_released = state.released.count_ones() as usize == job.after.len();
+    let is_halted = group
+        .and_then(Group::halted_by)
+        .is_some_and(|it| it < number);
+    let has_room = group.map_or(0, Group::claims) < job.group_concurrency.max(1) as usize;
+    holds(
+        status == Status::Ready,
+        "a job is due and unclaimed",
+        number,
+    ) && holds(is_released, "a held job does not start", number)
+        && holds(!is_halted, "no job overtakes a halting one", number)
+        && holds(has_room, "a group is within its concurrency", number)
+}
+
 fn bound(session: SessionId) -> Option<SessionId> {
     (session.0 != 0).then_some(session)
+}
+
+#[cfg(test)]
+mod tests {
+    use conclave_proto::internal::job_state::Dead;
+
+    use super::*;
+    use crate::queue::entry::Entry;
+
+    fn in_state(state: State) -> JobState {
+        JobState {
+            state: Some(state),
+            ..JobState::default()
+        }
+    }
+
+    /// A halting group whose job 1 has this state.
+    fn group_behind(state: State) -> Group {
+        let job = Job {
+            halt_on_dead: true,
+            ..Job::default()
+        };
+        let mut group = Group::default();
+        group.insert(1, &Entry::new("q".into(), job, Some(&in_state(state))));
+        group
+    }
+
+    #[test]
+    fn a_job_that_must_not_start_is_withheld_without_a_panic() {
+        let (job, new) = (Job::default(), JobState::default());
+        let claimed = State::Claimed(Claimed::default());
+        assert!(may_start(2, &job, &new, None));
+        assert!(!may_start(2, &job, &in_state(claimed), None));
+        let delayed = Job {
+            not_before_ms: 7,
+            ..Job::default()
+        };
+        assert!(!may_start(2, &delayed, &new, None));
+        let held = Job {
+            after: vec!["b".to_owned()],
+            ..Job::default()
+        };
+        assert!(!may_start(2, &held, &new, None));
+        for ahead in [claimed, State::Dead(Dead::default())] {
+            assert!(!may_start(2, &job, &new, Some(&group_behind(ahead))));
+        }
+    }
 }

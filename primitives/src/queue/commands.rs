@@ -1,4 +1,4 @@
-//! The commands that enqueue jobs, and the operator commands.
+//! The context in which commands run, and the command that enqueues jobs.
 
 use std::collections::BTreeMap;
 
@@ -10,27 +10,24 @@ use conclave_core::{
     planted,
 };
 use conclave_proto::internal::{
-    FinishedJob, Job, JobNumber as Newest, JobState, NewJob, QueueDelete, QueuePurge, QueuePut,
-    QueueRedrive, QueueReschedule, job_state::State,
+    Job, JobNumber as Newest, JobState, NewJob, QueuePut, job_state::State,
 };
 use prost::Message as _;
 
 use super::{
-    POLICIES_SINCE, Rejection, Reply,
-    batches::{BatchChanges, Exit},
+    POLICIES_SINCE, Rejection,
+    batches::BatchChanges,
     conflict::check_job,
     entry::Entry,
     index::{Index, JobNumber},
     one::QueueIndex,
-    replace::restarted,
     results::ResultChanges,
     retries::{Retries, TIMED_OUT},
     settings::{JOBS_MAX, with_defaults},
-    status::{Stage, Status},
+    status::Status,
     stored,
     totals::TotalsDeltas,
 };
-use crate::name::validate_name;
 
 /// The execution context of a command.
 pub(super) struct Commands<'a, 'b> {
@@ -59,7 +56,8 @@ pub(super) struct Growth {
     scheduled_ms: u64,
     /// The jobs and bytes that each queue has gained.
     by_queue: BTreeMap<String, (i64, i64)>,
-    keys: BTreeMap<(String, String), JobNumber>,
+    /// The unique keys that jobs have taken, by queue.
+    pub(super) keys: BTreeMap<(String, String), JobNumber>,
 }
 
 impl Growth {
@@ -136,9 +134,7 @@ impl<'a, 'b> Commands<'a, 'b> {
         for mut job in jobs {
             check_job(&job)?;
             let holder = self.with_key(&job.queue, &job.key, growth);
-            let is_done =
-                |number: &JobNumber| matches!(Status::of(&self.state(*number)), Status::Done(_));
-            let superseded = holder.filter(|number| job.replace && is_done(number));
+            let superseded = holder.filter(|number| self.is_superseded(*number, &job));
             if let Some(number) = holder.filter(|_| superseded.is_none()) {
                 if job.replace {
                     self.replace(number, self.job(job, growth.scheduled_ms), growth)?;
@@ -156,9 +152,11 @@ impl<'a, 'b> Commands<'a, 'b> {
             let job = self.job(job, growth.scheduled_ms);
             let value = Bytes::from(job.encode_to_vec());
             // This comes first, since a schedule's timer must fail before it writes.
-            self.make_room(&job.queue, (1, value.len() as i64), growth)?;
+            let added = i64::from(superseded.is_none());
+            self.make_room(&job.queue, (added, value.len() as i64), growth)?;
             if let Some(number) = superseded {
                 self.delete_one(number, growth);
+                growth.add(&job.queue, 1, 0);
             }
             numbers.all.push(newest);
             if numbers.all.len() > 1 && planted!(PutOnlyTheFirstJob) {
@@ -198,11 +196,7 @@ impl<'a, 'b> Commands<'a, 'b> {
             .filter(|_| !new.group.is_empty());
         let ordering = queue.map(QueueIndex::ordering).unwrap_or_default();
         Job {
-            // A batch may take any time, and its waiters must outlast it.
-            expires_ms: match new.after.is_empty() {
-                true => self.expires(&new.queue, new.delay_ms, new.due_ms),
-                false => 0,
-            },
+            expires_ms: self.expires(&new.queue, new.delay_ms, new.due_ms),
             queue: new.queue,
             body: new.body,
             headers: new.headers,
@@ -222,6 +216,7 @@ impl<'a, 'b> Commands<'a, 'b> {
             halt_on_dead: ordering.halt_on_dead(),
             group_concurrency: ordering.group_concurrency(),
             obstacles: None,
+            is_replaceable: new.replace,
         }
     }
 
@@ -232,15 +227,15 @@ impl<'a, 'b> Commands<'a, 'b> {
 
     /// When a job that starts waiting now expires; 0 means never. A job that is due at a wall-clock
     /// time never expires, since the corresponding log time is unknown.
-    fn expires(&self, queue: &str, delay_ms: u64, due_ms: u64) -> LogTime {
+    pub(super) fn expires(&self, queue: &str, delay_ms: u64, due_ms: u64) -> LogTime {
         match (self.index.settings(queue).waiting_ms_max(), due_ms) {
             (0, _) | (_, 1..) => 0,
             (max, 0) => after(self.context.now(), delay_ms.saturating_add(max)),
         }
     }
 
-    /// The job with this key. Dead jobs give up their keys, unless they halt their group.
-    fn with_key(&self, queue: &str, key: &str, growth: &Growth) -> Option<JobNumber> {
+    /// The job with this key. Most dead jobs give theirs up; see [`Entry::keeps_key`].
+    pub(super) fn with_key(&self, queue: &str, key: &str, growth: &Growth) -> Option<JobNumber> {
         if key.is_empty() {
             return None;
         }
@@ -249,8 +244,8 @@ impl<'a, 'b> Commands<'a, 'b> {
         // The index does not yet reflect jobs that the current command has ended.
         let has_it_still = |number: &JobNumber| {
             let job = self.context.records.get(&stored::job_key(*number));
-            let halts = self.index.entry(*number).is_some_and(Entry::halts);
-            job.is_some() && (halts || !Status::of(&self.state(*number)).is_dead())
+            let keeps_key = self.index.entry(*number).is_some_and(Entry::keeps_key);
+            job.is_some() && (keeps_key || !Status::of(&self.state(*number)).is_dead())
         };
         taken.copied().or_else(|| known().filter(has_it_still))
     }
@@ -275,211 +270,6 @@ impl<'a, 'b> Commands<'a, 'b> {
             true => Err(Rejection::Full(queue.to_owned())),
             false => Ok(()),
         }
-    }
-
-    /// Returns the rescheduled jobs. A dead job stays dead if another job has taken its key.
-    pub(super) fn reschedule(&mut self, reschedule: QueueReschedule) -> Vec<JobNumber> {
-        let QueueReschedule {
-            numbers,
-            delay_ms,
-            due_ms,
-            claimed,
-        } = reschedule;
-        let mut rescheduled = distinct(numbers);
-        let mut growth = Growth::default();
-        rescheduled.retain(|number| {
-            let found = self.index.find(*number);
-            let may = found.is_some_and(|(_, status)| claimed || !status.is_claimed());
-            may && self.requeue(*number, (delay_ms, due_ms), &mut growth)
-        });
-        rescheduled
-    }
-
-    /// Requeues a job, resetting its attempts if it was dead. Returns whether it succeeded.
-    fn requeue(
-        &mut self,
-        number: JobNumber,
-        (delay_ms, due_ms): (u64, u64),
-        growth: &mut Growth,
-    ) -> bool {
-        let Some((queue, status)) = self.index.find(number) else {
-            return false;
-        };
-        let before = match status {
-            Status::Done(_) => return false,
-            Status::Dead(_) => {
-                let key = self.index.key_of(number);
-                if self
-                    .with_key(queue, key, growth)
-                    .is_some_and(|it| it != number)
-                {
-                    return false;
-                }
-                let key = (queue.to_owned(), key.to_owned());
-                growth.keys.insert(key, number);
-                let JobState {
-                    failures,
-                    deaths,
-                    released,
-                    turn,
-                    ..
-                } = self.state(number);
-                JobState {
-                    failures,
-                    deaths,
-                    released,
-                    turn,
-                    ..JobState::default()
-                }
-            }
-            _ => restarted(self.state(number)),
-        };
-        let state = JobState {
-            state: Some(match (due_ms, delay_ms) {
-                (0, 0) => State::WaitsUntilMs(0),
-                (0, delay_ms) => State::WaitsUntilMs(after(self.context.now(), delay_ms)),
-                (due_ms, _) => State::DueMs(due_ms),
-            }),
-            expires_ms: match self.index.entry(number).is_some_and(Entry::is_held) {
-                true => LogTime::MAX,
-                false => or(self.expires(queue, delay_ms, due_ms), LogTime::MAX),
-            },
-            ..before
-        };
-        self.write(number, &state, None);
-        true
-    }
-
-    /// Requeues some dead jobs of a queue, in one bounded step.
-    pub(super) fn redrive(&mut self, redrive: &QueueRedrive) -> Result<Reply, Rejection> {
-        let mut growth = Growth::default();
-        let which = (redrive.after, redrive.up_to, true);
-        self.step(&redrive.queue, which, false, |this, number| {
-            this.requeue(number, (0, 0), &mut growth)
-        })
-    }
-
-    /// Returns the deleted jobs.
-    pub(super) fn delete(&mut self, delete: QueueDelete) -> Vec<JobNumber> {
-        let mut deleted = distinct(delete.numbers);
-        deleted.retain(|number| self.cancel(*number, delete.claimed, true));
-        deleted
-    }
-
-    /// Deletes a job for an operator, a claimed one only if `claimed`. Returns whether it did.
-    fn cancel(&mut self, number: JobNumber, claimed: bool, may_keep: bool) -> bool {
-        let found = self.index.find(number);
-        let Some((_, status)) = found.filter(|(_, status)| claimed || !status.is_claimed()) else {
-            return false;
-        };
-        if status.is_claimed() && planted!(LetACancelledJobRun) {
-            return true;
-        }
-        if status.is_live()
-            && let Some((queue, mut job)) = self.effective_job(number)
-        {
-            if !may_keep {
-                job.result_kept_ms = 0;
-            }
-            // Without this, its worker could not tell the cancellation from an ack.
-            if status.is_claimed() && self.has_policies() {
-                job.result_kept_ms = job.result_kept_ms.max(limits::CANCELLED_CLAIM_KEPT_MS);
-            }
-            self.totals.entry(queue).or_default().cancelled += 1;
-            let end = FinishedJob {
-                cancelled: true,
-                ..FinishedJob::default()
-            };
-            self.keep_finished(number, &job, end);
-        }
-        self.leave_batch(number, Exit::Cancelled);
-        // This writes less than it deletes.
-        self.context.gives_back();
-        self.delete_one(number, &mut Growth::default());
-        true
-    }
-
-    /// Deletes some unclaimed jobs of a queue, in one bounded step. `with_settings` also deletes
-    /// claimed jobs and, after the last step, the queue itself.
-    pub(super) fn purge(&mut self, purge: &QueuePurge) -> Result<Reply, Rejection> {
-        let which = (purge.after, purge.up_to, purge.dead_only);
-        // Retaining so many jobs would evict the results of other queues.
-        let cancel = |this: &mut Self, number| this.cancel(number, purge.with_settings, false);
-        // Jobs run between steps. So delete them before the jobs that hold them back.
-        let index = self.index.queue(&purge.queue);
-        let up_to = or(purge.up_to, self.newest());
-        let held = index.filter(|_| !purge.dead_only && purge.after < up_to);
-        let held = held
-            .into_iter()
-            .flat_map(|it| it.held.range(purge.after + 1..=up_to).rev());
-        let changed = held
-            .take(self.step_max())
-            .filter(|it| cancel(self, **it))
-            .count();
-        if changed > 0 {
-            let after = purge.after;
-            return Ok(Reply::Stepped {
-                changed,
-                after,
-                up_to,
-            });
-        }
-        let newest_first = index.is_some_and(|it| it.obstacles().halted_groups > 0);
-        let reply = self.step(&purge.queue, which, newest_first, cancel)?;
-        if let Reply::Stepped { after, up_to, .. } = reply
-            && after == up_to
-            && purge.with_settings
-        {
-            let settings = stored::queue_key(&purge.queue);
-            self.context.records.delete(&settings);
-            self.reset_rate(&purge.queue);
-            self.totals.clear();
-            self.context
-                .records
-                .delete(&stored::totals_key(&purge.queue));
-        }
-        Ok(reply)
-    }
-
-    /// How many jobs one step changes. Leaves time for the other commands of this entry.
-    fn step_max(&self) -> usize {
-        match self.context.is_busy() {
-            true => 1,
-            false => limits::JOBS_PURGED_MAX,
-        }
-    }
-
-    /// Calls `change` on some of a queue's jobs with numbers in `(after, up_to]`, and returns the
-    /// remaining range. An `up_to` of 0 means the newest job across all queues.
-    fn step(
-        &mut self,
-        queue: &str,
-        (after, up_to, dead_only): (JobNumber, JobNumber, bool),
-        newest_first: bool,
-        mut change: impl FnMut(&mut Self, JobNumber) -> bool,
-    ) -> Result<Reply, Rejection> {
-        validate_name(queue).map_err(Rejection::Invalid)?;
-        let up_to = or(up_to, self.newest());
-        let stage = dead_only.then_some(Stage::Dead);
-        let index = self.index.queue(queue).into_iter();
-        let mut jobs = index.flat_map(|index| index.jobs_between(after, up_to, stage));
-        let (mut changed, mut after, mut up_to) = (0, after, up_to);
-        for _ in 0..self.step_max() {
-            let number = match newest_first {
-                true => jobs.next_back().inspect(|number| up_to = number - 1),
-                false => jobs.next().inspect(|number| after = *number),
-            };
-            let Some(number) = number else { break };
-            changed += usize::from(change(self, number));
-        }
-        if jobs.next().is_none() {
-            after = up_to;
-        }
-        Ok(Reply::Stepped {
-            changed,
-            after,
-            up_to,
-        })
     }
 
     pub(super) fn delete_one(&mut self, number: JobNumber, growth: &mut Growth) {
@@ -599,10 +389,4 @@ pub(super) fn or<T: Default + PartialEq>(setting: T, default: T) -> T {
     } else {
         setting
     }
-}
-
-fn distinct(mut numbers: Vec<JobNumber>) -> Vec<JobNumber> {
-    numbers.sort_unstable();
-    numbers.dedup();
-    numbers
 }

@@ -32,6 +32,7 @@ struct Extras {
     attempts_max: u32,
     group_concurrency: u32,
     halts: bool,
+    is_replaceable: bool,
     turn: Option<Box<Turn>>,
 }
 
@@ -84,6 +85,7 @@ impl Entry {
             attempts_max: job.attempts_max,
             group_concurrency: job.group_concurrency,
             halts: job.halt_on_dead,
+            is_replaceable: job.is_replaceable,
             ..Extras::default()
         };
         let mut entry = Self {
@@ -118,6 +120,7 @@ impl Entry {
     pub(super) fn rewrite(&mut self, job: &Job) {
         if let Some(extras) = &mut self.extras {
             extras.attempts_max = job.attempts_max;
+            extras.is_replaceable = job.is_replaceable;
         }
     }
 
@@ -157,9 +160,15 @@ impl Entry {
         stored.max(1)
     }
 
-    /// Whether the job blocks its group and keeps its key when it is dead.
+    /// Whether the job blocks its group when it is dead.
     pub(super) fn halts(&self) -> bool {
         self.extras.as_ref().is_some_and(|extras| extras.halts) && !planted!(OvertakeADeadJob)
+    }
+
+    /// Whether the job keeps its key when it is dead. A replaceable one does, since a redrive would
+    /// otherwise run its body after a newer one.
+    pub(super) fn keeps_key(&self) -> bool {
+        self.halts() || self.extras.as_ref().is_some_and(|it| it.is_replaceable)
     }
 
     pub(super) fn is_halting(&self) -> bool {
@@ -171,9 +180,11 @@ impl Entry {
         Rank::new(number, self.priority, turn.copied())
     }
 
-    /// When the job dies if it is still waiting; 0 means never.
+    /// When the job dies if it is still waiting; 0 means never. A batch may take any time, and its
+    /// waiters must outlast it.
     pub(super) fn expires(&self) -> LogTime {
-        self.extras.as_ref().map_or(0, |extras| extras.expires)
+        let extras = self.extras.as_ref().filter(|it| it.after.is_empty());
+        extras.map_or(0, |extras| extras.expires)
     }
 
     pub(super) fn failures_and_deaths(&self) -> (u64, u64) {

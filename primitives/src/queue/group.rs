@@ -57,6 +57,10 @@ impl Group {
         self.waiting.is_empty() && self.claimed.is_empty()
     }
 
+    pub(super) fn claims(&self) -> usize {
+        self.claimed.len()
+    }
+
     /// The job that can start now, if any.
     pub(super) fn head(&self) -> Option<JobNumber> {
         self.startable_after(0, 0)

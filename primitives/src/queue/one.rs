@@ -28,8 +28,8 @@ pub(super) struct QueueIndex {
     groups: BTreeMap<String, Group>,
     halted_groups: u64,
     /// Live jobs that wait for a batch.
-    pub(super) held: BTreeSet<JobNumber>,
-    /// Jobs by key, excluding dead jobs unless they halt their group.
+    held: BTreeSet<JobNumber>,
+    /// Jobs by key, excluding dead jobs that have given theirs up.
     keys: BTreeMap<String, JobNumber>,
     /// The jobs of each [`Stage`].
     stages: [BTreeSet<JobNumber>; 4],
@@ -63,7 +63,7 @@ impl QueueIndex {
         if let Some(stage) = entry.status.stage() {
             self.stages[stage as usize].insert(number);
         }
-        let has_key = !entry.key().is_empty() && (!entry.status.is_dead() || entry.halts());
+        let has_key = !entry.key().is_empty() && (!entry.status.is_dead() || entry.keeps_key());
         if has_key && !planted!(ForgetTheKeysOfJobs) {
             self.keys.insert(entry.key().to_owned(), number);
         }
@@ -124,6 +124,10 @@ impl QueueIndex {
     pub(super) fn ordering(&self) -> QueueOrdering {
         let ordering = self.settings.as_ref().and_then(|it| it.ordering);
         ordering.unwrap_or_default()
+    }
+
+    pub(super) fn has_halted_groups(&self) -> bool {
+        self.halted_groups > 0
     }
 
     pub(super) fn obstacles(&self) -> QueueObstacles {
@@ -242,9 +246,16 @@ impl QueueIndex {
         stage: Option<Stage>,
     ) -> impl DoubleEndedIterator<Item = JobNumber> {
         let jobs = stage.map_or(&self.jobs, |stage| &self.stages[stage as usize]);
-        // An inverted range would panic.
-        let range = (Bound::Excluded(after), Bound::Included(up_to.max(after)));
-        jobs.range(range).copied()
+        between(jobs, after, up_to)
+    }
+
+    /// The held jobs with numbers in `(after, up_to]`.
+    pub(super) fn held_between(
+        &self,
+        after: JobNumber,
+        up_to: JobNumber,
+    ) -> impl DoubleEndedIterator<Item = JobNumber> {
+        between(&self.held, after, up_to)
     }
 
     /// The oldest of the jobs that are next in the highest priorities.
@@ -260,4 +271,14 @@ impl QueueIndex {
         }
         oldest
     }
+}
+
+fn between(
+    jobs: &BTreeSet<JobNumber>,
+    after: JobNumber,
+    up_to: JobNumber,
+) -> impl DoubleEndedIterator<Item = JobNumber> {
+    // An inverted range would panic.
+    let range = (Bound::Excluded(after), Bound::Included(up_to.max(after)));
+    jobs.range(range).copied()
 }

@@ -6,7 +6,7 @@
 
 use conclave_core::{ids::LogTime, planted};
 use conclave_proto::internal::{
-    Job, JobState,
+    Job, JobState, NewJob,
     job_state::{Restart, State},
 };
 use prost::Message as _;
@@ -20,6 +20,11 @@ use super::{
 };
 
 impl Commands<'_, '_> {
+    /// Whether `new` takes the key of this job, which has finished and only retains it.
+    pub(super) fn is_superseded(&self, number: JobNumber, new: &NewJob) -> bool {
+        new.replace && matches!(Status::of(&self.state(number)), Status::Done(_))
+    }
+
     /// Gives an unfinished job the contents of `new`. Fails before it writes.
     pub(super) fn replace(
         &mut self,
@@ -35,11 +40,6 @@ impl Commands<'_, '_> {
             priority: old.priority,
             group: old.group,
             put_ms: old.put_ms,
-            expires_ms: if old.after.is_empty() {
-                new.expires_ms
-            } else {
-                0
-            },
             after: old.after,
             halt_on_dead: old.halt_on_dead,
             group_concurrency: old.group_concurrency,

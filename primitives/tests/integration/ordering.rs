@@ -313,6 +313,40 @@ fn a_purge_deletes_a_waiter_before_its_batch() {
 }
 
 #[test]
+fn a_replacement_leaves_no_dead_job_whose_redrive_would_undo_it() {
+    let mut driver = Driver::at_version(6);
+    driver.queue(put([replacing("old")])).unwrap();
+    let taken = take(&mut driver, 1);
+    bury(&mut driver, &taken[0]);
+    driver.queue(put([replacing("new")])).unwrap();
+    let taken = take(&mut driver, 9);
+    assert_eq!(taken[0].job.as_ref().unwrap().body, "new");
+    ack(&mut driver, &taken);
+    assert_eq!(driver.job(1), None);
+}
+
+#[test]
+fn a_replacement_takes_the_room_of_a_retained_key() {
+    let mut driver = Driver::at_version(6);
+    let settings = Queue {
+        jobs_max: Some(1),
+        ..Queue::default()
+    };
+    driver.queue(configure(settings)).unwrap();
+    let retained = NewJob {
+        key_kept_ms: 1_000,
+        ..replacing("old")
+    };
+    driver.queue(put([retained])).unwrap();
+    let taken = take(&mut driver, 1);
+    ack(&mut driver, &taken);
+    let full = Err(Rejection::Full(QUEUE.to_owned()));
+    assert_eq!(driver.queue(put([replacing("new"), job()])), full);
+    driver.queue(put([replacing("new")])).unwrap();
+    assert_eq!(take(&mut driver, 1)[0].number, 2);
+}
+
+#[test]
 fn a_held_job_does_not_expire_after_it_is_replaced() {
     let mut driver = Driver::at_version(6);
     let settings = Queue {

@@ -144,6 +144,10 @@ fn total(mut queues: Vec<QueueInfo>) -> Option<QueueInfo> {
         total.totals.dead += queue.totals.dead;
         total.totals.cancelled += queue.totals.cancelled;
         total.waits += queue.waits;
+        let sum = total.settings.obstacles.get_or_insert_default();
+        let obstacles = queue.settings.obstacles.unwrap_or_default();
+        sum.held += obstacles.held;
+        sum.halted_groups += obstacles.halted_groups;
         total.oldest_ready_ms = total.oldest_ready_ms.max(queue.oldest_ready_ms);
     }
     Some(total)

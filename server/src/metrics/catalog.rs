@@ -22,6 +22,8 @@ catalog! {
     WATCHED = gauge "conclave_watched_sessions" "Sessions followed by event streams.";
     SLOW_READERS = counter "conclave_slow_readers_total"
         "Event streams disconnected because they were read too slowly.";
+    ASSERTION_FAILURES = counter "conclave_assertion_failures_total"
+        "Grants and claims withheld because they would break an invariant.";
     WATCHERS = gauge "conclave_watchers" "Key watchers on this member.";
     WATCHERS_BEHIND = gauge "conclave_watchers_behind"
         "Watchers that are catching up or have slow readers.";

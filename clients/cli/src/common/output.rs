@@ -106,10 +106,15 @@ pub(crate) fn session_value(id: i64) -> Value {
     }
 }
 
+/// Includes Unicode's line separators, and the characters that reorder the text after them.
+fn is_control(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
 /// Replaces control characters so that a terminal does not interpret them.
 pub(crate) fn plain(text: &str) -> String {
     text.chars()
-        .map(|c| if c.is_control() { '\u{fffd}' } else { c })
+        .map(|c| if is_control(c) { '\u{fffd}' } else { c })
         .collect()
 }
 
@@ -141,7 +146,7 @@ pub(crate) fn shown(bytes: &[u8]) -> String {
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {
             match c {
-                c if c.is_control() => shown.extend(c.escape_default()),
+                c if is_control(c) => shown.extend(c.escape_default()),
                 c => shown.push(c),
             }
         }
@@ -173,5 +178,11 @@ mod tests {
         ];
         let expected = "LOCK    TOKEN\ndeploy  7\na\u{fffd}[2J   12\n配置    3\n";
         assert_eq!(render(&["LOCK", "TOKEN"], &rows), expected);
+    }
+
+    #[test]
+    fn text_can_neither_break_nor_reverse_a_line() {
+        assert_eq!(plain("a\u{2028}b\u{202e}"), "a\u{fffd}b\u{fffd}");
+        assert_eq!(shown("\u{2066}".as_bytes()), r"\u{2066}");
     }
 }

@@ -40,6 +40,7 @@ mod proxy_errors;
 mod queue_command;
 mod queue_merging;
 mod queue_ordering;
+mod queue_ordering_recovery;
 mod queue_policies;
 mod queue_workers;
 mod readiness;

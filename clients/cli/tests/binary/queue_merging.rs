@@ -19,7 +19,7 @@ async fn start(name: &str) -> (Cluster, Queue) {
 }
 
 /// The number of completed calls of a `Queue` method.
-fn calls(cluster: &Cluster, method: &str) -> u64 {
+pub fn calls(cluster: &Cluster, method: &str) -> u64 {
     let metrics = http_get(cluster.ports(0).0, "/metrics").unwrap();
     let name = format!("conclave_requests_total{{method=\"Queue/{method}\"");
     let lines = metrics.lines().filter(|line| line.starts_with(&name));

@@ -7,8 +7,9 @@ use serde_json::{Value, json};
 
 use crate::{
     queue_command::{stats, until},
+    queue_merging::calls,
     queue_policies::{ok, queue},
-    support::{Cluster, http_get},
+    support::{Cluster, http_get, ready},
 };
 
 const TTL: Duration = Duration::from_secs(30);
@@ -44,15 +45,6 @@ async fn prints(cluster: &Cluster, line: &str, texts: &[&str]) {
     assert!(ended.code == 0 && has_all, "{line}: {ended:?}");
 }
 
-/// The number of completed `Queue/Put` calls.
-fn put_calls(cluster: &Cluster) -> u64 {
-    let metrics = http_get(cluster.ports(0).0, "/metrics").unwrap();
-    let name = "conclave_requests_total{method=\"Queue/Put\"";
-    let lines = metrics.lines().filter(|line| line.starts_with(name));
-    let counts = lines.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok());
-    counts.sum()
-}
-
 #[tokio::test]
 async fn a_dead_job_halts_its_group_until_it_is_redriven_or_cancelled() {
     let cluster = Cluster::ready("queue-halt", 1).await;
@@ -83,6 +75,20 @@ async fn a_dead_job_halts_its_group_until_it_is_redriven_or_cancelled() {
     finish(&cluster, "credit", "nack").await;
     ok(&cluster, "cancel 1").await;
     take(&cluster, "debit").await;
+}
+
+#[tokio::test]
+async fn metrics_without_queue_names_sum_halted_groups_and_held_jobs() {
+    let cluster = Cluster::start_with("queue-sums", 1, &["--metrics-queue-names=never"]);
+    ready(cluster.ports(0).0).await;
+    ok(&cluster, "create --halt-on-dead q").await;
+    ok(&cluster, "put q x --group g --batch b").await;
+    ok(&cluster, "put a x --after b").await;
+    ok(&cluster, "put z x --after b").await;
+    finish(&cluster, "x", "nack --dead").await;
+    let metrics = http_get(cluster.ports(0).0, "/metrics").unwrap();
+    assert!(metrics.contains("conclave_queue_halted_groups{queue=\"\"} 1\n"));
+    assert!(metrics.contains("conclave_queue_held_jobs{queue=\"\"} 2\n"));
 }
 
 #[tokio::test]
@@ -270,11 +276,11 @@ async fn merged_puts_keep_their_attempts_and_jobs_of_batches_are_not_merged() {
     let jobs = session.queue("q");
     let member = || jobs.put(NewJob::new("x").batch("b"));
     tokio::try_join!(member(), member(), member()).unwrap();
-    assert_eq!(put_calls(&cluster), 3);
+    assert_eq!(calls(&cluster, "Put"), 3);
 
     let limited = |max| jobs.put(NewJob::new("x").attempts(max));
     let puts = tokio::try_join!(limited(0), limited(0), limited(7)).unwrap();
-    assert_eq!(put_calls(&cluster), 4);
+    assert_eq!(calls(&cluster, "Put"), 4);
     for (put, max) in [(puts.1, 0), (puts.2, 7)] {
         let info = client.queues().job(put.number).await.unwrap();
         assert_eq!(info.unwrap().job.unwrap().attempts_max, max);

@@ -137,7 +137,7 @@ fn maintenance(endpoint: &str) -> MaintenanceClient<Channel> {
     MaintenanceClient::new(channel.connect_lazy())
 }
 
-async fn make_leader(cluster: &Cluster, node: usize) {
+pub async fn make_leader(cluster: &Cluster, node: usize) {
     eventually("another leader", || async {
         let leader = cluster.leader().await;
         if leader == node {
@@ -158,7 +158,7 @@ async fn make_leader(cluster: &Cluster, node: usize) {
 }
 
 /// Asserts that all servers are running, ready and in the same state.
-async fn assert_equal(cluster: &mut Cluster) {
+pub async fn assert_equal(cluster: &mut Cluster) {
     let found = cluster.client().kv().get("any").await.unwrap();
     let mut hashes = Vec::new();
     for (node, endpoint) in cluster.endpoints().iter().enumerate() {
@@ -413,7 +413,7 @@ async fn a_member_that_never_started_does_not_hold_the_upgrade_back() {
     .await;
 }
 
-const UNFINISHED: &str = "UPGRADE_UNFINISHED";
+pub const UNFINISHED: &str = "UPGRADE_UNFINISHED";
 
 /// Asserts that a server rejects shared locks, sets and barriers. It is made the leader, since
 /// clients move there. Returns its client, and an exclusive lock with this name.

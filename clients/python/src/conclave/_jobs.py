@@ -27,7 +27,12 @@ RESULT_BYTES_MAX = 64 * 1024
 
 
 class JobOptions(TypedDict, total=False):
-    """The keyword arguments for a new job. Times are in seconds."""
+    """The keyword arguments for a new job. Times are in seconds.
+
+    `delay`, `due` and `priority` say when it runs, and `attempts` and `attempt_timeout` limit its
+    runs. Jobs of one `group` start in order. A `key` drops duplicates, or with `replace` keeps the
+    latest. A job with `after` waits for all jobs that have that `batch`.
+    """
 
     headers: Mapping[str, str]
     priority: int
@@ -53,8 +58,8 @@ class JobOptions(TypedDict, total=False):
     replace: bool
     """The job with this `key` gets the new body, headers, delay and options, and new attempts.
 
-    It keeps its number, group and priority. If it is claimed, it runs again however that claim
-    ends. Not with `after`.
+    It keeps its number, group and priority, and its key even when it is dead. If it is claimed, it
+    runs again however that claim ends. Not with `after`.
     """
     attempts: int
     """The limit of attempts; by default the queue's setting."""
@@ -66,7 +71,7 @@ class NewJob:
     def __init__(self, queue: str, body: Data, **options: Unpack[JobOptions]) -> None:
         if unknown := options.keys() - JobOptions.__annotations__.keys():
             raise TypeError(f"unknown job options: {', '.join(sorted(unknown))}")
-        after = options.get("after") or ()
+        after = options.get("after")
         self._encoded = present(
             queue=queue,
             body=encode(body),
@@ -81,7 +86,7 @@ class NewJob:
             result_kept_ms=millis(options.get("keep_result")),
             # Defaults are omitted, since an old member rejects these fields whatever their value.
             batch=options.get("batch") or None,
-            after=([after] if isinstance(after, str) else list(after)) or None,
+            after=([after] if isinstance(after, str) else list(after or ())) or None,
             replace=options.get("replace") or None,
             attempts_max=options.get("attempts") or None,
         )

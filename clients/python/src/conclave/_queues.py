@@ -78,7 +78,7 @@ class Queue(Remote):
     async def put(
         self, body: Data, *, guard: Fence | None = None, **options: Unpack[JobOptions]
     ) -> int:
-        """Enqueues a job exactly once, and returns its number."""
+        """Enqueues a job exactly once, and returns its number. See `JobOptions`."""
         job = NewJob(self.name, body, **options)
         if guard is not None or not job._is_mergeable:
             return (await put_jobs(self._engine, [job], guard))[0]

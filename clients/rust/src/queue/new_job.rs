@@ -65,8 +65,8 @@ impl NewJob {
     }
 
     /// Sets a deduplication key: while a job with this key is neither completed nor dead, no other
-    /// is enqueued, and the call returns that job's number. A dead job that halts its group keeps
-    /// its key. At most 1,024 bytes.
+    /// is enqueued, and the call returns that job's number. A dead job keeps its key if it halts
+    /// its group or was put with [`NewJob::replace`]. At most 1,024 bytes.
     pub fn key(mut self, key: impl Into<String>) -> NewJob {
         self.0.key = key.into();
         self

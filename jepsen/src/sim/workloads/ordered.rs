@@ -12,7 +12,7 @@ use conclave_proto::internal::{
 };
 
 use crate::{
-    checkers::ordering::{Listed, Ordering},
+    checkers::ordering::{Listed, OrderChecker, concurrency},
     sim::{
         context::{CallBody, CallInfo, Reply, SimContext},
         link::Pending,
@@ -32,7 +32,7 @@ pub(crate) struct OrderedClient {
     is_set_up: bool,
     must_list: bool,
     claims: Vec<JobClaim>,
-    checker: Ordering,
+    checker: OrderChecker,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -51,7 +51,7 @@ impl OrderedClient {
             is_set_up: false,
             must_list: false,
             claims: Vec::new(),
-            checker: Ordering::new(halts, concurrency(halts)),
+            checker: OrderChecker::new(halts),
         }
     }
 
@@ -183,10 +183,6 @@ impl OrderedClient {
             _ => {}
         }
     }
-}
-
-fn concurrency(halts: bool) -> u32 {
-    if halts { 1 } else { 2 }
 }
 
 fn listed(info: JobInfo) -> Listed {

@@ -15,10 +15,13 @@ use conclave_core::{
 };
 
 use super::{Contenders, QueueChanges, RemovedContender};
-use crate::contention::{
-    mode::Mode,
-    sets::{self, Set, Standing},
-    ticket::Ticket,
+use crate::{
+    contention::{
+        mode::Mode,
+        sets::{self, Set, Standing},
+        ticket::Ticket,
+    },
+    invariant::holds,
 };
 
 impl Contenders {
@@ -93,6 +96,21 @@ impl Contenders {
         self.permits.get(lock).copied().unwrap_or(0)
     }
 
+    /// Asserts that nobody shares the lock that this exclusive contender is about to get.
+    pub(super) fn is_alone(&self, ticket: &Ticket) -> bool {
+        let is_alone = self.sharing.is_empty() || self.last_sharing(&ticket.lock()).is_none();
+        let token = ticket.waiter.revision;
+        holds(is_alone, "an exclusive holder is the only holder", token)
+    }
+
+    /// Asserts that the contender at the front shares the lock that this one is about to share.
+    fn is_shareable(&self, ticket: &Ticket) -> bool {
+        let first = self.first(&ticket.lock());
+        let is_shared = first.is_some_and(|first| self.mode(first).is_shared());
+        let token = ticket.waiter.revision;
+        holds(is_shared, "only shared holders share a lock", token)
+    }
+
     /// Admits the next contender if it is shared and fits. Returns its token.
     fn admit_next(&mut self, lock: &Bytes) -> Option<Revision> {
         let fits = |next: &&Ticket| self.mode(next).fits_behind(self.permits_taken(lock));
@@ -102,7 +120,7 @@ impl Contenders {
             None if planted!(ShareWithAWriter) => self.queue(lock).take(2).find(fits),
             None => self.first(lock).filter(fits),
         };
-        let next = next?.clone();
+        let next = next.filter(|next| self.is_shareable(next))?.clone();
         let (token, permits) = (next.waiter.revision, self.mode(&next).permits());
         if permits != 0 {
             *self.permits.entry(lock.clone()).or_default() += u64::from(permits);
@@ -139,7 +157,9 @@ impl Contenders {
         let needed = planted!(GrantPartOfASet, 1, set.members.len());
         let is_complete = set.standing == Standing::Waits
             && set.tickets().take(needed).all(|it| self.is_admitted(it));
-        let first = is_complete.then(|| set.first().clone())?;
+        let may_hold = |(ticket, mode): &(Ticket, Mode)| mode.is_shared() || self.is_alone(ticket);
+        let is_granted = is_complete && set.members.iter().all(may_hold);
+        let first = is_granted.then(|| set.first().clone())?;
         self.sets.set_standing(token, Standing::Holds);
         let wait = self.tickets.get(&first).and_then(|kind| kind.end());
         self.stop_wait(&first, wait);
@@ -214,5 +234,43 @@ impl Contenders {
         for lock in locks {
             self.advance(&lock, &mut Vec::new());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{contention::value::ContenderKind, invariant_failures};
+
+    const LOCK: Bytes = Bytes::from_static(b"l");
+
+    fn ticket(token: Revision) -> Ticket {
+        Ticket::new(format!("l/{token}").into(), &LOCK, token)
+    }
+
+    /// An index with one exclusive contender, whose token is 5.
+    fn contenders() -> Contenders {
+        let mut contenders = Contenders::default();
+        let kind = ContenderKind::Contends(None);
+        contenders.tickets.insert(ticket(5), kind);
+        contenders
+    }
+
+    fn granted(mut contenders: Contenders, before: Revision) -> Vec<Ticket> {
+        let mut granted = Vec::new();
+        contenders.grant(&LOCK, Some(&ticket(before)), &mut granted);
+        granted
+    }
+
+    #[test]
+    fn a_corrupt_index_withholds_the_grant_without_a_panic() {
+        assert_eq!(granted(contenders(), 4), [ticket(5)]);
+        let failures = invariant_failures();
+        assert_eq!(granted(contenders(), 6), []);
+        let mut shared = contenders();
+        shared.sharing.insert(ticket(4), 0);
+        assert_eq!(granted(shared, 4), []);
+        assert!(!contenders().is_shareable(&ticket(6)));
+        assert!(invariant_failures() >= failures + 3);
     }
 }

@@ -78,7 +78,7 @@ impl Job {
         }
     }
 
-    /// Whether it blocks its group and holds its key.
+    /// Whether it blocks its group.
     fn counts(&self) -> bool {
         self.status != Status::Dead || self.halts
     }
@@ -107,7 +107,8 @@ impl Model {
     }
 
     fn holder(&self, key: &str) -> Option<usize> {
-        let holds = |job: &Job| !key.is_empty() && job.new.key == key && job.counts();
+        let keeps_key = |job: &Job| job.counts() || job.new.replace;
+        let holds = |job: &Job| !key.is_empty() && job.new.key == key && keeps_key(job);
         self.jobs.iter().position(holds)
     }
 
@@ -127,6 +128,7 @@ impl Model {
         let job = &mut self.jobs[at];
         if new.replace {
             (job.new.body, job.new.attempts_max) = (new.body.clone(), new.attempts_max);
+            job.new.replace = true;
             match &mut job.status {
                 Status::Claimed { is_replaced, .. } => *is_replaced = true,
                 _ => job.restart(),

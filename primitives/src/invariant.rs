@@ -1,0 +1,35 @@
+//! Assertions that also run in release builds, before a lock is granted or a job is claimed.
+//!
+//! A panic while applying would stop every member, and again at each replay of the log. So a failed
+//! assertion is reported, and its caller withholds that one grant or claim.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use conclave_core::plant;
+
+static FAILURES: AtomicU64 = AtomicU64::new(0);
+
+/// How many assertions have failed in this process. Anything but 0 is a bug in Conclave.
+pub fn invariant_failures() -> u64 {
+    FAILURES.load(Ordering::Relaxed)
+}
+
+/// Returns whether the grant or claim may proceed. `subject` is its token or job number.
+///
+/// # Panics
+/// In debug builds if `is_true` is false, so that every test detects it.
+pub(crate) fn holds(is_true: bool, invariant: &'static str, subject: u64) -> bool {
+    // A planted bug must reach the checker that it validates.
+    if is_true || plant::is_any_chosen() {
+        return true;
+    }
+    let failures = FAILURES.fetch_add(1, Ordering::Relaxed) + 1;
+    // Clients retry, so the same assertion can fail very often.
+    if failures.is_power_of_two() {
+        tracing::error!(invariant, subject, failures, "bug: an assertion failed");
+    }
+    // This crate's unit tests observe what release builds do.
+    #[cfg(not(test))]
+    debug_assert!(is_true, "{subject}: {invariant}");
+    false
+}

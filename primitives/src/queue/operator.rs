@@ -1,0 +1,232 @@
+//! The commands with which operators reschedule, redrive, cancel and purge jobs.
+
+use conclave_core::{ids::LogTime, limits, planted};
+use conclave_proto::internal::{
+    FinishedJob, JobState, QueueDelete, QueuePurge, QueueRedrive, QueueReschedule, job_state::State,
+};
+
+use super::{
+    Rejection, Reply,
+    batches::Exit,
+    commands::{Commands, Growth, after, or},
+    index::JobNumber,
+    one::QueueIndex,
+    replace::restarted,
+    status::{Stage, Status},
+    stored,
+};
+use crate::name::validate_name;
+
+/// The order in which a step visits a queue's jobs.
+#[derive(Clone, Copy)]
+enum Order {
+    OldestFirst,
+    NewestFirst,
+}
+
+impl Commands<'_, '_> {
+    /// Returns the rescheduled jobs. A dead job stays dead if another job has taken its key.
+    pub(super) fn reschedule(&mut self, reschedule: QueueReschedule) -> Vec<JobNumber> {
+        let QueueReschedule {
+            numbers,
+            delay_ms,
+            due_ms,
+            claimed,
+        } = reschedule;
+        let mut rescheduled = distinct(numbers);
+        let mut growth = Growth::default();
+        rescheduled.retain(|number| {
+            let found = self.index.find(*number);
+            let may = found.is_some_and(|(_, status)| claimed || !status.is_claimed());
+            may && self.requeue(*number, (delay_ms, due_ms), &mut growth)
+        });
+        rescheduled
+    }
+
+    /// Requeues a job, resetting its attempts if it was dead. Returns whether it succeeded.
+    fn requeue(
+        &mut self,
+        number: JobNumber,
+        (delay_ms, due_ms): (u64, u64),
+        growth: &mut Growth,
+    ) -> bool {
+        let Some((queue, status)) = self.index.find(number) else {
+            return false;
+        };
+        let before = match status {
+            Status::Done(_) => return false,
+            Status::Dead(_) => {
+                let key = self.index.key_of(number);
+                if self
+                    .with_key(queue, key, growth)
+                    .is_some_and(|it| it != number)
+                {
+                    return false;
+                }
+                let key = (queue.to_owned(), key.to_owned());
+                growth.keys.insert(key, number);
+                let JobState {
+                    failures,
+                    deaths,
+                    released,
+                    turn,
+                    ..
+                } = self.state(number);
+                JobState {
+                    failures,
+                    deaths,
+                    released,
+                    turn,
+                    ..JobState::default()
+                }
+            }
+            _ => restarted(self.state(number)),
+        };
+        let state = JobState {
+            state: Some(match (due_ms, delay_ms) {
+                (0, 0) => State::WaitsUntilMs(0),
+                (0, delay_ms) => State::WaitsUntilMs(after(self.context.now(), delay_ms)),
+                (due_ms, _) => State::DueMs(due_ms),
+            }),
+            expires_ms: or(self.expires(queue, delay_ms, due_ms), LogTime::MAX),
+            ..before
+        };
+        self.write(number, &state, None);
+        true
+    }
+
+    /// Requeues some dead jobs of a queue, in one bounded step.
+    pub(super) fn redrive(&mut self, redrive: &QueueRedrive) -> Result<Reply, Rejection> {
+        let mut growth = Growth::default();
+        let which = (redrive.after, redrive.up_to, true);
+        self.step(&redrive.queue, which, Order::OldestFirst, |this, number| {
+            this.requeue(number, (0, 0), &mut growth)
+        })
+    }
+
+    /// Returns the deleted jobs.
+    pub(super) fn delete(&mut self, delete: QueueDelete) -> Vec<JobNumber> {
+        let mut deleted = distinct(delete.numbers);
+        deleted.retain(|number| self.cancel(*number, delete.claimed, true));
+        deleted
+    }
+
+    /// Deletes a job for an operator, a claimed one only if `claimed`. Returns whether it did.
+    fn cancel(&mut self, number: JobNumber, claimed: bool, may_keep: bool) -> bool {
+        let found = self.index.find(number);
+        let Some((_, status)) = found.filter(|(_, status)| claimed || !status.is_claimed()) else {
+            return false;
+        };
+        if status.is_claimed() && planted!(LetACancelledJobRun) {
+            return true;
+        }
+        if status.is_live()
+            && let Some((queue, mut job)) = self.effective_job(number)
+        {
+            if !may_keep {
+                job.result_kept_ms = 0;
+            }
+            // Without this, its worker could not tell the cancellation from an ack.
+            if status.is_claimed() && self.has_policies() {
+                job.result_kept_ms = job.result_kept_ms.max(limits::CANCELLED_CLAIM_KEPT_MS);
+            }
+            self.totals.entry(queue).or_default().cancelled += 1;
+            let end = FinishedJob {
+                cancelled: true,
+                ..FinishedJob::default()
+            };
+            self.keep_finished(number, &job, end);
+        }
+        self.leave_batch(number, Exit::Cancelled);
+        // This writes less than it deletes.
+        self.context.gives_back();
+        self.delete_one(number, &mut Growth::default());
+        true
+    }
+
+    /// Deletes some unclaimed jobs of a queue, in one bounded step. `with_settings` also deletes
+    /// claimed jobs and, after the last step, the queue itself.
+    pub(super) fn purge(&mut self, purge: &QueuePurge) -> Result<Reply, Rejection> {
+        let (after, up_to) = (purge.after, or(purge.up_to, self.newest()));
+        // Retaining so many jobs would evict the results of other queues.
+        let cancel = |this: &mut Self, number| this.cancel(number, purge.with_settings, false);
+        // Jobs run between steps. So delete them before the jobs that hold them back.
+        let index = self.index.queue(&purge.queue);
+        let held = index.filter(|_| !purge.dead_only).into_iter();
+        let held = held.flat_map(|index| index.held_between(after, up_to).rev());
+        let held = held.take(self.step_max());
+        let changed = held.filter(|number| cancel(self, *number)).count();
+        if changed > 0 {
+            return Ok(Reply::Stepped {
+                changed,
+                after,
+                up_to,
+            });
+        }
+        let order = match index.is_some_and(QueueIndex::has_halted_groups) {
+            true => Order::NewestFirst,
+            false => Order::OldestFirst,
+        };
+        let reply = self.step(&purge.queue, (after, up_to, purge.dead_only), order, cancel)?;
+        if let Reply::Stepped { after, up_to, .. } = reply
+            && after == up_to
+            && purge.with_settings
+        {
+            let settings = stored::queue_key(&purge.queue);
+            self.context.records.delete(&settings);
+            self.reset_rate(&purge.queue);
+            self.totals.clear();
+            self.context
+                .records
+                .delete(&stored::totals_key(&purge.queue));
+        }
+        Ok(reply)
+    }
+
+    /// How many jobs one step changes. Leaves time for the other commands of this entry.
+    fn step_max(&self) -> usize {
+        match self.context.is_busy() {
+            true => 1,
+            false => limits::JOBS_PURGED_MAX,
+        }
+    }
+
+    /// Calls `change` on some of a queue's jobs with numbers in `(after, up_to]`, and returns the
+    /// remaining range. An `up_to` of 0 means the newest job across all queues.
+    fn step(
+        &mut self,
+        queue: &str,
+        (after, up_to, dead_only): (JobNumber, JobNumber, bool),
+        order: Order,
+        mut change: impl FnMut(&mut Self, JobNumber) -> bool,
+    ) -> Result<Reply, Rejection> {
+        validate_name(queue).map_err(Rejection::Invalid)?;
+        let up_to = or(up_to, self.newest());
+        let stage = dead_only.then_some(Stage::Dead);
+        let index = self.index.queue(queue).into_iter();
+        let mut jobs = index.flat_map(|index| index.jobs_between(after, up_to, stage));
+        let (mut changed, mut after, mut up_to) = (0, after, up_to);
+        for _ in 0..self.step_max() {
+            let number = match order {
+                Order::NewestFirst => jobs.next_back().inspect(|number| up_to = number - 1),
+                Order::OldestFirst => jobs.next().inspect(|number| after = *number),
+            };
+            let Some(number) = number else { break };
+            changed += usize::from(change(self, number));
+        }
+        if jobs.next().is_none() {
+            after = up_to;
+        }
+        Ok(Reply::Stepped {
+            changed,
+            after,
+            up_to,
+        })
+    }
+}
+
+fn distinct(mut numbers: Vec<JobNumber>) -> Vec<JobNumber> {
+    numbers.sort_unstable();
+    numbers.dedup();
+    numbers
+}
