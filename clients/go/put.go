@@ -44,7 +44,7 @@ type NewJob struct {
 	After []string
 	// Replace gives the job that has this Key the new body, headers, delay and options, and starts
 	// its attempts anew. It keeps its number, group and priority. If it is claimed, it runs again
-	// however that claim ends. Not with After.
+	// however that claim ends. If it dies, it keeps its key until the next Replace. Not with After.
 	Replace bool
 	// Attempts limits the job's attempts. The default is the queue's.
 	Attempts uint32

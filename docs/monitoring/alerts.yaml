@@ -71,7 +71,7 @@ groups:
       - alert: ConclaveAssertionFailed
         expr: conclave_assertion_failures_total > 0
         annotations:
-          summary: "{{ $labels.instance }} has withheld a lock or job because of a bug"
+          summary: "{{ $labels.instance }} has detected a bug in its locks or jobs"
       - alert: ConclaveCertificateEnds
         expr: conclave_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         annotations:

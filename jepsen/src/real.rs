@@ -392,8 +392,11 @@ fn conclude(
         faults.join(" ")
     ));
     let mut missing = report.tally.missing();
-    let ordering = (options.workers > 0).then_some(ordered::OPERATION);
-    missing.extend(world.missing(&[&REQUIRED, ordering.as_slice()].concat()));
+    let mut required = REQUIRED.to_vec();
+    if options.workers > 0 {
+        required.extend(ordered::REQUIRED);
+    }
+    missing.extend(world.missing(&required));
     if let Some(violation) = &report.violation {
         say(&format!(
             "violation seed={seed} checker={} {}\nhistory, logs and data: {}\n",

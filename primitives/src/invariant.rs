@@ -1,7 +1,8 @@
-//! Assertions that also run in release builds, before a lock is granted or a job is claimed.
+//! Assertions that also run in release builds, whenever a lock is granted or a job is claimed.
 //!
 //! A panic while applying would stop every member, and again at each replay of the log. So a failed
-//! assertion is reported, and its caller withholds that one grant or claim.
+//! assertion is only logged and counted. A claim is checked before it is written, and withheld. A
+//! grant follows from the order of keys, which is already decided, so it stands.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -14,11 +15,11 @@ pub fn invariant_failures() -> u64 {
     FAILURES.load(Ordering::Relaxed)
 }
 
-/// Returns whether the grant or claim may proceed. `subject` is its token or job number.
+/// Reports a violated invariant, and then returns `false`. `subject` is a token or job number.
 ///
 /// # Panics
 /// In debug builds if `is_true` is false, so that every test detects it.
-pub(crate) fn holds(is_true: bool, invariant: &'static str, subject: u64) -> bool {
+pub(crate) fn check(is_true: bool, invariant: &'static str, subject: u64) -> bool {
     // A planted bug must reach the checker that it validates.
     if is_true || plant::is_any_chosen() {
         return true;

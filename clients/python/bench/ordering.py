@@ -82,13 +82,14 @@ def probing(endpoints: list[str], label: str) -> Iterator[None]:
         process.join()
 
 
-def claim_cost(member: Member, groups: int) -> None:
+def claim_cost(member: Member, other: Member, groups: int) -> None:
+    """Measures at the `other` member, since JSON takes most of the first one's time."""
     queue, jobs = f"groups-{groups}", 100_000
     member.make_fair(queue)
     member.put({"queue": queue, "group": str(n % groups)} for n in range(2 * jobs))
-    before = member.cpu_seconds()
+    before = other.cpu_seconds()
     member.complete(queue, jobs, per_call=100)
-    micros = (member.cpu_seconds() - before) / jobs * 1e6
+    micros = (other.cpu_seconds() - before) / jobs * 1e6
     print(f"a member's CPU time per claim and ack with {groups} groups: {micros:.1f} µs")
     member.complete(queue, jobs, per_call=JOBS_PER_PUT)
 
@@ -117,7 +118,7 @@ def main() -> None:
     endpoints = sys.argv[1].split(",")
     member = Member(endpoints[0])
     for groups in (1_000, 100_000):
-        claim_cost(member, groups)
+        claim_cost(member, Member(endpoints[1]), groups)
     fan_in(member, endpoints)
     fairness(member)
 

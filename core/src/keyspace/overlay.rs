@@ -78,19 +78,23 @@ impl<'a> Overlay<'a> {
     ///
     /// Panics if the key is empty.
     pub fn put(&mut self, key: Bytes, value: Bytes, lease: Option<SessionId>) {
+        self.put_slices(&key, &value, lease);
+    }
+
+    /// Like [`Overlay::put`], which copies its arguments too.
+    pub fn put_slices(&mut self, key: &[u8], value: &[u8], lease: Option<SessionId>) {
         assert!(!key.is_empty(), "key must not be empty");
         let revision = self.revision();
-        let before = self.get(&key).cloned();
-        let own = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
+        let before = self.get(key).cloned();
         let key = before
             .as_ref()
-            .map_or_else(|| own(&key), |record| record.key.clone());
+            .map_or_else(|| Bytes::copy_from_slice(key), |record| record.key.clone());
         let (create_revision, version) = before.as_ref().map_or((revision, 0), |record| {
             (record.create_revision, record.version)
         });
         let after = Record {
             key: key.clone(),
-            value: own(&value),
+            value: Bytes::copy_from_slice(value),
             create_revision,
             mod_revision: revision,
             version: version + 1,
@@ -101,11 +105,14 @@ impl<'a> Overlay<'a> {
 
     /// Deletes a key. Returns whether it existed.
     pub fn delete(&mut self, key: &[u8]) -> bool {
-        let Some(record) = self.get(key).cloned() else {
-            return false;
-        };
+        self.remove(key).is_some()
+    }
+
+    /// Like [`Overlay::delete`], but returns the deleted record.
+    pub fn remove(&mut self, key: &[u8]) -> Option<&Record> {
+        let record = self.get(key)?.clone();
         self.write(record.key.clone(), Some(record), None);
-        true
+        self.changes.last()?.before.as_ref()
     }
 
     /// Deletes records that [`Self::range`] returned. There may be millions of them.

@@ -15,8 +15,10 @@ use crate::{
     rng::Rng,
 };
 
-/// The name of a checked listing in a run's summary.
-pub(crate) const OPERATION: &str = "ordering";
+/// The listings that a run must have checked: one with a dead job, and one with a held job.
+pub(crate) const REQUIRED: [&str; 2] = [DEAD, HELD];
+const DEAD: &str = "list-dead";
+const HELD: &str = "list-held";
 const TTL: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(10);
 /// Keeps the whole queue within one listing.
@@ -148,7 +150,12 @@ impl Caller {
         if let Ok(jobs) = self.client.queues().jobs_after(&self.name, 0, false).await {
             let jobs = Vec::from_iter(jobs.into_iter().map(listed));
             self.world.note(self.checker.check(&jobs, self.writes));
-            self.world.completed(OPERATION, "ok", Completion::Ok);
+            if jobs.iter().any(|job| job.is_dead) {
+                self.world.completed(DEAD, "ok", Completion::Ok);
+            }
+            if jobs.iter().any(|job| job.is_held) {
+                self.world.completed(HELD, "ok", Completion::Ok);
+            }
         }
     }
 }

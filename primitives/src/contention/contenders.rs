@@ -31,7 +31,7 @@ use super::{
     ticket::Ticket,
     value::{self, ContenderKind},
 };
-use crate::{invariant::holds, name};
+use crate::{invariant, name};
 
 /// The index of all contenders.
 #[derive(Debug, Default, PartialEq)]
@@ -198,9 +198,8 @@ impl Contenders {
             return;
         };
         let is_in_order = before.is_none_or(|before| *before <= first);
-        if !holds(is_in_order, "tokens increase", first.waiter.revision) || !self.is_alone(&first) {
-            return;
-        }
+        invariant::check(is_in_order, "tokens increase", first.waiter.revision);
+        self.check_alone(&first);
         self.stop_wait(&first, wait);
         let second = planted!(GrantSecond, self.queue(lock).nth(1).cloned(), None);
         let holder = second.unwrap_or(first);

@@ -24,7 +24,10 @@ use super::{
     status::Status,
     stored,
 };
-use crate::{invariant::holds, name::validate_name};
+use crate::{invariant::check, name::validate_name};
+
+/// How long a queue pauses when its next job is withheld, so that workers do not spin.
+const WITHHELD_PAUSE_MS: u64 = 1_000;
 
 impl Commands<'_, '_> {
     /// Claims ready jobs, or starts waiting for some.
@@ -45,6 +48,7 @@ impl Commands<'_, '_> {
         // Jobs that are ready now may belong to requests that have waited longer.
         if is_try || !index.is_some_and(QueueIndex::has_deliverable_jobs) {
             let taken = self.claim_ready(&take.queue, session, take.max, take.timeout_ms);
+            let taken = taken.unwrap_or_default();
             if !taken.is_empty() || is_try {
                 return Ok(Outcome::Done(Reply::Taken(taken)));
             }
@@ -80,9 +84,7 @@ impl Commands<'_, '_> {
     /// its work budget or the rate limit is reached, throttles the queue and returns `None`.
     pub(super) fn hand_over(&mut self, queue: &str, wait: Revision) -> Option<Vec<Taken>> {
         if let Some(until) = self.throttle_deadline(queue) {
-            let until = until.to_be_bytes().to_vec();
-            let key = stored::throttle_key(queue);
-            self.context.records.put(key, until.into(), None);
+            self.throttle(queue, until);
             return None;
         }
         let wait = self.context.view().records.get(&stored::wait_key(wait));
@@ -91,9 +93,17 @@ impl Commands<'_, '_> {
             max, timeout_ms, ..
         } = stored::wait(wait);
         let session = wait.lease.unwrap_or(SessionId(0));
-        let taken = self.claim_ready(queue, session, max, timeout_ms);
+        let Some(taken) = self.claim_ready(queue, session, max, timeout_ms) else {
+            self.throttle(queue, after(self.context.now(), WITHHELD_PAUSE_MS));
+            return None;
+        };
         self.context.records.delete(&wait.key);
         Some(taken)
+    }
+
+    fn throttle(&mut self, queue: &str, until: LogTime) {
+        let (key, until) = (stored::throttle_key(queue), until.to_be_bytes());
+        self.context.records.put_slices(&key, &until, None);
     }
 
     fn throttle_deadline(&self, queue: &str) -> Option<LogTime> {
@@ -104,23 +114,24 @@ impl Commands<'_, '_> {
         }
     }
 
+    /// Claims the next jobs. `None` if the first one fails an assertion.
     fn claim_ready(
         &mut self,
         queue: &str,
         session: SessionId,
         max: u32,
         timeout_ms: u64,
-    ) -> Vec<Taken> {
+    ) -> Option<Vec<Taken>> {
         let Some(index) = self.index.queue(queue).filter(|index| !index.is_paused()) else {
-            return Vec::new();
+            return Some(Vec::new());
         };
         // Only turns need the newest number.
         let newest = index.ordering().fair().then(|| self.newest());
         let token = self.context.records.revision();
-        let mut ready = picks(self.index, index, (newest.unwrap_or(0), token));
+        let ready = picks(self.index, index, (newest.unwrap_or(0), token));
         #[cfg(feature = "plants")]
-        let mut ready = {
-            let mut ready: Vec<_> = ready.by_ref().collect();
+        let ready = {
+            let mut ready: Vec<_> = ready.collect();
             if conclave_core::planted!(TakeTheNewestJob) {
                 ready.reverse();
             }
@@ -140,12 +151,12 @@ impl Commands<'_, '_> {
             .min(self.room(session));
         let mut bytes = 0;
         let mut taken = Vec::new();
-        while taken.len() < max
-            && let Some(pick) = ready.next()
-        {
+        for pick in ready.take(max) {
             let number = pick.number;
-            let Some((job, before, size)) = self.claimable(index, number) else {
-                continue;
+            let (job, before, size) = match self.claimable(index, number) {
+                Some(claimable) => claimable,
+                None if taken.is_empty() => return None,
+                None => break,
             };
             bytes += size;
             if bytes > limits::JOBS_TAKEN_BYTES_MAX && !taken.is_empty() {
@@ -163,13 +174,13 @@ impl Commands<'_, '_> {
         if let Some(bucket) = bucket.filter(|_| !taken.is_empty()) {
             self.spend(bucket, queue, taken.len());
         }
-        taken
+        Some(taken)
     }
 
     /// The records and size of a job that the index offers, unless they contradict it.
     fn claimable(&self, queue: &QueueIndex, number: JobNumber) -> Option<(Job, JobState, usize)> {
         let record = self.context.records.get(&stored::job_key(number));
-        holds(record.is_some(), "an indexed job has a record", number);
+        check(record.is_some(), "an indexed job has a record", number);
         let (job, size) = record.map(|it| (stored::job(it), it.value.len()))?;
         let state = self.state(number);
         may_start(number, &job, &state, queue.group(&job.group)).then_some((job, state, size))
@@ -224,13 +235,13 @@ fn may_start(number: JobNumber, job: &Job, state: &JobState, group: Option<&Grou
         .and_then(Group::halted_by)
         .is_some_and(|it| it < number);
     let has_room = group.map_or(0, Group::claims) < job.group_concurrency.max(1) as usize;
-    holds(
+    check(
         status == Status::Ready,
         "a job is due and unclaimed",
         number,
-    ) && holds(is_released, "a held job does not start", number)
-        && holds(!is_halted, "no job overtakes a halting one", number)
-        && holds(has_room, "a group is within its concurrency", number)
+    ) && check(is_released, "a held job does not start", number)
+        && check(!is_halted, "no job overtakes a halting one", number)
+        && check(has_room, "a group is within its concurrency", number)
 }
 
 fn bound(session: SessionId) -> Option<SessionId> {

@@ -150,7 +150,7 @@ impl<'a, 'b> Commands<'a, 'b> {
                 growth.keys.insert(key, newest);
             }
             let job = self.job(job, growth.scheduled_ms);
-            let value = Bytes::from(job.encode_to_vec());
+            let value = job.encode_to_vec();
             // This comes first, since a schedule's timer must fail before it writes.
             let added = i64::from(superseded.is_none());
             self.make_room(&job.queue, (added, value.len() as i64), growth)?;
@@ -162,9 +162,8 @@ impl<'a, 'b> Commands<'a, 'b> {
             if numbers.all.len() > 1 && planted!(PutOnlyTheFirstJob) {
                 continue;
             }
-            self.context
-                .records
-                .put(stored::job_key(newest), value, None);
+            let key = stored::job_key(newest);
+            self.context.records.put_slices(&key, &value, None);
         }
         if self.context.lacks_room()
             && !growth.is_unlimited
@@ -273,12 +272,9 @@ impl<'a, 'b> Commands<'a, 'b> {
     }
 
     pub(super) fn delete_one(&mut self, number: JobNumber, growth: &mut Growth) {
-        let key = stored::job_key(number);
-        let bytes = self
-            .context
-            .records
-            .get(&key)
-            .map_or(0, |job| job.value.len());
+        self.context.records.delete(&stored::state_key(number));
+        let job = self.context.records.remove(&stored::job_key(number));
+        let bytes = job.map_or(0, |job| job.value.len());
         if let Some((queue, _)) = self.index.find(number) {
             growth.add(queue, -1, -(bytes as i64));
             let (failures, deaths) = self.index.failures_and_deaths(number);
@@ -287,8 +283,6 @@ impl<'a, 'b> Commands<'a, 'b> {
             totals.failures += failures;
             totals.deaths += deaths;
         }
-        self.context.records.delete(&stored::state_key(number));
-        self.context.records.delete(&key);
     }
 
     /// Handles a job's log-time or wall-clock timer.
@@ -371,9 +365,8 @@ impl<'a, 'b> Commands<'a, 'b> {
         state: &JobState,
         session: Option<SessionId>,
     ) {
-        let value = state.encode_to_vec().into();
-        let key = stored::state_key(number);
-        self.context.records.put(key, value, session);
+        let (key, value) = (stored::state_key(number), state.encode_to_vec());
+        self.context.records.put_slices(&key, &value, session);
     }
 }
 

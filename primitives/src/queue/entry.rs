@@ -12,6 +12,8 @@ pub(super) struct Entry {
     pub(super) queue: Arc<str>,
     pub(super) priority: i32,
     pub(super) status: Status,
+    /// Whether the job has a key or keeps its result, so that something may outlast its completion.
+    pub(super) may_be_retained: bool,
     /// `None` for most jobs.
     extras: Option<Box<Extras>>,
 }
@@ -76,6 +78,7 @@ impl Rank {
 impl Entry {
     pub(super) fn new(queue: Arc<str>, job: Job, state: Option<&JobState>) -> Self {
         let status = Status::of_new(&job);
+        let may_be_retained = !job.key.is_empty() || job.result_kept_ms != 0;
         let extras = Extras {
             group: job.group.into(),
             key: job.key.into(),
@@ -92,6 +95,7 @@ impl Entry {
             queue,
             priority: job.priority,
             status,
+            may_be_retained,
             extras: (extras != Extras::default()).then(|| Box::new(extras)),
         };
         if let Some(state) = state {

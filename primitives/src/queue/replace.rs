@@ -50,7 +50,7 @@ impl Commands<'_, '_> {
         let value = job.encode_to_vec();
         let more_bytes = value.len() as i64 - old_bytes as i64;
         self.make_room(&job.queue, (0, more_bytes), growth)?;
-        self.context.records.put(key, value.into(), None);
+        self.context.records.put_slices(&key, &value, None);
         let mut state = JobState {
             expires_ms: or(job.expires_ms, LogTime::MAX),
             restart: Some(Restart {

@@ -80,11 +80,21 @@ impl Commands<'_, '_> {
             self.write(number, &restarted(state), None);
             return Ok(());
         }
-        let Some((queue, job)) = self.effective_job(number) else {
+        let Some(entry) = self.index.entry(number) else {
             return Ok(());
         };
         self.leave_batch(number, Exit::Done);
-        self.totals.entry(queue).or_default().done += 1;
+        self.totals.entry(&entry.queue).or_default().done += 1;
+        // Most jobs need not be decoded again.
+        let may_be_retained =
+            entry.may_be_retained || self.index.policy(&entry.queue).result_kept_ms() != 0;
+        let Some((_, job)) = may_be_retained
+            .then(|| self.effective_job(number))
+            .flatten()
+        else {
+            self.delete_one(number, growth);
+            return Ok(());
+        };
         let end = FinishedJob {
             result: ack.result,
             result_dropped: ack.dropped,
@@ -108,10 +118,8 @@ impl Commands<'_, '_> {
             headers: Vec::new(),
             ..job
         };
-        let value = rest.encode_to_vec().into();
-        self.context
-            .records
-            .put(stored::job_key(number), value, None);
+        let (key, value) = (stored::job_key(number), rest.encode_to_vec());
+        self.context.records.put_slices(&key, &value, None);
         self.write(number, &state, None);
         Ok(())
     }

@@ -48,12 +48,21 @@ pub(super) fn queue_key(name: &str) -> Bytes {
     [QUEUES, name.as_bytes()].concat().into()
 }
 
-pub(super) fn job_key(number: u64) -> Bytes {
-    [JOBS, &number.to_be_bytes()].concat().into()
+pub(super) fn job_key(number: u64) -> [u8; JOBS.len() + 8] {
+    numbered(JOBS, number)
 }
 
-pub(super) fn state_key(number: u64) -> Bytes {
-    [STATES, &number.to_be_bytes()].concat().into()
+pub(super) fn state_key(number: u64) -> [u8; STATES.len() + 8] {
+    numbered(STATES, number)
+}
+
+/// A key on the stack, since each job needs about ten of them.
+fn numbered<const LEN: usize>(prefix: &[u8], number: u64) -> [u8; LEN] {
+    let mut key = [0; LEN];
+    let (head, tail) = key.split_at_mut(prefix.len());
+    head.copy_from_slice(prefix);
+    tail.copy_from_slice(&number.to_be_bytes());
+    key
 }
 
 pub(super) fn wait_key(revision: Revision) -> Bytes {

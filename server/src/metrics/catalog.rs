@@ -23,7 +23,7 @@ catalog! {
     SLOW_READERS = counter "conclave_slow_readers_total"
         "Event streams disconnected because they were read too slowly.";
     ASSERTION_FAILURES = counter "conclave_assertion_failures_total"
-        "Grants and claims withheld because they would break an invariant.";
+        "Failed checks of the invariants of grants and claims.";
     WATCHERS = gauge "conclave_watchers" "Key watchers on this member.";
     WATCHERS_BEHIND = gauge "conclave_watchers_behind"
         "Watchers that are catching up or have slow readers.";

@@ -105,16 +105,19 @@ async fn the_order_survives_a_checkpoint_transfer() {
     const FLAGS: &[&str] = &["--snapshot-count=20", "--log-retention-bytes=1000000"];
     let mut cluster = Cluster::start_with("order-transfer", 3, FLAGS);
     let leader = cluster.leader().await;
-    let away = (leader + 1) % 3;
+    let (away, others) = ((leader + 1) % 3, [leader, (leader + 2) % 3]);
     eventually("the new apply version", || is_upgraded(&cluster)).await;
     cluster.kill(away);
     let replaced = prepare(&cluster).await;
     let kv = cluster.client().kv();
     eventually("a compacted log", || async {
         kv.put(Put::new("k", vec![1; 256 << 10])).await.ok()?;
-        let log = cluster.log(leader);
-        let (_, later) = log.split_once("a member will need a checkpoint")?;
-        later.contains("compacted the log").then_some(())
+        let has_compacted = |node| {
+            let log = cluster.log(node);
+            let later = log.split_once("a member will need a checkpoint");
+            later.is_some_and(|(_, later)| later.contains("compacted the log"))
+        };
+        has_compacted(cluster.leader_of(&others).await).then_some(())
     })
     .await;
     cluster.spawn(away);

@@ -39,7 +39,9 @@ const BATCH_THRESHOLD: usize = 256;
 /// The maximum number of timestamps per response.
 const COUNT_MAX: usize = 1_000_000;
 
-type Waiter = oneshot::Sender<Result<u64, Error>>;
+/// The error is boxed because thousands of waiting tasks should fit in the CPU's cache.
+type Response = Result<u64, Box<Error>>;
+type Waiter = oneshot::Sender<Response>;
 
 /// The batching state that all tasks of a client share.
 #[derive(Debug, Default)]
@@ -68,12 +70,12 @@ impl Client {
     /// Shifted right by 18 bits, it is Unix time in milliseconds, if the servers' clocks are
     /// correct. Timestamp order does not depend on the clocks.
     pub async fn timestamp(&self) -> Result<u64, Error> {
-        let answered = self.ask_for_one();
-        answered.await.unwrap_or_else(|_| Err(stopped()))
+        let response = self.ask_for_one().await.map_err(|_| stopped())?;
+        response.map_err(|error| *error)
     }
 
     /// Queues a task for one timestamp. Sends a batch if none is in flight or enough tasks wait.
-    fn ask_for_one(&self) -> oneshot::Receiver<Result<u64, Error>> {
+    fn ask_for_one(&self) -> oneshot::Receiver<Response> {
         let (answer, answered) = oneshot::channel();
         let mut state = self.timestamps.state();
         state.waiting.push(answer);
@@ -135,7 +137,7 @@ impl Timestamps {
                 }
                 Err(error) => {
                     for ask in asks {
-                        ask.send(Err(error.clone())).ok();
+                        ask.send(Err(Box::new(error.clone()))).ok();
                     }
                 }
             }

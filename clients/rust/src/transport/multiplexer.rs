@@ -260,11 +260,11 @@ impl Calls {
     }
 
     fn begin(&self, request: Request, sender: oneshot::Sender<Result<Outcome, Status>>) -> Caller {
+        let bytes = request.encoded_len();
         let mut current = self.line();
         if let Some(line) = &*current {
             let mut state = line.state();
             // A limit on size must not fail other calls along with a large one.
-            let bytes = request.encoded_len();
             if bytes > SHARED_BYTES_MAX && state.bytes + bytes > STREAM_BYTES_MAX {
                 state.end();
             }

@@ -21,7 +21,7 @@ use crate::{
         sets::{self, Set, Standing},
         ticket::Ticket,
     },
-    invariant::holds,
+    invariant,
 };
 
 impl Contenders {
@@ -97,18 +97,18 @@ impl Contenders {
     }
 
     /// Asserts that nobody shares the lock that this exclusive contender is about to get.
-    pub(super) fn is_alone(&self, ticket: &Ticket) -> bool {
+    pub(super) fn check_alone(&self, ticket: &Ticket) {
         let is_alone = self.sharing.is_empty() || self.last_sharing(&ticket.lock()).is_none();
         let token = ticket.waiter.revision;
-        holds(is_alone, "an exclusive holder is the only holder", token)
+        invariant::check(is_alone, "an exclusive holder is the only holder", token);
     }
 
     /// Asserts that the contender at the front shares the lock that this one is about to share.
-    fn is_shareable(&self, ticket: &Ticket) -> bool {
+    fn check_shareable(&self, ticket: &Ticket) {
         let first = self.first(&ticket.lock());
         let is_shared = first.is_some_and(|first| self.mode(first).is_shared());
         let token = ticket.waiter.revision;
-        holds(is_shared, "only shared holders share a lock", token)
+        invariant::check(is_shared, "only shared holders share a lock", token);
     }
 
     /// Admits the next contender if it is shared and fits. Returns its token.
@@ -120,7 +120,8 @@ impl Contenders {
             None if planted!(ShareWithAWriter) => self.queue(lock).take(2).find(fits),
             None => self.first(lock).filter(fits),
         };
-        let next = next.filter(|next| self.is_shareable(next))?.clone();
+        let next = next?.clone();
+        self.check_shareable(&next);
         let (token, permits) = (next.waiter.revision, self.mode(&next).permits());
         if permits != 0 {
             *self.permits.entry(lock.clone()).or_default() += u64::from(permits);
@@ -157,9 +158,10 @@ impl Contenders {
         let needed = planted!(GrantPartOfASet, 1, set.members.len());
         let is_complete = set.standing == Standing::Waits
             && set.tickets().take(needed).all(|it| self.is_admitted(it));
-        let may_hold = |(ticket, mode): &(Ticket, Mode)| mode.is_shared() || self.is_alone(ticket);
-        let is_granted = is_complete && set.members.iter().all(may_hold);
-        let first = is_granted.then(|| set.first().clone())?;
+        let first = is_complete.then(|| set.first().clone())?;
+        for (ticket, _) in set.members.iter().filter(|(_, mode)| !mode.is_shared()) {
+            self.check_alone(ticket);
+        }
         self.sets.set_standing(token, Standing::Holds);
         let wait = self.tickets.get(&first).and_then(|kind| kind.end());
         self.stop_wait(&first, wait);
@@ -256,21 +258,19 @@ mod tests {
         contenders
     }
 
-    fn granted(mut contenders: Contenders, before: Revision) -> Vec<Ticket> {
-        let mut granted = Vec::new();
-        contenders.grant(&LOCK, Some(&ticket(before)), &mut granted);
-        granted
+    /// Other tests may add to the count.
+    fn assert_reported(action: impl FnOnce()) {
+        let before = invariant_failures();
+        action();
+        assert!(invariant_failures() > before);
     }
 
     #[test]
-    fn a_corrupt_index_withholds_the_grant_without_a_panic() {
-        assert_eq!(granted(contenders(), 4), [ticket(5)]);
-        let failures = invariant_failures();
-        assert_eq!(granted(contenders(), 6), []);
+    fn a_corrupt_index_is_reported_without_a_panic() {
+        assert_reported(|| contenders().grant(&LOCK, Some(&ticket(6)), &mut Vec::new()));
         let mut shared = contenders();
         shared.sharing.insert(ticket(4), 0);
-        assert_eq!(granted(shared, 4), []);
-        assert!(!contenders().is_shareable(&ticket(6)));
-        assert!(invariant_failures() >= failures + 3);
+        assert_reported(|| shared.grant(&LOCK, None, &mut Vec::new()));
+        assert_reported(|| contenders().check_shareable(&ticket(6)));
     }
 }

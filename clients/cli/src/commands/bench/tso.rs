@@ -54,7 +54,8 @@ async fn request_timestamps(client: Client, tally: Rc<RunStats>, highest: Rc<Cel
             Err(_) if tally.is_over() => return,
             Err(error) => {
                 tally.failed(&error);
-                sleep(ERROR_BACKOFF).await;
+                // Inline, the timer would enlarge every task, and cache misses dominate here.
+                Box::pin(sleep(ERROR_BACKOFF)).await;
             }
         }
     }

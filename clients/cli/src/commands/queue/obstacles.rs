@@ -23,7 +23,12 @@ impl Obstacles {
     /// Makes no call for a queue without halted groups or held jobs. Finds none if a call fails,
     /// since the queue's counts are still worth showing.
     pub(super) async fn find(queues: &QueueAdmin, queue: &QueueInfo) -> Obstacles {
-        Obstacles::list(queues, queue).await.unwrap_or_default()
+        Obstacles::list(queues, queue)
+            .await
+            .unwrap_or_else(|error| {
+                output::report_line(&format!("cannot list the halted and held jobs: {error}"));
+                Obstacles::default()
+            })
     }
 
     async fn list(queues: &QueueAdmin, queue: &QueueInfo) -> Result<Obstacles, Error> {

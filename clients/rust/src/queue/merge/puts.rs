@@ -1,7 +1,7 @@
 //! Merges small puts whose results do not depend on the other jobs of their call.
 
 use std::{
-    slice,
+    mem, slice,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -123,7 +123,7 @@ async fn send(core: &Core, mut puts: Vec<Put>) -> Vec<Put> {
         return puts;
     }
     let is_uncertain = AtomicBool::new(false);
-    let jobs = Vec::from_iter(puts.iter().map(|put| put.item.clone()));
+    let jobs = Vec::from_iter(puts.iter_mut().map(|put| mem::take(&mut put.item)));
     let attempt = |number| {
         let attempt = attempt_put(core, number, jobs.clone(), None);
         async {
@@ -139,7 +139,10 @@ async fn send(core: &Core, mut puts: Vec<Put>) -> Vec<Put> {
     };
     let is_uncertain = is_uncertain.into_inner();
     let results = match response {
-        Err(error) if puts.len() > 1 && is_definite(&error, is_uncertain) => return puts,
+        Err(error) if puts.len() > 1 && is_definite(&error, is_uncertain) => {
+            let restored = |(put, item)| Entry { item, ..put };
+            return puts.into_iter().zip(jobs).map(restored).collect();
+        }
         // A proxy has rejected the retry of a call that may have been applied.
         Err(Error::InvalidArgument { message, .. }) if puts.len() > 1 => {
             Err(Error::OutcomeUnknown { message })
