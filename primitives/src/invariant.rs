@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use conclave_core::plant;
 
 static FAILURES: AtomicU64 = AtomicU64::new(0);
+static LAST_SUBJECT: AtomicU64 = AtomicU64::new(0);
 
 /// How many assertions have failed in this process. Anything but 0 is a bug in Conclave.
 pub fn invariant_failures() -> u64 {
@@ -26,7 +27,7 @@ pub(crate) fn check(is_true: bool, invariant: &'static str, subject: u64) -> boo
     }
     let failures = FAILURES.fetch_add(1, Ordering::Relaxed) + 1;
     // Clients retry, so the same assertion can fail very often.
-    if failures.is_power_of_two() {
+    if LAST_SUBJECT.swap(subject, Ordering::Relaxed) != subject || failures.is_power_of_two() {
         tracing::error!(invariant, subject, failures, "bug: an assertion failed");
     }
     // This crate's unit tests observe what release builds do.

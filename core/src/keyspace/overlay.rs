@@ -81,7 +81,7 @@ impl<'a> Overlay<'a> {
         self.put_slices(&key, &value, lease);
     }
 
-    /// Like [`Overlay::put`], which copies its arguments too.
+    /// [`Overlay::put`] for borrowed bytes.
     pub fn put_slices(&mut self, key: &[u8], value: &[u8], lease: Option<SessionId>) {
         assert!(!key.is_empty(), "key must not be empty");
         let revision = self.revision();

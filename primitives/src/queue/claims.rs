@@ -1,5 +1,7 @@
 //! The commands that claim jobs.
 
+use std::collections::BTreeMap;
+
 use conclave_core::{
     ids::{LogTime, Revision, SessionId},
     limits,
@@ -151,9 +153,10 @@ impl Commands<'_, '_> {
             .min(self.room(session));
         let mut bytes = 0;
         let mut taken = Vec::new();
+        let mut started = BTreeMap::new();
         for pick in ready.take(max) {
             let number = pick.number;
-            let (job, before, size) = match self.claimable(index, number) {
+            let (job, before, size) = match self.claimable(index, number, &mut started) {
                 Some(claimable) => claimable,
                 None if taken.is_empty() => return None,
                 None => break,
@@ -177,13 +180,24 @@ impl Commands<'_, '_> {
         Some(taken)
     }
 
-    /// The records and size of a job that the index offers, unless they contradict it.
-    fn claimable(&self, queue: &QueueIndex, number: JobNumber) -> Option<(Job, JobState, usize)> {
+    /// The records and size of a job that the index offers, unless they contradict it. `started`
+    /// counts this request's claims by group, which the index does not have yet.
+    fn claimable(
+        &self,
+        queue: &QueueIndex,
+        number: JobNumber,
+        started: &mut BTreeMap<String, usize>,
+    ) -> Option<(Job, JobState, usize)> {
         let record = self.context.records.get(&stored::job_key(number));
         check(record.is_some(), "an indexed job has a record", number);
         let (job, size) = record.map(|it| (stored::job(it), it.value.len()))?;
         let state = self.state(number);
-        may_start(number, &job, &state, queue.group(&job.group)).then_some((job, state, size))
+        let group = queue.group(&job.group).map(|group| {
+            let started = started.entry(job.group.clone()).or_default();
+            *started += 1;
+            (group, *started)
+        });
+        may_start(number, &job, &state, group).then_some((job, state, size))
     }
 
     /// How many more jobs a session may claim. Bounded because its end releases them all at once.
@@ -224,22 +238,26 @@ impl Commands<'_, '_> {
     }
 }
 
-/// Asserts what the index promises about a job that it offers.
-fn may_start(number: JobNumber, job: &Job, state: &JobState, group: Option<&Group>) -> bool {
+/// Asserts what the index promises about a job that it offers. Its group comes with the number of
+/// claims that this request adds, including this one.
+fn may_start(
+    number: JobNumber,
+    job: &Job,
+    state: &JobState,
+    group: Option<(&Group, usize)>,
+) -> bool {
     let status = match state.state {
         Some(_) => Status::of(state),
         None => Status::of_new(job),
     };
+    let is_ready = status == Status::Ready;
     let is_released = state.released.count_ones() as usize == job.after.len();
-    let is_halted = group
-        .and_then(Group::halted_by)
-        .is_some_and(|it| it < number);
-    let has_room = group.map_or(0, Group::claims) < job.group_concurrency.max(1) as usize;
-    check(
-        status == Status::Ready,
-        "a job is due and unclaimed",
-        number,
-    ) && check(is_released, "a held job does not start", number)
+    let halted_by = group.and_then(|(group, _)| group.halted_by());
+    let is_halted = halted_by.is_some_and(|dead| dead < number);
+    let claims = group.map_or(0, |(group, added)| group.claims() + added);
+    let has_room = claims <= job.group_concurrency.max(1) as usize;
+    check(is_ready, "a job is due and unclaimed", number)
+        && check(is_released, "a held job does not start", number)
         && check(!is_halted, "no job overtakes a halting one", number)
         && check(has_room, "a group is within its concurrency", number)
 }
@@ -290,7 +308,9 @@ mod tests {
         };
         assert!(!may_start(2, &held, &new, None));
         for ahead in [claimed, State::Dead(Dead::default())] {
-            assert!(!may_start(2, &job, &new, Some(&group_behind(ahead))));
+            assert!(!may_start(2, &job, &new, Some((&group_behind(ahead), 1))));
         }
+        assert!(may_start(2, &job, &new, Some((&Group::default(), 1))));
+        assert!(!may_start(2, &job, &new, Some((&Group::default(), 2))));
     }
 }

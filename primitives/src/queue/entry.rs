@@ -13,7 +13,7 @@ pub(super) struct Entry {
     pub(super) priority: i32,
     pub(super) status: Status,
     /// Whether the job has a key or keeps its result, so that something may outlast its completion.
-    pub(super) may_be_retained: bool,
+    pub(super) has_key_or_result: bool,
     /// `None` for most jobs.
     extras: Option<Box<Extras>>,
 }
@@ -78,7 +78,7 @@ impl Rank {
 impl Entry {
     pub(super) fn new(queue: Arc<str>, job: Job, state: Option<&JobState>) -> Self {
         let status = Status::of_new(&job);
-        let may_be_retained = !job.key.is_empty() || job.result_kept_ms != 0;
+        let has_key_or_result = !job.key.is_empty() || job.result_kept_ms != 0;
         let extras = Extras {
             group: job.group.into(),
             key: job.key.into(),
@@ -95,7 +95,7 @@ impl Entry {
             queue,
             priority: job.priority,
             status,
-            may_be_retained,
+            has_key_or_result,
             extras: (extras != Extras::default()).then(|| Box::new(extras)),
         };
         if let Some(state) = state {

@@ -85,15 +85,20 @@ impl Commands<'_, '_> {
         };
         self.leave_batch(number, Exit::Done);
         self.totals.entry(&entry.queue).or_default().done += 1;
-        // Most jobs need not be decoded again.
-        let may_be_retained =
-            entry.may_be_retained || self.index.policy(&entry.queue).result_kept_ms() != 0;
-        let Some((_, job)) = may_be_retained
-            .then(|| self.effective_job(number))
-            .flatten()
-        else {
+        // Most jobs leave nothing behind, and need not be decoded again.
+        let policy = self.index.policy(&entry.queue);
+        let may_be_retained = entry.has_key_or_result || policy.result_kept_ms() != 0;
+        if !(may_be_retained && self.retain(number, state, ack)) {
             self.delete_one(number, growth);
-            return Ok(());
+        }
+        Ok(())
+    }
+
+    /// Keeps a completed job's result and key, as far as it asks for that. Returns whether its
+    /// record must stay for the key.
+    fn retain(&mut self, number: JobNumber, state: JobState, ack: JobResult) -> bool {
+        let Some((_, job)) = self.effective_job(number) else {
+            return false;
         };
         let end = FinishedJob {
             result: ack.result,
@@ -102,8 +107,7 @@ impl Commands<'_, '_> {
         };
         self.keep_finished(number, &job, end);
         if job.key.is_empty() || job.key_kept_ms == 0 {
-            self.delete_one(number, growth);
-            return Ok(());
+            return false;
         }
         let state = JobState {
             state: Some(State::DoneUntilMs(after(
@@ -121,7 +125,7 @@ impl Commands<'_, '_> {
         let (key, value) = (stored::job_key(number), rest.encode_to_vec());
         self.context.records.put_slices(&key, &value, None);
         self.write(number, &state, None);
-        Ok(())
+        true
     }
 
     fn nack(&mut self, nack: &JobNack) -> Reported {
