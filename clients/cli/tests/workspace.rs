@@ -62,7 +62,7 @@ const LAYERS: [(&str, &str); 6] = [
     (
         "primitives/src",
         "contention > barrier counter queue sequence > permissions waits > name \
-         > described primitive wire",
+         > described invariant primitive wire",
     ),
     (
         "jepsen/src",
