@@ -5,7 +5,8 @@
 //! compaction are copied early (`keyspace/frozen.rs`). Sessions are copied on write (`session.rs`).
 //! Views barely slow down applying, and cost nothing when none is open.
 
-/// Local work in progress, such as a frozen view. Not part of the state, so all values compare equal.
+/// Local work in progress, such as a frozen view or events that are not yet logged. Not part of the
+/// state, so all values compare equal.
 #[derive(Clone, Debug)]
 pub(crate) struct InProgress<T>(pub(crate) Option<T>);
 

@@ -50,6 +50,7 @@ pub use hash::Hashed;
 use hash::Hashing;
 pub(crate) use hash::Scope;
 pub(crate) use order::WriteOrder;
+pub(crate) use overlay::DeletedRange;
 pub use overlay::{Overlay, Writes};
 pub use range::KeyRange;
 pub use select::{Filter, Found, Piece, Selection};

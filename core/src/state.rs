@@ -16,8 +16,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use conclave_proto::internal::{
-    Command, DeleteRange, Entry, GuardedWrite, NoSpace, Origin, PublishMember, command,
-    guarded_write::Write,
+    Command, Entry, GuardedWrite, NoSpace, Origin, PublishMember, command, guarded_write::Write,
 };
 use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -519,22 +518,21 @@ impl<M: Machine> State<M> {
         answers: bool,
         applied: &mut Applied<M>,
     ) -> Answer<M> {
-        let ranges = recorded::range_deletes(&write);
         let body = match write {
             Write::Txn(txn) => {
-                let reply = self.write_keys(ranges, applied, |overlay, sessions| {
+                let reply = self.write_keys(applied, |overlay, sessions| {
                     txn::execute(overlay, sessions, txn, answers)
                 });
                 reply.map(AnswerBody::Txn)
             }
             Write::Put(put) => {
-                let reply = self.write_keys(ranges, applied, |overlay, sessions| {
+                let reply = self.write_keys(applied, |overlay, sessions| {
                     txn::execute_put(overlay, sessions, put)
                 });
                 reply.map(AnswerBody::Operation)
             }
             Write::DeleteRange(delete) => {
-                let reply = self.write_keys(ranges, applied, |overlay, _| {
+                let reply = self.write_keys(applied, |overlay, _| {
                     txn::execute_delete(overlay, delete, answers)
                 });
                 reply.map(AnswerBody::Operation)
@@ -614,7 +612,6 @@ impl<M: Machine> State<M> {
     /// `ranges` are those that it may delete.
     fn write_keys<R>(
         &mut self,
-        ranges: Vec<DeleteRange>,
         applied: &mut Applied<M>,
         work: impl FnOnce(&mut Overlay<'_>, &Sessions) -> Result<R, TxnError>,
     ) -> Option<Result<R, TxnError>> {
@@ -624,6 +621,7 @@ impl<M: Machine> State<M> {
             Err(error) => return Some(Err(error)),
         };
         self.machine.follow(&mut overlay);
+        let ranges = std::mem::take(&mut overlay.deleted_ranges);
         let writes = overlay.into_writes();
         if self.system.is_out_of_space() && writes.has_puts() {
             return None;
@@ -632,7 +630,9 @@ impl<M: Machine> State<M> {
             keys: self.keyspace.keep(writes),
             records: Vec::new(),
         };
-        self.record_deletes(ranges, &changes.keys);
+        for range in ranges {
+            self.record(Category::Deletes, recorded::keys_deleted(&range));
+        }
         self.settle(&changes, Cause::Txn, applied);
         Some(Ok(reply))
     }

@@ -32,6 +32,7 @@ mod random;
 pub mod server;
 pub mod storage;
 mod throttle;
+mod wall_clock;
 mod worker;
 
 pub use self::{

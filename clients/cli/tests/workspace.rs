@@ -71,7 +71,7 @@ const LAYERS: [(&str, &str); 6] = [
     (
         "server/src",
         "server > api > node > peers > net > storage > auth > metrics > config \
-         > budget duration etcd_format methods pacer random throttle worker",
+         > budget duration etcd_format methods pacer random throttle wall_clock worker",
     ),
     ("clients/cli/src", "cli > commands > child > common"),
     (

@@ -16,6 +16,16 @@ pub struct Overlay<'a> {
     changes: Vec<Change>,
     /// The position of the last change of each changed key.
     newest: BTreeMap<Bytes, usize>,
+    /// What a client's range deletes removed, for the history.
+    pub(crate) deleted_ranges: Vec<DeletedRange>,
+}
+
+/// A range, in wire format, from which one operation deleted `count` keys.
+#[derive(Debug, PartialEq)]
+pub(crate) struct DeletedRange {
+    pub(crate) key: Bytes,
+    pub(crate) end: Bytes,
+    pub(crate) count: usize,
 }
 
 /// An overlay's writes.
@@ -33,6 +43,7 @@ impl<'a> Overlay<'a> {
             revision,
             changes: Vec::new(),
             newest: BTreeMap::new(),
+            deleted_ranges: Vec::new(),
         }
     }
 

@@ -215,6 +215,27 @@ mod tests {
     }
 
     #[test]
+    fn a_range_in_the_branch_not_taken_is_not_reported_as_deleted() {
+        let mut keyspace = Keyspace::new();
+        let mut overlay = keyspace.overlay();
+        for key in ["a1", "b1", "b2"] {
+            overlay.put(key.into(), Bytes::new(), None);
+        }
+        let writes = overlay.into_writes();
+        keyspace.keep(writes);
+        let txn = Txn {
+            compares: vec![],
+            success: vec![delete("a1", ""), delete("b", "c"), delete("x", "y")],
+            failure: vec![delete("a", "b")],
+        };
+        let mut overlay = keyspace.overlay();
+        execute(&mut overlay, &Sessions::default(), txn, false).unwrap();
+        let ranges = overlay.deleted_ranges.iter();
+        let ranges = Vec::from_iter(ranges.map(|it| (&it.key[..], it.count)));
+        assert_eq!(ranges, [(&b"b"[..], 2)]);
+    }
+
+    #[test]
     fn a_single_range_is_limited_in_a_compare_but_not_in_an_operation() {
         // Slices of the same bytes, in order.
         let names: String = (0..=limits::TXN_VISITS_MAX)

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use conclave_proto::internal::{
-    ChangeMembers, DeleteRange, Txn, change_auth, change_members, command::Body,
-    guarded_write::Write, operation::Operation,
+    ChangeMembers, Txn, change_auth, change_members, command::Body, guarded_write::Write,
+    operation::Operation,
 };
 
 use super::State;
@@ -11,7 +11,7 @@ use crate::{
     HISTORY_SINCE,
     history::{Category, Event, Recorder, Subject, event, holder},
     ids::SessionId,
-    keyspace::{Change, KeyRange, RESERVED_PREFIX},
+    keyspace::{DeletedRange, KeyRange},
     limits,
     machine::Machine,
     session::EndReason,
@@ -69,73 +69,40 @@ impl<M: Machine> State<M> {
             recorder.record(category, recorder.by_caller(ended));
         }
     }
-
-    /// Records what those of a write's `ranges` deleted that it has executed.
-    pub(super) fn record_deletes(&mut self, ranges: Vec<DeleteRange>, changes: &[Change]) {
-        if ranges.is_empty() {
-            return;
-        }
-        let deleted = changes.iter().filter(|it| it.after.is_none());
-        let deleted = deleted.filter(|it| !it.key.starts_with(RESERVED_PREFIX));
-        let mut deleted = Vec::from_iter(deleted.map(|it| &it.key));
-        deleted.sort_unstable();
-        for DeleteRange { key, end, .. } in ranges {
-            let range = KeyRange::new(key.clone(), end.clone());
-            let from = deleted.partition_point(|it| **it < key);
-            let count = deleted[from..].partition_point(|it| range.contains(it));
-            // A key counts once, also if both branches of a transaction name it.
-            deleted.drain(from..from + count);
-            if count > 0 {
-                self.record(Category::Deletes, keys_deleted(&key, &end, count));
-            }
-        }
-    }
 }
 
-fn keys_deleted(key: &[u8], end: &[u8], count: usize) -> Event {
+pub(super) fn keys_deleted(DeletedRange { key, end, count }: &DeletedRange) -> Event {
     // Readers need permission for the recorded range, so a cut one must contain the real one.
     let is_cut = key.len().max(end.len()) > limits::HISTORY_TEXT_BYTES_MAX;
     Event {
-        end: Bytes::copy_from_slice(if is_cut { b"\0" } else { end }),
-        count: count as u64,
-        ..event(Subject::Keys, key, "deleted")
+        end: Bytes::copy_from_slice(if is_cut { b"\0" } else { &end[..] }),
+        count: *count as u64,
+        ..event(Subject::Keys, &key[..], "deleted")
     }
 }
 
-/// The deletes of a write that can remove several keys, in any branch.
-pub(super) fn range_deletes(write: &Write) -> Vec<DeleteRange> {
-    let mut found = Vec::new();
-    match write {
-        Write::Txn(txn) => visit_range_deletes(txn, &mut |it| found.push(it.clone())),
-        Write::DeleteRange(delete) if !delete.end.is_empty() => found.push(delete.clone()),
-        Write::DeleteRange(_) | Write::Put(_) => {}
-    }
-    found
-}
-
-/// Whether a command deletes a range of keys, which the history records with the client's address.
+/// Whether a command may delete a range of keys, which the history records with the client's
+/// address.
 pub fn deletes_range(body: &Body) -> bool {
-    let in_txn = |txn| {
-        let mut is_found = false;
-        visit_range_deletes(txn, &mut |_| is_found = true);
-        is_found
-    };
     match body {
         Body::DeleteRange(delete) => !delete.end.is_empty(),
-        Body::Txn(txn) => in_txn(txn),
-        Body::GuardedWrite(it) => it.write.iter().any(|it| !range_deletes(it).is_empty()),
+        Body::Txn(txn) => has_range_delete(txn),
+        Body::GuardedWrite(guarded) => match &guarded.write {
+            Some(Write::DeleteRange(delete)) => !delete.end.is_empty(),
+            Some(Write::Txn(txn)) => has_range_delete(txn),
+            Some(Write::Put(_)) | None => false,
+        },
         _ => false,
     }
 }
 
-fn visit_range_deletes(txn: &Txn, visit: &mut impl FnMut(&DeleteRange)) {
-    for operation in txn.success.iter().chain(&txn.failure) {
-        match &operation.operation {
-            Some(Operation::DeleteRange(delete)) if !delete.end.is_empty() => visit(delete),
-            Some(Operation::Txn(txn)) => visit_range_deletes(txn, visit),
-            _ => {}
-        }
-    }
+fn has_range_delete(txn: &Txn) -> bool {
+    let mut operations = txn.success.iter().chain(&txn.failure);
+    operations.any(|it| match &it.operation {
+        Some(Operation::DeleteRange(delete)) => !delete.end.is_empty(),
+        Some(Operation::Txn(txn)) => has_range_delete(txn),
+        _ => false,
+    })
 }
 
 /// The event of an administrative command, to be recorded if it succeeds.

@@ -99,6 +99,9 @@ fn beyond(saved: u64, by_date: u64, leap: u64) -> u64 {
 }
 
 /// Leases survive, as in etcd. Other sessions must end: their clients may have seen later state.
+///
+/// Differs from [`Session::is_native`] for a session with only metadata or only requests. Frozen
+/// apply versions restore by this rule.
 fn is_lease(session: &Session) -> bool {
     session.secret.is_none() && session.name.is_empty() && session.requests == Requests::default()
 }

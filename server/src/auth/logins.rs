@@ -26,10 +26,11 @@ use crate::{
     auth::{
         identity::Identity,
         jwt::Jwt,
-        token_ttl::{DATED_TOKENS_SINCE, TokenTtl, now_ms},
+        token_ttl::{DATED_TOKENS_SINCE, TokenTtl},
     },
     etcd_format::LOCKED,
     random,
+    wall_clock::now_ms,
 };
 
 /// Capacity of the cache of verified passwords, which is cleared when full.

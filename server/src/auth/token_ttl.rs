@@ -6,7 +6,7 @@
 use std::{
     collections::BTreeMap,
     sync::{Mutex, PoisonError},
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 
 /// The first apply version at which every member can parse timestamped tokens.
@@ -49,11 +49,6 @@ impl TokenTtl {
         }
         is_valid
     }
-}
-
-/// Milliseconds since the Unix epoch.
-pub(crate) fn now_ms() -> u64 {
-    millis(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default())
 }
 
 fn millis(duration: Duration) -> u64 {

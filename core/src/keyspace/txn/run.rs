@@ -5,7 +5,7 @@ use conclave_proto::internal::{DeleteRange, Put, Range, Txn, operation::Operatio
 use super::{OperationReply, TxnReply};
 use crate::{
     ids::SessionId,
-    keyspace::{Found, KeyRange, Overlay, Piece, RESERVED_PREFIX, Record, Selection},
+    keyspace::{DeletedRange, Found, KeyRange, Overlay, Piece, RESERVED_PREFIX, Record, Selection},
     planted,
 };
 
@@ -123,7 +123,7 @@ pub(super) fn run_delete(
         let there = overlay.get(&delete.key);
         there.filter(is_of_clients).cloned().into_iter().collect()
     } else {
-        let range = KeyRange::new(delete.key, delete.end);
+        let range = KeyRange::new(delete.key.clone(), delete.end.clone());
         let there = overlay.range(&range);
         there.filter(is_of_clients).cloned().collect()
     };
@@ -138,6 +138,11 @@ pub(super) fn run_delete(
             false => Vec::new(),
         },
     };
+    let (DeleteRange { key, end, .. }, count) = (delete, deleted.len());
+    if !end.is_empty() && count > 0 {
+        let range = DeletedRange { key, end, count };
+        overlay.deleted_ranges.push(range);
+    }
     overlay.delete_found(deleted);
     reply
 }

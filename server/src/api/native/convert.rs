@@ -38,11 +38,6 @@ pub(crate) async fn session_infos(
     Ok(sessions.map(info).collect())
 }
 
-/// This member's wall clock, in Unix milliseconds.
-pub(crate) fn now_ms() -> u64 {
-    jiff::Timestamp::now().as_millisecond().unsigned_abs()
-}
-
 pub(crate) fn grant(grant: contention::Grant) -> v1::Grant {
     v1::Grant {
         lock: grant.lock,

@@ -17,9 +17,10 @@ use conclave_proto::v1::{self, history_server::History};
 use prost::Message as _;
 
 use self::filter::Filter;
-use super::{convert::now_ms, dispatch::service};
+use super::dispatch::service;
 use crate::{
     node::{caller, context::ServiceContext, replicated::inspect, status::Refusal},
+    wall_clock::now_ms,
     worker,
 };
 

@@ -80,7 +80,7 @@ async fn member(
         latencies: latencies
             .map(|(up_to_us, count)| v1::LatencyBucket { up_to_us, count })
             .collect(),
-        now_ms: convert::now_ms(),
+        now_ms: crate::wall_clock::now_ms(),
     })
 }
 

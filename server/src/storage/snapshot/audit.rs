@@ -97,7 +97,7 @@ pub(super) fn simulate_restore(snapshot: &Snapshot) -> io::Result<Contents> {
 fn first_entry() -> Entry {
     Entry {
         stamp: Some(Stamp {
-            agreed_date_ms: jiff::Timestamp::now().as_millisecond().unsigned_abs(),
+            agreed_date_ms: crate::wall_clock::now_ms(),
             ..Stamp::default()
         }),
         commands: vec![Command {

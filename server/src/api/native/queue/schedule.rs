@@ -13,7 +13,7 @@ use super::{
     execute, numbers,
 };
 use crate::{
-    api::native::{convert::now_ms, validate},
+    api::native::validate,
     node::{
         caller,
         context::ServiceContext,
@@ -21,6 +21,7 @@ use crate::{
         schedules::{calendar, checked},
         status::{Invalid, Refusal},
     },
+    wall_clock::now_ms,
 };
 
 /// The number of upcoming run times in the response.
