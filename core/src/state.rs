@@ -609,7 +609,6 @@ impl<M: Machine> State<M> {
     }
 
     /// Runs `work` on an overlay and commits its writes. `None` if rejected for lack of space.
-    /// `ranges` are those that it may delete.
     fn write_keys<R>(
         &mut self,
         applied: &mut Applied<M>,

@@ -91,7 +91,7 @@ impl Metrics {
         }
     }
 
-    /// Enables or disables per-method latency histograms.
+    /// Enables or disables the per-method latency histograms with etcd's names.
     pub(crate) fn timing_calls(self, times_calls: bool) -> Self {
         Self {
             times_calls,

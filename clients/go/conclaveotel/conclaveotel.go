@@ -165,6 +165,7 @@ func fail(span trace.Span, err error) {
 		return
 	}
 	kind := fmt.Sprintf("%T", err)
+	// Not errors.As: the Unwrap method of a handler's nil pointer would panic.
 	if known, ok := err.(*conclave.Error); ok && known != nil {
 		kind = string(known.Reason)
 	}

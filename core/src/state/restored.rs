@@ -56,7 +56,7 @@ impl<M: Machine> State<M> {
         if self.system.auth.is_enabled() {
             Arc::make_mut(&mut self.system.auth).key = finish.login_key;
         }
-        let native = self.sessions.iter().filter(|(_, it)| !is_lease(it));
+        let native = self.sessions.iter().filter(|(_, it)| !survives_restore(it));
         for id in native.map(|(id, _)| id).collect::<Vec<_>>() {
             self.end_session(id, EndReason::Revoked, applied);
         }
@@ -102,7 +102,7 @@ fn beyond(saved: u64, by_date: u64, leap: u64) -> u64 {
 ///
 /// Differs from [`Session::is_native`] for a session with only metadata or only requests. Frozen
 /// apply versions restore by this rule.
-fn is_lease(session: &Session) -> bool {
+fn survives_restore(session: &Session) -> bool {
     session.secret.is_none() && session.name.is_empty() && session.requests == Requests::default()
 }
 

@@ -75,3 +75,17 @@ test("a job that no longer matches is not cancelled", async ({ ui, cluster }) =>
   await expect(ui.dialog).toHaveCount(0);
   expect(await cluster.queue("mail")).toMatchObject({ ready: "1", dead: "0" });
 });
+
+test("a job that has finished since the search keeps its result", async ({ ui, cluster }) => {
+  const job = { queue: "mail", body: btoa("order"), result_kept_ms: "600000" };
+  await cluster.call("v1/queue/submit", { jobs: [job, job] });
+  await ui.open("find", { name: "mail" });
+  await expect(ui.main.getByRole("status")).toHaveText("Searched all 2 jobs.");
+  const [{ number, token }] = (await cluster.call("v1/queue/take", { queue: "mail" })).jobs;
+  await cluster.call("v1/queue/complete", { results: [{ claim: { number, token }, result: btoa("sent") }] });
+  await ui.click("Cancel 2 jobs");
+  await ui.submit();
+  await expect(ui.dialog).toHaveCount(0);
+  expect(await cluster.queue("mail")).toMatchObject({ ready: "0" });
+  expect(await cluster.call("v1/queue/wait", { number })).toMatchObject({ outcome: "DONE", result: btoa("sent") });
+});

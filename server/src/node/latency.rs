@@ -70,7 +70,8 @@ impl SlowLog {
         (method, began): (Method, Instant),
         work: Pin<&mut F>,
     ) -> F::Output {
-        let mut abandoned = Abandoned((!method.may_wait()).then_some((self, method, began)));
+        let mut abandoned =
+            Abandoned((!method.may_wait()).then_some((self, metrics, method, began)));
         let (output, timing) = timed(method, work).await;
         abandoned.0 = None;
         if !timing.was_blocked && !method.waits_for_events() {
@@ -115,13 +116,15 @@ impl SlowLog {
     }
 }
 
-/// Logs a call that is dropped, since the slowest calls outlast their clients' deadlines.
-struct Abandoned<'a>(Option<(&'a SlowLog, Method, Instant)>);
+/// Measures a call that is dropped, since the slowest calls outlast their clients' deadlines.
+struct Abandoned<'a>(Option<(&'a SlowLog, &'a Metrics, Method, Instant)>);
 
 impl Drop for Abandoned<'_> {
     fn drop(&mut self) {
-        if let Some((log, method, began)) = self.0 {
-            log.log(method, began.elapsed(), None);
+        if let Some((log, metrics, method, began)) = self.0 {
+            let took = began.elapsed();
+            metrics.observe(method, took);
+            log.log(method, took, None);
         }
     }
 }
@@ -129,6 +132,17 @@ impl Drop for Abandoned<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_call_that_its_client_gives_up_is_measured() {
+        let (log, metrics) = (SlowLog::new(None), Metrics::new());
+        let mut methods = Method::ALL.iter().copied();
+        let method = methods.find(|it| it.is_native() && !it.may_wait() && !it.inspects());
+        let stalled = std::pin::pin!(std::future::pending::<()>());
+        let call = log.measure(&metrics, (method.unwrap(), Instant::now()), stalled);
+        assert!(futures_util::FutureExt::now_or_never(call).is_none());
+        assert!(metrics.latencies.buckets().any(|(_, count)| count > 0));
+    }
 
     #[test]
     fn one_line_per_second_counts_the_omitted_ones() {

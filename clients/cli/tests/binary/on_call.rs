@@ -66,6 +66,20 @@ async fn find_locates_one_job_of_100_000_and_redrives_5_000() {
 }
 
 #[tokio::test]
+async fn cancelling_the_matches_spares_the_results_of_finished_jobs() {
+    let cluster = recording(Cluster::ready("find-finished", 1).await).await;
+    let put = "queue put mail x --header customer=42 --keep-result 1h";
+    let done = ok(&cluster, put).await;
+    ok(&cluster, "queue work mail --drain -- echo sent").await;
+    ok(&cluster, put).await;
+    let cancel = "queue find mail --header customer=42 --cancel";
+    assert_eq!(ok(&cluster, cancel).await, "1 job cancelled\n");
+    assert_eq!(ok(&cluster, cancel).await, "0 jobs cancelled\n");
+    let wait = format!("queue wait {}", done.trim());
+    assert_eq!(ok(&cluster, &wait).await, "sent\n");
+}
+
+#[tokio::test]
 async fn the_busiest_caller_and_its_sessions_are_named() {
     let cluster = recording(Cluster::ready("callers", 3).await).await;
     add_users(&cluster).await;

@@ -28,8 +28,8 @@ tokio::task_local! {
 ///
 /// A job without a `traceparent` header gets the current context when it is put, unless that would
 /// exceed a size limit. In a [`Worker`](crate::Worker)'s handler and for follow-up jobs, that is the
-/// running job's. With the cargo feature `opentelemetry`, it is the current span's, and a worker
-/// runs each attempt in a span of the global tracer.
+/// running job's. With the cargo feature `opentelemetry`, it is the current span's, except in
+/// [`TraceContext::scope`], and a worker runs each attempt in a span of the global tracer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TraceContext {
     parent: String,

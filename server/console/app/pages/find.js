@@ -83,11 +83,14 @@ const results = ({ jobs, matches, state }) => {
   ];
 };
 
+/** Cancelling a finished job would delete its result. @type {(job: JobSearch["matches"][number]) => boolean} */
+const isUnfinished = (job) => job.status !== "DONE" && !job.cancelled;
+
 /** They wait for the search, so that the number in a dialog is what it acts on. @type {(queue: string, search: JobSearch) => View} */
 const actions = (queue, search) => {
   if (search.state === "running" || !mayWrite("queue", queue)) return undefined;
   const dead = search.matches.filter((it) => it.status === "DEAD").map((it) => it.number);
-  const open = search.matches.filter((it) => it.status !== "DONE" && !it.cancelled).map((it) => it.number);
+  const open = search.matches.filter(isUnfinished).map((it) => it.number);
   return [
     dead.length > 0 && button(`Retry ${counted(dead.length, "dead job")}`, () => retry(queue, dead, search)),
     open.length > 0 &&
@@ -111,7 +114,8 @@ const cancel = (queue, numbers, search) =>
     body: html`${conditions()}<p>They are deleted for good. The workers of running ones are told to stop.</p>`,
     confirm: "Cancel jobs",
     isRisky: true,
-    run: applying("queue/cancel", "Cancelled", numbers, search),
+    // Deleting spares a dead job that was redriven and claimed meanwhile.
+    run: applying(search.request.dead_only ? "queue/delete" : "queue/cancel", "Cancelled", numbers, search),
   });
 
 /** Those of the search, which the form may no longer show. @type {() => View} */
@@ -129,7 +133,7 @@ const conditions = () => {
 /**
  * Acts on those of the jobs that still match, since the search may be old. After a failure, the action continues with
  * the step that failed. In any case the search is repeated.
- * @type {(method: "queue/reschedule" | "queue/cancel", verb: string, numbers: string[], search: JobSearch) => import("../widgets/dialog.js").Question["run"]}
+ * @type {(method: "queue/reschedule" | "queue/cancel" | "queue/delete", verb: string, numbers: string[], search: JobSearch) => import("../widgets/dialog.js").Question["run"]}
  */
 const applying = (method, verb, numbers, search) => {
   const confirmed = new Set(numbers);
@@ -141,7 +145,7 @@ const applying = (method, verb, numbers, search) => {
       while (after !== up_to) {
         progress(`${count(changed)} of ${count(numbers.length)}`);
         const step = await call("queue/find", { ...search.request, dead_only, after, up_to, body_bytes_max: 1 });
-        const still = step.jobs.map((it) => it.number).filter((it) => confirmed.has(it));
+        const still = step.jobs.filter((it) => isUnfinished(it) && confirmed.has(it.number)).map((it) => it.number);
         if (still.length > 0) changed += (await call(method, { numbers: still })).numbers.length;
         after = step.after;
       }
@@ -149,6 +153,7 @@ const applying = (method, verb, numbers, search) => {
       search.restart();
     }
     const rest = numbers.length - changed;
-    return `${verb} ${counted(changed, "job")}.${rest > 0 ? ` ${count(rest)} had changed meanwhile.` : ""}`;
+    const why = method === "queue/reschedule" ? ", or another job has the same key" : "";
+    return `${verb} ${counted(changed, "job")}.${rest > 0 ? ` ${count(rest)} had changed meanwhile${why}.` : ""}`;
   };
 };

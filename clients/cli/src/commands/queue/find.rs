@@ -9,6 +9,7 @@ use std::{
 
 use clap::{ArgGroup, Args, builder::NonEmptyStringValueParser};
 use conclave_client::{JobInfo, JobSearch, QueueAdmin};
+use conclave_proto::v1::job_info::Status;
 
 use super::{
     args::{OneQueue, header},
@@ -148,6 +149,10 @@ async fn step_through(
     let limit = args.limit.map_or(default, |limit| limit as usize);
     let (mut listed, mut tally) = (Vec::new(), Tally::default());
     while let Some(mut jobs) = search.step().await? {
+        if args.cancel {
+            // Cancelling a finished job would delete its result, or free its key.
+            jobs.retain(|job| job.status() != Status::Done && !job.cancelled);
+        }
         let is_cut = jobs.len() > limit - tally.matched;
         jobs.truncate(limit - tally.matched);
         tally.matched += jobs.len();
