@@ -22,7 +22,7 @@ from ._blocking import (
 from ._counting import Passage, SequenceKey
 from ._deadlines import deadline
 from ._elections import Leader
-from ._jobs import JobOptions, NewJob
+from ._jobs import JobNumber, JobOptions, NewJob
 from ._keys import Event, KeyValue
 from ._locks import LockSpec
 from ._queues import BatchProgress, QueueStats
@@ -66,6 +66,7 @@ __all__ = [
     "InvalidArgument",
     "Job",
     "JobFailed",
+    "JobNumber",
     "JobOptions",
     "KeyValue",
     "Keys",

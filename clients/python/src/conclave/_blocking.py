@@ -13,10 +13,10 @@ from ._elections import Candidacy
 from ._engine import Remote
 from ._grants import Held as AsyncHeld
 from ._handlers import ThreadHandlers, check_handler, check_ran
-from ._jobs import JobFields, JobOptions, NewJob
+from ._jobs import JobFields, JobNumber, JobOptions, NewJob
 from ._settings import Endpoints, Options
 from ._tasks import Stop
-from ._wire import Data, Fence
+from ._wire import Data, Fence, Seconds, seconds
 from ._worker import Worker
 from .errors import Error, Loss
 
@@ -66,7 +66,7 @@ def handle(
 class Stream(Blocking[aio.Stream[T]]):
     """An iterator for one consumer that continues across failovers, until it is closed."""
 
-    def next(self, timeout: float | None = None) -> T:
+    def next(self, timeout: Seconds | None = None) -> T:
         """Returns the next item, or raises `WaitTimeout`."""
         if not self._inner._items:
             self._inner._engine.block(self._inner._fill(timeout))
@@ -170,7 +170,7 @@ def _check_blocking(handler: object) -> None:
 class Election(Blocking[aio.Election]):
     """An election. It must not have the name of a lock."""
 
-    def campaign(self, value: Data = b"", *, wait: float | None = None) -> Contention[Leadership]:
+    def campaign(self, value: Data = b"", *, wait: Seconds | None = None) -> Contention[Leadership]:
         """A candidacy that proclaims `value` once elected. Enter it, or call `acquire`."""
         return Contention(self._inner.campaign(value, wait=wait), Leadership)
 
@@ -225,7 +225,9 @@ def _jobs(jobs: list[aio.Job]) -> list[Job]:
 class Queue(Blocking[aio.Queue]):
     """A queue. Each job is delivered to one worker at a time, until it is completed."""
 
-    def put(self, body: Data, *, guard: Fence | None = None, **options: Unpack[JobOptions]) -> int:
+    def put(
+        self, body: Data, *, guard: Fence | None = None, **options: Unpack[JobOptions]
+    ) -> JobNumber:
         """Enqueues a job exactly once, and returns its number. See `JobOptions`."""
         with _spans.tracing.put([NewJob(self._inner.name, body, **options)]) as put:
             return self._inner._engine.block(self._inner._put(put, guard))
@@ -244,7 +246,7 @@ class Queue(Blocking[aio.Queue]):
         *,
         concurrency: int = 1,
         stop: Stop | None = None,
-        stop_timeout: float | None = None,
+        stop_timeout: Seconds | None = None,
     ) -> None:
         """Runs `handler` in threads until `stop` is set or Ctrl-C, then waits for running jobs.
 
@@ -255,7 +257,9 @@ class Queue(Blocking[aio.Queue]):
         """
         _check_blocking(handler)
         engine, handlers = self._inner._engine, ThreadHandlers(lambda job: handler(Job(job)))
-        worker = Worker(engine, self._inner.take, handlers, concurrency, stop, stop_timeout)
+        worker = Worker(
+            engine, self._inner.take, handlers, concurrency, stop, seconds(stop_timeout)
+        )
         with no_deadline():
             running = engine.start(worker.run())
         try:
@@ -367,7 +371,7 @@ class Client(Blocking[aio.Client]):
     is_held = blocking(aio.Client.is_held)
     force_release = blocking(aio.Client.force_release)
 
-    def put_jobs(self, jobs: Iterable[NewJob], *, guard: Fence | None = None) -> list[int]:
+    def put_jobs(self, jobs: Iterable[NewJob], *, guard: Fence | None = None) -> list[JobNumber]:
         """Enqueues up to 1,000 jobs in any queues atomically, and returns their numbers."""
         with _spans.tracing.put(jobs) as put:
             return self._inner._engine.block(self._inner._put_jobs(put, guard))

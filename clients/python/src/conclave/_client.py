@@ -9,7 +9,7 @@ from ._counting import Barrier, Counter, Sequence
 from ._elections import Election
 from ._engine import Engine, Link, Remote, remote
 from ._grants import Contention
-from ._jobs import NewJob
+from ._jobs import JobNumber, NewJob
 from ._keys import Keys
 from ._locks import Grant, LockSpec, encode_spec
 from ._queues import BatchProgress, Queue, batch_progress, put_jobs
@@ -17,7 +17,7 @@ from ._services import Service
 from ._session import Session as SessionState
 from ._settings import Endpoints, Options, resolve
 from ._tasks import wait_for
-from ._wire import Fence, invalid, millis
+from ._wire import Fence, Seconds, invalid, millis, seconds
 from .errors import Loss
 
 
@@ -39,9 +39,9 @@ class Session(Remote):
         return self._state.remaining
 
     @remote
-    async def wait_lost(self, timeout: float | None = None) -> Loss | None:
+    async def wait_lost(self, timeout: Seconds | None = None) -> Loss | None:
         """Waits until `lost` is set, and returns it; None after `timeout` seconds."""
-        await wait_for(self._state.ended, timeout)
+        await wait_for(self._state.ended, seconds(timeout))
         return self.lost
 
     @remote
@@ -65,8 +65,8 @@ class Client(Remote):
         shared: bool = False,
         limit: int | None = None,
         permits: int | None = None,
-        wait: float | None = None,
-        lock_delay: float = 0,
+        wait: Seconds | None = None,
+        lock_delay: Seconds = 0,
         owner: str | None = None,
         reentrant: bool = False,
     ) -> Contention[Grant]:
@@ -123,13 +123,15 @@ class Client(Remote):
         response = await self._engine.transport.call("/v1/oracle/get", {"count": count})
         return range(int(response["first"]), int(response["first"]) + count)
 
-    async def put_jobs(self, jobs: Iterable[NewJob], *, guard: Fence | None = None) -> list[int]:
+    async def put_jobs(
+        self, jobs: Iterable[NewJob], *, guard: Fence | None = None
+    ) -> list[JobNumber]:
         """Enqueues up to 1,000 jobs in any queues atomically, and returns their numbers."""
         with _spans.tracing.put(jobs) as put:
             return await self._put_jobs(put, guard)
 
     @remote
-    async def _put_jobs(self, put: _spans.Put, guard: Fence | None) -> list[int]:
+    async def _put_jobs(self, put: _spans.Put, guard: Fence | None) -> list[JobNumber]:
         return await put_jobs(self._engine, put, guard)
 
     @remote

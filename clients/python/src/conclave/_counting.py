@@ -3,7 +3,18 @@
 from dataclasses import dataclass
 
 from ._engine import Link, Remote, remote
-from ._wire import Data, Fence, decode, encode, encode_guard, is_unknown_field, millis, present
+from ._wire import (
+    Data,
+    Fence,
+    Seconds,
+    decode,
+    encode,
+    encode_guard,
+    is_unknown_field,
+    millis,
+    present,
+    seconds,
+)
 from .errors import Error
 
 
@@ -48,12 +59,12 @@ class Counter(Remote):
         await (await self._engine.session()).ask("/v1/counter/set", body)
 
     @remote
-    async def wait(self, at_least: int, *, wait: float | None = None) -> int:
+    async def wait(self, at_least: int, *, wait: Seconds | None = None) -> int:
         """Waits until the value reaches a threshold, however briefly, and returns that value."""
         session, body = await self._engine.session(), {"name": self.name, "at_least": at_least}
         response = await self._engine.waits.run(
             lambda left: session.wait("/v1/counter/wait", body, left),
-            wait,
+            seconds(wait),
             subject=f"the counter {self.name!r} to reach {at_least}",
         )
         return int(response["value"])
@@ -81,13 +92,14 @@ class Barrier(Remote):
         self.name, self.parties = name, parties
 
     @remote
-    async def wait(self, *, wait: float | None = None, party: str | None = None) -> Passage:
+    async def wait(self, *, wait: Seconds | None = None, party: str | None = None) -> Passage:
         """Waits for all parties. One that times out or is interrupted leaves.
 
         An arrival replaces a waiting `party` of the same name, whose wait fails with the reason
         `CANCELLED`, so a restarted process counts once. Until all members support names, they
         fail with `UPGRADE_UNFINISHED`.
         """
+        wait = seconds(wait)
         millis(wait)
         session, waits = await self._engine.session(), self._engine.waits
         body = present(name=self.name, parties=self.parties, party=party or None)

@@ -5,14 +5,15 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 
+from . import _wire
 from ._clock import now
-from ._wire import millis
+from ._wire import Seconds, millis
 
 current_deadline = ContextVar("conclave.deadline", default=math.inf)
 
 
 @contextmanager
-def deadline(seconds: float) -> Iterator[None]:
+def deadline(seconds: Seconds) -> Iterator[None]:
     """Makes calls in this block raise `DeadlineExceeded` once `seconds` have passed.
 
     It holds without a server, and applies to this thread or task and the tasks that it starts. A
@@ -20,7 +21,7 @@ def deadline(seconds: float) -> Iterator[None]:
     background. `Queue.work` and `Election.lead` ignore it.
     """
     millis(seconds)
-    with _until(min(now() + seconds, current_deadline.get())):
+    with _until(min(now() + _wire.seconds(seconds), current_deadline.get())):
         yield
 
 

@@ -11,7 +11,7 @@ from ._grants import Contention, Held
 from ._handlers import check_handler, check_ran
 from ._streams import Emit, Stream
 from ._tasks import RETRY_PAUSE, STOP_POLL, Interrupted, Stop, log, until
-from ._wire import Data, Json, decode, encode
+from ._wire import Data, Json, Seconds, decode, encode
 from .errors import Error, Loss
 
 
@@ -81,7 +81,7 @@ class Election(Remote):
         super().__init__(link)
         self._link, self.name = link, name
 
-    def campaign(self, value: Data = b"", *, wait: float | None = None) -> Contention[Leadership]:
+    def campaign(self, value: Data = b"", *, wait: Seconds | None = None) -> Contention[Leadership]:
         """A candidacy that proclaims `value` once elected. Enter it, or call `acquire`."""
         body = {"name": self.name, "value": encode(value)}
         return Contention(

@@ -10,7 +10,7 @@ from ._blocks import Block, Blocks, begin, enclosing, paired
 from ._engine import Engine, Link, Remote, Resource, remote
 from ._session import Session
 from ._tasks import wait_for
-from ._wire import Json, millis, revision_of
+from ._wire import Json, Seconds, millis, revision_of, seconds
 from .errors import DeadlineExceeded, Error, LockLost, Loss, PermissionDenied, SessionLost
 
 
@@ -50,9 +50,9 @@ class Held(Resource):
             raise self._error(loss)
 
     @remote
-    async def wait_lost(self, timeout: float | None = None) -> Loss | None:
+    async def wait_lost(self, timeout: Seconds | None = None) -> Loss | None:
         """Waits until `lost` is set, and returns it; None after `timeout` seconds."""
-        await wait_for(self._holding.ended, timeout)
+        await wait_for(self._holding.ended, seconds(timeout))
         return self.lost
 
     @remote
@@ -116,12 +116,12 @@ class Contention(Remote, Generic[H]):
         body: Json,
         *,
         owner: str | None,
-        wait: float | None,
+        wait: Seconds | None,
     ) -> None:
         super().__init__(link)
         millis(wait)
         self._kind, self._method, self._name, self._body = kind, method, name, body
-        self._owner, self._wait = owner, wait
+        self._owner, self._wait = owner, seconds(wait)
         self._blocks: Blocks[H] = Blocks()
 
     async def acquire(self) -> H:

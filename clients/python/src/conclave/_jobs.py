@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Iterable, Mapping
 from datetime import datetime
-from typing import TypedDict, Unpack
+from typing import Self, TypedDict, Unpack
 
 from ._claims import claim_of, encode_claim
 from ._engine import Engine, Resource, remote
@@ -13,12 +13,15 @@ from ._wire import (
     Data,
     Fence,
     Json,
+    Seconds,
     decode,
     encode,
     encode_guard,
+    from_unix_millis,
     millis,
     needing_upgrade,
     present,
+    seconds,
     to_bytes,
     unix_millis,
 )
@@ -28,7 +31,7 @@ RESULT_BYTES_MAX = 64 * 1024
 
 
 class JobOptions(TypedDict, total=False):
-    """The keyword arguments for a new job. Times are in seconds.
+    """The keyword arguments for a new job. Times are seconds or `timedelta`s.
 
     `delay`, `due` and `priority` say when it runs, and `attempts` and `attempt_timeout` limit its
     runs. Jobs of one `group` start in order. A `key` drops duplicates, or with `replace` keeps the
@@ -39,15 +42,15 @@ class JobOptions(TypedDict, total=False):
     """Without a `traceparent`, a job gets that of the running handler's job, or of the span."""
     priority: int
     """Highest first."""
-    delay: float
+    delay: Seconds
     due: datetime
     group: str
     """Jobs in a group start in order, by default one at a time."""
     key: str
     """While a job with this key is unfinished, no other is enqueued."""
-    keep_key: float
-    attempt_timeout: float
-    keep_result: float
+    keep_key: Seconds
+    attempt_timeout: Seconds
+    keep_result: Seconds
     """How long `Queue.result` can read the result; by default the queue's setting."""
     batch: str
     """Adds the job to a batch, which may span queues. Not with `key`, and not in a schedule."""
@@ -94,8 +97,42 @@ class NewJob:
         )
 
 
+class JobNumber(int):
+    """The number of an enqueued job. It is pickled as a plain `int`."""
+
+    duplicate: bool = False
+    """Whether a job had the `key` already. This is then its number, and no job was added."""
+
+    def __new__(cls, number: int, duplicate: bool = False) -> Self:
+        self = super().__new__(cls, number)
+        self.duplicate = duplicate
+        return self
+
+    def __reduce__(self) -> tuple[type[int], tuple[int]]:
+        # Programs store job numbers for readers that may not have this class.
+        return int, (int(self),)
+
+    def __copy__(self) -> Self:
+        return self
+
+    def __deepcopy__(self, _: object) -> Self:
+        return self
+
+
+def job_number(response: Json, index: int) -> JobNumber:
+    """The number of one job of a put request."""
+    numbers = response["numbers"]
+    # `known` has a number once per duplicate, and only its first job can have been new.
+    duplicates = response["known"].count(numbers[index])
+    is_duplicate = duplicates > 0 and numbers[index:].count(numbers[index]) <= duplicates
+    return JobNumber(int(numbers[index]), is_duplicate)
+
+
 class JobFields:
-    """The content of a claimed job. `attempt` counts from 1. `batch` is empty if it is in none."""
+    """The content of a claimed job. `attempt` counts from 1. `batch` is empty if it is in none.
+
+    `scheduled_for` is the run time, in UTC, for which a schedule enqueued the job, or else None.
+    """
 
     def __init__(self, taken: Json) -> None:
         job = taken["job"]
@@ -109,6 +146,8 @@ class JobFields:
         self.group: str = job["group"]
         self.key: str = job["key"]
         self.batch: str = job.get("batch", "")
+        scheduled = int(job.get("scheduled_ms", 0))
+        self.scheduled_for: datetime | None = from_unix_millis(scheduled) if scheduled else None
 
     def __repr__(self) -> str:
         return f"<Job {self.number} of {self.queue!r}, attempt {self.attempt}>"
@@ -138,9 +177,9 @@ class Job(Resource, JobFields):
         return self._ended.done() or self._session.loss is not None
 
     @remote
-    async def wait_cancelled(self, timeout: float | None = None) -> bool:
+    async def wait_cancelled(self, timeout: Seconds | None = None) -> bool:
         """Waits until `cancelled` is set or `timeout` seconds pass, and returns `cancelled`."""
-        await asyncio.wait([self._ended], timeout=timeout)
+        await asyncio.wait([self._ended], timeout=seconds(timeout))
         return self.cancelled
 
     @remote
@@ -154,19 +193,19 @@ class Job(Resource, JobFields):
         await self._complete(to_bytes(result), then, guard)
 
     @remote
-    async def fail(self, error: str, *, delay: float | None = None, dead: bool = False) -> None:
+    async def fail(self, error: str, *, delay: Seconds | None = None, dead: bool = False) -> None:
         """Retries the job after `delay` or the queue's backoff; never, if it is `dead`."""
         self._failure = error = error[:1024].encode(errors="replace").decode()
         nack = present(claim=self._claim, error=error, delay_ms=millis(delay), dead=dead)
         await self._finish({"nacks": [nack]})
 
     @remote
-    async def snooze(self, delay: float = 0) -> None:
+    async def snooze(self, delay: Seconds = 0) -> None:
         """Gives the job back to run after `delay` seconds, without using an attempt."""
         await self._finish({"snoozes": [{"claim": self._claim, "delay_ms": millis(delay)}]})
 
     @remote
-    async def extend(self, timeout: float) -> None:
+    async def extend(self, timeout: Seconds) -> None:
         """A heartbeat: the claim now expires in `timeout` seconds, unless it is extended again."""
         await self._report({"extensions": [{"claim": self._claim, "timeout_ms": millis(timeout)}]})
 

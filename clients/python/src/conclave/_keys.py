@@ -12,11 +12,13 @@ from ._wire import (
     Data,
     Fence,
     Json,
+    Seconds,
     decode,
     encode,
     encode_guard,
     invalid,
     revision_of,
+    seconds,
     to_bytes,
 )
 from .errors import Conflict, Error
@@ -71,7 +73,7 @@ class Keys(Remote):
         value: Data,
         *,
         if_revision: int | None = None,
-        ttl: float | None = None,
+        ttl: Seconds | None = None,
         ephemeral: bool = False,
         guard: Fence | None = None,
     ) -> int:
@@ -81,6 +83,7 @@ class Keys(Remote):
         key is deleted after `ttl` seconds (at least 2), or with the session if it is `ephemeral`.
         """
         put: Json = {"key": encode(key), "value": encode(value)}
+        ttl = seconds(ttl)
         if ttl is not None and (ephemeral or not 0 < ttl < math.inf):
             raise invalid("a TTL must be positive, and excludes `ephemeral`")
         if ephemeral:

@@ -5,7 +5,7 @@ import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import datetime
 from typing import Unpack
 
 from . import _spans
@@ -14,7 +14,7 @@ from ._clock import now
 from ._deadlines import no_deadline
 from ._engine import Engine, Link, Remote, remote, waker
 from ._handlers import TaskHandlers, check_handler
-from ._jobs import Job, JobOptions, NewJob
+from ._jobs import Job, JobNumber, JobOptions, NewJob, job_number
 from ._tasks import Stop
 from ._tracing import send_traced
 from ._transport import SILENCE_MAX
@@ -22,12 +22,15 @@ from ._wire import (
     Data,
     Fence,
     Json,
+    Seconds,
     decode,
     encode_guard,
+    from_unix_millis,
     invalid,
     millis,
     needing_upgrade,
     present,
+    seconds,
 )
 from ._worker import GRACE, Worker
 from .errors import Error, JobFailed, PermissionDenied, WaitTimeout
@@ -78,17 +81,17 @@ class Queue(Remote):
 
     async def put(
         self, body: Data, *, guard: Fence | None = None, **options: Unpack[JobOptions]
-    ) -> int:
+    ) -> JobNumber:
         """Enqueues a job exactly once, and returns its number. See `JobOptions`."""
         with _spans.tracing.put([NewJob(self.name, body, **options)]) as put:
             return await self._put(put, guard)
 
     @remote
-    async def _put(self, put: _spans.Put, guard: Fence | None) -> int:
-        async def merge(jobs: list[Json]) -> list[int]:
+    async def _put(self, put: _spans.Put, guard: Fence | None) -> JobNumber:
+        async def merge(jobs: list[Json]) -> list[JobNumber]:
             with needing_upgrade("these job options"):
                 response, index = await (await self._engine.session()).puts.ask(self.name, jobs[0])
-            return [int(response["numbers"][index])]
+            return [job_number(response, index)]
 
         # Batches and replacements depend on the other jobs of their request.
         if guard is not None or put.jobs[0].keys() & {"batch", "after", "replace"}:
@@ -98,7 +101,7 @@ class Queue(Remote):
 
     @remote
     async def take(
-        self, count: int = 1, *, wait: float | None = None, timeout: float | None = None
+        self, count: int = 1, *, wait: Seconds | None = None, timeout: Seconds | None = None
     ) -> list[Job]:
         """Claims up to `count` jobs; none if `wait` passes first.
 
@@ -130,7 +133,7 @@ class Queue(Remote):
 
         path = "/v1/queue/take"
         try:
-            response = await self._engine.waits.run(call, wait, line=f"queue {self.name}")
+            response = await self._engine.waits.run(call, seconds(wait), line=f"queue {self.name}")
         except WaitTimeout:
             return []
         return [Job(self._engine, session, taken) for taken in response["jobs"]]
@@ -141,7 +144,7 @@ class Queue(Remote):
         *,
         concurrency: int = 1,
         stop: Stop | None = None,
-        stop_timeout: float | None = None,
+        stop_timeout: Seconds | None = None,
     ) -> None:
         """Runs `handler` for each job until `stop` is set, and then waits for running jobs.
 
@@ -154,7 +157,7 @@ class Queue(Remote):
         engine, done, caller = self._engine, asyncio.Event(), asyncio.current_task()
         with no_deadline():
             handlers = TaskHandlers(handler)
-            worker = Worker(engine, self.take, handlers, concurrency, stop, stop_timeout)
+            worker = Worker(engine, self.take, handlers, concurrency, stop, seconds(stop_timeout))
             if caller:
                 # Known before the caller runs again, if it is cancelled along with its handlers.
                 earlier = caller.cancelling()
@@ -174,7 +177,7 @@ class Queue(Remote):
         running.result()
 
     @remote
-    async def result(self, number: int, *, wait: float | None = None) -> bytes:
+    async def result(self, number: int, *, wait: Seconds | None = None) -> bytes:
         """Waits for the result of a job with `keep_result`. Raises `JobFailed` if it has none."""
         transport = self._engine.transport
 
@@ -194,7 +197,9 @@ class Queue(Remote):
                 if now() >= end:
                     raise WaitTimeout(f"job {number} is not finished", "WAIT_TIMED_OUT")
 
-        job = await self._engine.waits.run(call, wait, subject=f"the result of job {number}")
+        job = await self._engine.waits.run(
+            call, seconds(wait), subject=f"the result of job {number}"
+        )
         return _result(number, job)
 
     @remote
@@ -212,7 +217,7 @@ class Queue(Remote):
         *,
         cron: str | None = None,
         zone: str | None = None,
-        every: float | None = None,
+        every: Seconds | None = None,
         run_missed: bool = False,
         **options: Unpack[JobOptions],
     ) -> list[datetime]:
@@ -224,7 +229,7 @@ class Queue(Remote):
         request |= {"run_missed": run_missed, "job": NewJob(self.name, body, **options)._encoded}
         with needing_upgrade("these job options"):
             response = await self._engine.transport.call("/v1/queue/declare", request)
-        return [datetime.fromtimestamp(int(ms) / 1000, UTC) for ms in response["next_ms"]]
+        return [from_unix_millis(ms) for ms in response["next_ms"]]
 
     @remote
     async def unschedule(self, name: str) -> None:
@@ -236,14 +241,14 @@ class Queue(Remote):
         self,
         *,
         attempts: int | None = None,
-        backoff: float | None = None,
+        backoff: Seconds | None = None,
         max_jobs: int | None = None,
         paused: bool | None = None,
-        attempt_timeout: float | None = None,
-        keep_result: float | None = None,
+        attempt_timeout: Seconds | None = None,
+        keep_result: Seconds | None = None,
         concurrency: int | None = None,
         rate: int | None = None,
-        rate_period: float | None = None,
+        rate_period: Seconds | None = None,
         halt_on_dead: bool | None = None,
         group_concurrency: int | None = None,
         fair: bool | None = None,
@@ -279,12 +284,12 @@ class Queue(Remote):
         return QueueStats(**{name: int(info.get(name, 0)) for name in QueueStats.__annotations__})
 
 
-async def put_jobs(engine: Engine, put: _spans.Put, guard: Fence | None) -> list[int]:
-    async def submit(jobs: list[Json]) -> list[int]:
+async def put_jobs(engine: Engine, put: _spans.Put, guard: Fence | None) -> list[JobNumber]:
+    async def submit(jobs: list[Json]) -> list[JobNumber]:
         body = present(jobs=jobs, guard=encode_guard(guard))
         with needing_upgrade("these job options"):
             response = await (await engine.session()).ask("/v1/queue/submit", body)
-        return [int(number) for number in response["numbers"]]
+        return [job_number(response, index) for index in range(len(jobs))]
 
     put.numbers = await send_traced(put.trace, put.jobs, submit)
     return put.numbers

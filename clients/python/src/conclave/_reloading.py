@@ -6,7 +6,7 @@ from typing import Generic, TypeVar
 
 from ._clock import now
 from ._tasks import log
-from ._wire import invalid
+from ._wire import FileName, invalid
 
 T = TypeVar("T")
 CHECK_INTERVAL = 1.0
@@ -15,10 +15,10 @@ CHECK_INTERVAL = 1.0
 class Reloading(Generic[T]):
     """A value that `load` reads from files. If they break, the last valid one stays in use."""
 
-    def __init__(self, load: Callable[..., T], *files: str) -> None:
+    def __init__(self, load: Callable[..., T], *files: FileName) -> None:
         # A daemon may change its directory.
-        self._load, self._files = load, [file and os.path.abspath(file) for file in files]
-        self._names = ", ".join(filter(None, files))
+        self._load, self._files = load, [os.path.abspath(it) if it else "" for it in files]
+        self._names = ", ".join(os.fspath(it) for it in files if it)
         self._checked, self._versions = now(), self._stat()
         try:
             self._value = load(*self._files)

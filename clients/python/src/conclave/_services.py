@@ -15,7 +15,7 @@ from ._keys import Event, follow, has_revision, key_range, read
 from ._session import Session
 from ._streams import Emit, Stream
 from ._tasks import log
-from ._wire import encode, invalid, revision_of
+from ._wire import Seconds, encode, invalid, revision_of, seconds
 from .errors import Error, Loss, Unavailable
 
 REPAIR_INTERVAL = 1.0
@@ -118,7 +118,7 @@ class Service(Remote):
 
     @remote
     async def register(
-        self, address: str, metadata: object = None, *, ttl: float = 10
+        self, address: str, metadata: object = None, *, ttl: Seconds = 10
     ) -> Registration:
         """Registers `HOST:PORT` or a URL until it is deregistered or the client is closed.
 
@@ -127,7 +127,7 @@ class Service(Remote):
         _check_address(address)
         record = {"Op": 0, "Addr": address, "Metadata": metadata}
         value = json.dumps(record, separators=(",", ":"), allow_nan=False).encode()
-        registration = Registration(self._engine, f"{self.name}/{address}", value, ttl)
+        registration = Registration(self._engine, f"{self.name}/{address}", value, seconds(ttl))
         await registration._start()
         return registration
 

@@ -10,21 +10,21 @@ from typing import TypedDict
 from urllib.parse import urlsplit
 
 from ._reloading import Reloading
-from ._wire import invalid
+from ._wire import FileName, Seconds, invalid, seconds
 
 Endpoints = str | Sequence[str] | None
 
 
 class Options(TypedDict, total=False):
-    """The keyword arguments of `connect`. Times are in seconds."""
+    """The keyword arguments of `connect`. Times are seconds or `timedelta`s."""
 
-    ttl: float
+    ttl: Seconds
     """How long locks and claims outlive this process if it dies; 30 by default."""
     name: str
     """The session's name in listings."""
     metadata: Mapping[str, str]
     """The session's metadata in listings."""
-    timeout: float
+    timeout: Seconds
     """How long a call without a session is retried, or a limited wait is overdue; 15 by default."""
     max_waits: int
     """How many calls wait in the cluster at a time, up to 1,024. Others queue in the client.
@@ -35,11 +35,11 @@ class Options(TypedDict, total=False):
     password: str
     token: str
     """A JWT, instead of a user."""
-    token_file: str
+    token_file: FileName
     """A file with a JWT. Like the TLS files, it is read again when it changes."""
-    cacert: str
-    cert: str
-    key: str
+    cacert: FileName
+    cert: FileName
+    key: FileName
 
 
 @dataclass(frozen=True)
@@ -65,7 +65,7 @@ def resolve(endpoints: Endpoints, options: Options) -> Settings:
     if _variable("NAMESPACE"):
         # Ignoring it would give this client other locks than the CLI next to it.
         raise invalid("CONCLAVE_NAMESPACE is not supported; unset it and use full names")
-    ttl, timeout = options.get("ttl", 30.0), options.get("timeout", 15.0)
+    ttl, timeout = seconds(options.get("ttl", 30.0)), seconds(options.get("timeout", 15.0))
     if not 0.5 <= ttl <= 86_400:
         raise invalid("the TTL must be between 0.5 s and 24 h", "INVALID_TTL")
     if not timeout > 0:

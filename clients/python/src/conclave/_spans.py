@@ -9,7 +9,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 
-from ._jobs import Job, NewJob
+from ._jobs import Job, JobNumber, NewJob
 from ._tracing import TraceContext
 from ._wire import Json
 
@@ -22,7 +22,7 @@ class Put:
 
     jobs: list[Json]
     trace: TraceContext | None
-    numbers: list[int] = field(default_factory=list)
+    numbers: list[JobNumber] = field(default_factory=list)
 
 
 class Tracing:

@@ -8,6 +8,7 @@ from typing import Any, Generic, Self, TypeVar
 
 from ._engine import Engine, Resource, remote
 from ._tasks import wait_for
+from ._wire import Seconds, seconds
 from .errors import Error, WaitTimeout
 
 T = TypeVar("T")
@@ -43,7 +44,7 @@ class Stream(Resource, Generic[T]):
         self._producer = engine.background.spawn(produce(buffer.emit))
         self._producer.add_done_callback(lambda _: buffer.changed.set())
 
-    async def next(self, timeout: float | None = None) -> T:
+    async def next(self, timeout: Seconds | None = None) -> T:
         """Returns the next item, or raises `WaitTimeout`. An interrupted call loses nothing."""
         if not self._items:
             await self._fill(timeout)
@@ -82,11 +83,11 @@ class Stream(Resource, Generic[T]):
         self._producer.cancel()
 
     @remote
-    async def _fill(self, timeout: float | None) -> None:
+    async def _fill(self, timeout: Seconds | None) -> None:
         self._buffer.drained.set()
         if not self._items and not self._producer.done():
             self._buffer.changed.clear()
-            if not await wait_for(self._buffer.changed, timeout):
+            if not await wait_for(self._buffer.changed, seconds(timeout)):
                 raise WaitTimeout("nothing changed in time", "WAIT_TIMED_OUT")
         if not self._items:
             error = None if self._producer.cancelled() else self._producer.exception()

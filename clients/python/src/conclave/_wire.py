@@ -2,16 +2,19 @@
 
 import base64
 import math
+import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from datetime import datetime
-from typing import Any, Protocol
+from datetime import UTC, datetime, timedelta
+from typing import Any, Protocol, overload
 
 from . import errors
 
 Json = dict[str, Any]
 Data = bytes | str
+Seconds = float | timedelta
+FileName = str | os.PathLike[str]
 
 SESSION_ENDS = {
     "SESSION_NOT_FOUND": "session_expired",
@@ -111,17 +114,31 @@ def decode(text: str) -> bytes:
     return base64.b64decode(text)
 
 
-def millis(seconds: float | None) -> int | None:
+@overload
+def seconds(time: Seconds) -> float: ...
+@overload
+def seconds(time: None) -> None: ...
+def seconds(time: Seconds | None) -> float | None:
+    return time.total_seconds() if isinstance(time, timedelta) else time
+
+
+def millis(time: Seconds | None) -> int | None:
     """Rounds up, since zero often means "none" or "do not wait"."""
-    if seconds is None:
+    if time is None:
         return None
-    if not 0 <= seconds < math.inf:
-        raise invalid(f"a time must be finite and not negative, but is {seconds}")
-    return math.ceil(seconds * 1000)
+    time = seconds(time)
+    if not 0 <= time < math.inf:
+        raise invalid(f"a time must be finite and not negative, but is {time}")
+    # As a float, 2.007 s is slightly more than 2,007 ms.
+    return math.ceil(round(time * 1000, 6) or time)
 
 
 def unix_millis(time: datetime | None) -> int | None:
     return None if time is None else millis(time.timestamp())
+
+
+def from_unix_millis(milliseconds: int | str) -> datetime:
+    return datetime.fromtimestamp(int(milliseconds) / 1000, UTC)
 
 
 def present(**fields: object) -> Json:
