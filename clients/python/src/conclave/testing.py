@@ -6,20 +6,24 @@ import re
 import shutil
 import signal
 import subprocess
+import sys
 import tempfile
 import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Self, Unpack
 
-from . import Client, Options, connect
+from . import Client, Options, _supervisor, connect
 from ._clock import now
 
 START_TIMEOUT = 60.0
+_READY = "Ctrl-C stops"
 
 
 class Cluster:
     """Runs `conclave dev` on free ports until it is closed, and then removes its data.
+
+    That also happens when the process that created it ends without closing it, even by SIGKILL.
 
     The program is `CONCLAVE_BINARY`, or else `conclave` on the PATH. `endpoints` and the process
     IDs `pids` are in the same order. `environment` has the variables that a client needs.
@@ -32,7 +36,7 @@ class Cluster:
         self.binary = os.path.abspath(binary)
         self.pids: list[int] = []
         self._pid = os.getpid()
-        self._directory = tempfile.mkdtemp(prefix="conclave-test-")
+        self._directory: str | None = None
         self._process: subprocess.Popen[bytes] | None = None
         try:
             output = self._start(nodes, tls)
@@ -67,14 +71,15 @@ class Cluster:
                     # The ID of a killed server may belong to another process by now.
                     if os.getsid(pid) == self._process.pid:
                         os.kill(pid, signal.SIGCONT)
-            # The servers stop when their parent does.
             self._process.terminate()
             try:
-                self._process.wait(20)
+                self._process.wait(_supervisor.STOP_TIMEOUT + 10)
             except subprocess.TimeoutExpired:
-                self._process.kill()
+                # The servers stop when `conclave dev` does, which is in this group.
+                os.killpg(self._process.pid, signal.SIGKILL)
                 self._process.wait()
-        shutil.rmtree(self._directory, ignore_errors=True)
+        if self._directory:
+            shutil.rmtree(self._directory, ignore_errors=True)
 
     def __enter__(self) -> Self:
         return self
@@ -83,32 +88,37 @@ class Cluster:
         self.close()
 
     def _start(self, nodes: int, tls: bool) -> str:
-        inherited = {k: v for k, v in os.environ.items() if not k.startswith("CONCLAVE_")}
-        log = Path(self._directory, "output")
         # The other ports derive from the first, so try another if any of them is in use.
         for _ in range(10):
             port = random.SystemRandom().randrange(3000, 5500 if nodes > 3 else 12_000)
-            command = [self.binary, "dev", f"--nodes={nodes}", f"--port={port}"]
-            with log.open("wb") as file:
-                self._process = subprocess.Popen(
-                    command + ["--tls"] * tls,
-                    stdin=subprocess.DEVNULL,
-                    stdout=file,
-                    stderr=file,
-                    env=inherited | {"TMPDIR": self._directory},
-                    start_new_session=True,
-                )
-            if _is_ready(self._process, log):
-                return log.read_text()
-            if "in use" not in log.read_text():
+            output = self._run(["dev", f"--nodes={nodes}", f"--port={port}"] + ["--tls"] * tls)
+            if _READY in output:
+                return output
+            self.close()
+            if "in use" not in output:
                 break
-        raise RuntimeError(f"conclave dev did not start:\n{log.read_text()}")
+        raise RuntimeError(f"conclave dev did not start:\n{output}")
 
-
-def _is_ready(process: subprocess.Popen[bytes], log: Path) -> bool:
-    deadline = now() + START_TIMEOUT
-    while process.poll() is None and now() < deadline:
-        if "Ctrl-C stops" in log.read_text():
-            return True
-        time.sleep(0.02)
-    return False
+    def _run(self, arguments: list[str]) -> str:
+        """Returns the output once the cluster is ready, has exited or is overdue."""
+        inherited = {k: v for k, v in os.environ.items() if not k.startswith("CONCLAVE_")}
+        self._directory = tempfile.mkdtemp(prefix="conclave-test-")
+        log = Path(self._directory, "output")
+        # The flags keep this package's modules and the site's hooks out of the script.
+        supervisor = [sys.executable, "-P", "-S", _supervisor.__file__]
+        with log.open("wb") as file:
+            self._process = subprocess.Popen(
+                [*supervisor, str(self._pid), self._directory, self.binary, *arguments],
+                stdin=subprocess.DEVNULL,
+                stdout=file,
+                stderr=file,
+                env=inherited | {"TMPDIR": self._directory},
+                start_new_session=True,
+            )
+        deadline = now() + START_TIMEOUT
+        while self._process.poll() is None and now() < deadline:
+            output = log.read_text()
+            if _READY in output or _supervisor.EXITED in output:
+                break
+            time.sleep(0.02)
+        return log.read_text()
