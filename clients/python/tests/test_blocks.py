@@ -5,12 +5,13 @@ from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from contextvars import Context
+from typing import assert_type
 
 import pytest
 from harness import WAIT, Proxy, contenders, post, refusal, until
 
 import conclave
-from conclave import Client, Grant, aio
+from conclave import Client, Grant, LockLost, aio
 from conclave.testing import Cluster
 
 
@@ -157,3 +158,66 @@ def test_an_old_member_grants_nested_locks_but_names_no_parties(
         with client.lock(name), client.lock(name + "b"), pytest.raises(conclave.Error) as raised:
             client.barrier(name, 1).wait(party="a")
         assert raised.value.reason == "UPGRADE_UNFINISHED"
+
+
+def test_a_grant_is_a_block(client: Client, cluster: Cluster, name: str) -> None:
+    with client.lock(name).acquire() as grant:
+        assert client.is_held(name, assert_type(grant, Grant).token)
+    with pytest.raises(ZeroDivisionError), client.election(name).campaign(wait=0).acquire():
+        raise ZeroDivisionError
+    assert client.election(name).leader() is None
+    with client.lock(name, wait=0).acquire() as grant:
+        grant.release()
+    with pytest.raises(LockLost, match="forced"), client.lock(name, wait=0).acquire():
+        client.force_release(name, "test")
+
+
+def test_an_async_grant_is_a_block(cluster: Cluster, name: str) -> None:
+    async def main() -> None:
+        async with aio.connect(cluster.endpoints) as client:
+            async with await client.lock(name).acquire() as grant:
+                assert await client.is_held(name, assert_type(grant, aio.Grant).token)
+            with pytest.raises(LockLost, match="released"):
+                async with grant:
+                    pytest.fail("the block ran without the lock")
+            with pytest.raises(LockLost, match="forced"):
+                async with await client.lock(name, wait=0).acquire():
+                    await client.force_release(name, "test")
+
+    asyncio.run(main())
+
+
+def test_the_block_of_a_lost_grant_does_not_run(
+    client: Client, cluster: Cluster, name: str
+) -> None:
+    grant = client.lock(name, lock_delay=60).acquire()
+    client.force_release(name, "test")
+    assert grant.wait_lost(WAIT)
+    with pytest.raises(LockLost, match="forced"), grant:
+        pytest.fail("the block ran without the lock")
+    # It was released, which ends its lock-delay.
+    client.lock(name, wait=WAIT).acquire()
+
+
+def test_a_deadlock_in_the_block_of_a_grant_is_reported(
+    client: Client, cluster: Cluster, name: str
+) -> None:
+    def nest() -> None:
+        with client.lock(name).acquire():
+            client.lock(name, wait=WAIT).acquire()
+
+    async def nest_async(client: aio.Client) -> None:
+        async with await client.lock(name + "b").acquire():
+            await client.lock(name + "b").acquire()
+
+    async def main() -> None:
+        async with aio.connect(cluster.endpoints) as client:
+            stuck = asyncio.create_task(nest_async(client))
+            await asyncio.to_thread(until, lambda: deadlocks(cluster, name + "b"))
+            stuck.cancel()
+
+    with ThreadPoolExecutor() as threads:
+        threads.submit(nest)
+        until(lambda: deadlocks(cluster, name))
+        client.close()
+    asyncio.run(main())

@@ -79,7 +79,7 @@ class Slow:
 
 client, slow = conclave.connect(), Slow()
 try:
-    with client.lock(name):
+    with {}:
         -slow
 except KeyboardInterrupt:
     client.lock(name, wait=20).acquire()
@@ -87,8 +87,9 @@ except KeyboardInterrupt:
 """
 
 
-def test_ctrl_c_at_the_end_of_a_block_releases(cluster: Cluster, name: str) -> None:
-    with python(cluster, "-c", PRELUDE + LAST_OPERATION, name) as process:
+@pytest.mark.parametrize("manager", ["client.lock(name)", "client.lock(name).acquire()"])
+def test_ctrl_c_at_the_end_of_a_block_releases(cluster: Cluster, name: str, manager: str) -> None:
+    with python(cluster, "-c", PRELUDE + LAST_OPERATION.format(manager), name) as process:
         assert process.communicate(timeout=WAIT) == ("free\n", "")
 
 

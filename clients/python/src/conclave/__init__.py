@@ -25,6 +25,7 @@ from ._elections import Leader
 from ._jobs import JobNumber, JobOptions, NewJob
 from ._keys import Event, KeyValue
 from ._locks import LockSpec
+from ._queue_settings import QueueSettings
 from ._queues import BatchProgress, QueueStats
 from ._services import Instance
 from ._settings import Options
@@ -81,6 +82,7 @@ __all__ = [
     "PermissionDenied",
     "Queue",
     "QueueFull",
+    "QueueSettings",
     "QueueStats",
     "Registration",
     "Sequence",

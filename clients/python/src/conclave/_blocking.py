@@ -4,16 +4,18 @@ import functools
 import inspect
 import threading
 from collections.abc import Callable, Coroutine, Iterable
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack, cast
 
 from . import _spans, aio
 from ._blocks import begin, enclosing, paired
 from ._deadlines import no_deadline
+from ._decorators import Function, within, within_async
 from ._elections import Candidacy
 from ._engine import Remote
 from ._grants import Held as AsyncHeld
 from ._handlers import ThreadHandlers, check_handler, check_ran
 from ._jobs import JobFields, JobNumber, JobOptions, NewJob
+from ._losses import OnLost
 from ._settings import Endpoints, Options
 from ._tasks import Stop
 from ._wire import Data, Fence, Seconds, seconds
@@ -95,7 +97,11 @@ class Stream(Blocking[aio.Stream[T]]):
 
 
 class Held(Blocking[H]):
-    """A granted lock or leadership. Pass `token` to the resource that it protects."""
+    """A granted lock or leadership. Pass `token` to the resource that it protects.
+
+    As a context manager it is released at the end of the block. It raises `LockLost` at the
+    beginning if it is no longer held, and at the end if it was lost meanwhile.
+    """
 
     def __init__(self, inner: H) -> None:
         super().__init__(inner)
@@ -110,8 +116,26 @@ class Held(Blocking[H]):
         """Raises `LockLost` if `lost` is set."""
         self._inner.check()
 
+    def on_lost(self, callback: OnLost) -> None:
+        """Calls `callback(loss)` once if it is lost, in a new daemon thread.
+
+        If it is lost already, this call does so itself. The callback may block and use the client.
+        Exceptions are logged. A release and the program's exit are no loss, but closing the
+        client or its session is.
+        """
+        self._inner._holding.on_lost.add_blocking(callback, self._inner._real_loss)
+
     wait_lost = blocking(AsyncHeld.wait_lost)
     release = blocking(AsyncHeld.release)
+
+    def __enter__(self) -> Self:
+        block = begin(self, when_left=self._inner._blocks.drop)
+        self._inner._enter(block, threading.get_ident())
+        return self
+
+    @paired
+    def __exit__(self, kind: type[BaseException] | None, *_: object, _block: Any = None) -> None:
+        self._inner._blocks.leave_blocking(_block, kind)
 
 
 class Grant(Held[aio.Grant]):
@@ -142,20 +166,28 @@ class Contention(Generic[T]):
         return self._wrap(self._acquire())
 
     def __enter__(self) -> T:
-        block = begin(self, when_left=self._inner._drop)
+        block = begin(self, when_left=self._inner._blocks.drop)
         try:
             block.value = self._acquire()
             self._inner._blocks.add(block, threading.get_ident())
             return self._wrap(block.value)
         except BaseException:
-            self._inner._drop(block)
+            self._inner._blocks.drop(block)
             raise
 
     @paired
     def __exit__(self, kind: type[BaseException] | None, *_: object, _block: Any = None) -> None:
-        with self._inner._leaving(_block, kind) as grants:
-            for held in grants:
-                held._engine.block(held.release())
+        self._inner._blocks.leave_blocking(_block, kind)
+
+    def __call__(self, function: Function) -> Function:
+        """Decorates a plain or coroutine function, so that each call runs in a `with` block.
+
+        Calls therefore wait for each other, and a recursive one waits for itself. A coroutine
+        waits without blocking its event loop. Generators are rejected with `TypeError`.
+        """
+        if inspect.iscoroutinefunction(function):
+            return cast(Function, within_async(self._inner, function))
+        return within(self, function)
 
     def _acquire(self) -> Any:
         return self._inner._engine.block(self._inner._acquire(enclosing(threading.get_ident())))
@@ -238,6 +270,7 @@ class Queue(Blocking[aio.Queue]):
     schedule = blocking(aio.Queue.schedule)
     unschedule = blocking(aio.Queue.unschedule)
     configure = blocking(aio.Queue.configure)
+    settings = blocking(aio.Queue.settings)
     stats = blocking(aio.Queue.stats)
 
     def work(
@@ -341,6 +374,10 @@ class Session(Blocking[aio.Session]):
     def remaining(self) -> float:
         """The seconds for which the session cannot expire, even without another renewal."""
         return self._inner.remaining
+
+    def on_lost(self, callback: OnLost) -> None:
+        """Like `Grant.on_lost`. Closing the session or its client here is no loss."""
+        self._inner._state.on_lost.add_blocking(callback, self._inner._real_loss)
 
     wait_lost = blocking(aio.Session.wait_lost)
     close = blocking(aio.Session.close)

@@ -12,6 +12,7 @@ from ._grants import Contention
 from ._jobs import JobNumber, NewJob
 from ._keys import Keys
 from ._locks import Grant, LockSpec, encode_spec
+from ._losses import OnLost
 from ._queues import BatchProgress, Queue, batch_progress, put_jobs
 from ._services import Service
 from ._session import Session as SessionState
@@ -37,6 +38,18 @@ class Session(Remote):
     def remaining(self) -> float:
         """The seconds for which the session cannot expire, even without another renewal."""
         return self._state.remaining
+
+    def on_lost(self, callback: OnLost) -> None:
+        """Like `Grant.on_lost`. Closing the session or its client here is no loss."""
+        self._state.on_lost.add_async(callback, self._real_loss)
+
+    @property
+    def _real_loss(self) -> Loss | None:
+        # Raises in a forked child, where no callback would ever run.
+        self._source.current()
+        # In this order, since the engine sets the flag first.
+        loss = self.lost
+        return None if self._state.was_closed_here else loss
 
     @remote
     async def wait_lost(self, timeout: Seconds | None = None) -> Loss | None:

@@ -180,6 +180,12 @@ class Engine:
             self.post(self._closing.set)
             self.is_closed = True
 
+    def drop_callbacks(self) -> None:
+        """At exit, giving up a grant is no loss. Runs on the loop."""
+        if session := self._opened():
+            for holding in session.holdings:
+                holding.on_lost.clear()
+
     def _opened(self) -> Session | None:
         return self._session.result() if self._session and self._session.done() else None
 
@@ -436,6 +442,7 @@ def _disown(engine: Engine) -> None:
 def _close_all() -> None:
     engines = list(_this_process().engines)
     for engine in engines:
+        engine.post(engine.drop_callbacks)
         engine.close()
     for engine in engines:
         engine.thread.join()

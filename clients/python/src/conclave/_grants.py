@@ -2,20 +2,26 @@
 
 import asyncio
 import secrets
-from collections.abc import Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, ClassVar, Generic, TypeVar
+from typing import Any, ClassVar, Generic, Self, TypeVar
 
 from ._blocks import Block, Blocks, begin, enclosing, paired
+from ._decorators import within_async
 from ._engine import Engine, Link, Remote, Resource, remote
-from ._session import Session
+from ._losses import OnLost
+from ._session import RELEASED, Session
 from ._tasks import wait_for
 from ._wire import Json, Seconds, millis, revision_of, seconds
 from .errors import DeadlineExceeded, Error, LockLost, Loss, PermissionDenied, SessionLost
 
 
 class Held(Resource):
-    """A granted lock or leadership. Pass `token` to the resource that it protects."""
+    """A granted lock or leadership. Pass `token` to the resource that it protects.
+
+    As a context manager it is released at the end of the block. It raises `LockLost` at the
+    beginning if it is no longer held, and at the end if it was lost meanwhile.
+    """
 
     _SERVICE: ClassVar[str]
     _TOKEN_FIELD: ClassVar[str]
@@ -32,6 +38,7 @@ class Held(Resource):
         self._releasing: asyncio.Task[None] | None = None
         # Who holds it, as far as the deadlock report is concerned.
         self._party: str = contender["owner"]
+        self._blocks: GrantBlocks[Held] = GrantBlocks()
 
     @property
     def lost(self) -> Loss | None:
@@ -49,6 +56,15 @@ class Held(Resource):
         if loss := self.lost:
             raise self._error(loss)
 
+    def on_lost(self, callback: OnLost) -> None:
+        """Calls `callback(loss)` once if it is lost, on the event loop that runs this call.
+
+        If it is lost already, this call does so itself. A coroutine function runs as a task.
+        Exceptions are logged. A release and the program's exit are no loss, but closing the
+        client or its session is.
+        """
+        self._holding.on_lost.add_async(callback, self._real_loss)
+
     @remote
     async def wait_lost(self, timeout: Seconds | None = None) -> Loss | None:
         """Waits until `lost` is set, and returns it; None after `timeout` seconds."""
@@ -60,6 +76,30 @@ class Held(Resource):
         """Gives it up, even if the caller is interrupted. Raises `LockLost` if it was lost."""
         await asyncio.shield(self._start_release())
 
+    async def __aenter__(self) -> Self:
+        self._enter(begin(self), id(asyncio.current_task()))
+        return self
+
+    @paired
+    async def __aexit__(
+        self, kind: type[BaseException] | None, *_: object, _block: Any = None
+    ) -> None:
+        await self._blocks.leave(_block, kind)
+
+    @property
+    def _real_loss(self) -> Loss | None:
+        loss = self.lost
+        return None if loss == RELEASED else loss
+
+    def _enter(self, block: Block["Held"], runner: int) -> None:
+        try:
+            block.value = self
+            self.check()
+            self._blocks.add(block, runner)
+        except BaseException:
+            self._blocks.drop(block)
+            raise
+
     def _abandon(self) -> None:
         self._start_release()
 
@@ -67,7 +107,7 @@ class Held(Resource):
         if self._releasing is None:
             self._releasing = self._engine.cleanups.spawn(self._release(self.lost))
             self._session.holdings.discard(self._holding)
-            self._holding.lose(self.lost or Loss("released"))
+            self._holding.lose(self.lost or RELEASED)
         return self._releasing
 
     async def _release(self, loss: Loss | None) -> None:
@@ -87,6 +127,9 @@ class Held(Resource):
             raise
         if loss:
             self._holding.loss = loss
+            # The client may be closed while an ordinary release continues in the background.
+            if not self._session.was_closed_here:
+                self._holding.on_lost.notify(loss)
             raise self._error(loss)
 
     def _release_body(self) -> Json:
@@ -98,6 +141,44 @@ class Held(Resource):
 
 
 H = TypeVar("H", bound=Held)
+AsyncFunction = TypeVar("AsyncFunction", bound=Callable[..., Coroutine[Any, Any, object]])
+
+
+class GrantBlocks(Blocks[H]):
+    """Blocks that release their grant at the end."""
+
+    async def leave(self, block: Block[H], kind: type[BaseException] | None) -> None:
+        with self._leaving(block, kind) as grants:
+            for held in grants:
+                await held.release()
+
+    def leave_blocking(self, block: Block[H], kind: type[BaseException] | None) -> None:
+        with self._leaving(block, kind) as grants:
+            for held in grants:
+                held._engine.block(held.release())
+
+    @contextmanager
+    def _leaving(self, block: Block[H], kind: type[BaseException] | None) -> Iterator[list[H]]:
+        """Yields the grants to release. Any that remain are released in the background."""
+        blocks = self.ending(block)
+        try:
+            yield [it.value for it in blocks if it.value and not it.value._is_inherited]
+        except DeadlineExceeded:
+            held = blocks[0].value
+            if kind is None and held and held.lost != RELEASED:
+                held.check()
+        except Error:
+            # An exception from the block matters more than a loss.
+            if kind is None:
+                raise
+        finally:
+            for it in blocks:
+                self.drop(it)
+
+    def drop(self, block: Block[H]) -> None:
+        held = self.remove(block)
+        if held and not held._is_inherited and held._releasing is None:
+            held._engine.post(held._abandon)
 
 
 class Contention(Remote, Generic[H]):
@@ -122,7 +203,7 @@ class Contention(Remote, Generic[H]):
         millis(wait)
         self._kind, self._method, self._name, self._body = kind, method, name, body
         self._owner, self._wait = owner, seconds(wait)
-        self._blocks: Blocks[H] = Blocks()
+        self._blocks: GrantBlocks[H] = GrantBlocks()
 
     async def acquire(self) -> H:
         """Waits for the grant, in FIFO order. An interrupted call leaves nothing behind."""
@@ -169,29 +250,11 @@ class Contention(Remote, Generic[H]):
     async def __aexit__(
         self, kind: type[BaseException] | None, *_: object, _block: Any = None
     ) -> None:
-        with self._leaving(_block, kind) as grants:
-            for held in grants:
-                await held.release()
+        await self._blocks.leave(_block, kind)
 
-    @contextmanager
-    def _leaving(self, block: Block[H], kind: type[BaseException] | None) -> Iterator[list[H]]:
-        """Yields the grants to release. Any that remain are released in the background."""
-        blocks = self._blocks.ending(block)
-        try:
-            yield [it.value for it in blocks if it.value and not it.value._is_inherited]
-        except DeadlineExceeded:
-            held = blocks[0].value
-            if kind is None and held and held.lost != Loss("released"):
-                held.check()
-        except Error:
-            # An exception from the block matters more than a loss.
-            if kind is None:
-                raise
-        finally:
-            for it in blocks:
-                self._drop(it)
+    def __call__(self, function: AsyncFunction) -> AsyncFunction:
+        """Decorates a coroutine function, so that each call runs in an `async with` block.
 
-    def _drop(self, block: Block[H]) -> None:
-        held = self._blocks.remove(block)
-        if held and not held._is_inherited and held._releasing is None:
-            held._engine.post(held._abandon)
+        Calls therefore wait for each other, and a recursive one waits for itself.
+        """
+        return within_async(self, function)

@@ -15,6 +15,7 @@ from ._deadlines import no_deadline
 from ._engine import Engine, Link, Remote, remote, waker
 from ._handlers import TaskHandlers, check_handler
 from ._jobs import Job, JobNumber, JobOptions, NewJob, job_number
+from ._queue_settings import QueueSettings, decode_settings
 from ._tasks import Stop
 from ._tracing import send_traced
 from ._transport import SILENCE_MAX
@@ -252,22 +253,40 @@ class Queue(Remote):
         halt_on_dead: bool | None = None,
         group_concurrency: int | None = None,
         fair: bool | None = None,
+        max_backoff: Seconds | None = None,
+        jitter_percent: int | None = None,
+        max_bytes: int | None = None,
+        max_waiting: Seconds | None = None,
+        keep_dead: Seconds | None = None,
+        burst: int | None = None,
     ) -> None:
         """Changes the given settings for all workers. Zero restores a default.
+
+        `QueueSettings` describes them. `max_waiting` applies to jobs that are enqueued from now on,
+        and `keep_dead` to those that die from now on. Both exclude `halt_on_dead`.
 
         With `halt_on_dead`, a dead job blocks its group until it is redriven, replaced or deleted.
         `group_concurrency` jobs of a group may run at a time. Both apply to jobs that are enqueued
         from now on, and they exclude each other. In a `fair` queue, groups take turns.
         """
         settings = present(
-            attempts_max=attempts, backoff_ms=millis(backoff), jobs_max=max_jobs, paused=paused
+            attempts_max=attempts,
+            backoff_ms=millis(backoff),
+            jobs_max=max_jobs,
+            paused=paused,
+            bytes_max=max_bytes,
+            waiting_ms_max=millis(max_waiting),
+            dead_ms_max=millis(keep_dead),
         )
         policy = present(
+            backoff_ms_max=millis(max_backoff),
+            jitter_percent=jitter_percent,
             attempt_timeout_ms=millis(attempt_timeout),
             result_kept_ms=millis(keep_result),
             concurrency_max=concurrency,
             rate_max=rate,
             rate_period_ms=millis(rate_period),
+            burst_max=burst,
         )
         ordering = present(
             halt_on_dead=halt_on_dead, group_concurrency=group_concurrency, fair=fair
@@ -277,11 +296,23 @@ class Queue(Remote):
             await self._engine.transport.call("/v1/queue/set_policy", body)
 
     @remote
+    async def settings(self) -> QueueSettings | None:
+        """The effective settings. Linearizable.
+
+        None if the queue does not exist, because it has no jobs and was not configured.
+        """
+        info = await self._info()
+        return decode_settings(info) if info else None
+
+    @remote
     async def stats(self) -> QueueStats:
         """Counts the jobs. Linearizable."""
-        response = await self._engine.transport.call("/v1/queue/list", {"queue": self.name})
-        info: Json = next((it for it in response["queues"] if it["name"] == self.name), {})
+        info = await self._info()
         return QueueStats(**{name: int(info.get(name, 0)) for name in QueueStats.__annotations__})
+
+    async def _info(self) -> Json:
+        response = await self._engine.transport.call("/v1/queue/list", {"queue": self.name})
+        return next((it for it in response["queues"] if it["name"] == self.name), {})
 
 
 async def put_jobs(engine: Engine, put: _spans.Put, guard: Fence | None) -> list[JobNumber]:

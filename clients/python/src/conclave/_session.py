@@ -9,6 +9,7 @@ from typing import Self
 
 from ._batches import Batches
 from ._clock import now, sleep
+from ._losses import LossCallbacks
 from ._pools import Pool
 from ._tasks import Interrupted, Scopes, Tasks, log, wait_for
 from ._transport import Transport
@@ -19,6 +20,7 @@ from .errors import Error, Loss, PermissionDenied, SessionLost, Unauthenticated,
 TRUSTED = 0.85
 UNFINISHED_MAX = 4096
 RENEWAL_TIMEOUT_MAX = 15.0
+RELEASED = Loss("released")
 
 Send = Callable[[], Awaitable[Json]]
 
@@ -30,18 +32,23 @@ class Holding:
         self.token, self.revision = token, revision
         self.loss: Loss | None = None
         self.ended = asyncio.Event()
+        self.on_lost = LossCallbacks()
 
     def lose(self, loss: Loss) -> None:
         self.loss = self.loss or loss
         self.ended.set()
+        if self.loss != RELEASED:
+            self.on_lost.notify(self.loss)
 
 
 class Session:
-    """Lives on the engine's loop. Only `id`, `loss` and `remaining` are for other threads."""
+    """Lives on the engine's loop. Other threads use only `id`, `loss`, `remaining`, `on_lost`."""
 
     def __init__(self, transport: Transport, cleanups: Tasks, opened: Json, sent: float) -> None:
         self.id = int(opened["session_id"])
         self.ended = asyncio.Event()
+        self.on_lost = LossCallbacks()
+        self.was_closed_here = False
         self.holdings: set[Holding] = set()
         self.puts = Batches(lambda jobs: self.ask("/v1/queue/submit", {"jobs": jobs}))
         self.results = Batches(lambda it: self.ask("/v1/queue/complete", {"results": it}))
@@ -99,6 +106,8 @@ class Session:
         self.ended.set()
         for holding in self.holdings:
             holding.lose(self._loss)
+        if not self.was_closed_here:
+            self.on_lost.notify(self._loss)
         self._calls.interrupt()
         self._tasks.cancel()
 
@@ -112,6 +121,7 @@ class Session:
 
     async def close(self) -> None:
         was_lost = self.loss is not None
+        self.was_closed_here |= not was_lost
         self.end(Loss("session_closed"))
         if not was_lost:
             with suppress(SessionLost):

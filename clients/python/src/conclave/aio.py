@@ -8,6 +8,7 @@ from ._grants import Contention
 from ._jobs import Job, JobNumber, JobOptions, NewJob
 from ._keys import Event, Keys, KeyValue
 from ._locks import Grant, LockSpec
+from ._queue_settings import QueueSettings
 from ._queues import BatchProgress, Queue, QueueStats
 from ._services import Instance, Registration, Service
 from ._settings import Options
@@ -37,6 +38,7 @@ __all__ = [
     "Options",
     "Passage",
     "Queue",
+    "QueueSettings",
     "QueueStats",
     "Registration",
     "Sequence",
