@@ -8,8 +8,7 @@ use std::{
 };
 
 use clap::{ArgGroup, Args, builder::NonEmptyStringValueParser};
-use conclave_client::{JobInfo, JobSearch, QueueAdmin};
-use conclave_proto::v1::job_info::Status;
+use conclave_client::{JobInfo, JobSearch, JobStatus, QueueAdmin};
 
 use super::{
     args::{OneQueue, header},
@@ -151,7 +150,7 @@ async fn step_through(
     while let Some(mut jobs) = search.step().await? {
         if args.cancel {
             // Cancelling a finished job would delete its result, or free its key.
-            jobs.retain(|job| job.status() != Status::Done && !job.cancelled);
+            jobs.retain(|job| job.status() != JobStatus::Done && !job.cancelled);
         }
         let is_cut = jobs.len() > limit - tally.matched;
         jobs.truncate(limit - tally.matched);
