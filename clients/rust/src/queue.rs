@@ -91,13 +91,18 @@ pub struct PutJob {
 }
 
 impl PutJob {
-    /// The results of a put, in job order. `known` lists the jobs that already existed.
+    /// The results of a put, in job order. `known` has a number once for each duplicate, so of the
+    /// jobs that share a key, the first may be new.
     pub(crate) fn all(numbers: Vec<u64>, known: &[u64]) -> Vec<PutJob> {
-        let put = |number| PutJob {
-            number,
-            is_new: !known.contains(&number),
+        let mut known = known.to_vec();
+        let put = |number| {
+            let duplicate = known.iter().position(|it| *it == number);
+            let is_new = duplicate.map(|at| known.swap_remove(at)).is_none();
+            PutJob { number, is_new }
         };
-        numbers.into_iter().map(put).collect()
+        let mut all = Vec::from_iter(numbers.into_iter().rev().map(put));
+        all.reverse();
+        all
     }
 }
 
@@ -501,3 +506,15 @@ pub(crate) fn ms(duration: Duration) -> u64 {
 
 /// The headers of a job.
 pub(crate) type Headers = HashMap<String, String>;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_later_jobs_with_a_new_key_are_duplicates() {
+        let all = PutJob::all(vec![7, 3, 7, 3, 8], &[3, 7, 3]);
+        let are_new = Vec::from_iter(all.iter().map(|it| it.is_new));
+        assert_eq!(are_new, [true, false, false, false, true]);
+    }
+}
