@@ -18,13 +18,16 @@ from . import _spans
 from ._jobs import Job
 from ._tasks import log
 from ._threads import Callback, Threads
+from .errors import Permanent
 
 
 class Outcome(NamedTuple):
-    """How a handler ended. `result` is None if it could not be encoded."""
+    """How a handler ended, which it may also return. `result` is None if it was dropped."""
 
     result: bytes | None = b""
     error: str | None = None
+    is_permanent: bool = False
+    snooze: float | None = None
 
 
 CANCELLED = Outcome(error="the handler was cancelled")
@@ -143,6 +146,24 @@ class TaskHandlers:
             self._tasks[job].cancel()
 
 
+class MixedHandlers:
+    """Runs each job in a task if `is_async`, which runs on the engine's loop, or else a thread."""
+
+    def __init__(
+        self, threads: ThreadHandlers, tasks: TaskHandlers, is_async: Callable[[Job], bool]
+    ) -> None:
+        self._threads, self._tasks, self._is_async = threads, tasks, is_async
+
+    def start(self, job: Job, report: Report) -> None:
+        (self._tasks if self._is_async(job) else self._threads).start(job, report)
+
+    def interrupt(self, job: Job) -> None:
+        self._tasks.interrupt(job)
+
+    def close(self) -> None:
+        self._threads.close()
+
+
 class _Outcomes:
     def __init__(self) -> None:
         self._unencodable: set[type] = set()
@@ -150,6 +171,8 @@ class _Outcomes:
     def returned(self, job: Job, result: object) -> Outcome:
         if result is None:
             return Outcome()
+        if isinstance(result, Outcome):
+            return result
         if isinstance(result, str):
             return Outcome(result.encode())
         if isinstance(result, bytes | bytearray | memoryview):
@@ -166,12 +189,17 @@ class _Outcomes:
     def raised(self, job: Job, error: BaseException) -> Outcome:
         # A broken log handler must not keep the job claimed.
         with suppress(Exception):
-            log.warning("%s failed", repr(job), exc_info=error)
-        return Outcome(error=describe(error))
+            if isinstance(error, Permanent):
+                log.error("%s is dead: %r", repr(job), str(error), exc_info=error.__cause__)
+            else:
+                log.warning("%s failed", repr(job), exc_info=error)
+        return Outcome(error=describe(error), is_permanent=isinstance(error, Permanent))
 
 
 def describe(error: BaseException) -> str:
     try:
+        if type(error) is Permanent and str(error):
+            return str(error)
         return f"{type(error).__name__}: {error}"
     except Exception:
         return type(error).__name__

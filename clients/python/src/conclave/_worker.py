@@ -10,9 +10,9 @@ from ._clock import now, sleep
 from ._engine import CLEANUP_TIMEOUT, Engine
 from ._handlers import CANCELLED, Handlers, Outcome, describe
 from ._jobs import Job
-from ._tasks import RETRY_PAUSE, STOP_POLL, Stop, Tasks, log
+from ._tasks import RETRY_PAUSE, STOP_POLL, Stop, Tasks, log, wait_for
 from ._wire import invalid, millis
-from .errors import ClaimLost, Error, SessionLost
+from .errors import ClaimLost, Error, SessionLost, Unavailable
 
 # How long a handler has to end after its job was cancelled.
 GRACE = 1.0
@@ -40,6 +40,11 @@ class Worker:
         # May be set from any thread.
         self.is_stopping = False
         self.is_interrupted: Callable[[], object] = lambda: False
+        self.is_hurried: Callable[[], bool] = lambda: False
+        # Stops once `take`, which must then not wait, returns nothing and no job is running.
+        self.stops_when_idle = False
+        self.on_stop: Callable[[], object] = lambda: None
+        self.failures = 0
         self._tasks = Tasks()
         self._running: set[Job] = set()
         self._stragglers: set[asyncio.Future[Outcome]] = set()
@@ -58,7 +63,8 @@ class Worker:
             claiming.cancel()
             await asyncio.wait([claiming])
             self._handlers.close()
-        await self._drain()
+            self.on_stop()
+        await self._finish()
         if not claiming.cancelled():
             claiming.result()
         if self._failure:
@@ -75,11 +81,13 @@ class Worker:
     def _should_stop(self) -> bool:
         return self.is_stopping or (self._stop is not None and self._stop.is_set())
 
-    async def _drain(self) -> None:
+    async def _finish(self) -> None:
         if self._stop_timeout is not None:
             self._deadline = min(self._deadline, now() + self._stop_timeout)
         while self._tasks.running and now() < self._deadline:
             await self._tasks.join(STOP_POLL)
+            if self.is_hurried():
+                self._deadline = min(self._deadline, now())
         self._is_overdue = True
         for job in self._running:
             job._cancel()
@@ -94,14 +102,22 @@ class Worker:
                 self._has_room.clear()
                 await self._has_room.wait()
                 continue
+            was_idle = not self._tasks.running
+            self._has_room.clear()
             try:
                 jobs = await self._take(free)
             except Error as error:
-                if not self._engine.is_transient(error):
+                is_outage = self.stops_when_idle and isinstance(error, Unavailable)
+                if is_outage or not self._engine.is_transient(error):
                     raise
                 log.warning("failed to claim jobs; retrying: %s", error)
                 await sleep(RETRY_PAUSE)
                 continue
+            if self.stops_when_idle and not jobs:
+                if was_idle:
+                    return
+                # A running job may make another ready when it ends, or be waiting for one.
+                await wait_for(self._has_room, RETRY_PAUSE)
             while jobs:
                 self._start(jobs.pop(0))
 
@@ -153,19 +169,24 @@ class Worker:
 
     async def _report(self, job: Job, outcome: Outcome) -> None:
         if await job._is_reported():
+            self.failures += job._failure is not None
             return
         if job.cancelled and self._is_overdue:
             # Even a handler that returned may have skipped work, since it saw `cancelled`.
             with suppress(ClaimLost):
                 await job.snooze()
         elif job.cancelled:
+            self.failures += 1
             log.warning("%s was cancelled, or its claim was lost", repr(job))
         elif outcome is CANCELLED and self.is_interrupted():
             await job.snooze()
         elif outcome.error is not None:
             if outcome is CANCELLED:
                 log.warning("%s failed: %s", repr(job), outcome.error)
-            await job.fail(outcome.error)
+            self.failures += 1
+            await job.fail(outcome.error, dead=outcome.is_permanent)
+        elif outcome.snooze is not None:
+            await job.snooze(outcome.snooze)
         else:
             await _complete(job, outcome.result)
 

@@ -87,3 +87,7 @@ class ClaimLost(Error):
 
 class JobFailed(Error):
     """The job has no result: `reason` is `DEAD`, `CANCELLED`, `NOT_FOUND` or `RESULT_DROPPED`."""
+
+
+class Permanent(Exception):
+    """Raise it in a handler or task to make the job dead at once, since a retry cannot help."""

@@ -1,0 +1,64 @@
+"""A worker for several queues, as tasks and Django's backend run it."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+
+from ._client import Client
+from ._deadlines import no_deadline
+from ._handlers import Handlers
+from ._jobs import Job
+from ._takes import Takes
+from ._tasks import Stop
+from ._wire import invalid
+from ._worker import Worker
+
+QUEUES_MAX = 100
+
+
+@dataclass(frozen=True)
+class Workload:
+    """What a worker does."""
+
+    client: Client
+    queues: Sequence[str]
+    handlers: Callable[[], Handlers]
+    """Called on the loop on which asynchronous handlers run."""
+    prepare: Callable[[], Awaitable[object]] | None = None
+    """Runs on the engine's loop before the first job, and is retried during an outage."""
+
+
+async def serve(
+    workload: Workload,
+    *,
+    concurrency: int,
+    drain: bool,
+    stop: Stop | None,
+    stop_timeout: float | None,
+    is_hurried: Callable[[], bool] = lambda: False,
+) -> int:
+    """Runs jobs until stopped or cancelled, then waits for them. Returns the failed attempts."""
+    names = list(dict.fromkeys(workload.queues))
+    engine, prepare = workload.client._engine, workload.prepare
+    # Each idle queue needs one of the client's waiting calls.
+    if not 1 <= len(names) <= (most := min(QUEUES_MAX, engine.settings.max_waits)):
+        raise invalid(f"a worker serves between 1 and {most} queues, not {len(names)}")
+    takes = Takes(map(workload.client.queue, names))
+
+    async def take(count: int) -> list[Job]:
+        nonlocal prepare
+        if prepare:
+            await prepare()
+            prepare = None
+        return await (takes.take_ready if drain else takes.take)(count)
+
+    with no_deadline():
+        worker = Worker(engine, take, workload.handlers(), concurrency, stop, stop_timeout)
+        worker.stops_when_idle, worker.is_hurried, worker.on_stop = drain, is_hurried, takes.close
+        running = asyncio.create_task(engine.hand_over(worker.run()))
+    try:
+        await asyncio.shield(running)
+    finally:
+        worker.is_stopping = True
+        await running
+    return worker.failures

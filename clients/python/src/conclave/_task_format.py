@@ -1,0 +1,48 @@
+"""The body of a task's job, which is the same in all languages."""
+
+from collections.abc import Iterable
+
+import msgspec
+
+from ._wire import invalid
+from .errors import Permanent
+
+_LISTED_MAX = 20
+_BODY_BYTES_MAX = 1 << 20
+
+
+class Call(msgspec.Struct):
+    """The arguments stay JSON until their types are known."""
+
+    task: str
+    args: dict[str, msgspec.Raw] | None = None
+
+
+_decoder = msgspec.json.Decoder(Call)
+
+
+def decode_call(body: bytes) -> Call:
+    """Runs no code of the application. Raises `Permanent` if the body is not a task's."""
+    try:
+        return _decoder.decode(body)
+    except (ValueError, RecursionError) as error:
+        raise malformed(error) from None
+
+
+def check_size(task: str, body: bytes) -> bytes:
+    if len(body) > _BODY_BYTES_MAX:
+        cause = f"the arguments have {len(body):,} bytes, but a job is limited to 1 MiB"
+        raise invalid(f"task {task!r}: {cause}; pass a reference to the data")
+    return body
+
+
+def malformed(error: Exception) -> Permanent:
+    return Permanent(f'the body is not a task like {{"task": NAME, "args": {{...}}}}: {error}')
+
+
+def unknown_task(name: str, known: Iterable[str], is_scheduled: bool) -> Permanent:
+    names = sorted(known)
+    more = ", ..." if len(names) > _LISTED_MAX else ""
+    hint = " (`conclave queue unschedule` removes its schedule)" if is_scheduled else ""
+    listed = ", ".join(names[:_LISTED_MAX]) + more
+    return Permanent(f"unknown task {name[:200]!r}{hint}; this worker has: {listed}")

@@ -1,0 +1,198 @@
+"""The registry of tasks, and their connection."""
+
+import asyncio
+import functools
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Any, ParamSpec, TypeVar, Unpack, overload
+
+from .. import aio
+from .._blocking import Client
+from .._handlers import check_handler
+from .._jobs import JobOptions
+from .._serving import Workload, serve
+from .._settings import Endpoints, Options
+from .._tasks import Stop, log
+from .._wire import Seconds, invalid, seconds
+from ..errors import InvalidArgument
+from ._running import Function, Router
+from ._task import Task
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+KEEP_RESULT = 3600
+
+
+@dataclass(frozen=True)
+class _Period:
+    cron: str | None
+    zone: str | None
+    every: Seconds | None
+
+
+class App:
+    """A set of tasks. It connects at first use, with the arguments of `conclave.connect`."""
+
+    def __init__(self, endpoints: Endpoints = None, **options: Unpack[Options]) -> None:
+        self._connect = functools.partial(aio.connect, endpoints, **options)
+        self._tasks: dict[str, Task[..., Any]] = {}
+        self._periods: dict[str, _Period] = {}
+        self._inline = 0
+
+    @property
+    def client(self) -> Client:
+        """The app's client, for locks and everything else."""
+        # Atomic without a lock, which a fork could inherit in a held state.
+        client: Client = vars(self).get("_client") or vars(self).setdefault(
+            "_client", Client(self._connect())
+        )
+        return client
+
+    @property
+    def aclient(self) -> aio.Client:
+        """The same client, for asyncio."""
+        return self.client._inner
+
+    @overload
+    def task(self, function: Callable[P, R], /) -> Task[P, R]: ...
+
+    @overload
+    def task(
+        self,
+        /,
+        *,
+        name: str | None = None,
+        queue: str = "default",
+        cron: str | None = None,
+        zone: str | None = None,
+        every: Seconds | None = None,
+        **options: Unpack[JobOptions],
+    ) -> Callable[[Callable[P, R]], Task[P, R]]: ...
+
+    def task(self, function: Callable[..., Any] | None = None, /, **options: Any) -> Any:
+        """Registers a plain or async function, by default under its own name without the module.
+
+        With `cron` (in `zone`, or UTC) or `every`, it also runs periodically, once for all workers.
+        A run is skipped while the previous one is unfinished, unless `key` is empty.
+        """
+        if function is None:
+            return functools.partial(self._register, **options)
+        return self._register(function, **options)
+
+    @contextmanager
+    def inline(self) -> Iterator[None]:
+        """For tests: in this block, in all threads, enqueuing runs the task without a server.
+
+        Arguments and results still pass through JSON. Job options have no effect, and a task's
+        exception reaches the caller of `enqueue`.
+        """
+        self._inline += 1
+        try:
+            yield
+        finally:
+            self._inline -= 1
+
+    def work(
+        self,
+        queues: str | Sequence[str] | None = None,
+        *,
+        concurrency: int = 1,
+        drain: bool = False,
+        stop: Stop | None = None,
+        stop_timeout: Seconds | None = None,
+    ) -> None:
+        """Runs tasks in this process, like the worker command, until `stop` is set or Ctrl-C.
+
+        With `drain`, it also returns once no task is ready or running.
+        """
+        asyncio.run(
+            self.awork(
+                queues, concurrency=concurrency, drain=drain, stop=stop, stop_timeout=stop_timeout
+            )
+        )
+
+    async def awork(
+        self,
+        queues: str | Sequence[str] | None = None,
+        *,
+        concurrency: int = 1,
+        drain: bool = False,
+        stop: Stop | None = None,
+        stop_timeout: Seconds | None = None,
+    ) -> None:
+        """`work` with async tasks on the current loop. Cancelling it is like setting `stop`."""
+        workload = self._workload([queues] if isinstance(queues, str) else queues)
+        timeout = None if stop_timeout is None else seconds(stop_timeout)
+        await serve(workload, concurrency=concurrency, drain=drain, stop=stop, stop_timeout=timeout)
+
+    def close(self) -> None:
+        """Closes the client. The next use connects again, and rereads the environment."""
+        if client := vars(self).pop("_client", None):
+            client.close()
+
+    def _register(
+        self,
+        function: Callable[..., Any],
+        *,
+        name: str | None = None,
+        queue: str = "default",
+        cron: str | None = None,
+        zone: str | None = None,
+        every: Seconds | None = None,
+        **options: Unpack[JobOptions],
+    ) -> Task[..., Any]:
+        if isinstance(function, str):
+            raise TypeError(f"give the task's name as a keyword: task(name={function!r})")
+        check_handler(function)
+        name = name or getattr(function, "__name__", "")
+        if not name or name == "<lambda>":
+            raise TypeError("this task needs a name: task(name=...)")
+        self._check_unused(name, function)
+        defaults = JobOptions(keep_result=KEEP_RESULT)
+        task = Task[..., Any](self, Function(name, function), queue, defaults | options)
+        self._periods.pop(name, None)
+        if (cron, zone, every) != (None, None, None):
+            if (cron is None) == (every is None):
+                raise TypeError(f"task {name!r}: a periodic task needs either cron or every")
+            task._function.codec.bind((), {})
+            self._periods[name] = _Period(cron, zone, every)
+        self._tasks[name] = task
+        return task
+
+    def _check_unused(self, name: str, function: Callable[..., object]) -> None:
+        if (task := self._tasks.get(name)) is None:
+            return
+        first, second = _origin(task._function.function), _origin(function)
+        # Reloading a module, or rerunning a notebook's cell, defines a function again.
+        if first != second or "<" in first:
+            raise TypeError(f"{first} is already the task {name!r}; give {second} another name=")
+
+    def _workload(self, queues: Sequence[str] | None) -> Workload:
+        if not self._tasks:
+            raise invalid("the app has no tasks; import their modules in the app's module")
+        for task in self._tasks.values():
+            task._function.codec.check()
+        known = sorted({task.queue for task in self._tasks.values()})
+        served = known if queues is None else queues
+        for queue in sorted(set(served) - set(known)):
+            log.warning("no task uses the queue %r by default; they use %s", queue, known)
+        router = Router({name: task._function for name, task in self._tasks.items()})
+        return Workload(self.aclient, served, router.handlers, lambda: self._schedule(served))
+
+    async def _schedule(self, queues: Sequence[str]) -> None:
+        for name, period in self._periods.items():
+            if (task := self._tasks[name]).queue not in queues:
+                continue
+            schedule, body = f"{task.queue}/{name}", task._function.codec.encode_call((), {})
+            options = JobOptions(key=schedule) | task._options
+            queue = self.aclient.queue(task.queue)
+            try:
+                await queue.schedule(schedule, body, **vars(period), **options)
+            except InvalidArgument as error:
+                raise invalid(f"the schedule of task {name!r}: {error}", error.reason) from None
+
+
+def _origin(function: Callable[..., object]) -> str:
+    return f"{function.__module__}.{getattr(function, '__qualname__', '<object>')}"

@@ -1,0 +1,158 @@
+"""Converts a function's arguments and result to and from JSON, by their annotations."""
+
+import functools
+import inspect
+import json
+import os
+import sys
+import typing
+from collections.abc import Callable, Mapping
+from inspect import Parameter
+from pathlib import PurePath
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+
+from .._task_format import Call, check_size
+
+Decoder = msgspec.json.Decoder[Any]
+# What msgspec raises for a value that does not fit.
+_MISFITS = (TypeError, ValueError, OverflowError, RecursionError, NotImplementedError)
+
+
+class Codec:
+    """All methods raise `TypeError` if a value or an annotation does not fit."""
+
+    def __init__(self, name: str, function: Callable[..., object]) -> None:
+        self._name, self._signature = name, _signature(function)
+        self._globals = getattr(inspect.unwrap(function), "__globals__", {})
+        self._keywords: str | None = None
+        for parameter in self._signature.parameters.values():
+            if parameter.kind in (Parameter.POSITIONAL_ONLY, Parameter.VAR_POSITIONAL):
+                raise self._error(f"arguments travel by name, so {parameter} cannot be passed")
+            if parameter.kind is Parameter.VAR_KEYWORD:
+                self._keywords = parameter.name
+
+    def check(self) -> None:
+        """Resolves the parameters' annotations, which may name classes that are defined later."""
+        _ = self._decoders
+
+    def bind(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> dict[str, object]:
+        """The arguments by name, without defaults."""
+        try:
+            named = dict(self._signature.bind(*args, **kwargs).arguments)
+        except TypeError as error:
+            raise self._error(str(error)) from None
+        extra = named.pop(self._keywords, {}) if self._keywords else {}
+        return named | extra
+
+    def encode_call(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> bytes:
+        """The job's body. Rejects what a worker with the same code would reject."""
+        named = self.bind(args, kwargs)
+        encoded = {name: self._encode(name, value) for name, value in named.items()}
+        for name, value in encoded.items():
+            self._decode(name, value)
+        return check_size(self._name, _encoder.encode(Call(self._name, encoded)))
+
+    def decode_arguments(self, call: Call) -> dict[str, object]:
+        named = call.args or {}
+        self.bind((), named)
+        return {name: self._decode(name, value) for name, value in named.items()}
+
+    def encode_result(self, value: object) -> bytes:
+        try:
+            return _encoder.encode(value)
+        except _MISFITS as error:
+            raise self._error(f"the result cannot be encoded: {error}") from None
+
+    def decode_result(self, result: bytes) -> Any:
+        decoder = self._result_decoder
+        try:
+            return decoder.decode(result or b"null")
+        except _MISFITS as error:
+            raise self._error(f"the result does not fit the return type: {error}") from None
+
+    def _encode(self, name: str, value: object) -> msgspec.Raw:
+        try:
+            if self._decoder(name).type is Any:
+                # Without a type, a date or an object would arrive as a string or a dict.
+                json.dumps(value, allow_nan=False)
+        except (TypeError, ValueError, RecursionError) as error:
+            raise self._error(f"argument {name!r} is not JSON, and has no type: {error}") from None
+        try:
+            return msgspec.Raw(_encoder.encode(value))
+        except _MISFITS as error:
+            raise self._error(f"argument {name!r}: {error}") from None
+
+    def _decode(self, name: str, value: msgspec.Raw) -> object:
+        decoder = self._decoder(name)
+        try:
+            return decoder.decode(value)
+        except _MISFITS as error:
+            raise self._error(f"argument {name!r}: {error}") from None
+
+    def _decoder(self, name: str) -> Decoder:
+        return self._decoders.get(name) or self._decoders[self._keywords or name]
+
+    @functools.cached_property
+    def _decoders(self) -> dict[str, Decoder]:
+        return {
+            name: self._decoder_for(f"parameter {name!r}", it.annotation, it.default is None)
+            for name, it in self._signature.parameters.items()
+        }
+
+    @functools.cached_property
+    def _result_decoder(self) -> Decoder:
+        return self._decoder_for("the result", self._signature.return_annotation, False)
+
+    def _decoder_for(self, subject: str, annotation: object, allows_none: bool) -> Decoder:
+        if annotation is Parameter.empty:
+            return msgspec.json.Decoder()
+        try:
+            annotated = SimpleNamespace(__annotations__={"it": annotation})
+            kind = typing.get_type_hints(annotated, self._globals, include_extras=True)["it"]
+            if allows_none and kind is not Any:
+                kind = typing.Optional[kind]  # noqa: UP045 - not every annotation supports `|`
+            return msgspec.json.Decoder(kind, dec_hook=_decode_other)
+        except NameError as error:
+            cause = f"{error}; import it at the top of the module, not under TYPE_CHECKING"
+        except (TypeError, AttributeError) as error:
+            cause = str(error)
+        raise self._error(f"the type of {subject} cannot be used: {cause}")
+
+    def _error(self, cause: str) -> TypeError:
+        return TypeError(f"task {self._name!r}: {cause}")
+
+
+def _signature(function: Callable[..., object]) -> inspect.Signature:
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        return inspect.signature(function, annotation_format=Format.FORWARDREF)
+    return inspect.signature(function)
+
+
+def _encode_other(value: Any) -> object:
+    if hasattr(value, "model_dump_json"):
+        return msgspec.Raw(value.model_dump_json(by_alias=True, round_trip=True))
+    if isinstance(value, os.PathLike):
+        return os.fspath(value)
+    # Subclasses, such as a job's number or a template engine's strings.
+    if isinstance(value, str):
+        return "".join(value)
+    if isinstance(value, int | float):
+        return int(value) if isinstance(value, int) else float(value)
+    raise TypeError(f"{type(value).__name__} cannot travel as JSON; pass an ID or a dataclass")
+
+
+def _decode_other(kind: Any, value: object) -> object:
+    if hasattr(kind, "model_validate_json"):
+        return kind.model_validate_json(_encoder.encode(value))
+    if isinstance(kind, type) and issubclass(kind, PurePath) and isinstance(value, str):
+        return kind(value)
+    # msgspec checks that it is an instance.
+    return value
+
+
+_encoder = msgspec.json.Encoder(enc_hook=_encode_other)

@@ -1,0 +1,161 @@
+"""A task as its callers see it."""
+
+import asyncio
+import copy
+import functools
+from collections.abc import Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, Unpack, cast, overload
+
+from .._jobs import JobOptions, NewJob
+from .._task_format import decode_call
+from .._wire import Fence, Seconds
+from ._running import Context, Function, running
+
+if TYPE_CHECKING:
+    from ._app import App
+
+P = ParamSpec("P")
+R = TypeVar("R", covariant=True)
+T = TypeVar("T")
+
+
+class TaskOptions(JobOptions, total=False):
+    """The options of `Task.using`: those of a job, and these."""
+
+    queue: str
+    guard: Fence
+    """Enqueuing fails with `LockLost` unless this lock is held. `Task.job` ignores it."""
+
+
+class Result(Generic[R]):
+    """An enqueued task. `Task.result` recreates it from `number`, in any process."""
+
+    def __init__(self, task: "Task[..., Any]", number: int, inline: bytes | None = None) -> None:
+        self.number = int(number)
+        """The job's number."""
+        self.duplicate: bool = getattr(number, "duplicate", False)
+        """Whether a job with the same `key` existed. This is then that job's result."""
+        self._task, self._inline = task, inline
+
+    def get(self, timeout: Seconds | None = None) -> R:
+        """Waits for the return value, also through retries.
+
+        Raises `WaitTimeout`, or `JobFailed` if the job is dead or cancelled or has no result.
+        """
+        if self._inline is not None:
+            return self._decode(self._inline)
+        queue = self._task._app.client.queue(self._task.queue)
+        return self._decode(queue.result(self.number, wait=timeout))
+
+    async def aget(self, timeout: Seconds | None = None) -> R:
+        """`get` for asyncio."""
+        if self._inline is not None:
+            return self._decode(self._inline)
+        queue = self._task._app.aclient.queue(self._task.queue)
+        return self._decode(await queue.result(self.number, wait=timeout))
+
+    def cancel(self) -> bool:
+        """Deletes the job, or its result, and tells its worker. Returns whether there was one."""
+        app, queue = self._task._app, self._task.queue
+        return self._inline is None and app.client.queue(queue).cancel(self.number)
+
+    async def acancel(self) -> bool:
+        """`cancel` for asyncio."""
+        app, queue = self._task._app, self._task.queue
+        return self._inline is None and await app.aclient.queue(queue).cancel(self.number)
+
+    def __repr__(self) -> str:
+        return f"<Result of task {self._task.name!r}, job {self.number}>"
+
+    def _decode(self, result: bytes) -> R:
+        return cast(R, self._task._function.codec.decode_result(result))
+
+
+class Task(Generic[P, R]):
+    """A function that `App.task` has registered. Calling it runs it here, like any function."""
+
+    def __init__(self, app: "App", function: Function, queue: str, options: JobOptions) -> None:
+        functools.update_wrapper(self, function.function)
+        self.name, self.queue = function.name, queue
+        self._app, self._function, self._options = app, function, options
+        self._guard: Fence | None = None
+        NewJob(queue, b"", **options)
+
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        return cast(Callable[P, R], self._function.function)(*args, **kwargs)
+
+    def using(self, **options: Unpack[TaskOptions]) -> Self:
+        """A copy with other options, such as `send.using(delay=60, key=user).enqueue(user)`."""
+        twin = copy.copy(self)
+        twin.queue = options.pop("queue", self.queue)
+        twin._guard = options.pop("guard", self._guard)
+        twin._options = self._options | cast(JobOptions, options)
+        NewJob(twin.queue, b"", **twin._options)
+        return twin
+
+    @overload
+    def enqueue(
+        self: "Task[P, Coroutine[Any, Any, T]]", /, *args: P.args, **kwargs: P.kwargs
+    ) -> Result[T]: ...
+
+    @overload
+    def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Result[R]: ...
+
+    def enqueue(self, /, *args: Any, **kwargs: Any) -> Result[Any]:
+        """Enqueues a call exactly once. Raises `TypeError` if the arguments do not fit."""
+        body = self._function.codec.encode_call(args, kwargs)
+        if not self._app._inline:
+            queue = self._app.client.queue(self.queue)
+            return Result(self, queue.put(body, guard=self._guard, **self._options))
+        if not self._function.is_async:
+            return self._run_inline(body)
+        # This thread may already run a loop.
+        with ThreadPoolExecutor(1) as thread:
+            return thread.submit(self._run_inline, body).result()
+
+    @overload
+    async def aenqueue(
+        self: "Task[P, Coroutine[Any, Any, T]]", /, *args: P.args, **kwargs: P.kwargs
+    ) -> Result[T]: ...
+
+    @overload
+    async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Result[R]: ...
+
+    async def aenqueue(self, /, *args: Any, **kwargs: Any) -> Result[Any]:
+        """`enqueue` for asyncio."""
+        function, body = self._function, self._function.codec.encode_call(args, kwargs)
+        if not self._app._inline:
+            queue = self._app.aclient.queue(self.queue)
+            return Result(self, await queue.put(body, guard=self._guard, **self._options))
+        if not function.is_async:
+            return await asyncio.to_thread(self._run_inline, body)
+        with running(self._inline_context()):
+            value = await function.acall(function.codec.decode_arguments(decode_call(body)))
+        return Result(self, 0, function.codec.encode_result(value))
+
+    def job(self, /, *args: P.args, **kwargs: P.kwargs) -> NewJob:
+        """The job that `enqueue` would put, for `Client.put_jobs` to enqueue several atomically."""
+        return NewJob(self.queue, self._function.codec.encode_call(args, kwargs), **self._options)
+
+    @overload
+    def result(self: "Task[P, Coroutine[Any, Any, T]]", number: int) -> Result[T]: ...
+
+    @overload
+    def result(self, number: int) -> Result[R]: ...
+
+    def result(self, number: int) -> Result[Any]:
+        """The result of the job with this number. Makes no call."""
+        return Result(self, number)
+
+    def __repr__(self) -> str:
+        return f"<Task {self.name!r} in {self.queue!r}>"
+
+    def _run_inline(self, body: bytes) -> Result[Any]:
+        codec = self._function.codec
+        with running(self._inline_context()):
+            value = self._function.call(codec.decode_arguments(decode_call(body)))
+        return Result(self, 0, codec.encode_result(value))
+
+    def _inline_context(self) -> Context:
+        return Context(0, 1, self.queue, dict(self._options.get("headers", {})))

@@ -1,0 +1,371 @@
+"""Tasks in one process: arguments, results, options, and inline mode."""
+
+import asyncio
+import enum
+import json
+import threading
+from collections.abc import Callable, Coroutine, Iterator
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, assert_type
+from uuid import UUID, uuid4
+
+import pydantic
+import pytest
+from harness import WAIT, cli, post, run, until
+
+from conclave import Client, InvalidArgument, JobFailed, LockLost, WaitTimeout
+from conclave.tasks import App, Permanent, Result, Snooze, current
+from conclave.testing import Cluster
+
+if TYPE_CHECKING:
+    from fractions import Fraction
+
+
+class Color(enum.Enum):
+    RED = "red"
+
+
+@dataclass
+class Line:
+    price: Decimal
+    color: Color
+
+
+class Customer(pydantic.BaseModel):
+    id: UUID
+    since: datetime = pydantic.Field(alias="memberSince")
+
+
+@pytest.fixture
+def app(cluster: Cluster) -> Iterator[App]:
+    app = App(cluster.endpoints, **cluster.options())
+    yield app
+    app.close()
+
+
+def error_of(result: Result[Any]) -> str:
+    with pytest.raises(JobFailed) as failed:
+        result.get(timeout=0)
+    return str(failed.value)
+
+
+def test_arguments_and_results_have_their_annotated_types(app: App, name: str) -> None:
+    @app.task(queue=name)
+    def echo(
+        lines: list[Line], who: Customer, file: Path, by_id: dict[int, bytes], big: int = 7
+    ) -> tuple[list[Line], Customer, Path, dict[int, bytes], int]:
+        return lines, who, file, by_id, big
+
+    who = Customer(id=uuid4(), memberSince=datetime.now(UTC))
+    given = ([Line(Decimal("0.10"), Color.RED)], who, Path("a/é"), {1: b"\xff"})
+    results = [echo.enqueue(*given), echo.enqueue(*given, big=2**63 + 1)]
+    app.work(drain=True)
+    assert [it.get(timeout=0) for it in results] == [(*given, 7), (*given, 2**63 + 1)]
+    assert echo.result(results[0].number).get(timeout=0) == echo(*given)
+
+
+def test_the_body_has_the_documented_format(app: App, client: Client, name: str) -> None:
+    @app.task(queue=name, name="mail.send", priority=3)
+    def send(to: str, urgent: bool = False, **more: int) -> None: ...
+
+    send.using(headers={"a": "b"}).enqueue("ann", copies=2)
+    [job] = client.queue(name).take()
+    assert json.loads(job.body) == {"task": "mail.send", "args": {"to": "ann", "copies": 2}}
+    assert (job.priority, job.headers) == (3, {"a": "b"})
+
+
+def test_arguments_that_do_not_fit_are_not_enqueued(app: App, client: Client, name: str) -> None:
+    @app.task(queue=name)
+    def send(to: str, share: float = 0, note=None) -> None: ...  # type: ignore[no-untyped-def]
+
+    enqueue: Callable[..., object] = send.enqueue
+    cases: list[tuple[dict[str, object], str]] = [
+        ({}, "missing a required argument: 'to'"),
+        ({"to": "ann", "cc": "bob"}, "unexpected keyword argument 'cc'"),
+        ({"to": 5}, "argument 'to': Expected `str`, got `int`"),
+        ({"to": object()}, "argument 'to': object cannot travel as JSON"),
+        ({"to": "\ud800"}, "argument 'to': .*surrogates"),
+        ({"to": "ann", "share": float("nan")}, "argument 'share'"),
+        ({"to": "ann", "note": datetime.now()}, "argument 'note' is not JSON, and has no type"),
+    ]
+    for arguments, message in cases:
+        with pytest.raises(TypeError, match=f"task 'send': .*{message}"):
+            enqueue(**arguments)
+    with pytest.raises(TypeError, match="unknown job options: countdown"):
+        send.using(countdown=5)  # type: ignore[call-arg]
+    with pytest.raises(InvalidArgument, match="limited to 1 MiB"):
+        send.enqueue("x" * 2**21)
+    assert client.queue(name).stats().ready == 0
+
+
+def test_a_bad_job_is_dead_at_once_and_the_worker_continues(
+    app: App, cluster: Cluster, client: Client, name: str
+) -> None:
+    @app.task(queue=name)
+    async def send(to: str) -> str:
+        return to
+
+    cases = {
+        b"to ann": "the body is not a task",
+        b"\xff": "the body is not a task",
+        b'{"task":"send","args":{"to":' + b"[" * 100_000: "the body is not a task",
+        b'{"task":"os.system","args":{}}': "unknown task 'os.system'; this worker has: send",
+        b'{"task":"send"}': "task 'send': missing a required argument: 'to'",
+        b'{"task":"send","args":{"to":1}}': "task 'send': argument 'to': Expected `str`",
+    }
+    numbers = [client.queue(name).put(body) for body in cases]
+    good = send.enqueue("ann")
+    app.work(drain=True)
+    assert good.get(timeout=0) == "ann"
+    for number, message in zip(numbers, cases.values(), strict=True):
+        [job] = post(cluster.endpoints[0], "/v1/queue/show", number=number)["jobs"]
+        assert (job["status"], job["attempts"]) == ("DEAD", 1)
+        assert job["error"].startswith(message)
+
+
+def test_registration_rejects_what_cannot_work() -> None:
+    app = App()
+
+    def send() -> None: ...
+
+    def many(*numbers: int) -> None: ...
+
+    def needy(number: int) -> None: ...
+
+    def lazy() -> Iterator[int]:
+        yield 1
+
+    def hidden(part: "Fraction") -> None: ...
+
+    app.task(send)
+    app.task(hidden)
+    cases: list[tuple[Callable[[], object], str]] = [
+        (lambda: app.task(name="send")(needy), "is already the task 'send'"),
+        (lambda: app.task(many), "arguments travel by name"),
+        (lambda: app.task(lazy), "generator"),
+        (lambda: app.task(lambda: None), "needs a name"),
+        (lambda: app.task(every=5)(needy), "missing a required argument"),
+        (lambda: app.task(zone="UTC", name="x")(send), "either cron or every"),
+        (lambda: app.task(retries=5)(needy), "unknown job options: retries"),  # type: ignore[call-overload]
+        (app.work, "'part' cannot be used: .*TYPE_CHECKING"),
+    ]
+    for register, message in cases:
+        with pytest.raises(TypeError, match=message):
+            register()
+
+
+def test_a_task_fails_snoozes_or_gives_up(app: App, client: Client, name: str) -> None:
+    client.queue(name).configure(backoff=0.001)
+    attempts = []
+
+    @app.task(queue=name, attempts=3)
+    def flaky(how: str) -> int:
+        attempts.append((how, current().attempt))
+        if how == "permanent":
+            raise Permanent("no such customer")
+        if attempts.count((how, 1)) == 1 and how == "snooze":
+            raise Snooze(timedelta(0))
+        if how == "always" or current().attempt == 1:
+            raise OSError("try again")
+        return current().attempt
+
+    snoozed, hopeless, always = map(flaky.enqueue, ["snooze", "permanent", "always"])
+    until(lambda: app.work(drain=True) or len(attempts) == 7)  # type: ignore[func-returns-value]
+    assert snoozed.get(timeout=0) == 2
+    assert error_of(hopeless).endswith("is dead: no such customer")
+    assert error_of(always).endswith("is dead: OSError: try again")
+    with pytest.raises(LookupError):
+        flaky("directly")
+
+
+def test_a_result_that_cannot_be_stored_does_not_repeat_the_task(app: App, name: str) -> None:
+    runs = []
+
+    @app.task(queue=name)
+    def make(kind: str) -> int:
+        runs.append(kind)
+        return {"object": object(), "large": "x" * 70_000, "text": "1"}[kind]  # type: ignore[return-value]
+
+    results = [make.enqueue(kind) for kind in ["object", "large", "text"]]
+    app.work(drain=True)
+    assert runs == ["object", "large", "text"]
+    assert all("its result was dropped" in error_of(it) for it in results[:2])
+    with pytest.raises(TypeError, match="the result does not fit the return type"):
+        results[2].get(timeout=0)
+
+
+def test_options_of_jobs(app: App, name: str) -> None:
+    ran = []
+
+    @app.task(queue=name)
+    def step(label: str) -> str:
+        ran.append(label)
+        return label
+
+    later = step.using(delay=timedelta(hours=1), key="k")
+    first, second = later.enqueue("later"), later.enqueue("dropped")
+    assert (first.duplicate, second.duplicate, first.number) == (False, True, second.number)
+    part, last = step.using(batch=name), step.using(after=name, priority=9)
+    app.client.put_jobs([last.job("last"), part.job("a"), part.using(priority=1).job("b")])
+    with app.client.lock(name) as lock:
+        pass
+    with pytest.raises(LockLost):
+        step.using(guard=lock).enqueue("fenced")
+    app.work(drain=True)
+    assert ran == ["b", "a", "last"]
+    with pytest.raises(WaitTimeout):
+        first.get(timeout=0)
+    assert first.cancel() and "cancelled" in error_of(first)
+
+
+def test_async_tasks_share_the_loop_and_are_cancelled_with_their_job(app: App, name: str) -> None:
+    async def main() -> None:
+        started, cancelled = asyncio.Event(), asyncio.Event()
+
+        @app.task(queue=name)
+        async def forever() -> None:
+            started.set()
+            try:
+                await asyncio.Event().wait()
+            finally:
+                cancelled.set()
+
+        @app.task(queue=name)
+        def thread() -> bool:
+            return threading.current_thread() is not threading.main_thread()
+
+        worker = asyncio.create_task(app.awork(concurrency=2))
+        waiting = assert_type(await forever.aenqueue(), Result[None])
+        await started.wait()
+        assert await assert_type(await thread.aenqueue(), Result[bool]).aget()
+        assert await waiting.acancel()
+        await cancelled.wait()
+        worker.cancel()
+        await asyncio.wait([worker])
+
+    asyncio.run(asyncio.wait_for(main(), WAIT))
+
+
+def test_busy_queues_take_turns_within_one_limit(app: App, name: str) -> None:
+    order, running = [], threading.Lock()
+
+    @app.task
+    def note() -> None:
+        assert running.acquire(blocking=False)
+        order.append(current().queue)
+        running.release()
+
+    queues, stop = [f"{name}-{it}" for it in "abc"], threading.Event()
+    app.client.put_jobs([note.using(queue=it).job() for it in queues[:2] for _ in range(20)])
+    worker = threading.Thread(target=app.work, args=[queues], kwargs={"stop": stop})
+    worker.start()
+    try:
+        until(lambda: len(order) == 40)
+        assert order == queues[:2] * 20
+        for queue in queues * 2:
+            note.using(queue=queue).enqueue().get(WAIT)
+    finally:
+        stop.set()
+        worker.join()
+
+
+def test_a_busy_worker_leaves_the_jobs_of_its_other_queues_to_others(
+    app: App, cluster: Cluster, other: Client, name: str
+) -> None:
+    started, stop = threading.Event(), threading.Event()
+
+    @app.task(queue=name)
+    def long() -> None:
+        started.set()
+        stop.wait(WAIT)
+
+    def queue() -> Any:
+        found = post(cluster.endpoints[0], "/v1/queue/list", queue=idle, with_idle=True)["queues"]
+        return found[0] if found else {}
+
+    idle = f"{name}-idle"
+    worker = threading.Thread(target=app.work, args=[[name, idle]], kwargs={"stop": stop})
+    worker.start()
+    try:
+        until(lambda: queue().get("waiting") == "1")
+        long.enqueue()
+        assert started.wait(WAIT)
+        other.queue(idle).put("x")
+        [job] = other.queue(idle).take(wait=WAIT / 2)
+        assert job.attempt == 1
+    finally:
+        stop.set()
+        worker.join()
+
+
+def test_draining_runs_the_tasks_that_tasks_enqueue_or_await(app: App, name: str) -> None:
+    @app.task(queue=f"{name}-child")
+    def child() -> int:
+        return 1
+
+    @app.task(queue=name)
+    def parent() -> int:
+        return child.enqueue().get(WAIT) + 1
+
+    result = parent.enqueue()
+    app.work(drain=True, concurrency=2)
+    assert result.get(timeout=0) == 2
+
+
+def test_a_periodic_task_runs_once_per_period_and_does_not_pile_up(
+    app: App, cluster: Cluster, name: str
+) -> None:
+    times = []
+
+    @app.task(queue=name, every=timedelta(seconds=1))
+    def tick() -> None:
+        times.append(current().scheduled_for)
+
+    stop = threading.Event()
+    workers = [threading.Thread(target=app.work, kwargs={"stop": stop}) for _ in range(2)]
+    for worker in workers:
+        worker.start()
+    until(lambda: len(times) >= 2)
+    stop.set()
+    for worker in workers:
+        worker.join()
+    assert len(set(times)) == len(times) and None not in times
+    until(lambda: app.client.queue(name).stats().ready)
+    for _ in range(2):
+        cli(cluster, "queue", "run-schedule", f"{name}/tick")
+    assert app.client.queue(name).stats().ready == 1
+    cli(cluster, "queue", "unschedule", f"{name}/tick")
+
+
+def test_inline_needs_no_server_and_still_converts() -> None:
+    app = App("127.0.0.1:1")
+
+    @app.task
+    async def double(numbers: tuple[int, ...]) -> list[int]:
+        assert isinstance(numbers, tuple) and current().attempt == 1
+        return [2 * it for it in numbers]
+
+    @app.task
+    def total(numbers: list[int]) -> int:
+        return sum(double.using(delay=3600).enqueue(tuple(numbers)).get()) // len(numbers)
+
+    async def main() -> list[object]:
+        results: list[Result[Any]] = [await total.aenqueue([2]), await double.aenqueue((1,))]
+        return [await it.aget() for it in results] + [double.enqueue((4,)).get()]
+
+    with app.inline():
+        assert total.enqueue([1, 2]).get() == 3
+        assert asyncio.run(main()) == [4, [2], [8]]
+        with pytest.raises(ZeroDivisionError):
+            total.enqueue([])
+        with pytest.raises(TypeError):
+            total.enqueue(["1"])  # type: ignore[list-item]
+    assert_type(double((1,)), Coroutine[Any, Any, list[int]]).close()
+
+
+def test_the_package_imports_no_framework(cluster: Cluster) -> None:
+    program = "import conclave.tasks, conclave.__main__, sys; print(*sys.modules)"
+    assert not {"celery", "kombu", "django", "pydantic"} & set(run(cluster, program).split())
