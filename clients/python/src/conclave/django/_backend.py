@@ -1,0 +1,116 @@
+"""Enqueues Django's tasks, and reads their results."""
+
+import hmac
+import json
+import re
+import secrets
+from typing import Any
+
+from django.core.exceptions import ImproperlyConfigured
+from django.utils import timezone
+
+from .._blocking import Client, connect
+from .._task_format import check_size
+from .._wire import Json, decode, millis
+from ..errors import Error, InvalidArgument
+from . import _records
+from ._framework import BaseTaskBackend, Task, TaskResultDoesNotExist, TaskResultStatus, signals
+from ._records import Result
+
+KEEP_RESULT = 3600
+# How often a task runs again, beyond its attempts, because its worker was lost.
+LOST_ATTEMPTS = 2
+
+# Django creates a backend for each thread and each asynchronous request.
+_clients: dict[str, Client] = {}
+
+
+class Backend(BaseTaskBackend):
+    """Runs tasks as Conclave's jobs.
+
+    Its `OPTIONS` are `attempts` (1), `attempt_timeout` (none), `keep_result` (an hour) and
+    `queue_prefix` (none), and the arguments of `conclave.connect`.
+    """
+
+    supports_defer = supports_priority = supports_async_task = supports_get_result = True
+
+    def __init__(self, alias: str, params: dict[str, Any]) -> None:
+        super().__init__(alias, params)
+        options = {name.lower(): value for name, value in self.options.items()}
+        self.queue_prefix: str = options.pop("queue_prefix", "")
+        self.attempts: int = options.pop("attempts", 1)
+        self._keep_result = options.pop("keep_result", KEEP_RESULT)
+        self._attempt_timeout = options.pop("attempt_timeout", 0)
+        try:
+            millis(self._keep_result), millis(self._attempt_timeout)
+            if not isinstance(self.attempts, int) or self.attempts < 1:
+                raise TypeError("attempts must be a positive number")
+            if (key := repr(sorted(options.items()))) not in _clients:
+                _clients.setdefault(key, connect(**options))
+        except (TypeError, InvalidArgument) as error:
+            raise ImproperlyConfigured(f"TASKS[{alias!r}]['OPTIONS']: {error}") from None
+        self.client = _clients[key]
+        """The process's client for these options, for locks and everything else."""
+
+    def enqueue(self, task: "Task[..., Any]", args: Any, kwargs: Any) -> Result:
+        self.validate_task(task)
+        result = _records.new_result(task, args, kwargs, self.alias)
+        result.update(enqueued_at=timezone.now())
+        secret = secrets.token_hex(12)
+        options: Json = {"due": task.run_after} if task.run_after else {}
+        number = self.client.queue(self.queue_prefix + task.queue_name).put(
+            check_size(task.module_path, _records.dumps(_records.encode_call(result, secret))),
+            priority=int(task.priority),
+            attempts=self.attempts + LOST_ATTEMPTS,
+            attempt_timeout=self._attempt_timeout,
+            keep_result=self._keep_result,
+            **options,
+        )
+        result.update(id=_records.result_id(number, secret))
+        signals.task_enqueued.send(type(self), task_result=result)
+        return result
+
+    def get_result(self, result_id: str) -> Result:
+        """Also raises `TaskResultDoesNotExist` if the job was cancelled, or its result expired."""
+        wanted = re.fullmatch(r"([1-9][0-9]{0,17})(-[0-9a-f]+)?", result_id := str(result_id))
+        info = self._show(int(wanted[1])) if wanted else None
+        if info is None or info["cancelled"]:
+            raise TaskResultDoesNotExist(result_id)
+        try:
+            result = self._decode(info)
+        except (LookupError, ValueError, TypeError) as error:
+            raise TaskResultDoesNotExist(result_id) from error
+        if not hmac.compare_digest(result.id.encode(), result_id.encode()):
+            raise TaskResultDoesNotExist(result_id)
+        return result
+
+    def _show(self, number: int) -> Json | None:
+        engine = self.client._inner._engine
+        try:
+            jobs = engine.block(engine.transport.call("/v1/queue/show", {"number": number}))["jobs"]
+        except Error as error:
+            # Another application's job is none of this one's results.
+            if error.reason not in ("NOT_FOUND", "PERMISSION_DENIED"):
+                raise
+            return None
+        return jobs[0] if jobs else None
+
+    def _decode(self, info: Json) -> Result:
+        status, attempts = info["status"], info["attempts"]
+        record = json.loads(decode(info["result"] if status == "DONE" else info["job"]["body"]))
+        result = self._decode_call(record, int(info["number"]), info["job"]["queue"])
+        if status == "DONE":
+            _records.decode_success(result, record)
+        elif status == "DEAD" or (attempts and info["error"]):
+            _records.decode_failure(result, info["error"], attempts, status == "DEAD")
+        if status == "CLAIMED":
+            result.record_attempt(attempts, f"{int(info['session_id']):x}", None)
+            result.update(status=TaskResultStatus.RUNNING)
+        return result
+
+    def _decode_call(self, call: object, number: int, queue: str) -> Result:
+        """Raises `LookupError` for an unknown task, and `ValueError` for anything but a call."""
+        name = queue.removeprefix(self.queue_prefix)
+        if not queue.startswith(self.queue_prefix) or (self.queues and name not in self.queues):
+            raise ValueError(f"{queue!r} is not a queue of this backend")
+        return _records.decode_call(call, number, name, self.alias)

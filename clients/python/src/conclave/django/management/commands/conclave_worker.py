@@ -1,0 +1,58 @@
+"""`manage.py conclave_worker`"""
+
+import functools
+import logging
+import sys
+from argparse import ArgumentParser
+from typing import Any
+
+from django.core.management.base import BaseCommand, CommandError
+from django.db import connections
+
+from .... import _command
+from ...._handlers import ThreadHandlers
+from ...._serving import Workload
+from ...._tasks import log
+from ..._backend import Backend
+from ..._framework import task_backends
+from ..._running import run_job
+
+
+class Command(BaseCommand):
+    help = f"Runs the tasks of a conclave.django.Backend. {_command.STOPPING}"
+
+    def add_arguments(self, parser: ArgumentParser) -> None:
+        _command.add_arguments(parser)
+        parser.add_argument("--backend", default="default", help="its name in the setting TASKS")
+
+    def handle(self, *args: object, **flags: Any) -> None:
+        backend = _backend(flags["backend"])
+        queues = [backend.queue_prefix + it for it in _queues(backend, flags["queues"])]
+        _command.set_up_logging(logging.INFO if flags["verbosity"] else logging.WARNING, log)
+        # This thread runs no task, so those that starting up has opened would stay idle.
+        for connection in connections.all(initialized_only=True):
+            if not connection.in_atomic_block:
+                connection.close()
+        run = functools.partial(run_job, backend)
+        workload = Workload(backend.client._inner, queues, lambda: ThreadHandlers(run))
+        if code := _command.run(workload, flags):
+            sys.exit(code)
+
+
+def _backend(alias: str) -> Backend:
+    if alias not in task_backends or not isinstance(backend := task_backends[alias], Backend):
+        raise _usage(f"set TASKS[{alias!r}]['BACKEND'] to 'conclave.django.Backend'")
+    return backend
+
+
+def _queues(backend: Backend, chosen: list[str] | None) -> list[str]:
+    if not backend.queues and not chosen:
+        raise _usage("the setting QUEUES is empty, so name the queues with --queues")
+    if backend.queues and (unknown := set(chosen or ()) - backend.queues):
+        raise _usage(f"{sorted(unknown)} is not in the setting QUEUES: {sorted(backend.queues)}")
+    return chosen or sorted(backend.queues)
+
+
+def _usage(message: str) -> Exception:
+    error: Exception = CommandError(message, returncode=_command.USAGE)
+    return error
