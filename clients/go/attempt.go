@@ -45,7 +45,7 @@ func (w *worker) process(job *Job) {
 	failure := &exited
 	defer func() {
 		if panicked := recover(); panicked != nil {
-			failure = &verdict{error: fmt.Errorf("the handler panicked: %v", panicked)}
+			failure = judgePanic(panicked)
 			w.log.Error("conclave: a handler panicked", "job", job.Number, "panic", fmt.Sprint(panicked), "stack", string(debug.Stack()))
 		}
 		supervision.Stop()
@@ -60,6 +60,10 @@ func (w *worker) process(job *Job) {
 }
 
 var exited = verdict{error: errors.New("the handler exited without returning")}
+
+func judgePanic(panicked any) *verdict {
+	return &verdict{error: fmt.Errorf("the handler panicked: %v", panicked)}
+}
 
 // judge returns what a handler's error means for its job; nil is success. The error's methods are
 // the application's and may panic, so the verdict holds only its text.

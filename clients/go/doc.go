@@ -5,6 +5,8 @@
 // members. A grant, such as a [Lock], offers a context that ends when the grant is lost, and a
 // fencing token for work that does not notice in time.
 //
+// A [Task] is a job with typed arguments and a typed result, and a [Router] serves tasks by name.
+//
 // Clients, sessions, grants and the handles of primitives are safe for concurrent use.
 package conclave
 

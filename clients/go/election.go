@@ -1,6 +1,7 @@
 package conclave
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"iter"
@@ -132,6 +133,9 @@ func leaderOf(leader *pb.Leader) *Leader {
 
 // Proclaim publishes a new value to observers. It fails with [ErrNotHolder] after the term.
 func (l *Leadership) Proclaim(ctx context.Context, value []byte) error {
+	if l.offline != nil {
+		return l.changeOffline(func() { l.offline.Value.Store(new(bytes.Clone(value))) })
+	}
 	_, err := ask(ctx, l.session.scope, func(r request) (*pb.ProclaimResponse, error) {
 		return pb.NewElectionClient(r).Proclaim(ctx, &pb.ProclaimRequest{
 			Name: l.name, SessionId: l.session.id, Owner: l.owner, Term: l.token, Value: value, Number: r.number,

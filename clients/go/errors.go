@@ -62,7 +62,8 @@ const (
 	ErrJobCancelled Reason = "JOB_CANCELLED"
 	// ErrJobNotFound means that the job never existed, or has finished and is not retained.
 	ErrJobNotFound Reason = "JOB_NOT_FOUND"
-	// ErrResultDropped means that the job is done, but its result was too large or is gone.
+	// ErrResultDropped means that the job is done, but its result was too large, could not be
+	// encoded, or is gone.
 	ErrResultDropped Reason = "RESULT_DROPPED"
 )
 

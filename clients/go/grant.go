@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	pb "conclave.example/conclave/conclavepb"
+	"conclave.example/conclave/internal/offline"
 )
 
 // grant is what locks and leaderships have in common.
@@ -27,6 +28,8 @@ type grant struct {
 
 	releasing sync.Once
 	released  func(context.Context) error
+	// offline replaces the session in the grants of package conclavetest.
+	offline *offline.Holder
 }
 
 // Token returns the fencing token, which is higher than those of all earlier conflicting grants.
@@ -46,6 +49,8 @@ func (g *grant) isLost() bool {
 	cause := context.Cause(g.life)
 	return cause != nil && !errors.Is(cause, ErrReleased)
 }
+
+func (g *grant) giveUp() { g.end(newError(ErrReleased, "%q was given up", g.name)) }
 
 // holderKey finds, in a context, the innermost grant of a session.
 type holderKey struct{ session *Session }
@@ -143,10 +148,13 @@ func (g *grant) cancel(r request) error {
 
 // release ends the grant's context and then makes the call, once. It reports an earlier loss.
 func (g *grant) release(ctx context.Context, call func(request) error) error {
+	if g.offline != nil {
+		return g.releaseOffline()
+	}
 	g.releasing.Do(func() {
 		s := g.session
 		s.checkDeadline()
-		g.end(newError(ErrReleased, "%q was given up", g.name))
+		g.giveUp()
 		s.mu.Lock()
 		delete(s.grants.held, g)
 		s.mu.Unlock()

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	pb "conclave.example/conclave/conclavepb"
+	"conclave.example/conclave/internal/offline"
 )
 
 // Job is a claimed job. Only Heartbeat is safe for concurrent use.
@@ -31,10 +32,13 @@ type Job struct {
 	heartbeat   time.Duration
 	keepsResult bool
 	result      []byte
+	resultErr   error // why a task's result could not be encoded
 	next        []NewJob
 	trace       traceContext // for next
 	// freeSlot lets the worker take another job. Only its first call counts.
 	freeSlot func()
+	// offline is set only in the jobs of package conclavetest.
+	offline *offline.Claim
 }
 
 func newJob(q Queue, taken *pb.TakenJob, heartbeat time.Duration) *Job {
@@ -55,7 +59,7 @@ func newJob(q Queue, taken *pb.TakenJob, heartbeat time.Duration) *Job {
 func (j *Job) Queue() string { return j.queue.name }
 
 // SetResult sets what [Queue.Result] returns if the handler succeeds. Above 64 KiB it is dropped.
-func (j *Job) SetResult(result []byte) { j.result = result }
+func (j *Job) SetResult(result []byte) { j.result, j.resultErr = result, nil }
 
 // Then adds jobs that are enqueued atomically with this job's completion, if the handler succeeds.
 // They continue its trace; see [WithTraceContext].
@@ -64,7 +68,9 @@ func (j *Job) Then(jobs ...NewJob) { j.next = append(j.next, jobs...) }
 // Heartbeat extends the claim by the worker's [HeartbeatTimeout], and does nothing if it has none.
 // It fails with [ErrClaimLost] if the claim has ended.
 func (j *Job) Heartbeat(ctx context.Context) error {
-	if j.heartbeat == 0 {
+	if j.offline != nil {
+		return j.heartbeatOffline()
+	} else if j.heartbeat == 0 {
 		return nil
 	}
 	extension := &pb.JobExtension{Claim: j.claim, TimeoutMs: millis(j.heartbeat)}

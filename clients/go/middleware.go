@@ -7,7 +7,7 @@ import (
 )
 
 // Middleware wraps a worker's handler. It is called once for each worker, and the handler that it
-// returns for each attempt. A panic of next passes through that handler.
+// returns for each attempt. A panic of next passes through that handler. [TaskName] tells a job's task.
 type Middleware func(next Handler) Handler
 
 // PutFunc atomically enqueues jobs, each of which names its queue, and returns one number for

@@ -21,10 +21,7 @@ func (j *Job) complete() error {
 	if err != nil {
 		return err
 	}
-	ack := &pb.JobResult{Claim: j.claim, Result: j.result}
-	if len(j.result) > resultBytesMax {
-		ack.Result, ack.Dropped = nil, true
-	}
+	ack := j.ack()
 	// The result is sent even if the job had no retention, since the queue's may have been set since.
 	if hasResult(ack) {
 		needs = max(needs, featureResults)
@@ -36,10 +33,17 @@ func (j *Job) complete() error {
 		err = j.completeWith(jobs, ack, needs)
 	}
 	if hasResult(ack) && !j.keepsResult && (errors.Is(err, errUnimplemented) || errors.Is(err, ErrUpgradeUnfinished)) {
-		j.result = nil // The cluster is too old to keep results.
+		j.SetResult(nil) // The cluster is too old to keep results.
 		return j.complete()
 	}
 	return err
+}
+
+func (j *Job) ack() *pb.JobResult {
+	if j.resultErr != nil || len(j.result) > resultBytesMax {
+		return &pb.JobResult{Claim: j.claim, Dropped: true}
+	}
+	return &pb.JobResult{Claim: j.claim, Result: j.result}
 }
 
 // completeWith completes the job in a request of its own, with its guard and the jobs that follow it.

@@ -222,12 +222,14 @@ func (w *worker) take(free int) ([]*Job, error) {
 // conclude reports a handler's outcome. ended is why its context ended, if it did.
 func (w *worker) conclude(job *Job, failure *verdict, ended error) error {
 	switch {
-	case ended != nil && !errors.Is(ended, ErrWorkerStopped):
-		return nil // The claim is over.
+	case isClaimOver(ended):
+		return nil
 	case failure != nil && ended != nil:
 		return job.release()
 	case failure != nil:
 		return w.fail(job, failure)
+	case job.resultErr != nil:
+		w.log.Error("conclave: cannot encode a task's result; the job is done without it", "job", job.claim.Number, "error", job.resultErr)
 	}
 	err := w.complete(job)
 	switch {
@@ -242,6 +244,9 @@ func (w *worker) conclude(job *Job, failure *verdict, ended error) error {
 	// A retry would be rejected in the same way, and the job must not stay claimed.
 	return w.fail(job, &verdict{error: err})
 }
+
+// isClaimOver reports whether the cause of a handler's context also ended its claim.
+func isClaimOver(ended error) bool { return ended != nil && !errors.Is(ended, ErrWorkerStopped) }
 
 func (w *worker) fail(job *Job, failure *verdict) error {
 	if !failure.isSnoozed {

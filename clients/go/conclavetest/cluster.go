@@ -1,4 +1,5 @@
-// Package conclavetest starts real Conclave clusters for tests.
+// Package conclavetest starts real Conclave clusters for tests. For unit tests without one, it builds
+// jobs ([NewAttempt]), locks ([NewLock]) and leaderships ([NewLeadership]).
 package conclavetest
 
 import (

@@ -1,0 +1,114 @@
+package conclave
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+	"time"
+	"unicode/utf8"
+)
+
+// Task is a named kind of job with typed arguments and a typed result, which travel as JSON in the
+// format that all clients share. Declare it once with [NewTask], for both producers and workers. It
+// is immutable and safe for concurrent use.
+type Task[Args, Result any] struct {
+	name, queue string
+	defaults    []JobOption
+	parameters  parameters
+}
+
+// JobOption changes the job of a [Task]. It may set any field but Body. The job starts with the task's
+// queue, empty headers and a KeepResult of an hour; a KeepResult of zero leaves that to the queue.
+type JobOption func(*NewJob)
+
+// NewTask declares a task. Args is a struct, a map or a pointer to one; package [encoding/json] names
+// its fields. Use struct{} for no arguments or no result. The defaults apply to each of its jobs.
+//
+// It panics if the name is empty or not UTF-8, or if Args cannot hold a JSON object.
+func NewTask[Args, Result any](name, queue string, defaults ...JobOption) Task[Args, Result] {
+	if name == "" || !utf8.ValidString(name) {
+		panic(fmt.Sprintf("conclave: %q is not a task name", name))
+	}
+	args := reflect.TypeFor[Args]()
+	if !holdsObject(args) {
+		panic(fmt.Sprintf("conclave: the arguments of task %q must be a struct or a map, not %v", name, args))
+	}
+	return Task[Args, Result]{name: name, queue: queue, defaults: slices.Clone(defaults), parameters: parametersOf(args)}
+}
+
+// Name returns the name by which the task's jobs are routed.
+func (t Task[Args, Result]) Name() string { return t.name }
+
+// Queue returns the name of the queue that the task was declared with.
+func (t Task[Args, Result]) Queue() string { return t.queue }
+
+// Job returns a job that runs the task, for [Queue.PutAll], [Job.Then], a [Schedule] or a guarded
+// queue. The options apply after the task's defaults. It fails with [ErrInvalid] unless args encodes
+// as a JSON object; nil counts as an empty one.
+func (t Task[Args, Result]) Job(args Args, options ...JobOption) (NewJob, error) {
+	body, err := encodeTask(t.name, args)
+	if err != nil {
+		return NewJob{}, newError(ErrInvalid, "cannot encode the arguments of task %q: %v", t.name, err)
+	}
+	job := NewJob{Queue: t.queue, Headers: map[string]string{}, KeepResult: time.Hour}
+	for _, option := range slices.Concat(t.defaults, options) {
+		option(&job)
+		// The next option must not write to a map or slice that this one shares between jobs.
+		headers := map[string]string{}
+		maps.Copy(headers, job.Headers)
+		job.Headers, job.After = headers, slices.Clone(job.After)
+	}
+	job.Body = body
+	return job, nil
+}
+
+// Enqueue puts the job that [Task.Job] returns, with the guarantees of [Queue.Put], and returns its
+// number.
+func (t Task[Args, Result]) Enqueue(ctx context.Context, client *Client, args Args, options ...JobOption) (uint64, error) {
+	job, err := t.Job(args, options...)
+	if err != nil {
+		return 0, err
+	}
+	return client.Queue(t.queue).Put(ctx, job)
+}
+
+// Result waits until a job of the task is done and returns its result. It fails like [Queue.Result],
+// or if the result does not fit the type. Fields that the type lacks are ignored.
+func (t Task[Args, Result]) Result(ctx context.Context, client *Client, number uint64) (Result, error) {
+	var result, none Result
+	encoded, err := client.Queue(t.queue).Result(ctx, number)
+	if err != nil {
+		return none, err
+	} else if len(encoded) == 0 {
+		return none, newError(ErrResultDropped, "job %d is done, but has no result", number)
+	} else if err := decodeResult(encoded, &result); err != nil {
+		return none, fmt.Errorf("conclave: job %d is done, but its result does not fit task %q: %w", number, t.name, err)
+	}
+	return result, nil
+}
+
+// Handle returns the route of a [Router] that serves the task with run, whose errors and panics count
+// like those of a [Handler].
+//
+// If an argument has the wrong type or an unknown name, the job is dead at once. Names are
+// case-sensitive. A missing argument has its zero value, and a number in an interface is a
+// [encoding/json.Number]. If the result cannot be encoded, the worker logs that, and the job is done
+// with [ErrResultDropped].
+func (t Task[Args, Result]) Handle(run func(ctx context.Context, job *Job, args Args) (Result, error)) Route {
+	if run == nil {
+		return Route{name: t.name} // Router rejects it.
+	}
+	return Route{t.name, func(ctx context.Context, job *Job, encoded []byte) error {
+		var args Args
+		if err := t.parameters.decode(encoded, &args); err != nil {
+			return Permanent(fmt.Errorf("invalid arguments for task %q: %w", t.name, err))
+		}
+		result, err := run(ctx, job, args)
+		if err == nil {
+			job.result, job.resultErr = encodeResult(&result)
+		}
+		return err
+	}}
+}

@@ -1,0 +1,91 @@
+package conclave
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"unicode/utf8"
+)
+
+// TaskName returns the name of the task in the body of a [Job] or [NewJob], or "" if it is not a task.
+// It parses the body, and is meant for middleware.
+func TaskName(body []byte) string {
+	name, _, _ := decodeTask(body)
+	return name
+}
+
+func encodeTask[Args any](name string, args Args) ([]byte, error) {
+	if name == "" {
+		return nil, errors.New("the task is not from NewTask")
+	}
+	encoded, err := encodeJSON(&args) // The pointer also finds a MarshalJSON that needs one.
+	if err != nil {
+		return nil, err
+	} else if isNull(encoded) {
+		encoded = []byte("{}")
+	} else if encoded[0] != '{' {
+		return nil, fmt.Errorf("%T does not encode as a JSON object", args)
+	}
+	return encodeJSON(struct {
+		Task string          `json:"task"`
+		Args json.RawMessage `json:"args"`
+	}{name, encoded})
+}
+
+// decodeTask returns a body's task name, and its arguments as JSON of any type but null.
+func decodeTask(body []byte) (name string, args []byte, err error) {
+	// A struct would also take "Task" and "ARGS", which are other keys.
+	var keys map[string]json.RawMessage
+	if !utf8.Valid(body) || json.Unmarshal(body, &keys) != nil || keys == nil {
+		return "", nil, errors.New("its body is not a JSON object in UTF-8")
+	} else if json.Unmarshal(keys["task"], &name) != nil || name == "" {
+		return "", nil, errors.New(`its body has no name under "task"`)
+	}
+	if args = keys["args"]; args == nil || isNull(args) {
+		args = []byte("{}")
+	}
+	return name, args, nil
+}
+
+// encodeResult does not panic, since that would run a finished task again.
+func encodeResult[Result any](result *Result) (encoded []byte, err error) {
+	if _, isNone := any(result).(*struct{}); isNone {
+		return []byte("null"), nil
+	}
+	defer func() {
+		if panicked := recover(); panicked != nil {
+			encoded, err = nil, fmt.Errorf("its encoding panicked: %v", panicked)
+		}
+	}()
+	return encodeJSON(result)
+}
+
+func decodeResult(encoded []byte, result any) error {
+	if !json.Valid(encoded) { // A decoder would ignore what follows the first value.
+		return errors.New("it is not JSON")
+	}
+	return newDecoder(encoded).Decode(result)
+}
+
+// encodeJSON leaves <, > and & readable in listings.
+func encodeJSON(value any) ([]byte, error) {
+	var encoded bytes.Buffer
+	encoder := json.NewEncoder(&encoded)
+	encoder.SetEscapeHTML(false)
+	if err := encoder.Encode(value); err != nil {
+		return nil, err
+	} else if !utf8.Valid(encoded.Bytes()) {
+		return nil, errors.New("a MarshalJSON method returned invalid UTF-8")
+	}
+	return bytes.TrimSuffix(encoded.Bytes(), []byte("\n")), nil
+}
+
+// newDecoder keeps integers exact where the type is an interface, which would get a float64.
+func newDecoder(encoded []byte) *json.Decoder {
+	decoder := json.NewDecoder(bytes.NewReader(encoded))
+	decoder.UseNumber()
+	return decoder
+}
+
+func isNull(encoded []byte) bool { return string(encoded) == "null" }
