@@ -30,6 +30,11 @@ func TestMain(m *testing.M) {
 		os.Exit(1)
 	}
 	defer shared.Stop()
+	// The examples connect through the environment.
+	for _, name := range []string{"NAMESPACE", "USER", "AUTH_JWT_TOKEN", "CACERT", "CERT", "KEY"} {
+		os.Unsetenv("CONCLAVE_" + name)
+	}
+	os.Setenv("CONCLAVE_ENDPOINTS", strings.Join(shared.Config.Endpoints, ","))
 	slog.SetDefault(slog.New(slog.DiscardHandler))
 	m.Run()
 }

@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -44,5 +45,25 @@ func TestExamplesRunAndStopCleanly(t *testing.T) {
 		if err := example.Wait(); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
+	}
+	checkTasks(t, ctx, filepath.Join(programs, "tasks"), cluster)
+}
+
+func checkTasks(t *testing.T, ctx context.Context, program string, cluster *conclavetest.Cluster) {
+	tasks := func(args ...string) *exec.Cmd {
+		command := exec.CommandContext(ctx, program, args...)
+		command.Env, command.Stderr = cluster.Env, os.Stderr
+		return command
+	}
+	worker := tasks("work", "greetings")
+	if err := worker.Start(); err != nil {
+		t.Fatal(err)
+	}
+	if output, err := tasks("greet", "greetings", "Zoë", "2").Output(); err != nil || string(output) != "go: hello Zoë hello Zoë\n" {
+		t.Errorf("greet printed %q: %v", output, err)
+	}
+	_ = worker.Process.Signal(syscall.SIGTERM) // Wait reports a failure.
+	if err := worker.Wait(); err != nil {
+		t.Errorf("work: %v", err)
 	}
 }
