@@ -76,7 +76,7 @@ const LAYERS: [(&str, &str); 6] = [
     ("clients/cli/src", "cli > commands > child > common"),
     (
         "clients/rust/src",
-        "config discovery > admin builder cache client kv outage primitives queue resume session \
+        "config discovery tasks > admin builder cache client kv outage primitives queue resume session \
          > namespace transport > error > clock > session_state",
     ),
 ];

@@ -47,6 +47,7 @@
 //! - `primitives`: [`LockGuard`], [`Leadership`], [`Observer`], [`Counter`], [`Barrier`],
 //!   [`Sequence`] and timestamps;
 //! - `queue`: [`Queue`], [`Claim`] and [`Worker`], and [`QueueAdmin`] for operators;
+//! - `tasks` (a cargo feature): typed jobs that are routed by name;
 //! - `outage`: deadlines, and the worker and leader loop that replace a lost session;
 //! - `kv`: [`Kv`], [`WatchStream`] and [`Lease`];
 //! - [`config`]: history, rollback, import and export of keys;
@@ -87,6 +88,8 @@ mod queue;
 mod resume;
 mod session;
 pub mod session_state;
+#[cfg(feature = "tasks")]
+pub mod tasks;
 mod transport;
 
 pub use admin::history::{Callers, History, HistoryQuery};

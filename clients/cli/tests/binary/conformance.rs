@@ -2,7 +2,7 @@
 //! through HAProxy and nginx. Each client is a process that speaks the driver protocol of
 //! `docs/reference/clients.md`.
 
-mod driver;
+pub mod driver;
 mod faults;
 mod proxy;
 mod rules;

@@ -58,6 +58,7 @@ mod snapshot_fuzz;
 mod snapshots;
 mod streams;
 mod support;
+mod tasks;
 mod tls;
 mod tls_peers;
 mod tso_command;

@@ -1,0 +1,150 @@
+//! Tests typed tasks in Rust, and between Rust, Python and Go.
+
+use std::{collections::BTreeMap, io, time::Duration};
+
+use conclave_client::{
+    Client, NewJob,
+    tasks::{ResultError, Router, Task, TaskError},
+};
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use crate::{
+    conformance::driver::in_repository,
+    history::{named, recording},
+    support::{Cluster, Process, TIMEOUT, conclave_at},
+};
+
+#[derive(Deserialize, Serialize)]
+struct Greeting {
+    name: String,
+    times: usize,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+struct Reply {
+    text: String,
+    language: String,
+}
+
+const GREET: Task<Greeting, Reply> = Task::new("greet");
+
+fn greeter() -> Router {
+    Router::new().route(GREET, async |greeting, _| {
+        let text = vec![format!("hello {}", greeting.name); greeting.times].join(" ");
+        let language = "rust".to_owned();
+        Ok(Reply { text, language })
+    })
+}
+
+fn serve(client: &Client, queue: &str, router: Router) {
+    tokio::spawn(client.worker(queue, named("tasks")).run_tasks(router));
+}
+
+async fn run<A, R>(client: &Client, queue: &str, task: Task<A, R>, job: NewJob) -> Result<R, String>
+where
+    R: serde::de::DeserializeOwned,
+{
+    let session = client.session(named("producer")).await.unwrap();
+    let put = session.queue(queue).put(job).await.unwrap();
+    let result = timeout(TIMEOUT, task.result(client, put.number)).await;
+    result.unwrap().map_err(|error| error.to_string())
+}
+
+#[tokio::test]
+async fn a_task_enqueued_in_each_language_runs_in_the_others() {
+    let python = in_repository("target/tools/aiohttp/bin/python3");
+    let go = in_repository("target/tools/go-tasks");
+    if !python.exists() || !go.exists() {
+        return conclave_testkit::skip("Python's and Go's examples of tasks (.ci/tools)");
+    }
+    let cluster = Cluster::ready("tasks-languages", 1).await;
+    let (client, script) = (
+        cluster.client(),
+        in_repository("clients/python/examples/tasks.py"),
+    );
+    let example = |language: &str, arguments: &[&str]| {
+        let mut command = conclave_at(if language == "go" { &go } else { &python });
+        command
+            .args((language == "python").then_some(&script))
+            .args(arguments)
+            .env("CONCLAVE_ENDPOINTS", cluster.endpoints().join(","))
+            .env("PYTHONPATH", in_repository("clients/python/src"));
+        Process::start(cluster.directory(), &mut command)
+    };
+    serve(&client, "rust", greeter());
+    let _workers = ["python", "go"].map(|language| example(language, &["work", language]));
+
+    for worker in ["rust", "python", "go"] {
+        let expected = format!("{worker}: hello <Zoë> hello <Zoë>");
+        for producer in ["python", "go"] {
+            let ended = example(producer, &["greet", worker, "<Zoë>", "2"]).ended();
+            let ended = ended.await;
+            assert_eq!(ended.stdout.trim(), expected, "{producer}: {ended:?}");
+        }
+        let name = "<Zoë>".to_owned();
+        let job = GREET.job(&Greeting { name, times: 2 }).unwrap();
+        let reply = run(&client, worker, GREET, job).await.unwrap();
+        assert_eq!(format!("{}: {}", reply.language, reply.text), expected);
+
+        for (body, cause) in [
+            ("to ann", "not a task"),
+            (r#"{"task": "wave"}"#, "wave"),
+            (r#"{"task": "greet", "args": ["ann", 1]}"#, "args"),
+            (
+                r#"{"task": "greet", "args": {"name": "", "times": "1"}}"#,
+                "times",
+            ),
+            (
+                r#"{"task": "greet", "args": {"name": "", "times": 1, "loud": 1}}"#,
+                "loud",
+            ),
+        ] {
+            let error = run(&client, worker, GREET, body.into()).await.unwrap_err();
+            let is_clear = error.contains("is dead") && error.contains(cause);
+            assert!(is_clear, "{worker}, {body}: {error}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_handler_fails_snoozes_or_gives_up() {
+    const FLAKY: Task<(), u32> = Task::new("flaky");
+    const BROKEN: Task<()> = Task::new("broken");
+    const HOPELESS: Task<()> = Task::new("hopeless");
+    const ODD: Task<(), BTreeMap<(u8, u8), u8>> = Task::new("odd");
+    let cluster = recording(Cluster::ready("tasks-rust", 1).await).await;
+    let client = cluster.client();
+    let has_snoozed = std::sync::atomic::AtomicBool::new(false);
+    let router = Router::new()
+        .route(FLAKY, move |(), job| {
+            let has_snoozed = has_snoozed.swap(true, std::sync::atomic::Ordering::Relaxed);
+            std::future::ready(match job.attempt() {
+                _ if !has_snoozed => Err(TaskError::snooze(Duration::ZERO)),
+                1 => Err("not yet".into()),
+                attempt => Ok(attempt),
+            })
+        })
+        .route(BROKEN, async |(), _| Err(io::Error::other("no disk"))?)
+        .route(HOPELESS, async |(), _| Err(TaskError::permanent("never")))
+        .route(ODD, async |(), _| Ok([((1, 2), 3)].into()));
+    serve(&client, "q", router);
+
+    let job = FLAKY.job(&()).unwrap();
+    assert_eq!(run(&client, "q", FLAKY, job).await, Ok(2));
+    let job = BROKEN.job(&()).unwrap().attempts(1);
+    let error = run(&client, "q", BROKEN, job).await.unwrap_err();
+    assert_eq!(error, "the job is dead: no disk");
+    let error = run(&client, "q", HOPELESS, HOPELESS.job(&()).unwrap()).await;
+    assert_eq!(error.unwrap_err(), "the job is dead: never");
+    let error = run(&client, "q", ODD, ODD.job(&()).unwrap()).await;
+    assert_eq!(error.unwrap_err(), ResultError::Dropped.to_string());
+    let missing = FLAKY.result(&client, 999).await;
+    assert!(matches!(missing, Err(ResultError::NotFound)), "{missing:?}");
+}
+
+#[test]
+#[should_panic = "task \"greet\" has two handlers"]
+fn a_task_has_one_handler() {
+    drop(greeter().route(Task::<()>::new("greet"), async |(), _| Ok(())));
+}

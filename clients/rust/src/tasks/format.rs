@@ -1,0 +1,117 @@
+//! The body of a task's job.
+
+use serde::{Serialize, de::DeserializeOwned};
+use serde_ignored::Path;
+use serde_json::{Map, Value};
+
+/// A task's name, and its arguments by name.
+pub(super) struct Call {
+    pub(super) task: String,
+    args: Map<String, Value>,
+}
+
+pub(super) fn encode(task: &str, args: &impl Serialize) -> Result<String, String> {
+    let args = serde_json::to_string(args).map_err(|error| error.to_string())?;
+    let args = match &args[..] {
+        "null" => "{}",
+        args if args.starts_with('{') => args,
+        _ => return Err("arguments travel by name, so they must be a struct or a map".to_owned()),
+    };
+    Ok(format!(r#"{{"task":{},"args":{args}}}"#, Value::from(task)))
+}
+
+impl Call {
+    pub(super) fn decode(body: &[u8]) -> Result<Call, String> {
+        let malformed = |cause: &str| {
+            format!(r#"the body is not a task like {{"task": NAME, "args": {{...}}}}: {cause}"#)
+        };
+        let mut fields: Map<String, Value> =
+            serde_json::from_slice(body).map_err(|error| malformed(&error.to_string()))?;
+        let Some(Value::String(task)) = fields.remove("task") else {
+            return Err(malformed("`task` must be a string"));
+        };
+        let args = match fields.remove("args") {
+            Some(Value::Object(args)) => args,
+            Some(Value::Null) | None => Map::new(),
+            Some(_) => return Err(malformed("`args` must be an object")),
+        };
+        Ok(Call { task, args })
+    }
+
+    /// Rejects unknown names, which serde would ignore: a typo must not select a default.
+    pub(super) fn into_args<A: DeserializeOwned>(self) -> Result<A, String> {
+        if self.args.is_empty()
+            && let Ok(unit) = A::deserialize(Value::Null)
+        {
+            return Ok(unit);
+        }
+        let mut unknown = None;
+        let mut note = |path: Path<'_>| {
+            if let Path::Map {
+                parent: Path::Root,
+                key,
+            } = path
+            {
+                unknown.get_or_insert(key);
+            }
+        };
+        let args = serde_ignored::Deserializer::new(Value::Object(self.args), &mut note);
+        let (args, task) = (serde_path_to_error::deserialize(args), self.task);
+        match unknown {
+            Some(name) => Err(format!("task {task:?}: unknown argument {name:?}")),
+            None => args.map_err(|error| format!("task {task:?}: bad arguments: {error}")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::Deserialize;
+
+    use super::*;
+
+    #[derive(Debug, Deserialize, PartialEq, Serialize)]
+    struct Mail {
+        to: String,
+        id: Option<u64>,
+    }
+
+    fn decode<A: DeserializeOwned>(body: &str) -> Result<A, String> {
+        Call::decode(body.as_bytes())?.into_args()
+    }
+
+    #[test]
+    fn arguments_are_an_object_and_keep_large_integers() {
+        let (to, id) = ("ann".to_owned(), Some(u64::MAX));
+        let mail = Mail { to, id };
+        let body = encode("a\"b", &mail).unwrap();
+        let expected = r#"{"task":"a\"b","args":{"to":"ann","id":18446744073709551615}}"#;
+        assert_eq!(body, expected);
+        assert_eq!(decode(&body), Ok(mail));
+        assert_eq!(encode("a", &()).unwrap(), r#"{"task":"a","args":{}}"#);
+        assert!(encode("a", &(1, 2)).unwrap_err().contains("by name"));
+    }
+
+    #[test]
+    fn missing_arguments_are_none_and_other_keys_are_ignored() {
+        for args in ["", r#","args":null"#, r#","args":{}"#, r#","more":1"#] {
+            assert_eq!(decode(&format!(r#"{{"task":"a"{args}}}"#)), Ok(()));
+        }
+    }
+
+    #[test]
+    fn an_error_names_its_cause() {
+        for (body, cause) in [
+            ("to ann", "not a task"),
+            (r#"["a", {}]"#, "not a task"),
+            (r#"{"args":{}}"#, "`task` must be"),
+            (r#"{"task":"a","args":["ann"]}"#, "`args` must be"),
+            (r#"{"task":"a"}"#, "missing field `to`"),
+            (r#"{"task":"a","args":{"to":5}}"#, "to: invalid type"),
+            (r#"{"task":"a","args":{"to":"","ib":1}}"#, "argument \"ib\""),
+        ] {
+            let error = decode::<Mail>(body).unwrap_err();
+            assert!(error.contains(cause), "{body}: {error}");
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! Runs the handler of each job's task.
+
+use std::{collections::BTreeMap, error, fmt, iter, sync::Arc, time::Duration};
+
+use futures_util::future::{self, BoxFuture, FutureExt as _};
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::{Task, format::Call};
+use crate::{
+    error::Error,
+    queue::{
+        job::Job,
+        work::{Next, Worker},
+    },
+};
+
+/// How many registered tasks the error of an unknown one lists.
+const LISTED_MAX: usize = 20;
+
+type Running = BoxFuture<'static, Result<Next, String>>;
+type Route = Arc<dyn Fn(Call, Job) -> Result<Running, String> + Send + Sync>;
+
+/// The handlers of tasks, by name. Run it with [`Worker::run_tasks`].
+///
+/// A job with an unknown task, or with arguments that do not fit, is dead at once.
+#[derive(Clone, Default)]
+#[must_use = "a router runs no tasks until a worker has it"]
+pub struct Router {
+    routes: BTreeMap<&'static str, Route>,
+}
+
+/// Why a task's handler did not complete its job. `?` converts any error into one that is retried.
+#[derive(Debug)]
+pub struct TaskError(Kind);
+
+#[derive(Debug)]
+enum Kind {
+    Failed(String),
+    Permanent(String),
+    Snoozed(Duration),
+}
+
+impl TaskError {
+    /// Makes the job dead at once, since a retry cannot help.
+    pub fn permanent(error: impl fmt::Display) -> TaskError {
+        TaskError(Kind::Permanent(error.to_string()))
+    }
+
+    /// Reruns the job after `delay`, without using an attempt.
+    pub fn snooze(delay: Duration) -> TaskError {
+        TaskError(Kind::Snoozed(delay))
+    }
+}
+
+impl<E: Into<Box<dyn error::Error>>> From<E> for TaskError {
+    fn from(error: E) -> TaskError {
+        let error = error.into();
+        let causes = iter::successors(Some(&*error), |error| error.source());
+        let causes = Vec::from_iter(causes.map(ToString::to_string));
+        TaskError(Kind::Failed(causes.join(": ")))
+    }
+}
+
+impl Router {
+    /// Creates a router without tasks.
+    pub fn new() -> Router {
+        Router::default()
+    }
+
+    /// Adds a task's handler. What it returns becomes the job's result. One that cannot be encoded
+    /// is dropped with a warning, and the job still completes.
+    ///
+    /// # Panics
+    /// If a task with this name has a handler.
+    #[track_caller]
+    pub fn route<A, R, F, W>(mut self, task: Task<A, R>, handler: F) -> Router
+    where
+        A: DeserializeOwned,
+        R: Serialize + 'static,
+        F: Fn(A, Job) -> W + Send + Sync + 'static,
+        W: Future<Output = Result<R, TaskError>> + Send + 'static,
+    {
+        let name = task.name();
+        let route = move |call: Call, job: Job| {
+            let running = handler(call.into_args()?, job);
+            Ok(running.map(move |ended| next(name, ended)).boxed())
+        };
+        let earlier = self.routes.insert(name, Arc::new(route));
+        assert!(earlier.is_none(), "task {name:?} has two handlers");
+        self
+    }
+
+    /// Runs one job. For a worker that wraps its tasks in other code; see [`Worker::run`].
+    pub fn handle(&self, job: Job) -> impl Future<Output = Result<Next, String>> + Send + use<> {
+        let started = Call::decode(job.body()).and_then(|call| {
+            let route = self.routes.get(&call.task[..]);
+            route.ok_or_else(|| self.unknown(&call.task))?(call, job)
+        });
+        started.unwrap_or_else(|error| future::ready(Ok(Next::bury(error))).boxed())
+    }
+
+    fn unknown(&self, task: &str) -> String {
+        let mut known = Vec::from_iter(self.routes.keys().copied().take(LISTED_MAX));
+        known.extend((self.routes.len() > LISTED_MAX).then_some("..."));
+        let task = &task[..task.floor_char_boundary(200)];
+        format!(
+            "unknown task {task:?}; this worker has: {}",
+            known.join(", ")
+        )
+    }
+}
+
+fn next(task: &str, ended: Result<impl Serialize, TaskError>) -> Result<Next, String> {
+    match ended {
+        Ok(result) => {
+            let encoded = serde_json::to_vec(&result).unwrap_or_else(|error| {
+                tracing::warn!(task, %error, "dropping a result that cannot be encoded");
+                Vec::new()
+            });
+            Ok(Next::result(encoded))
+        }
+        Err(TaskError(Kind::Failed(error))) => Err(error),
+        Err(TaskError(Kind::Permanent(error))) => Ok(Next::bury(error)),
+        Err(TaskError(Kind::Snoozed(delay))) => Ok(Next::snooze(delay)),
+    }
+}
+
+impl fmt::Debug for Router {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.routes.keys()).finish()
+    }
+}
+
+impl Worker {
+    /// Like [`Worker::run`], with the handler of each job's task. Needs the cargo feature `tasks`.
+    pub async fn run_tasks(self, router: Router) -> Result<(), Error> {
+        self.run(move |job| router.handle(job)).await
+    }
+}
