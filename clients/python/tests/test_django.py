@@ -190,7 +190,7 @@ def test_only_tasks_run(project: Project, client: Client, cluster: Cluster) -> N
 
 
 def test_attempts_and_a_lost_worker(project: Project, client: Client) -> None:
-    project.configure("TASKS['default']['OPTIONS'] |= {'ttl': 4, 'ATTEMPTS': 2}")
+    project.configure("TASKS['default']['OPTIONS'] |= {'ttl': 8, 'ATTEMPTS': 2}")
     client.queue(project.queue).configure(backoff=0.001)
     held, failed = project.shell("print(hold.enqueue().id, fail.enqueue('x').id)").split()
     with project.worker():

@@ -6,7 +6,7 @@ from harness import WAIT, Proxy, refusal
 from test_queues import requests, together
 
 import conclave
-from conclave import BatchProgress, Client, DependencyCycle, InvalidArgument, JobNumber, NewJob
+from conclave import BatchProgress, Client, DependencyCycle, InvalidArgument, NewJob
 from conclave.testing import Cluster
 
 
@@ -97,7 +97,7 @@ def test_batches_and_replacements_share_no_request(client: Client, name: str) ->
     put, before = client.queue(name)._inner.put, requests(client)
     alone = [put("x", batch=name), put("x", after=name), put("x", key="k", replace=True)]
     numbers = together(client, [*alone, put("x", attempts=1), put("x")])
-    assert {type(number) for number in numbers} == {JobNumber}
+    assert {type(number) for number in numbers} == {int}
     assert requests(client) == before + 4
 
 

@@ -8,7 +8,7 @@ import pytest
 from harness import WAIT, Proxy, until, working
 
 import conclave
-from conclave import ClaimLost, Client, Job, JobFailed, JobNumber, NewJob, QueueFull, WaitTimeout
+from conclave import ClaimLost, Client, Job, JobFailed, NewJob, QueueFull, WaitTimeout
 from conclave.testing import Cluster
 
 
@@ -152,7 +152,7 @@ def test_a_refused_put_does_not_fail_its_batch(client: Client, name: str) -> Non
     good, bad = together(client, [queue.put("x"), queue.put("x", group="g" * 2000)])
     assert isinstance(good, int) and isinstance(bad, conclave.InvalidArgument)
     ends = together(client, [queue.put("x"), queue.put("x")])
-    assert {type(end) for end in ends} == {JobNumber, QueueFull}
+    assert {type(end) for end in ends} == {int, QueueFull}
 
 
 def test_a_batch_of_puts_that_may_have_applied_is_not_repeated(cluster: Cluster, name: str) -> None:
@@ -251,4 +251,4 @@ def test_an_item_that_cannot_be_encoded_fails_alone(client: Client, name: str) -
     queue, headers = client.queue(name)._inner, cast(Any, {"a": b"not text"})
     client.session()
     ends = together(client, [queue.put("x", headers=headers), queue.put("x")])
-    assert [type(end) for end in ends] == [TypeError, JobNumber]
+    assert [type(end) for end in ends] == [TypeError, int]

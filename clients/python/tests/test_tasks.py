@@ -4,6 +4,7 @@ import asyncio
 import enum
 import json
 import threading
+import time
 from collections.abc import Callable, Coroutine, Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -37,6 +38,10 @@ class Line:
 class Customer(pydantic.BaseModel):
     id: UUID
     since: datetime = pydantic.Field(alias="memberSince")
+
+
+class Login(pydantic.BaseModel):
+    password: pydantic.SecretStr
 
 
 @pytest.fixture
@@ -79,7 +84,7 @@ def test_the_body_has_the_documented_format(app: App, client: Client, name: str)
 
 def test_arguments_that_do_not_fit_are_not_enqueued(app: App, client: Client, name: str) -> None:
     @app.task(queue=name)
-    def send(to: str, share: float = 0, note=None) -> None: ...  # type: ignore[no-untyped-def]
+    def send(to: str, share: float | None = 0, login: Login | None = None, note=None) -> None: ...  # type: ignore[no-untyped-def]
 
     enqueue: Callable[..., object] = send.enqueue
     cases: list[tuple[dict[str, object], str]] = [
@@ -89,6 +94,10 @@ def test_arguments_that_do_not_fit_are_not_enqueued(app: App, client: Client, na
         ({"to": object()}, "argument 'to': object cannot travel as JSON"),
         ({"to": "\ud800"}, "argument 'to': .*surrogates"),
         ({"to": "ann", "share": float("nan")}, "argument 'share'"),
+        (
+            {"to": "ann", "login": Login(password=pydantic.SecretStr("x"))},
+            "would mask a secret of Login",
+        ),
         ({"to": "ann", "note": datetime.now()}, "argument 'note' is not JSON, and has no type"),
     ]
     for arguments, message in cases:
@@ -150,11 +159,13 @@ def test_registration_rejects_what_cannot_work() -> None:
         (lambda: app.task(every=5)(needy), "missing a required argument"),
         (lambda: app.task(zone="UTC", name="x")(send), "either cron or every"),
         (lambda: app.task(retries=5)(needy), "unknown job options: retries"),  # type: ignore[call-overload]
+        (lambda: app.client.lock("a")(app.task(name="locked")(send)), "swap the two decorators"),
         (app.work, "'part' cannot be used: .*TYPE_CHECKING"),
     ]
     for register, message in cases:
         with pytest.raises(TypeError, match=message):
             register()
+    app.close()
 
 
 def test_a_task_fails_snoozes_or_gives_up(app: App, client: Client, name: str) -> None:
@@ -256,6 +267,7 @@ def test_busy_queues_take_turns_within_one_limit(app: App, name: str) -> None:
     def note() -> None:
         assert running.acquire(blocking=False)
         order.append(current().queue)
+        time.sleep(0.01)
         running.release()
 
     queues, stop = [f"{name}-{it}" for it in "abc"], threading.Event()
@@ -293,6 +305,8 @@ def test_a_busy_worker_leaves_the_jobs_of_its_other_queues_to_others(
         until(lambda: queue().get("waiting") == "1")
         long.enqueue()
         assert started.wait(WAIT)
+        # A claim that is given back would still have used the queue's rate.
+        until(lambda: queue().get("waiting", "0") == "0")
         other.queue(idle).put("x")
         [job] = other.queue(idle).take(wait=WAIT / 2)
         assert job.attempt == 1
@@ -313,6 +327,36 @@ def test_draining_runs_the_tasks_that_tasks_enqueue_or_await(app: App, name: str
     result = parent.enqueue()
     app.work(drain=True, concurrency=2)
     assert result.get(timeout=0) == 2
+
+
+def test_draining_waits_for_a_limit_but_not_for_a_paused_queue(app: App, name: str) -> None:
+    @app.task(queue=name)
+    def step() -> None: ...
+
+    limited, paused = app.client.queue(name), app.client.queue(f"{name}-paused")
+    limited.configure(rate=4)
+    paused.configure(paused=True)
+    app.client.put_jobs([step.job()] * 4 + [step.using(queue=f"{name}-paused").job()])
+    app.work([name, f"{name}-paused"], drain=True)
+    assert (limited.stats().ready, paused.stats().ready) == (0, 1)
+
+
+def test_a_task_that_its_loop_cancels_keeps_its_attempt(app: App, name: str) -> None:
+    async def main() -> None:
+        started = asyncio.Event()
+
+        @app.task(queue=name, attempts=1)
+        async def forever() -> None:
+            started.set()
+            await asyncio.Event().wait()
+
+        await forever.aenqueue()
+        worker = asyncio.create_task(app.awork())
+        await started.wait()
+        assert not worker.done()
+
+    asyncio.run(main())
+    assert app.client.queue(name).take(wait=WAIT)[0].attempt == 1
 
 
 def test_a_periodic_task_runs_once_per_period_and_does_not_pile_up(

@@ -15,17 +15,21 @@ from conclave import Client, JobFailed, connect
 from conclave.testing import Cluster
 
 APP = """
-import asyncio, multiprocessing, os, pathlib, time
+import concurrent.futures, multiprocessing, os, pathlib, time
 import conclave.tasks
 
 app = conclave.tasks.App(ttl=float(os.environ.get("TTL", 30)), timeout=2)
+assert not os.path.exists("broken")
 task = app.task(queue=os.environ["QUEUE"])
 
 @task
 def hold(label: str) -> int:
+    def wait():
+        while not os.path.exists("go"):
+            time.sleep(0.02)
     pathlib.Path(f"{label}.{os.getpid()}.started").touch()
-    while not os.path.exists("go"):
-        time.sleep(0.02)
+    # Python waits for the threads of a pool when it exits.
+    concurrent.futures.ThreadPoolExecutor().submit(wait).result()
     return os.getpid()
 
 @task
@@ -118,16 +122,19 @@ def test_a_second_signal_or_the_timeout_abandons_them(
         until(lambda: "stopping after" in (tmp_path / "log").read_text())
         worker.send_signal(signal.SIGINT)
     assert worker.wait(WAIT) == 0
-    assert client.queue(name).take(wait=WAIT)
+    assert client.queue(name).take(wait=WAIT)[0].attempt == 1
 
 
 def test_a_killed_process_is_replaced_and_none_outlives_its_parent(
     start: Start, client: Client, name: str, tmp_path: Path
 ) -> None:
     number = hold(client, name, "a")
-    worker = start("shop", "--processes", "1", TTL="4")
+    worker = start("shop", "--processes", "1", TTL="8")
     [first] = holders(tmp_path, 1)
+    (tmp_path / "broken").touch()
     os.kill(first, signal.SIGKILL)
+    until(lambda: "exited with 64" in (tmp_path / "log").read_text())
+    (tmp_path / "broken").unlink()
     [second] = set(holders(tmp_path, 2)) - {first}
     worker.kill()
     worker.wait()

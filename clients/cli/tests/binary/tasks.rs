@@ -53,7 +53,7 @@ where
 
 #[tokio::test]
 async fn a_task_enqueued_in_each_language_runs_in_the_others() {
-    let python = in_repository("target/tools/aiohttp/bin/python3");
+    let python = in_repository("target/tools/python-driver/bin/python3");
     let go = in_repository("target/tools/go-tasks");
     if !python.exists() || !go.exists() {
         return conclave_testkit::skip("Python's and Go's examples of tasks (.ci/tools)");

@@ -22,7 +22,7 @@ from ._blocking import (
 from ._counting import Passage, SequenceKey
 from ._deadlines import deadline
 from ._elections import Leader
-from ._jobs import JobNumber, JobOptions, NewJob
+from ._jobs import JobOptions, NewJob, Submitted
 from ._keys import Event, KeyValue
 from ._locks import LockSpec
 from ._queue_settings import QueueSettings
@@ -68,7 +68,6 @@ __all__ = [
     "InvalidArgument",
     "Job",
     "JobFailed",
-    "JobNumber",
     "JobOptions",
     "KeyValue",
     "Keys",
@@ -93,6 +92,7 @@ __all__ = [
     "Session",
     "SessionLost",
     "Stream",
+    "Submitted",
     "Unauthenticated",
     "Unavailable",
     "WaitTimeout",

@@ -24,7 +24,8 @@ def main() -> int:
         help="run the tasks of an application",
         description="Runs the tasks of a conclave.tasks.App, and installs its schedules. Unless "
         "the app names endpoints, it connects to CONCLAVE_ENDPOINTS, or else 127.0.0.1:2379.",
-        epilog=_command.STOPPING,
+        epilog=f"{_command.STOPPING} Exit codes: 0 stopped or drained, 1 an error or with --drain "
+        "a failed attempt, 64 usage, 69 with --drain the cluster is unavailable.",
     )
     worker.add_argument("app", metavar="MODULE[:APP]", help="where the app is; APP defaults to app")
     _command.add_arguments(worker)

@@ -14,7 +14,7 @@ from ._elections import Candidacy
 from ._engine import Remote
 from ._grants import Held as AsyncHeld
 from ._handlers import ThreadHandlers, check_handler, check_ran
-from ._jobs import JobFields, JobNumber, JobOptions, NewJob
+from ._jobs import JobFields, JobOptions, NewJob, Submitted
 from ._losses import OnLost
 from ._settings import Endpoints, Options
 from ._tasks import Stop
@@ -257,10 +257,14 @@ def _jobs(jobs: list[aio.Job]) -> list[Job]:
 class Queue(Blocking[aio.Queue]):
     """A queue. Each job is delivered to one worker at a time, until it is completed."""
 
-    def put(
-        self, body: Data, *, guard: Fence | None = None, **options: Unpack[JobOptions]
-    ) -> JobNumber:
+    def put(self, body: Data, *, guard: Fence | None = None, **options: Unpack[JobOptions]) -> int:
         """Enqueues a job exactly once, and returns its number. See `JobOptions`."""
+        return self.submit(body, guard=guard, **options).number
+
+    def submit(
+        self, body: Data, *, guard: Fence | None = None, **options: Unpack[JobOptions]
+    ) -> Submitted:
+        """Like `put`, and also tells whether its `key` made it a duplicate."""
         with _spans.tracing.put([NewJob(self._inner.name, body, **options)]) as put:
             return self._inner._engine.block(self._inner._put(put, guard))
 
@@ -408,8 +412,12 @@ class Client(Blocking[aio.Client]):
     is_held = blocking(aio.Client.is_held)
     force_release = blocking(aio.Client.force_release)
 
-    def put_jobs(self, jobs: Iterable[NewJob], *, guard: Fence | None = None) -> list[JobNumber]:
+    def put_jobs(self, jobs: Iterable[NewJob], *, guard: Fence | None = None) -> list[int]:
         """Enqueues up to 1,000 jobs in any queues atomically, and returns their numbers."""
+        return [it.number for it in self.submit_jobs(jobs, guard=guard)]
+
+    def submit_jobs(self, jobs: Iterable[NewJob], *, guard: Fence | None = None) -> list[Submitted]:
+        """Like `put_jobs`, and also tells which were duplicates."""
         with _spans.tracing.put(jobs) as put:
             return self._inner._engine.block(self._inner._put_jobs(put, guard))
 

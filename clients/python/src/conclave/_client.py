@@ -9,7 +9,7 @@ from ._counting import Barrier, Counter, Sequence
 from ._elections import Election
 from ._engine import Engine, Link, Remote, remote
 from ._grants import Contention
-from ._jobs import JobNumber, NewJob
+from ._jobs import NewJob, Submitted
 from ._keys import Keys
 from ._locks import Grant, LockSpec, encode_spec
 from ._losses import OnLost
@@ -136,15 +136,19 @@ class Client(Remote):
         response = await self._engine.transport.call("/v1/oracle/get", {"count": count})
         return range(int(response["first"]), int(response["first"]) + count)
 
-    async def put_jobs(
-        self, jobs: Iterable[NewJob], *, guard: Fence | None = None
-    ) -> list[JobNumber]:
+    async def put_jobs(self, jobs: Iterable[NewJob], *, guard: Fence | None = None) -> list[int]:
         """Enqueues up to 1,000 jobs in any queues atomically, and returns their numbers."""
+        return [it.number for it in await self.submit_jobs(jobs, guard=guard)]
+
+    async def submit_jobs(
+        self, jobs: Iterable[NewJob], *, guard: Fence | None = None
+    ) -> list[Submitted]:
+        """Like `put_jobs`, and also tells which were duplicates."""
         with _spans.tracing.put(jobs) as put:
             return await self._put_jobs(put, guard)
 
     @remote
-    async def _put_jobs(self, put: _spans.Put, guard: Fence | None) -> list[JobNumber]:
+    async def _put_jobs(self, put: _spans.Put, guard: Fence | None) -> list[Submitted]:
         return await put_jobs(self._engine, put, guard)
 
     @remote

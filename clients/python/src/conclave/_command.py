@@ -5,6 +5,7 @@ import logging
 import math
 import os
 import signal
+import sys
 import threading
 from argparse import ArgumentParser, ArgumentTypeError
 from collections.abc import Callable, Iterator, Mapping
@@ -15,6 +16,7 @@ from typing import Any, Self
 from . import _processes
 from ._serving import Workload, serve
 from ._tasks import log
+from ._worker import Worker
 from .errors import Error, InvalidArgument, Unavailable
 
 FAILED, USAGE, UNAVAILABLE = 1, 64, 69
@@ -23,8 +25,7 @@ _REJECTED = 78
 
 STOPPING = (
     "SIGTERM or Ctrl-C lets running tasks finish; a second one, or SIGQUIT, abandons them, and "
-    "they run again. Exit codes: 0 stopped or drained, 1 an error or with --drain a failed task, "
-    "64 usage, 69 with --drain the cluster is unavailable."
+    "they run again."
 )
 
 
@@ -44,7 +45,7 @@ def add_arguments(parser: ArgumentParser) -> None:
         metavar="N",
         help="run in N child processes, which are restarted if they crash",
     )
-    add("--drain", action="store_true", help="exit once no task is ready or running")
+    add("--drain", action="store_true", help="exit once no job is ready or running in any worker")
     add(
         "--stop-timeout",
         type=_seconds,
@@ -67,10 +68,15 @@ def run(workload: Workload, flags: Mapping[str, Any]) -> int:
     parent = _processes.parent()
     with _Signals(parent).installed() as signals:
         if flags["processes"] and parent is None:
-            fatal = {USAGE: USAGE, UNAVAILABLE: UNAVAILABLE, _REJECTED: FAILED}
-            return _processes.supervise(flags["processes"], signals, flags["drain"], fatal)
-        code = _work(workload, flags, signals)
+            code = _processes.supervise(flags["processes"], signals, flags["drain"], _is_fatal)
+        else:
+            code = _work(workload, flags, signals)
     return FAILED if code == _REJECTED and parent is None else code
+
+
+def _is_fatal(code: int, is_replacement: bool) -> bool:
+    # An application that has started before may fail to import only for the moment.
+    return code in (UNAVAILABLE, _REJECTED) or (code == USAGE and not is_replacement)
 
 
 def _work(workload: Workload, flags: Mapping[str, Any], signals: "_Signals") -> int:
@@ -99,7 +105,7 @@ async def _serve(workload: Workload, flags: Mapping[str, Any], signals: "_Signal
     signals.on_stop = lambda: loop.is_closed() or loop.call_soon_threadsafe(stopping.set)
     announcing = asyncio.create_task(announce())
     try:
-        return await serve(
+        worker = await serve(
             workload,
             concurrency=flags["concurrency"],
             drain=flags["drain"],
@@ -109,6 +115,23 @@ async def _serve(workload: Workload, flags: Mapping[str, Any], signals: "_Signal
         )
     finally:
         announcing.cancel()
+    if worker.has_abandoned:
+        await _exit_now(workload, worker, FAILED if flags["drain"] else 0)
+    return worker.failures
+
+
+async def _exit_now(workload: Workload, worker: Worker, code: int) -> None:
+    """A normal exit would wait for the threads of pools, while others already run their jobs."""
+    try:
+        log.warning("exiting, although tasks may still be running")
+        await workload.client._engine.hand_over(worker.give_back_overdue())
+        if thread := workload.client._link.close():
+            # Not in the loop's pool, which tasks may have filled.
+            thread.join()
+        logging.shutdown()
+        sys.stdout.flush()
+    finally:
+        os._exit(code)
 
 
 class _Signals:

@@ -36,6 +36,8 @@ def within_async(manager: AbstractAsyncContextManager[object], function: Functio
 def _check_function(function: object) -> None:
     if not callable(function) or isinstance(function, type | staticmethod):
         raise TypeError(f"a lock decorates functions, not {function!r}")
+    if hasattr(function, "enqueue") or hasattr(function, "apply_async"):
+        raise TypeError("a worker would run this task without the lock; swap the two decorators")
     if _is_generator(function):
         raise TypeError("a lock cannot decorate a generator; use a `with` block inside it")
 

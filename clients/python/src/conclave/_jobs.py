@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Iterable, Mapping
 from datetime import datetime
-from typing import Self, TypedDict, Unpack
+from typing import NamedTuple, TypedDict, Unpack
 
 from ._claims import claim_of, encode_claim
 from ._engine import Engine, Resource, remote
@@ -97,35 +97,21 @@ class NewJob:
         )
 
 
-class JobNumber(int):
-    """The number of an enqueued job. It is pickled as a plain `int`."""
+class Submitted(NamedTuple):
+    """What became of a job that was enqueued."""
 
-    duplicate: bool = False
-    """Whether a job had the `key` already. This is then its number, and no job was added."""
-
-    def __new__(cls, number: int, duplicate: bool = False) -> Self:
-        self = super().__new__(cls, number)
-        self.duplicate = duplicate
-        return self
-
-    def __reduce__(self) -> tuple[type[int], tuple[int]]:
-        # Programs store job numbers for readers that may not have this class.
-        return int, (int(self),)
-
-    def __copy__(self) -> Self:
-        return self
-
-    def __deepcopy__(self, _: object) -> Self:
-        return self
+    number: int
+    duplicate: bool
+    """Whether a job had the `key` already. `number` is then that job's, and none was added."""
 
 
-def job_number(response: Json, index: int) -> JobNumber:
-    """The number of one job of a put request."""
+def submitted(response: Json, index: int) -> Submitted:
+    """For one job of a put request."""
     numbers = response["numbers"]
     # `known` has a number once per duplicate, and only its first job can have been new.
     duplicates = response["known"].count(numbers[index])
     is_duplicate = duplicates > 0 and numbers[index:].count(numbers[index]) <= duplicates
-    return JobNumber(int(numbers[index]), is_duplicate)
+    return Submitted(int(numbers[index]), is_duplicate)
 
 
 class JobFields:

@@ -8,7 +8,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Callable
 from typing import Protocol
 
 from ._clock import now
@@ -29,22 +29,24 @@ def parent() -> int | None:
     return int(text) if text.isdecimal() else None
 
 
-def supervise(count: int, signals: Signals, drain: bool, fatal: Mapping[int, int]) -> int:
+def supervise(
+    count: int, signals: Signals, drain: bool, is_fatal: Callable[[int, bool], bool]
+) -> int:
     """Returns the exit code once all children have ended.
 
-    A child's exit code in `fatal` stops the others, and maps to the result. With `drain`, children
-    that exit with 0 or 1 are done.
+    `is_fatal` gets a child's exit code, and whether it was a replacement. A fatal code stops the
+    others, and is the result. With `drain`, children that exit with 0 or 1 are done.
     """
-    children, result, is_fatal = [_Child() for _ in range(count)], 0, False
+    children, result, has_failed = [_Child() for _ in range(count)], 0, False
     while children:
-        is_stopping = is_fatal or signals.is_set()
+        is_stopping = has_failed or signals.is_set()
         for child in list(children):
             if (code := child.poll()) is None:
                 if is_stopping:
                     child.tell(signal.SIGQUIT if signals.is_hurried() else signal.SIGTERM)
-            elif code in fatal:
+            elif is_fatal(code, child.is_replacement):
                 children.remove(child)
-                result, is_fatal = fatal[code], True
+                result, has_failed = code, True
             elif is_stopping or (drain and code in (0, 1)):
                 children.remove(child)
                 result = result or int(code == 1 and drain)
@@ -59,6 +61,7 @@ class _Child:
     _told: signal.Signals | None
 
     def __init__(self) -> None:
+        self.is_replacement = False
         self._start()
 
     def poll(self) -> int | None:
@@ -74,6 +77,7 @@ class _Child:
         if now() >= self._started + RETRY_PAUSE:
             how = f"was ended by signal {-code}" if code < 0 else f"exited with {code}"
             log.warning("worker process %d %s; starting another", self._process.pid, how)
+            self.is_replacement = True
             self._start()
 
     def _start(self) -> None:

@@ -1,6 +1,5 @@
 """Job queues."""
 
-import asyncio
 import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -12,9 +11,9 @@ from . import _spans
 from ._claims import claim_of, encode_claim
 from ._clock import now
 from ._deadlines import no_deadline
-from ._engine import Engine, Link, Remote, remote, waker
+from ._engine import Engine, Link, Remote, remote
 from ._handlers import TaskHandlers, check_handler
-from ._jobs import Job, JobNumber, JobOptions, NewJob, job_number
+from ._jobs import Job, JobOptions, NewJob, Submitted, submitted
 from ._queue_settings import QueueSettings, decode_settings
 from ._tasks import Stop
 from ._tracing import send_traced
@@ -82,23 +81,29 @@ class Queue(Remote):
 
     async def put(
         self, body: Data, *, guard: Fence | None = None, **options: Unpack[JobOptions]
-    ) -> JobNumber:
+    ) -> int:
         """Enqueues a job exactly once, and returns its number. See `JobOptions`."""
+        return (await self.submit(body, guard=guard, **options)).number
+
+    async def submit(
+        self, body: Data, *, guard: Fence | None = None, **options: Unpack[JobOptions]
+    ) -> Submitted:
+        """Like `put`, and also tells whether its `key` made it a duplicate."""
         with _spans.tracing.put([NewJob(self.name, body, **options)]) as put:
             return await self._put(put, guard)
 
     @remote
-    async def _put(self, put: _spans.Put, guard: Fence | None) -> JobNumber:
-        async def merge(jobs: list[Json]) -> list[JobNumber]:
+    async def _put(self, put: _spans.Put, guard: Fence | None) -> Submitted:
+        async def merge(jobs: list[Json]) -> list[Submitted]:
             with needing_upgrade("these job options"):
                 response, index = await (await self._engine.session()).puts.ask(self.name, jobs[0])
-            return [job_number(response, index)]
+            return [submitted(response, index)]
 
         # Batches and replacements depend on the other jobs of their request.
         if guard is not None or put.jobs[0].keys() & {"batch", "after", "replace"}:
             return (await put_jobs(self._engine, put, guard))[0]
-        put.numbers = await send_traced(put.trace, put.jobs, merge)
-        return put.numbers[0]
+        put.submitted = await send_traced(put.trace, put.jobs, merge)
+        return put.submitted[0]
 
     @remote
     async def take(
@@ -155,27 +160,15 @@ class Queue(Remote):
         `stop_timeout` passing, after which this returns within 2 seconds, even without a server.
         """
         check_handler(handler)
-        engine, done, caller = self._engine, asyncio.Event(), asyncio.current_task()
+        engine = self._engine
         with no_deadline():
             handlers = TaskHandlers(handler)
-            worker = Worker(engine, self.take, handlers, concurrency, stop, seconds(stop_timeout))
-            if caller:
-                # Known before the caller runs again, if it is cancelled along with its handlers.
-                earlier = caller.cancelling()
-                worker.is_interrupted = lambda: caller.cancelling() > earlier
-            running = engine.start(worker.run(), waker(done))
-        cancellation = None
-        while not done.is_set():
-            try:
-                await done.wait()
-            except asyncio.CancelledError as error:
-                cancellation = error
-                engine.post(worker.interrupt)
-        if engine.is_closed:
-            await handlers.cancel_all(GRACE)
-        if cancellation:
-            raise cancellation
-        running.result()
+        worker = Worker(engine, self.take, handlers, concurrency, stop, seconds(stop_timeout))
+        try:
+            await worker.run_for_task(on_cancel=worker.interrupt)
+        finally:
+            if engine.is_closed:
+                await handlers.cancel_all(GRACE)
 
     @remote
     async def result(self, number: int, *, wait: Seconds | None = None) -> bytes:
@@ -315,15 +308,15 @@ class Queue(Remote):
         return next((it for it in response["queues"] if it["name"] == self.name), {})
 
 
-async def put_jobs(engine: Engine, put: _spans.Put, guard: Fence | None) -> list[JobNumber]:
-    async def submit(jobs: list[Json]) -> list[JobNumber]:
+async def put_jobs(engine: Engine, put: _spans.Put, guard: Fence | None) -> list[Submitted]:
+    async def submit(jobs: list[Json]) -> list[Submitted]:
         body = present(jobs=jobs, guard=encode_guard(guard))
         with needing_upgrade("these job options"):
             response = await (await engine.session()).ask("/v1/queue/submit", body)
-        return [job_number(response, index) for index in range(len(jobs))]
+        return [submitted(response, index) for index in range(len(jobs))]
 
-    put.numbers = await send_traced(put.trace, put.jobs, submit)
-    return put.numbers
+    put.submitted = await send_traced(put.trace, put.jobs, submit)
+    return put.submitted
 
 
 async def batch_progress(engine: Engine, name: str) -> BatchProgress:

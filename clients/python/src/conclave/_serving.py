@@ -1,6 +1,5 @@
 """A worker for several queues, as tasks and Django's backend run it."""
 
-import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
@@ -25,7 +24,9 @@ class Workload:
     handlers: Callable[[], Handlers]
     """Called on the loop on which asynchronous handlers run."""
     prepare: Callable[[], Awaitable[object]] | None = None
-    """Runs on the engine's loop before the first job, and is retried during an outage."""
+    """Runs on the engine's loop before the first job, and is retried during an outage. A drain
+    skips it.
+    """
 
 
 async def serve(
@@ -36,10 +37,10 @@ async def serve(
     stop: Stop | None,
     stop_timeout: float | None,
     is_hurried: Callable[[], bool] = lambda: False,
-) -> int:
-    """Runs jobs until stopped or cancelled, then waits for them. Returns the failed attempts."""
+) -> Worker:
+    """Runs jobs until stopped or cancelled, and then waits for them."""
     names = list(dict.fromkeys(workload.queues))
-    engine, prepare = workload.client._engine, workload.prepare
+    engine, prepare = workload.client._engine, None if drain else workload.prepare
     # Each idle queue needs one of the client's waiting calls.
     if not 1 <= len(names) <= (most := min(QUEUES_MAX, engine.settings.max_waits)):
         raise invalid(f"a worker serves between 1 and {most} queues, not {len(names)}")
@@ -50,15 +51,13 @@ async def serve(
         if prepare:
             await prepare()
             prepare = None
-        return await (takes.take_ready if drain else takes.take)(count)
+        return await (takes.take_remaining if drain else takes.take)(count)
+
+    def stop_gracefully() -> None:
+        worker.is_stopping = True
 
     with no_deadline():
         worker = Worker(engine, take, workload.handlers(), concurrency, stop, stop_timeout)
-        worker.stops_when_idle, worker.is_hurried, worker.on_stop = drain, is_hurried, takes.close
-        running = asyncio.create_task(engine.hand_over(worker.run()))
-    try:
-        await asyncio.shield(running)
-    finally:
-        worker.is_stopping = True
-        await running
-    return worker.failures
+    worker.stops_when_idle, worker.is_hurried, worker.on_stop = drain, is_hurried, takes.close
+    await worker.run_for_task(on_cancel=stop_gracefully)
+    return worker

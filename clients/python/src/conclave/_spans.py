@@ -9,7 +9,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 
-from ._jobs import Job, JobNumber, NewJob
+from ._jobs import Job, NewJob, Submitted
 from ._tracing import TraceContext
 from ._wire import Json
 
@@ -18,11 +18,11 @@ _inherited = ContextVar[TraceContext | None]("conclave.trace", default=None)
 
 @dataclass
 class Put:
-    """One call that enqueues jobs. It sets `numbers` if it succeeds."""
+    """One call that enqueues jobs. It sets `submitted` if it succeeds."""
 
     jobs: list[Json]
     trace: TraceContext | None
-    numbers: list[JobNumber] = field(default_factory=list)
+    submitted: list[Submitted] = field(default_factory=list)
 
 
 class Tracing:

@@ -3,21 +3,21 @@
 import asyncio
 from collections import deque
 from collections.abc import Iterable
+from functools import partial
 
-from ._clock import sleep
 from ._jobs import Job
 from ._queues import Queue
 from ._tasks import Tasks
 from .errors import Error
 
-# How long a job that arrives while its consumer is busy is kept from other workers.
-HOLD = 0.25
+# How long the waiting calls, and the jobs that they claim, outlast `take`.
+LINGER = 0.25
 
 
 class Takes:
     """For one consumer, on the engine's loop. Queues with ready jobs take turns.
 
-    An empty queue has one waiting call, which outlasts `take`, so it costs nothing while idle.
+    An empty queue has one waiting call, which a consumer of short jobs need not repeat.
     """
 
     def __init__(self, queues: Iterable[Queue]) -> None:
@@ -28,11 +28,42 @@ class Takes:
         self._arrived: deque[Job] = deque()
         self._error: Error | None = None
         self._wait_ended = asyncio.Event()
+        self._lingering: asyncio.TimerHandle | None = None
 
     async def take(self, count: int) -> list[Job]:
         """Waits for at least one job, and at most `count`. Cancelling loses none."""
         if len(self._queues) == 1:
             return await self._queues[0].take(count)
+        if self._lingering:
+            self._lingering.cancel()
+        try:
+            return await self._take_in_turn(count)
+        finally:
+            # A busy consumer must leave jobs, and a queue's rate, to others.
+            self._lingering = asyncio.get_running_loop().call_later(LINGER, self.close)
+
+    async def take_remaining(self, count: int) -> list[Job]:
+        """Like `take`, but returns nothing once no job is ready or claimed. Do not mix the two."""
+        while True:
+            for _ in self._queues:
+                if jobs := await self._next().take(count, wait=0):
+                    return jobs
+            # A limit may withhold ready jobs, and running ones may enqueue others.
+            for _ in self._queues:
+                if await _is_active(queue := self._next()):
+                    break
+            else:
+                return []
+            if jobs := await queue.take(count, wait=LINGER):
+                return jobs
+
+    def close(self) -> None:
+        """Ends the waiting calls, and gives back what they have claimed, until the next `take`."""
+        self._waits.cancel()
+        while self._arrived:
+            self._arrived.pop()._abandon()
+
+    async def _take_in_turn(self, count: int) -> list[Job]:
         while not self._arrived:
             if error := self._error:
                 self._error = None
@@ -45,19 +76,8 @@ class Takes:
             if jobs := await queue.take(count, wait=0):
                 return jobs
             self._turns.remove(queue)
-            self._waits.spawn(self._wait(queue))
+            self._waits.spawn(self._wait(queue)).add_done_callback(partial(self._return, queue))
         return [self._arrived.popleft() for _ in range(min(count, len(self._arrived)))]
-
-    async def take_ready(self, count: int) -> list[Job]:
-        """Like `take`, but returns nothing if no queue has a ready job. Do not mix the two."""
-        for _ in self._queues:
-            if jobs := await self._next().take(count, wait=0):
-                return jobs
-        return []
-
-    def close(self) -> None:
-        """Ends the waiting calls, and gives back what they have claimed."""
-        self._waits.cancel()
 
     def _next(self) -> Queue:
         self._turns.rotate(-1)
@@ -65,17 +85,18 @@ class Takes:
 
     async def _wait(self, queue: Queue) -> None:
         try:
-            [job] = await queue.take()
+            self._arrived.extend(await queue.take())
         except Error as error:
             self._error = error
-            return
-        finally:
-            self._turns.append(queue)
-            self._wait_ended.set()
-        self._arrived.append(job)
-        try:
-            await sleep(HOLD)
-        finally:
-            if job in self._arrived:
-                self._arrived.remove(job)
-                job._abandon()
+
+    def _return(self, queue: Queue, _: object) -> None:
+        self._turns.append(queue)
+        self._wait_ended.set()
+
+
+async def _is_active(queue: Queue) -> bool:
+    response = await queue._engine.transport.call("/v1/queue/list", {"queue": queue.name})
+    return any(
+        int(it["claimed"]) or (int(it["ready"]) and not it["settings"].get("paused"))
+        for it in response["queues"]
+    )

@@ -7,6 +7,7 @@ import msgspec
 from ._wire import invalid
 from .errors import Permanent
 
+KEEP_RESULT = 3600
 _LISTED_MAX = 20
 _BODY_BYTES_MAX = 1 << 20
 

@@ -7,7 +7,8 @@ from contextlib import suppress
 from typing import Any
 
 from ._clock import now, sleep
-from ._engine import CLEANUP_TIMEOUT, Engine
+from ._deadlines import no_deadline
+from ._engine import CLEANUP_TIMEOUT, Engine, waker
 from ._handlers import CANCELLED, Handlers, Outcome, describe
 from ._jobs import Job
 from ._tasks import RETRY_PAUSE, STOP_POLL, Stop, Tasks, log, wait_for
@@ -41,10 +42,12 @@ class Worker:
         self.is_stopping = False
         self.is_interrupted: Callable[[], object] = lambda: False
         self.is_hurried: Callable[[], bool] = lambda: False
-        # Stops once `take`, which must then not wait, returns nothing and no job is running.
+        # Stops once `take` returns nothing while no job is running.
         self.stops_when_idle = False
         self.on_stop: Callable[[], object] = lambda: None
         self.failures = 0
+        # The jobs that were still running at the stop's deadline.
+        self.overdue: list[Job] = []
         self._tasks = Tasks()
         self._running: set[Job] = set()
         self._stragglers: set[asyncio.Future[Outcome]] = set()
@@ -70,6 +73,26 @@ class Worker:
         if self._failure:
             raise self._failure
 
+    async def run_for_task(self, on_cancel: Callable[[], object]) -> None:
+        """Awaits `run` from a task of another loop, whose cancellation is raised afterwards."""
+        done = asyncio.Event()
+        if caller := asyncio.current_task():
+            # Known before the caller runs again, if it is cancelled along with its handlers.
+            earlier = caller.cancelling()
+            self.is_interrupted = lambda: caller.cancelling() > earlier
+        with no_deadline():
+            running = self._engine.start(self.run(), waker(done))
+        cancellation = None
+        while not done.is_set():
+            try:
+                await done.wait()
+            except asyncio.CancelledError as error:
+                cancellation = error
+                self._engine.post(on_cancel)
+        if cancellation:
+            raise cancellation
+        running.result()
+
     def interrupt(self) -> None:
         """Stops, and cancels the handlers. When repeated, it also limits the wait for them."""
         if self.is_stopping:
@@ -77,6 +100,17 @@ class Worker:
         self.is_stopping = True
         for job in self._running:
             self._handlers.interrupt(job)
+
+    @property
+    def has_abandoned(self) -> bool:
+        """Whether handlers, or threads that they have started, may outlive `run`."""
+        return bool(self.overdue or self._stragglers)
+
+    async def give_back_overdue(self) -> None:
+        """For a process that is about to end its handlers: their jobs keep their attempt."""
+        for job in self.overdue:
+            self._engine.cleanups.spawn(_give_back(job))
+        await self._engine.settle(timeout=GRACE)
 
     def _should_stop(self) -> bool:
         return self.is_stopping or (self._stop is not None and self._stop.is_set())
@@ -88,7 +122,7 @@ class Worker:
             await self._tasks.join(STOP_POLL)
             if self.is_hurried():
                 self._deadline = min(self._deadline, now())
-        self._is_overdue = True
+        self._is_overdue, self.overdue = True, list(self._running)
         for job in self._running:
             job._cancel()
         end = min(self._deadline + 2 * GRACE, now() + CLEANUP_TIMEOUT)
@@ -116,7 +150,7 @@ class Worker:
             if self.stops_when_idle and not jobs:
                 if was_idle:
                     return
-                # A running job may make another ready when it ends, or be waiting for one.
+                # A running job may have made another ready in a queue that was already checked.
                 await wait_for(self._has_room, RETRY_PAUSE)
             while jobs:
                 self._start(jobs.pop(0))

@@ -5,7 +5,7 @@ from ._counting import Barrier, Counter, Passage, Sequence, SequenceKey
 from ._deadlines import deadline
 from ._elections import Election, Leader, Leadership
 from ._grants import Contention
-from ._jobs import Job, JobNumber, JobOptions, NewJob
+from ._jobs import Job, JobOptions, NewJob, Submitted
 from ._keys import Event, Keys, KeyValue
 from ._locks import Grant, LockSpec
 from ._queue_settings import QueueSettings
@@ -27,7 +27,6 @@ __all__ = [
     "Guard",
     "Instance",
     "Job",
-    "JobNumber",
     "JobOptions",
     "KeyValue",
     "Keys",
@@ -46,6 +45,7 @@ __all__ = [
     "Service",
     "Session",
     "Stream",
+    "Submitted",
     "connect",
     "deadline",
 ]

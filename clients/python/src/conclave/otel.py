@@ -50,8 +50,8 @@ class _Spans(_spans.Tracing):
             with self._span("send", queue, kind, None, links, count) as span:
                 put.trace = _inject(span) or put.trace
                 yield put
-                if len(put.numbers) == 1:
-                    span.set_attribute("messaging.message.id", str(put.numbers[0]))
+                if len(put.submitted) == 1:
+                    span.set_attribute("messaging.message.id", str(put.submitted[0].number))
 
     @contextmanager
     def attempt(self, job: Job) -> Iterator[None]:

@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Self, Unpack
 
-from . import Client, Options, _supervisor, connect
+from . import Client, Options, _test_server, connect
 from ._clock import now
 
 START_TIMEOUT = 60.0
@@ -73,7 +73,7 @@ class Cluster:
                         os.kill(pid, signal.SIGCONT)
             self._process.terminate()
             try:
-                self._process.wait(_supervisor.STOP_TIMEOUT + 10)
+                self._process.wait(_test_server.STOP_TIMEOUT + 10)
             except subprocess.TimeoutExpired:
                 # The servers stop when `conclave dev` does, which is in this group.
                 os.killpg(self._process.pid, signal.SIGKILL)
@@ -105,7 +105,7 @@ class Cluster:
         self._directory = tempfile.mkdtemp(prefix="conclave-test-")
         log = Path(self._directory, "output")
         # The flags keep this package's modules and the site's hooks out of the script.
-        supervisor = [sys.executable, "-P", "-S", _supervisor.__file__]
+        supervisor = [sys.executable, "-P", "-S", _test_server.__file__]
         with log.open("wb") as file:
             self._process = subprocess.Popen(
                 [*supervisor, str(self._pid), self._directory, self.binary, *arguments],
@@ -118,7 +118,7 @@ class Cluster:
         deadline = now() + START_TIMEOUT
         while self._process.poll() is None and now() < deadline:
             output = log.read_text()
-            if _READY in output or _supervisor.EXITED in output:
+            if _READY in output or _test_server.EXITED in output:
                 break
             time.sleep(0.02)
         return log.read_text()

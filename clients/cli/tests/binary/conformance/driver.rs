@@ -67,7 +67,7 @@ impl Program {
         Self::new(
             "python",
             Protocol::Json,
-            in_repository("target/tools/aiohttp/bin/python3"),
+            in_repository("target/tools/python-driver/bin/python3"),
             [driver],
         )
     }

@@ -10,14 +10,13 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone
 
 from .._blocking import Client, connect
-from .._task_format import check_size
+from .._task_format import KEEP_RESULT, check_size
 from .._wire import Json, decode, millis
 from ..errors import Error, InvalidArgument
 from . import _records
 from ._framework import BaseTaskBackend, Task, TaskResultDoesNotExist, TaskResultStatus, signals
 from ._records import Result
 
-KEEP_RESULT = 3600
 # How often a task runs again, beyond its attempts, because its worker was lost.
 LOST_ATTEMPTS = 2
 

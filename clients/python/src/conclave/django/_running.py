@@ -2,6 +2,7 @@
 
 import inspect
 import json
+from contextlib import suppress
 
 from django.db import close_old_connections, reset_queries
 from django.utils import timezone
@@ -11,7 +12,7 @@ from .._clock import now
 from .._jobs import Job
 from .._task_format import malformed
 from .._tasks import log
-from ..errors import Permanent
+from ..errors import ClaimLost, Permanent, SessionLost
 from . import _records
 from ._backend import Backend
 from ._framework import TaskContext, TaskResultStatus, normalize_json, signals
@@ -49,11 +50,15 @@ def _run(backend: Backend, job: Job, result: Result) -> bytes:
         result.errors.append(_records.task_error(error))
         result.update(finished_at=timezone.now())
         is_final = job.attempt >= backend.attempts or isinstance(error, Permanent)
-        BlockingJob(job).fail(_records.encode_failure(result, error), dead=is_final)
-        if is_final:
-            result.update(status=TaskResultStatus.FAILED)
-            signals.task_finished.send_robust(sender, task_result=result)
+        with suppress(ClaimLost, SessionLost):
+            BlockingJob(job).fail(_records.encode_failure(result, error), dead=is_final)
+            if is_final:
+                result.update(status=TaskResultStatus.FAILED)
+                signals.task_finished.send_robust(sender, task_result=result)
         raise
+    if job.cancelled:
+        # The cluster has ended this attempt, and discards its outcome.
+        return b""
     status, path = TaskResultStatus.SUCCESSFUL, result.task.module_path
     result.update(status=status, finished_at=timezone.now(), _return_value=value)
     log.info("task %s, job %d, returned after %.3f s", path, job.number, now() - began)

@@ -13,6 +13,7 @@ from .._handlers import check_handler
 from .._jobs import JobOptions
 from .._serving import Workload, serve
 from .._settings import Endpoints, Options
+from .._task_format import KEEP_RESULT
 from .._tasks import Stop, log
 from .._wire import Seconds, invalid, seconds
 from ..errors import InvalidArgument
@@ -22,7 +23,8 @@ from ._task import Task
 P = ParamSpec("P")
 R = TypeVar("R")
 
-KEEP_RESULT = 3600
+# A failing run blocks the later ones, for half a day with a queue's default.
+PERIODIC_ATTEMPTS = 3
 
 
 @dataclass(frozen=True)
@@ -75,7 +77,8 @@ class App:
         """Registers a plain or async function, by default under its own name without the module.
 
         With `cron` (in `zone`, or UTC) or `every`, it also runs periodically, once for all workers.
-        A run is skipped while the previous one is unfinished, unless `key` is empty.
+        A run is skipped while the previous one is unfinished, unless `key` is empty. Runs have
+        three attempts by default.
         """
         if function is None:
             return functools.partial(self._register, **options)
@@ -105,7 +108,7 @@ class App:
     ) -> None:
         """Runs tasks in this process, like the worker command, until `stop` is set or Ctrl-C.
 
-        With `drain`, it also returns once no task is ready or running.
+        With `drain`, it also returns once no job is ready or running, and installs no schedules.
         """
         asyncio.run(
             self.awork(
@@ -186,7 +189,7 @@ class App:
             if (task := self._tasks[name]).queue not in queues:
                 continue
             schedule, body = f"{task.queue}/{name}", task._function.codec.encode_call((), {})
-            options = JobOptions(key=schedule) | task._options
+            options = JobOptions(key=schedule, attempts=PERIODIC_ATTEMPTS) | task._options
             queue = self.aclient.queue(task.queue)
             try:
                 await queue.schedule(schedule, body, **vars(period), **options)

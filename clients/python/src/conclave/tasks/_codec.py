@@ -3,6 +3,7 @@
 import functools
 import inspect
 import json
+import math
 import os
 import sys
 import typing
@@ -69,17 +70,21 @@ class Codec:
     def decode_result(self, result: bytes) -> Any:
         decoder = self._result_decoder
         try:
-            return decoder.decode(result or b"null")
+            return decoder.decode(result)
         except _MISFITS as error:
             raise self._error(f"the result does not fit the return type: {error}") from None
 
     def _encode(self, name: str, value: object) -> msgspec.Raw:
-        try:
-            if self._decoder(name).type is Any:
-                # Without a type, a date or an object would arrive as a string or a dict.
+        if isinstance(value, float) and not math.isfinite(value):
+            raise self._error(f"argument {name!r}: JSON has no {value}")
+        if self._decoder(name).type is Any:
+            # Without a type, a date or an object would arrive as a string or a dict.
+            try:
                 json.dumps(value, allow_nan=False)
-        except (TypeError, ValueError, RecursionError) as error:
-            raise self._error(f"argument {name!r} is not JSON, and has no type: {error}") from None
+            except _MISFITS as error:
+                raise self._error(
+                    f"argument {name!r} is not JSON, and has no type: {error}"
+                ) from None
         try:
             return msgspec.Raw(_encoder.encode(value))
         except _MISFITS as error:
@@ -135,10 +140,13 @@ def _signature(function: Callable[..., object]) -> inspect.Signature:
 
 def _encode_other(value: Any) -> object:
     if hasattr(value, "model_dump_json"):
-        return msgspec.Raw(value.model_dump_json(by_alias=True, round_trip=True))
+        text = value.model_dump_json(by_alias=True, round_trip=True)
+        if '"**********"' in text and value.model_validate_json(text) != value:
+            raise TypeError(f"Pydantic would mask a secret of {type(value).__name__}")
+        return msgspec.Raw(text)
     if isinstance(value, os.PathLike):
         return os.fspath(value)
-    # Subclasses, such as a job's number or a template engine's strings.
+    # Subclasses, such as a template engine's strings or NumPy's floats.
     if isinstance(value, str):
         return "".join(value)
     if isinstance(value, int | float):

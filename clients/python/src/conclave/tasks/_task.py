@@ -7,9 +7,10 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
-from .._jobs import JobOptions, NewJob
+from .._jobs import JobOptions, NewJob, Submitted
 from .._task_format import decode_call
 from .._wire import Fence, Seconds
+from ..errors import JobFailed
 from ._running import Context, Function, running
 
 if TYPE_CHECKING:
@@ -19,22 +20,24 @@ P = ParamSpec("P")
 R = TypeVar("R", covariant=True)
 T = TypeVar("T")
 
+_INLINE = Submitted(0, False)
+
 
 class TaskOptions(JobOptions, total=False):
     """The options of `Task.using`: those of a job, and these."""
 
     queue: str
     guard: Fence
-    """Enqueuing fails with `LockLost` unless this lock is held. `Task.job` ignores it."""
+    """Enqueuing fails with `LockLost` unless this lock is held."""
 
 
 class Result(Generic[R]):
     """An enqueued task. `Task.result` recreates it from `number`, in any process."""
 
-    def __init__(self, task: "Task[..., Any]", number: int, inline: bytes | None = None) -> None:
-        self.number = int(number)
+    def __init__(self, task: "Task[..., Any]", job: Submitted, inline: bytes | None = None) -> None:
+        self.number = job.number
         """The job's number."""
-        self.duplicate: bool = getattr(number, "duplicate", False)
+        self.duplicate = job.duplicate
         """Whether a job with the same `key` existed. This is then that job's result."""
         self._task, self._inline = task, inline
 
@@ -69,6 +72,9 @@ class Result(Generic[R]):
         return f"<Result of task {self._task.name!r}, job {self.number}>"
 
     def _decode(self, result: bytes) -> R:
+        if not result:
+            message = f"job {self.number} is done, but kept no result"
+            raise JobFailed(message, "RESULT_DROPPED")
         return cast(R, self._task._function.codec.decode_result(result))
 
 
@@ -107,7 +113,7 @@ class Task(Generic[P, R]):
         body = self._function.codec.encode_call(args, kwargs)
         if not self._app._inline:
             queue = self._app.client.queue(self.queue)
-            return Result(self, queue.put(body, guard=self._guard, **self._options))
+            return Result(self, queue.submit(body, guard=self._guard, **self._options))
         if not self._function.is_async:
             return self._run_inline(body)
         # This thread may already run a loop.
@@ -127,15 +133,17 @@ class Task(Generic[P, R]):
         function, body = self._function, self._function.codec.encode_call(args, kwargs)
         if not self._app._inline:
             queue = self._app.aclient.queue(self.queue)
-            return Result(self, await queue.put(body, guard=self._guard, **self._options))
+            return Result(self, await queue.submit(body, guard=self._guard, **self._options))
         if not function.is_async:
             return await asyncio.to_thread(self._run_inline, body)
         with running(self._inline_context()):
             value = await function.acall(function.codec.decode_arguments(decode_call(body)))
-        return Result(self, 0, function.codec.encode_result(value))
+        return Result(self, _INLINE, function.codec.encode_result(value))
 
     def job(self, /, *args: P.args, **kwargs: P.kwargs) -> NewJob:
         """The job that `enqueue` would put, for `Client.put_jobs` to enqueue several atomically."""
+        if self._guard is not None:
+            raise TypeError("a guard applies to a whole call; pass it to put_jobs instead")
         return NewJob(self.queue, self._function.codec.encode_call(args, kwargs), **self._options)
 
     @overload
@@ -146,7 +154,7 @@ class Task(Generic[P, R]):
 
     def result(self, number: int) -> Result[Any]:
         """The result of the job with this number. Makes no call."""
-        return Result(self, number)
+        return Result(self, Submitted(number, False))
 
     def __repr__(self) -> str:
         return f"<Task {self.name!r} in {self.queue!r}>"
@@ -155,7 +163,7 @@ class Task(Generic[P, R]):
         codec = self._function.codec
         with running(self._inline_context()):
             value = self._function.call(codec.decode_arguments(decode_call(body)))
-        return Result(self, 0, codec.encode_result(value))
+        return Result(self, _INLINE, codec.encode_result(value))
 
     def _inline_context(self) -> Context:
         return Context(0, 1, self.queue, dict(self._options.get("headers", {})))

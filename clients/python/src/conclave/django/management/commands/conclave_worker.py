@@ -26,6 +26,8 @@ class Command(BaseCommand):
         parser.add_argument("--backend", default="default", help="its name in the setting TASKS")
 
     def handle(self, *args: object, **flags: Any) -> None:
+        if flags["processes"] and not self._called_from_command_line:
+            raise _usage("--processes starts this program again, so it needs the command line")
         backend = _backend(flags["backend"])
         queues = [backend.queue_prefix + it for it in _queues(backend, flags["queues"])]
         _command.set_up_logging(logging.INFO if flags["verbosity"] else logging.WARNING, log)

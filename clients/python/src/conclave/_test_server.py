@@ -1,6 +1,6 @@
 """Runs a test cluster until SIGTERM or the end of its owner, and then removes its directory.
 
-Usage: python _supervisor.py OWNER_PID DIRECTORY COMMAND...
+Usage: python _test_server.py OWNER_PID DIRECTORY COMMAND...
 
 It polls its parent's ID. The end of a pipe would stay open in the owner's forked children, and
 Linux's parent-death signal is already sent when the thread that started the process ends.
