@@ -14,9 +14,14 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
-from systems import Celery, Conclave, System
+from systems import CeleryOnConclave, CeleryOnRedis, Conclave, System
 
 Connect = Callable[[], System]
+SYSTEMS: dict[str, Callable[[argparse.Namespace, str], System]] = {
+    "conclave": lambda it, queue: Conclave(it.address, queue),
+    "celery": lambda it, queue: CeleryOnRedis(it.address, queue, it.pool, it.prefetch),
+    "celery-conclave": lambda it, queue: CeleryOnConclave(it.address, queue, it.pool, it.prefetch),
+}
 TIMEOUT = 120.0
 # Each poll takes CPU time from the processes that are measured.
 POLL = 0.025
@@ -92,7 +97,7 @@ def drain(system: System, backlog: int) -> float:
 
 def options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("system", choices=["conclave", "celery"])
+    parser.add_argument("system", choices=SYSTEMS)
     parser.add_argument("address", help="Conclave's endpoints, or HOST:PORT of an empty Redis")
     parser.add_argument("--jobs", type=int, default=4000)
     parser.add_argument("--processes", type=int, default=2, help="producers, and as many workers")
@@ -105,9 +110,7 @@ def options() -> argparse.Namespace:
 
 def main() -> None:
     it, queue = options(), uuid.uuid4().hex
-    connect: Connect = functools.partial(Conclave, it.address, queue)
-    if it.system == "celery":
-        connect = functools.partial(Celery, it.address, queue, it.pool, it.prefetch)
+    connect = functools.partial(SYSTEMS[it.system], it, queue)
     system, producing = connect(), functools.partial(enqueue, connect, it.processes, it.threads)
     print(f"enqueue-serially {enqueue(connect, 1, 1, it.jobs // 4, lambda: None):.0f}")
     print(f"enqueue {producing(it.jobs, lambda: None):.0f}")

@@ -1,4 +1,4 @@
-"""The two job systems behind one interface. Each process creates its own instance."""
+"""The job systems behind one interface. Each process creates its own instance."""
 
 from typing import Protocol
 
@@ -41,10 +41,11 @@ class Conclave:
 
 
 class Celery:
-    def __init__(self, address: str, queue: str, pool: str, prefetch: int) -> None:
-        self._queue, self._pool = queue, pool
-        self._redis = redis.Redis.from_url(f"redis://{address}")
-        self._app = celery.Celery(broker=f"redis://{address}")
+    """One application for both brokers."""
+
+    def __init__(self, broker: str, queue: str, pool: str, prefetch: int) -> None:
+        self._pool = pool
+        self._app = celery.Celery(broker=broker)
         self._app.conf.update(
             task_default_queue=queue,
             # As with Conclave, a job survives the death of its worker.
@@ -64,5 +65,24 @@ class Celery:
         pool = [f"--pool={self._pool}", f"--concurrency={concurrency}"]
         self._app.worker_main(["--quiet", "worker", *pool, *quiet])
 
+
+class CeleryOnConclave(Celery):
+    def __init__(self, endpoints: str, queue: str, pool: str, prefetch: int) -> None:
+        super().__init__(f"conclave://{endpoints}", queue, pool, prefetch)
+        self._app.conf.broker_transport = "conclave.celery:Transport"
+        self._jobs = Conclave(endpoints, queue)
+
     def unfinished(self) -> int:
-        return int(sum(self._redis.pipeline().llen(self._queue).hlen("unacked").execute()))
+        return self._jobs.unfinished()
+
+
+class CeleryOnRedis(Celery):
+    def __init__(self, address: str, queue: str, pool: str, prefetch: int) -> None:
+        super().__init__(f"redis://{address}", queue, pool, prefetch)
+        self._queue, self._redis = queue, redis.Redis.from_url(f"redis://{address}")
+
+    def unfinished(self) -> int:
+        counts = self._redis.pipeline()
+        counts.llen(self._queue)
+        counts.hlen("unacked")
+        return int(sum(counts.execute()))

@@ -1,0 +1,104 @@
+"""The half of a channel that declares queues and publishes."""
+
+from contextlib import nullcontext
+from typing import Any
+from uuid import uuid4
+
+from amqp.protocol import queue_declare_ok_t
+from kombu.utils import json
+
+from .._deadlines import deadline
+from .._wire import Json
+from ._consuming import ConsumingChannel
+from ._exchanges import Binding, job_options
+
+TRANSIENT = 1
+
+
+class Channel(ConsumingChannel):
+    def __init__(self, connection: Any) -> None:
+        super().__init__(connection)
+        self._id = uuid4().hex
+        self._declared: dict[str, Json] = {}
+
+    def encode_body(self, body: str | bytes, encoding: str | None = None) -> Any:
+        # Text stays readable for `conclave queue show` and `find`.
+        return super().encode_body(body, "utf-8" if isinstance(body, str) else "base64")
+
+    def basic_publish(self, message: Json, exchange: str, routing_key: str, **options: Any) -> None:
+        self._inplace_augment_message(message, exchange, routing_key)
+        is_transient = message["properties"].get("delivery_mode") == TRANSIENT
+        with deadline(options["timeout"]) if options.get("timeout") else nullcontext():
+            if not exchange:
+                queue = self._client.queue(routing_key)
+                self._engine.block(queue.put(json.dumps(message), **job_options(message)))
+            elif is_transient and "task" not in message["headers"]:
+                # A worker's loop must not wait for its events and replies.
+                self._engine.post(self._exchanges.publish_soon, exchange, message)
+            else:
+                self._engine.block(self._exchanges.publish(exchange, message))
+
+    def prepare_queue_arguments(self, arguments: Json, **options: Any) -> Json:
+        return arguments | ({"x-expires": options["expires"]} if options.get("expires") else {})
+
+    def queue_declare(self, queue: str = "", passive: bool = False, **options: Any) -> Any:
+        queue = queue or f"amq.gen-{uuid4()}"
+        self._declared[queue] = options
+        is_new = not passive and (options.get("auto_delete") or options.get("exclusive"))
+        return queue_declare_ok_t(queue, 0 if is_new else self._size(queue), 0)
+
+    def queue_bind(self, queue: str, exchange: str, routing_key: str = "", **_: Any) -> None:
+        binding = self._binding(queue, exchange, routing_key)
+        if not binding.listener:
+            self._engine.block(self._exchanges.bind(binding))
+        elif binding not in self._listeners.setdefault(queue, {}):
+            self._listeners[queue][binding] = self._engine.block(self._exchanges.bind(binding))
+
+    def queue_unbind(self, queue: str, exchange: str, routing_key: str = "", **_: Any) -> None:
+        self._engine.block(self._exchanges.unbind(self._binding(queue, exchange, routing_key)))
+
+    def queue_delete(self, queue: str, if_empty: bool = False, **_: Any) -> None:
+        if queue in self._listeners:
+            self._end_listener(queue)
+            del self._listeners[queue]
+        elif not (if_empty and self._size(queue)):
+            self._engine.block(self._exchanges.unbind_queue(queue))
+            self._purge(queue)
+        self._declared.pop(queue, None)
+
+    def basic_cancel(self, consumer_tag: str) -> None:
+        queue = self._tag_to_queue.get(consumer_tag)
+        super().basic_cancel(consumer_tag)
+        if queue in self._listeners:
+            self._end_listener(queue)
+
+    def close(self) -> None:
+        super().close()
+        for queue in self._listeners:
+            self._end_listener(queue)
+
+    def _binding(self, queue: str, exchange: str, routing_key: str) -> Binding:
+        kind, declared = self.typeof(exchange).type, self._declared.get(queue, {})
+        # Not every queue that is deleted automatically: workers share those with tasks.
+        expires = not declared.get("durable") and "x-expires" in (declared.get("arguments") or {})
+        is_private = declared.get("auto_delete") and (kind == "fanout" or expires)
+        listener = self._id if declared.get("exclusive") or is_private else ""
+        return Binding(exchange, kind, routing_key or "", queue, listener)
+
+    def _end_listener(self, queue: str) -> None:
+        while self._listeners[queue]:
+            self._engine.post(self._exchanges.unbind_soon, self._listeners[queue].popitem()[0])
+        # The next binding must not have a key whose deletion is under way.
+        self._id = uuid4().hex
+
+    def _size(self, queue: str) -> int:
+        return self._engine.block(self._client.queue(queue).stats()).ready
+
+    def _purge(self, queue: str) -> int:
+        deleted, body = 0, {"queue": queue}
+        while True:
+            step = self._engine.block(self._engine.transport.call("/v1/queue/purge", body))
+            deleted += int(step["deleted"])
+            if step["after"] == step["up_to"]:
+                return deleted
+            body |= {"after": step["after"], "up_to": step["up_to"]}

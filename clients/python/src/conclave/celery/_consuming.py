@@ -1,0 +1,159 @@
+"""The half of a channel that consumes: claims and broadcasts become calls of kombu's callbacks."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any
+
+from kombu.transport import virtual
+from kombu.utils import json
+
+from .. import aio
+from .._engine import Engine
+from .._tasks import Interrupted, log, until
+from .._wire import Json
+from ._exchanges import Binding, Exchanges
+from ._inbox import Inbox
+from ._prefetch import Prefetch
+
+Feed = Callable[[], Awaitable[object]]
+
+
+class ConsumingChannel(virtual.Channel):
+    """Used by one thread at a time, except that any may acknowledge or reject."""
+
+    def __init__(self, connection: Any) -> None:
+        super().__init__(connection)
+        self._client: aio.Client = connection.conclave
+        self._exchanges, self._prefetch = Exchanges(self._client), Prefetch(self._client)
+        # For each listener, its bindings and their revisions.
+        self._listeners: dict[str, dict[Binding, int]] = {}
+        self._callbacks: dict[str, tuple[Callable[[Any], object], bool]] = {}
+        self._unacked: dict[str, aio.Job] = {}
+        # One for each listener, and one without a name for all job queues.
+        self._feeds: dict[str, asyncio.Task[None]] = {}
+        self._claims_jobs = False
+
+    @property
+    def _engine(self) -> Engine:
+        """Not cached, since a web server may fork after its first message."""
+        return self._client._engine
+
+    def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, *_: Any) -> None:
+        self._engine.post(self._prefetch.limit, prefetch_count)
+
+    def basic_consume(
+        self, queue: str, no_ack: bool, callback: Any, consumer_tag: str, **_: Any
+    ) -> None:
+        self._consumers.add(consumer_tag)
+        self._tag_to_queue[consumer_tag] = queue
+        self._callbacks[queue] = callback, no_ack
+        self._refeed(queue)
+
+    def basic_cancel(self, consumer_tag: str) -> None:
+        self._consumers.discard(consumer_tag)
+        if (queue := self._tag_to_queue.pop(consumer_tag, None)) is not None:
+            self._callbacks.pop(queue, None)
+            self._refeed(queue)
+
+    def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
+        self._claims_jobs = True
+        jobs = self._engine.block(self._client.queue(queue).take(wait=0))
+        self._engine.post(self._prefetch.hold, jobs)
+        return self._message(jobs[0], no_ack) if jobs else None
+
+    def basic_ack(self, delivery_tag: str, multiple: bool = False) -> None:
+        if multiple:
+            raise NotImplementedError("acknowledge each message by itself")
+        if job := self._unacked.pop(delivery_tag, None):
+            self._engine.post(self._prefetch.ack, job)
+
+    def basic_reject(self, delivery_tag: str, requeue: bool = False) -> None:
+        if job := self._unacked.pop(delivery_tag, None):
+            # Requeuing uses an attempt, so that a task cannot kill its workers forever.
+            error = "requeued by the worker" if requeue else "rejected by the worker"
+            self._engine.post(self._prefetch.fail, job, error, not requeue)
+
+    def close(self) -> None:
+        """Gives back the unacknowledged jobs, and waits a few seconds at most for the cluster."""
+        super().close()
+        if self._claims_jobs and self._engine.post(self._prefetch.release_all):
+            self._claims_jobs = False
+            self._engine.block(self._engine.settle())
+
+    def _refeed(self, queue: str) -> None:
+        inbox, feed = self.connection.inbox, None
+        if queue in self._listeners:
+            if queue in self._callbacks:
+                feed = partial(self._listen, inbox, queue, dict(self._listeners[queue]))
+            self._engine.post(self._replace_feed, inbox, queue, feed)
+            return
+        if queues := [it for it in self._callbacks if it not in self._listeners]:
+            feed, self._claims_jobs = partial(self._claim, inbox, queues), True
+        self._engine.post(self._replace_feed, inbox, "", feed)
+
+    def _replace_feed(self, inbox: Inbox, name: str, feed: Feed | None) -> None:
+        if previous := self._feeds.pop(name, None):
+            previous.cancel()
+        if feed:
+            self._feeds[name] = self._engine.background.spawn(self._run_feed(inbox, name, feed))
+
+    async def _run_feed(self, inbox: Inbox, name: str, feed: Feed) -> None:
+        """A lost session is a lost connection: Celery drops what it prefetched, and starts anew."""
+        task = asyncio.current_task()
+
+        def fail(error: Exception) -> None:
+            if self._feeds.get(name) is task:
+                raise error
+
+        try:
+            session = await self._engine.session()
+            try:
+                async with until(session.ended.wait):
+                    await feed()
+            except Interrupted:
+                raise session.error(may_have_applied=False) from None
+        except Exception as error:
+            inbox.add([partial(fail, error)], urgent=True)
+
+    async def _claim(self, inbox: Inbox, queues: list[str]) -> None:
+        def emit(jobs: list[aio.Job]) -> None:
+            inbox.add([partial(self._deliver_job, job) for job in jobs])
+
+        await self._prefetch.run(queues, emit)
+
+    async def _listen(self, inbox: Inbox, queue: str, bindings: dict[Binding, int]) -> None:
+        def emit(message: Json) -> None:
+            inbox.add([partial(self._deliver_broadcast, queue, message)], urgent=True)
+
+        await self._exchanges.listen(bindings, emit)
+
+    def _deliver_broadcast(self, queue: str, message: Json) -> None:
+        if consumer := self._callbacks.get(queue):
+            consumer[0](self.Message(message, channel=self))
+
+    def _deliver_job(self, job: aio.Job) -> None:
+        if job.cancelled or job.queue not in self._callbacks:
+            self._engine.post(self._prefetch.release, job)
+            return
+        if not self._prefetch.is_limited:
+            self._engine.post(self._prefetch.seen, job)
+        callback, no_ack = self._callbacks[job.queue]
+        if message := self._message(job, no_ack):
+            callback(message)
+
+    def _message(self, job: aio.Job, no_ack: bool) -> Any:
+        try:
+            raw = json.loads(job.body)
+            # A message that was routed to several queues has one tag in all of them.
+            raw["properties"]["delivery_tag"] = tag = "-".join(job._id)
+            raw["properties"].setdefault("delivery_info", {})["redelivered"] = job.attempt > 1
+            message = self.Message(raw, channel=self)
+        except Exception as error:
+            log.error("%r is not a kombu message: %r", job, error)
+            self._engine.post(self._prefetch.fail, job, f"not a kombu message: {error!r}", True)
+            return None
+        self._unacked[tag] = job
+        if no_ack:
+            self.basic_ack(tag)
+        return message

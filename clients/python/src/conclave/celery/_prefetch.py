@@ -1,0 +1,120 @@
+"""Claims jobs ahead of a consumer, and reports what became of them."""
+
+import asyncio
+import math
+from collections.abc import Callable
+
+from .. import aio
+from .._batches import Batches
+from .._clock import sleep
+from .._engine import Remote
+from .._takes import Takes
+from .._tasks import RETRY_PAUSE, log
+from .._wire import Json
+from ..errors import ClaimLost, Error, SessionLost
+
+# The most jobs per call, and the most that an unlimited consumer has not seen yet.
+TAKE_MAX = 128
+
+
+class Prefetch(Remote):
+    """The unacknowledged jobs of a channel. Its methods run on the engine's loop."""
+
+    def __init__(self, client: aio.Client) -> None:
+        super().__init__(client._link)
+        self._client = client
+        self._limit = 0
+        self._held: set[aio.Job] = set()
+        self._unseen: set[aio.Job] = set()
+        self._has_room = asyncio.Event()
+        self._acks = Batches(self._send_acks)
+
+    @property
+    def is_limited(self) -> bool:
+        return self._limit > 0
+
+    async def run(self, queues: list[str], emit: Callable[[list[aio.Job]], None]) -> None:
+        """Emits jobs until it is cancelled, the session is lost or the cluster refuses."""
+        takes = Takes(map(self._client.queue, queues))
+        try:
+            while True:
+                while (room := self._room()) <= 0:
+                    self._has_room.clear()
+                    await self._has_room.wait()
+                try:
+                    jobs = await takes.take(min(room, TAKE_MAX))
+                except Error as error:
+                    if isinstance(error, SessionLost) or not self._engine.is_transient(error):
+                        raise
+                    log.warning("failed to claim tasks; retrying: %s", error)
+                    await sleep(RETRY_PAUSE)
+                    continue
+                self.hold(jobs)
+                emit(jobs)
+        finally:
+            takes.close()
+
+    def hold(self, jobs: list[aio.Job]) -> None:
+        self._held.update(jobs)
+        if not self._limit:
+            self._unseen.update(jobs)
+
+    def limit(self, count: int) -> None:
+        """Zero means no limit."""
+        self._limit = count
+        self._has_room.set()
+
+    def seen(self, job: aio.Job) -> None:
+        self._unseen.discard(job)
+        self._has_room.set()
+
+    def ack(self, job: aio.Job) -> None:
+        """Like the other reports, this frees the job's slot without waiting for the response."""
+        self._free(job)
+        job._claims.discard(job._id)
+        self._engine.cleanups.spawn(self._ack(job))
+
+    def fail(self, job: aio.Job, error: str, dead: bool) -> None:
+        self._free(job)
+        self._engine.cleanups.spawn(self._fail(job, error, dead))
+
+    def release(self, job: aio.Job) -> None:
+        """Gives a job back without using an attempt, unless it is reported already."""
+        if job in self._held:
+            self._free(job)
+            job._abandon()
+
+    def release_all(self) -> None:
+        for job in list(self._held):
+            self.release(job)
+
+    def _room(self) -> int:
+        return self._limit - len(self._held) if self._limit else TAKE_MAX - len(self._unseen)
+
+    def _free(self, job: aio.Job) -> None:
+        self._held.discard(job)
+        self.seen(job)
+
+    async def _send_acks(self, claims: list[Json]) -> Json:
+        # Without the session: after an outage, the cluster keeps the claims of a session that the
+        # client has given up for one more TTL, and an ack in that time avoids a second run.
+        call = self._engine.transport.call
+        return await call("/v1/queue/complete", {"acks": claims}, patience=math.inf)
+
+    async def _ack(self, job: aio.Job) -> None:
+        try:
+            response, _ = await self._acks.ask("", job._claim)
+        except Error as error:
+            job._session.abandon(error)
+            return
+        # With a live session, a stale claim was cancelled, or acknowledged by an earlier try.
+        if job._claim in response["stale"] and job._session.loss:
+            log.warning("%r was acknowledged too late, and may run again", job)
+
+    async def _fail(self, job: aio.Job, error: str, dead: bool) -> None:
+        try:
+            await job.fail(error, dead=dead)
+        except (ClaimLost, SessionLost) as lost:
+            log.warning("the rejection of %r was discarded: %s", job, lost)
+        except Error as refusal:
+            job._session.abandon(refusal)

@@ -1,0 +1,82 @@
+"""The entry point for kombu: a connection, and the delivery of what its channels receive."""
+
+from contextlib import nullcontext
+from functools import cached_property
+from importlib.metadata import version
+from typing import Any
+
+from celery.exceptions import ImproperlyConfigured
+from celery.worker.consumer import Gossip
+from kombu.transport import virtual
+
+from .. import aio
+from .._deadlines import deadline
+from ..errors import SessionLost, Unavailable
+from ._channel import Channel
+from ._inbox import Inbox
+from ._urls import Address
+
+
+class Transport(virtual.Transport):
+    """Stores each message as a job, which a worker holds for as long as its session lives.
+
+    `broker_transport_options` takes the options of `conclave.connect`, and `gossip`.
+    """
+
+    Channel = Channel
+    driver_type = driver_name = "conclave"
+    can_parse_url = True
+    connection_errors = (*virtual.Transport.connection_errors, Unavailable, SessionLost)
+    implements = virtual.Transport.implements.extend(
+        asynchronous=True, exchange_type=frozenset(["direct", "topic", "fanout"])
+    )
+    conclave: aio.Client
+
+    def __init__(self, client: Any, **options: Any) -> None:
+        super().__init__(client, **options)
+        self._hub: Any = None
+        if client.ssl:
+            raise ImproperlyConfigured("use conclaves:// or the option cacert, not broker_use_ssl")
+        self.address = address = Address.parse(client.alt or [client.hostname])
+        address.user = client.userid = address.user or client.userid or ""
+        address.password = client.password = address.password or client.password or ""
+        # Our client fails over by itself, and `inspect stats` would show a password in the URL.
+        client.hostname, client.alt, client.cycle = address.url(), [], None
+        if client.transport_options.get("gossip"):
+            Gossip.compatible_transports.add(self.driver_type)
+
+    @cached_property
+    def inbox(self) -> Inbox:
+        return Inbox()
+
+    @property
+    def default_connection_params(self) -> dict[str, Any]:
+        return {}
+
+    def driver_version(self) -> str:
+        return version("conclave")
+
+    def as_uri(self, uri: str, include_password: bool = False, mask: str = "**") -> str:
+        return self.address.url(include_password)
+
+    def establish_connection(self) -> Any:
+        self.conclave = self.address.client(self.client.transport_options)
+        timeout = self.client.connect_timeout
+        with deadline(timeout) if timeout else nullcontext():
+            self.conclave._engine.block(self.conclave.session())
+        return self
+
+    def close_connection(self, connection: Any) -> None:
+        super().close_connection(connection)
+        if inbox := self.__dict__.pop("inbox", None):
+            if self._hub:
+                self._hub.remove(inbox)
+            inbox.close(self.conclave._engine)
+
+    def register_with_event_loop(self, connection: Any, loop: Any) -> None:
+        self._hub = loop
+        loop.add_reader(self.inbox, self.inbox.deliver)
+
+    def drain_events(self, connection: Any, timeout: float | None = None) -> None:
+        if not self.inbox.deliver(timeout):
+            raise TimeoutError

@@ -1,0 +1,303 @@
+"""Celery's features, with real workers."""
+
+import json
+import os
+import subprocess
+import sys
+import time
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+from celery import Celery, chain, chord, group
+from celery.exceptions import ChordError, ImproperlyConfigured, TaskRevokedError
+from celery.exceptions import TimeoutError as ResultTimeout
+from celery_harness import Project, kill, stop
+from harness import WAIT, cli, post, run, until
+
+from conclave.testing import Cluster
+
+TUTORIAL = """
+from celery import Celery
+
+app = Celery("tasks", broker="conclave://", backend="conclave://")
+app.conf.broker_transport = "conclave.celery:Transport"
+
+@app.task
+def add(x, y):
+    return x + y
+"""
+
+
+def test_the_tutorial_runs_with_tls_and_a_user(tmp_path: Path) -> None:
+    (tmp_path / "tasks.py").write_text(TUTORIAL)
+    with Cluster(tls=True) as cluster:
+        for user in ("root", "ann"):
+            adding = [cluster.binary, "user", "add", user]
+            subprocess.run(adding, input=b"p@ss", env=cluster.environment, check=True, timeout=WAIT)
+        for setup in (
+            "user grant root root",
+            "role add celery",
+            "role grant celery readwrite --queue celery",
+            "role grant celery readwrite --prefix celery/",
+            "user grant ann celery",
+            "auth enable",
+        ):
+            cli(cluster, *setup.split())
+        url = f"conclaves://ann:p%40ss@{cluster.endpoints[0].removeprefix('https://')}"
+        environment = os.environ | cluster.environment | {"CELERY_BROKER_URL": url}
+
+        def output(*arguments: str) -> str:
+            command = [sys.executable, *arguments]
+            return subprocess.check_output(
+                command, cwd=tmp_path, env=environment, text=True, timeout=WAIT
+            )
+
+        command = [sys.executable, "-m", "celery", "-A", "tasks", "worker", "-c1", "-lINFO"]
+        with open(tmp_path / "log", "wb") as log:
+            worker = subprocess.Popen(
+                command,
+                cwd=tmp_path,
+                env=environment,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+            )
+        try:
+            calls = (
+                "print(add.delay(4, 4).get(30), app.control.inspect(limit=1, timeout=30).stats())"
+            )
+            printed = output("-c", f"from tasks import add, app; {calls}")
+            stop(worker)
+        finally:
+            kill(worker)
+    logged = (tmp_path / "log").read_text()
+    assert printed.startswith("8 ") and "'transport': 'conclave" in printed
+    assert "mingle: all alone" in logged and "ERROR" not in logged
+    assert "p%40ss" not in printed + logged and "p@ss" not in printed + logged
+
+
+def test_the_base_package_does_not_import_celery(cluster: Cluster) -> None:
+    program = "import conclave, sys; print({'celery', 'kombu'} & sys.modules.keys())"
+    assert run(cluster, program) == "set()"
+
+
+def test_only_conclave_urls_name_endpoints(cluster: Cluster, monkeypatch: Any) -> None:
+    def connect(url: str | None, **settings: object) -> None:
+        app = Celery(broker=url, set_as_current=False)
+        app.conf.update(settings, broker_transport="conclave.celery:Transport")
+        with app.connection_for_write() as connection:
+            connection.connect()
+
+    host = cluster.endpoints[0]
+    for url in (f"amqp://guest:secret@{host}//", f"redis://{host}", f"conclave://{host}/0"):
+        with pytest.raises(ImproperlyConfigured, match="is not conclave://") as refusal:
+            connect(url)
+        assert "secret" not in str(refusal.value)
+    with pytest.raises(ImproperlyConfigured, match="broker_use_ssl"):
+        connect(f"conclave://{host}", broker_use_ssl=True)
+    connect(f"conclave://{host};conclave://{host}")
+    monkeypatch.setenv("CONCLAVE_ENDPOINTS", host)
+    connect(None)
+    monkeypatch.delenv("CONCLAVE_ENDPOINTS")
+    with pytest.raises(ImproperlyConfigured, match="CONCLAVE_ENDPOINTS"):
+        connect(None)
+
+
+@pytest.mark.parametrize("pool", ["prefork", "threads", "solo", "gevent"])
+def test_canvas(cluster: Cluster, tmp_path: Path, pool: str) -> None:
+    with Project(cluster.endpoints, tmp_path, task_acks_late=True) as project:
+        worker, task = project.worker(pool), project.task
+
+        def adds(count: int) -> Any:
+            return group(task("add", it, it) for it in range(count))
+
+        def result(signature: Any) -> Any:
+            # Only a watch can end this wait in time.
+            return signature.delay().get(2 * WAIT, interval=2 * WAIT)
+
+        assert result(chain(task("add", 1, 2), task("add", 3), task("add", 4))) == 10
+        assert result(adds(5)) == [0, 2, 4, 6, 8]
+        assert result(chord(adds(30), task("total"))) == 870
+        assert result(chord([], task("total"))) == 0
+        inner = [adds(3) | task("total"), task("add", 1, 1) | task("add", 1)]
+        assert result(chord(inner, task("total")) | task("add", 1)) == 10
+        fans_out = task("add", 1, 1) | group(task("add", 1), task("add", 2))
+        assert result(chord([fans_out, task("add", 5, 5)], task("total"))) == 17
+        replaced = task("replace", adds(3) | task("total"))
+        assert result(chord([replaced, task("add", 1, 1)], task("total"))) == 8
+        assert result(task("flaky", 2)) == 2
+        with pytest.raises(ValueError, match="not yet"):
+            result(task("flaky", 3) | task("add", 1))
+        with pytest.raises((ChordError, ValueError), match="not yet"):
+            result(chord([task("flaky", 3), task("add", 1, 1)], task("total")))
+        assert project.app.control.ping(timeout=WAIT, limit=1) == [{"w0@test": {"ok": "pong"}}]
+        stop(worker)
+        assert project.is_drained()
+
+
+def test_order_and_time(cluster: Cluster, tmp_path: Path) -> None:
+    with Project(cluster.endpoints, tmp_path, timezone="Asia/Tokyo") as project:
+        for label, priority in enumerate([None, 9, 5, 9, 200]):
+            project.task("note", label).apply_async(priority=priority)
+        expired = project.task("note", "expired").apply_async(expires=0.001)
+        project.task("note", "tomorrow").apply_async(countdown=86_400)
+        project.worker()
+        until(lambda: len(project.runs()) == 5)
+        assert project.labels() == [4, 1, 3, 2, 0]
+        with pytest.raises(TaskRevokedError):
+            expired.get(WAIT)
+
+        eta = datetime.now(UTC) + timedelta(seconds=0.5)
+        naive = eta.replace(tzinfo=None)
+        for result in [project.task("note", "eta").apply_async(eta=it) for it in (eta, naive)]:
+            result.get(WAIT)
+        assert all(run["time"] >= eta.timestamp() - 0.01 for run in project.runs()[5:])
+        until(lambda: project.queue.stats().claimed == 0)
+        assert project.queue.stats().delayed == 1
+        assert project.app.control.purge() == 1
+        assert project.is_drained()
+
+
+def test_routing(cluster: Cluster, tmp_path: Path) -> None:
+    with Project(cluster.endpoints, tmp_path, with_exchanges=True) as project:
+        name, note = project.name, project.task
+        first = project.worker("solo", "-Q", f"{name},{name}.feeds,{name}.all").pid
+        second = project.worker("solo", "-Q", f"{name}.images,{name}.all").pid
+        note("note", "named").apply_async(queue=f"{name}.images")
+        for key in ("feed", "feed.a.b", "feed.image", "user.image", "user.text"):
+            note("note", key).apply_async(exchange=f"{name}.topics", routing_key=key)
+        note("note", "all").apply_async(queue=f"{name}.all")
+        note("note", "later").apply_async(queue=f"{name}.later")
+        project.app.control.add_consumer(f"{name}.later", destination=["w0@test"])
+        expected = {(first, it) for it in ("feed", "feed.a.b", "feed.image", "all", "later")}
+        expected |= {(second, it) for it in ("named", "feed.image", "user.image", "all")}
+        until(lambda: len(project.runs()) == len(expected))
+        assert {(run["worker"], run["label"]) for run in project.runs()} == expected
+
+
+def test_revoke_reaches_a_later_worker(cluster: Cluster, tmp_path: Path) -> None:
+    with Project(cluster.endpoints, tmp_path) as project:
+        control, other = project.app.control, f"{project.name}.other"
+        first = project.worker("prefork")
+        running = project.task("block", "never").delay()
+        waiting = project.task("note", "revoked").apply_async(queue=other)
+        until(project.runs)
+        control.revoke([running.id, waiting.id], terminate=True, reply=True, limit=1, timeout=WAIT)
+        with pytest.raises(TaskRevokedError):
+            running.get(WAIT)
+
+        # Celery's mingle waits for only a second, so a loaded machine may need another start.
+        second = project.worker("solo", mingle=True)
+        while "sync with 1 nodes" not in project.log():
+            stop(second)
+            second = project.worker("solo", mingle=True)
+        stop(first)
+        control.add_consumer(other)
+        until(lambda: f"Discarding revoked task: note[{waiting.id}]" in project.log())
+        stop(second)
+
+        assert not project.client.keys.scan(f"celery/bindings/{project.name}.pidbox/")
+        until(lambda: not project.client.keys.scan(f"celery/bindings/reply.{project.name}"))
+        queues = post(cluster.endpoints[0], "/v1/queue/list", with_idle=True)["queues"]
+        assert not [it for it in queues if "pidbox" in it["name"]]
+
+
+def test_events_are_stored_only_for_listeners(cluster: Cluster, tmp_path: Path) -> None:
+    with Project(cluster.endpoints, tmp_path) as project:
+        project.worker("threads", "--task-events")
+        project.task("add", 1, 1).delay().get(WAIT)
+        assert not project.client.keys.get(f"celery/broadcasts/{project.name}.events")
+
+        seen = set[str]()
+        with project.app.connection_for_read() as connection:
+            handlers = {"*": lambda event: seen.add(event["type"])}
+            for _ in project.app.events.Receiver(connection, handlers).itercapture(timeout=WAIT):
+                if {"worker-heartbeat", "task-received", "task-succeeded"} <= seen:
+                    break
+                if seen == {"worker-heartbeat"}:
+                    project.task("add", 1, 1).delay()
+
+
+def test_gossip(cluster: Cluster, tmp_path: Path) -> None:
+    with Project(cluster.endpoints, tmp_path, broker_transport_options={"gossip": True}) as project:
+        project.worker("solo", "-l", "DEBUG")
+        project.worker()
+        until(lambda: "w1@test joined the party" in project.log())
+
+
+def test_beat(cluster: Cluster, tmp_path: Path) -> None:
+    schedule = {"tick": {"task": "note", "schedule": 0.2, "args": ["tick"]}}
+    with Project(cluster.endpoints, tmp_path, beat_schedule=schedule) as project:
+        project.worker("prefork", "--beat", "--max-tasks-per-child=1")
+        until(lambda: len(project.runs()) >= 3)
+
+
+def test_bad_messages_become_dead_jobs(cluster: Cluster, tmp_path: Path) -> None:
+    with Project(cluster.endpoints, tmp_path) as project:
+        for body in (b"\xff", "[]", json.dumps({"task": "add", "args": {}})):
+            project.queue.put(body)
+        project.task("unknown").delay()
+        project.worker()
+        assert project.task("add", 1, 2).delay().get(WAIT) == 3
+        until(lambda: project.queue.stats().dead == 4)
+        assert "not a kombu message" in cli(cluster, "queue", "dead", project.name)
+        with pytest.raises(Exception, match="large"):
+            project.task("text", 2 << 20).delay().get(WAIT)
+
+
+def test_a_fork_can_publish(cluster: Cluster, name: str) -> None:
+    program = """
+import celery, conclave.celery, os, sys
+app = celery.Celery(broker="conclave://")
+app.send_task("add", queue=sys.argv[1])
+if child := os.fork():
+    assert os.waitpid(child, 0)[1] == 0
+app.send_task("add", queue=sys.argv[1])
+"""
+    run(cluster, program, name)
+    with cluster.connect() as client:
+        assert client.queue(name).stats().ready == 3
+
+
+def test_results_expire_and_share_leases(cluster: Cluster, tmp_path: Path) -> None:
+    with Project(cluster.endpoints, tmp_path) as project:
+        backend, keys = project.app.backend, project.client.keys
+        for number in range(20):
+            backend.mark_as_done(f"{project.name}-{number}", number)
+        leases = {it.lease for it in keys.scan(f"celery/results/task/{project.name}")}
+        assert 0 not in leases and len(leases) < 5
+
+        backend.mark_as_failure(f"{project.name}-7", ValueError())
+        assert project.app.AsyncResult(f"{project.name}-7").get(WAIT) == 7
+        backend.mark_as_failure(f"{project.name}-late", ValueError())
+        backend.mark_as_retry(f"{project.name}-late", ValueError())
+        assert project.app.AsyncResult(f"{project.name}-late").failed()
+        project.app.AsyncResult(f"{project.name}-7").forget()
+        with pytest.raises(ResultTimeout):
+            project.app.AsyncResult(f"{project.name}-7").get(0.1)
+
+        # What a new leader leaves of a lease that was nearly over.
+        overdue = f"celery/results/leases/{int(time.time()) - 3600:011}"
+        keys.put(overdue, "", ttl=86_400)
+        backend.expires = 1
+        backend.mark_as_done(project.name, 1)
+        assert not keys.get(overdue)
+        until(lambda: not keys.get(f"celery/results/task/{project.name}"))
+
+
+def test_a_chord_counts_each_task_once(cluster: Cluster, tmp_path: Path) -> None:
+    with Project(cluster.endpoints, tmp_path, task_acks_late=True) as project:
+        header = [project.task("note", it) for it in range(3)]
+        result = chord(header, project.task("note")).delay()
+        jobs = project.queue.take(3)
+        for job in (jobs[0], jobs[0], jobs[1], jobs[2], jobs[2], jobs[0]):
+            project.queue.put(job.body)
+        for job in jobs:
+            job.complete()
+        project.worker()
+        assert result.get(WAIT) == [0, 1, 2]
+        until(project.is_drained)
+        assert project.labels() == [0, 0, 1, 2, 2, 0, [0, 1, 2]]
+        assert "Chord" not in project.log()

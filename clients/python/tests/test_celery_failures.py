@@ -1,0 +1,119 @@
+"""Celery while time passes, and workers and members fail."""
+
+import os
+import signal
+from collections import defaultdict
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from celery.result import ResultSet
+from celery_harness import Project, kill, stop
+from harness import WAIT, free_port, leader, post, server, until
+from kombu.exceptions import OperationalError
+
+from conclave.testing import Cluster
+
+TASKS = int(os.environ.get("CONCLAVE_CELERY_TASKS", "300"))
+TTL = 3
+LATE = {"task_acks_late": True, "broker_transport_options": {"ttl": TTL}}
+
+
+def failed_attempts(cluster: Cluster, queue: str) -> int:
+    [listed] = post(cluster.endpoints[0], "/v1/queue/list", queue=queue, with_idle=True)["queues"]
+    return int(listed["totals"]["failed"])
+
+
+def test_a_long_task_and_a_long_countdown_run_once(cluster: Cluster, tmp_path: Path) -> None:
+    with Project(cluster.endpoints, tmp_path, **LATE) as project:
+        project.worker("solo")
+        project.worker("prefork")
+        results = [project.task("note", it, 5 * TTL).delay() for it in ("first", "second")]
+        results.append(project.task("note", "delayed").apply_async(countdown=5 * TTL))
+        for result in results:
+            result.get(2 * WAIT)
+        until(project.is_drained)
+        assert sorted(project.labels()) == ["delayed", "first", "second"]
+
+
+@pytest.mark.parametrize("pool", ["prefork", "threads", "solo"])
+def test_a_warm_shutdown_uses_no_attempts(cluster: Cluster, tmp_path: Path, pool: str) -> None:
+    with Project(cluster.endpoints, tmp_path, task_acks_late=True) as project:
+        for _ in range(12):
+            project.task("block", "go").delay()
+        worker = project.worker(pool)
+        until(lambda: project.runs() and project.queue.stats().claimed == 8)
+        worker.terminate()
+        until(lambda: "Warm shutdown" in project.log())
+        (tmp_path / "go").touch()
+        assert worker.wait(WAIT) == 0
+        assert len(project.runs()) < 8
+        assert project.queue.stats().ready == 12 - len(project.runs())
+        assert failed_attempts(cluster, project.name) == 0
+
+
+def test_an_early_ack_is_final(cluster: Cluster, tmp_path: Path) -> None:
+    with Project(cluster.endpoints, tmp_path) as project:
+        project.worker("prefork")
+        project.task("block", "never").delay()
+        until(project.runs)
+        until(project.is_drained)
+
+
+def test_a_task_that_kills_its_process_ends_up_dead(cluster: Cluster, tmp_path: Path) -> None:
+    settings = LATE | {"task_reject_on_worker_lost": True, "worker_lost_wait": 0.1}
+    with Project(cluster.endpoints, tmp_path, **settings) as project:
+        project.queue.configure(attempts=2, backoff=0.01)
+        project.task("crash").delay()
+        assert project.start("worker", "-Psolo", "--without-mingle").wait(WAIT) == -signal.SIGKILL
+        project.worker("prefork")
+        until(lambda: project.queue.stats().dead)
+        assert [run["redelivered"] for run in project.runs()] == [False, True]
+
+
+@pytest.mark.parametrize("pool", ["prefork", "gevent"])
+def test_a_worker_outlasts_an_outage(cluster: Cluster, tmp_path: Path, pool: str) -> None:
+    port = free_port()
+    with Project([f"127.0.0.1:{port}"], tmp_path, **LATE) as project:
+        with server(cluster.binary, tmp_path / "data", port):
+            worker = project.worker(pool)
+            running = project.task("block", "go").delay()
+            until(project.runs)
+        until(lambda: "Connection to broker lost" in project.log())
+        (tmp_path / "go").touch()
+        with pytest.raises(OperationalError):
+            project.task("add", 1, 1).apply_async(retry=False, timeout=0.5)
+        with server(cluster.binary, tmp_path / "data", port):
+            assert running.get(WAIT) == "go"
+            assert project.task("add", 1, 2).delay().get(WAIT) == 3
+            until(lambda: project.app.control.ping(limit=1))
+            until(project.is_drained)
+            stop(worker)
+
+
+@pytest.mark.timeout(90 + TASKS // 10)
+def test_no_task_is_lost_or_repeated_while_workers_and_the_leader_die(tmp_path: Path) -> None:
+    # The sessions of the surviving workers must outlast an election on a loaded machine.
+    settings = LATE | {"broker_transport_options": {"ttl": 10}}
+    with Cluster(3) as cluster, Project(cluster.endpoints, tmp_path, **settings) as project:
+        workers, killed = [project.worker("prefork"), project.worker("threads")], set[int]()
+        with ThreadPoolExecutor(4) as producers:
+            sent = producers.map(lambda it: project.task("note", it, 0.02).delay(), range(TASKS))
+            for step, pool in enumerate(["solo", "prefork", "threads"], 1):
+                until(lambda: len(project.runs()) >= step * TASKS // 5)  # noqa: B023
+                if step == 1:
+                    os.kill(cluster.pids[leader(cluster)], signal.SIGKILL)
+                killed.add(workers[0].pid)
+                kill(workers.pop(0))
+                workers.append(project.worker(pool))
+            results = ResultSet(list(sent), app=project.app)
+        assert results.get(WAIT + TASKS / 20) == list(range(TASKS))
+        until(project.is_drained)
+
+        runs = defaultdict(list)
+        for run in project.runs():
+            runs[run["label"]].append(run["worker"])
+        assert runs.keys() == set(range(TASKS))
+        assert all(set(pids[:-1]) <= killed for pids in runs.values())
+        repeated = sum(len(pids) > 1 for pids in runs.values())
+        (tmp_path / "log").write_text(f"{TASKS} tasks, {repeated} repeated after a kill")
