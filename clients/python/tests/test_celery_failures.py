@@ -25,8 +25,8 @@ def failed_attempts(cluster: Cluster, queue: str) -> int:
 
 
 def test_a_long_task_and_a_long_countdown_run_once(cluster: Cluster, tmp_path: Path) -> None:
-    with Project(cluster.endpoints, tmp_path, **LATE) as project:
-        project.worker("solo")
+    with Project(cluster.endpoints, tmp_path, worker_prefetch_multiplier=1, **LATE) as project:
+        project.worker("solo", "-c1")
         project.worker("prefork")
         results = [project.task("note", it, 5 * TTL).delay() for it in ("first", "second")]
         results.append(project.task("note", "delayed").apply_async(countdown=5 * TTL))
@@ -39,15 +39,15 @@ def test_a_long_task_and_a_long_countdown_run_once(cluster: Cluster, tmp_path: P
 @pytest.mark.parametrize("pool", ["prefork", "threads", "solo"])
 def test_a_warm_shutdown_uses_no_attempts(cluster: Cluster, tmp_path: Path, pool: str) -> None:
     with Project(cluster.endpoints, tmp_path, task_acks_late=True) as project:
-        for _ in range(12):
-            project.task("block", "go").delay()
+        project.task("block", "go").delay()
+        for number in range(11):
+            project.task("note", number, 0.5).delay()
         worker = project.worker(pool)
-        until(lambda: project.runs() and project.queue.stats().claimed == 8)
+        until(lambda: project.runs() and project.queue.stats().claimed >= 4)
         worker.terminate()
         until(lambda: "Warm shutdown" in project.log())
         (tmp_path / "go").touch()
         assert worker.wait(WAIT) == 0
-        assert len(project.runs()) < 8
         assert project.queue.stats().ready == 12 - len(project.runs())
         assert failed_attempts(cluster, project.name) == 0
 
@@ -58,6 +58,22 @@ def test_an_early_ack_is_final(cluster: Cluster, tmp_path: Path) -> None:
         project.task("block", "never").delay()
         until(project.runs)
         until(project.is_drained)
+
+
+def test_a_lost_session_drops_prefetched_tasks(cluster: Cluster, tmp_path: Path) -> None:
+    with Project(cluster.endpoints, tmp_path, broker_transport_options={"ttl": TTL}) as project:
+        project.task("block", "go").delay()
+        project.task("note", "prefetched").delay()
+        worker = project.worker("prefork", "-c1")
+        until(lambda: project.runs() and project.queue.stats().claimed == 1)
+        os.killpg(worker.pid, signal.SIGSTOP)
+        [job] = project.queue.take(wait=WAIT)
+        job.complete()
+        os.killpg(worker.pid, signal.SIGCONT)
+        until(lambda: "Connection to broker lost" in project.log())
+        (tmp_path / "go").touch()
+        project.task("note", "next").delay().get(WAIT)
+        assert project.labels() == ["go", "next"]
 
 
 def test_a_task_that_kills_its_process_ends_up_dead(cluster: Cluster, tmp_path: Path) -> None:

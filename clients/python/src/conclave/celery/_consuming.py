@@ -56,12 +56,6 @@ class ConsumingChannel(virtual.Channel):
             self._callbacks.pop(queue, None)
             self._refeed(queue)
 
-    def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
-        self._claims_jobs = True
-        jobs = self._engine.block(self._client.queue(queue).take(wait=0))
-        self._engine.post(self._prefetch.hold, jobs)
-        return self._message(jobs[0], no_ack) if jobs else None
-
     def basic_ack(self, delivery_tag: str, multiple: bool = False) -> None:
         if multiple:
             raise NotImplementedError("acknowledge each message by itself")
@@ -139,10 +133,6 @@ class ConsumingChannel(virtual.Channel):
         if not self._prefetch.is_limited:
             self._engine.post(self._prefetch.seen, job)
         callback, no_ack = self._callbacks[job.queue]
-        if message := self._message(job, no_ack):
-            callback(message)
-
-    def _message(self, job: aio.Job, no_ack: bool) -> Any:
         try:
             raw = json.loads(job.body)
             # A message that was routed to several queues has one tag in all of them.
@@ -152,8 +142,8 @@ class ConsumingChannel(virtual.Channel):
         except Exception as error:
             log.error("%r is not a kombu message: %r", job, error)
             self._engine.post(self._prefetch.fail, job, f"not a kombu message: {error!r}", True)
-            return None
+            return
         self._unacked[tag] = job
         if no_ack:
             self.basic_ack(tag)
-        return message
+        callback(message)

@@ -49,15 +49,11 @@ class Prefetch(Remote):
                     log.warning("failed to claim tasks; retrying: %s", error)
                     await sleep(RETRY_PAUSE)
                     continue
-                self.hold(jobs)
+                self._held.update(jobs)
+                self._unseen.update(jobs)
                 emit(jobs)
         finally:
             takes.close()
-
-    def hold(self, jobs: list[aio.Job]) -> None:
-        self._held.update(jobs)
-        if not self._limit:
-            self._unseen.update(jobs)
 
     def limit(self, count: int) -> None:
         """Zero means no limit."""
