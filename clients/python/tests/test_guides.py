@@ -10,9 +10,10 @@ from harness import WAIT, python
 from conclave.testing import Cluster
 
 ROOT = Path(__file__).parents[3]
+PAGES = [ROOT / "README.md", ROOT / "docs/integrations/celery.md"]
 EXAMPLES = [
     pytest.param(code, id=page.stem)
-    for page in [ROOT / "README.md", *sorted(ROOT.glob("docs/guides/*.md"))]
+    for page in [*PAGES, *sorted(ROOT.glob("docs/guides/*.md"))]
     for code in re.findall(r"^```python\n(.*?)^```", page.read_text("utf-8"), re.M | re.S)
 ]
 
