@@ -80,6 +80,29 @@ func judge(err error) *verdict {
 	return &judged
 }
 
+// ending is what a worker reports about an attempt.
+type ending int
+
+const (
+	endingDone ending = iota
+	endingFailed
+	endingRequeued // The worker stopped the handler, so its failure uses no attempt.
+	endingLost     // The claim has ended, so there is nothing to report.
+)
+
+// endingOf decides from a handler's verdict and the cause of its context, each of which may be nil.
+func endingOf(failure *verdict, ended error) ending {
+	switch {
+	case isClaimOver(ended):
+		return endingLost
+	case failure == nil:
+		return endingDone
+	case ended != nil:
+		return endingRequeued
+	}
+	return endingFailed
+}
+
 // supervise ends the handler's context with its claim, and abandons a handler that ignores that.
 func (a *attempt) supervise() {
 	w := a.worker

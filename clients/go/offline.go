@@ -25,12 +25,12 @@ func offlineRun(ctx context.Context, handler Handler, job *Job) offline.Report[N
 	defer cancel(nil)
 	job.result, job.resultErr, job.next = nil, nil, nil
 	failure, err := callOffline(ctx, handler, job)
-	switch ended := context.Cause(job.offline.Life); {
-	case isClaimOver(ended):
+	switch endingOf(failure, context.Cause(job.offline.Life)) {
+	case endingLost:
 		return offline.Report[NewJob]{Err: err, IsLost: true}
-	case failure != nil && ended != nil:
+	case endingRequeued:
 		return offline.Report[NewJob]{Err: err, IsRequeued: true}
-	case failure != nil:
+	case endingFailed:
 		report := offline.Report[NewJob]{Err: err, IsDead: failure.isDead, IsSnoozed: failure.isSnoozed}
 		if failure.delay != nil {
 			report.Delay = time.Duration(*failure.delay) * time.Millisecond

@@ -221,14 +221,15 @@ func (w *worker) take(free int) ([]*Job, error) {
 
 // conclude reports a handler's outcome. ended is why its context ended, if it did.
 func (w *worker) conclude(job *Job, failure *verdict, ended error) error {
-	switch {
-	case isClaimOver(ended):
+	switch endingOf(failure, ended) {
+	case endingLost:
 		return nil
-	case failure != nil && ended != nil:
+	case endingRequeued:
 		return job.release()
-	case failure != nil:
+	case endingFailed:
 		return w.fail(job, failure)
-	case job.resultErr != nil:
+	}
+	if job.resultErr != nil {
 		w.log.Error("conclave: cannot encode a task's result; the job is done without it", "job", job.claim.Number, "error", job.resultErr)
 	}
 	err := w.complete(job)
