@@ -1,14 +1,12 @@
 package conclave
 
 import (
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
 	"reflect"
 	"slices"
-	"strings"
 )
 
 // parameters holds the type of each named argument of a task, or is nil if the names are not fixed.
@@ -19,28 +17,14 @@ func parametersOf(args reflect.Type) parameters {
 	if args = pointee(args); args.Kind() != reflect.Struct || decodesItself(args) {
 		return nil
 	}
-	p, seen := parameters{}, map[reflect.Type]bool{args: true}
-	// Breadth first, since a field hides those of embedded structs.
-	for structs := []reflect.Type{args}; len(structs) > 0; structs = structs[1:] {
-		for field := range structs[0].Fields() {
-			tag, inner := field.Tag.Get("json"), pointee(field.Type)
-			name, _, _ := strings.Cut(tag, ",")
-			isEmbedded := field.Anonymous && inner.Kind() == reflect.Struct
-			switch {
-			case tag == "-" || !field.IsExported() && !isEmbedded:
-			case isEmbedded && name == "":
-				if !seen[inner] {
-					structs, seen[inner] = append(structs, inner), true
-				}
-			case p[cmp.Or(name, field.Name)] == nil:
-				p[cmp.Or(name, field.Name)] = field.Type
-			}
-		}
+	p := parameters{}
+	for name, field := range jsonFields(args) {
+		p[name] = field.Type
 	}
 	return p
 }
 
-// decode fills args from a valid JSON value.
+// decode fills args from a valid JSON value. Only top-level names must be known, as in the other clients.
 func (p parameters) decode(encoded []byte, args any) error {
 	var given map[string]json.RawMessage
 	if json.Unmarshal(encoded, &given) != nil {
@@ -48,9 +32,7 @@ func (p parameters) decode(encoded []byte, args any) error {
 	} else if err := p.check(given); err != nil {
 		return err
 	}
-	decoder := newDecoder(encoded)
-	decoder.DisallowUnknownFields()
-	return decoder.Decode(args)
+	return newDecoder(encoded).Decode(args)
 }
 
 func (p parameters) check(given map[string]json.RawMessage) error {

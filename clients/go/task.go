@@ -13,6 +13,8 @@ import (
 // Task is a named kind of job with typed arguments and a typed result, which travel as JSON in the
 // format that all clients share. Declare it once with [NewTask], for both producers and workers. It
 // is immutable and safe for concurrent use.
+//
+// At any depth, a nil slice or map is encoded as an empty one, unless its type has a marshaler.
 type Task[Args, Result any] struct {
 	name, queue string
 	defaults    []JobOption
@@ -93,9 +95,9 @@ func (t Task[Args, Result]) Result(ctx context.Context, client *Client, number u
 // like those of a [Handler].
 //
 // If an argument has the wrong type or an unknown name, the job is dead at once. Names are
-// case-sensitive. A missing argument has its zero value, and a number in an interface is a
-// [encoding/json.Number]. If the result cannot be encoded, the worker logs that, and the job is done
-// with [ErrResultDropped].
+// case-sensitive. Unknown fields within an argument are ignored. A missing argument has its zero
+// value, and a number in an interface is a [encoding/json.Number]. If the result cannot be encoded,
+// the worker logs that, and the job is done with [ErrResultDropped].
 func (t Task[Args, Result]) Handle(run func(ctx context.Context, job *Job, args Args) (Result, error)) Route {
 	if run == nil {
 		return Route{name: t.name} // Router rejects it.

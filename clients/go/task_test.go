@@ -14,6 +14,7 @@ import (
 
 	"conclave.example/conclave"
 	pb "conclave.example/conclave/conclavepb"
+	"conclave.example/conclave/conclavetest"
 )
 
 type none = struct{}
@@ -154,9 +155,31 @@ func TestArgumentNamesFollowEncodingJSON(t *testing.T) {
 
 	q := shared.Client(t).Queue(name)
 	work(t, ctx, q, conclave.Router(conclave.NewTask[parcel, parcel]("post", name).Handle(echo)))
-	for args, want := range map[string]string{`{"Secret": ""}`: `"Secret"`, `{"to": ""}`: `"to"`, `{"letter": {"cc": ""}}`: `"cc"`} {
+	for args, want := range map[string]string{`{"Secret": ""}`: `"Secret"`, `{"to": ""}`: `"to"`} {
 		contains(t, errOf(q.Result(ctx, put(t, ctx, q, `{"task": "post", "args": `+args+`}`))), "JOB_DEAD", "unknown", want)
 	}
+}
+
+func TestOnlyTopLevelNamesMustBeKnown(t *testing.T) {
+	type left struct{ ID, Title int }
+	type right struct {
+		ID      int
+		Heading int `json:"Title"`
+	}
+	type bundle struct {
+		left
+		right
+		Letters []letter
+	}
+	run := func(route conclave.Route, args string) conclavetest.Outcome {
+		job := conclave.NewJob{Body: []byte(`{"task": "t", "args": ` + args + `}`)}
+		return conclavetest.NewAttempt(job).Run(t.Context(), conclave.Router(route))
+	}
+	fixed := conclave.NewTask[bundle, bundle]("t", "q").Handle(echo)
+	equal(t, string(run(fixed, `{"Title": 1, "Letters": [{"to": "ann", "cc": 1}]}`).Result), `{"Title":1,"Letters":[{"to":"ann","pages":0}]}`)
+	contains(t, run(fixed, `{"ID": 1}`).Err, "unknown", `"ID"`) // An ambiguous name belongs to no field.
+	open := conclave.NewTask[map[string]letter, map[string]letter]("t", "q").Handle(echo)
+	equal(t, string(run(open, `{"a": {"cc": 1}}`).Result), `{"a":{"to":"","pages":0}}`)
 }
 
 func TestUnusableTasksAreRejected(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"reflect"
 	"unicode/utf8"
 )
 
@@ -68,7 +69,7 @@ func decodeResult(encoded []byte, result any) error {
 	return newDecoder(encoded).Decode(result)
 }
 
-// encodeJSON leaves <, > and & readable in listings.
+// encodeJSON leaves <, > and & readable in listings, and encodes nil slices and maps as empty ones.
 func encodeJSON(value any) ([]byte, error) {
 	var encoded bytes.Buffer
 	encoder := json.NewEncoder(&encoded)
@@ -78,7 +79,7 @@ func encodeJSON(value any) ([]byte, error) {
 	} else if !utf8.Valid(encoded.Bytes()) {
 		return nil, errors.New("a MarshalJSON method returned invalid UTF-8")
 	}
-	return bytes.TrimSuffix(encoded.Bytes(), []byte("\n")), nil
+	return replaceNils(bytes.TrimSuffix(encoded.Bytes(), []byte("\n")), reflect.ValueOf(value)), nil
 }
 
 // newDecoder keeps integers exact where the type is an interface, which would get a float64.
