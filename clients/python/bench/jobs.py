@@ -14,11 +14,12 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
-from systems import CeleryOnConclave, CeleryOnRedis, Conclave, System
+from systems import CeleryOnConclave, CeleryOnRedis, Conclave, System, Tasks
 
 Connect = Callable[[], System]
 SYSTEMS: dict[str, Callable[[argparse.Namespace, str], System]] = {
     "conclave": lambda it, queue: Conclave(it.address, queue),
+    "tasks": lambda it, queue: Tasks(it.address, queue, it.keep_result),
     "celery": lambda it, queue: CeleryOnRedis(it.address, queue, it.pool, it.prefetch),
     "celery-conclave": lambda it, queue: CeleryOnConclave(it.address, queue, it.pool, it.prefetch),
 }
@@ -103,6 +104,7 @@ def options() -> argparse.Namespace:
     parser.add_argument("--processes", type=int, default=2, help="producers, and as many workers")
     parser.add_argument("--threads", type=int, default=8, help="per producer")
     parser.add_argument("--concurrency", type=int, default=1, help="per worker")
+    parser.add_argument("--keep-result", type=float, default=0, help="for tasks, in seconds")
     parser.add_argument("--pool", default="solo", help="Celery's pool")
     parser.add_argument("--prefetch", type=int, default=4, help="Celery's prefetch multiplier")
     return parser.parse_args()

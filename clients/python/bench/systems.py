@@ -1,16 +1,17 @@
 """The job systems behind one interface. Each process creates its own instance."""
 
-from typing import Protocol
+from typing import Any, Protocol
 
 import celery
 import redis
 
 import conclave
+import conclave.tasks
 
 BODY = "x" * 100
 
 
-def handle(job: object) -> None:
+def handle(job: Any) -> None:
     pass
 
 
@@ -38,6 +39,21 @@ class Conclave:
     def unfinished(self) -> int:
         stats = self._queue.stats()
         return stats.ready + stats.claimed + stats.retrying
+
+
+class Tasks(Conclave):
+    """Like Celery here, it keeps no results, unless `keep_result` is positive."""
+
+    def __init__(self, endpoints: str, queue: str, keep_result: float) -> None:
+        super().__init__(endpoints, queue)
+        self._app = conclave.tasks.App(endpoints)
+        self._task = self._app.task(queue=queue, keep_result=keep_result)(handle)
+
+    def put(self) -> None:
+        self._task.enqueue(BODY)
+
+    def work(self, concurrency: int) -> None:
+        self._app.work(concurrency=concurrency)
 
 
 class Celery:

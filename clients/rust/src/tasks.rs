@@ -61,7 +61,7 @@ pub enum ResultError {
     /// The job never existed, or has finished and is no longer retained.
     #[error("the job does not exist, or its result has expired")]
     NotFound,
-    /// The job completed, but its result was too large or could not be encoded.
+    /// The job completed, but its result was too large, could not be encoded or was not kept.
     #[error("the job is done, but its result was dropped")]
     Dropped,
     /// The job completed with a result of another type.
@@ -108,9 +108,7 @@ impl<A, R> Task<A, R> {
         R: DeserializeOwned,
     {
         match client.queues().wait(number).await? {
-            JobOutcome::Done(result) if result.is_empty() => {
-                serde_json::from_str("null").map_err(|_| ResultError::Dropped)
-            }
+            JobOutcome::Done(result) if result.is_empty() => Err(ResultError::Dropped),
             JobOutcome::Done(result) => {
                 serde_json::from_slice(&result).map_err(|it| ResultError::Invalid(it.to_string()))
             }

@@ -26,7 +26,7 @@ use crate::{
 /// The maximum stored size of an error message.
 const ERROR_BYTES_MAX: usize = 1_024;
 /// The maximum stored size of a result.
-const RESULT_BYTES_MAX: usize = 64 << 10;
+pub(crate) const RESULT_BYTES_MAX: usize = 64 << 10;
 
 /// A job's contents, with the number, token and attempt of this claim.
 pub struct Job {

@@ -66,6 +66,8 @@ impl Call {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use serde::Deserialize;
 
     use super::*;
@@ -90,6 +92,12 @@ mod tests {
         assert_eq!(decode(&body), Ok(mail));
         assert_eq!(encode("a", &()).unwrap(), r#"{"task":"a","args":{}}"#);
         assert!(encode("a", &(1, 2)).unwrap_err().contains("by name"));
+    }
+
+    #[test]
+    fn a_float_arrives_unchanged() {
+        let args = BTreeMap::from([("share".to_owned(), 96.768_791_211_581_29_f64)]);
+        assert_eq!(decode(&encode("a", &args).unwrap()), Ok(args));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use super::{Task, format::Call};
 use crate::{
     error::Error,
     queue::{
-        job::Job,
+        job::{Job, RESULT_BYTES_MAX},
         work::{Next, Worker},
     },
 };
@@ -115,7 +115,8 @@ fn next(task: &str, ended: Result<impl Serialize, TaskError>) -> Result<Next, St
         Ok(result) => {
             let encoded = serde_json::to_vec(&result).unwrap_or_else(|error| {
                 tracing::warn!(task, %error, "dropping a result that cannot be encoded");
-                Vec::new()
+                // Too large to be sent, so the job completes with a dropped result.
+                vec![0; RESULT_BYTES_MAX + 1]
             });
             Ok(Next::result(encoded))
         }

@@ -291,6 +291,24 @@ locks.release().await?;
 Ok(())
 }),
 |client| Box::pin(async move {
+use conclave_client::tasks::{Router, Task};
+
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Mail {
+    to: String,
+}
+const SEND: Task<Mail, String> = Task::new("send");
+
+let router = Router::new().route(SEND, async |mail, _job| Ok(format!("sent to {}", mail.to)));
+tokio::spawn(client.worker("mail", Default::default()).run_tasks(router));
+
+let session = client.session(Default::default()).await?;
+let job = SEND.job(&Mail { to: "ann".into() })?.priority(5); // or schedule it
+let put = session.queue("mail").put(job).await?;
+println!("{}", SEND.result(&client, put.number).await?);
+Ok(())
+}),
+|client| Box::pin(async move {
 let first = client.timestamp().await?;    // concurrent tasks share a request
 let second = client.timestamp().await?;
 assert!(first < second);
