@@ -15,11 +15,12 @@ from conclave import Client, JobFailed, connect
 from conclave.testing import Cluster
 
 APP = """
-import concurrent.futures, multiprocessing, os, pathlib, time
+import atexit, concurrent.futures, multiprocessing, os, pathlib, time
 import conclave.tasks
 
 app = conclave.tasks.App(ttl=float(os.environ.get("TTL", 30)), timeout=2)
 assert not os.path.exists("broken")
+atexit.register(pathlib.Path("exited").touch)
 task = app.task(queue=os.environ["QUEUE"])
 
 @task
@@ -123,6 +124,7 @@ def test_a_second_signal_or_the_timeout_abandons_them(
         worker.send_signal(signal.SIGINT)
     assert worker.wait(WAIT) == 0
     assert client.queue(name).take(wait=WAIT)[0].attempt == 1
+    assert (tmp_path / "exited").exists()
 
 
 def test_a_killed_process_is_replaced_and_none_outlives_its_parent(

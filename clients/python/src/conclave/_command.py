@@ -1,6 +1,7 @@
 """What the worker commands of tasks and of Django share: flags, signals and exit codes."""
 
 import asyncio
+import atexit
 import logging
 import math
 import os
@@ -14,6 +15,7 @@ from types import FrameType
 from typing import Any, Self
 
 from . import _processes
+from ._engine import close_all
 from ._serving import Workload, serve
 from ._tasks import log
 from ._worker import Worker
@@ -63,27 +65,30 @@ def set_up_logging(level: int, logger: logging.Logger) -> None:
         logger.setLevel(level)
 
 
-def run(workload: Workload, flags: Mapping[str, Any]) -> int:
-    """Runs a worker, or its child processes, with the flags above. Returns the exit code."""
+def run(workload: Workload, flags: Mapping[str, Any], *, may_exit: bool = True) -> int:
+    """Runs a worker, or its child processes, with the flags above. Returns the exit code.
+
+    With `may_exit`, it ends the process at once if it has abandoned tasks.
+    """
     parent = _processes.parent()
     with _Signals(parent).installed() as signals:
         if flags["processes"] and parent is None:
             code = _processes.supervise(flags["processes"], signals, flags["drain"], _is_fatal)
         else:
-            code = _work(workload, flags, signals)
+            code = _work(workload, flags, signals, may_exit)
     return FAILED if code == _REJECTED and parent is None else code
 
 
-def _is_fatal(code: int, is_replacement: bool) -> bool:
+def _is_fatal(code: int, retries_start: bool) -> bool:
     # An application that has started before may fail to import only for the moment.
-    return code in (UNAVAILABLE, _REJECTED) or (code == USAGE and not is_replacement)
+    return code in (UNAVAILABLE, _REJECTED) or (code == USAGE and not retries_start)
 
 
-def _work(workload: Workload, flags: Mapping[str, Any], signals: "_Signals") -> int:
+def _work(workload: Workload, flags: Mapping[str, Any], signals: "_Signals", may_exit: bool) -> int:
     queues = ", ".join(map(repr, workload.queues))
     log.info("serving %s with a concurrency of %d", queues, flags["concurrency"])
     try:
-        failures = asyncio.run(_serve(workload, flags, signals))
+        failures = asyncio.run(_serve(workload, flags, signals, may_exit))
     except Error as error:
         log.error("the worker stops: %s", error)
         if isinstance(error, InvalidArgument | Unavailable):
@@ -95,7 +100,9 @@ def _work(workload: Workload, flags: Mapping[str, Any], signals: "_Signals") -> 
     return 0
 
 
-async def _serve(workload: Workload, flags: Mapping[str, Any], signals: "_Signals") -> int:
+async def _serve(
+    workload: Workload, flags: Mapping[str, Any], signals: "_Signals", may_exit: bool
+) -> int:
     async def announce() -> None:
         # Logging in a signal handler could interrupt another write to the same stream.
         await stopping.wait()
@@ -115,7 +122,7 @@ async def _serve(workload: Workload, flags: Mapping[str, Any], signals: "_Signal
         )
     finally:
         announcing.cancel()
-    if worker.has_abandoned:
+    if may_exit and worker.has_abandoned:
         await _exit_now(workload, worker, FAILED if flags["drain"] else 0)
     return worker.failures
 
@@ -123,12 +130,14 @@ async def _serve(workload: Workload, flags: Mapping[str, Any], signals: "_Signal
 async def _exit_now(workload: Workload, worker: Worker, code: int) -> None:
     """A normal exit would wait for the threads of pools, while others already run their jobs."""
     try:
-        log.warning("exiting, although tasks may still be running")
+        log.warning("exiting without waiting for the cancelled tasks")
+        # The application's handlers first, so that the process ends right after the jobs are free.
+        atexit.unregister(close_all)
+        atexit._run_exitfuncs()
         await workload.client._engine.hand_over(worker.give_back_overdue())
         if thread := workload.client._link.close():
             # Not in the loop's pool, which tasks may have filled.
             thread.join()
-        logging.shutdown()
         sys.stdout.flush()
     finally:
         os._exit(code)

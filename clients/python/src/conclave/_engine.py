@@ -439,7 +439,7 @@ def _disown(engine: Engine) -> None:
 
 
 @atexit.register
-def _close_all() -> None:
+def close_all() -> None:
     engines = list(_this_process().engines)
     for engine in engines:
         engine.post(engine.drop_callbacks)

@@ -34,8 +34,8 @@ def supervise(
 ) -> int:
     """Returns the exit code once all children have ended.
 
-    `is_fatal` gets a child's exit code, and whether it was a replacement. A fatal code stops the
-    others, and is the result. With `drain`, children that exit with 0 or 1 are done.
+    `is_fatal` gets a child's exit code, and whether to retry a failed start. A fatal code stops
+    the others, and is the result. With `drain`, children that exit with 0 or 1 are done.
     """
     children, result, has_failed = [_Child() for _ in range(count)], 0, False
     while children:
@@ -44,7 +44,7 @@ def supervise(
             if (code := child.poll()) is None:
                 if is_stopping:
                     child.tell(signal.SIGQUIT if signals.is_hurried() else signal.SIGTERM)
-            elif is_fatal(code, child.is_replacement):
+            elif is_fatal(code, child.is_replacement and not drain):
                 children.remove(child)
                 result, has_failed = code, True
             elif is_stopping or (drain and code in (0, 1)):

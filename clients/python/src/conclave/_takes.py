@@ -1,29 +1,33 @@
 """Claims jobs from several queues, although one call can wait for only one."""
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import Iterable
 from functools import partial
 
+from ._clock import now
 from ._jobs import Job
 from ._queues import Queue
 from ._tasks import Tasks
 from .errors import Error
 
-# How long the waiting calls, and the jobs that they claim, outlast `take`.
+# How long the waiting calls, and the jobs that they claim, outlast `take`. Also how long an empty
+# queue misses its turns while others have jobs.
 LINGER = 0.25
 
 
 class Takes:
     """For one consumer, on the engine's loop. Queues with ready jobs take turns.
 
-    An empty queue has one waiting call, which a consumer of short jobs need not repeat.
+    Once all are empty, each gets one waiting call, which a consumer of short jobs need not repeat.
     """
 
     def __init__(self, queues: Iterable[Queue]) -> None:
         self._queues = list(queues)
         # The queues without a waiting call.
         self._turns = deque(self._queues)
+        self._found_empty: dict[Queue, float] = {}
         self._waits = Tasks()
         self._arrived: deque[Job] = deque()
         self._error: Error | None = None
@@ -64,24 +68,34 @@ class Takes:
             self._arrived.pop()._abandon()
 
     async def _take_in_turn(self, count: int) -> list[Job]:
+        recently = now() - LINGER
         while not self._arrived:
             if error := self._error:
                 self._error = None
                 raise error
-            if not self._turns:
-                self._wait_ended.clear()
-                await self._wait_ended.wait()
+            for queue in self._turns:
+                if self._found_empty.get(queue, -math.inf) < recently:
+                    break
+            else:
+                await self._wait_for_any()
                 continue
-            queue = self._next()
+            self._turns.remove(queue)
+            self._turns.append(queue)
             if jobs := await queue.take(count, wait=0):
                 return jobs
-            self._turns.remove(queue)
-            self._waits.spawn(self._wait(queue)).add_done_callback(partial(self._return, queue))
+            self._found_empty[queue] = now()
         return [self._arrived.popleft() for _ in range(min(count, len(self._arrived)))]
 
     def _next(self) -> Queue:
         self._turns.rotate(-1)
         return self._turns[-1]
+
+    async def _wait_for_any(self) -> None:
+        while self._turns:
+            queue = self._turns.popleft()
+            self._waits.spawn(self._wait(queue)).add_done_callback(partial(self._return, queue))
+        self._wait_ended.clear()
+        await self._wait_ended.wait()
 
     async def _wait(self, queue: Queue) -> None:
         try:
@@ -91,6 +105,7 @@ class Takes:
 
     def _return(self, queue: Queue, _: object) -> None:
         self._turns.append(queue)
+        self._found_empty.pop(queue, None)
         self._wait_ended.set()
 
 

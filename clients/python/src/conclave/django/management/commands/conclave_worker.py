@@ -37,7 +37,7 @@ class Command(BaseCommand):
                 connection.close()
         run = functools.partial(run_job, backend)
         workload = Workload(backend.client._inner, queues, lambda: ThreadHandlers(run))
-        if code := _command.run(workload, flags):
+        if code := _command.run(workload, flags, may_exit=self._called_from_command_line):
             sys.exit(code)
 
 
