@@ -25,6 +25,7 @@ SETTINGS, TASKS, USE, ON_COMMIT = re.findall(r"^```python\n(.*?)^```", GUIDE, re
 MORE_TASKS = """
 import asyncio, os, pathlib, time
 from django.db import connection
+from django.utils import timezone
 
 @task(takes_context=True)
 def describe(context, *args, **kwargs):
@@ -32,6 +33,7 @@ def describe(context, *args, **kwargs):
 
 @task
 async def count_users():
+    assert timezone.get_current_timezone_name() == "UTC"
     return await User.objects.acount()
 
 @task
@@ -44,6 +46,7 @@ def text(given, length):
 
 @task
 def break_connection():
+    timezone.activate("Asia/Kolkata")
     User.objects.count()
     connection.connection.close()
 
@@ -165,6 +168,17 @@ def test_results(project: Project) -> None:
         number = low.id.partition("-")[0]
         for wrong in "", "x", "9" * 30, "99999999", number, number + "-00", f"0{low.id}", "é":
             assert raises(TaskResultDoesNotExist, lambda: backend.get_result(wrong)), wrong
+    """)
+
+
+def test_a_result_is_the_first_call_or_its_task_is_gone(project: Project) -> None:
+    result = project.shell("print(fail.enqueue('x').id)")
+    project.shell(f"""
+        for _ in range(20):
+            backend.client.close()
+            assert backend.get_result({result!r}).status == "READY"
+        del sys.modules["shop.tasks"].fail
+        assert raises(TaskResultDoesNotExist, lambda: backend.get_result({result!r}))
     """)
 
 

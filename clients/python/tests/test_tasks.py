@@ -6,6 +6,7 @@ import json
 import threading
 import time
 from collections.abc import Callable, Coroutine, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
@@ -91,6 +92,7 @@ def test_arguments_that_do_not_fit_are_not_enqueued(app: App, client: Client, na
         ({}, "missing a required argument: 'to'"),
         ({"to": "ann", "cc": "bob"}, "unexpected keyword argument 'cc'"),
         ({"to": 5}, "argument 'to': Expected `str`, got `int`"),
+        ({"to": b"ann"}, "argument 'to': Expected `str`, got `bytes`"),
         ({"to": object()}, "argument 'to': object cannot travel as JSON"),
         ({"to": "\ud800"}, "argument 'to': .*surrogates"),
         ({"to": "ann", "share": float("nan")}, "argument 'share'"),
@@ -401,13 +403,34 @@ def test_inline_needs_no_server_and_still_converts() -> None:
         return [await it.aget() for it in results] + [double.enqueue((4,)).get()]
 
     with app.inline():
-        assert total.enqueue([1, 2]).get() == 3
+        assert total.result(total.enqueue([1, 2]).number).get() == 3
         assert asyncio.run(main()) == [4, [2], [8]]
         with pytest.raises(ZeroDivisionError):
             total.enqueue([])
         with pytest.raises(TypeError):
             total.enqueue(["1"])  # type: ignore[list-item]
     assert_type(double((1,)), Coroutine[Any, Any, list[int]]).close()
+
+
+def test_an_app_with_a_lock_follows_the_fixture(
+    request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, client: Client, name: str
+) -> None:
+    monkeypatch.setenv("CONCLAVE_ENDPOINTS", "127.0.0.1:1")
+    app = App()
+
+    @app.task(queue=name)
+    @app.client.lock(name)
+    def is_exclusive() -> bool:
+        with suppress(WaitTimeout), client.lock(name, wait=0):
+            return False
+        return True
+
+    request.getfixturevalue("conclave_environment")
+    for _ in range(2):
+        result = is_exclusive.enqueue()
+        app.work(drain=True)
+        assert result.get(timeout=0)
+        app.close()
 
 
 def test_the_package_imports_no_framework(cluster: Cluster) -> None:

@@ -187,7 +187,7 @@ def test_a_worker_waits_for_the_cluster_but_a_drain_does_not(
         (
             "shop --processes 2",
             APP + "app.task(cron='daily', name='tick')(lambda: 1)",
-            "the schedule of task 'tick'",
+            "the schedule 'tasks/tick' of task 'tick'",
         ),
     ],
     ids=range(7),

@@ -90,7 +90,7 @@ def _work(workload: Workload, flags: Mapping[str, Any], signals: "_Signals", may
     try:
         failures = asyncio.run(_serve(workload, flags, signals, may_exit))
     except Error as error:
-        log.error("the worker stops: %s", error)
+        log.error("the worker for %s stops: %s", queues, error)
         if isinstance(error, InvalidArgument | Unavailable):
             return USAGE if isinstance(error, InvalidArgument) else UNAVAILABLE
         return _REJECTED

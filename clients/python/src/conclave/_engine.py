@@ -29,7 +29,7 @@ from ._tasks import Tasks, log
 from ._threads import NativeThread, from_any_thread
 from ._transport import Transport
 from ._waits import Waits
-from ._wire import Unrouted, is_transient
+from ._wire import Json, Unrouted, is_transient
 from .errors import Error, Unauthenticated
 
 T = TypeVar("T")
@@ -91,6 +91,10 @@ class Engine:
         session = await asyncio.shield(self._session)
         session.has_ephemerals |= for_ephemeral
         return session
+
+    async def call(self, path: str, body: Json) -> Json:
+        """A call for `block`: other threads cannot use `transport`, which may not exist yet."""
+        return await self.transport.call(path, body)
 
     def claims(self, session: Session, queue: str) -> Claims:
         if (claims := self._claims.get((session, queue))) is None:
@@ -329,8 +333,11 @@ class Link:
         # At exit the engine is closed, and this module's globals may be gone.
         if self._engine and not self._engine.is_closed and (engine := self._own()):
             engine.retire()
-            message = f"unclosed Conclave client for {', '.join(self._settings.urls)}"
+            message = f"unclosed Conclave client for {', '.join(engine.settings.urls)}"
             warnings.warn(message, ResourceWarning, stacklevel=2, source=self)
+
+    def _current_settings(self) -> Settings:
+        return self._settings
 
     def _own(self) -> Engine | None:
         engine = self._engine
@@ -342,7 +349,7 @@ class Link:
             if self._is_closed:
                 raise _closed()
             if (engine := self._own()) is None:
-                engine = self._engine = Engine(self._settings)
+                engine = self._engine = Engine(self._current_settings())
                 process.engines.add(engine)
                 try:
                     engine.thread.start()

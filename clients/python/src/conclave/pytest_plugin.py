@@ -6,6 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 from . import Client
+from ._app_links import disconnect_all
 from .testing import Cluster
 
 
@@ -30,15 +31,18 @@ def conclave_client(conclave_cluster: Cluster) -> Iterator[Client]:
 @pytest.fixture
 def conclave_environment(
     conclave_cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> dict[str, str]:
+) -> Iterator[dict[str, str]]:
     """Points `conclave.connect()` and subprocesses at `conclave_cluster` during the test.
 
     Returns the variables that it sets. It unsets all other `CONCLAVE_` variables, except for
-    `CONCLAVE_BINARY`. A client that was created earlier keeps its endpoints.
+    `CONCLAVE_BINARY`. Apps of `conclave.tasks` and Django's backend reconnect, unless they name
+    endpoints. Any other client that was created earlier keeps its endpoints.
     """
     for name in list(os.environ):
         if name.startswith("CONCLAVE_") and name != "CONCLAVE_BINARY":
             monkeypatch.delenv(name)
     for name, value in conclave_cluster.environment.items():
         monkeypatch.setenv(name, value)
-    return dict(conclave_cluster.environment)
+    disconnect_all()
+    yield dict(conclave_cluster.environment)
+    disconnect_all()

@@ -4,12 +4,15 @@ import hmac
 import json
 import re
 import secrets
+from datetime import timedelta
 from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone
 
-from .._blocking import Client, connect
+from .._app_links import app_client
+from .._blocking import Client
+from .._settings import resolve
 from .._task_format import KEEP_RESULT, check_size
 from .._wire import Json, decode, millis
 from ..errors import Error, InvalidArgument
@@ -35,17 +38,22 @@ class Backend(BaseTaskBackend):
 
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
         super().__init__(alias, params)
-        options = {name.lower(): value for name, value in self.options.items()}
+        given = {name.lower(): value for name, value in self.options.items()}
+        options: Any = dict(given)
         self.queue_prefix: str = options.pop("queue_prefix", "")
         self.attempts: int = options.pop("attempts", 1)
         self._keep_result = options.pop("keep_result", KEEP_RESULT)
         self._attempt_timeout = options.pop("attempt_timeout", 0)
         try:
+            for name in ("keep_result", "attempt_timeout", "ttl", "timeout"):
+                if not isinstance(given.get(name, 0), int | float | timedelta):
+                    raise TypeError(f"{name} must be a number of seconds or a timedelta")
             millis(self._keep_result), millis(self._attempt_timeout)
             if not isinstance(self.attempts, int) or self.attempts < 1:
                 raise TypeError("attempts must be a positive number")
             if (key := repr(sorted(options.items()))) not in _clients:
-                _clients.setdefault(key, connect(**options))
+                resolve(endpoints := options.pop("endpoints", None), options)
+                _clients.setdefault(key, app_client(endpoints, options))
         except (TypeError, InvalidArgument) as error:
             raise ImproperlyConfigured(f"TASKS[{alias!r}]['OPTIONS']: {error}") from None
         self.client = _clients[key]
@@ -56,7 +64,8 @@ class Backend(BaseTaskBackend):
         result = _records.new_result(task, args, kwargs, self.alias)
         result.update(enqueued_at=timezone.now())
         secret = secrets.token_hex(12)
-        options: Json = {"due": task.run_after} if task.run_after else {}
+        is_deferred = task.run_after and task.run_after.year > 1970
+        options: Json = {"due": task.run_after} if is_deferred else {}
         number = self.client.queue(self.queue_prefix + task.queue_name).put(
             check_size(task.module_path, _records.dumps(_records.encode_call(result, secret))),
             priority=int(task.priority),
@@ -86,7 +95,7 @@ class Backend(BaseTaskBackend):
     def _show(self, number: int) -> Json | None:
         engine = self.client._inner._engine
         try:
-            jobs = engine.block(engine.transport.call("/v1/queue/show", {"number": number}))["jobs"]
+            jobs = engine.block(engine.call("/v1/queue/show", {"number": number}))["jobs"]
         except Error as error:
             # Another application's job is none of this one's results.
             if error.reason not in ("NOT_FOUND", "PERMISSION_DENIED"):

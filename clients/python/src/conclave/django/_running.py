@@ -4,8 +4,8 @@ import inspect
 import json
 from contextlib import suppress
 
-from django.db import close_old_connections, reset_queries
-from django.utils import timezone
+from django.db import close_old_connections, connections, reset_queries
+from django.utils import timezone, translation
 
 from .._blocking import Job as BlockingJob
 from .._clock import now
@@ -19,14 +19,16 @@ from ._framework import TaskContext, TaskResultStatus, normalize_json, signals
 from ._records import Result
 
 
-def run_job(backend: Backend, job: Job) -> bytes:
-    """Treats database connections as a request does."""
+def run_job(backend: Backend, keeps_connections: bool, job: Job) -> bytes:
+    """Treats database connections as a request does, and leaves no language or zone active."""
     reset_queries()
     close_old_connections()
     try:
         return _run(backend, job, _resolve(backend, job))
     finally:
-        close_old_connections()
+        translation.deactivate()
+        timezone.deactivate()
+        (close_old_connections if keeps_connections else connections.close_all)()
 
 
 def _resolve(backend: Backend, job: Job) -> Result:

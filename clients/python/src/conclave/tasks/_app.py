@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any, ParamSpec, TypeVar, Unpack, overload
 
 from .. import aio
-from .._blocking import Client
+from .._app_links import app_client
 from .._handlers import check_handler
 from .._jobs import JobOptions
 from .._serving import Workload, serve
@@ -16,13 +16,15 @@ from .._settings import Endpoints, Options
 from .._task_format import KEEP_RESULT
 from .._tasks import Stop, log
 from .._wire import Seconds, invalid, seconds
-from ..errors import InvalidArgument
+from ..errors import InvalidArgument, PermissionDenied
 from ._running import Function, Router
 from ._task import Task
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
+# Not "default", which is Django's: each worker would make the other's jobs dead.
+DEFAULT_QUEUE = "tasks"
 # A failing run blocks the later ones, for half a day with a queue's default.
 PERIODIC_ATTEMPTS = 3
 
@@ -38,24 +40,14 @@ class App:
     """A set of tasks. It connects at first use, with the arguments of `conclave.connect`."""
 
     def __init__(self, endpoints: Endpoints = None, **options: Unpack[Options]) -> None:
-        self._connect = functools.partial(aio.connect, endpoints, **options)
+        self.client = app_client(endpoints, options)
+        """The app's client, for locks and everything else."""
+        self.aclient: aio.Client = self.client._inner
+        """The same client, for asyncio."""
         self._tasks: dict[str, Task[..., Any]] = {}
         self._periods: dict[str, _Period] = {}
-        self._inline = 0
-
-    @property
-    def client(self) -> Client:
-        """The app's client, for locks and everything else."""
-        # Atomic without a lock, which a fork could inherit in a held state.
-        client: Client = vars(self).get("_client") or vars(self).setdefault(
-            "_client", Client(self._connect())
-        )
-        return client
-
-    @property
-    def aclient(self) -> aio.Client:
-        """The same client, for asyncio."""
-        return self.client._inner
+        # The results so far, while tasks run inline.
+        self._inline: list[bytes] | None = None
 
     @overload
     def task(self, function: Callable[P, R], /) -> Task[P, R]: ...
@@ -66,7 +58,7 @@ class App:
         /,
         *,
         name: str | None = None,
-        queue: str = "default",
+        queue: str = DEFAULT_QUEUE,
         cron: str | None = None,
         zone: str | None = None,
         every: Seconds | None = None,
@@ -89,13 +81,14 @@ class App:
         """For tests: in this block, in all threads, enqueuing runs the task without a server.
 
         Arguments and results still pass through JSON. Job options have no effect, and a task's
-        exception reaches the caller of `enqueue`.
+        exception reaches the caller of `enqueue`. Locks and other calls still need a server.
         """
-        self._inline += 1
+        outer = self._inline
+        self._inline = [] if outer is None else outer
         try:
             yield
         finally:
-            self._inline -= 1
+            self._inline = outer
 
     def work(
         self,
@@ -132,15 +125,14 @@ class App:
 
     def close(self) -> None:
         """Closes the client. The next use connects again, and rereads the environment."""
-        if client := vars(self).pop("_client", None):
-            client.close()
+        self.client.close()
 
     def _register(
         self,
         function: Callable[..., Any],
         *,
         name: str | None = None,
-        queue: str = "default",
+        queue: str = DEFAULT_QUEUE,
         cron: str | None = None,
         zone: str | None = None,
         every: Seconds | None = None,
@@ -159,6 +151,8 @@ class App:
         if (cron, zone, every) != (None, None, None):
             if (cron is None) == (every is None):
                 raise TypeError(f"task {name!r}: a periodic task needs either cron or every")
+            if every is not None and seconds(every) < 1:
+                raise invalid(f"task {name!r}: every must be at least a second")
             task._function.codec.bind((), {})
             self._periods[name] = _Period(cron, zone, every)
         self._tasks[name] = task
@@ -193,8 +187,9 @@ class App:
             queue = self.aclient.queue(task.queue)
             try:
                 await queue.schedule(schedule, body, **vars(period), **options)
-            except InvalidArgument as error:
-                raise invalid(f"the schedule of task {name!r}: {error}", error.reason) from None
+            except (InvalidArgument, PermissionDenied) as error:
+                message = f"the schedule {schedule!r} of task {name!r}: {error}"
+                raise type(error)(message, error.reason) from None
 
 
 def _origin(function: Callable[..., object]) -> str:

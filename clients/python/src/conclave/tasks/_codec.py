@@ -53,7 +53,8 @@ class Codec:
         named = self.bind(args, kwargs)
         encoded = {name: self._encode(name, value) for name, value in named.items()}
         for name, value in encoded.items():
-            self._decode(name, value)
+            if isinstance(self._decode(name, value), str) and isinstance(named[name], bytes):
+                raise self._error(f"argument {name!r}: Expected `str`, got `bytes`")
         return check_size(self._name, _encoder.encode(Call(self._name, encoded)))
 
     def decode_arguments(self, call: Call) -> dict[str, object]:

@@ -3,13 +3,14 @@
 import asyncio
 import copy
 import functools
+import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from .._jobs import JobOptions, NewJob, Submitted
 from .._task_format import decode_call
-from .._wire import Fence, Seconds
+from .._wire import Fence, Seconds, invalid
 from ..errors import JobFailed
 from ._running import Context, Function, running
 
@@ -20,7 +21,7 @@ P = ParamSpec("P")
 R = TypeVar("R", covariant=True)
 T = TypeVar("T")
 
-_INLINE = Submitted(0, False)
+_numbering = threading.Lock()
 
 
 class TaskOptions(JobOptions, total=False):
@@ -44,7 +45,8 @@ class Result(Generic[R]):
     def get(self, timeout: Seconds | None = None) -> R:
         """Waits for the return value, also through retries.
 
-        Raises `WaitTimeout`, or `JobFailed` if the job is dead or cancelled or has no result.
+        Raises `WaitTimeout`, or `JobFailed` if the job is dead or cancelled, or if its result was
+        too large, could not be encoded or is not kept.
         """
         if self._inline is not None:
             return self._decode(self._inline)
@@ -86,6 +88,8 @@ class Task(Generic[P, R]):
         self.name, self.queue = function.name, queue
         self._app, self._function, self._options = app, function, options
         self._guard: Fence | None = None
+        if not queue:
+            raise invalid(f"task {self.name!r}: the queue's name is empty")
         NewJob(queue, b"", **options)
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -111,7 +115,7 @@ class Task(Generic[P, R]):
     def enqueue(self, /, *args: Any, **kwargs: Any) -> Result[Any]:
         """Enqueues a call exactly once. Raises `TypeError` if the arguments do not fit."""
         body = self._function.codec.encode_call(args, kwargs)
-        if not self._app._inline:
+        if self._app._inline is None:
             queue = self._app.client.queue(self.queue)
             return Result(self, queue.submit(body, guard=self._guard, **self._options))
         if not self._function.is_async:
@@ -131,14 +135,14 @@ class Task(Generic[P, R]):
     async def aenqueue(self, /, *args: Any, **kwargs: Any) -> Result[Any]:
         """`enqueue` for asyncio."""
         function, body = self._function, self._function.codec.encode_call(args, kwargs)
-        if not self._app._inline:
+        if self._app._inline is None:
             queue = self._app.aclient.queue(self.queue)
             return Result(self, await queue.submit(body, guard=self._guard, **self._options))
         if not function.is_async:
             return await asyncio.to_thread(self._run_inline, body)
         with running(self._inline_context()):
             value = await function.acall(function.codec.decode_arguments(decode_call(body)))
-        return Result(self, _INLINE, function.codec.encode_result(value))
+        return self._inline_result(value)
 
     def job(self, /, *args: P.args, **kwargs: P.kwargs) -> NewJob:
         """The job that `enqueue` would put, for `Client.put_jobs` to enqueue several atomically."""
@@ -154,7 +158,11 @@ class Task(Generic[P, R]):
 
     def result(self, number: int) -> Result[Any]:
         """The result of the job with this number. Makes no call."""
-        return Result(self, Submitted(number, False))
+        if (inline := self._app._inline) is None:
+            return Result(self, Submitted(number, False))
+        if not 1 <= number <= len(inline):
+            raise JobFailed(f"job {number} has not run inline", "NOT_FOUND")
+        return Result(self, Submitted(number, False), inline[number - 1])
 
     def __repr__(self) -> str:
         return f"<Task {self.name!r} in {self.queue!r}>"
@@ -163,7 +171,14 @@ class Task(Generic[P, R]):
         codec = self._function.codec
         with running(self._inline_context()):
             value = self._function.call(codec.decode_arguments(decode_call(body)))
-        return Result(self, _INLINE, codec.encode_result(value))
+        return self._inline_result(value)
+
+    def _inline_result(self, value: object) -> Result[Any]:
+        result, results = self._function.codec.encode_result(value), self._app._inline
+        with _numbering:
+            results = [] if results is None else results
+            results.append(result)
+            return Result(self, Submitted(len(results), False), result)
 
     def _inline_context(self) -> Context:
         return Context(0, 1, self.queue, dict(self._options.get("headers", {})))

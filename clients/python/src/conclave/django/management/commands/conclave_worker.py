@@ -35,7 +35,8 @@ class Command(BaseCommand):
         for connection in connections.all(initialized_only=True):
             if not connection.in_atomic_block:
                 connection.close()
-        run = functools.partial(run_job, backend)
+        # A test that calls this command cannot drop its database while threads are connected.
+        run = functools.partial(run_job, backend, self._called_from_command_line)
         workload = Workload(backend.client._inner, queues, lambda: ThreadHandlers(run))
         if code := _command.run(workload, flags, may_exit=self._called_from_command_line):
             sys.exit(code)
