@@ -1,11 +1,12 @@
 """Leases that all processes share for the keys that expire at about the same time."""
 
 import math
-import time
 import zlib
 from collections.abc import Callable
 from contextlib import suppress
+from weakref import WeakKeyDictionary
 
+from .._clock import now
 from .._engine import Engine
 from .._keys import read
 from .._wire import Json, encode
@@ -13,6 +14,9 @@ from ..errors import Error
 
 # Keys live this much longer at most. With users, each write visits all keys of its lease.
 STEP_MAX = 10
+
+# The cluster's time minus `now()`, rounded up. A wrong local clock must not shorten any lease.
+_offsets: WeakKeyDictionary[Engine, float] = WeakKeyDictionary()
 
 
 async def write(
@@ -22,9 +26,11 @@ async def write(
     call = engine.transport.call
     if not ttl:
         return await call("/v3/kv/txn", txn(0), patience=patience)
+    if engine not in _offsets:
+        await _cluster_time(engine, patience)
     while True:
         step = min(math.ceil(ttl), STEP_MAX)
-        end = math.ceil((time.time() + ttl) / step) * step
+        end = math.ceil((now() + _offsets[engine] + ttl) / step) * step
         # Every process derives the same ID, so none has to look it up.
         lease = (zlib.crc32(prefix.encode()) >> 3 << 34) + end
         try:
@@ -32,8 +38,9 @@ async def write(
         except Error as error:
             if "lease not found" not in str(error):
                 raise
+        time = await _cluster_time(engine, patience)
         try:
-            grant = {"ID": lease, "TTL": math.ceil(end - time.time())}
+            grant = {"ID": lease, "TTL": max(math.ceil(end - time), 1)}
             await call("/v3/lease/grant", grant, patience=patience)
         except Error as error:
             if "lease already exists" not in str(error):
@@ -41,15 +48,21 @@ async def write(
         put = {"key": encode(_index(prefix, end)), "lease": lease}
         with suppress(Error):
             await call("/v3/kv/put", put)
-            await _revoke_overdue(engine, prefix)
+            await _revoke_overdue(engine, prefix, time)
 
 
-async def _revoke_overdue(engine: Engine, prefix: str) -> None:
+async def _cluster_time(engine: Engine, patience: float) -> float:
+    asked = now()
+    response = await engine.transport.call("/v1/oracle/get", {"count": 1}, patience=patience)
+    time = (int(response["first"]) >> 18) / 1000
+    _offsets[engine] = time - asked
+    return time
+
+
+async def _revoke_overdue(engine: Engine, prefix: str, time: float) -> None:
     """Each new leader restarts all leases, so long ones might otherwise never end."""
-    # The cluster's time, since one wrong clock must not delete the results of all.
-    timestamp = int((await engine.transport.call("/v1/oracle/get", {"count": 1}))["first"])
     overdue = {"key": encode(_index(prefix, 0))}
-    overdue["range_end"] = encode(_index(prefix, (timestamp >> 18) // 1000 - STEP_MAX))
+    overdue["range_end"] = encode(_index(prefix, int(time) - STEP_MAX))
     # Only a few, since a task waits. That still outpaces the new leases.
     for key in (await read(engine.transport, overdue))[0][:16]:
         await engine.transport.call("/v3/lease/revoke", {"ID": key.lease})
