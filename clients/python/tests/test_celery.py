@@ -4,7 +4,6 @@ import json
 import os
 import subprocess
 import sys
-import time
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -12,9 +11,9 @@ from typing import Any
 import pytest
 from celery import Celery, chain, chord, group
 from celery.exceptions import ChordError, ImproperlyConfigured, TaskRevokedError
-from celery.exceptions import TimeoutError as ResultTimeout
 from celery_harness import Project, kill, stop
 from harness import WAIT, cli, post, run, until
+from kombu import Exchange, Queue
 
 from conclave.testing import Cluster
 
@@ -97,6 +96,9 @@ def test_only_conclave_urls_name_endpoints(cluster: Cluster, monkeypatch: Any) -
         assert "secret" not in str(refusal.value)
     with pytest.raises(ImproperlyConfigured, match="broker_use_ssl"):
         connect(f"conclave://{host}", broker_use_ssl=True)
+    for option in ("password", "token"):
+        with pytest.raises(ImproperlyConfigured, match="inspect stats"):
+            connect(f"conclave://{host}", broker_transport_options={option: "secret"})
     connect(f"conclave://{host};conclave://{host}")
     monkeypatch.setenv("CONCLAVE_ENDPOINTS", host)
     connect(None)
@@ -189,10 +191,13 @@ def test_revoke_reaches_a_later_worker(cluster: Cluster, tmp_path: Path) -> None
             running.get(WAIT)
 
         # Celery's mingle waits for only a second, so a loaded machine may need another start.
-        second = project.worker("solo", mingle=True)
-        while "sync with 1 nodes" not in project.log():
-            stop(second)
+        for _ in range(8):
             second = project.worker("solo", mingle=True)
+            if "sync with 1 nodes" in project.log():
+                break
+            stop(second)
+        else:
+            pytest.fail("no worker heard from the first")
         stop(first)
         control.add_consumer(other)
         until(lambda: f"Discarding revoked task: note[{waiting.id}]" in project.log())
@@ -220,13 +225,6 @@ def test_events_are_stored_only_for_listeners(cluster: Cluster, tmp_path: Path) 
                     project.task("add", 1, 1).delay()
 
 
-def test_gossip(cluster: Cluster, tmp_path: Path) -> None:
-    with Project(cluster.endpoints, tmp_path, broker_transport_options={"gossip": True}) as project:
-        project.worker("solo", "-l", "DEBUG")
-        project.worker()
-        until(lambda: "w1@test joined the party" in project.log())
-
-
 def test_beat(cluster: Cluster, tmp_path: Path) -> None:
     schedule = {"tick": {"task": "note", "schedule": 0.2, "args": ["tick"]}}
     with Project(cluster.endpoints, tmp_path, beat_schedule=schedule) as project:
@@ -247,6 +245,24 @@ def test_bad_messages_become_dead_jobs(cluster: Cluster, tmp_path: Path) -> None
             project.task("text", 2 << 20).delay().get(WAIT)
 
 
+def test_kombu_gets_messages_and_deletes_exchanges(cluster: Cluster, tmp_path: Path) -> None:
+    with Project(cluster.endpoints, tmp_path) as project:
+        with project.app.connection_for_write() as connection:
+            exchange = Exchange(project.name, "fanout")
+            queue = Queue(project.name, exchange)(connection.default_channel)
+            project.queue.put("not a message")
+            for body in ("acked", "unacked"):
+                connection.Producer().publish(body, exchange=exchange, declare=[queue])
+            first, second = queue.get(), queue.get()
+            assert (first.payload, second.payload, queue.get()) == ("acked", "unacked", None)
+            first.ack()
+            # Forwarding a message with its properties is a new publish.
+            connection.Producer().publish("again", exchange=exchange, **first.properties)
+            queue.exchange.delete()
+            assert not project.client.keys.scan(f"celery/bindings/{project.name}/")
+        until(lambda: project.queue.stats().ready == 2)
+
+
 def test_a_fork_can_publish(cluster: Cluster, name: str) -> None:
     program = """
 import celery, conclave.celery, os, sys
@@ -259,45 +275,3 @@ app.send_task("add", queue=sys.argv[1])
     run(cluster, program, name)
     with cluster.connect() as client:
         assert client.queue(name).stats().ready == 3
-
-
-def test_results_expire_and_share_leases(cluster: Cluster, tmp_path: Path) -> None:
-    with Project(cluster.endpoints, tmp_path) as project:
-        backend, keys = project.app.backend, project.client.keys
-        for number in range(20):
-            backend.mark_as_done(f"{project.name}-{number}", number)
-        leases = {it.lease for it in keys.scan(f"celery/results/task/{project.name}")}
-        assert 0 not in leases and len(leases) < 5
-
-        backend.mark_as_failure(f"{project.name}-7", ValueError())
-        assert project.app.AsyncResult(f"{project.name}-7").get(WAIT) == 7
-        backend.mark_as_failure(f"{project.name}-late", ValueError())
-        backend.mark_as_retry(f"{project.name}-late", ValueError())
-        assert project.app.AsyncResult(f"{project.name}-late").failed()
-        project.app.AsyncResult(f"{project.name}-7").forget()
-        with pytest.raises(ResultTimeout):
-            project.app.AsyncResult(f"{project.name}-7").get(0.1)
-
-        # What a new leader leaves of a lease that was nearly over.
-        overdue = f"celery/results/leases/{int(time.time()) - 3600:011}"
-        keys.put(overdue, "", ttl=86_400)
-        backend.expires = 1
-        backend.mark_as_done(project.name, 1)
-        assert not keys.get(overdue)
-        until(lambda: not keys.get(f"celery/results/task/{project.name}"))
-
-
-def test_a_chord_counts_each_task_once(cluster: Cluster, tmp_path: Path) -> None:
-    with Project(cluster.endpoints, tmp_path, task_acks_late=True) as project:
-        header = [project.task("note", it) for it in range(3)]
-        result = chord(header, project.task("note")).delay()
-        jobs = project.queue.take(3)
-        for job in (jobs[0], jobs[0], jobs[1], jobs[2], jobs[2], jobs[0]):
-            project.queue.put(job.body)
-        for job in jobs:
-            job.complete()
-        project.worker()
-        assert result.get(WAIT) == [0, 1, 2]
-        until(project.is_drained)
-        assert project.labels() == [0, 0, 1, 2, 2, 0, [0, 1, 2]]
-        assert "Chord" not in project.log()

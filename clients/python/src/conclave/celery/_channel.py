@@ -5,12 +5,11 @@ from typing import Any
 from uuid import uuid4
 
 from amqp.protocol import queue_declare_ok_t
-from kombu.utils import json
 
 from .._deadlines import deadline
 from .._wire import Json
 from ._consuming import ConsumingChannel
-from ._exchanges import Binding, job_options
+from ._exchanges import PUBLISH_ID, Binding
 
 TRANSIENT = 1
 
@@ -27,16 +26,22 @@ class Channel(ConsumingChannel):
 
     def basic_publish(self, message: Json, exchange: str, routing_key: str, **options: Any) -> None:
         self._inplace_augment_message(message, exchange, routing_key)
-        is_transient = message["properties"].get("delivery_mode") == TRANSIENT
+        # kombu passes the same properties to each retry of a publish, and to no other publish.
+        message["properties"].setdefault(PUBLISH_ID, uuid4().hex)
+        may_drop = message["properties"].get("delivery_mode") == TRANSIENT
         with deadline(options["timeout"]) if options.get("timeout") else nullcontext():
             if not exchange:
-                queue = self._client.queue(routing_key)
-                self._engine.block(queue.put(json.dumps(message), **job_options(message)))
-            elif is_transient and "task" not in message["headers"]:
+                body, settings = self._exchanges.job(message)
+                self._engine.block(self._client.queue(routing_key).put(body, **settings))
+            elif may_drop and "task" not in message["headers"]:
                 # A worker's loop must not wait for its events and replies.
                 self._engine.post(self._exchanges.publish_soon, exchange, message)
             else:
                 self._engine.block(self._exchanges.publish(exchange, message))
+
+    def exchange_delete(self, exchange: str, *_: Any, **__: Any) -> None:
+        self._engine.block(self._exchanges.delete(exchange))
+        self.state.exchanges.pop(exchange, None)
 
     def prepare_queue_arguments(self, arguments: Json, **options: Any) -> Json:
         return arguments | ({"x-expires": options["expires"]} if options.get("expires") else {})
@@ -95,10 +100,10 @@ class Channel(ConsumingChannel):
         return self._engine.block(self._client.queue(queue).stats()).ready
 
     def _purge(self, queue: str) -> int:
-        deleted, body = 0, {"queue": queue}
+        # The purge's own count includes the kept keys of finished jobs.
+        stats, body = self._engine.block(self._client.queue(queue).stats()), {"queue": queue}
         while True:
             step = self._engine.block(self._engine.transport.call("/v1/queue/purge", body))
-            deleted += int(step["deleted"])
             if step["after"] == step["up_to"]:
-                return deleted
+                return stats.ready + stats.delayed + stats.blocked + stats.retrying + stats.dead
             body |= {"after": step["after"], "up_to": step["up_to"]}

@@ -56,6 +56,15 @@ class ConsumingChannel(virtual.Channel):
             self._callbacks.pop(queue, None)
             self._refeed(queue)
 
+    def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
+        if queue in self._listeners:
+            raise NotImplementedError("an exclusive or broadcast queue needs a consumer")
+        self._claims_jobs = True
+        while jobs := self._engine.block(self._prefetch.take_now(queue)):
+            if message := self._message(jobs[0], no_ack):
+                return message
+        return None
+
     def basic_ack(self, delivery_tag: str, multiple: bool = False) -> None:
         if multiple:
             raise NotImplementedError("acknowledge each message by itself")
@@ -130,9 +139,12 @@ class ConsumingChannel(virtual.Channel):
         if job.cancelled or job.queue not in self._callbacks:
             self._engine.post(self._prefetch.release, job)
             return
-        if not self._prefetch.is_limited:
-            self._engine.post(self._prefetch.seen, job)
         callback, no_ack = self._callbacks[job.queue]
+        if message := self._message(job, no_ack):
+            callback(message)
+
+    def _message(self, job: aio.Job, no_ack: bool) -> Any:
+        """None for a job that is no message, which becomes dead."""
         try:
             raw = json.loads(job.body)
             # A message that was routed to several queues has one tag in all of them.
@@ -142,8 +154,8 @@ class ConsumingChannel(virtual.Channel):
         except Exception as error:
             log.error("%r is not a kombu message: %r", job, error)
             self._engine.post(self._prefetch.fail, job, f"not a kombu message: {error!r}", True)
-            return
+            return None
         self._unacked[tag] = job
         if no_ack:
             self.basic_ack(tag)
-        callback(message)
+        return message

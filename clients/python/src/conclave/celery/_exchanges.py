@@ -1,7 +1,8 @@
 """Routes messages to queues and listeners, by bindings that are stored as keys.
 
 A listener is a queue that ends with its consumer, as those of remote control and events do. It is
-a watch on its exchange's key instead of a job queue, so it leaves nothing behind.
+a watch on its exchange's key instead of a job queue. That key keeps the latest messages until the
+exchange is deleted.
 """
 
 import asyncio
@@ -24,6 +25,9 @@ from .._wire import Json, encode, revision_of
 from ..errors import Error
 
 BINDINGS, BROADCASTS = "celery/bindings/", "celery/broadcasts/"
+PUBLISH_ID = "conclave_publish_id"
+# kombu publishes again when the session is lost, and this much is left for it to reconnect.
+REPUBLISH_GRACE = 30
 
 
 class Binding(NamedTuple):
@@ -48,22 +52,6 @@ class Binding(NamedTuple):
         return bool(re.fullmatch("".join(words), f".{key}"))
 
 
-def job_options(message: Json) -> JobOptions:
-    headers = message["headers"]
-    options = JobOptions(
-        priority=int(message["properties"].get("priority") or 0),
-        headers={name: str(headers[name]) for name in ("task", "id") if name in headers},
-    )
-    # The worker rejects an invalid time.
-    with suppress(TypeError, ValueError):
-        eta = datetime.fromisoformat(headers.get("eta"))
-        # For the worker, a naive time is UTC whatever the application's zone.
-        due = eta if eta.tzinfo else eta.replace(tzinfo=UTC)
-        if due.timestamp() > 0:
-            options["due"] = due
-    return options
-
-
 class Exchanges(Remote):
     """Its coroutines run on the engine's loop."""
 
@@ -71,6 +59,25 @@ class Exchanges(Remote):
         super().__init__(client._link)
         self._client = client
         self._batches = Batches(self._route)
+
+    def job(self, message: Json) -> tuple[str, JobOptions]:
+        """The body and the options of a message's job."""
+        headers, properties = message["headers"], dict(message["properties"])
+        options = JobOptions(
+            priority=int(properties.get("priority") or 0),
+            headers={name: str(headers[name]) for name in ("task", "id") if name in headers},
+            # Not in the body, since a consumer may forward the message with its properties.
+            key=properties.pop(PUBLISH_ID),
+            keep_key=self._engine.settings.ttl + REPUBLISH_GRACE,
+        )
+        # The worker rejects an invalid time.
+        with suppress(TypeError, ValueError):
+            eta = datetime.fromisoformat(headers.get("eta"))
+            # For the worker, a naive time is UTC whatever the application's zone.
+            due = eta if eta.tzinfo else eta.replace(tzinfo=UTC)
+            if due.timestamp() > 0:
+                options["due"] = due
+        return json.dumps(message | {"properties": properties}), options
 
     async def bind(self, binding: Binding) -> int:
         """Stores a binding. A listener's ends with the session, and this returns its revision."""
@@ -89,6 +96,10 @@ class Exchanges(Remote):
         for binding in await self._bindings(BINDINGS):
             if binding.queue == queue:
                 await self.unbind(binding)
+
+    async def delete(self, exchange: str) -> None:
+        for keys in key_range(_prefix(exchange), True), key_range(BROADCASTS + exchange, False):
+            await self._engine.transport.call("/v3/kv/deleterange", keys)
 
     def unbind_soon(self, binding: Binding) -> None:
         self._engine.cleanups.spawn(self.unbind(binding))
@@ -143,20 +154,26 @@ class Exchanges(Remote):
 
     async def _route(self, messages: list[Json]) -> Json:
         exchange = messages[0]["properties"]["delivery_info"]["exchange"]
-        bindings = await self._bindings(f"{BINDINGS}{quote(exchange, safe='')}/")
-        jobs, broadcasts = list[NewJob](), list[Json]()
+        bindings = await self._bindings(_prefix(exchange))
+        jobs, broadcasts = list[NewJob](), list[str]()
         for message in messages:
             matches = [it for it in bindings if it.matches(message)]
             for queue in {it.queue for it in matches if not it.listener}:
-                jobs.append(NewJob(queue, json.dumps(message), **job_options(message)))
+                body, options = self.job(message)
+                jobs.append(NewJob(queue, body, **options))
             # Otherwise the heartbeats of idle workers would fill the history.
             if any(it.listener for it in matches):
-                broadcasts.append(message)
+                broadcasts.append(self.job(message)[0])
             if not matches and (task := message["headers"].get("task")):
                 log.warning("dropped the task %r: no queue of %r matches", task, exchange)
         if jobs:
             await self._client.put_jobs(jobs)
         if broadcasts:
-            put = {"key": encode(BROADCASTS + exchange), "value": encode(json.dumps(broadcasts))}
+            value = f"[{','.join(broadcasts)}]"
+            put = {"key": encode(BROADCASTS + exchange), "value": encode(value)}
             await self._engine.transport.call("/v3/kv/put", put)
         return {}
+
+
+def _prefix(exchange: str) -> str:
+    return f"{BINDINGS}{quote(exchange, safe='')}/"

@@ -13,8 +13,9 @@ from .._tasks import RETRY_PAUSE, log
 from .._wire import Json
 from ..errors import ClaimLost, Error, SessionLost
 
-# The most jobs per call, and the most that an unlimited consumer has not seen yet.
 TAKE_MAX = 128
+# For a consumer without a limit. A session can hold 16,384 jobs.
+HELD_MAX = 10_000
 
 
 class Prefetch(Remote):
@@ -23,22 +24,17 @@ class Prefetch(Remote):
     def __init__(self, client: aio.Client) -> None:
         super().__init__(client._link)
         self._client = client
-        self._limit = 0
+        self._limit = HELD_MAX
         self._held: set[aio.Job] = set()
-        self._unseen: set[aio.Job] = set()
         self._has_room = asyncio.Event()
         self._acks = Batches(self._send_acks)
-
-    @property
-    def is_limited(self) -> bool:
-        return self._limit > 0
 
     async def run(self, queues: list[str], emit: Callable[[list[aio.Job]], None]) -> None:
         """Emits jobs until it is cancelled, the session is lost or the cluster refuses."""
         takes = Takes(map(self._client.queue, queues))
         try:
             while True:
-                while (room := self._room()) <= 0:
+                while (room := self._limit - len(self._held)) <= 0:
                     self._has_room.clear()
                     await self._has_room.wait()
                 try:
@@ -50,18 +46,18 @@ class Prefetch(Remote):
                     await sleep(RETRY_PAUSE)
                     continue
                 self._held.update(jobs)
-                self._unseen.update(jobs)
                 emit(jobs)
         finally:
             takes.close()
 
-    def limit(self, count: int) -> None:
-        """Zero means no limit."""
-        self._limit = count
-        self._has_room.set()
+    async def take_now(self, queue: str) -> list[aio.Job]:
+        """One job if any is ready, regardless of the limit."""
+        jobs = await self._client.queue(queue).take(wait=0)
+        self._held.update(jobs)
+        return jobs
 
-    def seen(self, job: aio.Job) -> None:
-        self._unseen.discard(job)
+    def limit(self, count: int) -> None:
+        self._limit = count or HELD_MAX
         self._has_room.set()
 
     def ack(self, job: aio.Job) -> None:
@@ -84,12 +80,9 @@ class Prefetch(Remote):
         for job in list(self._held):
             self.release(job)
 
-    def _room(self) -> int:
-        return self._limit - len(self._held) if self._limit else TAKE_MAX - len(self._unseen)
-
     def _free(self, job: aio.Job) -> None:
         self._held.discard(job)
-        self.seen(job)
+        self._has_room.set()
 
     async def _send_acks(self, claims: list[Json]) -> Json:
         # Without the session: after an outage, the cluster keeps the claims of a session that the

@@ -6,7 +6,6 @@ from importlib.metadata import version
 from typing import Any
 
 from celery.exceptions import ImproperlyConfigured
-from celery.worker.consumer import Gossip
 from kombu.transport import virtual
 
 from .. import aio
@@ -20,7 +19,7 @@ from ._urls import Address
 class Transport(virtual.Transport):
     """Stores each message as a job, which a worker holds for as long as its session lives.
 
-    `broker_transport_options` takes the options of `conclave.connect`, and `gossip`.
+    `broker_transport_options` takes the options of `conclave.connect`, except secrets.
     """
 
     Channel = Channel
@@ -37,13 +36,16 @@ class Transport(virtual.Transport):
         self._hub: Any = None
         if client.ssl:
             raise ImproperlyConfigured("use conclaves:// or the option cacert, not broker_use_ssl")
+        if client.transport_options.keys() & {"password", "token"}:
+            raise ImproperlyConfigured(
+                "`inspect stats` shows broker_transport_options: put a password in the URL, "
+                "and a token in token_file or CONCLAVE_AUTH_JWT_TOKEN"
+            )
         self.address = address = Address.parse(client.alt or [client.hostname])
         address.user = client.userid = address.user or client.userid or ""
         address.password = client.password = address.password or client.password or ""
         # Our client fails over by itself, and `inspect stats` would show a password in the URL.
         client.hostname, client.alt, client.cycle = address.url(), [], None
-        if client.transport_options.get("gossip"):
-            Gossip.compatible_transports.add(self.driver_type)
 
     @cached_property
     def inbox(self) -> Inbox:
