@@ -138,6 +138,9 @@ def test_chord_data_outlives_results_until_the_end(cluster: Cluster, tmp_path: P
 def test_a_chord_leaves_nothing_permanent(cluster: Cluster, tmp_path: Path) -> None:
     with Project(cluster.endpoints, tmp_path, result_expires=None) as project:
         result, requests = start_chord(project)
+        # As for a group at the end of a chain in the header, whose ID may be the chord's.
+        for group_id in (requests[0].group, f"{requests[0].group}-inner"):
+            project.app.backend.set_chord_size(group_id, 1)
         for request in requests * 2:
             finish(project, request)
         [marker] = chord_keys(project, requests[0])

@@ -110,10 +110,7 @@ class Backend(KeyValueStoreBackend):
 
     def _apply_chord_incr(self, header_result_args: Any, body: Any, **_: Any) -> None:
         header = self.app.GroupResult(*header_result_args)
-        Chord(self, header.id).start(self.encode({"result": header.as_tuple()}))
-
-    def set_chord_size(self, group_id: str, chord_size: int) -> None:
-        Chord(self, group_id).set_size(chord_size)
+        Chord(self, header.id).start(header)
 
     def on_chord_part_return(self, request: Any, state: str, result: Any, **options: Any) -> None:
         if request.group and request.id:

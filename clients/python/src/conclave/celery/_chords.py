@@ -6,8 +6,10 @@ from functools import partial
 from typing import Any
 from uuid import uuid4
 
+from celery.result import GroupResult
+
 from .._keys import has_revision, key_range
-from .._wire import Data, Json, decode, encode
+from .._wire import Json, decode, encode
 from ._txns import OPERATIONS_MAX, delete, exists, found, get, put
 
 # How long a run that dies while it sends the body delays the next one.
@@ -29,15 +31,15 @@ class Chord:
         self._parts = self._prefix + b"task/"
         self._reads = [get(self._group, keys_only=True), get(self._count), get(self._size)]
 
-    def start(self, group: Data) -> None:
+    def start(self, header: GroupResult) -> None:
+        group, size = self._backend.encode({"result": header.as_tuple()}), str(_size(header))
+
         def save(lease: int) -> Json:
+            writes = [put(self._group, group, lease), put(self._size, size, lease)]
             # A frozen chord has the same ID each time that it is sent.
-            return {"success": [put(self._group, group, lease), delete(self._end)]}
+            return {"success": [*writes, delete(self._end)]}
 
         self._backend._write(self._ttl, save)
-
-    def set_size(self, size: int) -> None:
-        self._backend._write(self._ttl, lambda it: {"success": [put(self._size, str(size), it)]})
 
     def finish_task(self, task_id: str, send_body: Callable[[], object]) -> None:
         """Counts a task once. If the chord is complete or expired, calls `send_body` once."""
@@ -83,6 +85,11 @@ class Chord:
             keys, step = list(map(self._backend.get_key_for_task, ids)), OPERATIONS_MAX // 2
             for start in range(0, len(keys), step):
                 self._write(self._backend.expires, partial(_move, keys[start : start + step]))
+
+
+def _size(result: Any) -> int:
+    """Not from `set_chord_size`, which Celery also calls for the groups inside a header."""
+    return sum(map(_size, result.results)) if isinstance(result, GroupResult) else 1
 
 
 def _progress(response: Json) -> tuple[bool, bool]:
