@@ -194,3 +194,20 @@ def test_no_task_is_lost_or_repeated_while_workers_and_the_leader_die(tmp_path: 
         assert all(set(pids[:-1]) <= killed for pids in runs.values())
         repeated = sum(len(pids) > 1 for pids in runs.values())
         (tmp_path / "log").write_text(f"{TASKS} tasks, {repeated} repeated after a kill")
+
+
+def test_a_result_waits_for_space(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    with (
+        Cluster() as cluster,
+        Project(cluster.endpoints, tmp_path) as project,
+        ThreadPoolExecutor() as threads,
+    ):
+        endpoint = cluster.endpoints[0]
+        member = post(endpoint, "/v3/maintenance/status")["leader"]
+        alarm = {"memberID": member, "alarm": "NOSPACE"}
+        post(endpoint, "/v3/maintenance/alarm", action="ACTIVATE", **alarm)
+        storing = threads.submit(lambda: project.app.backend.mark_as_done("id", 8))
+        until(lambda: storing.done() or "out of space" in caplog.text)
+        post(endpoint, "/v3/maintenance/alarm", action="DEACTIVATE", **alarm)
+        storing.result(WAIT)
+        assert project.app.AsyncResult("id").get(WAIT) == 8

@@ -103,7 +103,7 @@ class Channel(ConsumingChannel):
         # The purge's own count includes the kept keys of finished jobs.
         stats, body = self._engine.block(self._client.queue(queue).stats()), {"queue": queue}
         while True:
-            step = self._engine.block(self._engine.transport.call("/v1/queue/purge", body))
+            step = self._engine.block(self._engine.call("/v1/queue/purge", body))
             if step["after"] == step["up_to"]:
                 return stats.ready + stats.delayed + stats.blocked + stats.retrying + stats.dead
             body |= {"after": step["after"], "up_to": step["up_to"]}

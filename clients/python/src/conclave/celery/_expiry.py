@@ -6,9 +6,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from weakref import WeakKeyDictionary
 
-from .._clock import now
+from .._clock import now, sleep
 from .._engine import Engine
 from .._keys import read
+from .._tasks import RETRY_PAUSE, log
 from .._wire import Json, encode
 from ..errors import Error
 
@@ -22,7 +23,26 @@ _offsets: WeakKeyDictionary[Engine, float] = WeakKeyDictionary()
 async def write(
     engine: Engine, prefix: str, ttl: float | None, txn: Callable[[int], Json], patience: float
 ) -> Json:
-    """Runs an idempotent transaction, given a lease that lasts for at least `ttl` seconds."""
+    """Runs an idempotent transaction, given a lease that lasts for at least `ttl` seconds.
+
+    It waits for `patience` seconds if the cluster is unavailable or out of space.
+    """
+    end, is_logged = now() + patience, False
+    while True:
+        try:
+            return await _write(engine, prefix, ttl, txn, patience)
+        except Error as error:
+            if "database space exceeded" not in str(error) or now() >= end:
+                raise
+        if not is_logged:
+            log.warning("the cluster is out of space; waiting to store a result")
+            is_logged = True
+        await sleep(RETRY_PAUSE)
+
+
+async def _write(
+    engine: Engine, prefix: str, ttl: float | None, txn: Callable[[int], Json], patience: float
+) -> Json:
     call = engine.transport.call
     if not ttl:
         return await call("/v3/kv/txn", txn(0), patience=patience)
