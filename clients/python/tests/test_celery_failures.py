@@ -24,7 +24,8 @@ def failed_attempts(cluster: Cluster, queue: str) -> int:
     return int(listed["totals"]["failed"])
 
 
-def labels_of_long_tasks(cluster: Cluster, directory: Path) -> list[str]:
+def labels_of_long_tasks(cluster: Cluster, directory: Path) -> list[str] | None:
+    """None if a worker was starved, and so rightly lost so short a session."""
     directory.mkdir()
     with Project(cluster.endpoints, directory, worker_prefetch_multiplier=1, **LATE) as project:
         project.worker("solo", "-c1")
@@ -35,14 +36,13 @@ def labels_of_long_tasks(cluster: Cluster, directory: Path) -> list[str]:
         for result in results:
             result.get(2 * WAIT)
         until(project.is_drained)
-        return sorted(project.labels())
+        return None if "Connection to broker lost" in project.log() else sorted(project.labels())
 
 
 @pytest.mark.timeout(400)
 def test_a_long_task_and_a_long_countdown_run_once(cluster: Cluster, tmp_path: Path) -> None:
-    # A starved worker rightly loses so short a session. A defect would repeat tasks in every try.
     tries = (labels_of_long_tasks(cluster, tmp_path / str(it)) for it in range(4))
-    assert ["delayed", "first", "second"] in tries
+    assert next(filter(None, tries), None) == ["delayed", "first", "second"]
 
 
 @pytest.mark.parametrize("routed", [False, True])
@@ -196,18 +196,19 @@ def test_no_task_is_lost_or_repeated_while_workers_and_the_leader_die(tmp_path: 
         (tmp_path / "log").write_text(f"{TASKS} tasks, {repeated} repeated after a kill")
 
 
-def test_a_result_waits_for_space(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    with (
-        Cluster() as cluster,
-        Project(cluster.endpoints, tmp_path) as project,
-        ThreadPoolExecutor() as threads,
-    ):
+def test_a_task_waits_for_space_but_its_worker_does_not(tmp_path: Path) -> None:
+    with Cluster() as cluster, Project(cluster.endpoints, tmp_path) as project:
         endpoint = cluster.endpoints[0]
         member = post(endpoint, "/v3/maintenance/status")["leader"]
         alarm = {"memberID": member, "alarm": "NOSPACE"}
+        worker = project.worker("prefork")
+        project.queue.configure(paused=True)
+        project.task("add", 1, 1).apply_async(expires=0.001)
+        result = project.task("add", 4, 4).delay()
         post(endpoint, "/v3/maintenance/alarm", action="ACTIVATE", **alarm)
-        storing = threads.submit(lambda: project.app.backend.mark_as_done("id", 8))
-        until(lambda: storing.done() or "out of space" in caplog.text)
+        project.queue.configure(paused=False)
+        until(lambda: "out of space" in project.log())
         post(endpoint, "/v3/maintenance/alarm", action="DEACTIVATE", **alarm)
-        storing.result(WAIT)
-        assert project.app.AsyncResult("id").get(WAIT) == 8
+        assert result.get(WAIT) == 8
+        assert "failed to store the state REVOKED" in project.log()
+        stop(worker)

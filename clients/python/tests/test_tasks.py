@@ -416,7 +416,8 @@ def test_an_app_with_a_lock_follows_the_fixture(
     request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, client: Client, name: str
 ) -> None:
     monkeypatch.setenv("CONCLAVE_ENDPOINTS", "127.0.0.1:1")
-    app = App()
+    app, with_endpoints = App(), request.getfixturevalue("app")
+    session = with_endpoints.client.session()
 
     @app.task(queue=name)
     @app.client.lock(name)
@@ -426,6 +427,7 @@ def test_an_app_with_a_lock_follows_the_fixture(
         return True
 
     request.getfixturevalue("conclave_environment")
+    assert session.lost is None
     for _ in range(2):
         result = is_exclusive.enqueue()
         app.work(drain=True)

@@ -15,11 +15,14 @@ from conclave import Client, JobFailed, connect
 from conclave.testing import Cluster
 
 APP = """
-import atexit, concurrent.futures, multiprocessing, os, pathlib, time
+import atexit, concurrent.futures, multiprocessing, os, pathlib, sys, time
 import conclave.tasks
 
 app = conclave.tasks.App(ttl=float(os.environ.get("TTL", 30)), timeout=2)
 assert not os.path.exists("broken")
+runs_tasks = "--processes" not in sys.argv or "CONCLAVE_WORKER_PARENT" in os.environ
+if "STUCK" in os.environ and runs_tasks:
+    atexit.register(time.sleep, 600)
 atexit.register(pathlib.Path("exited").touch)
 task = app.task(queue=os.environ["QUEUE"])
 
@@ -116,7 +119,7 @@ def test_a_second_signal_or_the_timeout_abandons_them(
     start: Start, client: Client, name: str, tmp_path: Path, flags: list[str]
 ) -> None:
     hold(client, name, "a")
-    worker = start("shop:app", *flags, TTL="600")
+    worker = start("shop:app", *flags, TTL="600", STUCK="1")
     holders(tmp_path, 1)
     worker.send_signal(signal.SIGINT)
     if "--stop-timeout" not in flags:

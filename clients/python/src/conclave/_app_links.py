@@ -4,38 +4,22 @@ from weakref import WeakSet
 
 from ._blocking import Client
 from ._client import Client as AsyncClient
-from ._engine import Engine, Link
-from ._settings import Endpoints, Options, Settings, resolve
-from ._threads import NativeThread
+from ._engine import Link
+from ._settings import Endpoints, Options, resolve
 
-_links: WeakSet["_AppLink"] = WeakSet()
-
-
-class _AppLink(Link):
-    """Reads the environment whenever it connects, and connects again after it was closed."""
-
-    def __init__(self, endpoints: Endpoints, options: Options) -> None:
-        self._endpoints, self._options = endpoints, options
-        self._is_closed = False
-        self._engine: Engine | None = None
-        _links.add(self)
-
-    def close(self) -> NativeThread | None:
-        engine, self._engine = self._own(), None
-        if engine:
-            engine.close()
-        return engine.thread if engine else None
-
-    def _current_settings(self) -> Settings:
-        return resolve(self._endpoints, self._options)
+_without_endpoints: WeakSet[Link] = WeakSet()
 
 
 def app_client(endpoints: Endpoints, options: Options) -> Client:
-    return Client(AsyncClient(_AppLink(endpoints, options)))
+    """Reads the environment whenever it connects, and connects again after it was closed."""
+    link = Link(lambda: resolve(endpoints, options))
+    if endpoints is None:
+        _without_endpoints.add(link)
+    return Client(AsyncClient(link))
 
 
-def disconnect_all() -> None:
-    """Makes every application read the environment again at its next use."""
-    for thread in [link.close() for link in list(_links)]:
+def reread_environment() -> None:
+    """Closes the clients whose endpoints come from the environment, which ends their workers."""
+    for thread in [link.close() for link in list(_without_endpoints)]:
         if thread:
             thread.join()

@@ -4,6 +4,7 @@ import asyncio
 import atexit
 import logging
 import math
+import multiprocessing
 import os
 import signal
 import sys
@@ -24,6 +25,7 @@ from .errors import Error, InvalidArgument, Unavailable
 FAILED, USAGE, UNAVAILABLE = 1, 64, 69
 # Of a child process whose error a restart would repeat. Its parent exits with FAILED.
 _REJECTED = 78
+_EXIT_HANDLERS_TIMEOUT = 3.0
 
 STOPPING = (
     "SIGTERM or Ctrl-C lets running tasks finish; a second one, or SIGQUIT, abandons them, and "
@@ -133,7 +135,11 @@ async def _exit_now(workload: Workload, worker: Worker, code: int) -> None:
         log.warning("exiting without waiting for the cancelled tasks")
         # The application's handlers first, so that the process ends right after the jobs are free.
         atexit.unregister(close_all)
-        atexit._run_exitfuncs()
+        for child in multiprocessing.active_children():
+            child.kill()
+        handlers = threading.Thread(target=atexit._run_exitfuncs, daemon=True)
+        handlers.start()
+        handlers.join(_EXIT_HANDLERS_TIMEOUT)
         await workload.client._engine.hand_over(worker.give_back_overdue())
         if thread := workload.client._link.close():
             # Not in the loop's pool, which tasks may have filled.

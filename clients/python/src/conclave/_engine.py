@@ -92,9 +92,9 @@ class Engine:
         session.has_ephemerals |= for_ephemeral
         return session
 
-    async def call(self, path: str, body: Json) -> Json:
+    async def call(self, path: str, body: Json, patience: float | None = None) -> Json:
         """A call for `block`: other threads cannot use `transport`, which may not exist yet."""
-        return await self.transport.call(path, body)
+        return await self.transport.call(path, body, patience=patience)
 
     def claims(self, session: Session, queue: str) -> Claims:
         if (claims := self._claims.get((session, queue))) is None:
@@ -314,7 +314,8 @@ class _Call(Generic[T]):
 class Link:
     """Gives each process its own engine for a client, at first use."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings | Callable[[], Settings]) -> None:
+        """A function is called whenever an engine starts, which it then also does after `close`."""
         self._settings, self._is_closed = settings, False
         self._engine: Engine | None = None
 
@@ -324,8 +325,10 @@ class Link:
     def close(self) -> NativeThread | None:
         """Starts closing this process's engine, and returns its thread."""
         with _this_process().starting:
-            self._is_closed = True
-        if engine := self._own():
+            engine, self._is_closed = self._own(), not callable(self._settings)
+            if not self._is_closed:
+                self._engine = None
+        if engine:
             engine.close()
         return engine.thread if engine else None
 
@@ -335,9 +338,6 @@ class Link:
             engine.retire()
             message = f"unclosed Conclave client for {', '.join(engine.settings.urls)}"
             warnings.warn(message, ResourceWarning, stacklevel=2, source=self)
-
-    def _current_settings(self) -> Settings:
-        return self._settings
 
     def _own(self) -> Engine | None:
         engine = self._engine
@@ -349,7 +349,8 @@ class Link:
             if self._is_closed:
                 raise _closed()
             if (engine := self._own()) is None:
-                engine = self._engine = Engine(self._current_settings())
+                settings = self._settings() if callable(self._settings) else self._settings
+                engine = self._engine = Engine(settings)
                 process.engines.add(engine)
                 try:
                     engine.thread.start()

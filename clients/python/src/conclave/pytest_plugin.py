@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 from . import Client
-from ._app_links import disconnect_all
+from ._app_links import reread_environment
 from .testing import Cluster
 
 
@@ -43,6 +43,6 @@ def conclave_environment(
             monkeypatch.delenv(name)
     for name, value in conclave_cluster.environment.items():
         monkeypatch.setenv(name, value)
-    disconnect_all()
+    reread_environment()
     yield dict(conclave_cluster.environment)
-    disconnect_all()
+    reread_environment()

@@ -2,11 +2,14 @@
 
 import math
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
 from celery import states
+from celery._state import get_current_worker_task
 from celery.backends.base import KeyValueStoreBackend
 from celery.exceptions import TimeoutError as ResultTimeout
 from kombu.utils.encoding import bytes_to_str
@@ -16,6 +19,7 @@ from .._blocking import Stream
 from .._clock import now
 from .._engine import Engine
 from .._keys import Event, follow, has_revision
+from .._tasks import log
 from .._wire import Data, Json, decode, encode, is_transient, revision_of
 from ..errors import Error, Unavailable, WaitTimeout
 from . import _expiry
@@ -27,6 +31,8 @@ PREFIX = "celery/results/"
 CHORD_TTL = 7 * 86_400
 # A worker has no better use for its time in an outage than to keep a result from being lost.
 STORE_PATIENCE = 600.0
+# The least patience of all calls, also those that Celery makes while it ends a chord.
+_patience = ContextVar("conclave.celery.patience", default=0.0)
 
 
 class Backend(KeyValueStoreBackend):
@@ -117,7 +123,12 @@ class Backend(KeyValueStoreBackend):
             # For Celery's own count this is one of one. Without the group, it fails the body.
             last = SimpleNamespace(group=request.group, chord={**request.chord, "chord_size": 1})
             send_body = partial(super().on_chord_part_return, last, state, result, **options)
-            Chord(self, request.group).finish_task(request.id, send_body)
+            token = _patience.set(STORE_PATIENCE)
+            try:
+                with _surviving_the_quota(f"the end of task {request.id} in its chord"):
+                    Chord(self, request.group).finish_task(request.id, send_body)
+            finally:
+                _patience.reset(token)
 
     def incr(self, key: bytes) -> int:
         return 1
@@ -136,11 +147,13 @@ class Backend(KeyValueStoreBackend):
             expected, write = has_revision(key, revision), put(key, value, lease)
             return {"compare": [expected], "success": [write], "failure": [get(key)]}
 
-        while not (response := self._store(ttl, store)).get("succeeded"):
-            [current] = found(response)
-            if current and self.decode(decode(current["value"]))["status"] in final:
-                break
-            revision = int(current["mod_revision"]) if current else 0
+        is_final = state in states.READY_STATES
+        with _surviving_the_quota(f"the state {state} of task {task_id}"):
+            while not (response := self._store(ttl, store, is_final)).get("succeeded"):
+                [current] = found(response)
+                if current and self.decode(decode(current["value"]))["status"] in final:
+                    break
+                revision = int(current["mod_revision"]) if current else 0
         return result
 
     def _changes(
@@ -184,24 +197,35 @@ class Backend(KeyValueStoreBackend):
     ) -> tuple[list[bytes | None], int]:
         """The values, and a revision that none of them is older than."""
         engine, responses = self._client._engine, list[Json]()
+        patience = max(patience or 0, _patience.get()) or None
         for start in range(0, len(keys), OPERATIONS_MAX):
             txn = {"success": list(map(get, keys[start : start + OPERATIONS_MAX]))}
-            responses.append(engine.block(_call(engine, txn, patience)))
+            responses.append(engine.block(engine.call("/v3/kv/txn", txn, patience)))
         stored = (it for response in responses for it in found(response))
         values = [decode(it["value"]) if it else None for it in stored]
         return values, min(map(revision_of, responses), default=0)
 
-    def _store(self, ttl: float | None, txn: Callable[[int], Json]) -> Json:
+    def _store(self, ttl: float | None, txn: Callable[[int], Json], is_final: bool = True) -> Json:
         """A worker's write."""
-        return self._write(ttl, txn, STORE_PATIENCE)
+        # Outside a task this is the worker's main loop, which must not stall while it can consume.
+        waits_for_space = is_final and get_current_worker_task() is not None
+        engine, space = self._client._engine, STORE_PATIENCE if waits_for_space else 0
+        return engine.block(_expiry.write(engine, self._prefix, ttl, txn, STORE_PATIENCE, space))
 
-    def _write(self, ttl: float | None, txn: Callable[[int], Json], patience: float = 0) -> Json:
+    def _write(self, ttl: float | None, txn: Callable[[int], Json]) -> Json:
         engine = self._client._engine
-        return engine.block(_expiry.write(engine, self._prefix, ttl, txn, patience))
+        return engine.block(_expiry.write(engine, self._prefix, ttl, txn, _patience.get(), 0))
 
 
-async def _call(engine: Engine, txn: Json, patience: float | None) -> Json:
-    return await engine.transport.call("/v3/kv/txn", txn, patience=patience)
+@contextmanager
+def _surviving_the_quota(subject: str) -> Iterator[None]:
+    """An exception in its main loop would end the worker, which may be what frees space."""
+    try:
+        yield
+    except Error as error:
+        if not _expiry.is_out_of_space(error):
+            raise
+        log.error("failed to store %s: %s", subject, error)
 
 
 async def _watch(engine: Engine, keys: list[bytes], after: int) -> aio.Stream[Event]:

@@ -23,7 +23,7 @@ class Chord:
 
     def __init__(self, backend: Any, group_id: str) -> None:
         self._backend, self._ttl = backend, backend.chord_ttl
-        self._write: Callable[[float | None, Callable[[int], Json]], Json] = backend._store
+        self._store: Callable[[float | None, Callable[[int], Json]], Json] = backend._store
         self._group = backend.get_key_for_group(group_id)
         self._prefix: bytes = backend.get_key_for_chord(group_id, "/")
         self._end = backend.get_key_for_chord(group_id, ".end")
@@ -50,7 +50,7 @@ class Chord:
             is_new = [has_revision(part, 0), exists(self._group)]
             return {"compare": is_new, "success": writes + self._reads, "failure": self._reads}
 
-        is_saved, is_complete = _progress(self._write(self._ttl, count))
+        is_saved, is_complete = _progress(self._store(self._ttl, count))
         if (is_complete or not is_saved) and (claimed := self._claim()):
             is_saved, is_complete = _progress(claimed)
             # Celery deletes the group after it has sent the body, and that run may have died then.
@@ -68,7 +68,7 @@ class Chord:
             return {"compare": [is_free], "success": writes + reads, "failure": reads}
 
         while True:
-            response = self._write(CLAIM_TTL, claim)
+            response = self._store(CLAIM_TTL, claim)
             end = found(response)[-len(reads)]
             if end and (owner := decode(end["value"])) in (token, ENDED):
                 return response if owner == token else None
@@ -78,13 +78,13 @@ class Chord:
         """Deletes the chord's keys, and gives the results of its tasks their normal lifetime."""
         steps = [{"request_range": key_range(self._parts, prefix=True)}, delete(self._group)]
         steps.append({"request_delete_range": key_range(self._prefix, prefix=True)})
-        ended = self._write(ENDED_TTL, lambda it: {"success": [*steps, put(self._end, ENDED, it)]})
+        ended = self._store(ENDED_TTL, lambda it: {"success": [*steps, put(self._end, ENDED, it)]})
         if self._ttl and self._ttl != self._backend.expires:
             parts = ended["responses"][0]["response_range"].get("kvs", [])
             ids = (decode(it["key"]).removeprefix(self._parts) for it in parts)
             keys, step = list(map(self._backend.get_key_for_task, ids)), OPERATIONS_MAX // 2
             for start in range(0, len(keys), step):
-                self._write(self._backend.expires, partial(_move, keys[start : start + step]))
+                self._store(self._backend.expires, partial(_move, keys[start : start + step]))
 
 
 def _size(result: Any) -> int:

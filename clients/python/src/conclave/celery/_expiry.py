@@ -21,23 +21,32 @@ _offsets: WeakKeyDictionary[Engine, float] = WeakKeyDictionary()
 
 
 async def write(
-    engine: Engine, prefix: str, ttl: float | None, txn: Callable[[int], Json], patience: float
+    engine: Engine,
+    prefix: str,
+    ttl: float | None,
+    txn: Callable[[int], Json],
+    patience: float,
+    space_patience: float,
 ) -> Json:
     """Runs an idempotent transaction, given a lease that lasts for at least `ttl` seconds.
 
-    It waits for `patience` seconds if the cluster is unavailable or out of space.
+    It waits for `patience` seconds in an outage, and for `space_patience` at a full quota.
     """
-    end, is_logged = now() + patience, False
+    end, is_logged = now() + space_patience, False
     while True:
         try:
             return await _write(engine, prefix, ttl, txn, patience)
         except Error as error:
-            if "database space exceeded" not in str(error) or now() >= end:
+            if not is_out_of_space(error) or now() >= end:
                 raise
         if not is_logged:
             log.warning("the cluster is out of space; waiting to store a result")
             is_logged = True
         await sleep(RETRY_PAUSE)
+
+
+def is_out_of_space(error: Error) -> bool:
+    return "database space exceeded" in str(error)
 
 
 async def _write(
