@@ -206,12 +206,16 @@ impl Client {
             name: name.to_owned(),
             ..Default::default()
         };
-        self.sessions()
-            .open(request)
-            .await
-            .unwrap()
-            .into_inner()
-            .session_id
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            match self.sessions().open(request.clone()).await {
+                // The election timeout is short, so a loaded machine can cost a leader its term.
+                Err(status) if reason(&status) == "NOT_LEADER" && Instant::now() < deadline => {
+                    tokio::time::sleep(Duration::from_millis(20)).await;
+                }
+                opened => return opened.unwrap().into_inner().session_id,
+            }
+        }
     }
 
     /// Acquires a lock and returns its token.
